@@ -19,6 +19,12 @@ pub fn now() -> Moment {
     moment(clock_gettime(CLOCK))
 }
 
+/// Returns the CPU time that the calling thread has used, in microseconds. Unlike [`now`], this makes a system
+/// call.
+pub fn thread_cpu_micros() -> u64 {
+    moment(clock_gettime(ClockId::ThreadCPUTime)).0
+}
+
 fn moment(time: Timespec) -> Moment {
     let part = |number: i64| u64::try_from(number).unwrap_or(0);
     Moment(
@@ -33,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_microseconds_and_never_fall() {
+    fn moments_are_in_microseconds_and_never_decrease() {
         assert_eq!(moment(Timespec { tv_sec: 3, tv_nsec: 4_999 }), Moment(3_000_004));
         let first = now();
         assert!(first > Moment(0) && now() >= first);

@@ -1,7 +1,7 @@
 //! The node's clocks: the time used for expiry, and the hybrid timestamps of available namespaces.
 
 pub use crate::steady::Reading;
-use crate::steady::Steady;
+use crate::steady::SteadyClockTracker;
 use crate::system::Found;
 use kvorum_engine::Clock;
 use parking_lot::Mutex;
@@ -22,19 +22,21 @@ pub struct Time {
     stored_ms: u64,
     /// The last time returned by `now`, in Unix milliseconds.
     last: AtomicU64,
-    /// The last time written to the store. It survives a restart once the sequence `noted_by` is durable.
+    /// The most recent value of this clock that was written to the store. It survives a restart once the log
+    /// is durable up to `recorded_at_sequence`.
     noted: AtomicU64,
-    noted_by: AtomicU64,
+    recorded_at_sequence: AtomicU64,
     /// The Unix time of this machine's boot according to the cluster: the value that a majority of nodes last
     /// agreed on, or the best estimate before any agreement. 0 if the node has never compared its clock.
     origin_ms: AtomicU64,
-    steady: Mutex<Steady>,
+    steady: Mutex<SteadyClockTracker>,
 }
 
 impl Time {
     /// Creates the clock, resuming from the state found in the store.
     pub fn new(clock: Arc<dyn Clock>, skew_ms: u64, found: &Found) -> Time {
-        let steady = Steady::new(clock.boot_id(), found.clock.as_deref(), *found == Found::default());
+        let steady =
+            SteadyClockTracker::new(clock.boot_id(), found.clock.as_deref(), *found == Found::default());
         let last = found.time_ms;
         Time {
             clock,
@@ -42,14 +44,14 @@ impl Time {
             stored_ms: last,
             last: AtomicU64::new(last),
             noted: AtomicU64::new(last),
-            noted_by: AtomicU64::new(0),
+            recorded_at_sequence: AtomicU64::new(0),
             origin_ms: AtomicU64::new(0),
             steady: Mutex::new(steady),
         }
     }
 
-    /// Returns how far the time may be ahead of the wall clock, in milliseconds. This is the largest
-    /// difference between two correct clocks, one fast and one slow.
+    /// Returns how far the time used for key expiry may be ahead of the wall clock, in milliseconds. This is
+    /// the largest difference between two correct clocks, one `skew_ms` fast and one `skew_ms` slow.
     pub fn lead_ms(skew_ms: u64) -> u64 {
         skew_ms.saturating_mul(2)
     }
@@ -58,10 +60,11 @@ impl Time {
     pub fn now(&self) -> u64 {
         loop {
             let last = self.last.load(Acquire);
-            // Read the clock after `last`, so that a lower value can only mean that it was stepped back.
+            // Read the wall clock after loading `last`, so that a lower value can only mean that the clock
+            // was stepped back.
             let now = self.unix_ms();
             // Most calls see the same millisecond; avoid writing to the shared cache line for them.
-            if now <= last && self.leads_little(last, now) {
+            if now <= last && self.is_within_skew(last, now) {
                 return last;
             }
             if self.last.compare_exchange(last, now, AcqRel, Relaxed).is_ok() {
@@ -93,7 +96,7 @@ impl Time {
     /// Records the result of comparing the cluster's clocks. `origin_ms` is this machine's boot time
     /// according to them. `is_steady` is true if a majority of the clocks agree and have not been stepped for
     /// a long time.
-    pub fn go_by(&self, origin_ms: Option<u64>, is_steady: bool) {
+    pub fn set_cluster_time(&self, origin_ms: Option<u64>, is_steady: bool) {
         if let Some(origin_ms) = origin_ms {
             self.origin_ms.store(origin_ms, Release);
         }
@@ -116,31 +119,32 @@ impl Time {
         self.skew_ms
     }
 
-    fn leads_little(&self, time: u64, now: u64) -> bool {
+    fn is_within_skew(&self, time: u64, now: u64) -> bool {
         time.saturating_sub(now) <= Time::lead_ms(self.skew_ms)
     }
 
     /// Returns the sequence that must be durable before a client may learn that something expired at
     /// `expires_at`, or `None` if that time has not been written to the store yet.
-    pub fn noted_by(&self, expires_at: u64) -> Option<u64> {
+    pub fn recorded_at_sequence(&self, expires_at: u64) -> Option<u64> {
         // Load in the opposite order of the stores in `note`, so that the sequence belongs to the loaded time
         // or to a later one.
         let noted = self.noted.load(Acquire);
-        let is_good = expires_at <= noted && self.leads_little(noted, self.last.load(Acquire));
-        is_good.then(|| self.noted_by.load(Acquire))
+        let is_good = expires_at <= noted && self.is_within_skew(noted, self.last.load(Acquire));
+        is_good.then(|| self.recorded_at_sequence.load(Acquire))
     }
 
-    /// Returns whether the next batch should record the time, because the recorded time is too old or came
-    /// from a wrong clock.
+    /// Returns whether the next write batch should also persist the time used for key expiry, because the
+    /// time persisted last is too old or came from a wrong clock.
     pub fn is_stale(&self, now: u64) -> bool {
         let noted = self.noted.load(Relaxed);
-        now >= noted.saturating_add(NOTE_EVERY_MS) || !self.leads_little(noted, now)
+        now >= noted.saturating_add(NOTE_EVERY_MS) || !self.is_within_skew(noted, now)
     }
 
-    /// Records that the store accepted a batch containing `time` at `sequence`.
+    /// Records that the store accepted a batch that persists `time`, the time used for key expiry, at
+    /// position `sequence` of its write-ahead log.
     pub fn note(&self, time: u64, sequence: u64) {
-        self.noted_by.fetch_max(sequence, AcqRel);
-        let next = |noted| Some(if self.leads_little(noted, time) { time.max(noted) } else { time });
+        self.recorded_at_sequence.fetch_max(sequence, AcqRel);
+        let next = |noted| Some(if self.is_within_skew(noted, time) { time.max(noted) } else { time });
         let _ = self.noted.fetch_update(AcqRel, Relaxed, next);
     }
 
@@ -151,8 +155,9 @@ impl Time {
         self.steady.lock().look(reading, self.skew_ms)
     }
 
-    /// Returns the clock state to persist for the next start, if it has changed.
-    pub fn to_keep(&self) -> Option<Vec<u8>> {
+    /// Returns the state of the tracker of wall clock steps, to persist for the next run of the process, if
+    /// it has changed.
+    pub fn state_to_persist(&self) -> Option<Vec<u8>> {
         self.steady.lock().take_changed()
     }
 
@@ -162,7 +167,7 @@ impl Time {
     }
 }
 
-/// While batches are being written, one of them records the time at least this often.
+/// While batches are being written, one of them stores the node's current time at least this often.
 const NOTE_EVERY_MS: u64 = 1000;
 
 const COUNTER_BITS: u32 = 12;
@@ -174,15 +179,16 @@ pub const BASE_UNIX_MS: u64 = 1_577_836_800_000;
 /// The 42 bits of milliseconds end in the year 2159.
 const MS_MAX: u64 = (1 << 42) - 1;
 
-/// How far ahead of the current time the durable bound is set. This limits how far the hybrid clock can be
-/// ahead of the wall clock after a crash.
+/// How far ahead of the current time the durable upper bound on hybrid timestamps is set. This limits how far
+/// the hybrid clock can be ahead of the wall clock after a crash.
 const BOUND_AHEAD_MS: u64 = 10_000;
 
-/// A timestamp is issued only if it is at least this far below the bound. The margin is far more than other
-/// threads can advance the clock between the check and the use of its result.
+/// A timestamp is issued only if it is at least this far below the durable upper bound on timestamps. The
+/// margin is far more than other threads can advance the clock between the check and the use of its result.
 const BOUND_MARGIN_MS: u64 = 1000;
 
-/// How far timestamps observed from other nodes may put the expiry time ahead of the wall clock.
+/// The limit on how far the time used for key expiry may run ahead of the wall clock because of timestamps
+/// observed from other nodes.
 const LEAD_MS: u64 = 1000;
 
 /// A source of hybrid timestamps: 42 bits of milliseconds since 2020, a 12-bit counter, and 10 bits for the
@@ -194,9 +200,9 @@ pub struct HybridClock {
     /// The milliseconds and counter of the last timestamp.
     last: AtomicU64,
     node_slot: AtomicU64,
-    /// The durable bound, milliseconds since 2020.
+    /// The durable upper bound on all issued timestamps, in milliseconds since 2020.
     bound: AtomicU64,
-    /// Held while the bound is raised.
+    /// Held while the durable upper bound on timestamps is changed.
     raising: Mutex<()>,
 }
 
@@ -220,7 +226,8 @@ impl HybridClock {
         (next(last) << NODE_BITS) | self.node_slot.load(Relaxed)
     }
 
-    /// Sets the slot that the cluster map assigned to this node. A slot belongs to one node at a time.
+    /// Sets the node slot, the number in the lowest 10 bits of this node's timestamps. The cluster map
+    /// assigns each node slot to one node at a time.
     pub fn set_node_slot(&self, slot: u16) {
         self.node_slot.store(u64::from(slot), Relaxed);
     }
@@ -231,9 +238,10 @@ impl HybridClock {
         self.last.fetch_max(stamp >> NODE_BITS, AcqRel);
     }
 
-    /// Returns the time used for expiry, in Unix milliseconds: the hybrid time, or the wall clock time if the
-    /// hybrid time is far ahead. A wrong clock or a crash can leave the bound in the future. Timestamps then
-    /// continue above it, but keys must not expire early because of that.
+    /// Returns the time used for key expiry, in Unix milliseconds: the time of this hybrid logical clock, or
+    /// the wall clock time `unix_ms` if this clock is far ahead. A wrong clock or a crash can leave the
+    /// persisted upper bound on timestamps in the future. Timestamps then continue above it, but keys must
+    /// not expire early because of that.
     pub fn expiry_ms(&self, unix_ms: u64) -> u64 {
         let now = self.now_ms(unix_ms);
         if now - unix_ms <= LEAD_MS { now } else { unix_ms }
@@ -256,7 +264,8 @@ impl HybridClock {
         self.last.store(last, Release);
     }
 
-    /// Like [`HybridClock::raise`], but may also lower the bound. Called after [`HybridClock::go_back`].
+    /// Sets the durable upper bound on timestamps like [`HybridClock::raise`], but may also lower it. Called
+    /// after [`HybridClock::go_back`].
     pub fn lower<E>(&self, unix_ms: u64, persist: impl FnOnce(u64) -> Result<(), E>) -> Result<(), E> {
         let _one = self.raising.lock();
         let bound = self.now_ms(unix_ms).saturating_sub(BASE_UNIX_MS) + BOUND_AHEAD_MS;
@@ -265,23 +274,26 @@ impl HybridClock {
         Ok(())
     }
 
-    /// Returns the hybrid time in Unix milliseconds. No timestamp is above it, and it never decreases.
+    /// Returns the hybrid time in Unix milliseconds: the later of `unix_ms` and the time of the last
+    /// timestamp issued or observed. It can decrease if `unix_ms` does, or after [`HybridClock::go_back`].
     pub fn now_ms(&self, unix_ms: u64) -> u64 {
         unix_ms.max(BASE_UNIX_MS + (self.last.load(Acquire) >> COUNTER_BITS))
     }
 
-    /// Returns whether timestamps may be issued now, that is, whether the durable bound is safely above them.
+    /// Returns whether hybrid timestamps may be issued now. They must stay safely below the upper bound that
+    /// is persisted in the store, above which the clock resumes after a restart.
     pub fn is_bounded(&self, unix_ms: u64) -> bool {
         self.ahead(unix_ms) >= BOUND_MARGIN_MS
     }
 
-    /// Returns whether the clock is in use and will reach its bound soon.
+    /// Returns whether the clock is in use and will soon reach the durable upper bound on its timestamps.
     pub fn wants_raise(&self, unix_ms: u64) -> bool {
         let used = BASE_UNIX_MS + (self.last.load(Acquire) >> COUNTER_BITS) + BOUND_AHEAD_MS / 2 > unix_ms;
         used && self.ahead(unix_ms) < BOUND_AHEAD_MS / 2
     }
 
-    /// Raises the bound. `persist` receives the new bound and must make it durable. Blocks.
+    /// Raises the durable upper bound on timestamps. `persist` receives the new bound and must make it
+    /// durable. Blocks.
     pub fn raise<E>(&self, unix_ms: u64, persist: impl FnOnce(u64) -> Result<(), E>) -> Result<(), E> {
         let _one = self.raising.lock();
         if self.ahead(unix_ms) > BOUND_AHEAD_MS / 2 {
@@ -293,12 +305,13 @@ impl HybridClock {
         Ok(())
     }
 
-    /// Returns the lowest bound above all issued timestamps. A clean shutdown writes it to the store.
+    /// Returns the lowest upper bound on all issued timestamps, in milliseconds since 2020. A clean shutdown
+    /// writes it to the store.
     pub fn tight_bound(&self) -> u64 {
         (self.last.load(Acquire) >> COUNTER_BITS) + 1
     }
 
-    /// Returns the lowest bound above `stamp`.
+    /// Returns the lowest upper bound on timestamps that is above `stamp`, in milliseconds since 2020.
     pub fn bound_above(stamp: u64) -> u64 {
         (stamp >> (COUNTER_BITS + NODE_BITS)) + 1
     }
@@ -320,7 +333,7 @@ mod tests {
     use crate::testing::TestClock;
 
     #[test]
-    fn time_follows_a_clock_that_was_wrong_and_no_other() {
+    fn time_goes_back_only_if_the_clock_is_stepped_beyond_the_skew() {
         let clock = TestClock::at(5_000);
         let time = Time::new(clock.clone(), 500, &Found { time_ms: 4_000, ..Found::default() });
         assert_eq!(time.now(), 5_000);
@@ -333,39 +346,39 @@ mod tests {
     /// Regression test: one of three nodes was hours ahead, and half of all keys with an expiry disappeared
     /// as soon as it became leader.
     #[test]
-    fn a_node_whose_clock_is_wrong_goes_by_those_of_the_others() {
+    fn a_node_with_a_wrong_clock_uses_the_cluster_time() {
         let clock = TestClock::at(7_000_000);
         clock.boot(1_000_000);
         let time = Time::new(clock.clone(), 500, &Found::default());
         assert_eq!(time.now(), 7_000_000, "alone it goes by its own");
-        time.go_by(Some(5_000_000), false);
+        time.set_cluster_time(Some(5_000_000), false);
         assert_eq!(time.now(), 6_000_000);
         clock.set(5_999_700);
         assert_eq!(time.now(), 6_000_000, "it is good again, and time falls by so little no more");
         clock.set(9_000_000);
         clock.boot(1_000_100);
         assert_eq!(time.now(), 6_000_100, "it was set a moment ago");
-        time.go_by(None, false);
+        time.set_cluster_time(None, false);
         assert_eq!(time.now(), 6_000_100, "no other clock confirms it");
-        time.go_by(Some(8_000_000 - 100), false);
+        time.set_cluster_time(Some(8_000_000 - 100), false);
         assert_eq!(time.now(), 9_000_000);
     }
 
     /// Regression test: a time stored by a clock that was days ahead permanently became the node's time.
     #[test]
-    fn a_wrong_time_in_the_store_is_not_believed() {
+    fn a_stored_time_far_in_the_future_is_ignored() {
         let clock = TestClock::at(5_000);
         let time = Time::new(clock, 500, &Found { time_ms: 90_000_000, ..Found::default() });
         assert_eq!(time.now(), 5_000);
-        assert_eq!(time.noted_by(4_000), None);
+        assert_eq!(time.recorded_at_sequence(4_000), None);
         assert!(time.is_stale(5_000));
         time.note(5_000, 7);
-        assert_eq!((time.noted_by(5_000), time.noted_by(5_001)), (Some(7), None));
+        assert_eq!((time.recorded_at_sequence(5_000), time.recorded_at_sequence(5_001)), (Some(7), None));
         assert!(time.is_stale(6_000) && !time.is_stale(5_999));
     }
 
     #[test]
-    fn stamps_rise_and_stay_above_the_bound() {
+    fn timestamps_increase_across_clock_steps_and_restarts() {
         let wall = BASE_UNIX_MS + 1_000_000;
         let hybrid = HybridClock::new(5, 0);
         assert!(!hybrid.is_bounded(wall));
@@ -389,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_wrong_goes_back() {
+    fn a_wrong_hybrid_clock_can_be_moved_back() {
         let wall = BASE_UNIX_MS + 1_000_000;
         let hybrid = HybridClock::new(5, 90_000_000);
         assert_eq!(hybrid.ahead_ms(wall), 89_000_000);
@@ -413,7 +426,7 @@ mod tests {
 
     /// Regression test: a single timestamp in the future made all keys with an expiry disappear.
     #[test]
-    fn a_stamp_far_ahead_is_no_reason_to_expire() {
+    fn a_timestamp_far_in_the_future_does_not_expire_keys() {
         let wall = BASE_UNIX_MS + 1_000_000;
         let hybrid = HybridClock::new(5, 90_000_000);
         assert_eq!(hybrid.expiry_ms(wall), wall);
@@ -426,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_is_above_those_of_others() {
+    fn a_timestamp_is_higher_than_any_observed_one() {
         let (ahead, behind) = (HybridClock::new(1, 0), HybridClock::new(2, 0));
         let seen = ahead.stamp(BASE_UNIX_MS + 5000);
         assert!(behind.stamp(BASE_UNIX_MS) < seen);
@@ -435,14 +448,14 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_raise_raises_nothing() {
+    fn the_bound_is_not_raised_if_it_cannot_be_persisted() {
         let hybrid = HybridClock::new(0, 0);
         assert_eq!(hybrid.raise(BASE_UNIX_MS, |_| Err("disk full")), Err("disk full"));
         assert!(!hybrid.is_bounded(BASE_UNIX_MS));
     }
 
     #[test]
-    fn threads_get_different_stamps() {
+    fn threads_get_unique_timestamps() {
         let hybrid = HybridClock::new(0, 0);
         let all = std::thread::scope(|scope| {
             let run = || (0..5000).map(|_| hybrid.stamp(BASE_UNIX_MS + 9)).collect::<Vec<_>>();

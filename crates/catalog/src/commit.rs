@@ -7,9 +7,9 @@ use std::time::Duration;
 /// How long a write waits for capacity in the write buffers before it is refused with [`Error::Busy`].
 pub const CAPACITY_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// A handle for waiting until the log is durable up to a given sequence, in the node's durability class.
-/// Tasks use [`Commit::durable`]; threads use [`Commit::wait`].
-#[must_use = "a reply that rests on this may only be sent once it resolved"]
+/// A handle for waiting until the write-ahead log is durable up to a given position, in the node's durability
+/// class (`buffered`, `written` or `synced`). Tasks use [`Commit::durable`]; threads use [`Commit::wait`].
+#[must_use = "a reply that depends on this commit may be sent only after it has resolved"]
 pub struct Commit {
     store: Store,
     sequence: Sequence,
@@ -31,7 +31,7 @@ impl Commit {
             return Ok(());
         }
         tokio::task::yield_now().await;
-        // Another task committed the group in the meantime.
+        // Another task may have performed the group commit while this one yielded.
         if self.is_done() {
             return Ok(());
         }

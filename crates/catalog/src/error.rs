@@ -53,7 +53,7 @@ pub enum Error {
     #[error("there is no namespace {0}")]
     NoNamespace(String),
     /// A namespace with this name already exists.
-    #[error("there is a namespace {0} already")]
+    #[error("namespace {0} already exists")]
     Exists(String),
     /// No node has this name; the message lists the existing nodes.
     #[error("{0}")]
@@ -133,11 +133,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_failed_commit_is_unknown() {
+    fn only_a_failed_commit_is_reported_as_unknown() {
         let busy: Error = kvorum_engine::Error::Busy { retry_after: Duration::from_millis(7) }.into();
         assert_eq!(busy.resp(), "BUSY the write buffers are full, try again in 7 ms");
         let poisoned: Error = kvorum_engine::Error::Poisoned { reason: "a sync failed".into() }.into();
-        assert!(poisoned.resp().starts_with("MISCONF the store takes no writes"), "{}", poisoned.resp());
+        assert!(poisoned.resp().starts_with("MISCONF the store rejects writes"), "{}", poisoned.resp());
         assert_eq!(Error::NeedsStrong.resp(), "ERR needs a strong namespace");
         assert!(Error::Unknown("a sync failed".into()).resp().starts_with("UNKNOWN "));
     }

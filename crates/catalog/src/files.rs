@@ -169,6 +169,9 @@ pub fn remove_all(fs: &dyn Fs, dir: &Path) -> Result<()> {
 /// Like [`remove_all`], but only logs a failure. Used for cleanup after the work is done.
 pub fn remove_quietly(fs: &dyn Fs, dir: &Path) {
     if let Err(error) = remove_all(fs, dir) {
-        tracing::warn!("{} is left over and may be deleted: {error}", dir.display());
+        tracing::warn!(
+            "cannot remove {}, which is no longer needed and may be deleted: {error}",
+            dir.display()
+        );
     }
 }

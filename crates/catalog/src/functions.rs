@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 /// [`ENTRY_BYTES`] for each library and function.
 pub const LIBRARIES_BYTES_MAX: usize = 1 << 20;
 
-/// The fixed overhead charged for each library and function.
+/// The fixed number of bytes that each Lua library and each of its functions counts towards the size limit of
+/// all libraries.
 pub const ENTRY_BYTES: usize = 64;
 
 /// A function that a library has registered.
@@ -49,7 +50,7 @@ pub struct Libraries {
     /// Increases with every change. Of two states of the same cluster, the one with the higher version is
     /// newer.
     pub version: u64,
-    /// The libraries.
+    /// The Lua function libraries, by name.
     pub rows: BTreeMap<String, LibraryRow>,
 }
 
@@ -131,7 +132,7 @@ impl Libraries {
         let bytes: usize = rows.iter().map(|(name, row)| row.bytes(name)).sum();
         if bytes > LIBRARIES_BYTES_MAX {
             return Err(format!(
-                "all libraries would have {bytes} bytes: more than the limit of {LIBRARIES_BYTES_MAX}"
+                "the libraries would total {bytes} bytes, more than the limit of {LIBRARIES_BYTES_MAX}"
             ));
         }
         self.rows = rows;
@@ -192,7 +193,9 @@ mod any_bytes {
         let text = String::deserialize(from)?;
         let bytes = text.chars().map(|letter| u8::try_from(u32::from(letter)));
         let bytes: Result<Vec<u8>, _> = bytes.collect();
-        bytes.map(Bytes::from).map_err(|_| D::Error::custom("a character that stands for no byte"))
+        bytes
+            .map(Bytes::from)
+            .map_err(|_| D::Error::custom("a character above U+00FF does not encode a byte"))
     }
 }
 
@@ -227,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_happens_as_a_whole_or_not_at_all() {
+    fn a_change_to_the_libraries_is_atomic() {
         let mut all = Libraries::default();
         all.apply(&load("a", &["f", "g"], false)).unwrap();
         assert_eq!(all.apply(&load("a", &["h"], false)).unwrap_err(), "Library 'a' already exists");
@@ -239,7 +242,7 @@ mod tests {
         assert_eq!(all.apply(&delete).unwrap_err(), "Library not found");
         let error = all.apply(&restore(&[("c", &["x"]), ("d", &["g"])], RestorePolicy::Append)).unwrap_err();
         assert_eq!((error.as_str(), names(&all).as_str()), ("Function g already exists", "a:f,h b:g"));
-        // The functions move between the libraries.
+        // A restore may move functions between libraries: here `a` and `b` swap the functions `f` and `g`.
         all.apply(&restore(&[("a", &["g"]), ("b", &["f"])], RestorePolicy::Replace)).unwrap();
         assert_eq!(names(&all), "a:g b:f");
         all.apply(&restore(&[("z", &["g"])], RestorePolicy::Flush)).unwrap();
@@ -256,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn all_libraries_have_a_limit_together() {
+    fn the_total_size_of_all_libraries_is_limited() {
         let mut all = Libraries::default();
         let half = Bytes::from(vec![b'x'; LIBRARIES_BYTES_MAX / 2]);
         let load = |name: &str| FunctionsChange::Load {
@@ -270,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_comes_back() {
+    fn libraries_with_arbitrary_bytes_round_trip() {
         let mut all = Libraries::default();
         all.apply(&load("a", &["f"], false)).unwrap();
         all.rows.get_mut("a").unwrap().text = (0..=255).collect::<Vec<u8>>().into();

@@ -11,15 +11,16 @@ use std::ops::Bound;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum KeyKind {
-    /// A user key.
+    /// A key that a client has written, as opposed to the internal entries of the other kinds.
     User = 0x10,
     /// An element of a large collection.
     Element = 0x20,
-    /// Maps an incarnation of a collection to the key that owns its elements.
+    /// An owner record, which maps an incarnation (the id of one lifetime of a large collection) to the user
+    /// key of that collection.
     Owner = 0x21,
-    /// Marks elements as garbage.
+    /// A purge marker, which lets compaction drop a range of elements of a large collection.
     Purge = 0x22,
-    /// The id of a request that may be retried.
+    /// An idempotency record, which holds the reply for retries of a request with the same idempotency key.
     Request = 0x30,
     /// Values of a user key that lost against a concurrent write.
     Sibling = 0x40,
@@ -35,12 +36,15 @@ pub fn keys_estimate(tree: &Tree) -> u64 {
 pub const PURGE_KEYS: PurgeKeys =
     PurgeKeys { marker: KeyKind::Purge as u8, covered: KeyKind::Element as u8, trees: "n" };
 
-/// Each kind of element of each large collection is scanned separately, so it forms a section. The prefix
-/// consists of the kind (1 byte), the incarnation (10) and the space (1).
+/// The key prefix by which a memtable groups the elements of large collections into independently sorted
+/// sections. Each kind of element of each collection is scanned separately, so it forms a section. The prefix
+/// consists of the key kind (1 byte), the collection's incarnation id (10) and the kind of element, called
+/// its space (1).
 const ELEMENT_SECTIONS: KeySections = KeySections { first: KeyKind::Element as u8, bytes: 12 };
 
-/// Returns the engine's default settings with the key layout above. Every store of a node is opened with
-/// settings derived from these, in tests too.
+/// Returns the storage engine's default settings, extended by the key prefixes of large collections' elements
+/// and of the markers that let compaction drop them. Every store of a node is opened with settings derived
+/// from these, in tests too.
 pub fn store_settings() -> Settings {
     let mut settings = Settings::default();
     settings.purge = Some(PURGE_KEYS);
@@ -75,7 +79,7 @@ pub fn user_key(key: &[u8]) -> Vec<u8> {
     tree_key
 }
 
-/// Returns the tree key under which the siblings of a user key are stored.
+/// Returns the tree key for the siblings of a user key: its values that lost against a concurrent write.
 pub fn sibling_key(key: &[u8]) -> Vec<u8> {
     [&[KeyKind::Sibling as u8], key].concat()
 }
@@ -158,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_and_short_keys_are_built_alike() {
+    fn long_and_short_keys_are_encoded_identically() {
         for length in [0, 1, STACK_KEY_BYTES - 1, STACK_KEY_BYTES, STACK_KEY_BYTES + 1, 5000] {
             let key = vec![b'x'; length];
             with_user_key(&key, |built| assert_eq!(built, user_key(&key), "{length}"));

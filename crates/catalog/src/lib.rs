@@ -23,9 +23,10 @@ pub mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod users;
+pub mod version;
 pub mod words;
 
 pub use commit::{CAPACITY_WAIT_MAX, Commit};
 pub use error::{Error, Result};
-pub use shard_id::{SLOTS, ShardId};
+pub use shard_id::{SLOTS, ShardId, ShardRange};
 pub use spare_batch::SpareBatch;

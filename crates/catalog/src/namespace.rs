@@ -15,7 +15,7 @@ pub enum Mode {
 /// The number of built-in strong namespaces, which always exist: the databases of `SELECT 0` to `SELECT 15`.
 pub const STRONG_NAMESPACES: u16 = 16;
 
-/// Marks a handle whose namespace has no database number.
+/// The placeholder for the `SELECT` number of a namespace that has only a name.
 const NO_NUMBER: u8 = u8::MAX;
 
 /// The id of the built-in available namespace.
@@ -45,7 +45,7 @@ impl NamespaceId {
     /// The namespace that a connection starts in, unless database 0 has been recreated.
     pub const ZERO: NamespaceId = NamespaceId::new(0, Mode::Strong, SHARDS_DEFAULT);
 
-    /// The available namespace of `/v0/entity`.
+    /// The built-in available (leaderless) namespace, which the HTTP endpoint `/v0/entity` serves.
     pub const ENTITY: NamespaceId = NamespaceId::new(ENTITY, Mode::Available, SHARDS_DEFAULT);
 
     /// Creates a handle. Intended for the namespace table, which validates the number of shards.
@@ -98,7 +98,8 @@ impl NamespaceId {
         (self.number != NO_NUMBER).then_some(u16::from(self.number))
     }
 
-    /// Returns whether the namespace has a built-in name, which always exists.
+    /// Returns whether the namespace is built in or is a recreated numbered database. A namespace with such a
+    /// name always exists.
     pub fn is_built_in(self) -> bool {
         self.id < BUILT_IN || self.number != NO_NUMBER
     }
@@ -116,7 +117,8 @@ pub(crate) fn built_in() -> impl Iterator<Item = NamespaceId> {
     numbered().chain([NamespaceId::ENTITY])
 }
 
-/// Returns the numbered databases with their initial ids.
+/// Returns the namespaces of `SELECT 0` to `SELECT 15`, with the ids that they have unless they were
+/// recreated.
 pub fn numbered() -> impl Iterator<Item = NamespaceId> {
     (0..STRONG_NAMESPACES).map(|number| NamespaceId::new(number, Mode::Strong, SHARDS_DEFAULT))
 }
@@ -131,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_from_the_start() {
+    fn the_built_in_namespaces_have_fixed_ids_and_names() {
         assert_eq!(built_in().count(), usize::from(BUILT_IN));
         assert!(built_in().enumerate().all(|(at, id)| usize::from(id.id()) == at && id.is_built_in()));
         assert_eq!(built_in_name(NamespaceId::ZERO, "entity"), "0");
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_keeps_its_number_under_another_id() {
+    fn a_recreated_database_keeps_its_number() {
         let anew = NamespaceId::named(40, "5", Mode::Strong, 1);
         assert_eq!((anew.id(), anew.number(), anew.shards(), anew.is_built_in()), (40, Some(5), 1, true));
         assert_eq!(

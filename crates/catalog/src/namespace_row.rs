@@ -1,9 +1,9 @@
 //! The encoding of a row in the store's namespace table:
 //!
 //! ```text
-//! S | A   shards (u16)  name                                     a strong or available one with default settings
-//! s | a   shards (u16)  length of the name (u8)  name  settings  the settings as text: `word=value` a line
-//! D                                                              dropped; its id is not given again
+//! S | A   shards (u16)  name                                     a strong or available namespace with default settings
+//! s | a   shards (u16)  length of the name (u8)  name  settings  the settings as text: one `name=value` per line
+//! D                                                              dropped; its id is never reused
 //! ```
 
 use crate::namespace::Mode;
@@ -62,7 +62,7 @@ impl Row {
         let mode = match kind.to_ascii_uppercase() {
             b'S' => Mode::Strong,
             b'A' => Mode::Available,
-            _ => return Err("a kind of namespace that this program knows"),
+            _ => return Err("a known namespace kind"),
         };
         let (shards, rest) = rest.split_first_chunk().ok_or("the number of shards")?;
         let shards = u16::from_le_bytes(*shards);
@@ -77,10 +77,10 @@ impl Row {
         let mut changes = vec![NamespaceChange::Mode(mode), NamespaceChange::Shards(shards)];
         for line in text.lines() {
             let (word, value) = line.split_once('=').ok_or("a setting and its value")?;
-            changes
-                .push(NamespaceChange::parse(word, value).map_err(|_| "settings that this program knows")?);
+            changes.push(NamespaceChange::parse(word, value).map_err(|_| "known settings")?);
         }
-        let settings = NamespaceSettings::made_of(&changes).map_err(|_| "settings that go together")?;
+        let settings =
+            NamespaceSettings::from_changes(&changes).map_err(|_| "a valid combination of settings")?;
         Ok(Row::Kept { name: name.to_owned(), settings })
     }
 }
@@ -91,7 +91,7 @@ mod tests {
     use crate::words::ReadMode;
 
     #[test]
-    fn rows_come_back() {
+    fn namespace_rows_round_trip() {
         let plain = NamespaceSettings::new(Mode::Available);
         let of_the_first_release = [b"A\x10\0".as_slice(), b"entity"].concat();
         assert_eq!(Row::kept("entity", plain).encode(), of_the_first_release);

@@ -17,7 +17,8 @@ pub struct Problem {
     pub text: String,
     /// The action that an operator can take.
     pub remedy: String,
-    /// The earliest known time of the problem, by the clock of the node that lists it.
+    /// The earliest time at which the problem is known to have existed, by the clock of the node that lists
+    /// it.
     pub since: u64,
 }
 
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_another_node_lacks_does_not_make_this_one_unready() {
+    fn a_problem_of_another_node_does_not_affect_readiness() {
         let own = Problem::example();
         assert!(own.is_unready() && !Problem { node: Some("n2".into()), ..own }.is_unready());
     }

@@ -14,7 +14,7 @@ pub fn random_key(
     dice: &mut fastrand::Rng,
     exists: &mut dyn FnMut(&[u8], &Found) -> bool,
 ) -> Result<Option<Bytes>> {
-    let Some(index) = random_place(tree, snapshot, dice)? else { return Ok(None) };
+    let Some(index) = random_start_key(tree, snapshot, dice)? else { return Ok(None) };
     for after in [Some(&index[..]), None] {
         for entry in range(tree, b"", after, snapshot)? {
             let (key, found) = entry?;
@@ -28,7 +28,7 @@ pub fn random_key(
 }
 
 /// Returns a random position to start the search from, or `None` if the tree has no keys.
-fn random_place(tree: &Tree, snapshot: &Snapshot, dice: &mut fastrand::Rng) -> Result<Option<Vec<u8>>> {
+fn random_start_key(tree: &Tree, snapshot: &Snapshot, dice: &mut fastrand::Rng) -> Result<Option<Vec<u8>>> {
     let (view, first) = (View::newest().of(snapshot), user_key(b""));
     let at_end = |direction| -> Result<Option<Bytes>> {
         let mut keys = tree.range(&first[..]..USER_KEYS_END, &view, direction)?.keys_only();
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_weighs_nothing_is_never_first() {
+    fn an_index_with_zero_weight_is_never_chosen() {
         let mut dice = fastrand::Rng::with_seed(1);
         let mut seen = [0; 4];
         for _ in 0..1000 {

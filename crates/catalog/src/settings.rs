@@ -3,7 +3,8 @@
 
 use crate::error::{Error, Result};
 use crate::namespace::{Mode, SHARDS_DEFAULT, SHARDS_MAX};
-use crate::words::{ReadMode, durability_as_word, durability_of_word, durability_word, events_as_letters};
+use crate::version::Feature;
+use crate::words::{ReadMode, durability_as_word, durability_name, events_as_letters, parse_durability};
 use kvorum_engine::Durability;
 use kvorum_model::EventClasses;
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ pub const NAMESPACES_MAX: usize = 1024;
 
 /// The maximum number of shards across all namespaces. Each shard is a tree, and some need a second tree
 /// while they are moved.
-pub const SHARDS_IN_ALL_MAX: u32 = 24_576;
+pub const TOTAL_SHARDS_MAX: u32 = 24_576;
 
 /// The maximum replication factor.
 pub const REPLICATION_MAX: u8 = 7;
@@ -29,10 +30,10 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 /// How an available namespace treats a write that lost against a concurrent one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Conflicts {
-    /// The newest wins, the others are counted.
+    /// The newest write wins. The losing writes are only counted.
     #[default]
     Newest,
-    /// The newest wins, siblings are kept for the application to resolve.
+    /// The newest write wins. The losing values are kept as siblings for the application to resolve.
     Keep,
 }
 
@@ -65,11 +66,15 @@ pub struct NamespaceSettings {
     /// The maximum disk size of one copy of the data, in bytes. `None` means that only the disk limits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_max: Option<u64>,
+    /// Strong namespaces only: the number of replica groups, each of which replicates some of the shards in
+    /// one log. `None` leaves the number to the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub groups: Option<u16>,
 }
 
 /// A change of one setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "as the fields of NamespaceSettings")]
+#[expect(missing_docs, reason = "the variants mirror the fields of NamespaceSettings")]
 pub enum NamespaceChange {
     Mode(Mode),
     Shards(u16),
@@ -81,6 +86,7 @@ pub enum NamespaceChange {
     Conflicts(Conflicts),
     Events(#[serde(with = "events_as_letters")] EventClasses),
     BytesMax(Option<u64>),
+    Groups(Option<u16>),
 }
 
 impl NamespaceSettings {
@@ -97,6 +103,7 @@ impl NamespaceSettings {
             conflicts: Conflicts::Newest,
             events: EventClasses::default(),
             bytes_max: None,
+            groups: None,
         }
     }
 
@@ -104,7 +111,7 @@ impl NamespaceSettings {
     ///
     /// # Errors
     /// [`Error::Invalid`] if the settings are incompatible.
-    pub fn made_of(changes: &[NamespaceChange]) -> Result<NamespaceSettings> {
+    pub fn from_changes(changes: &[NamespaceChange]) -> Result<NamespaceSettings> {
         let mode = changes.iter().rev().find_map(|change| match change {
             NamespaceChange::Mode(mode) => Some(*mode),
             _ => None,
@@ -134,7 +141,7 @@ impl NamespaceSettings {
                 _ => "",
             };
             if !fixed.is_empty() {
-                return Err(Error::Invalid(format!("{fixed} is chosen when a namespace is made, and stays")));
+                return Err(Error::Invalid(format!("{fixed} cannot be changed after creation")));
             }
             settings.take(*change);
         }
@@ -153,6 +160,7 @@ impl NamespaceSettings {
             NamespaceChange::Conflicts(conflicts) => self.conflicts = conflicts,
             NamespaceChange::Events(events) => self.events = events,
             NamespaceChange::BytesMax(bytes) => self.bytes_max = bytes,
+            NamespaceChange::Groups(groups) => self.groups = groups,
         }
     }
 
@@ -160,13 +168,16 @@ impl NamespaceSettings {
     pub fn check(&self) -> Result<()> {
         let invalid = |text: String| Err(Error::Invalid(text));
         if self.shards == 0 || self.shards > SHARDS_MAX {
-            return invalid(format!("shards is 1 to {SHARDS_MAX}"));
+            return invalid(format!("shards must be 1 to {SHARDS_MAX}"));
         }
         if self.replication.is_some_and(|copies| copies == 0 || copies > REPLICATION_MAX) {
-            return invalid(format!("replication is 1 to {REPLICATION_MAX}, or default"));
+            return invalid(format!("replication must be 1 to {REPLICATION_MAX}, or default"));
+        }
+        if self.groups.is_some_and(|groups| groups == 0 || groups > self.shards) {
+            return invalid(format!("groups must be 1 to {}, the number of shards, or auto", self.shards));
         }
         if self.history_ms > TIME_MAX_MS || self.grace_ms > TIME_MAX_MS {
-            return invalid("history and grace are at most ten years".to_owned());
+            return invalid("history and grace must be at most ten years".to_owned());
         }
         let plain = NamespaceSettings::new(self.mode);
         match self.mode {
@@ -175,6 +186,7 @@ impl NamespaceSettings {
             Mode::Available if self.history_ms != plain.history_ms => invalid(only("history", "strong")),
             Mode::Available if self.read != plain.read => invalid(only("read", "strong")),
             Mode::Available if self.events != plain.events => invalid(only("events", "strong")),
+            Mode::Available if self.groups != plain.groups => invalid(only("groups", "strong")),
             _ => Ok(()),
         }
     }
@@ -182,9 +194,9 @@ impl NamespaceSettings {
     /// Returns the settings that apply to the mode, as pairs of name and value.
     pub fn pairs(&self) -> Vec<(&'static str, String)> {
         let copies = self.replication.map_or_else(|| "default".to_owned(), |copies| copies.to_string());
-        let durability = self.durability.map_or("default", durability_word);
+        let durability = self.durability.map_or("default", durability_name);
         let mut pairs = vec![
-            ("mode", mode_word(self.mode).to_owned()),
+            ("mode", mode_name(self.mode).to_owned()),
             ("shards", self.shards.to_string()),
             ("replication", copies),
             ("durability", durability.to_owned()),
@@ -204,11 +216,35 @@ impl NamespaceSettings {
             }
         }
         pairs.extend(self.bytes_max.map(|bytes| ("max-size", size_text(bytes))));
+        pairs.extend(self.groups.map(|groups| ("groups", groups.to_string())));
         pairs
+    }
+
+    /// Returns the feature that the cluster version must include before these settings may be stored.
+    pub fn feature(&self) -> Option<Feature> {
+        self.groups.map(|_| Feature::ReplicaGroups)
     }
 }
 
 impl NamespaceChange {
+    /// Returns the feature that the cluster version must include before this change may be stored.
+    pub fn feature(&self) -> Option<Feature> {
+        // No wildcard, so that each new setting needs a decision on whether earlier releases can read it.
+        match self {
+            NamespaceChange::Groups(_) => Some(Feature::ReplicaGroups),
+            NamespaceChange::Mode(_)
+            | NamespaceChange::Shards(_)
+            | NamespaceChange::Replication(_)
+            | NamespaceChange::Durability(_)
+            | NamespaceChange::HistoryMs(_)
+            | NamespaceChange::GraceMs(_)
+            | NamespaceChange::Read(_)
+            | NamespaceChange::Conflicts(_)
+            | NamespaceChange::Events(_)
+            | NamespaceChange::BytesMax(_) => None,
+        }
+    }
+
     /// Parses the name and value of a setting.
     ///
     /// # Errors
@@ -217,25 +253,34 @@ impl NamespaceChange {
         let value = value.trim();
         let default = value.eq_ignore_ascii_case("default");
         let parsed = match word.to_ascii_lowercase().as_str() {
-            "mode" => (mode_of_word(value).map(NamespaceChange::Mode), "strong or available"),
-            "shards" => (value.parse().ok().map(NamespaceChange::Shards), "a number of shards"),
+            "mode" => (parse_mode(value).map(NamespaceChange::Mode), "strong or available"),
+            "shards" => (value.parse().ok().map(NamespaceChange::Shards), "a number"),
+            "groups" if default || value.eq_ignore_ascii_case("auto") => {
+                (Some(NamespaceChange::Groups(None)), "")
+            }
+            "groups" => {
+                (value.parse().ok().map(|groups| NamespaceChange::Groups(Some(groups))), "a number, or auto")
+            }
             "replication" if default => (Some(NamespaceChange::Replication(None)), ""),
             "replication" => {
                 let copies = value.parse().ok().map(|copies| NamespaceChange::Replication(Some(copies)));
-                (copies, "a number of copies, or default")
+                (copies, "a number of replicas, or default")
             }
             "durability" if default => (Some(NamespaceChange::Durability(None)), ""),
             "durability" => {
-                let class = durability_of_word(value);
+                let class = parse_durability(value);
                 let change = class.map(|class| NamespaceChange::Durability(Some(class)));
                 (change, "synced, written, buffered or default")
             }
-            "history" => {
-                (duration_ms(value).map(NamespaceChange::HistoryMs), "a time as 0, 90s, 15m, 36h or 10d")
+            "history" => (
+                duration_ms(value).map(NamespaceChange::HistoryMs),
+                "a duration such as 0, 90s, 15m, 36h or 10d",
+            ),
+            "grace" => {
+                (duration_ms(value).map(NamespaceChange::GraceMs), "a duration such as 90s, 15m, 36h or 10d")
             }
-            "grace" => (duration_ms(value).map(NamespaceChange::GraceMs), "a time as 90s, 15m, 36h or 10d"),
-            "read" => (ReadMode::of_word(value).map(NamespaceChange::Read), "leader, follower or stale"),
-            "conflicts" => (conflicts_of_word(value).map(NamespaceChange::Conflicts), "newest or keep"),
+            "read" => (ReadMode::from_name(value).map(NamespaceChange::Read), "leader, follower or stale"),
+            "conflicts" => (parse_conflicts(value).map(NamespaceChange::Conflicts), "newest or keep"),
             "events" if value.eq_ignore_ascii_case("off") => {
                 (Some(NamespaceChange::Events(EventClasses::default())), "")
             }
@@ -246,16 +291,16 @@ impl NamespaceChange {
             "max-size" if value.eq_ignore_ascii_case("off") => (Some(NamespaceChange::BytesMax(None)), ""),
             "max-size" => (
                 size_bytes(value).map(|bytes| NamespaceChange::BytesMax(Some(bytes))),
-                "a size as 500MiB or 50GiB, at least 1MiB, or off",
+                "a size such as 500MiB or 50GiB, at least 1MiB, or off",
             ),
             _ => {
                 return Err(Error::Invalid(format!(
-                    "a namespace has no setting {word:?}: there are mode, shards, replication, durability, history, grace, read, conflicts, events, max-size"
+                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, replication, durability, history, grace, read, conflicts, events, max-size"
                 )));
             }
         };
         let (change, wanted) = parsed;
-        change.ok_or_else(|| Error::Invalid(format!("{word} is {wanted}, not {value:?}")))
+        change.ok_or_else(|| Error::Invalid(format!("{word} must be {wanted}, not {value:?}")))
     }
 }
 
@@ -263,19 +308,19 @@ fn only(setting: &str, mode: &str) -> String {
     format!("only {mode} namespaces have the setting {setting}")
 }
 
-/// Returns the name of a mode.
-pub(crate) fn mode_word(mode: Mode) -> &'static str {
+/// Returns the name of a namespace's replication mode: `strong` or `available`.
+pub(crate) fn mode_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Strong => "strong",
         Mode::Available => "available",
     }
 }
 
-fn mode_of_word(word: &str) -> Option<Mode> {
-    [Mode::Strong, Mode::Available].into_iter().find(|mode| word.eq_ignore_ascii_case(mode_word(*mode)))
+fn parse_mode(word: &str) -> Option<Mode> {
+    [Mode::Strong, Mode::Available].into_iter().find(|mode| word.eq_ignore_ascii_case(mode_name(*mode)))
 }
 
-fn conflicts_of_word(word: &str) -> Option<Conflicts> {
+fn parse_conflicts(word: &str) -> Option<Conflicts> {
     match word.to_ascii_lowercase().as_str() {
         "newest" => Some(Conflicts::Newest),
         "keep" => Some(Conflicts::Keep),
@@ -306,7 +351,7 @@ fn duration_ms(text: &str) -> Option<u64> {
 const SIZES: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 /// The smallest allowed `max-size`. Each shard uses some memory even when it is empty.
-const BYTES_MAX_LEAST: u64 = 1 << 20;
+const MAX_SIZE_MIN_BYTES: u64 = 1 << 20;
 
 /// Formats a size in the largest unit that divides it evenly.
 pub fn size_text(bytes: u64) -> String {
@@ -320,7 +365,7 @@ fn size_bytes(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at_checked(digits)?;
     let is_unit = |(name, _): &(&str, u64)| unit.trim_start().eq_ignore_ascii_case(name);
     let unit = if unit.is_empty() { 1 } else { SIZES.into_iter().find(is_unit)?.1 };
-    number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes >= BYTES_MAX_LEAST)
+    number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes >= MAX_SIZE_MIN_BYTES)
 }
 
 /// Checks that `name` is a valid namespace name.
@@ -334,7 +379,7 @@ pub fn check_name(name: &str) -> Result<()> {
         return Ok(());
     }
     Err(Error::Invalid(format!(
-        "{name:?} can't be a namespace's name: 1 to 64 letters, digits, `.`, `-`, `_`, beginning with a letter, digit or `_`, and not a number"
+        "{name:?} is not a valid namespace name: use 1 to 64 letters, digits, `.`, `-`, `_`, beginning with a letter, digit or `_`, and not a number"
     )))
 }
 
@@ -350,11 +395,11 @@ mod tests {
     }
 
     fn made(text: &str) -> Result<NamespaceSettings> {
-        NamespaceSettings::made_of(&changes(text)?)
+        NamespaceSettings::from_changes(&changes(text)?)
     }
 
     #[test]
-    fn what_is_printed_is_parsed() {
+    fn settings_round_trip_through_text() {
         for text in [
             "mode=strong",
             "mode=available grace=90s conflicts=keep replication=3",
@@ -368,7 +413,7 @@ mod tests {
             let pairs = settings.pairs();
             let again: Vec<_> =
                 pairs.iter().map(|(word, value)| NamespaceChange::parse(word, value).unwrap()).collect();
-            assert_eq!(NamespaceSettings::made_of(&again).unwrap(), settings, "{text}");
+            assert_eq!(NamespaceSettings::from_changes(&again).unwrap(), settings, "{text}");
             assert_eq!(settings.with(&again).unwrap(), settings, "{text}");
         }
         assert_eq!(duration_text(10 * DAY_MS), "10d");
@@ -378,35 +423,41 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn invalid_settings_are_rejected() {
         for (text, error) in [
-            ("shards=0", "shards is 1 to 1024"),
-            ("shards=1025", "shards is 1 to 1024"),
-            ("shards=many", "shards is a number of shards, not \"many\""),
-            ("replication=0", "replication is 1 to 7, or default"),
-            ("history=5", "history is a time as 0, 90s, 15m, 36h or 10d, not \"5\""),
+            ("shards=0", "shards must be 1 to 1024"),
+            ("shards=1025", "shards must be 1 to 1024"),
+            ("shards=many", "shards must be a number, not \"many\""),
+            ("replication=0", "replication must be 1 to 7, or default"),
+            ("history=5", "history must be a duration such as 0, 90s, 15m, 36h or 10d, not \"5\""),
             (
                 "history=99999999999999999d",
-                "history is a time as 0, 90s, 15m, 36h or 10d, not \"99999999999999999d\"",
+                "history must be a duration such as 0, 90s, 15m, 36h or 10d, not \"99999999999999999d\"",
             ),
             ("grace=1d", "only available namespaces have the setting grace"),
             ("mode=available events=KEA", "only strong namespaces have the setting events"),
             ("mode=available read=stale", "only strong namespaces have the setting read"),
-            ("max-size=5", "max-size is a size as 500MiB or 50GiB, at least 1MiB, or off, not \"5\""),
-            ("max-size=50GB", "max-size is a size as 500MiB or 50GiB, at least 1MiB, or off, not \"50GB\""),
-            ("mode=weak", "mode is strong or available, not \"weak\""),
+            (
+                "max-size=5",
+                "max-size must be a size such as 500MiB or 50GiB, at least 1MiB, or off, not \"5\"",
+            ),
+            (
+                "max-size=50GB",
+                "max-size must be a size such as 500MiB or 50GiB, at least 1MiB, or off, not \"50GB\"",
+            ),
+            ("mode=weak", "mode must be strong or available, not \"weak\""),
         ] {
             assert_eq!(made(text).unwrap_err().to_string(), error, "{text}");
         }
         assert!(made("colour=red").unwrap_err().to_string().contains("has no setting \"colour\""));
         let strong = made("mode=strong").unwrap();
         let error = strong.with(&changes("shards=4").unwrap()).unwrap_err();
-        assert_eq!(error.to_string(), "shards is chosen when a namespace is made, and stays");
+        assert_eq!(error.to_string(), "shards cannot be changed after creation");
         assert!(strong.with(&changes("mode=available").unwrap()).is_err());
     }
 
     #[test]
-    fn names() {
+    fn namespace_names_are_validated() {
         for name in ["a", "users", "_x", "2024-logs", "a.b-c_d", &"x".repeat(64)] {
             check_name(name).unwrap();
         }

@@ -56,7 +56,7 @@ mod tests {
     use kvorum_engine::{Attributes, TreeSettings};
 
     #[test]
-    fn no_batch_has_the_writes_of_another() {
+    fn a_reused_batch_starts_empty() {
         let (_store, tree) = store_on(&SimFs::new(1), TreeSettings::with_history());
         for bytes in [1, KEPT_BYTES_MAX + 1, 1] {
             let mut batch = SpareBatch::take();

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 const AGREED_FOR_MS: u64 = 3_600_000;
 
 /// A slewed clock runs fast or slow by at most one part in this number.
-const SLEW_PART: u64 = 1000;
+const SLEW_DIVISOR: u64 = 1000;
 
 /// Data is dropped only this long after it expired, because correct clocks may differ and be slewed.
 const MARGIN_MS: u64 = 60_000;
@@ -32,10 +32,10 @@ impl Reading {
 
     /// Returns whether the wall clock advanced as much as the boot clock between `self` and `now`, allowing
     /// for `skew_ms` and slewing.
-    fn goes_on(self, now: Reading, skew_ms: u64) -> bool {
+    fn advances_steadily(self, now: Reading, skew_ms: u64) -> bool {
         let took = now.boot_ms.saturating_sub(self.boot_ms);
         let expected = self.unix_ms.saturating_add(took);
-        now.unix_ms.abs_diff(expected) <= skew_ms.saturating_add(took / SLEW_PART)
+        now.unix_ms.abs_diff(expected) <= skew_ms.saturating_add(took / SLEW_DIVISOR)
     }
 }
 
@@ -43,15 +43,16 @@ impl Reading {
 /// steady. By then they would have noticed if all clocks had been stepped.
 const HEARD_WITHIN_MS: u64 = 10_000;
 
-/// The tracked state of the two clocks. It is also persisted, for a restart within the same boot of the
-/// machine.
+/// The tracked history of the boot clock and the wall clock. It is also persisted, for a restart of the
+/// process within the same boot of the machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Known {
+struct ClockHistory {
     /// The boot id of the machine, which identifies the origin of the boot clock.
     run: Option<String>,
-    /// The reading that later readings are compared with.
+    /// The reading of the boot clock and the wall clock with which later readings are compared, to detect a
+    /// step of the wall clock.
     base: Reading,
-    /// The boot clock time since which the two clocks have agreed.
+    /// The boot clock time since which the wall clock has advanced in step with the boot clock.
     since_ms: u64,
     /// Whether the store was new at `since_ms`. If so, all data was written under the current setting of the
     /// wall clock, which therefore decides expiry correctly.
@@ -60,14 +61,14 @@ struct Known {
 
 /// Tracks whether the wall clock is steady.
 #[derive(Debug)]
-pub(crate) struct Steady {
+pub(crate) struct SteadyClockTracker {
     run: Option<String>,
-    known: Option<Known>,
+    known: Option<ClockHistory>,
     /// Whether the store was empty at startup.
     is_new: bool,
     /// Whether a step of the wall clock has been detected since startup.
     was_set: bool,
-    /// Whether `known` has changed since it was last persisted.
+    /// Whether the clock history in `known` has changed since it was last persisted.
     is_news: bool,
     is_steady: bool,
     /// Whether a majority of nodes have steady clocks that agree. `None` if the node has never compared its
@@ -76,13 +77,13 @@ pub(crate) struct Steady {
     passed_ms: u64,
 }
 
-impl Steady {
+impl SteadyClockTracker {
     /// Creates the tracker. `run` is the machine's boot id, `kept` is the state persisted before the last
     /// restart, and `is_new` is true if the store has never been written to.
-    pub(crate) fn new(run: Option<String>, kept: Option<&[u8]>, is_new: bool) -> Steady {
+    pub(crate) fn new(run: Option<String>, kept: Option<&[u8]>, is_new: bool) -> SteadyClockTracker {
         // Ignore state that cannot be parsed, such as that of a later release.
-        let known = kept.and_then(|kept| serde_json::from_slice::<Known>(kept).ok());
-        Steady {
+        let known = kept.and_then(|kept| serde_json::from_slice::<ClockHistory>(kept).ok());
+        SteadyClockTracker {
             known: known.filter(|known| run.is_some() && known.run == run),
             run,
             is_new,
@@ -94,14 +95,16 @@ impl Steady {
         }
     }
 
-    /// Returns the state to persist for the next start, if it has changed since the last call.
+    /// Returns the clock history to persist for the next run of the process, if it has changed since the last
+    /// call.
     pub(crate) fn take_changed(&mut self) -> Option<Vec<u8>> {
         let is_news = std::mem::take(&mut self.is_news) && self.run.is_some();
         let known = self.known.as_ref().filter(|_| is_news)?;
         serde_json::to_vec(known).ok()
     }
 
-    /// Returns whether the node's own clock is steady.
+    /// Returns whether the node's own wall clock is steady: it has not been stepped for an hour, or since the
+    /// store was created.
     pub(crate) fn is_steady(&self) -> bool {
         self.is_steady
     }
@@ -127,21 +130,21 @@ impl Steady {
         self.passed_ms
     }
 
-    /// Updates the tracked state. Returns the time since which the clocks have agreed, and whether they have
-    /// agreed since the store was created.
+    /// Updates the clock history. Returns the boot clock time since which the wall clock has advanced in step
+    /// with the boot clock, and whether it has done so since the store was created.
     fn follow(&mut self, now: Reading, skew_ms: u64) -> (u64, bool) {
         let known = self.known.take();
-        self.was_set |= known.as_ref().is_some_and(|known| !known.base.goes_on(now, skew_ms));
+        self.was_set |= known.as_ref().is_some_and(|known| !known.base.advances_steadily(now, skew_ms));
         let known = match known {
-            Some(known) if known.base.goes_on(now, skew_ms) => {
+            Some(known) if known.base.advances_steadily(now, skew_ms) => {
                 let is_old = now.boot_ms - known.base.boot_ms >= AGREED_FOR_MS;
                 self.is_news |= is_old;
-                Known { base: if is_old { now } else { known.base }, ..known }
+                ClockHistory { base: if is_old { now } else { known.base }, ..known }
             }
             before => {
                 self.is_news = true;
                 let is_all = self.is_new && before.is_none();
-                Known { run: self.run.clone(), base: now, since_ms: now.boot_ms, is_all }
+                ClockHistory { run: self.run.clone(), base: now, since_ms: now.boot_ms, is_all }
             }
         };
         let found = (known.since_ms, known.is_all);
@@ -160,13 +163,13 @@ mod tests {
     const BEGUN: u64 = 1_780_000_000_000;
 
     /// Creates a tracker, for a new store if `is_new`.
-    fn started(is_new: bool) -> Steady {
-        Steady::new(Some("this run".into()), None, is_new)
+    fn started(is_new: bool) -> SteadyClockTracker {
+        SteadyClockTracker::new(Some("this run".into()), None, is_new)
     }
 
     /// Takes a reading every second for just over an hour, with the wall clock `ahead_ms` ahead of the
     /// correct time.
-    fn run(steady: &mut Steady, from_ms: u64, ahead_ms: u64) -> (u64, u64) {
+    fn run(steady: &mut SteadyClockTracker, from_ms: u64, ahead_ms: u64) -> (u64, u64) {
         let mut answers = (u64::MAX, 0);
         for second in 0..=3700 {
             let boot_ms = from_ms + second * 1000;
@@ -177,13 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_is_not_believed_for_an_hour() {
+    fn a_stepped_clock_is_not_trusted_for_an_hour() {
         let mut steady = started(false);
         let (first, last) = run(&mut steady, 0, 0);
         assert_eq!((first, last), (0, BEGUN + 3_700_000 - MARGIN_MS));
         let (least, _) = run(&mut steady, 4 * HOUR, 0);
         assert!(least > last, "a long pause is none of the clock's");
-        // The clock is ahead for half an hour, as after an operator's typo.
+        // Set the wall clock 30 days ahead for half an hour, as an operator's typo would. The time that is
+        // known to have passed must not advance meanwhile.
         let before = steady.passed_ms;
         for second in 0..1800 {
             let boot_ms = 6 * HOUR + second * 1000;
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_wrong_for_long_is_given_up_at_once() {
+    fn the_time_of_a_long_wrong_clock_is_discarded_once_it_is_corrected() {
         let mut steady = started(false);
         assert!(run(&mut steady, 0, 30 * DAY).1 > BEGUN + 30 * DAY);
         let now = Reading { boot_ms: 2 * HOUR, unix_ms: BEGUN + 2 * HOUR };
@@ -203,7 +207,7 @@ mod tests {
 
     /// Regression test: short-lived keys filled the disk of a new node during its first hour.
     #[test]
-    fn a_clock_by_which_all_was_written_is_believed_at_once() {
+    fn the_clock_of_a_new_store_is_trusted_immediately() {
         let mut steady = started(true);
         let now = Reading { boot_ms: 2 * HOUR, unix_ms: BEGUN };
         assert_eq!(steady.look(now, 500), BEGUN - MARGIN_MS);
@@ -214,23 +218,27 @@ mod tests {
 
     /// Regression test: nodes that were restarted every hour never reclaimed the space of expired keys.
     #[test]
-    fn a_restart_does_not_begin_the_hour_anew_but_a_reboot_does() {
+    fn the_hour_of_distrust_restarts_after_a_reboot_but_not_after_a_restart() {
         let mut steady = started(false);
         run(&mut steady, 0, 0);
         let kept = steady.take_changed().unwrap();
         assert_eq!(steady.take_changed(), None);
         let later = Reading { boot_ms: 9 * HOUR, unix_ms: BEGUN + 9 * HOUR };
-        let again = |run: &str| Steady::new(Some(run.into()), Some(&kept), false);
+        let again = |run: &str| SteadyClockTracker::new(Some(run.into()), Some(&kept), false);
         assert_eq!(again("this run").look(later, 500), later.unix_ms - MARGIN_MS);
         assert_eq!(again("another run").look(later, 500), 0);
         let set = Reading { unix_ms: later.unix_ms + DAY, ..later };
         assert_eq!(again("this run").look(set, 500), 0, "it was set meanwhile");
-        assert_eq!(Steady::new(None, Some(&kept), false).look(later, 500), 0, "the run is unknown");
-        assert_eq!(Steady::new(Some("this run".into()), Some(b"?"), false).look(later, 500), 0);
+        assert_eq!(
+            SteadyClockTracker::new(None, Some(&kept), false).look(later, 500),
+            0,
+            "the run is unknown"
+        );
+        assert_eq!(SteadyClockTracker::new(Some("this run".into()), Some(b"?"), false).look(later, 500), 0);
     }
 
     #[test]
-    fn of_several_nodes_more_than_half_decide() {
+    fn a_majority_of_clocks_decides_in_a_cluster() {
         let mut steady = started(false);
         let (_, passed) = run(&mut steady, 0, 0);
         let later = Reading { boot_ms: 2 * HOUR, unix_ms: BEGUN + 2 * HOUR };
@@ -247,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_slewed_was_not_set() {
+    fn slewing_does_not_count_as_a_clock_step() {
         let mut steady = started(false);
         let mut passed = 0;
         for second in 0..10_000 {

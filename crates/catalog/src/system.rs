@@ -10,6 +10,7 @@ use crate::op_id::EPOCH_MAX;
 use crate::settings::NamespaceSettings;
 use crate::shard_id::ShardId;
 use crate::users::Users;
+use crate::version;
 use bytes::Bytes;
 use kvorum_engine::{Attributes, Batch, Direction, Durability, Store, Tree, TreeSettings, View};
 use parking_lot::Mutex;
@@ -23,32 +24,42 @@ const NAMESPACE: &[u8] = b"namespace/";
 /// The prefix for the replica states of strong shards, `shard/{namespace}/{index}`. A state is read when its
 /// replica is opened.
 const SHARD: &[u8] = b"shard/";
-/// Set once the store's shards are replicated.
+/// The key of a marker that is written once the store's shards are replicated.
 const REPLICATED: &[u8] = b"grouped";
 /// The prefix for the persistent state of the replicas of available namespaces.
 const AVAILABLE: &[u8] = b"available/";
-/// The tracked state of the machine's clocks. The key has a prefix that earlier releases skip, so that they
-/// can still open the store.
+/// The key of the tracked state of the machine's clocks. It has a prefix that earlier releases skip, so that
+/// they can still open the store.
 const CLOCK: &[u8] = b"available/.clock";
-/// The function libraries. The key has the same prefix as `CLOCK`, for the same reason.
+/// The system tree's key for the Lua function libraries. Earlier releases skip keys with its prefix, so they
+/// can still open the store.
 const FUNCTIONS: &[u8] = b"available/.functions";
 
-/// The ACL users. Releases without user support refuse to open a store with this key; otherwise they would
-/// give every client all permissions.
+/// The key of the ACL users. Releases without user support refuse to open a store with this key; otherwise
+/// they would give every client all permissions.
 const USERS: &[u8] = b"users";
 
-/// Present once a numbered database has been recreated. Releases that do not support this refuse to open the
-/// store; otherwise they would mistake the database for another one.
+/// The key of a marker that is written once a numbered database has been recreated under a new id. Releases
+/// that do not support recreated databases refuse to open a store with this key; otherwise they would mistake
+/// the database for another one.
 const DATABASES: &[u8] = b"databases";
 
-/// The system tree.
+/// The key of the cluster version, which is written only once it is above [`version::OLDEST`]. Releases that
+/// know no versions refuse to open a store with this key.
+const VERSION: &[u8] = b"version";
+
+/// The key of the newest cluster version of the build that created the store. Its prefix makes earlier
+/// releases skip it, because the store may join a cluster that has not been upgraded.
+const CREATED_AT: &[u8] = b"available/.created-at";
+
+/// The `sys` tree, which holds the store's own metadata.
 pub struct System {
     tree: Tree,
     state: Mutex<State>,
 }
 
 struct State {
-    /// The version of the last entry.
+    /// The version of the last entry written to the system tree.
     version: u64,
     epoch: u64,
     /// The highest namespace id ever assigned.
@@ -60,12 +71,12 @@ struct State {
 pub struct Found {
     /// The id assigned to the store when it was created.
     pub store_id: Option<[u8; 16]>,
-    /// The epoch of the last start.
+    /// The epoch that the previous run of the node's process recorded last.
     pub epoch: u64,
     /// The last time at which a client learned that something had expired, in Unix milliseconds. The clock
     /// that produced it may have been wrong.
     pub time_ms: u64,
-    /// The clock state persisted before the last restart.
+    /// The encoded history of the wall clock's steps, as persisted before the last restart.
     pub clock: Option<Bytes>,
     /// An upper bound on all hybrid timestamps, in milliseconds since 2020.
     pub stamp_bound: u64,
@@ -75,6 +86,10 @@ pub struct Found {
     pub functions: Libraries,
     /// The users.
     pub users: Users,
+    /// The recorded cluster version, or 0 if there is none.
+    pub version: u16,
+    /// The newest cluster version of the build that created the store, or 0 if that build had no versions.
+    pub created_at: u16,
 }
 
 impl System {
@@ -96,9 +111,9 @@ impl System {
         Ok((System { tree, state }, found))
     }
 
-    /// Durably begins a new epoch, above the op ids of all earlier starts. Must be called before anything
-    /// else is written. Also adds the built-in namespaces; `database_shards` is the shard count for the
-    /// numbered databases of a new store.
+    /// Durably begins a new epoch, whose op ids are above those of all earlier runs of the node's process.
+    /// Must be called before anything else is written. Also adds the built-in namespaces; `database_shards`
+    /// is the shard count for the numbered databases of a new store.
     pub fn begin(
         &self,
         store: &Store,
@@ -110,12 +125,14 @@ impl System {
         let mut batch = Batch::new();
         if found.store_id.is_none() {
             self.put(&mut batch, STORE_ID, &id);
+            self.put(&mut batch, CREATED_AT, &version::NEWEST.to_le_bytes());
+            found.created_at = version::NEWEST;
             if let Some(shards) = database_shards {
                 found.namespaces = new_databases(shards);
                 found.namespaces.iter().for_each(|(id, row)| self.put_namespace(&mut batch, *id, row));
             }
         }
-        let anew: Vec<u16> = databases_anew(&found.namespaces).collect();
+        let anew: Vec<u16> = recreated_databases(&found.namespaces).collect();
         for namespace in namespace::built_in() {
             if namespace.number().is_some_and(|number| anew.contains(&number)) {
                 if found.namespaces.get(&namespace.id()) != Some(&Row::Dropped) {
@@ -184,7 +201,7 @@ impl System {
     /// never share an op id. If the epoch was lost to corruption, half of all epochs are skipped. The
     /// original's cluster state is removed: the new store has made no promises and follows no leader.
     /// `promised_epoch` extracts the promised epoch from a replica's encoded state.
-    pub fn become_new(
+    pub fn make_independent(
         &self,
         store: &Store,
         id: [u8; 16],
@@ -195,9 +212,10 @@ impl System {
         let promised = self.forget_cluster(&mut batch, promised_epoch)?;
         {
             let mut state = self.state.lock();
-            // `next_epoch` adds the final 1, and fails if the epochs are exhausted.
+            // Advance the epoch by one less than `RESTORE_EPOCH_GAP`: `next_epoch` adds the final 1, and
+            // fails if the epochs are exhausted.
             let known = if state.epoch == 0 { EPOCH_MAX / 2 } else { state.epoch.max(promised) };
-            state.epoch = (known + EPOCHS_APART - 1).min(EPOCH_MAX);
+            state.epoch = (known + RESTORE_EPOCH_GAP - 1).min(EPOCH_MAX);
         }
         let epoch = self.next_epoch(&mut batch)?;
         store.write_reserved(batch, Durability::Synced)?.wait().map_err(Error::from)?;
@@ -230,7 +248,7 @@ impl System {
         Ok(promised)
     }
 
-    /// Adds the node's time to a batch.
+    /// Adds the node's current time for key expiry, in Unix milliseconds, to a batch.
     pub fn put_time(&self, batch: &mut Batch, time_ms: u64) {
         self.put(batch, TIME, &time_ms.to_le_bytes());
     }
@@ -245,6 +263,13 @@ impl System {
         self.put(batch, FUNCTIONS, &functions.encode());
     }
 
+    /// Adds the cluster version to a batch. Once that is durable, releases below `version` refuse the store.
+    pub fn put_version(&self, batch: &mut Batch, version: u16) {
+        if version > version::OLDEST {
+            self.put(batch, VERSION, &version.to_le_bytes());
+        }
+    }
+
     /// Adds the users to a batch.
     pub fn put_users(&self, batch: &mut Batch, users: &Users) {
         self.put(batch, USERS, &users.encode());
@@ -254,7 +279,7 @@ impl System {
     pub fn next_namespace(&self) -> Result<u16> {
         let next = self.state.lock().namespace.checked_add(1);
         next.ok_or_else(|| {
-            Error::Invalid("all ids of namespaces were given: export the data to a new store".into())
+            Error::Invalid("all namespace ids are used up: export the data to a new store".into())
         })
     }
 
@@ -262,7 +287,7 @@ impl System {
     pub fn put_namespace(&self, batch: &mut Batch, id: u16, row: &Row) {
         let key = [NAMESPACE, id.to_string().as_bytes()].concat();
         self.put(batch, &key, &row.encode());
-        if is_database_anew(id, row).is_some() {
+        if recreated_database_number(id, row).is_some() {
             self.put(batch, DATABASES, &[]);
         }
         let mut state = self.state.lock();
@@ -278,6 +303,29 @@ impl System {
     /// Adds the state of the local replica of a shard to a batch. The caller must hold the shard's latch.
     pub fn put_shard(&self, batch: &mut Batch, shard: ShardId, state: &[u8]) {
         self.put(batch, &shard_key(shard), state);
+    }
+
+    /// Returns the states of all local replicas in a namespace, each with the first shard of its group.
+    pub fn shards(&self, namespace: u16) -> Result<Vec<(ShardId, Bytes)>> {
+        let prefix = [SHARD, format!("{namespace}/").as_bytes()].concat();
+        let mut states = Vec::new();
+        for entry in self.tree.range(&prefix[..].., &View::newest(), Direction::Forward)? {
+            let (key, entry) = entry?;
+            let Some(index) = key.strip_prefix(&prefix[..]) else { break };
+            let index = std::str::from_utf8(index).ok().and_then(|index| index.parse().ok());
+            if let Some(index) = index.filter(|_| entry.is_value()) {
+                states.push((ShardId { namespace, index }, entry.value));
+            }
+        }
+        states.sort_unstable();
+        Ok(states)
+    }
+
+    /// Adds the removal of a local replica's state to a batch.
+    pub fn delete_shard(&self, batch: &mut Batch, shard: ShardId) {
+        let mut state = self.state.lock();
+        state.version += 1;
+        batch.delete(&self.tree, &shard_key(shard), state.version, Attributes::default());
     }
 
     /// Returns whether the store's shards are replicated, or any of them ever was. Such a store can no longer
@@ -299,18 +347,19 @@ impl System {
         Ok(false)
     }
 
-    /// Adds the marker to a batch that the store's shards are replicated from now on.
+    /// Adds a marker to `batch` which records that the store's shards are replicated from now on.
     pub fn put_replicated(&self, batch: &mut Batch) {
         self.put(batch, REPLICATED, &[]);
     }
 
-    /// Returns a state row of the replicas of available namespaces, as written by [`System::put_available`].
+    /// Returns the named metadata row of available (leaderless) replication, as written by
+    /// [`System::put_available`].
     pub fn available(&self, row: &str) -> Result<Option<Bytes>> {
         let found = self.tree.get(&[AVAILABLE, row.as_bytes()].concat(), &View::newest())?;
         Ok(found.filter(kvorum_engine::Found::is_value).map(|found| found.value))
     }
 
-    /// Adds a state row of the replicas of available namespaces to a batch.
+    /// Adds a named metadata row of available (leaderless) replication to a batch.
     pub fn put_available(&self, batch: &mut Batch, row: &str, value: &[u8]) {
         self.put(batch, &[AVAILABLE, row.as_bytes()].concat(), value);
     }
@@ -322,7 +371,8 @@ impl System {
 
     /// Allows compaction to drop old versions of the metadata, which are never read.
     pub fn forget_history(&self) -> Result<()> {
-        // Keep a margin, because a few writers may have taken a version without having written it yet.
+        // Keep the GC watermark well below the version counter, because a few threads may have allocated a
+        // version for a metadata write that they have not submitted yet.
         let version = self.state.lock().version;
         Ok(self.tree.set_floor(version.saturating_sub(WRITERS_MAX))?)
     }
@@ -339,7 +389,7 @@ impl System {
 }
 
 /// Returns the database number if the row describes a recreated database.
-fn is_database_anew(id: u16, row: &Row) -> Option<u16> {
+fn recreated_database_number(id: u16, row: &Row) -> Option<u16> {
     match row {
         Row::Kept { name, .. } if id >= namespace::BUILT_IN => namespace::database_number(name),
         _ => None,
@@ -347,8 +397,8 @@ fn is_database_anew(id: u16, row: &Row) -> Option<u16> {
 }
 
 /// Returns the numbers of all recreated databases.
-fn databases_anew(rows: &BTreeMap<u16, Row>) -> impl Iterator<Item = u16> {
-    rows.iter().filter_map(|(id, row)| is_database_anew(*id, row))
+fn recreated_databases(rows: &BTreeMap<u16, Row>) -> impl Iterator<Item = u16> {
+    rows.iter().filter_map(|(id, row)| recreated_database_number(*id, row))
 }
 
 /// Returns the rows for a new store whose numbered databases have `shards` shards. Older releases assume that
@@ -370,9 +420,10 @@ fn shard_key(shard: ShardId) -> Vec<u8> {
 
 /// The epoch gap between a store and one restored from its backup. It exceeds the number of restarts between
 /// a backup and a restore, yet allows thousands of restores.
-const EPOCHS_APART: u64 = 1024;
+const RESTORE_EPOCH_GAP: u64 = 1024;
 
-/// An upper bound on the number of threads that have taken a version but not yet written it.
+/// An upper bound on the number of threads that have allocated a version for a write to the system tree, but
+/// have not submitted that write yet.
 const WRITERS_MAX: u64 = 65_536;
 
 impl Found {
@@ -382,15 +433,26 @@ impl Found {
             EPOCH => self.epoch = u64::from_le_bytes(fixed(key, value)?),
             TIME => self.time_ms = u64::from_le_bytes(fixed(key, value)?),
             STAMP_BOUND => self.stamp_bound = u64::from_le_bytes(fixed(key, value)?),
+            CREATED_AT => self.created_at = u16::from_le_bytes(fixed(key, value)?),
+            VERSION => {
+                self.version = u16::from_le_bytes(fixed(key, value)?);
+                if self.version > version::NEWEST {
+                    return Err(Error::Storage(format!(
+                        "the store is at cluster version {}, and this release knows versions up to {}: use a newer release",
+                        self.version,
+                        version::NEWEST
+                    )));
+                }
+            }
             CLOCK => self.clock = Some(Bytes::copy_from_slice(value)),
             FUNCTIONS => {
                 self.functions = Libraries::decode(value).map_err(|wrong| {
-                    Error::Storage(format!("the libraries of functions in the tree {SYSTEM_TREE}: {wrong}"))
+                    Error::Storage(format!("invalid function libraries in the tree {SYSTEM_TREE}: {wrong}"))
                 })?;
             }
             USERS => {
                 self.users = Users::decode(value).map_err(|wrong| {
-                    Error::Storage(format!("the users in the tree {SYSTEM_TREE}: {wrong}"))
+                    Error::Storage(format!("invalid users in the tree {SYSTEM_TREE}: {wrong}"))
                 })?;
             }
             REPLICATED | DATABASES => {}
@@ -402,7 +464,7 @@ impl Found {
             _ => {
                 let key = key.escape_ascii();
                 return Err(Error::Storage(format!(
-                    "the tree {SYSTEM_TREE} holds `{key}`, which this program does not know: use a newer one"
+                    "the tree {SYSTEM_TREE} contains the unknown key `{key}`: use a newer release"
                 )));
             }
         }

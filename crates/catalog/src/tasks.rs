@@ -31,7 +31,7 @@ pub async fn join<T>(all: Vec<Boxed<'_, T>>) -> Vec<T> {
 /// Runs `work`, which may wait for the disk, on the blocking thread pool.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Error::Storage(format!("a read of the store ended early: {error}")))?
+    done.map_err(|error| Error::Storage(format!("a background read of the store was aborted: {error}")))?
 }
 
 #[cfg(test)]
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_come_in_order_whichever_future_ends_first() {
+    fn join_returns_results_in_input_order() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let (first, waits) = tokio::sync::oneshot::channel();
         let all: Vec<Boxed<'_, u8>> = vec![

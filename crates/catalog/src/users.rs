@@ -38,7 +38,7 @@ impl TryFrom<String> for Text {
 
     fn try_from(text: String) -> Result<Text, &'static str> {
         let bytes: Result<Vec<u8>, _> = text.chars().map(|letter| u8::try_from(u32::from(letter))).collect();
-        bytes.map(|bytes| Text(bytes.into())).map_err(|_| "a character that stands for no byte")
+        bytes.map(|bytes| Text(bytes.into())).map_err(|_| "a character above U+00FF does not encode a byte")
     }
 }
 
@@ -55,13 +55,13 @@ pub struct Users {
 /// An atomic change to the users.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsersChange {
-    /// The version that the change is based on. The change is ignored at any other version, so that two
-    /// administrators cannot overwrite each other's changes.
+    /// The version of the set of ACL users that the change is based on. The change is ignored at any other
+    /// version, so that two administrators cannot overwrite each other's changes.
     pub seen: u64,
     /// The new rules of each changed user. `None` deletes the user.
     pub rows: BTreeMap<Text, Option<Text>>,
-    /// The resulting version, if it is not `seen + 1`. Users that a store brings into its cluster keep their
-    /// version.
+    /// The version of the set of users after this change; `None` means the previous version plus one. Set
+    /// when a standalone store founds a cluster, so that its users keep their version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
@@ -98,13 +98,13 @@ impl Users {
         }
         let bytes = |(name, rules): (&Text, &Text)| name.0.len() + rules.0.len();
         if rows.len() > USERS_MAX {
-            return Err(format!("there are at most {USERS_MAX} users"));
+            return Err(format!("there can be at most {USERS_MAX} users"));
         }
         if rows.iter().any(|row| bytes(row) > USER_BYTES_MAX) {
-            return Err(format!("the rules of a user have at most {USER_BYTES_MAX} bytes"));
+            return Err(format!("a user's rules are limited to {USER_BYTES_MAX} bytes"));
         }
         if rows.iter().map(bytes).sum::<usize>() > USERS_BYTES_MAX {
-            return Err(format!("the rules of all users have at most {USERS_BYTES_MAX} bytes together"));
+            return Err(format!("the rules of all users are limited to {USERS_BYTES_MAX} bytes in total"));
         }
         self.rows = rows;
         self.version = change.next.unwrap_or(self.version + 1);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_made_for_another_version_does_nothing() {
+    fn a_change_based_on_another_version_is_ignored() {
         let mut users = Users::default();
         assert_eq!(users.apply(&change(0, &[("a", Some("on")), ("b", Some("off"))])), Ok(true));
         let before = users.clone();
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn users_have_limits() {
+    fn the_number_and_size_of_users_are_limited() {
         let mut users = Users::default();
         let long = "x".repeat(USER_BYTES_MAX);
         assert!(users.apply(&change(0, &[("a", Some(&long))])).unwrap_err().contains("16384"));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_come_back() {
+    fn users_with_arbitrary_bytes_round_trip() {
         let mut users = Users::default();
         let all = Text((0..=255).collect::<Vec<u8>>().into());
         let rows = [(all.clone(), Some(all))].into();

@@ -1,11 +1,12 @@
 //! The startup check that a store is not in use elsewhere. Until the other nodes have had the chance to
-//! report that it is, a node does not vote, append to the log or serve shards.
+//! report that it is, a node does not vote, append to the log or serve groups.
 //!
 //! ```text
-//! another folder with this store was registered since ───────────────────────► refused, for good
-//! another process with this store is heard, or answers itself ───────────────► refused; a copied folder for good
-//! the folder is where it was ────────────────────────────────────────────────► enters, also without any answer
-//! the folder is a copy ── most of those who vote have not heard the first one for a while ─► enters
+//! another directory with this store has registered since ──► refused permanently
+//! another process with this store is running ──────────────► refused; permanently if this is a copy
+//! the directory was not copied or moved ───────────────────► starts, even if no node replies
+//! the directory is a copy ─────────────────────────────────► starts once most voters confirm that the
+//!                                                            original has been silent for long enough
 //! ```
 //!
 //! A restart therefore costs one round of questions, and a cluster that starts as a whole waits for no node.
@@ -16,7 +17,7 @@ use crate::decommission::name_of;
 use crate::detector::HEARTBEAT_EVERY_MICROS;
 use crate::lives::Lives;
 use crate::map::Map;
-use crate::message::{Question, Usage, decode, encode};
+use crate::message::{Question, StoreUsage, decode, encode};
 use crate::network::Links;
 use kvorum_engine::Clock;
 use kvorum_sync::StoreId;
@@ -25,26 +26,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The timeout for one reply. A node that is down delays startup by this much.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The pause between two rounds of questions. It is longer for a copied directory, which may wait for
-/// minutes.
+/// The pause between two rounds of asking the other nodes whether the store is in use. It is longer for a
+/// copied directory, which may wait for minutes.
 const PAUSE: Duration = Duration::from_millis(100);
 const COPY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A node whose last heartbeat is younger than this may still be running.
 const FRESH_MICROS: u64 = 3 * HEARTBEAT_EVERY_MICROS;
 
-/// A node that is still heard this long after the first question is running: heartbeats that were in flight
-/// have been delivered by then.
-const LIVES_AFTER_MICROS: u64 = 1_500_000;
+/// If heartbeats of this store still reach other nodes this long after the check began, another process is
+/// using the store: those of a stopped process have been delivered by then.
+const RUNNING_AFTER_MICROS: u64 = 1_500_000;
 
-/// How long the original must be silent before a copy replaces it: for a copy made after a clean shutdown,
-/// and for any other copy.
-const WHOLE_COPY_AFTER_MICROS: u64 = 10_000_000;
+/// How long the node on the original data directory must be silent before a node may start from a copy of it,
+/// if the copy was made after a clean shutdown. The next constant applies to any other copy.
+const CLEAN_COPY_AFTER_MICROS: u64 = 10_000_000;
 const COPY_AFTER_MICROS: u64 = 600_000_000;
 
-/// How long the original must be silent if an operator has declared it gone.
+/// How long the node on the original data directory must be silent before a node may start from a copy of it,
+/// if an operator has declared the original gone.
 const REPLACED_AFTER_MICROS: u64 = 2_000_000;
 
 /// The inputs of the startup check that the store is not in use elsewhere.
@@ -53,11 +55,12 @@ pub(super) struct Admission<'a> {
     /// The peer address of this node.
     pub(super) peer: &'a str,
     pub(super) lives: &'a Lives,
-    /// The last durable sequence of the store when it was opened.
+    /// The store's last durable write-ahead log sequence when it was opened.
     pub(super) synced: u64,
     /// The cluster map found in the store.
     pub(super) map: &'a Map,
-    /// Whether an operator has declared that this directory replaces the original.
+    /// Whether an operator has declared that this data directory, if it is a copy, replaces the directory
+    /// from which it was copied.
     pub(super) replaces: bool,
     /// Addresses that the node was started with.
     pub(super) given: &'a [String],
@@ -65,20 +68,24 @@ pub(super) struct Admission<'a> {
     pub(super) clock: &'a Arc<dyn Clock>,
 }
 
-/// The outcome of one round of questions.
+/// The outcome of one round of asking the other nodes whether the store is in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
     Enter,
     Wait(String),
-    /// Another process is using the store.
+    /// Another running process is using this store's id, so this node must not start.
     InUse(String),
-    /// Another directory with this store has been registered in the meantime.
+    /// Another copy of this data directory has since been registered in the cluster map, so this one is
+    /// outdated and must not be used.
     Overtaken,
-    /// The node of this name has seen the store with data that it no longer has.
+    /// The store was permanently removed from the cluster.
+    Removed,
+    /// The node with this name has seen the store with writes that the store no longer has.
     RolledBack(String),
 }
 
-/// The error of a start on a data directory that is older than what the node has acknowledged.
+/// The startup error for a data directory that lacks writes that the node has acknowledged. Holds the name of
+/// the node that noticed.
 #[derive(Debug, thiserror::Error)]
 #[error("the data directory was rolled back: {0} has seen this node with later writes")]
 pub struct RolledBack(pub(super) String);
@@ -89,7 +96,7 @@ impl Admission<'_> {
     pub(super) async fn ask(&self) -> Result<(), Verdict> {
         let addresses = self.addresses();
         if addresses.is_empty() {
-            // No other node ever belonged to this store's cluster.
+            // There is no node to ask: no other node ever belonged to this store's cluster.
             return Ok(());
         }
         let (began, mut told) = (self.now(), String::new());
@@ -123,11 +130,11 @@ impl Admission<'_> {
         all.filter(|address| address != self.peer).collect()
     }
 
-    async fn round(&self, addresses: &BTreeSet<String>) -> Vec<Usage> {
+    async fn round(&self, addresses: &BTreeSet<String>) -> Vec<StoreUsage> {
         let question =
             Question::InUse { store: self.me, cluster: self.map.cluster, lives: self.lives.all().to_vec() };
         let Ok(body) = encode(&question) else { return Vec::new() };
-        let ask = |address: &String| tokio::spawn(self.links.ask(address, body.clone(), ANSWER_WITHIN));
+        let ask = |address: &String| tokio::spawn(self.links.ask(address, body.clone(), REPLY_TIMEOUT));
         let asked: Vec<_> = addresses.iter().map(ask).collect();
         let mut answers = Vec::new();
         for answer in asked {
@@ -136,35 +143,41 @@ impl Admission<'_> {
         answers
     }
 
-    /// Evaluates the replies of one round, `waited` microseconds after the first question.
-    pub(super) fn judge(&self, answers: &[Usage], waited: u64) -> Verdict {
+    /// Decides whether this node may start, from the other nodes' `answers` on whether its store is in use
+    /// elsewhere. `waited` is the time since they were first asked, in microseconds.
+    pub(super) fn judge(&self, answers: &[StoreUsage], waited: u64) -> Verdict {
+        // Do not start a removed store. Nodes that a disaster recovery has removed could otherwise form a
+        // majority, and acknowledge writes until they learn of their removal.
+        if answers.iter().any(|answer| answer.has_left) {
+            return Verdict::Removed;
+        }
         if answers.iter().any(|answer| answer.is_overtaken && self.lives.is_recent(answer.epoch)) {
             return Verdict::Overtaken;
         }
         for answer in answers {
             let Some(other) = &answer.heard else { continue };
             let lives = other.is_connected && other.silent_micros < FRESH_MICROS;
-            if answer.by == self.me || lives && waited >= LIVES_AFTER_MICROS {
+            if answer.by == self.me || lives && waited >= RUNNING_AFTER_MICROS {
                 return Verdict::InUse(format!("`{}` at {}", other.name, other.peer));
             }
             if lives {
-                return Verdict::Wait("a node with this store was heard a moment ago".to_owned());
+                return Verdict::Wait("a node with this store sent a heartbeat a moment ago".to_owned());
             }
         }
-        let verdict = if self.lives.is_copy { self.judge_copy(answers, waited) } else { Verdict::Enter };
+        let verdict = if self.lives.is_copy { self.check_copy(answers, waited) } else { Verdict::Enter };
         match answers.iter().find(|answer| answer.synced > self.synced) {
             Some(witness) if verdict == Verdict::Enter => Verdict::RolledBack(name_of(self.map, witness.by)),
             _ => verdict,
         }
     }
 
-    /// Decides whether a copy may start. The original may be restarted while no node that could report it as
-    /// in use is reachable. So enough nodes must confirm that it is unused that it cannot be part of any
-    /// majority.
-    fn judge_copy(&self, answers: &[Usage], waited: u64) -> Verdict {
+    /// Decides whether a copied directory may start. The original could be restarted while it reaches no node
+    /// that would report the store as in use. The copy therefore needs confirmations that the original is
+    /// unused from so many nodes that the original cannot form a majority without one of them.
+    fn check_copy(&self, answers: &[StoreUsage], waited: u64) -> Verdict {
         let time_limit = match (self.replaces, self.lives.is_whole) {
             (true, _) => REPLACED_AFTER_MICROS,
-            (false, true) => WHOLE_COPY_AFTER_MICROS,
+            (false, true) => CLEAN_COPY_AFTER_MICROS,
             (false, false) => COPY_AFTER_MICROS,
         };
         let is_other = |store: &&StoreId| **store != self.me;
@@ -176,15 +189,16 @@ impl Admission<'_> {
         } else {
             ((self.map.voters.len() / 2 + 1).min(voters.len()), voters)
         };
-        let is_quiet =
-            |answer: &&Usage| answer.heard.as_ref().is_none_or(|other| other.silent_micros >= time_limit);
+        let is_quiet = |answer: &&StoreUsage| {
+            answer.heard.as_ref().is_none_or(|other| other.silent_micros >= time_limit)
+        };
         let quiet: BTreeSet<StoreId> = answers.iter().filter(is_quiet).map(|answer| answer.by).collect();
         let agree = quiet.intersection(&electors).count();
         if needed == 0 || waited >= time_limit && agree >= needed || waited >= COPY_AFTER_MICROS {
             return Verdict::Enter;
         }
         Verdict::Wait(format!(
-            "this data folder was copied or moved: the node starts when its first folder was not in use for {} s, by the word of {needed} other nodes ({agree} say so)",
+            "this data directory was copied or moved: the node starts once {needed} other nodes confirm that the original has been unused for {} s ({agree} confirm so far)",
             time_limit / 1_000_000
         ))
     }

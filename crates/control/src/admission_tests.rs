@@ -1,5 +1,5 @@
 use super::super::map::{NodeInfo, NodeRow, NodeState};
-use super::super::message::Heard;
+use super::super::message::LastSeenProcess;
 use super::super::network::{LinkError, Pending};
 use super::*;
 use bytes::Bytes;
@@ -36,18 +36,19 @@ impl Links for NoLinks {
     fn set_cluster(&self, _: super::super::ClusterId, _: u64) {}
 }
 
-fn says(by: u64, heard: Option<(u64, bool)>) -> Usage {
-    let heard = heard.map(|(silent_micros, is_connected)| Heard {
+fn says(by: u64, heard: Option<(u64, bool)>) -> StoreUsage {
+    let heard = heard.map(|(silent_micros, is_connected)| LastSeenProcess {
         name: "n1".into(),
         peer: "a:1".into(),
         silent_micros,
         is_connected,
     });
-    Usage { heard, ..Usage::unknown(StoreId(by)) }
+    StoreUsage { heard, ..StoreUsage::unknown(StoreId(by)) }
 }
 
-/// Returns the verdict for one of three voters, given these replies after `waited` microseconds.
-fn judged(lives: &Lives, answers: &[Usage], waited: u64) -> Verdict {
+/// Returns the verdict of the startup check that the store is not in use elsewhere, for a node in a cluster
+/// of three voters that has received `answers` after `waited` microseconds.
+fn judged(lives: &Lives, answers: &[StoreUsage], waited: u64) -> Verdict {
     let row = |store: u64| {
         let info = NodeInfo { peer: format!("n{store}:1"), ..NodeInfo::default() };
         (StoreId(store), NodeRow { info, slot: 0, state: NodeState::Up })
@@ -89,24 +90,24 @@ fn a_node_that_was_killed_starts_again_at_once() {
 }
 
 #[test]
-fn a_store_that_is_still_heard_is_in_use() {
+fn a_store_that_still_sends_heartbeats_is_in_use() {
     let fresh = [says(2, Some((40_000, true)))];
     for lives in [lives(false, false), lives(true, true)] {
         assert!(matches!(judged(&lives, &fresh, 0), Verdict::Wait(_)), "heartbeats may have been in flight");
-        assert!(matches!(judged(&lives, &fresh, LIVES_AFTER_MICROS), Verdict::InUse(_)));
+        assert!(matches!(judged(&lives, &fresh, RUNNING_AFTER_MICROS), Verdict::InUse(_)));
     }
     let itself = [says(1, Some((40_000, true)))];
     assert!(matches!(judged(&lives(false, false), &itself, 0), Verdict::InUse(_)), "it answers itself");
 }
 
 #[test]
-fn an_overtaken_folder_never_joins_whichever_nodes_answer() {
-    let overtaken = Usage { is_overtaken: true, ..says(2, None) };
+fn a_superseded_directory_never_joins_whichever_nodes_reply() {
+    let overtaken = StoreUsage { is_overtaken: true, ..says(2, None) };
     assert_eq!(judged(&lives(false, false), &[says(3, None), overtaken], 0), Verdict::Overtaken);
 }
 
 #[test]
-fn a_copy_waits_for_most_of_the_others_and_for_the_first_folder() {
+fn a_copy_waits_until_a_majority_confirms_that_the_original_is_silent() {
     let (both, one) = ([says(2, None), says(3, None)], [says(2, None)]);
     let whole = lives(true, true);
     assert!(matches!(judged(&whole, &both, 9 * SECOND), Verdict::Wait(_)), "the first one may start again");

@@ -2,32 +2,42 @@
 
 use crate::change::{Applied, Change, Refused};
 use crate::map::{
-    ClusterId, Map, NAME_BYTES_MAX, NODES_MAX, NamespaceRow, NodeInfo, NodeRow, NodeState, Nomination,
-    ShardId, ShardRow,
+    ClusterId, GroupRow, Map, NAME_BYTES_MAX, NODES_MAX, NamespaceRow, NodeInfo, NodeRow, NodeState,
+    Nomination, ShardId,
 };
 use crate::placement;
-use kvorum_catalog::Error;
 use kvorum_catalog::namespace::{BUILT_IN, Mode, database_number};
-use kvorum_catalog::settings::{NAMESPACES_MAX, SHARDS_IN_ALL_MAX, check_name};
+use kvorum_catalog::settings::{NAMESPACES_MAX, TOTAL_SHARDS_MAX, check_name};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, REPLICATION_MAX};
-use kvorum_sync::{Epoch, Members, Register, StoreId};
+use kvorum_catalog::version::{self, Feature};
+use kvorum_catalog::{Error, ShardRange};
+use kvorum_sync::{Epoch, Members, StoreId};
 use std::collections::BTreeMap;
 
-type Answer = Result<Applied, Refused>;
+pub(crate) type Answer = Result<Applied, Refused>;
 
-fn refuse(why: impl Into<String>) -> Answer {
+pub(crate) fn refuse(why: impl Into<String>) -> Answer {
     Err(Refused(why.into()))
 }
 
 impl Map {
     /// Applies one change atomically.
     pub fn apply(&mut self, change: &Change) -> Answer {
-        // After the first change of the founding entry, the map has a cluster id but no version yet.
+        // A cluster's first log entry holds several changes. After the first of them, the map has a cluster
+        // id but no version yet, and must accept the others.
         let is_founded = self.is_founded() || self.cluster != ClusterId::default();
         if !is_founded && !matches!(change, Change::Found { .. }) {
             return refuse("the cluster is not founded yet");
         }
+        if let Some(feature) = change.feature() {
+            feature.check(self.cluster_version())?;
+        }
         match change {
+            Change::Finalize { to, nodes } => Ok(self.finalize(*to, nodes)),
+            Change::Finalized { to } => Ok(self.raise_version(*to)),
+            Change::Seal { groups } => self.seal(groups),
+            Change::Unseal { shard } => Ok(self.unseal(*shard)),
+            Change::Regroup { groups, into } => self.regroup(groups, into),
             Change::Found { cluster, nodes, namespaces } => self.found(*cluster, nodes, namespaces),
             Change::Join { store, info, replaces } => self.join(*store, info, *replaces),
             Change::SetNode { store, from, to } => self.set_node(*store, *from, *to),
@@ -39,7 +49,7 @@ impl Map {
             }
             Change::Activate { id } => self.activate(*id),
             Change::Nominate { shard, last, above, manager, members, why } => {
-                let before = self.shards.get(shard).and_then(ShardRow::manager);
+                let before = self.groups.get(shard).and_then(GroupRow::manager);
                 let answer = self.nominate(*shard, *last, *above, *manager, members)?;
                 if answer != Applied::Outdated && before.is_some_and(|(_, before)| before != *manager) {
                     *self.leader_changes.entry((shard.namespace, *why)).or_default() += 1;
@@ -77,11 +87,17 @@ impl Map {
         }
         let mut map = Map { cluster, version: self.version, voters: self.voters.clone(), ..Map::default() };
         for (store, info) in nodes {
-            map.enter(*store, info)?;
+            map.enter(*store, &NodeInfo { founding_version: 0, ..info.clone() })?;
+        }
+        let lowest = nodes.values().map(|info| info.founding_version).min().unwrap_or(0);
+        if lowest > version::OLDEST {
+            (map.finalized, map.finalizing) = (lowest, lowest);
         }
         for (id, row) in namespaces {
             row.settings.check()?;
-            map.namespaces.insert(*id, NamespaceRow { active: false, ..row.clone() });
+            let mut row = NamespaceRow { active: false, ..row.clone() };
+            row.settings.groups.take_if(|_| !Feature::ReplicaGroups.is_in(lowest));
+            map.namespaces.insert(*id, row);
         }
         for (id, row) in namespaces {
             if row.active {
@@ -104,12 +120,19 @@ impl Map {
                 return refuse(format!("the store of `{}` was started from another folder", row.info.name));
             }
         }
+        if !self.nodes.contains_key(&store) && info.protocol_version() < self.finalizing {
+            return refuse(format!(
+                "the node `{}` runs a release from before the cluster's upgrade",
+                info.name
+            ));
+        }
         let info = &self.with_life(store, info);
         if let Some(row) = self.nodes.get_mut(&store)
             && row.info == (NodeInfo { life: row.info.life, protocol: row.info.protocol, ..info.clone() })
         {
-            // Not counted as a change: earlier releases store neither field, and all nodes must agree on the
-            // version of the map.
+            // Updating only the id of the node's process run (`life`) or its protocol version must not raise
+            // the cluster map's version: earlier releases store neither field, and all nodes must agree on
+            // that version.
             (row.info.life, row.info.protocol) = (info.life, info.protocol);
             return Ok(Applied::Outdated);
         }
@@ -133,21 +156,22 @@ impl Map {
         Ok(Applied::Done)
     }
 
-    /// Returns `info`, filling in the last registered life of the store if `info` has none.
+    /// Returns `info`. If it has no life (the id of one run of the node's process), fills in the last one
+    /// registered for `store`.
     fn with_life(&self, store: StoreId, info: &NodeInfo) -> NodeInfo {
         let last = self.nodes.get(&store).map(|row| row.info.life).filter(|_| info.life.number == 0);
-        NodeInfo { life: last.unwrap_or(info.life), ..info.clone() }
+        NodeInfo { life: last.unwrap_or(info.life), founding_version: 0, ..info.clone() }
     }
 
-    /// Adds a row for a new node and assigns it a timestamp slot.
+    /// Adds a row for a new node and assigns it a slot: its 10-bit id in hybrid timestamps.
     fn enter(&mut self, store: StoreId, info: &NodeInfo) -> Result<(), Refused> {
         check_node(info)?;
         if self.nodes.len() >= NODES_MAX {
-            self.forget_one()?;
+            self.evict_removed_node()?;
         }
         let taken: std::collections::BTreeSet<u16> = self.nodes.values().map(|row| row.slot).collect();
-        // Prefer a slot above all assigned ones, so that the slots of removed nodes are reused as late as
-        // possible.
+        // Prefer a node slot (the node's id in hybrid timestamps) above all assigned ones, so that the slots
+        // of removed nodes are reused as late as possible.
         let above = taken.last().map_or(0, |last| last + 1);
         let slot = if usize::from(above) < NODES_MAX {
             above
@@ -158,9 +182,9 @@ impl Map {
         Ok(())
     }
 
-    /// Removes a row of a node that has left and that no shard names any more, to stay below the
+    /// Removes a row of a node that has left and that no group names any more, to stay below the
     /// limit.
-    fn forget_one(&mut self) -> Result<(), Refused> {
+    fn evict_removed_node(&mut self) -> Result<(), Refused> {
         let kept = self.kept();
         let gone = |(store, row): (&StoreId, &NodeRow)| {
             (row.state == NodeState::Left && kept.get(store).is_none_or(|count| *count == 0))
@@ -225,7 +249,7 @@ impl Map {
         if let Some(row) = self.namespaces.get_mut(&before) {
             row.dropped = true;
         }
-        self.shards.retain(|shard, _| shard.namespace != before);
+        self.groups.retain(|shard, _| shard.namespace != before);
         Ok(made)
     }
 
@@ -236,9 +260,9 @@ impl Map {
         if living().count() >= NAMESPACES_MAX {
             return refuse(format!("a cluster has at most {NAMESPACES_MAX} namespaces"));
         }
-        if shards + u32::from(settings.shards) > SHARDS_IN_ALL_MAX {
+        if shards + u32::from(settings.shards) > TOTAL_SHARDS_MAX {
             return refuse(format!(
-                "all namespaces have {shards} shards, {} more would be over the limit of {SHARDS_IN_ALL_MAX}",
+                "all namespaces have {shards} shards, {} more would be over the limit of {TOTAL_SHARDS_MAX}",
                 settings.shards
             ));
         }
@@ -263,12 +287,20 @@ impl Map {
     }
 
     fn drop_namespace(&mut self, id: u16) -> Answer {
-        if id < BUILT_IN || self.namespaces.get(&id).is_some_and(|row| row.is_database_anew(id)) {
+        if id < BUILT_IN || self.namespaces.get(&id).is_some_and(|row| row.is_recreated_database(id)) {
             return refuse("this namespace is there from the start, and can't be dropped");
         }
         self.living_mut(id)?.dropped = true;
-        self.shards.retain(|shard, _| shard.namespace != id);
+        self.groups.retain(|shard, _| shard.namespace != id);
         Ok(Applied::Done)
+    }
+
+    /// Returns the replica groups that a strong namespace gets at its first use.
+    pub fn first_groups(&self, id: u16) -> Vec<ShardRange> {
+        let Some(NamespaceRow { settings, .. }) = self.namespaces.get(&id) else { return Vec::new() };
+        let has_groups = Feature::ReplicaGroups.is_in(self.cluster_version());
+        let groups = if has_groups { settings.groups.unwrap_or(1) } else { settings.shards };
+        placement::even_groups(id, settings.shards, groups)
     }
 
     fn activate(&mut self, id: u16) -> Answer {
@@ -277,22 +309,19 @@ impl Map {
             return Ok(Applied::Outdated);
         }
         if row.settings.mode == Mode::Strong {
-            let shards = row.settings.shards;
-            let chosen = placement::first_members(self, id, shards);
+            let chosen = placement::first_members(self, self.first_groups(id));
             if chosen.iter().any(|(_, members)| members.is_empty()) {
                 return refuse("no node can take a shard now: all have left");
             }
-            for (shard, members) in chosen {
-                let register = Register::new(Members::of(&members));
-                self.shards
-                    .insert(shard, ShardRow { register, nomination: None, learners: Members::of(&[]) });
+            for (shards, members) in chosen {
+                self.groups.insert(shards.first, GroupRow::new(shards.count, Members::of(&members)));
             }
         }
         self.living_mut(id)?.active = true;
         Ok(Applied::Done)
     }
 
-    fn nominate(
+    pub(crate) fn nominate(
         &mut self,
         shard: ShardId,
         last: Epoch,
@@ -303,7 +332,7 @@ impl Map {
         // The new epoch must exceed all epochs that the members' stores wrote in standalone mode.
         let own = |store: &StoreId| self.nodes.get(store).map_or(Epoch::ZERO, |row| row.info.epoch);
         let floor = members.as_slice().iter().map(own).max().unwrap_or_default();
-        let Some(row) = self.shards.get_mut(&shard) else { return Ok(Applied::Outdated) };
+        let Some(row) = self.groups.get_mut(&shard) else { return Ok(Applied::Outdated) };
         if row.register.epoch() != last {
             return Ok(Applied::Outdated);
         }
@@ -316,14 +345,18 @@ impl Map {
                 shard.index, shard.namespace
             ));
         }
+        // A change of members cancels a pending split or merge (it unseals the group), because the new groups
+        // must have the same members as the old ones.
+        let is_other_list = members != row.members();
         let nominated = row.register.nominate(above.max(floor), members.clone());
         let (epoch, membership) = nominated.map_err(|error| Refused(error.to_string()))?;
+        row.sealed_in.take_if(|_| is_other_list);
         row.nomination = Some(Nomination { epoch, manager, membership, led: false });
         Ok(Applied::Nominated(epoch))
     }
 
     fn led(&mut self, shard: ShardId, epoch: Epoch) -> Applied {
-        let Some(row) = self.shards.get_mut(&shard) else { return Applied::Outdated };
+        let Some(row) = self.groups.get_mut(&shard) else { return Applied::Outdated };
         let known = row.is_led();
         if known || !row.register.led(epoch) {
             return Applied::Outdated;
@@ -342,9 +375,9 @@ impl Map {
         if !learners.as_slice().iter().all(known) {
             return refuse("a learner must be a node of the cluster");
         }
-        let Some(row) = self.shards.get_mut(&shard) else { return Ok(Applied::Outdated) };
+        let Some(row) = self.groups.get_mut(&shard) else { return Ok(Applied::Outdated) };
         let is_member = |store: &StoreId| row.members().contains(*store) || row.acting().contains(*store);
-        if row.register.epoch() != last || row.learners == *learners {
+        if row.register.epoch() != last || row.learners == *learners || row.sealed_in.is_some() {
             return Ok(Applied::Outdated);
         }
         if learners.as_slice().iter().any(is_member) {

@@ -63,21 +63,21 @@ fn nothing_happens_before_the_cluster_is_founded() {
 #[test]
 fn shards_of_a_namespace_get_members_when_it_is_used() {
     let mut map = three();
-    assert_eq!(map.shards.len(), 2, "the active one's");
-    assert_eq!(map.shards[&SHARD].members().as_slice(), [A, B, C]);
+    assert_eq!(map.groups.len(), 2, "the active one's");
+    assert_eq!(map.groups[&SHARD].members().as_slice(), [A, B, C]);
     assert_eq!(map.apply(&Change::Activate { id: 20 }), Ok(Applied::Done));
     assert_eq!(map.apply(&Change::Activate { id: 20 }), Ok(Applied::Outdated));
-    assert_eq!(map.shards.len(), 4);
+    assert_eq!(map.groups.len(), 4);
     refused(map.apply(&Change::Activate { id: 9 }), "no namespace");
     assert_eq!(map.apply(&Change::DropNamespace { id: 20 }), Ok(Applied::Done));
-    assert_eq!(map.shards.len(), 2);
+    assert_eq!(map.groups.len(), 2);
     refused(map.apply(&Change::Activate { id: 20 }), "no namespace");
     refused(map.apply(&Change::DropNamespace { id: 20 }), "no namespace");
     refused(map.apply(&Change::DropNamespace { id: 0 }), "from the start");
 }
 
 #[test]
-fn a_dropped_number_is_never_given_again() {
+fn the_id_of_a_dropped_namespace_is_never_reused() {
     let mut map = three();
     let create = |name: &str| Change::CreateNamespace {
         name: name.into(),
@@ -88,17 +88,17 @@ fn a_dropped_number_is_never_given_again() {
     map.apply(&Change::DropNamespace { id: 21 }).unwrap();
     assert_eq!(map.apply(&create("users")), Ok(Applied::Namespace(22)));
     map.apply(&Change::Activate { id: 22 }).unwrap();
-    assert!(map.shards.keys().all(|shard| shard.namespace == 0), "no leader, no shards in the map");
+    assert!(map.groups.keys().all(|shard| shard.namespace == 0), "no leader, no shards in the map");
 }
 
 #[test]
-fn namespaces_keep_to_limits() {
+fn namespace_limits_are_enforced() {
     let mut map = three();
     let with = |name: &str, shards| Change::CreateNamespace {
         name: name.into(),
         settings: NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) },
     };
-    refused(map.apply(&with("", 1)), "can't be a namespace's name");
+    refused(map.apply(&with("", 1)), "is not a valid namespace name");
     refused(map.apply(&with("x", 0)), "shards");
     for n in 0..23 {
         map.apply(&with(&format!("n{n}"), 1024)).unwrap();
@@ -108,11 +108,11 @@ fn namespaces_keep_to_limits() {
     let many = NamespaceChange::Replication(Some(REPLICATION_MAX + 1));
     refused(map.apply(&Change::SetNamespace { id: 0, changes: vec![many] }), "replication");
     let shards = NamespaceChange::Shards(5);
-    refused(map.apply(&Change::SetNamespace { id: 0, changes: vec![shards] }), "stays");
+    refused(map.apply(&Change::SetNamespace { id: 0, changes: vec![shards] }), "cannot be changed");
 }
 
 #[test]
-fn the_copies_asked_for_are_wanted() {
+fn the_replication_setting_determines_the_wanted_replicas() {
     let mut map = three();
     let set = |copies| Change::SetNamespace { id: 0, changes: vec![NamespaceChange::Replication(copies)] };
     assert_eq!(map.apply(&set(Some(1))), Ok(Applied::Done));
@@ -125,20 +125,20 @@ fn the_copies_asked_for_are_wanted() {
 }
 
 #[test]
-fn one_nomination_an_epoch() {
+fn each_epoch_has_at_most_one_nomination() {
     let mut map = three();
     assert_eq!(nominate(&mut map, 0, A, &[A, B, C]), Ok(Applied::Nominated(epoch(1))));
     assert_eq!(nominate(&mut map, 0, B, &[A, B, C]), Ok(Applied::Outdated), "another change was quicker");
-    assert_eq!(map.shards[&SHARD].manager(), Some((epoch(1), A)));
+    assert_eq!(map.groups[&SHARD].manager(), Some((epoch(1), A)));
     assert_eq!(nominate(&mut map, 1, B, &[A, B, C]), Ok(Applied::Nominated(epoch(2))));
     assert_eq!(map.apply(&Change::Led { shard: SHARD, epoch: epoch(1) }), Ok(Applied::Outdated));
-    assert!(!map.shards[&SHARD].is_led());
+    assert!(!map.groups[&SHARD].is_led());
     assert_eq!(map.apply(&Change::Led { shard: SHARD, epoch: epoch(2) }), Ok(Applied::Done));
     assert_eq!(map.apply(&Change::Led { shard: SHARD, epoch: epoch(2) }), Ok(Applied::Outdated));
 }
 
 #[test]
-fn changes_of_leaders_are_counted_and_new_epochs_of_one_are_not() {
+fn leader_changes_are_counted_but_new_epochs_of_the_same_leader_are_not() {
     let mut map = three();
     for (last, manager) in [(0, A), (1, A), (2, B), (2, C), (3, A)] {
         nominate(&mut map, last, manager, &[A, B, C]).unwrap();
@@ -150,7 +150,7 @@ fn changes_of_leaders_are_counted_and_new_epochs_of_one_are_not() {
 }
 
 #[test]
-fn epochs_are_above_those_asked_for_and_those_of_standalone_writes() {
+fn new_epochs_exceed_requested_epochs_and_those_of_standalone_writes() {
     let mut map = three();
     map.nodes.get_mut(&C).unwrap().info.epoch = epoch(900);
     assert_eq!(nominate(&mut map, 0, A, &[A, B, C]), Ok(Applied::Nominated(epoch(901))));
@@ -172,24 +172,24 @@ fn members_change_one_at_a_time_and_by_the_last_nomination_only() {
         let join = Change::Join { store, info: info(name), replaces: None };
         assert_eq!(map.apply(&join), Ok(Applied::Done));
     }
-    refused(nominate(&mut map, 0, A, &[A, B, C]), "one after the other");
+    refused(nominate(&mut map, 0, A, &[A, B, C]), "one member at a time");
     refused(nominate(&mut map, 0, B, &[A, B]), "must be in the old and new");
     let learners = Change::Learners { shard: SHARD, last: Epoch::ZERO, learners: Members::of(&[B]) };
     assert_eq!(map.apply(&learners), Ok(Applied::Done));
     assert_eq!(map.apply(&learners), Ok(Applied::Outdated));
     assert_eq!(nominate(&mut map, 0, A, &[A, B]), Ok(Applied::Nominated(epoch(1))));
-    assert_eq!(map.shards[&SHARD].members().as_slice(), [A], "until it leads, old stays old");
+    assert_eq!(map.groups[&SHARD].members().as_slice(), [A], "until it leads, old stays old");
     assert_eq!(nominate(&mut map, 1, A, &[A, C]), Ok(Applied::Nominated(epoch(2))));
     map.apply(&Change::Led { shard: SHARD, epoch: epoch(1) }).unwrap();
-    assert_eq!(map.shards[&SHARD].members().as_slice(), [A], "a late report of an earlier nomination");
+    assert_eq!(map.groups[&SHARD].members().as_slice(), [A], "a late report of an earlier nomination");
     nominate(&mut map, 2, A, &[A, B]).unwrap();
     map.apply(&Change::Led { shard: SHARD, epoch: epoch(3) }).unwrap();
-    assert_eq!(map.shards[&SHARD].members().as_slice(), [A, B]);
-    assert_eq!(map.shards[&SHARD].learners.as_slice(), [], "a member is no learner");
+    assert_eq!(map.groups[&SHARD].members().as_slice(), [A, B]);
+    assert_eq!(map.groups[&SHARD].learners.as_slice(), [], "a member is no learner");
 }
 
 #[test]
-fn learners_are_nodes_and_no_members() {
+fn a_learner_must_be_a_cluster_node_and_not_a_member() {
     let mut map = three();
     let set = |learners: &[StoreId]| Change::Learners {
         shard: SHARD,
@@ -201,7 +201,7 @@ fn learners_are_nodes_and_no_members() {
 }
 
 #[test]
-fn a_wiped_node_takes_the_place_of_its_name() {
+fn a_wiped_node_replaces_the_node_of_the_same_name() {
     let mut map = three();
     let join = |replaces| Change::Join { store: D, info: info("c"), replaces };
     refused(map.apply(&join(None)), "another node called `c`");
@@ -211,11 +211,11 @@ fn a_wiped_node_takes_the_place_of_its_name() {
     assert_eq!(map.apply(&join(Some(C))), Ok(Applied::Outdated));
     refused(map.apply(&Change::Join { store: C, info: info("c"), replaces: None }), "empty data folder");
     assert_ne!(map.nodes[&C].slot, map.nodes[&D].slot, "hybrid timestamps of both may be about");
-    assert!(map.shards[&SHARD].members().contains(C), "the planner changes members, one by one");
+    assert!(map.groups[&SHARD].members().contains(C), "the planner changes members, one by one");
 }
 
 #[test]
-fn a_node_tells_new_addresses_and_never_a_lower_epoch() {
+fn rejoining_updates_addresses_but_never_lowers_the_epoch() {
     let mut map = three();
     map.nodes.get_mut(&A).unwrap().info.epoch = epoch(7);
     let moved = NodeInfo { peer: "elsewhere:1".into(), epoch: epoch(3), ..info("a") };
@@ -224,7 +224,7 @@ fn a_node_tells_new_addresses_and_never_a_lower_epoch() {
 }
 
 #[test]
-fn slots_are_unique_and_rest_as_long_as_they_can() {
+fn timestamp_slots_are_unique_and_reused_as_late_as_possible() {
     let mut map = three();
     for n in 0..2 * NODES_MAX as u64 {
         let (old, new) = (StoreId(1000 + n), StoreId(1001 + n));
@@ -241,7 +241,7 @@ fn slots_are_unique_and_rest_as_long_as_they_can() {
 }
 
 #[test]
-fn states_change_from_what_they_are() {
+fn a_node_state_changes_only_from_the_expected_state() {
     let mut map = three();
     let set = |from, to| Change::SetNode { store: A, from, to };
     assert_eq!(map.apply(&set(NodeState::Down, NodeState::Up)), Ok(Applied::Outdated));
@@ -254,7 +254,7 @@ fn states_change_from_what_they_are() {
 }
 
 #[test]
-fn a_node_that_drains_keeps_its_copies_and_the_last_one_stays() {
+fn a_draining_node_keeps_its_replicas_and_the_last_node_cannot_leave() {
     let mut map = three();
     let set = |store, from, to| Change::SetNode { store, from, to };
     assert_eq!(map.apply(&set(A, NodeState::Up, NodeState::Draining)), Ok(Applied::Done));
@@ -272,32 +272,33 @@ fn a_node_that_drains_keeps_its_copies_and_the_last_one_stays() {
 }
 
 #[test]
-fn a_numbered_database_is_made_anew_unless_it_may_hold_keys() {
+fn a_numbered_database_can_be_recreated_unless_it_may_hold_keys() {
     let mut map = three();
-    assert_eq!(map.least_protocol(), 1);
+    assert_eq!(map.required_protocol(), 1);
     let anew = |name: &str, also_used| {
         let settings = NamespaceSettings { shards: 1, ..NamespaceSettings::new(Mode::Strong) };
         Change::NewDatabase { name: name.into(), settings, also_used }
     };
     refused(map.apply(&anew("0", false)), "has been used");
     refused(map.apply(&anew("jobs", true)), "no numbered database");
-    assert!(map.shards.contains_key(&SHARD));
+    assert!(map.groups.contains_key(&SHARD));
     assert_eq!(map.apply(&anew("0", true)), Ok(Applied::Namespace(21)));
-    assert!(map.namespaces[&0].dropped && map.shards.is_empty());
-    assert_eq!((map.namespace("0"), map.least_protocol()), (Some(21), 2));
-    // The first use creates the single shard that the database now has.
+    assert!(map.namespaces[&0].dropped && map.groups.is_empty());
+    assert_eq!((map.namespace("0"), map.required_protocol()), (Some(21), 2));
+    // Recreate the database once more, and check that its first use creates the single shard that its
+    // settings ask for.
     assert_eq!(map.apply(&anew("0", false)), Ok(Applied::Namespace(22)));
     assert_eq!(map.apply(&Change::Activate { id: 22 }), Ok(Applied::Done));
-    assert_eq!(map.shards.len(), 1);
+    assert_eq!(map.groups.len(), 1);
     refused(map.apply(&Change::DropNamespace { id: 22 }), "there from the start");
 }
 
-// A node of the previous release drops the field from what it passes on. Setting it must not increase the
-// map's version, because that node's own map would not.
+// A node of the previous release drops the `protocol` field from what it passes on. Setting the field must
+// not increase the map's version, because it would not do so on that node.
 #[test]
-fn the_version_that_a_node_speaks_is_no_news_of_its_own() {
+fn a_changed_protocol_version_is_recorded_but_reported_as_outdated() {
     let mut map = three();
-    assert_eq!((map.nodes[&A].info.speaks(), map.has_earlier_releases()), (1, true));
+    assert_eq!((map.nodes[&A].info.protocol_version(), map.has_earlier_releases()), (1, true));
     for store in [A, B, C] {
         let info = NodeInfo { protocol: crate::PROTOCOL, ..map.nodes[&store].info.clone() };
         assert_eq!(map.apply(&Change::Join { store, info, replaces: None }), Ok(Applied::Outdated));

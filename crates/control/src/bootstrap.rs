@@ -2,13 +2,13 @@
 //! resumes from its stored state.
 //!
 //! ```text
-//! has a log already ─────────────────────────────────────────────────► goes on, whatever it was started with
-//! was let in already ───► as Join, at any node that it was told of
+//! already has a log ──► continues, regardless of its bootstrap settings
+//! already admitted ───► like Join, through any node that it knows
 //! Alone ──────────────► initializes the log with itself
 //! Peers ─ asks all ───► all new, with the same list ─ the first one ─► initializes the log with all of them
-//!            ▲        │                             └ the others ────► wait to be called, and ask again
-//!            └────────┴ some are members ── asks one of them, another one each time, to be let in
-//! Join ── asks one ───► is let in (a row in the map) ────────────────► waits to be called
+//!            ▲        │                             └ the others ────► wait for the log, and ask again
+//!            └────────┴ some are members ── asks them in turn for admission
+//! Join ── asks one ───► is admitted (gets a row in the map) ──────────► waits for the log
 //! ```
 //!
 //! Initialization writes the members, with their `NodeInfo`, into the log of one node. From then on that node
@@ -25,10 +25,10 @@
 
 use super::Inner;
 use crate::change::Change;
-use crate::discovery::{Round, cluster_of, founders, judge};
+use crate::discovery::{DiscoveryStep, cluster_of, founders, judge};
 use crate::log_tree::FOUNDING;
 use crate::map::{ClusterId, Map, NodeInfo, NodeState};
-use crate::message::{BootstrapState, Introduction, Question, Welcome, decode, encode};
+use crate::message::{BootstrapState, Introduction, JoinReply, Question, decode, encode};
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
@@ -36,14 +36,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The timeout for one question to one address.
-const ASK: Duration = Duration::from_secs(1);
+/// The timeout for one bootstrap request to one address.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause between two rounds of questions.
+/// The pause between two rounds of bootstrap requests.
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// The timeout for a join request, which needs a consensus round of the control plane.
-const ASK_JOIN: Duration = Duration::from_secs(12);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How a node finds its cluster. Once the node belongs to one, this no longer decides its membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +54,8 @@ pub enum Bootstrap {
     Peers(Vec<(String, String)>),
     /// Join the cluster of the node at this address. The joining node has no data.
     Join(String),
-    /// Join the cluster at these addresses, replacing a store that was set aside. Never founds a cluster.
+    /// Join the cluster at these addresses with a new store, which replaces this node's previous one. Never
+    /// founds a cluster.
     Rejoin(Vec<String>),
 }
 
@@ -72,7 +73,7 @@ impl Bootstrap {
 
 /// The bootstrap state of a node that has no map yet.
 #[derive(Debug, Default)]
-pub(super) struct Arrival {
+pub(super) struct BootstrapProgress {
     /// Whether the Raft log has been initialized, by this node or another.
     pub(super) begun: bool,
     /// The peer addresses that the node was started with, sorted.
@@ -80,15 +81,16 @@ pub(super) struct Arrival {
     /// The nodes whose calls are accepted, and their addresses.
     pub(super) known: BTreeMap<StoreId, String>,
     /// The cluster that has admitted this node.
-    pub(super) joined: Option<Joined>,
+    pub(super) joined: Option<JoinRecord>,
 }
 
-impl Arrival {
+impl BootstrapProgress {
     pub(super) fn knows(&self, store: StoreId) -> bool {
         self.known.contains_key(&store)
     }
 
-    /// Records nodes. A new store at a known address replaces the previous one.
+    /// Adds `nodes` to the nodes whose calls are accepted during bootstrap. A new store at a known address
+    /// replaces the previous one.
     pub(super) fn meet(&mut self, nodes: &[(StoreId, String)]) {
         for (store, address) in nodes {
             self.known.retain(|_, known| known != address);
@@ -99,7 +101,7 @@ impl Arrival {
 
 /// The record persisted by a node that has been admitted but has no map yet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Joined {
+pub(super) struct JoinRecord {
     pub(super) cluster: ClusterId,
     pub(super) nodes: Vec<(StoreId, String)>,
 }
@@ -154,7 +156,7 @@ impl Inner {
         {
             self.arrival.lock().begun = false;
             self.wait_for(&format!(
-                "the control plane's log can't begin: {error}; if this lasts, start with an empty data folder"
+                "cannot initialize the control plane's log: {error}; if this persists, start with an empty data directory"
             ));
         }
     }
@@ -187,18 +189,18 @@ impl Inner {
             for (address, asking) in asked {
                 answers.push((address, asking.await.ok().flatten()));
             }
-            // Accept calls from every listed node, because one may initialize the log before this node has
-            // met all the others.
+            // Accept calls from every configured peer that has replied, because one may initialize the Raft
+            // log before this node has reached all the others.
             let found = answers
                 .iter()
                 .filter_map(|(address, answer)| Some((answer.as_ref()?.store, address.clone())));
             self.know(&found.collect::<Vec<_>>());
             let listed = self.arrival.lock().peers.clone();
             match judge(&listed, &answers) {
-                Round::Wait(why) => self.wait_for(&why),
-                Round::Join(members) => {
-                    // Rotate through the members: a node that cannot admit others now may be cut off from
-                    // those that can.
+                DiscoveryStep::Wait(why) => self.wait_for(&why),
+                DiscoveryStep::Join(members) => {
+                    // Send each join request to the next member in turn: a member that cannot admit nodes now
+                    // may be partitioned from those that can.
                     let address = members.get(round % members.len().max(1));
                     if let Some(address) = address
                         && !self.ask_to_join(address).await
@@ -206,8 +208,8 @@ impl Inner {
                         return;
                     }
                 }
-                Round::Ready { nodes, first } => {
-                    if let Some(why) = self.early_founder(&nodes) {
+                DiscoveryStep::Ready { nodes, first } => {
+                    if let Some(why) = self.check_founder_releases(&nodes) {
                         self.wait_for(&why);
                     } else if first == Some(self.me) {
                         self.begin(founders(&nodes, self.me)).await;
@@ -238,19 +240,19 @@ impl Inner {
         let cluster = self.arrival.lock().joined.as_ref().map(|joined| joined.cluster);
         let (info, replaces) = (self.info.clone(), self.replaces);
         let question = Question::Join { store: self.me, info, cluster, replaces };
-        match self.ask::<Welcome>(address, &question, ASK_JOIN).await {
-            Ok(Welcome::In { cluster, nodes }) => {
-                let joined = Joined { cluster, nodes };
+        match self.ask::<JoinReply>(address, &question, JOIN_TIMEOUT).await {
+            Ok(JoinReply::In { cluster, nodes }) => {
+                let joined = JoinRecord { cluster, nodes };
                 match self.remember(&joined).await {
                     Ok(()) => self.enter(&joined),
-                    Err(error) => self.wait_for(&format!("the store takes no writes: {error}")),
+                    Err(error) => self.wait_for(&format!("the store rejects writes: {error}")),
                 }
             }
-            Ok(Welcome::Refused(why)) => {
+            Ok(JoinReply::Refused(why)) => {
                 self.trouble.send_replace(Some(format!("the cluster at {address} refuses this node: {why}")));
                 return false;
             }
-            Ok(Welcome::Later(why)) => {
+            Ok(JoinReply::Later(why)) => {
                 self.wait_for(&format!("the cluster at {address} is not ready: {why}"));
             }
             Err(why) => self.wait_for(&format!("waiting for an answer from {address}: {why}")),
@@ -258,14 +260,14 @@ impl Inner {
         true
     }
 
-    async fn remember(&self, joined: &Joined) -> std::io::Result<()> {
+    async fn remember(&self, joined: &JoinRecord) -> std::io::Result<()> {
         let mut batch = Batch::new();
         self.log_tree.put_json(&mut batch, FOUNDING, joined)?;
         self.log_tree.write_synced(&batch).await
     }
 
     /// Starts accepting calls from the nodes of the cluster that has admitted this one.
-    fn enter(&self, joined: &Joined) {
+    fn enter(&self, joined: &JoinRecord) {
         self.know(&joined.nodes);
         self.arrival.lock().joined = Some(joined.clone());
         self.links.set_cluster(joined.cluster, 0);
@@ -308,7 +310,7 @@ impl Inner {
     }
 
     async fn hello(&self, address: &str) -> Option<Introduction> {
-        self.ask(address, &Question::Hello, ASK).await.ok()
+        self.ask(address, &Question::Hello, QUESTION_TIMEOUT).await.ok()
     }
 
     pub(super) async fn ask<T: serde::de::DeserializeOwned>(
@@ -367,14 +369,20 @@ impl Inner {
     }
 
     /// Returns the change that brings this node's row in the map up to date, if one is needed. The current
-    /// life is registered first, and then any changed address.
-    pub(super) fn own_row(&self, map: &Map) -> Option<Change> {
+    /// life (this run of the process) is registered first, and then any changed address.
+    pub(super) fn own_row_update(&self, map: &Map) -> Option<Change> {
         let row = map.nodes.get(&self.me).filter(|row| row.state != NodeState::Left)?;
         let life = self.lives.after(row.info.life);
         let epoch = row.info.epoch.max(self.info.epoch);
         let is_told = self.leader().is_some() && *self.registered_at.lock() == self.leader();
         let info = if life == row.info.life || is_told {
-            NodeInfo { epoch, life: row.info.life, protocol: row.info.protocol, ..self.info.clone() }
+            NodeInfo {
+                epoch,
+                life: row.info.life,
+                protocol: row.info.protocol,
+                founding_version: 0,
+                ..self.info.clone()
+            }
         } else {
             NodeInfo { life, ..row.info.clone() }
         };

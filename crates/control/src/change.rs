@@ -5,6 +5,7 @@ use crate::pieces::Pieces;
 use kvorum_catalog::functions::FunctionsChange;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::users::UsersChange;
+use kvorum_catalog::version::Feature;
 use kvorum_sync::{Epoch, Members, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +18,7 @@ pub(crate) const ANSWERS_KEPT_MAX: usize = 1024;
 /// A change to the cluster map. It is validated when it is applied, against the map that all nodes have at
 /// that point.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "fields are what their types and names say; the variants tell the rest")]
+#[expect(missing_docs, reason = "the documentation of each variant covers its fields")]
 pub enum Change {
     /// The first change of a cluster.
     Found {
@@ -41,9 +42,9 @@ pub enum Change {
     /// Recreates a numbered database with a new id and these settings, deleting its contents. `also_used`
     /// allows this even if it may hold keys. Requires that all nodes speak protocol version 2.
     NewDatabase { name: String, settings: NamespaceSettings, also_used: bool },
-    /// Assigns members to the shards of a namespace at its first use.
+    /// Assigns members to the groups of a namespace at its first use.
     Activate { id: u16 },
-    /// Starts a new epoch of a shard, if `last` is still its latest epoch.
+    /// Nominates a replica to lead a group in a new epoch, if `last` is still the group's latest epoch.
     Nominate {
         shard: ShardId,
         last: Epoch,
@@ -53,20 +54,65 @@ pub enum Change {
         #[serde(default, skip_serializing_if = "LeaderChange::is_transfer")]
         why: LeaderChange,
     },
-    /// Records that the manager of the shard's latest nomination has become its leader.
+    /// Records that the replica that was nominated last for the group has become its leader.
     Led { shard: ShardId, epoch: Epoch },
-    /// Sets the replicas that are catching up to become members, if `last` is still the shard's latest epoch.
+    /// Sets the replicas that are catching up to become members, if `last` is still the group's latest epoch.
     Learners { shard: ShardId, last: Epoch, learners: Members },
     /// Changes the function libraries.
     Functions(FunctionsChange),
     /// Changes the users.
     Users(UsersChange),
-    /// One piece of a large change to functions or users, starting at byte offset `at`.
+    /// One piece of a change to function libraries or users that is too large for one log entry. `of`
+    /// identifies the change, and `at` is the piece's byte offset in its encoding.
     Piece { of: u64, at: usize, text: String },
     /// Applies a change to functions whose pieces, `bytes` in total, have all arrived.
     Whole { of: u64, bytes: usize },
     /// Applies a change to users whose pieces, `bytes` in total, have all arrived.
     WholeUsers { of: u64, bytes: usize },
+    /// Tells every node to record the cluster version `to` in its store, if the cluster has no other nodes
+    /// than `nodes`, which were found to support it. Earlier releases cannot read this entry.
+    Finalize { to: u16, nodes: Vec<StoreId> },
+    /// Raises the cluster version to `to`, which every node has recorded.
+    Finalized { to: u16 },
+    /// Ends the logs of neighbouring replica groups with the same members, so that they can be split or
+    /// merged. Each group is given by its first shard and its latest epoch, and gets a new epoch.
+    Seal { groups: Vec<(ShardId, Epoch)> },
+    /// Lets a sealed replica group accept commands again, because its split or merge was given up.
+    Unseal { shard: ShardId },
+    /// Replaces sealed groups, whose members have all applied the whole log in the given epochs, by new groups
+    /// over the same shards. Each new group is given by its number of shards and its first leader.
+    Regroup { groups: Vec<(ShardId, Epoch)>, into: Vec<(u16, StoreId)> },
+}
+
+impl Change {
+    /// Returns the feature that the cluster version must include before this change may be proposed.
+    pub(crate) fn feature(&self) -> Option<Feature> {
+        // No wildcard, so that each new change needs a decision on whether earlier releases can read it.
+        match self {
+            Change::CreateNamespace { settings, .. } | Change::NewDatabase { settings, .. } => {
+                settings.feature()
+            }
+            Change::SetNamespace { changes, .. } => changes.iter().find_map(NamespaceChange::feature),
+            Change::Seal { .. } | Change::Unseal { .. } | Change::Regroup { .. } => {
+                Some(Feature::ReplicaGroups)
+            }
+            Change::Found { .. }
+            | Change::Join { .. }
+            | Change::SetNode { .. }
+            | Change::DropNamespace { .. }
+            | Change::Activate { .. }
+            | Change::Nominate { .. }
+            | Change::Led { .. }
+            | Change::Learners { .. }
+            | Change::Functions(_)
+            | Change::Users(_)
+            | Change::Piece { .. }
+            | Change::Whole { .. }
+            | Change::WholeUsers { .. }
+            | Change::Finalize { .. }
+            | Change::Finalized { .. } => None,
+        }
+    }
 }
 
 /// The result of a change that was not refused.
@@ -76,7 +122,7 @@ pub enum Applied {
     Done,
     /// The id of the new namespace.
     Namespace(u16),
-    /// The shard's new epoch.
+    /// The group's new epoch.
     Nominated(Epoch),
     /// The version of the function libraries.
     Functions(u64),
@@ -101,13 +147,14 @@ impl fmt::Display for Refused {
 pub(crate) struct RequestId {
     /// The node that proposes.
     pub store: StoreId,
-    /// A random number chosen when that node started.
+    /// A random number that the proposing node chose when its process started.
     pub boot: u64,
-    /// A counter that starts at 1.
+    /// The number of the proposal within that run of the process, starting at 1.
     pub number: u64,
 }
 
-/// An entry of the log.
+/// An entry of the control plane's Raft log: changes to the cluster map, with an id that deduplicates
+/// retries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     pub id: RequestId,
@@ -182,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_gets_the_answer_of_the_first_time() {
+    fn a_retried_proposal_returns_its_first_result() {
         let mut state = State::default();
         state.apply(&proposal(1, vec![found()]));
         let create = proposal(2, vec![create("jobs")]);
@@ -195,8 +242,8 @@ mod tests {
         assert!(state.apply(&other).0[0].is_err(), "the name is taken by now");
     }
 
-    // Regression test: the map refused every change of the first entry after the first, so a new cluster had
-    // no users.
+    // Regression test: of the changes in a cluster's founding log entry, only the first was applied and the
+    // others were refused, so a new cluster had no users.
     #[test]
     fn a_cluster_has_the_users_of_its_founder_from_the_start() {
         let mut users = Users::default();
@@ -209,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_entry_is_no_new_version_of_the_map() {
+    fn a_refused_change_does_not_increase_the_map_version() {
         let mut state = State::default();
         state.apply(&proposal(1, vec![found()]));
         state.apply(&proposal(2, vec![Change::DropNamespace { id: 7 }]));
@@ -230,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_comes_back_from_its_bytes() {
+    fn every_change_round_trips_through_json() {
         let shard = ShardId { namespace: 3, index: 4 };
         let (last, members) = (Epoch::new(7).unwrap(), Members::of(&[StoreId(u64::MAX), StoreId(1)]));
         let changes = vec![
@@ -265,6 +312,11 @@ mod tests {
                 next: None,
             }),
             Change::WholeUsers { of: 1, bytes: 9 },
+            Change::Finalize { to: 4, nodes: vec![StoreId(1)] },
+            Change::Finalized { to: 4 },
+            Change::Seal { groups: vec![(shard, last)] },
+            Change::Unseal { shard },
+            Change::Regroup { groups: vec![(shard, last)], into: vec![(8, StoreId(1))] },
         ];
         let proposal = proposal(u64::MAX, changes);
         let bytes = serde_json::to_vec(&proposal).unwrap();

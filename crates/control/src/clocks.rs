@@ -15,7 +15,7 @@ const SAMPLES: usize = 8;
 
 /// The clock readings in a heartbeat, in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Told {
+pub(crate) struct ClockReport {
     /// The node's wall clock, Unix time.
     pub unix_ms: u64,
     /// The node's boot clock, which cannot be set.
@@ -34,10 +34,11 @@ pub(crate) struct Told {
 
 /// The clock readings of the local node.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Own {
+pub(crate) struct LocalClock {
     pub store: StoreId,
     pub reading: Reading,
-    /// The origin that a majority of all nodes last agreed on.
+    /// The clock origin (the Unix time at which this machine booted) that a majority of all nodes last agreed
+    /// on.
     pub agreed_ms: Option<u64>,
     pub stored_ms: u64,
     pub is_steady: bool,
@@ -46,16 +47,19 @@ pub(crate) struct Own {
 #[derive(Debug, Clone, Copy)]
 struct Sample {
     origin_ms: u64,
-    /// The round-trip time: this heartbeat plus the preceding one in the other direction.
+    /// The round-trip time to the other node in milliseconds: the transit time of its heartbeat plus that of
+    /// the preceding heartbeat in the other direction.
     round_ms: u64,
 }
 
 #[derive(Debug, Default)]
-struct Other {
-    /// The other node's boot clock, and this node's when the heartbeat arrived.
+struct PeerClock {
+    /// The other node's boot clock as sent in its last heartbeat, and this node's boot clock when that
+    /// arrived.
     last: (u64, u64),
     samples: VecDeque<Sample>,
-    /// The agreed origin as the other node knows it.
+    /// This machine's boot time in Unix milliseconds, derived from the majority-agreed time that the other
+    /// node reported.
     agreed_ms: Option<u64>,
     stored_ms: u64,
     is_steady: bool,
@@ -63,12 +67,12 @@ struct Other {
 
 /// The clocks of the other nodes, as this node sees them.
 #[derive(Debug, Default)]
-pub(crate) struct Clocks(BTreeMap<StoreId, Other>);
+pub(crate) struct Clocks(BTreeMap<StoreId, PeerClock>);
 
 /// The result of comparing the nodes' clocks.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Compared {
-    /// The origin of the median clock.
+pub struct ClockComparison {
+    /// The Unix time at which this machine booted, according to the median of the nodes' wall clocks.
     pub origin_ms: u64,
     /// How many milliseconds each clock is ahead of the median.
     pub ahead_ms: BTreeMap<StoreId, i64>,
@@ -80,12 +84,12 @@ pub struct Compared {
     pub is_steady: bool,
     /// Whether the clocks of more than half of all nodes are known.
     pub is_known: bool,
-    /// The origin to start with while no majority agrees: an earlier agreement that another node remembers,
-    /// or else the most plausible origin.
+    /// The Unix time of this machine's boot to assume while no majority of clocks agrees: from an earlier
+    /// agreement that another node remembers, or else the most plausible one.
     pub likely_ms: Option<u64>,
 }
 
-impl Compared {
+impl ClockComparison {
     /// Returns the nodes whose clocks are wrong.
     pub fn off(&self) -> BTreeSet<StoreId> {
         if self.has_majority { self.differ.clone() } else { BTreeSet::new() }
@@ -100,7 +104,7 @@ impl Compared {
 impl Clocks {
     /// Records a heartbeat received at `boot_ms` on this node's boot clock. Returns whether the sender is
     /// waiting for this node's next heartbeat, because it knows nothing of this clock yet.
-    pub(crate) fn heard(&mut self, me: StoreId, from: StoreId, told: &Told, boot_ms: u64) -> bool {
+    pub(crate) fn heard(&mut self, me: StoreId, from: StoreId, told: &ClockReport, boot_ms: u64) -> bool {
         let other = self.0.entry(from).or_default();
         if told.boot_ms < other.last.0 {
             // The heartbeat arrived out of order, or the sender's machine has rebooted.
@@ -126,10 +130,10 @@ impl Clocks {
     }
 
     /// Returns the clock readings for this node's next heartbeat.
-    pub(crate) fn told(&self, own: Own) -> Told {
+    pub(crate) fn told(&self, own: LocalClock) -> ClockReport {
         let Reading { boot_ms, unix_ms } = own.reading;
-        let echo = |other: &Other| other.last.0 + boot_ms.saturating_sub(other.last.1);
-        Told {
+        let echo = |other: &PeerClock| other.last.0 + boot_ms.saturating_sub(other.last.1);
+        ClockReport {
             unix_ms,
             boot_ms,
             heard: self.0.iter().map(|(store, other)| (*store, echo(other))).collect(),
@@ -140,11 +144,17 @@ impl Clocks {
     }
 
     /// Compares the clocks of the `alive` nodes with this node's. `nodes` is the size of the cluster.
-    pub(crate) fn compare(&self, own: Own, alive: &[StoreId], nodes: usize, skew_ms: u64) -> Compared {
+    pub(crate) fn compare(
+        &self,
+        own: LocalClock,
+        alive: &[StoreId],
+        nodes: usize,
+        skew_ms: u64,
+    ) -> ClockComparison {
         let (me, origin_ms) = (own.store, own.reading.origin_ms());
         // Use the sample with the shortest round trip, and the newest one on a tie.
         let quickest =
-            |other: &Other| other.samples.iter().rev().copied().min_by_key(|sample| sample.round_ms);
+            |other: &PeerClock| other.samples.iter().rev().copied().min_by_key(|sample| sample.round_ms);
         let others = self.0.iter().filter(|(store, _)| **store != me && alive.contains(store));
         let mut known: Vec<(StoreId, Sample)> =
             others.filter_map(|(store, other)| Some((*store, quickest(other)?))).collect();
@@ -164,7 +174,7 @@ impl Clocks {
         let is_known = known.len() * 2 > nodes;
         let agreed = known.iter().filter_map(|(store, _)| self.0.get(store)?.agreed_ms).min();
         let earliest = || if is_known { self.earliest(own, &known, skew_ms) } else { None };
-        Compared {
+        ClockComparison {
             origin_ms: middle.origin_ms,
             ahead_ms: known.iter().map(|(store, sample)| (*store, ahead(sample))).collect(),
             has_majority: (known.len() - differ.len()) * 2 > nodes,
@@ -175,10 +185,10 @@ impl Clocks {
         }
     }
 
-    /// Returns the origin of the earliest clock in the sorted list `known` that is not before the latest time
-    /// recorded in the stores. This way a fast clock expires nothing, and a clock that was reset by a reboot
-    /// is skipped.
-    fn earliest(&self, own: Own, known: &[(StoreId, Sample)], skew_ms: u64) -> Option<u64> {
+    /// Returns this machine's boot time according to the earliest wall clock in the sorted list `known` that
+    /// is not behind the latest time recorded in the nodes' stores. This way a fast clock expires no keys,
+    /// and a clock that was reset by a reboot is skipped.
+    fn earliest(&self, own: LocalClock, known: &[(StoreId, Sample)], skew_ms: u64) -> Option<u64> {
         let stored = |store: &StoreId| self.0.get(store).map_or(own.stored_ms, |other| other.stored_ms);
         let stored_ms = known.iter().map(|(store, _)| stored(store)).max()?.max(BASE_UNIX_MS);
         let least_ms = stored_ms.saturating_sub(own.reading.boot_ms + Time::lead_ms(skew_ms));
@@ -226,13 +236,13 @@ mod tests {
             Reading { boot_ms, unix_ms: (RIGHT + self.now_ms).saturating_add_signed(self.ahead_ms[node]) }
         }
 
-        fn own(&self, node: usize) -> Own {
+        fn own(&self, node: usize) -> LocalClock {
             let (agreed_ms, is_steady) = (self.agreed_ms[node], self.is_steady[node]);
             let (store, reading) = (StoreId(node as u64), self.reading(node));
-            Own { store, reading, agreed_ms, stored_ms: self.stored_ms, is_steady }
+            LocalClock { store, reading, agreed_ms, stored_ms: self.stored_ms, is_steady }
         }
 
-        fn compare(&self, node: usize, alive: &[StoreId], nodes: usize) -> Compared {
+        fn compare(&self, node: usize, alive: &[StoreId], nodes: usize) -> ClockComparison {
             self.clocks[node].compare(self.own(node), alive, nodes, SKEW)
         }
 
@@ -264,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn one_clock_is_wrong_against_a_majority_of_all() {
+    fn a_clock_is_wrong_if_it_differs_from_a_majority_of_all_nodes() {
         assert_eq!(World::new(&[0, 2 * HOUR, 0], 1).off(&[0, 1, 2], 3), Some(vec![1]));
         assert_eq!(World::new(&[-2 * HOUR, 0, 0], 1).off(&[0, 1, 2], 3), Some(vec![0]));
         assert_eq!(World::new(&[0, 400, -300], 1).off(&[0, 1, 2], 3), Some(vec![]));
@@ -274,15 +284,16 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_none_is_wrong() {
+    fn without_a_majority_no_clock_counts_as_wrong() {
         assert_eq!(World::new(&[0, HOUR], 1).off(&[0, 1], 2), None);
         assert_eq!(World::new(&[0, HOUR, 0], 1).off(&[0, 1], 3), None);
         assert_eq!(World::new(&[0, 0, HOUR, HOUR], 1).off(&[0, 1, 2, 3], 4), None);
         assert_eq!(World::new(&[0, HOUR, 2 * HOUR], 1).off(&[0, 1, 2], 3), None);
     }
 
-    /// Regression test: one of two nodes started with a clock that was hours ahead, and keys in the shards it
-    /// led expired.
+    /// Regression test: one of two nodes started with a clock that was hours ahead, so keys in the shards
+    /// that it led expired too early. Here both clocks are ahead, but node 0 remembers the time that the
+    /// cluster agreed on earlier.
     #[test]
     fn a_started_node_gets_the_time_on_which_the_others_agreed() {
         let mut world = World::new(&[3 * HOUR, 2 * HOUR], 1);
@@ -295,14 +306,14 @@ mod tests {
         assert!(compared.likely_ms.unwrap().abs_diff(right_ms) < 5);
     }
 
-    /// Regression test: after a restart of all nodes, with the third one still missing, one of the two led
-    /// with a wrong clock.
+    /// Regression test: after all three nodes had stopped and only two had restarted, one of the two led
+    /// shards with a wrong clock.
     #[test]
-    fn without_a_majority_the_earliest_clock_after_what_was_known_is_likely() {
+    fn without_a_majority_the_earliest_clock_after_the_stored_time_is_used() {
         let likely = |ahead_ms: &[i64], alive: &[u64]| {
             let world = World::new(ahead_ms, 1);
             let alive: Vec<StoreId> = alive.iter().copied().map(StoreId).collect();
-            // Seen from the first node, for which the correct origin is `RIGHT`.
+            // Compare the clocks as node 0 sees them. The true Unix time of its boot is `RIGHT`.
             let origin_ms = world.compare(0, &alive, 3).likely_ms?;
             Some(origin_ms.cast_signed() - RIGHT.cast_signed())
         };
@@ -313,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_half_must_be_steady() {
+    fn time_is_steady_only_if_a_majority_of_clocks_is_steady() {
         let mut world = World::new(&[0, 0, HOUR], 1);
         let alive = [0, 1, 2].map(StoreId);
         assert!(world.compare(0, &alive, 3).is_steady);
@@ -324,13 +335,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_just_met_is_answered_at_once() {
+    fn the_first_heartbeat_of_a_node_is_answered_immediately() {
         let mut clocks = Clocks::default();
         let (me, other) = (StoreId(0), StoreId(1));
-        let told = Told { unix_ms: RIGHT, boot_ms: 5, ..Told::default() };
+        let told = ClockReport { unix_ms: RIGHT, boot_ms: 5, ..ClockReport::default() };
         assert!(clocks.heard(me, other, &told, 7));
         let alive = [me, other];
-        let own = Own {
+        let own = LocalClock {
             store: me,
             reading: Reading { boot_ms: 8, unix_ms: RIGHT },
             agreed_ms: None,
@@ -338,7 +349,7 @@ mod tests {
             is_steady: true,
         };
         assert!(!clocks.compare(own, &alive, 2, SKEW).is_known);
-        assert!(!clocks.heard(me, other, &Told { heard: vec![(me, 8)], ..told }, 9));
+        assert!(!clocks.heard(me, other, &ClockReport { heard: vec![(me, 8)], ..told }, 9));
         assert!(clocks.compare(own, &alive, 2, SKEW).is_known);
     }
 
@@ -349,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_is_seen_and_forgiven() {
+    fn a_stepped_clock_counts_as_wrong_until_it_is_corrected() {
         let mut world = World::new(&[0, 0, 0], 5);
         for (ahead_ms, off) in [(2 * HOUR, vec![0]), (0, vec![]), (-HOUR, vec![0]), (0, vec![])] {
             world.ahead_ms[0] = ahead_ms;

@@ -18,9 +18,11 @@ const NAMED_MAX: usize = 4;
 /// The data of available namespaces that a leaving node still holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remaining {
-    /// The nodes that receive its entries: those that store available namespaces according to its map.
+    /// The nodes to which a leaving node hands off its entries: all that store available (leaderless)
+    /// namespaces according to its cluster map.
     pub among: Vec<StoreId>,
-    /// The number of slots not handed off yet, over all namespaces.
+    /// The number of hash slots whose data the leaving node has not handed off yet, summed over all available
+    /// (leaderless) namespaces.
     pub slots: u64,
 }
 
@@ -29,7 +31,8 @@ pub struct Remaining {
 pub struct Leaving {
     /// The number of shards that the node still stores.
     pub shards: usize,
-    /// The number of slots of available namespaces not handed off yet; `None` until the node has reported it.
+    /// The number of hash slots of available (leaderless) namespaces whose data the leaving node has not
+    /// handed off yet; `None` until the node has reported it.
     pub slots: Option<u64>,
     /// The action required from an operator, if any.
     pub waits: Option<String>,
@@ -39,18 +42,18 @@ pub struct Leaving {
 
 /// Returns the progress of a node that is being decommissioned.
 pub(crate) fn leaving(map: &Map, view: &View, store: StoreId) -> Leaving {
-    let shards = map.kept().get(&store).copied().unwrap_or_default();
+    let shards = map.shards().filter(|(_, row)| row.all_replicas().contains(&store)).count();
     let stay: BTreeSet<StoreId> = map.eligible().map(|(store, _)| store).collect();
     let told = view.remaining.get(&store).filter(|_| view.is_alive(store));
     let told = told.filter(|told| told.among.iter().copied().collect::<BTreeSet<_>>() == stay);
     let slots = told.map(|told| told.slots);
     let away: Vec<StoreId> = stay.iter().copied().filter(|store| !view.is_alive(*store)).collect();
     let waits = if !view.is_alive(store) {
-        Some("it is not heard: start it".to_owned())
+        Some("it is unreachable: start it".to_owned())
     } else if away.is_empty() || (shards, slots) == (0, Some(0)) {
         None
     } else {
-        Some(format!("not heard, and may be needed: {}", names(map, away.into_iter())))
+        Some(format!("unreachable nodes that may be needed: {}", names(map, away.into_iter())))
     };
     let is_done = shards == 0 && slots == Some(0) && !map.voters.contains(&store);
     Leaving { shards, slots, waits, is_done }
@@ -62,15 +65,15 @@ pub(crate) fn may_leave(map: &Map, view: &View, store: StoreId) -> Result<Vec<St
     let name = name_of(map, store);
     let stay: Vec<StoreId> = map.eligible().map(|(store, _)| store).filter(|other| *other != store).collect();
     if stay.is_empty() {
-        return Err(format!("`{name}` is the last node: no other node can keep its data"));
+        return Err(format!("`{name}` is the last node: no other node can store its data"));
     }
     if !view.is_alive(store) {
         return Err(format!(
-            "`{name}` is down, and has to transfer its data: start it, and remove it then. If it is lost for good: \
+            "`{name}` is down and must transfer its data: start it, then remove it. If it is permanently lost: \
              kvorum cluster remove --force {name}"
         ));
     }
-    has_control(map, view)?;
+    check_control_majority(map, view)?;
     let heard = |store: &&StoreId| view.is_alive(**store);
     let alive = stay.iter().filter(heard).count();
     for row in in_use(map) {
@@ -78,32 +81,32 @@ pub(crate) fn may_leave(map: &Map, view: &View, store: StoreId) -> Result<Vec<St
             let others = stay.len();
             let row = &row.name;
             return Err(format!(
-                "only {alive} of the {others} nodes that would stay are heard, too few for `{row}`: start the others first"
+                "only {alive} of the {others} remaining nodes are reachable, too few for `{row}`: start the others first"
             ));
         }
     }
     let lowered = in_use(map).filter(|row| copies(row) == stay.len() + 1);
     let lowered: Vec<String> = lowered.map(|row| format!("`{}`", row.name)).collect();
     let nodes =
-        if stay.len() == 1 { "1 node stays".to_owned() } else { format!("{} nodes stay", stay.len()) };
-    let note = || format!("{nodes}: from now on that is how many copies there are of {}", listed(&lowered));
+        if stay.len() == 1 { "1 node remains".to_owned() } else { format!("{} nodes remain", stay.len()) };
+    let note = || format!("{nodes}: this limits the number of replicas of {}", listed(&lowered));
     Ok(if lowered.is_empty() { Vec::new() } else { vec![note()] })
 }
 
 /// Checks whether a permanently lost node can be removed without handing off its data. Returns descriptions
 /// of what may be lost, or the reason why it cannot be removed.
-pub(crate) fn lost_with(map: &Map, view: &View, store: StoreId) -> Result<Vec<String>, String> {
+pub(crate) fn check_forced_removal(map: &Map, view: &View, store: StoreId) -> Result<Vec<String>, String> {
     let name = name_of(map, store);
     if map.eligible().all(|(other, _)| other == store) {
         return Err(format!("`{name}` is the last node: no other node has its data"));
     }
     if view.is_alive(store) {
-        return Err(format!("`{name}` runs: remove it without --force, and it transfers its data"));
+        return Err(format!("`{name}` is running: remove it without --force, so that it transfers its data"));
     }
-    has_control(map, view)?;
+    check_control_majority(map, view)?;
     let mut notes = Vec::new();
     for (id, namespace) in map.namespaces.iter().filter(|(_, row)| !row.dropped) {
-        let shards = map.shards.iter().filter(|(shard, _)| shard.namespace == *id).map(|(_, row)| row);
+        let shards = map.groups.iter().filter(|(shard, _)| shard.namespace == *id).map(|(_, row)| row);
         let lists: Vec<Vec<StoreId>> = shards
             .flat_map(|row| [row.members(), row.acting()])
             .map(|members| members.as_slice().to_vec())
@@ -114,29 +117,33 @@ pub(crate) fn lost_with(map: &Map, view: &View, store: StoreId) -> Result<Vec<St
             |members: &&Vec<StoreId>| members.iter().filter(|member| view.is_alive(**member)).count();
         if lists.iter().any(|members| members.len() > 1 && remain(&members) <= members.len() / 2) {
             return Err(format!(
-                "`{}` has shards whose other copies are no majority without `{name}`: they would never be led again. Start the nodes that are down. If they are lost too: kvorum cluster recover --dry-run {}",
+                "`{}` has shards that have no majority without `{name}`: they would never have a leader again. Start the nodes that are down. If they are lost too: kvorum cluster recover --dry-run {}",
                 namespace.name,
                 unreachable(map, view)
             ));
         }
         if alone > 0 {
-            notes.push(format!("lost: shards of `{}` that had their only copy on `{name}`", namespace.name));
+            notes.push(format!(
+                "lost: shards of `{}` that had their only replica on `{name}`",
+                namespace.name
+            ));
         }
         if namespace.settings.mode == Mode::Available {
-            notes.push(format!("perhaps lost: writes to `{}` that `{name}` alone had taken", namespace.name));
+            notes
+                .push(format!("possibly lost: writes to `{}` that only `{name}` had stored", namespace.name));
         }
     }
     Ok(notes)
 }
 
 /// Checks that the control plane has a majority. The error names the missing nodes.
-fn has_control(map: &Map, view: &View) -> Result<(), String> {
+fn check_control_majority(map: &Map, view: &View) -> Result<(), String> {
     if map.voters.iter().filter(|store| view.is_alive(**store)).count() > map.voters.len() / 2 {
         return Ok(());
     }
     let voters = names(map, map.voters.iter().copied());
     Err(format!(
-        "the control plane has no majority: start those that are down of {voters}. If they are lost for good: kvorum cluster recover --dry-run {}",
+        "the control plane has no majority: start the voters that are down (voters: {voters}). If they are permanently lost: kvorum cluster recover --dry-run {}",
         unreachable(map, view)
     ))
 }
@@ -225,34 +232,35 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_leave_where_enough_others_are_heard() {
+    fn a_node_may_leave_if_enough_others_are_reachable() {
         assert_eq!(may_leave(&map(4), &view(&NODES), NODES[3]), Ok(Vec::new()));
         let notes = may_leave(&map(3), &view(&NODES[..3]), NODES[0]).unwrap();
-        assert_eq!(notes, ["2 nodes stay: from now on that is how many copies there are of `0`, `entity`"]);
+        assert_eq!(notes, ["2 nodes remain: this limits the number of replicas of `0`, `entity`"]);
         assert!(refused(&map(1), &NODES[..1], NODES[0]).contains("the last node"));
         assert!(refused(&map(4), &NODES[..3], NODES[3]).contains("is down"));
         let few = refused(&map(3), &[NODES[0], NODES[2]], NODES[2]);
-        assert!(few.starts_with("only 1 of the 2 nodes that would stay are heard, too few for `0`"), "{few}");
+        assert!(few.starts_with("only 1 of the 2 remaining nodes are reachable, too few for `0`"), "{few}");
         let mute = refused(&map(4), &[NODES[0], NODES[3]], NODES[3]);
         assert!(mute.contains("no majority") && mute.contains("n1, n2, n3"), "{mute}");
     }
 
     #[test]
-    fn a_lost_node_is_taken_out_where_the_others_have_all_and_it_is_said_what_may_be_lost() {
-        let lost = |map: &Map, alive: &[StoreId], store| lost_with(map, &view(alive), store);
-        let of_available = "perhaps lost: writes to `entity` that `n3` alone had taken";
+    fn forced_removal_needs_majorities_and_reports_what_may_be_lost() {
+        let lost = |map: &Map, alive: &[StoreId], store| check_forced_removal(map, &view(alive), store);
+        let of_available = "possibly lost: writes to `entity` that only `n3` had stored";
         assert_eq!(lost(&map(3), &NODES[..2], NODES[2]), Ok(vec![of_available.to_owned()]));
-        assert!(lost(&map(3), &NODES[..3], NODES[2]).unwrap_err().contains("runs"));
+        assert!(lost(&map(3), &NODES[..3], NODES[2]).unwrap_err().contains("is running"));
         assert!(lost(&map(1), &[], NODES[0]).unwrap_err().contains("the last node"));
         assert!(lost(&map(3), &NODES[..1], NODES[2]).unwrap_err().contains("no majority"));
-        // The other replica has every acknowledged write, but could never form a majority again.
+        // Forcibly removing one of two replicas is refused: the remaining one has every acknowledged write,
+        // but could never form a majority again.
         let mut two = map(2);
         two.voters = [NODES[0]].into();
-        assert!(lost(&two, &NODES[..1], NODES[1]).unwrap_err().contains("never be led again"));
+        assert!(lost(&two, &NODES[..1], NODES[1]).unwrap_err().contains("never have a leader again"));
         let only = Members::of(&[NODES[1]]);
-        two.shards.values_mut().for_each(|row| row.register = Register::new(only.clone()));
+        two.groups.values_mut().for_each(|row| row.register = Register::new(only.clone()));
         let notes = lost(&two, &NODES[..1], NODES[1]).unwrap();
-        assert_eq!(notes[0], "lost: shards of `0` that had their only copy on `n2`");
+        assert_eq!(notes[0], "lost: shards of `0` that had their only replica on `n2`");
     }
 
     #[test]
@@ -261,7 +269,7 @@ mod tests {
         let leaves = NODES[3];
         let set = Change::SetNode { store: leaves, from: NodeState::Up, to: NodeState::Leaving };
         map.apply(&set).unwrap();
-        map.shards.retain(|_, row| !row.everyone().contains(&leaves));
+        map.groups.retain(|_, row| !row.all_replicas().contains(&leaves));
         let far = |map: &Map, view: &View| leaving(map, view, leaves);
         assert_eq!(
             (far(&map, &view).slots, far(&map, &view).is_done),
@@ -285,10 +293,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_needed_and_not_heard_is_named() {
+    fn decommission_progress_names_unreachable_nodes_that_may_be_needed() {
         let (mut map, view) = (map(4), view(&[NODES[0], NODES[2], NODES[3]]));
         map.apply(&Change::SetNode { store: NODES[3], from: NodeState::Up, to: NodeState::Leaving }).unwrap();
         let far = leaving(&map, &view, NODES[3]);
-        assert_eq!(far.waits.unwrap(), "not heard, and may be needed: n2");
+        assert_eq!(far.waits.unwrap(), "unreachable nodes that may be needed: n2");
     }
 }

@@ -15,15 +15,17 @@ pub(crate) const HEARTBEAT_EVERY_MICROS: u64 = 150_000;
 /// A node is considered dead after this much silence: six heartbeats.
 pub(crate) const DEAD_AFTER_MICROS: u64 = 900_000;
 
-/// A longer gap between two checks means that this node was paused, not that the others were silent.
+/// If more time than this passes between two checks of the failure detector, this node was itself paused, and
+/// the missing heartbeats do not mean that the other nodes were silent.
 const STALL_MICROS: u64 = 350_000;
 
-/// A link counts as broken after this long. Nodes notice a start or a death at slightly different times.
+/// A link between two running nodes counts as broken after this much silence. The delay is needed because
+/// nodes notice at slightly different times that another has started or died.
 const LINK_BROKEN_AFTER_MICROS: u64 = 3_000_000;
 
 /// The last heartbeat received from one node.
 #[derive(Debug)]
-struct Heard {
+struct LastHeartbeat {
     boot: u64,
     number: u64,
     /// The arrival time of the last heartbeat.
@@ -43,14 +45,16 @@ struct Heard {
     protocol: u16,
     knows_max_size: bool,
     zone: String,
+    sentinel: String,
     synced: u64,
     replicas: ReplicaReport,
+    stored_version: u16,
 }
 
 /// The received heartbeats. Times are microseconds on a single clock.
 #[derive(Debug, Default)]
 pub(crate) struct Detector {
-    nodes: BTreeMap<StoreId, Heard>,
+    nodes: BTreeMap<StoreId, LastHeartbeat>,
     /// For each node that has never sent a heartbeat, the time when one was first expected.
     awaited: BTreeMap<StoreId, u64>,
     looked: u64,
@@ -70,7 +74,7 @@ pub(crate) struct Liveness {
     /// The problems that the node reports about itself.
     pub problems: Vec<Problem>,
     pub zone: String,
-    /// The last durable sequence of its store.
+    /// The last durable write-ahead log sequence of the node's store.
     pub synced: u64,
 }
 
@@ -95,17 +99,24 @@ pub(crate) struct View {
     pub hears: BTreeMap<StoreId, BTreeSet<StoreId>>,
     /// Members that have lost contact with the leader of the given epoch, and their log positions.
     pub missing: BTreeMap<ShardId, BTreeMap<StoreId, (Epoch, OpId)>>,
-    /// Members that request a nomination above the given epoch.
+    /// For each group, the members that ask the control plane to nominate a leader in an epoch above the
+    /// given one, with their reasons.
     pub wants: BTreeMap<ShardId, BTreeMap<StoreId, (Epoch, Ask)>>,
     /// Members that report being the leader, and in which epoch.
     pub led: BTreeMap<ShardId, BTreeMap<StoreId, Epoch>>,
     /// Learners that the leader of the given epoch reports as caught up.
     pub ready: BTreeMap<ShardId, BTreeMap<StoreId, Epoch>>,
+    /// For each group that is sealed (stopped for a split or merge), the members that have applied its whole
+    /// log, and the epoch in which they have.
+    pub sealed: BTreeMap<ShardId, BTreeMap<StoreId, Epoch>>,
+    /// The cluster version that each running node has recorded in its store.
+    pub stored_versions: BTreeMap<StoreId, u16>,
     /// The data of available namespaces that leaving nodes still hold.
     pub remaining: BTreeMap<StoreId, Remaining>,
     /// The zones of the nodes that have one, dead nodes included.
     pub zones: BTreeMap<StoreId, String>,
-    /// The non-empty replica reports of live nodes.
+    /// The state of the replicas on each live node, from its heartbeats. Nodes with nothing to report are
+    /// omitted.
     pub replicas: BTreeMap<StoreId, ReplicaReport>,
     /// Pairs of running nodes of which one has not heard the other for a while, the lower store first.
     pub broken_links: BTreeSet<(StoreId, StoreId)>,
@@ -133,7 +144,7 @@ impl View {
         since.map_or(0, |since| self.now.saturating_sub(*since))
     }
 
-    /// Whether some running node cannot reach this one.
+    /// Returns whether the link between `store` and some other running node is broken in either direction.
     pub(crate) fn has_broken_link(&self, store: StoreId) -> bool {
         self.broken_links.iter().any(|(one, other)| *one == store || *other == store)
     }
@@ -173,7 +184,7 @@ impl View {
 }
 
 impl Detector {
-    /// Records a heartbeat. Returns whether its reports about shards differ from those of the previous one.
+    /// Records a heartbeat. Returns whether its reports about groups differ from those of the previous one.
     pub(crate) fn heartbeat(&mut self, from: StoreId, heartbeat: Heartbeat, now: u64) -> bool {
         let before = self.nodes.get(&from);
         if before.is_some_and(|heard| heard.boot == heartbeat.boot && heard.number >= heartbeat.number) {
@@ -181,11 +192,11 @@ impl Detector {
         }
         let news = before
             .is_none_or(|heard| heard.reports != heartbeat.reports || heard.remaining != heartbeat.remaining);
-        let gap = |heard: &Heard| now.saturating_sub(heard.last) >= DEAD_AFTER_MICROS;
+        let gap = |heard: &LastHeartbeat| now.saturating_sub(heard.last) >= DEAD_AFTER_MICROS;
         let since = before
             .filter(|heard| !gap(heard) && heard.boot == heartbeat.boot)
             .map_or(now, |heard| heard.since);
-        let heard = Heard {
+        let heard = LastHeartbeat {
             boot: heartbeat.boot,
             number: heartbeat.number,
             last: now,
@@ -203,17 +214,20 @@ impl Detector {
             protocol: heartbeat.protocol.max(1),
             knows_max_size: heartbeat.knows_max_size,
             zone: heartbeat.zone,
+            sentinel: heartbeat.sentinel,
             synced: heartbeat.synced,
             replicas: heartbeat.replicas,
+            stored_version: heartbeat.stored_version,
         };
         self.nodes.insert(from, heard);
         self.awaited.remove(&from);
         news
     }
 
-    /// Checks the clock, before any other query. A node that was itself paused (stopped, suspended,
-    /// starved) received nothing meanwhile, and must not count the others as dead because of it.
-    pub(crate) fn look(&mut self, map: &Map, now: u64) {
+    /// Detects whether this node was itself paused (stopped, suspended, starved) since the last call. It then
+    /// received no heartbeats, and must not count the other nodes as dead because of that. Call this before
+    /// any query of the detector.
+    pub(crate) fn check_clock(&mut self, map: &Map, now: u64) {
         let stood = now.saturating_sub(self.looked);
         if self.looked > 0 && stood > STALL_MICROS {
             let unheard = self.nodes.values_mut().filter(|heard| heard.last <= self.looked);
@@ -251,6 +265,11 @@ impl Detector {
         links
     }
 
+    /// Returns the address of a node's Sentinel listener from its last heartbeat, if it has one.
+    pub(crate) fn sentinel(&self, store: StoreId) -> Option<&str> {
+        self.nodes.get(&store).map(|node| node.sentinel.as_str()).filter(|address| !address.is_empty())
+    }
+
     /// Returns whether a recent heartbeat has arrived from `store`.
     pub(crate) fn is_alive(&self, store: StoreId, now: u64) -> bool {
         self.nodes.get(&store).is_some_and(|heard| now.saturating_sub(heard.last) < DEAD_AFTER_MICROS)
@@ -275,7 +294,7 @@ impl Detector {
     }
 
     /// Returns the last known state of a node.
-    pub(crate) fn vital(&self, store: StoreId, now: u64) -> Liveness {
+    pub(crate) fn liveness(&self, store: StoreId, now: u64) -> Liveness {
         let heard = self.nodes.get(&store);
         Liveness {
             silent_micros: heard.map(|heard| now.saturating_sub(heard.last)),
@@ -298,7 +317,7 @@ impl Detector {
         self.first_alive(now, |heard| !heard.knows_max_size)
     }
 
-    fn first_alive(&self, now: u64, is_so: impl Fn(&Heard) -> bool) -> Option<StoreId> {
+    fn first_alive(&self, now: u64, is_so: impl Fn(&LastHeartbeat) -> bool) -> Option<StoreId> {
         let alive = self.nodes.iter().filter(|(store, _)| self.is_alive(**store, now));
         alive.filter(|(_, heard)| is_so(heard)).map(|(store, _)| *store).next()
     }
@@ -327,6 +346,7 @@ impl Detector {
                 continue;
             }
             view.alive.insert(store, heard.since);
+            view.stored_versions.insert(store, heard.stored_version);
             view.hears.insert(store, heard.hears.clone());
             view.sync_micros.insert(store, heard.sync_micros);
             if heard.halted {
@@ -362,7 +382,11 @@ impl View {
             Report::LearnerReady { shard, epoch, store } => {
                 self.ready.entry(shard).or_default().insert(store, epoch);
             }
+            Report::Sealed { shard, epoch } => {
+                self.sealed.entry(shard).or_default().insert(from, epoch);
+            }
             Report::StoreState { .. }
+            | Report::StoredVersion(_)
             | Report::Remaining(_)
             | Report::Behind(_)
             | Report::Problems(_)
@@ -392,13 +416,14 @@ mod tests {
         Heartbeat { boot, number, hears: vec![A], ..Heartbeat::default() }
     }
 
-    /// Advances the detector in steps that are too short to count as a pause.
+    /// Advances the failure detector's clock in steps so short that it does not conclude that its own node
+    /// was paused.
     fn look_until(detector: &mut Detector, from: u64, to: u64) {
-        (from..=to).step_by(100_000).for_each(|now| detector.look(&map(), now));
+        (from..=to).step_by(100_000).for_each(|now| detector.check_clock(&map(), now));
     }
 
     #[test]
-    fn silence_is_death_after_a_while() {
+    fn a_silent_node_counts_as_dead_after_the_timeout() {
         let mut detector = Detector::default();
         detector.heartbeat(A, heartbeat(1, 1), 1_000_000);
         detector.heartbeat(B, heartbeat(1, 1), 1_000_000);
@@ -414,11 +439,11 @@ mod tests {
     }
 
     #[test]
-    fn overtaken_heartbeats_and_those_of_the_boot_before_count_right() {
+    fn reordered_heartbeats_are_ignored_unless_the_node_has_restarted() {
         let mut detector = Detector::default();
         detector.heartbeat(A, heartbeat(1, 5), 10);
         assert!(!detector.heartbeat(A, heartbeat(1, 4), 20));
-        assert_eq!(detector.vital(A, 20).silent_micros, Some(10));
+        assert_eq!(detector.liveness(A, 20).silent_micros, Some(10));
         detector.heartbeat(A, heartbeat(2, 1), 30);
         assert_eq!(detector.view(30).alive[&A], 30, "a restart begins anew");
     }
@@ -434,18 +459,18 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_paused_takes_no_other_for_dead() {
+    fn a_paused_node_does_not_declare_other_nodes_dead() {
         let mut detector = Detector::default();
-        detector.look(&map(), 1_000_000);
+        detector.check_clock(&map(), 1_000_000);
         detector.heartbeat(A, heartbeat(1, 1), 1_000_000);
-        detector.look(&map(), 60_000_000);
+        detector.check_clock(&map(), 60_000_000);
         assert!(detector.view(60_000_000).is_alive(A));
         look_until(&mut detector, 60_000_000, 60_900_000);
         assert!(detector.view(60_900_000).is_dead(A), "but nor does it wait for ever");
     }
 
     #[test]
-    fn reports_are_of_the_living_and_each_heartbeat_replaces_them() {
+    fn only_the_latest_reports_of_live_nodes_count() {
         let mut detector = Detector::default();
         let epoch = Epoch::new(4).unwrap();
         let reports = vec![

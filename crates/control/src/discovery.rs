@@ -19,7 +19,7 @@ pub(super) fn cluster_of(stores: impl Iterator<Item = StoreId>) -> ClusterId {
 
 /// The next step of a node that is waiting for its peers.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Round {
+pub(super) enum DiscoveryStep {
     /// Some peers have not replied, or were started with a different list. Holds a message for the operator.
     Wait(String),
     /// These addresses belong to a cluster.
@@ -29,12 +29,12 @@ pub(super) enum Round {
 }
 
 /// Evaluates the replies of all listed peers, including this node's own.
-pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]) -> Round {
+pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]) -> DiscoveryStep {
     let is_member = |answer: &Introduction| matches!(answer.state, BootstrapState::Member { .. });
     let members = answers.iter().filter(|(_, answer)| answer.as_ref().is_some_and(is_member));
     let members: Vec<String> = members.map(|(address, _)| address.clone()).collect();
     if !members.is_empty() {
-        return Round::Join(members);
+        return DiscoveryStep::Join(members);
     }
     let mut nodes = BTreeMap::new();
     let mut first: Option<StoreId> = None;
@@ -46,8 +46,8 @@ pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]
             continue;
         };
         if theirs != peers {
-            return Round::Wait(format!(
-                "the node at {address} was started with other peers ({}): give all the same list",
+            return DiscoveryStep::Wait(format!(
+                "the node at {address} was started with different peers ({}): pass the same list to all nodes",
                 theirs.join(", ")
             ));
         }
@@ -57,13 +57,13 @@ pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]
         nodes.insert(*store, info.clone());
     }
     if !missing.is_empty() {
-        return Round::Wait(format!("waiting for {}", missing.join(", ")));
+        return DiscoveryStep::Wait(format!("waiting for {}", missing.join(", ")));
     }
     let names: BTreeSet<&str> = nodes.values().map(|info| info.name.as_str()).collect();
     if nodes.len() < answers.len() || names.len() < nodes.len() {
-        return Round::Wait("two of the peers are the same node, or have the same name".to_owned());
+        return DiscoveryStep::Wait("two of the peers are the same node, or have the same name".to_owned());
     }
-    Round::Ready { nodes, first }
+    DiscoveryStep::Ready { nodes, first }
 }
 
 /// Chooses the initial voters. Their number is odd, because one more would enlarge the majority without
@@ -89,31 +89,31 @@ mod tests {
         BootstrapState::New { peers: vec!["a:1".into(), "b:1".into(), "c:1".into()], voted: false }
     }
 
-    fn judged(answers: [Option<Introduction>; 3]) -> Round {
+    fn judged(answers: [Option<Introduction>; 3]) -> DiscoveryStep {
         let addresses = ["a:1", "b:1", "c:1"].map(String::from);
         let answers: Vec<_> = addresses.iter().cloned().zip(answers).collect();
         judge(&addresses, &answers)
     }
 
     #[test]
-    fn a_cluster_is_founded_when_all_are_there_and_new() {
+    fn a_cluster_is_founded_once_all_peers_reply_and_are_new() {
         let (a, b, c) =
             (introduction(3, "a", new()), introduction(1, "b", new()), introduction(2, "c", new()));
-        let Round::Ready { nodes, first } = judged([a.clone(), b.clone(), c]) else {
+        let DiscoveryStep::Ready { nodes, first } = judged([a.clone(), b.clone(), c]) else {
             panic!("they are all there")
         };
         assert_eq!(nodes.keys().map(|store| store.0).collect::<Vec<_>>(), [1, 2, 3]);
         assert_eq!(first, Some(StoreId(1)));
-        let Round::Wait(why) = judged([a, b, None]) else { panic!("one is not there") };
+        let DiscoveryStep::Wait(why) = judged([a, b, None]) else { panic!("one is not there") };
         assert_eq!(why, "waiting for c:1");
     }
 
     #[test]
-    fn a_node_that_has_voted_begins_no_log() {
+    fn a_node_that_has_voted_does_not_initialize_the_log() {
         let BootstrapState::New { peers, .. } = new() else { panic!("new") };
         let voted = introduction(1, "b", BootstrapState::New { peers, voted: true });
         let round = judged([introduction(3, "a", new()), voted, introduction(2, "c", new())]);
-        let Round::Ready { nodes, first: Some(first) } = round else { panic!("{round:?}") };
+        let DiscoveryStep::Ready { nodes, first: Some(first) } = round else { panic!("{round:?}") };
         assert_eq!(first, StoreId(2), "the lowest of the others");
         assert_eq!(founders(&nodes, first).len(), 3);
         let two = nodes.into_iter().take(2).collect();
@@ -121,25 +121,28 @@ mod tests {
     }
 
     #[test]
-    fn one_member_is_enough_to_found_no_second_cluster() {
+    fn one_existing_member_prevents_founding_a_second_cluster() {
         let member = introduction(9, "c", BootstrapState::Member { cluster: ClusterId(4) });
-        assert_eq!(judged([introduction(1, "a", new()), None, member]), Round::Join(vec!["c:1".into()]));
+        assert_eq!(
+            judged([introduction(1, "a", new()), None, member]),
+            DiscoveryStep::Join(vec!["c:1".into()])
+        );
     }
 
     #[test]
-    fn changed_lists_and_names_are_published() {
+    fn different_peer_lists_and_duplicate_names_are_reported() {
         let (a, b) = (introduction(1, "a", new()), introduction(2, "b", new()));
         let other = introduction(3, "c", BootstrapState::New { peers: vec!["c:1".into()], voted: false });
-        let Round::Wait(why) = judged([a.clone(), b.clone(), other]) else { panic!("another list") };
+        let DiscoveryStep::Wait(why) = judged([a.clone(), b.clone(), other]) else { panic!("another list") };
         assert!(why.contains("the same list"), "{why}");
         for twice in [introduction(2, "c", new()), introduction(3, "b", new())] {
-            let Round::Wait(why) = judged([a.clone(), b.clone(), twice]) else { panic!("one twice") };
+            let DiscoveryStep::Wait(why) = judged([a.clone(), b.clone(), twice]) else { panic!("one twice") };
             assert!(why.contains("same name"), "{why}");
         }
     }
 
     #[test]
-    fn voters_are_odd_and_the_clusters_name_is_the_founders() {
+    fn the_voter_count_is_odd_and_the_cluster_id_depends_on_the_founders() {
         let nodes = |count: u64| (1..=count).map(|n| (StoreId(n), NodeInfo::default())).collect();
         let counts: Vec<usize> = (1..=7).map(|count| founders(&nodes(count), StoreId(1)).len()).collect();
         assert_eq!(counts, [1, 1, 3, 3, 5, 5, 5]);

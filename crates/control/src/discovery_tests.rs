@@ -50,7 +50,7 @@ async fn found(seed: u64) {
     let mut machines: Vec<Machine> =
         names[..count].iter().map(|name| network.machine(name, dice.u64(1..1_000_000))).collect();
     let list = peers(&machines.iter().collect::<Vec<_>>());
-    network.set_weather(Some(seed));
+    network.set_random_faults(Some(seed));
     dice.shuffle(&mut machines);
     for machine in &mut machines {
         machine.start(list.clone()).await;
@@ -75,7 +75,7 @@ async fn found(seed: u64) {
         machines[at].start(list.clone()).await;
     }
     pause(&mut dice, 1500).await;
-    network.set_weather(None);
+    network.set_random_faults(None);
     let mut clusters = BTreeSet::new();
     for machine in &machines {
         let all = |map: &Map| map.is_founded() && map.nodes.len() == count;
@@ -87,7 +87,7 @@ async fn found(seed: u64) {
 }
 
 #[test]
-fn every_founding_ends_and_in_one_cluster() {
+fn bootstrap_under_faults_always_yields_exactly_one_cluster() {
     for seed in seeds() {
         run(found(seed));
     }
@@ -128,7 +128,7 @@ async fn stop_all(machines: &mut [Machine]) {
 }
 
 /// Returns three machines of which the second has voted, while the network has delivered only votes.
-async fn stuck_behind_the_vote(network: &TestNetwork) -> ([Machine; 3], Bootstrap) {
+async fn stalled_after_vote(network: &TestNetwork) -> ([Machine; 3], Bootstrap) {
     let (mut machines, list) = three(network, [10, 20, 30]);
     network.set_only(Some("Vote"));
     start_all(&mut machines, &list).await;
@@ -142,7 +142,7 @@ async fn stuck_behind_the_vote(network: &TestNetwork) -> ([Machine; 3], Bootstra
 fn a_node_that_voted_and_stopped_before_the_log_reached_it_takes_part_again() {
     run(async {
         let network = TestNetwork::new();
-        let (mut machines, list) = stuck_behind_the_vote(&network).await;
+        let (mut machines, list) = stalled_after_vote(&network).await;
         assert!(has_begun(&machines[0]) && !has_begun(&machines[1]), "the vote comes before the log");
         stop_all(&mut machines[1..]).await;
         network.set_only(None);
@@ -159,13 +159,14 @@ fn a_node_that_voted_and_stopped_before_the_log_reached_it_takes_part_again() {
 /// Regression test: openraft cannot initialize a log after a vote. The node with the lowest store id had
 /// voted for a node whose disk was then lost, and waited forever.
 #[test]
-fn a_node_that_voted_for_a_lost_disk_begins_no_log_and_another_does() {
+fn another_node_initializes_the_log_if_the_first_voted_for_a_lost_store() {
     run(async {
         let network = TestNetwork::new();
-        let (mut machines, list) = stuck_behind_the_vote(&network).await;
+        let (mut machines, list) = stalled_after_vote(&network).await;
         stop_all(&mut machines).await;
         network.set_only(None);
-        // Lose the only log. The lowest of the remaining stores has voted for it.
+        // Wipe the only node that has a Raft log. The node that now has the lowest store id has voted for the
+        // wiped one.
         machines[0].wipe(40);
         start_all(&mut machines, &list).await;
         for machine in &machines {
@@ -179,7 +180,7 @@ fn a_node_that_voted_for_a_lost_disk_begins_no_log_and_another_does() {
 /// Regression test: a node refused calls from a peer that had initialized the log before the node had met all
 /// the others. With two such nodes the cluster never formed.
 #[test]
-fn a_node_that_meets_its_peers_only_after_one_has_begun_takes_part_all_the_same() {
+fn a_node_joins_even_if_a_peer_initialized_the_log_before_discovery_ended() {
     run(async {
         let network = TestNetwork::new();
         let (mut machines, list) = three(&network, [30, 10, 20]);

@@ -3,9 +3,9 @@
 
 use super::{Control, ControlParts, Inner, eviction};
 use crate::admission::{Admission, RolledBack, Verdict};
-use crate::bootstrap::{Arrival, Bootstrap, Joined};
+use crate::bootstrap::{Bootstrap, BootstrapProgress, JoinRecord};
 use crate::change::Change;
-use crate::clocks::Own;
+use crate::clocks::LocalClock;
 use crate::detector::{Detector, HEARTBEAT_EVERY_MICROS, View};
 use crate::heartbeat::{Heartbeat, Reports};
 use crate::lives::Lives;
@@ -19,7 +19,7 @@ use crate::planner::{Planner, PlannerConfig};
 use crate::protocol::PROTOCOL;
 use crate::raft::{self, Raft};
 use crate::state_machine::StateMachine;
-use crate::voters::{self, Parting, VoterStep};
+use crate::voters::{self, DepartedNodes, VoterStep};
 use kvorum_sync::StoreId;
 use openraft::ChangeMembers;
 use parking_lot::Mutex;
@@ -36,8 +36,9 @@ use tokio::task::JoinHandle;
 /// The interval between planning rounds on the Raft leader.
 const PLAN_EVERY: Duration = Duration::from_micros(HEARTBEAT_EVERY_MICROS);
 
-/// The interval of the planning loop on other nodes. They are notified when they become the leader.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The interval at which a node that is not the Raft leader checks whether it should plan changes to the
+/// cluster map. It is also notified when it becomes the leader.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The minimum time between two planning rounds, so that changes in between are batched into one entry.
 const PLAN_PAUSE: Duration = Duration::from_millis(10);
@@ -49,13 +50,13 @@ const ROW_EVERY: Duration = Duration::from_secs(1);
 const YIELD_WITHIN: Duration = Duration::from_secs(4);
 
 /// The state loaded from disk.
-struct Opened {
+struct LoadedState {
     log_tree: Arc<LogTree>,
     log: LogStore,
     machine: StateMachine,
-    joined: Option<Joined>,
+    joined: Option<JoinRecord>,
     lives: Lives,
-    /// The map at the end of the log.
+    /// The cluster map as it would be after all entries in the local Raft log were applied.
     map: Map,
     diverged: bool,
 }
@@ -65,7 +66,7 @@ fn open(
     me: StoreId,
     boot: u64,
     maps: watch::Sender<Arc<Map>>,
-) -> io::Result<Opened> {
+) -> io::Result<LoadedState> {
     let log_tree = Arc::new(LogTree::open(store)?);
     let log = LogStore::open(log_tree.clone())?;
     let machine = StateMachine::open(log_tree.clone(), maps)?;
@@ -73,11 +74,12 @@ fn open(
     let mut lives = Lives::read(&log_tree, store.path(), boot)?;
     lives.registered = map.nodes.get(&me).map(|row| row.info.epoch).unwrap_or_default();
     let (joined, diverged) = (log_tree.get_json(FOUNDING)?, log_tree.get_json(DIVERGED)?.unwrap_or(false));
-    Ok(Opened { log_tree, log, machine, joined, lives, map, diverged })
+    Ok(LoadedState { log_tree, log, machine, joined, lives, map, diverged })
 }
 
-impl Opened {
-    /// Waits until the store is known not to be in use elsewhere, then records this life.
+impl LoadedState {
+    /// Waits until no other process or copied data directory is known to be using this store's id, then
+    /// records this run of the process in the data directory.
     async fn enter(&self, parts: &ControlParts, given: &[String]) -> io::Result<()> {
         let name = &parts.info.name;
         let map = &self.map;
@@ -96,9 +98,9 @@ impl Opened {
             Ok(()) => return self.lives.note(&self.log_tree).await,
             Err(Verdict::RolledBack(witness)) => return Err(io::Error::other(RolledBack(witness))),
             Err(Verdict::InUse(by)) if !self.lives.is_copy => format!("its store is in use by {by}"),
-            Err(_) => {
+            Err(verdict) => {
                 let was = map.nodes.get(&parts.me).map_or(name, |row| &row.info.name);
-                eviction::reject_copy(&self.log_tree, was).await?
+                eviction::reject(&self.log_tree, was, verdict != Verdict::Removed).await?
             }
         };
         Err(io::Error::new(io::ErrorKind::ResourceBusy, why))
@@ -113,7 +115,8 @@ impl Control {
     /// # Errors
     /// Fails if the log cannot be read or openraft cannot be started.
     pub fn start(parts: ControlParts) -> Pin<Box<dyn Future<Output = io::Result<Control>> + Send>> {
-        // An `async fn` is compiled in the crate that awaits it, which would compile all of openraft's core.
+        // Return a boxed future. An `async fn` is compiled in the crate that awaits it, so that crate would
+        // have to compile all of openraft's core.
         Box::pin(Control::start_unboxed(parts))
     }
 
@@ -124,7 +127,7 @@ impl Control {
         let opened = opened.map_err(io::Error::other)??;
         let given = parts.bootstrap.addresses();
         opened.enter(&parts, &given).await?;
-        let Opened { log_tree, log, machine, joined, lives, diverged, .. } = opened;
+        let LoadedState { log_tree, log, machine, joined, lives, diverged, map } = opened;
         let begun = log.has_begun();
         let network = Network(parts.links.clone());
         let raft = Raft::new(parts.me.0, raft::config(parts.stress), network, log.clone(), machine).await;
@@ -134,7 +137,7 @@ impl Control {
             _ => Vec::new(),
         };
         peers.sort_unstable();
-        let arrival = Arrival { begun, peers, known: BTreeMap::new(), joined };
+        let arrival = BootstrapProgress { begun, peers, known: BTreeMap::new(), joined };
         let inner = Arc::new(Inner {
             me: parts.me,
             boot: parts.boot,
@@ -146,6 +149,7 @@ impl Control {
             namespaces: parts.namespaces,
             functions: parts.functions,
             users: parts.users,
+            had_map: map.is_founded(),
             links: parts.links,
             clock: parts.clock,
             time: parts.time,
@@ -153,6 +157,7 @@ impl Control {
             compared: Mutex::default(),
             knows_clocks: AtomicBool::new(false),
             zone: parts.zone,
+            sentinel: parts.sentinel,
             stress: parts.stress,
             store: parts.store,
             log,
@@ -168,7 +173,7 @@ impl Control {
             arrival: Mutex::new(arrival),
             trouble: watch::Sender::new(None),
             removed: watch::Sender::new(None),
-            need_micros: AtomicU64::new(0),
+            quorum_latency_micros: AtomicU64::new(0),
             proposals: AtomicU64::new(0),
             heartbeats: AtomicU64::new(0),
             heartbeat_now: Notify::new(),
@@ -190,10 +195,10 @@ impl Inner {
             tokio::spawn(self.clone().watch_map()),
             tokio::spawn(self.clone().fetch_newer_maps()),
             tokio::spawn(self.clone().send_heartbeats()),
-            tokio::spawn(self.clone().keep_planning()),
-            tokio::spawn(self.clone().keep_row()),
+            tokio::spawn(self.clone().run_planner()),
+            tokio::spawn(self.clone().sync_own_row()),
             tokio::spawn(self.clone().ask_unresponsive()),
-            tokio::spawn(self.clone().look_for_the_moved(given)),
+            tokio::spawn(self.clone().probe_moved_nodes(given)),
         ];
         *self.tasks.lock() = tasks;
     }
@@ -203,7 +208,8 @@ impl Inner {
         let map = self.map();
         if map.is_founded() {
             self.links.set_cluster(map.cluster, map.version);
-            // Sessions with a removed node stay open until it has had time to learn of its removal.
+            // Keep connections open to a removed node while it is still in the Raft membership, so that it
+            // has time to learn of its removal.
             let told = self.raft_nodes();
             let is_left = |row: &NodeRow| row.state == NodeState::Left;
             let is_taken = |row: &NodeRow| {
@@ -253,7 +259,8 @@ impl Inner {
                         nodes = members;
                         self.follow_map();
                     }
-                    // A new leader plans at once.
+                    // Wake the planner when the Raft leadership changes, so that a new leader plans changes
+                    // to the cluster map at once.
                     if self.leads() != leads {
                         leads = !leads;
                         self.plan_now.notify_one();
@@ -270,9 +277,10 @@ impl Inner {
     async fn send_heartbeats(self: Arc<Inner>) {
         let every = Duration::from_micros(HEARTBEAT_EVERY_MICROS);
         loop {
-            // Done together with the heartbeat, so that a follower wakes up only once for both.
+            // Update the Raft timeouts together with the heartbeat, so that a follower wakes up only once for
+            // both.
             self.keep_pace();
-            self.detector.lock().look(&self.map(), self.now());
+            self.detector.lock().check_clock(&self.map(), self.now());
             self.heartbeat();
             // A new report is sent without waiting for the next regular heartbeat.
             let early = self.heartbeat_now.notified();
@@ -281,7 +289,7 @@ impl Inner {
     }
 
     /// Sends a heartbeat to all nodes, so that each knows which nodes it can hear. Only voters receive the
-    /// shard reports.
+    /// group reports.
     fn heartbeat(&self) {
         let (map, now) = (self.map(), self.now());
         let hears = self.detector.lock().heard(now);
@@ -307,8 +315,10 @@ impl Inner {
                 protocol: PROTOCOL,
                 knows_max_size: true,
                 zone: self.zone.clone(),
+                sentinel: self.sentinel.clone(),
                 synced: self.store.synced(),
                 replicas: reports.replicas.clone(),
+                stored_version: reports.stored_version,
             }
         };
         let Ok(whole) = encode(&heartbeat) else { return };
@@ -330,8 +340,8 @@ impl Inner {
         }
     }
 
-    fn own_clock(&self) -> Own {
-        Own {
+    fn own_clock(&self) -> LocalClock {
+        LocalClock {
             store: self.me,
             reading: self.time.machine(),
             agreed_ms: self.time.origin_ms(),
@@ -361,29 +371,30 @@ impl Inner {
             Some(_) => None,
             None => compared.likely_ms,
         };
-        self.time.go_by(origin_ms, compared.has_majority && compared.is_steady);
+        self.time.set_cluster_time(origin_ms, compared.has_majority && compared.is_steady);
         if compared.is_known {
             self.knows_clocks.store(true, Relaxed);
         }
         *self.compared.lock() = compared;
     }
 
-    async fn keep_planning(self: Arc<Inner>) {
+    async fn run_planner(self: Arc<Inner>) {
         let mut planner = None;
-        let mut parting = Parting::default();
+        let mut parting = DepartedNodes::default();
         let mut votes: Option<JoinHandle<()>> = None;
         let mut planned = tokio::time::Instant::now();
         loop {
             let due =
-                if self.leads() { next_beat(PLAN_EVERY) } else { tokio::time::Instant::now() + LOOK_EVERY };
+                if self.leads() { next_beat(PLAN_EVERY) } else { tokio::time::Instant::now() + CHECK_EVERY };
             if tokio::time::timeout_at(due, self.plan_now.notified()).await.is_ok() {
                 tokio::time::sleep_until(planned + PLAN_PAUSE).await;
             }
             self.keep_pace();
             let (map, now) = (self.map(), self.now());
-            self.detector.lock().look(&map, now);
+            self.detector.lock().check_clock(&map, now);
             if self.yields.load(Relaxed) || self.is_diverged() {
-                // The other voters would take a log entry as a heartbeat, and not hold an election.
+                // While this node gives up the Raft leadership or its log has diverged, it proposes nothing:
+                // the other voters would take a log entry as a heartbeat, and not hold an election.
                 continue;
             }
             if !self.leads() {
@@ -414,12 +425,12 @@ impl Inner {
         if changes.is_empty() {
             return;
         }
-        tracing::debug!(?changes, "the control plane's leader");
+        tracing::debug!(?changes, "proposing planned changes");
         match self.propose(changes).await {
             Ok(answers) => answers.0.iter().filter_map(|answer| answer.as_ref().err()).for_each(|refused| {
-                tracing::warn!(%refused, "the map refuses a change of the control plane's leader");
+                tracing::warn!(%refused, "a planned change to the cluster map was refused");
             }),
-            Err(error) => tracing::warn!(%error, "a round of the control plane's leader"),
+            Err(error) => tracing::warn!(%error, "could not propose the planned changes to the cluster map"),
         }
     }
 
@@ -428,7 +439,8 @@ impl Inner {
         let (nodes, voters) = {
             let metrics = metrics.borrow();
             let membership = &metrics.membership_config;
-            // This leader has no change in flight, so a joint configuration was left by an earlier one.
+            // This Raft leader has no membership change in flight, so a joint configuration was left by an
+            // earlier leader and must be resolved.
             if let [old, new] = membership.membership().get_joint_config().as_slice() {
                 // A leader that is not a voter makes no progress, so revert the change if it excludes this
                 // node.
@@ -458,7 +470,9 @@ impl Inner {
             }
         };
         if let Err(error) = done {
-            tracing::warn!("the control plane could not do this yet, and tries again: {told}: {error}");
+            tracing::warn!(
+                "a membership change of the control plane failed and will be retried: {told}: {error}"
+            );
         }
     }
 
@@ -471,42 +485,45 @@ impl Inner {
         let another =
             metrics.wait_for(|now| now.state != led && now.current_leader.is_some_and(|id| id != me));
         if tokio::time::timeout(YIELD_WITHIN, another).await.is_err() {
-            tracing::warn!("no other node leads the control plane yet: this is tried again");
+            tracing::warn!("no other node has become the control plane's leader yet; will retry");
         }
         self.take_part_in_elections(!self.is_diverged());
         self.yields.store(false, Relaxed);
     }
 
     /// Keeps this node's row in the map up to date.
-    async fn keep_row(self: Arc<Inner>) {
+    async fn sync_own_row(self: Arc<Inner>) {
         let mut maps = self.maps.clone();
         loop {
             let map = maps.borrow_and_update().clone();
             if self.has_left(&map) || self.is_overtaken(&map) {
                 return self.mark_removed(!self.has_left(&map)).await;
             }
-            if let Some(change) = self.own_row(&map) {
+            if let Some(change) = self.own_row_update(&map) {
                 let leader = self.leader();
                 match self.propose(vec![change]).await {
-                    // A refusal comes from a newer map than the local one. The change is retried once that
-                    // map arrives.
+                    // If the update of this node's row is refused, the Raft leader has a newer cluster map
+                    // than this node. The update is retried once that map arrives.
                     Ok(answers) if answers.0.iter().all(Result::is_ok) => *self.registered_at.lock() = leader,
                     Ok(_) => {}
-                    // This is retried. A lasting outage of the control plane is reported as a separate
-                    // problem.
+                    // The proposal is retried. A lasting outage of the control plane is reported as a
+                    // separate problem.
                     Err(error) => {
-                        tracing::info!("the cluster does not have this node's address yet: {error}");
+                        tracing::info!(
+                            "could not register this node's address in the cluster map yet: {error}"
+                        );
                     }
                 }
             }
-            if let Some(change) = self.untold_protocol(&map)
+            if let Some(change) = self.protocol_version_update(&map)
                 && let Err(error) = self.propose(vec![change]).await
             {
-                tracing::info!("the cluster does not have the release of a node yet: {error}");
+                tracing::info!("could not record a node's protocol version in the cluster map yet: {error}");
             }
-            self.bring_functions(&map).await;
-            let is_told =
-                self.own_row(&map).is_none() && !self.has_functions_for(&map) && !map.has_earlier_releases();
+            self.migrate_functions(&map).await;
+            let is_told = self.own_row_update(&map).is_none()
+                && !self.needs_function_migration(&map)
+                && !map.has_earlier_releases();
             tokio::select! {
                 changed = maps.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(ROW_EVERY), if !is_told => {}

@@ -6,7 +6,7 @@
 use super::{Control, Inner};
 use crate::log_tree::{LogTree, REMOVED, find_json};
 use crate::map::{Map, NodeState};
-use crate::message::{Heard, Known, Question, Usage};
+use crate::message::{Known, LastSeenProcess, Question, StoreUsage};
 use kvorum_engine::{Batch, Store};
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
@@ -17,37 +17,40 @@ use std::time::Duration;
 /// How often one of the silent nodes is asked whether this node was removed.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// The timeout for such a question.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// The timeout for asking one node whether this node was removed.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A node that is silent for this long is asked.
+/// How long a node must be silent before it is asked whether this node was removed.
 const SILENT_MICROS: u64 = 2_000_000;
 
 /// The delay before a failed write of the removal record is retried.
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// The removal record in the store.
+/// The stored record that this data directory must not be used again, because its node was removed from the
+/// cluster or superseded by a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Removed {
+struct RemovalRecord {
     /// The name that the node had.
     name: String,
-    /// Whether the store is in use in another directory, rather than removed.
+    /// Whether this data directory was rejected because another copy of it is in use, rather than because its
+    /// store was removed from the cluster.
     #[serde(default)]
     is_copy: bool,
 }
 
-impl Removed {
+impl RemovalRecord {
     fn text(&self) -> String {
         if self.is_copy {
             return format!(
-                "this data folder has the store of the node `{}`, which is in use in another folder: of two with one store only the first takes part. \
-                 Start with an empty data folder to add a node",
+                "this data directory has the store of the node `{}`, which is in use in another directory: only one copy of a store can be in the cluster. \
+                 Start with an empty data directory to add a node",
                 self.name
             );
         }
         format!(
-            "this node (`{}`) was removed from its cluster, or replaced by another one of its name, for good: what it had is kept by others. \
-             Start it with an empty data folder to let it join again",
+            "this node (`{}`) was removed from its cluster permanently, or replaced by a node of the same name. \
+             If it was removed by force or by a recovery, `kvorum check --salvage` can extract writes that only it has. \
+             Start it with an empty data directory to let it join again",
             self.name
         )
     }
@@ -56,13 +59,13 @@ impl Removed {
 /// Returns the reason why the node must not start, if this store was removed from its cluster. May block on
 /// disk I/O.
 pub fn was_removed(store: &Store) -> io::Result<Option<String>> {
-    Ok(find_json::<Removed>(store, REMOVED)?.map(|removed| removed.text()))
+    Ok(find_json::<RemovalRecord>(store, REMOVED)?.map(|removed| removed.text()))
 }
 
-/// Records that this directory must not be used, because another one with the same store is in use. Returns
-/// the message for the operator.
-pub(super) async fn reject_copy(log_tree: &LogTree, name: &str) -> io::Result<String> {
-    let removed = Removed { name: name.to_owned(), is_copy: true };
+/// Records that this directory must not be used, because its store was removed or, with `is_copy`,
+/// is in use in another directory. Returns the message for the operator.
+pub(super) async fn reject(log_tree: &LogTree, name: &str, is_copy: bool) -> io::Result<String> {
+    let removed = RemovalRecord { name: name.to_owned(), is_copy };
     let mut batch = Batch::new();
     log_tree.put_json(&mut batch, REMOVED, &removed)?;
     log_tree.write_synced(&batch).await?;
@@ -86,7 +89,7 @@ impl Control {
 impl Inner {
     /// Returns whether `map` lists this node as removed.
     pub(super) fn has_left(&self, map: &Map) -> bool {
-        map.nodes.get(&self.me).is_some_and(|row| row.state == NodeState::Left)
+        map.has_left(self.me)
     }
 
     /// Returns whether `map` shows that another directory with this store was registered since this node
@@ -97,9 +100,10 @@ impl Inner {
             .is_some_and(|row| !self.lives.knows(row.info.life) && self.lives.is_recent(Some(row.info.epoch)))
     }
 
-    /// Durably records that this store was removed or, with `is_copy`, superseded, and then publishes that.
+    /// Durably records that this store was removed from the cluster or, with `is_copy`, superseded by another
+    /// copy of its directory. Then notifies the tasks that wait for the removal.
     pub(super) async fn mark_removed(&self, is_copy: bool) {
-        let removed = Removed { name: self.info.name.clone(), is_copy };
+        let removed = RemovalRecord { name: self.info.name.clone(), is_copy };
         while self.removed.borrow().is_none() {
             let mut batch = Batch::new();
             let noted = match self.log_tree.put_json(&mut batch, REMOVED, &removed) {
@@ -114,7 +118,7 @@ impl Inner {
                     self.removed.send_replace(Some(text));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "that this node was removed from its cluster is not noted yet");
+                    tracing::warn!(%error, "could not record this node's removal from its cluster; will retry");
                     tokio::time::sleep(TRY_AGAIN_AFTER).await;
                 }
             }
@@ -134,12 +138,12 @@ impl Inner {
             };
             let Some((_, address)) = silent.get(round % silent.len().max(1)) else { continue };
             let question = Question::Known { store: self.me, cluster: map.cluster };
-            if let Ok(Known::Left) = self.ask::<Known>(address, &question, ANSWER_WITHIN).await {
+            if let Ok(Known::Left) = self.ask::<Known>(address, &question, REPLY_TIMEOUT).await {
                 return self.mark_removed(false).await;
             }
             let lives = self.lives.all().to_vec();
             let question = Question::InUse { store: self.me, cluster: map.cluster, lives };
-            let usage = self.ask::<Usage>(address, &question, ANSWER_WITHIN).await;
+            let usage = self.ask::<StoreUsage>(address, &question, REPLY_TIMEOUT).await;
             if usage.is_ok_and(|usage| usage.is_overtaken && self.lives.is_recent(usage.epoch)) {
                 return self.mark_removed(true).await;
             }
@@ -147,24 +151,25 @@ impl Inner {
     }
 
     /// Returns what this node knows about whether the store of a starting node is in use.
-    pub(super) fn usage(&self, store: StoreId, lives: &[u64], map: &Map) -> Usage {
+    pub(super) fn usage(&self, store: StoreId, lives: &[u64], map: &Map) -> StoreUsage {
         let Some(row) = map.nodes.get(&store) else {
-            return Usage::unknown(self.me);
+            return StoreUsage::unknown(self.me);
         };
         let life = row.info.life.number;
-        let heard = |silent_micros| Heard {
+        let heard = |silent_micros| LastSeenProcess {
             name: row.info.name.clone(),
             peer: row.info.peer.clone(),
             silent_micros,
             is_connected: store == self.me || self.links.is_up(store),
         };
-        let vital = self.detector.lock().vital(store, self.now());
-        Usage {
+        let liveness = self.detector.lock().liveness(store, self.now());
+        StoreUsage {
             by: self.me,
             is_overtaken: life != 0 && !lives.contains(&life),
-            heard: vital.silent_micros.map(heard),
+            heard: liveness.silent_micros.map(heard),
             epoch: Some(row.info.epoch),
-            synced: vital.synced,
+            synced: liveness.synced,
+            has_left: map.has_left(store),
         }
     }
 

@@ -32,22 +32,22 @@ impl Inner {
         match answers.into_iter().next() {
             Some(Ok(Applied::Functions(version))) => Ok(version),
             Some(Err(refused)) => Err(ControlError::Refused(refused.0)),
-            other => Err(ControlError::Unknown(format!("it answered {other:?}"))),
+            other => Err(ControlError::Unknown(format!("unexpected reply: {other:?}"))),
         }
     }
 
     /// Copies the libraries that this store had in standalone mode into the cluster map.
-    pub(super) async fn bring_functions(&self, map: &Map) {
-        if self.has_functions_for(map) {
+    pub(super) async fn migrate_functions(&self, map: &Map) {
+        if self.needs_function_migration(map) {
             let change = FunctionsChange::Found(self.functions.clone());
             if let Err(error) = self.change_functions(change).await {
-                tracing::info!("the cluster does not have this node's libraries of functions yet: {error}");
+                tracing::info!("could not copy this node's function libraries to the cluster yet: {error}");
             }
         }
     }
 
     /// Returns whether the store had libraries in standalone mode and the cluster has never had any.
-    pub(super) fn has_functions_for(&self, map: &Map) -> bool {
+    pub(super) fn needs_function_migration(&self, map: &Map) -> bool {
         map.is_founded() && map.functions.is_untouched() && !self.functions.is_untouched()
     }
 }

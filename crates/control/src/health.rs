@@ -44,6 +44,32 @@ impl Control {
         safety::has_majority(&self.map(), &self.view())
     }
 
+    /// Whether this node reaches a majority, and no node that it hears has announced a newer map.
+    pub fn has_current_map(&self) -> bool {
+        let (map, now) = (self.map(), self.0.now());
+        let newest = {
+            let detector = self.0.detector.lock();
+            detector.heard(now).into_iter().map(|store| detector.liveness(store, now).map_version).max()
+        };
+        map.is_founded() && newest.is_none_or(|newest| newest <= map.version) && self.reaches_majority()
+    }
+
+    /// Returns the nodes whose heartbeats reach this node, or reach a node that it hears.
+    pub fn running_nodes(&self) -> Vec<StoreId> {
+        let view = self.view();
+        self.map().nodes.keys().copied().filter(|store| view.is_running(*store)).collect()
+    }
+
+    /// Returns the address of the Sentinel listener that another node has announced.
+    pub fn sentinel_address(&self, store: StoreId) -> Option<String> {
+        self.0.detector.lock().sentinel(store).map(str::to_owned)
+    }
+
+    /// Whether this node was already a member of its cluster when it started.
+    pub fn was_member_at_start(&self) -> bool {
+        self.0.had_map
+    }
+
     /// The reasons why a node may not stop now; none if it may.
     pub fn obstacles_to_stopping(&self, store: StoreId) -> Vec<String> {
         safety::obstacles_to_stopping(&self.map(), &self.view(), store)
@@ -60,10 +86,11 @@ impl Control {
         self.0.leader().is_some() && self.reaches_majority() && self.has_sound_replica(shard)
     }
 
-    /// Whether another member of the shard is running and has no damaged file, so that it can take over.
+    /// Whether another member of the group is running and has no damaged file, so that it can take over.
     pub fn has_sound_replica(&self, shard: ShardId) -> bool {
         let (map, view) = (self.map(), self.view());
-        let members = map.shards.get(&shard).map(|row| row.acting().as_slice()).unwrap_or_default();
+        let members = map.group_of(shard).map(|(_, row)| row.acting().as_slice()).unwrap_or_default();
+        let shard = map.group_of(shard).map_or(shard, |(shards, _)| shards.first);
         members
             .iter()
             .any(|store| *store != self.0.me && view.is_alive(*store) && view.is_sound(shard, *store))

@@ -1,7 +1,7 @@
-//! The information that a node sends to the control plane: heartbeats, and reports from its shard replicas.
+//! The information that a node sends to the control plane: heartbeats, and reports from its replicas.
 //! No decisions are made here.
 
-use crate::clocks::Told;
+use crate::clocks::ClockReport;
 use crate::decommission::Remaining;
 use crate::map::{Map, ShardId};
 use crate::replica_report::ReplicaReport;
@@ -10,7 +10,8 @@ use kvorum_sync::{Ask, Epoch, OpId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The maximum number of reports in one heartbeat. The rest follow once the map has resolved the first ones.
+/// The maximum number of group reports in one heartbeat. The rest are sent once the cluster map reflects the
+/// first ones.
 pub(crate) const HEARTBEAT_REPORTS_MAX: usize = 4096;
 
 /// A missing-leader report or a nomination request expires unless it is repeated within this time.
@@ -18,15 +19,15 @@ pub(crate) const REPORT_LIFE_MICROS: u64 = 600_000;
 
 /// A report from this node or one of its replicas. Reports are cheap and may be repeated freely.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "fields are what their types and names say; the variants tell the rest")]
+#[expect(missing_docs, reason = "the documentation of each variant covers its fields")]
 pub enum Report {
     /// The local replica leads in this epoch. The report is resent automatically until the map reflects it.
     Led { shard: ShardId, epoch: Epoch },
-    /// The local replica requests a nomination with an epoch above `above`. Repeat the report while it
-    /// applies: it expires `REPORT_LIFE_MICROS` after the last time.
+    /// The local replica asks the control plane to nominate a leader for the group, in an epoch above
+    /// `above`. Repeat the report while it applies: it expires `REPORT_LIFE_MICROS` after the last time.
     Wants { shard: ShardId, above: Epoch, why: Ask },
-    /// The local replica has lost contact with the leader of this epoch, and holds everything up to `at`
-    /// (zero if unknown). Only for shards with work in flight, because idle ones send nothing. Repeat the
+    /// The local replica has lost contact with the leader of this epoch, and has the group's log up to `at`
+    /// (zero if unknown). Only for groups with work in flight, because idle ones send nothing. Repeat the
     /// report while it applies.
     LeaderMissing { shard: ShardId, epoch: Epoch, at: OpId },
     /// The leader of this epoch has found that this learner has caught up and can become a member.
@@ -43,15 +44,21 @@ pub enum Report {
     Problems(Vec<Problem>),
     /// The state of this node's replicas.
     Replicas(ReplicaReport),
+    /// The group is sealed (closed to commands for a split or merge), and the local replica has durably
+    /// applied its whole log in this epoch. The report is resent automatically while the group is sealed.
+    Sealed { shard: ShardId, epoch: Epoch },
+    /// The cluster version that this node has durably recorded in its store.
+    StoredVersion(u16),
 }
 
 /// The complete state of a node, as far as the control plane needs it. Each heartbeat replaces the previous
 /// one, so losing one is harmless.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Heartbeat {
-    /// A random number chosen at every start.
+    /// A random number that the sender chooses each time its process starts.
     pub boot: u64,
-    /// Increases within one `boot`. A heartbeat that arrives out of order is dropped.
+    /// The heartbeat's sequence number within one run of the sender's process. A heartbeat that arrives out
+    /// of order is dropped.
     pub number: u64,
     /// The nodes whose heartbeats the sender receives.
     pub hears: Vec<StoreId>,
@@ -62,8 +69,8 @@ pub(crate) struct Heartbeat {
     /// Whether the sender's store rejects writes, in which case it should lead nothing.
     #[serde(default)]
     pub halted: bool,
-    /// Whether the sender is catching up. A shard that it was to lead would be unavailable until it has
-    /// finished.
+    /// Whether the sender is catching up. A group that it was nominated to lead would be unavailable until it
+    /// has caught up.
     #[serde(default)]
     pub behind: bool,
     pub map_version: u64,
@@ -74,9 +81,9 @@ pub(crate) struct Heartbeat {
     pub remaining: Option<Remaining>,
     /// The sender's clock readings. Earlier releases do not send them.
     #[serde(default)]
-    pub clock: Option<Told>,
+    pub clock: Option<ClockReport>,
     pub reports: Vec<Report>,
-    /// Whether the sender's release can apply a map with users.
+    /// Whether the sender's release can apply a cluster map that contains ACL users.
     #[serde(default)]
     pub knows_users: bool,
     /// The sender's protocol version. Nodes of version 1 omit it.
@@ -87,11 +94,18 @@ pub(crate) struct Heartbeat {
     pub knows_max_size: bool,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
-    /// The last durable sequence of its store. A store that later starts with less was rolled back.
+    /// `host:port` of the sender's Sentinel listener; empty if it has none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub sentinel: String,
+    /// The last durable write-ahead log sequence of the sender's store. If the store later opens with a lower
+    /// one, it was rolled back.
     #[serde(default)]
     pub synced: u64,
     #[serde(default, skip_serializing_if = "ReplicaReport::is_empty")]
     pub replicas: ReplicaReport,
+    /// The cluster version that the sender has recorded in its store. Earlier releases omit it.
+    #[serde(default)]
+    pub stored_version: u16,
 }
 
 /// The reports of this node that the map does not reflect yet.
@@ -107,6 +121,8 @@ pub(crate) struct Reports {
     behind: bool,
     problems: Vec<Problem>,
     pub(crate) replicas: ReplicaReport,
+    sealed: BTreeMap<ShardId, Epoch>,
+    pub(crate) stored_version: u16,
 }
 
 impl Reports {
@@ -114,6 +130,8 @@ impl Reports {
     pub(crate) fn add(&mut self, report: &Report, now: u64) -> bool {
         match *report {
             Report::Led { shard, epoch } => self.led.insert(shard, epoch) != Some(epoch),
+            Report::Sealed { shard, epoch } => self.sealed.insert(shard, epoch) != Some(epoch),
+            Report::StoredVersion(version) => std::mem::replace(&mut self.stored_version, version) != version,
             Report::LearnerReady { shard, epoch, store } => {
                 self.ready.insert((shard, store), epoch) != Some(epoch)
             }
@@ -176,15 +194,18 @@ impl Reports {
 
     /// Drops the reports that the map now reflects, that are outdated, or that were not repeated in time.
     pub(crate) fn prune(&mut self, map: &Map, now: u64) {
-        let epoch_of = |shard: &ShardId| map.shards.get(shard).map(|row| row.register.epoch());
+        let epoch_of = |shard: &ShardId| map.groups.get(shard).map(|row| row.register.epoch());
         self.led.retain(|shard, epoch| {
-            map.shards.get(shard).is_some_and(|row| row.register.epoch() == *epoch && !row.is_led())
+            map.groups.get(shard).is_some_and(|row| row.register.epoch() == *epoch && !row.is_led())
                 || epoch_of(shard).is_some_and(|known| known < *epoch)
         });
         self.ready.retain(|(shard, store), epoch| {
-            map.shards
+            map.groups
                 .get(shard)
                 .is_some_and(|row| row.register.epoch() == *epoch && row.learners.contains(*store))
+        });
+        self.sealed.retain(|shard, epoch| {
+            map.groups.get(shard).is_some_and(|row| row.sealed_in.is_some() && row.register.epoch() <= *epoch)
         });
         let lives = |at: u64| now.saturating_sub(at) < REPORT_LIFE_MICROS;
         self.wants.retain(|shard, (above, _, at)| {
@@ -203,14 +224,15 @@ impl Reports {
         let led = self.led.iter().map(|(&shard, &epoch)| Report::Led { shard, epoch });
         let ready =
             self.ready.iter().map(|(&(shard, store), &epoch)| Report::LearnerReady { shard, epoch, store });
-        wants.chain(missing).chain(led).chain(ready).take(HEARTBEAT_REPORTS_MAX).collect()
+        let sealed = self.sealed.iter().map(|(&shard, &epoch)| Report::Sealed { shard, epoch });
+        wants.chain(missing).chain(led).chain(sealed).chain(ready).take(HEARTBEAT_REPORTS_MAX).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::map::{Nomination, ShardRow};
+    use crate::map::{GroupRow, Nomination};
     use kvorum_sync::{Members, Register};
 
     const SHARD: ShardId = ShardId { namespace: 0, index: 3 };
@@ -219,7 +241,8 @@ mod tests {
         Epoch::new(number).unwrap()
     }
 
-    /// A map whose only shard was nominated `nominations` times.
+    /// Returns a map with one shard, for which a leader was nominated `nominations` times. `led` says whether
+    /// the last nominee has become the leader.
     fn map(nominations: u32, led: bool) -> Map {
         let members = Members::of(&[StoreId(1), StoreId(2)]);
         let mut register = Register::new(members.clone());
@@ -229,12 +252,12 @@ mod tests {
             nomination = Some(Nomination { epoch, manager: StoreId(1), membership, led });
         }
         let learners = Members::of(&[StoreId(9)]);
-        let row = ShardRow { register, nomination, learners };
-        Map { version: 1, shards: BTreeMap::from([(SHARD, row)]), ..Map::default() }
+        let row = GroupRow { register, nomination, learners, ..GroupRow::new(1, Members::of(&[])) };
+        Map { version: 1, groups: BTreeMap::from([(SHARD, row)]), ..Map::default() }
     }
 
     #[test]
-    fn a_report_is_repeated_until_the_map_knows() {
+    fn a_report_is_repeated_until_the_map_reflects_it() {
         let mut reports = Reports::default();
         let led = Report::Led { shard: SHARD, epoch: epoch(1) };
         assert!(reports.add(&led, 0), "new: a heartbeat at once");
@@ -248,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_for_a_nomination_end_with_time_and_with_their_epoch() {
+    fn nomination_requests_expire_after_a_timeout_or_with_their_epoch() {
         let mut reports = Reports::default();
         let wants = Report::Wants { shard: SHARD, above: epoch(1), why: Ask::NotLeading };
         let missing = Report::LeaderMissing { shard: SHARD, epoch: epoch(1), at: OpId::ZERO };
@@ -276,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_comes_back_from_its_bytes() {
+    fn a_heartbeat_round_trips_through_json() {
         let reports = vec![
             Report::Wants { shard: SHARD, above: epoch(9), why: Ask::StepDown(kvorum_sync::StepDown::Drain) },
             Report::StoreState { sync_micros: 12, halted: true },
@@ -285,7 +308,9 @@ mod tests {
         let remaining = Some(Remaining { among: vec![StoreId(1)], slots: 1024 });
         let problem = Problem::example();
         let heartbeat = Heartbeat {
+            stored_version: 4,
             zone: "a".to_owned(),
+            sentinel: "a:26379".to_owned(),
             synced: 7,
             replicas: ReplicaReport { lagging: [StoreId(3)].into(), ..ReplicaReport::default() },
             boot: 1,
@@ -298,7 +323,11 @@ mod tests {
             map_version: 4,
             problems: vec![problem],
             remaining,
-            clock: Some(Told { heard: vec![(StoreId(u64::MAX), 7)], agreed_ms: Some(8), ..Told::default() }),
+            clock: Some(ClockReport {
+                heard: vec![(StoreId(u64::MAX), 7)],
+                agreed_ms: Some(8),
+                ..ClockReport::default()
+            }),
             reports,
             knows_users: true,
             protocol: 7,
@@ -313,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_is_bounded_and_urgent_first() {
+    fn a_heartbeat_is_bounded_and_lists_urgent_reports_first() {
         let mut reports = Reports::default();
         for index in 0..=HEARTBEAT_REPORTS_MAX as u16 {
             reports.add(&Report::Led { shard: ShardId { namespace: 1, index }, epoch: epoch(1) }, 0);

@@ -1,7 +1,7 @@
 //! Measures how long votes take, and scales openraft's timeouts accordingly.
 
 use super::Inner;
-use crate::pace::{Pace, need_micros};
+use crate::pace::{Pace, quorum_latency_micros};
 use kvorum_sync::StoreId;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -17,14 +17,15 @@ impl Inner {
         };
         let others = {
             let detector = self.detector.lock();
-            // Without a map there are no heartbeats.
+            // Before there is a cluster map no heartbeats report the other voters' sync latencies, so assume
+            // zero.
             let sync =
                 |store| detector.control_sync_micros(store, now).or_else(|| (!is_founded).then_some(0));
             let of = |store: &StoreId| Some(sync(*store)? + self.links.round_trip_micros(*store));
             voters.iter().filter(|store| **store != self.me).filter_map(of).collect()
         };
-        let need = need_micros(self.log_tree.sync_micros(), others, voters.len());
-        self.need_micros.store(need, Relaxed);
+        let need = quorum_latency_micros(self.log_tree.sync_micros(), others, voters.len());
+        self.quorum_latency_micros.store(need, Relaxed);
         // Draw a new random factor in each term, so that a failed election does not repeat.
         let chance = xxh3_64(&[self.boot.to_le_bytes(), term.to_le_bytes()].concat());
         Pace::of(need, chance as f64 / u64::MAX as f64).keep();
@@ -32,6 +33,6 @@ impl Inner {
 
     /// Returns the timeout `at_most`, extended for the current latencies. May be called from any thread.
     pub(super) fn time_limit(&self, at_most: Duration) -> Duration {
-        Pace::of(self.need_micros.load(Relaxed), 0.0).time_limit(at_most)
+        Pace::of(self.quorum_latency_micros.load(Relaxed), 0.0).time_limit(at_most)
     }
 }

@@ -1,4 +1,4 @@
-//! The control plane: decides which nodes belong to the cluster, and which of them store and lead each shard.
+//! The control plane: decides which nodes belong to the cluster, and which of them store and lead each group.
 //! See `docs/control-plane.md`.
 //!
 //! A small Raft group (openraft, which no other crate uses) maintains the [`Map`]. All decisions are made by
@@ -12,6 +12,8 @@ mod apply;
 mod bootstrap;
 mod change;
 mod clocks;
+#[cfg(test)]
+mod copied_store_tests;
 mod decommission;
 mod detector;
 mod discovery;
@@ -29,6 +31,7 @@ mod log_store;
 mod log_tree;
 mod map;
 mod message;
+mod moved_nodes;
 mod network;
 mod newer_map;
 mod pace;
@@ -39,6 +42,11 @@ mod propose;
 mod protocol;
 mod raft;
 mod recover;
+mod regroup;
+#[cfg(test)]
+mod regroup_model;
+#[cfg(test)]
+mod regroup_tests;
 #[cfg(test)]
 mod repair_tests;
 mod replica_report;
@@ -51,27 +59,28 @@ mod storage_tests;
 mod test_network;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 #[cfg(test)]
-mod twins_tests;
+mod upgrade_tests;
 mod users;
 mod voters;
 mod welcome;
-mod whereabouts;
 
 pub use bootstrap::Bootstrap;
 pub use change::{Applied, Change};
-pub use clocks::Compared;
+pub use clocks::ClockComparison;
 pub use decommission::{Leaving, Remaining};
 pub use eviction::was_removed;
 pub use health::Health;
 pub use heartbeat::Report;
-pub use log_tree::has_something;
-pub use map::{ClusterId, LeaderChange, Map, NamespaceRow, NodeInfo, NodeRow, NodeState, ShardRow};
+pub use log_tree::has_cluster_state;
+pub use map::{ClusterId, GroupRow, LeaderChange, Map, NamespaceRow, NodeInfo, NodeRow, NodeState, Origin};
 pub use network::{LinkError, Links, Pending};
 pub use propose::ControlError;
 pub use protocol::PROTOCOL;
 pub use recover::Recovery;
 pub use replica_report::{ReplicaReport, Transfer};
+pub use upgrade::{NodeRelease, Upgrade};
 
 pub use admission::RolledBack;
 use bytes::Bytes;
@@ -85,8 +94,9 @@ use kvorum_catalog::users::Users;
 use kvorum_engine::{Clock, Store};
 use kvorum_sync::StoreId;
 use lives::Lives;
-use message::{Call, Known, Question, Usage, decode, decode_call, encode};
-pub use message::{answer_early, may_be_replaced};
+use message::{Call, Known, Question, StoreUsage, decode, decode_call, encode};
+pub use message::{answer_while_starting, may_be_replaced};
+use moved_nodes::NewAddress;
 use parking_lot::Mutex;
 use raft::Raft;
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,7 +104,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
-use whereabouts::Moved;
 
 /// The dependencies and settings needed to start a control plane.
 pub struct ControlParts {
@@ -108,7 +117,7 @@ pub struct ControlParts {
     pub time: Arc<Time>,
     /// The id of this node's store, which identifies it in the map.
     pub me: StoreId,
-    /// A random number chosen at this start.
+    /// A random number that identifies this run of the process.
     pub boot: u64,
     /// The name, addresses and other details that this node announces.
     pub info: NodeInfo,
@@ -124,7 +133,10 @@ pub struct ControlParts {
     pub users: Users,
     /// The failure domain of this node; empty if it has none.
     pub zone: String,
-    /// The last durable sequence of the store when it was opened, before this start wrote anything.
+    /// `host:port` of this node's Sentinel listener; empty if it has none.
+    pub sentinel: String,
+    /// The store's last durable write-ahead log sequence when it was opened, before this process wrote
+    /// anything.
     pub synced_at_open: u64,
     /// For tests: takes snapshots and replaces silent nodes much sooner.
     pub stress: bool,
@@ -142,43 +154,47 @@ struct Inner {
     info: NodeInfo,
     replaces: bool,
     lives: Lives,
-    /// The leader with which this life was registered. A leader of an earlier release does not store lives.
+    /// The Raft leader through which this run of the process was registered in the cluster map. It is
+    /// remembered because a leader of an earlier release does not store that registration.
     registered_at: Mutex<Option<StoreId>>,
     namespaces: BTreeMap<u16, NamespaceRow>,
     functions: Libraries,
     users: Users,
+    /// Whether the store had a cluster map when the node started.
+    had_map: bool,
     links: Arc<dyn Links>,
     clock: Arc<dyn Clock>,
     time: Arc<Time>,
     clocks: Mutex<Clocks>,
-    compared: Mutex<Compared>,
+    compared: Mutex<ClockComparison>,
     /// Whether the clocks of a majority of all nodes have been compared since this node started.
     knows_clocks: AtomicBool,
     zone: String,
+    sentinel: String,
     stress: bool,
     store: Store,
     log: log_store::LogStore,
     diverged: AtomicBool,
-    /// The last node that announced a newer map than this node had, and its version.
+    /// The last node that announced a newer cluster map than this node had, and the version of that map.
     ahead: watch::Sender<Option<(StoreId, u64)>>,
     log_tree: Arc<log_tree::LogTree>,
     raft: Raft,
     maps: watch::Receiver<Arc<Map>>,
     /// Holds the map channel open until shutdown. After a storage error openraft stops permanently and drops
-    /// its sender, but the node's shards continue with the last map.
+    /// its sender, but the node's groups continue with the last map.
     told: Mutex<Option<watch::Sender<Arc<Map>>>>,
     reports: Mutex<Reports>,
     detector: Mutex<Detector>,
     /// The nodes that were found at an address other than the one in the map.
-    moved: Mutex<BTreeMap<StoreId, Moved>>,
+    moved: Mutex<BTreeMap<StoreId, NewAddress>>,
     /// The state of the node before it has a map.
-    arrival: Mutex<bootstrap::Arrival>,
+    arrival: Mutex<bootstrap::BootstrapProgress>,
     /// The human-readable reason why this node cannot be part of the cluster, published until it changes.
     trouble: watch::Sender<Option<String>>,
     /// The message for the operator, once this node has been removed from its cluster.
     removed: watch::Sender<Option<String>>,
     /// The estimated time that a majority takes to make an entry durable.
-    need_micros: AtomicU64,
+    quorum_latency_micros: AtomicU64,
     /// The counters that number proposals and heartbeats.
     proposals: AtomicU64,
     heartbeats: AtomicU64,
@@ -213,11 +229,11 @@ pub struct NodeStatus {
     pub state: NodeState,
     /// The zone in the node's last heartbeat; empty if it has none or has sent no heartbeat.
     pub zone: String,
-    /// Whether it votes in the control plane.
+    /// Whether the node is a voter of the control plane.
     pub votes: bool,
-    /// Whether this node receives its heartbeats.
+    /// Whether the local node receives heartbeats from the node.
     pub alive: bool,
-    /// Time since its last heartbeat; `None` before the first one.
+    /// The time since the node's last heartbeat; `None` before the first one.
     pub silent_micros: Option<u64>,
     /// The recent sync latency, according to the last heartbeat.
     pub sync_micros: u64,
@@ -265,7 +281,7 @@ impl Control {
     pub fn may_leave(&self, store: StoreId, is_reached: bool) -> Result<Vec<String>, String> {
         let mut view = self.view();
         if !is_reached {
-            // Without a session the node is down, even if its last heartbeat is recent.
+            // Treat a node to which there is no connection as down, even if its last heartbeat is recent.
             view.alive.remove(&store);
         }
         decommission::may_leave(&self.map(), &view, store)
@@ -273,8 +289,8 @@ impl Control {
 
     /// Checks whether a permanently lost node can be removed now. Returns descriptions of what may be lost,
     /// or the reason why it cannot be removed.
-    pub fn lost_with(&self, store: StoreId) -> Result<Vec<String>, String> {
-        decommission::lost_with(&self.map(), &self.view(), store)
+    pub fn check_forced_removal(&self, store: StoreId) -> Result<Vec<String>, String> {
+        decommission::check_forced_removal(&self.map(), &self.view(), store)
     }
 
     fn view(&self) -> detector::View {
@@ -282,7 +298,7 @@ impl Control {
     }
 
     /// Returns the latest comparison of the nodes' clocks.
-    pub fn clocks(&self) -> Compared {
+    pub fn clocks(&self) -> ClockComparison {
         self.0.compared.lock().clone()
     }
 
@@ -298,17 +314,17 @@ impl Control {
 
     /// Returns whether a node is alive and reports that its store accepts writes.
     pub fn takes_writes(&self, store: StoreId) -> bool {
-        self.is_alive(store) && !self.0.detector.lock().vital(store, self.0.now()).halted
+        self.is_alive(store) && !self.0.detector.lock().liveness(store, self.0.now()).halted
     }
 
     /// Returns whether all live nodes have this version of the map, or a newer one.
-    pub fn all_follow(&self, version: u64) -> bool {
+    pub fn all_have_map_version(&self, version: u64) -> bool {
         let (map, now) = (self.map(), self.0.now());
         let detector = self.0.detector.lock();
         let mut others = map.nodes.keys().filter(|store| **store != self.0.me);
         map.version >= version
             && others.all(|store| {
-                !detector.is_alive(*store, now) || detector.vital(*store, now).map_version >= version
+                !detector.is_alive(*store, now) || detector.liveness(*store, now).map_version >= version
             })
     }
 
@@ -328,17 +344,15 @@ impl Control {
                 }
             }
             Err(error) => {
-                tracing::warn!(
-                    "{} sends a heartbeat that this program does not understand: {error}",
-                    self.name(from)
-                );
+                tracing::warn!("cannot decode a heartbeat from {}: {error}", self.name(from));
             }
         }
     }
 
-    /// Handles a call from a peer.
+    /// Handles a control plane RPC, such as a Raft append or vote, from another node of the cluster. Returns
+    /// the encoded reply.
     pub async fn handle_call(&self, from: StoreId, body: &[u8]) -> Result<Bytes, String> {
-        if !self.0.listens_to(from) {
+        if !self.0.accepts_calls_from(from) {
             return Err(format!("{from} is not known here yet"));
         }
         let raft = &self.0.raft;
@@ -360,7 +374,8 @@ impl Control {
         }
     }
 
-    /// Handles a question from a node that may not be a member.
+    /// Handles a request, such as one to join, from a node that may not be a member of the cluster. Returns
+    /// the encoded reply.
     pub async fn handle_question(&self, body: &[u8]) -> Result<Bytes, String> {
         match decode(body)? {
             Question::MayReplace { name } => {
@@ -379,14 +394,14 @@ impl Control {
             }
             Question::InUse { store, cluster, lives } => {
                 let map = self.map();
-                let of_others = Usage::unknown(self.0.me);
+                let of_others = StoreUsage::unknown(self.0.me);
                 let is_ours = map.is_founded() && map.cluster == cluster;
                 encode(&if is_ours { self.0.usage(store, &lives, &map) } else { of_others })
             }
         }
     }
 
-    /// Returns the current state.
+    /// Returns the state of the control plane and of every node, as this node sees it.
     pub fn status(&self) -> ControlStatus {
         let map = self.map();
         let metrics = self.0.raft.metrics().borrow().clone();
@@ -395,18 +410,18 @@ impl Control {
         let detector = self.0.detector.lock();
         let node = |store: StoreId| {
             let row = &map.nodes[&store];
-            let vital = detector.vital(store, now);
+            let liveness = detector.liveness(store, now);
             let status = NodeStatus {
                 name: row.info.name.clone(),
                 state: row.state,
-                zone: vital.zone,
+                zone: liveness.zone,
                 votes: map.voters.contains(&store),
                 alive: store == self.0.me || detector.is_alive(store, now),
-                silent_micros: vital.silent_micros,
-                sync_micros: vital.sync_micros,
-                halted: vital.halted,
-                map_version: vital.map_version,
-                problems: vital.problems,
+                silent_micros: liveness.silent_micros,
+                sync_micros: liveness.sync_micros,
+                halted: liveness.halted,
+                map_version: liveness.map_version,
+                problems: liveness.problems,
                 leaving: view
                     .as_ref()
                     .filter(|_| row.state == NodeState::Leaving)
@@ -431,11 +446,11 @@ impl Control {
         tasks.iter().for_each(JoinHandle::abort);
         drop(self.0.told.lock().take());
         if let Err(error) = self.0.raft.shutdown().await {
-            tracing::warn!(%error, "the control plane did not end cleanly");
+            tracing::warn!(%error, "the control plane did not shut down cleanly");
         }
         let row = self.map().nodes.get(&self.0.me).map(|row| row.info.life.number);
-        if let Err(error) = self.0.lives.note_end(&self.0.log_tree, row == Some(self.0.boot)) {
-            tracing::debug!(%error, "the end of this life is not noted");
+        if let Err(error) = self.0.lives.record_shutdown(&self.0.log_tree, row == Some(self.0.boot)) {
+            tracing::debug!(%error, "could not record the clean shutdown");
         }
     }
 }
@@ -450,9 +465,10 @@ impl Inner {
         self.maps.borrow().clone()
     }
 
-    /// Returns whether calls from `from` are accepted. They are from nodes in the map, nodes that this one
-    /// met while it joined, and a node with a newer map, which may have joined while this one was down.
-    fn listens_to(&self, from: StoreId) -> bool {
+    /// Returns whether calls from `from` are accepted. Accepted callers are the nodes in the map, nodes that
+    /// this one met while it joined, and a node with a newer map, which may have joined while this one was
+    /// down.
+    fn accepts_calls_from(&self, from: StoreId) -> bool {
         let map = self.map();
         let is_ahead = || self.ahead.borrow().is_some_and(|(store, _)| store == from);
         map.nodes.get(&from).map_or_else(is_ahead, |row| row.state != NodeState::Left)

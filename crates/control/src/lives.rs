@@ -1,5 +1,6 @@
-//! Detects copied data directories. Each start of a store is a *life*, identified by a random number. The
-//! directory records its lives, and the map holds the one that was registered last.
+//! Detects copied data directories. Each run of a node's process on a store is a *life*, identified by a
+//! random number. The directory records its lives, and the cluster map holds the one that was registered
+//! last.
 //!
 //! A copied data directory has the store id, the log and the votes of the original. If both were in use, the
 //! store would vote twice, and one of them would acknowledge writes that the other does not have. Their lives
@@ -16,108 +17,117 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-/// The maximum number of lives that a directory stores. It is reached only by many starts in a row without a
-/// cluster.
+/// The maximum number of lives (runs of the process) that a directory records. It is reached only by many
+/// restarts in a row without a cluster.
 const LIVES_MAX: usize = 1024;
 
-/// The number of lives that are kept once a later one is registered. A starting node replays the control log
-/// and sees maps with earlier lives, and so does a peer that was down.
+/// The number of earlier runs of the process that stay recorded once a later one is registered in the map. A
+/// starting node replays the control log and sees maps with earlier runs, and so does a peer that was down.
 const FORMER_LIVES: usize = 64;
 
-/// The record persisted in the store.
+/// The persisted list of the process runs on a data directory, which is used to detect copies of the
+/// directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Noted {
+struct StoredLives {
     /// Identifies the directory. A copy has a different id.
     #[serde(rename = "place")]
     folder_id: String,
-    /// The last life known to be registered, some before it, and all after it.
+    /// The ids of runs of the process: the last one known to be registered in the map, some before it, and
+    /// all after it.
     lives: Vec<u64>,
-    /// Whether the last life ended with a clean shutdown, so that the directory has all acknowledged writes.
+    /// Whether the last run of the process ended with a clean shutdown, so that the directory has all
+    /// acknowledged writes.
     #[serde(default)]
     is_whole: bool,
 }
 
-/// The lives of the store in this directory.
+/// The lives of the store: the runs of the node's process that this directory has recorded.
 #[derive(Debug)]
 pub(super) struct Lives {
-    /// The current life.
+    /// The random number that identifies the current run of the process.
     pub(super) own: u64,
-    /// Whether the directory was copied, or moved to another file system, since the last life.
+    /// Whether the directory was copied, or moved to another file system, since the last run of the process.
     pub(super) is_copy: bool,
-    /// Whether the last life ended with a clean shutdown.
+    /// Whether the last run of the process ended with a clean shutdown.
     pub(super) is_whole: bool,
-    /// The epoch of this store in its own map, at this start. It rises with every start that the map registers.
+    /// The epoch in this node's row of the locally stored cluster map, when this process started. It rises
+    /// with every restart that the map registers, so it shows whether another node's map is older.
     pub(super) registered: Epoch,
-    noted: Noted,
+    noted: StoredLives,
 }
 
 impl Lives {
-    /// Reads the lives recorded in the directory. May block on disk I/O.
+    /// Reads the runs of the process that are recorded in the directory. May block on disk I/O.
     pub(super) fn read(log_tree: &LogTree, folder: &Path, own: u64) -> io::Result<Lives> {
-        let mut noted: Noted = log_tree.get_json(LIVES)?.unwrap_or_default();
-        let folder_id = folder_id_of(folder);
+        let mut noted: StoredLives = log_tree.get_json(LIVES)?.unwrap_or_default();
+        let folder_id = directory_id_of(folder);
         let is_copy = ![&folder_id, &noted.folder_id].iter().any(|folder_id| folder_id.is_empty())
             && folder_id != noted.folder_id;
         let is_whole = std::mem::replace(&mut noted.is_whole, false);
         noted.folder_id = folder_id;
         if noted.lives.len() == LIVES_MAX {
-            // Keep the first life, which may be the one in the map.
+            // Drop the second oldest record of a process run. The oldest may be the one registered in the
+            // cluster map.
             noted.lives.remove(1);
         }
         noted.lives.push(own);
         Ok(Lives { own, is_copy, is_whole, registered: Epoch::ZERO, noted })
     }
 
-    /// Creates the first life of a directory.
+    /// Creates the record of a directory on which only the process run `own` has been started.
     #[cfg(test)]
     pub(super) fn of(own: u64) -> Lives {
-        let noted = Noted { lives: vec![own], ..Noted::default() };
+        let noted = StoredLives { lives: vec![own], ..StoredLives::default() };
         Lives { own, is_copy: false, is_whole: false, registered: Epoch::ZERO, noted }
     }
 
-    /// Returns whether `life` is one of this directory's lives, or is unspecified.
+    /// Returns whether `life` is a run of the process that this directory has recorded, or is unspecified.
     pub(super) fn knows(&self, life: Life) -> bool {
         life.number == 0 || self.noted.lives.contains(&life.number)
     }
 
-    /// Returns whether a map with this epoch for the store is as recent as the directory's own. An older map
-    /// may name a life that the directory has forgotten, so it proves nothing.
+    /// Returns whether a map that lists this store with `epoch` is at least as recent as the map stored in
+    /// the directory. An older map may name a run of the process that the directory has forgotten, so it does
+    /// not prove that a copy is in use.
     pub(super) fn is_recent(&self, epoch: Option<Epoch>) -> bool {
         epoch.is_none_or(|epoch| epoch >= self.registered)
     }
 
-    /// Returns all lives that this directory has recorded.
+    /// Returns the ids of all runs of the process that this directory has recorded.
     pub(super) fn all(&self) -> &[u64] {
         &self.noted.lives
     }
 
-    /// Returns the value to register in the map for the current life, as the successor of `before`.
+    /// Returns the value that registers the current run of the process in the map, as the successor of the
+    /// run `before`.
     pub(super) fn after(&self, before: Life) -> Life {
         if before.number == self.own { before } else { Life { number: self.own, after: before.number } }
     }
 
-    /// Durably records the current life. Must be called before the node takes part in anything.
+    /// Durably records the current run of the process. Must be called before the node takes part in the
+    /// cluster.
     pub(super) async fn note(&self, log_tree: &LogTree) -> io::Result<()> {
         let mut batch = Batch::new();
         log_tree.put_json(&mut batch, LIVES, &self.noted)?;
         log_tree.write_synced(&batch).await
     }
 
-    /// Records a clean shutdown. `is_registered` is whether the map has the current life. Does not wait for a
-    /// sync: if the record is lost, a copy of the directory is merely treated as possibly incomplete.
-    pub(super) fn note_end(&self, log_tree: &LogTree, is_registered: bool) -> io::Result<()> {
+    /// Records a clean shutdown. `is_registered` is whether the map has the current run of the process. Does
+    /// not wait for a sync: if the record is lost, a copy of the directory is merely treated as possibly
+    /// incomplete.
+    pub(super) fn record_shutdown(&self, log_tree: &LogTree, is_registered: bool) -> io::Result<()> {
         let all = &self.noted.lives;
         let dropped = if is_registered { all.len().saturating_sub(FORMER_LIVES) } else { 0 };
         let lives = all.iter().skip(dropped).copied().collect();
         let mut batch = Batch::new();
-        log_tree.put_json(&mut batch, LIVES, &Noted { lives, is_whole: true, ..self.noted.clone() })?;
+        log_tree.put_json(&mut batch, LIVES, &StoredLives { lives, is_whole: true, ..self.noted.clone() })?;
         log_tree.write_once(&batch)
     }
 }
 
 /// Returns an id that distinguishes a directory from its copies: its inode number and its creation time,
 /// which copy tools cannot set. The id is empty if it cannot be determined.
-fn folder_id_of(folder: &Path) -> String {
+fn directory_id_of(folder: &Path) -> String {
     let Ok(found) = std::fs::metadata(folder) else { return String::new() };
     let born = found.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
     format!("{}.{}", found.ino(), born.unwrap_or_default().as_nanos())
@@ -139,12 +149,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_folder_knows_its_lives_and_a_copy_knows_that_it_is_one() {
+    async fn a_directory_records_its_starts_and_detects_that_it_was_copied() {
         let (first, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (store, log_tree, lives) = read(first.path(), 5);
-        assert!(!lives.is_copy && !super::super::has_something(&store).unwrap());
+        assert!(!lives.is_copy && !super::super::has_cluster_state(&store).unwrap());
         lives.note(&log_tree).await.unwrap();
-        assert!(!super::super::has_something(&store).unwrap(), "it belongs to no cluster because of that");
+        assert!(
+            !super::super::has_cluster_state(&store).unwrap(),
+            "it belongs to no cluster because of that"
+        );
         drop(log_tree);
         store.close().unwrap();
         drop(store);
@@ -153,20 +166,20 @@ mod tests {
         let known = |number| lives.knows(Life { number, after: 0 });
         assert!(known(5) && known(6) && known(0) && !known(7));
         lives.note(&log_tree).await.unwrap();
-        lives.note_end(&log_tree, true).unwrap();
+        lives.record_shutdown(&log_tree, true).unwrap();
         drop(log_tree);
         store.close().unwrap();
         crate::test_network::copy_folder(first.path(), copy.path());
         let (store, _, lives) = read(copy.path(), 7);
         assert!(lives.is_copy && lives.is_whole);
-        // Regression test: a directory that had forgotten life 5 mistook the old map, from which the log is
-        // replayed, for that of another directory.
+        // Regression test: a directory had forgotten the process run with id 5. While replaying the log it
+        // saw an old map with that run, and concluded that a copy of the directory had superseded it.
         assert_eq!(lives.all(), [5, 6, 7]);
         store.close().unwrap();
     }
 
     #[test]
-    fn of_two_lives_behind_the_same_one_only_the_first_is_registered() {
+    fn only_the_first_of_two_starts_with_the_same_predecessor_is_registered() {
         let life = |number, after| Life { number, after };
         assert!(life(2, 1).may_follow(life(1, 0)) && !life(3, 1).may_follow(life(2, 1)));
         assert!(life(2, 1).may_follow(life(2, 1)), "stored again");

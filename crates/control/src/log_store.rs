@@ -17,8 +17,8 @@ use std::sync::Arc;
 /// The maximum number of entries returned by one limited read.
 const READ_ENTRIES_MAX: u64 = 64;
 
-/// The maximum bytes of large changes in one limited read, unless a single entry has more. Raft heartbeats
-/// are delayed until these entries have arrived.
+/// The maximum total size of the pieces of large changes (to functions or users) in one read for replication,
+/// unless a single entry has more. Raft heartbeats are delayed until these entries have arrived.
 const READ_BYTES_MAX: usize = 64 << 10;
 
 /// The Raft log. Clones are readers of the same log.
@@ -68,8 +68,8 @@ impl LogStore {
         log.entries.last_key_value().map(|(_, entry)| entry.log_id).or(log.purged)
     }
 
-    /// Whether a leader whose log contains `id` lacks an entry that is committed here. `committed_there`
-    /// is the last entry that it knows to be committed.
+    /// Returns whether a leader whose log contains `id` lacks an entry that is committed on this node.
+    /// `committed_there` is the last entry that the leader knows to be committed.
     pub(crate) fn contradicts_committed(
         &self,
         vote: &Vote,
@@ -80,9 +80,11 @@ impl LogStore {
         let at = |index| log.entries.get(&index).map(|entry| entry.log_id);
         let covers =
             |committed: Option<LogId>| committed.is_some_and(|committed| id.index <= committed.index);
-        // The uncommitted entries of a deposed leader may well differ. Its calls are refused for their vote.
+        // The uncommitted entries of a deposed leader may legitimately differ. Raft refuses its calls anyway,
+        // because its vote is outdated.
         let counts = log.vote.is_none_or(|own| *vote >= own) || covers(committed_there);
-        // Entries that a snapshot is replacing need not be committed ones.
+        // Trust the committed log id only if the log holds that very entry: entries that a snapshot is
+        // replacing need not be committed ones.
         let committed = log.committed.filter(|committed| at(committed.index) == Some(*committed));
         counts && covers(committed) && at(id.index).is_some_and(|own| own != *id)
     }
@@ -94,8 +96,9 @@ impl LogStore {
     }
 }
 
-/// Returns the total size of the pieces of large changes in an entry. All other changes are small.
-fn long_bytes(entry: &Entry) -> usize {
+/// Returns the total size of an entry's `Change::Piece` changes, which are fragments of a change to functions
+/// or users that is too large for one log entry. All other changes are small and are not counted.
+fn piece_bytes(entry: &Entry) -> usize {
     let EntryPayload::Normal(proposal) = &entry.payload else { return 0 };
     let of_change = |change: &Change| if let Change::Piece { text, .. } = change { text.len() } else { 0 };
     proposal.changes.iter().map(of_change).sum()
@@ -120,7 +123,7 @@ impl RaftLogReader<Types> for LogStore {
         let end = end.clamp(start, start.saturating_add(READ_ENTRIES_MAX));
         let (log, mut bytes) = (self.log.lock(), 0);
         let fits = |(index, entry): &(&u64, &Entry)| {
-            bytes += long_bytes(entry);
+            bytes += piece_bytes(entry);
             **index == start || bytes <= READ_BYTES_MAX
         };
         Ok(log.entries.range(start..end).take_while(fits).map(|(_, entry)| entry.clone()).collect())
@@ -156,8 +159,8 @@ impl RaftLogStorage<Types> for LogStore {
         let failed = failed(ErrorSubject::Store, ErrorVerb::Write);
         let mut batch = Batch::new();
         self.log_tree.put_json(&mut batch, COMMITTED, &committed).map_err(&failed)?;
-        // No sync is needed. After a crash, a node that starts while all others are down merely has a
-        // slightly older map.
+        // No sync is needed. If a crash loses this write, a node that restarts while all others are down
+        // merely has a slightly older cluster map.
         drop(self.log_tree.write(&batch, Durability::Written).await.map_err(&failed)?);
         self.log.lock().committed = committed;
         Ok(())

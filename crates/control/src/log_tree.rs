@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! log/ index (u64, big-endian)   an entry, as JSON
-//! vote · committed · purged      as openraft has them, as JSON
-//! snapshot                       length of the head (u32, little-endian) · head: openraft's meta as JSON · the state as JSON
-//! founding                       what this node knows of its cluster before the log says it, as JSON
-//! removed                        that this store has left its cluster for good, as JSON
-//! lives                          which folder this is, and how it was started, as JSON
+//! vote · committed · purged      openraft's values, as JSON
+//! snapshot                       header length (u32, little-endian) · header: openraft's metadata as JSON ·
+//!                                the state as JSON
+//! founding                       the cluster that has admitted this node, until the log has it, as JSON
+//! removed                        set once this store has permanently left its cluster, as JSON
+//! lives                          the id of the data directory and its recent starts, as JSON
+//! diverged                       whether this node has committed data that the majority has lost, as JSON
 //! ```
 
 use kvorum_engine::{
@@ -37,17 +39,19 @@ const DISK_FULL_WAIT: Duration = Duration::from_millis(200);
 pub(crate) struct LogTree {
     store: Store,
     tree: Tree,
-    /// The version of the last write: the tree keeps only the newest of each key.
+    /// The version assigned to the last write to the control plane's tree. The tree keeps only the highest
+    /// version of each key.
     version: AtomicU64,
     /// The recent sync latency, in microseconds.
     sync_micros: AtomicU64,
 }
 
 /// Returns whether the store belongs to a cluster, or is about to. May block on disk I/O.
-pub fn has_something(store: &Store) -> kvorum_engine::Result<bool> {
+pub fn has_cluster_state(store: &Store) -> kvorum_engine::Result<bool> {
     let Some(tree) = store.find_tree(TREE) else { return Ok(false) };
     for entry in tree.range(.., &View::newest(), Direction::Forward)? {
-        // Every start is recorded under `LIVES`, even if the node found no cluster.
+        // Ignore the key `LIVES`: it records every start of the process, even if the node never belonged to a
+        // cluster.
         if entry?.0 != LIVES {
             return Ok(true);
         }
@@ -71,9 +75,9 @@ impl LogTree {
         for entry in tree.range(.., &View::newest(), Direction::Forward).map_err(io::Error::other)? {
             version = version.max(entry.map_err(io::Error::other)?.1.version);
         }
-        // Deleted keys may have had higher versions, but one run never uses enough versions to close this
-        // gap.
-        let version = AtomicU64::new(version + VERSIONS_APART);
+        // Continue far above the highest version found, because deleted keys may have had higher versions.
+        // One run of the process never uses enough versions to close this gap.
+        let version = AtomicU64::new(version + VERSION_GAP);
         Ok(LogTree { store: store.clone(), tree, version, sync_micros: AtomicU64::new(0) })
     }
 
@@ -135,7 +139,7 @@ impl LogTree {
                 Err(Error::Busy { retry_after }) => retry_after,
                 Err(error @ Error::DiskFull { .. }) => {
                     if !told {
-                        tracing::warn!(%error, "the control plane waits for space on its disk");
+                        tracing::warn!(%error, "the control plane is waiting for disk space");
                         told = true;
                     }
                     DISK_FULL_WAIT
@@ -178,7 +182,7 @@ impl LogTree {
 
 /// The gap between the highest version found at startup and the first one used. It exceeds the number of
 /// versions that deletes can have used since the last snapshot of the tree.
-const VERSIONS_APART: u64 = 1 << 32;
+const VERSION_GAP: u64 = 1 << 32;
 
 /// The key of a log entry.
 pub(crate) fn log_key(index: u64) -> Vec<u8> {

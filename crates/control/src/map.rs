@@ -1,7 +1,8 @@
-//! The cluster map: nodes, namespaces, and the members and leader of each shard. It is the state machine of
+//! The cluster map: nodes, namespaces, and the members and leader of each group. It is the state machine of
 //! the control plane's log, so all nodes that have applied the same entries have the same map.
 
 pub(crate) use kvorum_catalog::ShardId;
+use kvorum_catalog::ShardRange;
 use kvorum_catalog::functions::Libraries;
 use kvorum_catalog::namespace::{BUILT_IN, database_number};
 use kvorum_catalog::settings::NamespaceSettings;
@@ -42,7 +43,7 @@ impl TryFrom<String> for ClusterId {
     type Error = String;
 
     fn try_from(text: String) -> Result<ClusterId, String> {
-        u128::from_str_radix(&text, 16).map(ClusterId).map_err(|_| format!("`{text}` is not a cluster's id"))
+        u128::from_str_radix(&text, 16).map(ClusterId).map_err(|_| format!("`{text}` is not a cluster id"))
     }
 }
 
@@ -60,28 +61,34 @@ pub struct NodeInfo {
     pub resp_cluster: String,
     /// `host:port` of the HTTP listener, as clients reach it; empty if there is none.
     pub http: String,
-    /// The highest epoch in which this store ever wrote. Epochs assigned to it are higher.
+    /// The highest epoch (leader term) in which the node's store ever wrote. Groups of which it is a member
+    /// get higher epochs.
     pub epoch: Epoch,
-    /// The start of the store that was registered last.
+    /// The last run of the node's process that was registered in the map.
     #[serde(default)]
     pub life: Life,
     /// The node's protocol version (see `protocol`); 0 for nodes of version 1, which do not announce it.
     #[serde(default)]
     pub protocol: u16,
+    /// The highest cluster version at which the node may found a cluster; 0 for earlier releases. It is not
+    /// kept in the map, because earlier releases would drop it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub founding_version: u16,
 }
 
-/// One start of a store: see `lives`.
+/// One run of a node's process on a store. Used to detect copied data directories: see `lives`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Life {
-    /// A random number; 0 if unknown, as for a node of an earlier release.
+    /// The random number that identifies the run; 0 if unknown, as for a node of an earlier release.
     pub number: u64,
-    /// The previously registered life, as far as this one knows.
+    /// The id of the previous run of the node's process that was registered in the cluster map, as far as the
+    /// current run knows.
     pub after: u64,
 }
 
 impl Life {
-    /// Returns whether this life can be registered after `last`. If two lives follow the same one, only the
-    /// first can.
+    /// Returns whether this run of the process can be registered in the map after the run `last`. Of two runs
+    /// with the same predecessor, only the first can be registered.
     pub(crate) fn may_follow(self, last: Life) -> bool {
         [self.number, last.number].contains(&0) || [self.number, self.after].contains(&last.number)
     }
@@ -92,7 +99,8 @@ impl Life {
 pub enum NodeState {
     /// The node stores and leads shards.
     Up,
-    /// The node has been unreachable for a while. Its replicas stay members until the grace period ends.
+    /// The node has been unreachable for a while. Its replicas stay members of their groups until a longer
+    /// timeout, after which they are replaced.
     Down,
     /// An operator wants the node to lead nothing. It keeps its replicas, and serves and forwards requests.
     Draining,
@@ -105,7 +113,7 @@ pub enum NodeState {
 
 impl NodeState {
     /// Ranks the state for the choice of a leader. A node with a lower value is preferred.
-    pub fn reluctance(self) -> u8 {
+    pub fn leader_rank(self) -> u8 {
         match self {
             NodeState::Up => 0,
             NodeState::Down => 1,
@@ -134,7 +142,7 @@ pub struct NamespaceRow {
     pub name: String,
     /// The settings that all nodes use.
     pub settings: NamespaceSettings,
-    /// Whether the namespace was ever used. Only then do its shards have members.
+    /// Whether the namespace was ever used. Only then does it have replica groups.
     pub active: bool,
     /// Whether the namespace was dropped. Its data is deleted, and its id is not reused.
     pub dropped: bool,
@@ -142,19 +150,19 @@ pub struct NamespaceRow {
 
 impl NamespaceRow {
     /// Returns whether this is a numbered database that was recreated under the id `id`.
-    pub(crate) fn is_database_anew(&self, id: u16) -> bool {
+    pub(crate) fn is_recreated_database(&self, id: u16) -> bool {
         !self.dropped && id >= BUILT_IN && database_number(&self.name).is_some()
     }
 }
 
-/// The reason why another replica was nominated to lead a shard.
+/// The reason why another replica was nominated to lead a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LeaderChange {
     /// The leader requested the change, or leaders were rebalanced.
     #[default]
     Transfer,
-    /// The leader was silent, or the manager failed to become leader.
+    /// The leader was silent, or the replica nominated to lead failed to become leader.
     Timeout,
     /// The leader's disk was much slower than those of the other nodes.
     SlowDisk,
@@ -179,21 +187,32 @@ impl LeaderChange {
     }
 }
 
-/// The last nomination of a shard.
+/// The control plane's latest choice of a leader for a group. The chosen replica is called the manager.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nomination {
     pub epoch: Epoch,
     pub manager: StoreId,
     pub membership: Membership,
-    /// The manager reported that it leads.
+    /// Whether the nominated replica has reported that it leads.
     pub led: bool,
 }
 
-/// A shard's row.
+/// The row of a replica group: neighbouring shards of a strong namespace that share one log and one leader.
+/// The control plane identifies a group by its first shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardRow {
-    /// The members and epochs. The register ensures that two changes in quick succession keep overlapping
-    /// majorities.
+pub struct GroupRow {
+    /// The number of shards in the group.
+    #[serde(default = "one", skip_serializing_if = "is_one")]
+    pub shards: u16,
+    /// The split or merge that created the group; `None` if it began with its namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+    /// The epoch since which the group has been sealed: it accepts no commands, because it is about to be
+    /// split or merged. `None` if it is not sealed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed_in: Option<Epoch>,
+    /// The group's members and epochs. `Register` ensures that two membership changes in quick succession
+    /// keep overlapping majorities.
     pub register: Register,
     /// The latest nomination; `None` before the first one.
     pub nomination: Option<Nomination>,
@@ -201,35 +220,58 @@ pub struct ShardRow {
     pub learners: Members,
 }
 
-impl ShardRow {
-    /// Returns the current members, from which the manager of the next epoch gathers promises.
+/// The split or merge that created a replica group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The epoch with which the group's log begins. It is above all epochs of the groups that it has replaced.
+    pub epoch: Epoch,
+    /// The epoch in which the replaced groups were sealed (stopped accepting commands) for the split or
+    /// merge.
+    pub sealed_in: Epoch,
+}
+
+impl GroupRow {
+    /// Returns the row of a group that has not had a leader yet.
+    pub fn new(shards: u16, members: Members) -> GroupRow {
+        let (register, learners) = (Register::new(members), Members::of(&[]));
+        GroupRow { shards, origin: None, sealed_in: None, register, nomination: None, learners }
+    }
+
+    /// Returns the shards of the group, given its first one.
+    pub fn range(&self, first: ShardId) -> ShardRange {
+        ShardRange { first, count: self.shards }
+    }
+
+    /// Returns the current members, from which the next nominated leader gathers promises to ignore lower
+    /// epochs.
     pub fn members(&self) -> &Members {
         self.register.current()
     }
 
-    /// The manager of the last nomination, and its epoch.
+    /// Returns the epoch of the last nomination and its manager: the replica chosen to lead.
     pub fn manager(&self) -> Option<(Epoch, StoreId)> {
         self.nomination.as_ref().map(|last| (last.epoch, last.manager))
     }
 
-    /// Whether the last nominated manager is known to lead.
+    /// Whether the replica that was last nominated to lead the group is known to lead it.
     pub fn is_led(&self) -> bool {
         self.nomination.as_ref().is_some_and(|last| last.led)
     }
 
-    /// Returns the members whose acknowledgements count now: those of the latest nomination.
+    /// Returns the members whose acknowledgements count now: those named when the group's latest leader was
+    /// nominated.
     pub fn acting(&self) -> &Members {
         self.nomination.as_ref().map_or(self.register.current(), |last| &last.membership.new)
     }
 
-    /// The stores that will keep the shard if the changes that have begun succeed.
+    /// Returns the stores that will hold the group's replicas if the membership changes in progress succeed.
     pub(crate) fn planned(&self) -> Vec<StoreId> {
         [self.acting().as_slice(), self.learners.as_slice()].concat()
     }
 
-    /// Returns, sorted, every store that holds data of the shard: current, joining and departing members, and
+    /// Returns, sorted, every store that holds data of the group: current, joining and departing members, and
     /// learners.
-    pub fn everyone(&self) -> Vec<StoreId> {
+    pub fn all_replicas(&self) -> Vec<StoreId> {
         let lists = [self.members().as_slice(), self.acting().as_slice(), self.learners.as_slice()];
         Members::of(&lists.concat()).as_slice().to_vec()
     }
@@ -248,9 +290,9 @@ pub struct Map {
     /// The namespaces by id, including dropped ones.
     #[serde(with = "pairs")]
     pub namespaces: BTreeMap<u16, NamespaceRow>,
-    /// The shards of all active strong namespaces.
-    #[serde(with = "pairs")]
-    pub shards: BTreeMap<ShardId, ShardRow>,
+    /// The replica groups of all active strong namespaces, by their first shard.
+    #[serde(rename = "shards", with = "pairs")]
+    pub groups: BTreeMap<ShardId, GroupRow>,
     /// The voters of the control plane.
     pub voters: BTreeSet<StoreId>,
     /// The function libraries. Nodes of earlier releases do not support them, and cannot apply changes to
@@ -263,9 +305,58 @@ pub struct Map {
     /// The number of leader changes, by namespace id and reason. Nodes of earlier releases do not count them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "pairs")]
     pub leader_changes: BTreeMap<(u16, LeaderChange), u64>,
+    /// The cluster version, or 0 for the oldest one. Read it with [`Map::cluster_version`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub finalized: u16,
+    /// The cluster version that every node must record in its store, or 0 for the oldest one. It is above
+    /// `finalized` until all nodes have done so.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub finalizing: u16,
+}
+
+fn one() -> u16 {
+    1
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_one(number: &u16) -> bool {
+    *number == 1
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u16) -> bool {
+    *number == 0
 }
 
 impl Map {
+    /// Returns the replica group that contains a shard, or `None` if its namespace is not in use.
+    pub fn group_of(&self, shard: ShardId) -> Option<(ShardRange, &GroupRow)> {
+        let (first, row) = self.groups.range(..=shard).next_back()?;
+        Some((row.range(*first), row)).filter(|(range, _)| range.contains(shard))
+    }
+
+    /// Returns the replica groups of a namespace, in order.
+    pub fn groups_of(&self, namespace: u16) -> impl Iterator<Item = (ShardRange, &GroupRow)> + Clone {
+        let all = ShardId { namespace, index: 0 }..=ShardId { namespace, index: u16::MAX };
+        self.groups.range(all).map(|(first, row)| (row.range(*first), row))
+    }
+
+    /// Returns every shard of the strong namespaces in use, in order, with the row of its group.
+    pub fn shards(&self) -> impl Iterator<Item = (ShardId, &GroupRow)> {
+        self.groups.iter().flat_map(|(first, row)| row.range(*first).iter().map(move |shard| (shard, row)))
+    }
+
+    /// Returns the name of the replica group that contains a shard, such as `orders/0-15`.
+    pub fn group_name(&self, shard: ShardId) -> String {
+        let shards = self.group_of(shard).map_or(shard.into(), |(shards, _)| shards);
+        format!("{}/{shards}", self.namespace_name(shard.namespace))
+    }
+
+    /// Returns whether a store was permanently removed from the cluster.
+    pub fn has_left(&self, store: StoreId) -> bool {
+        self.nodes.get(&store).is_some_and(|row| row.state == NodeState::Left)
+    }
+
     /// Whether the cluster was founded.
     pub fn is_founded(&self) -> bool {
         self.version > 0
@@ -284,7 +375,7 @@ impl Map {
         self.nodes.get(&store).map_or(NodeState::Left, |row| row.state)
     }
 
-    /// How many members a shard of this namespace should have now.
+    /// How many members a group of this namespace should have now.
     pub fn wanted(&self, namespace: u16) -> usize {
         let asked = self.namespaces.get(&namespace).and_then(|row| row.settings.replication);
         usize::from(asked.unwrap_or(REPLICATION_DEFAULT)).min(self.eligible().count()).max(1)
@@ -313,21 +404,21 @@ impl Map {
         here.map(|(store, row)| (*store, row.info.peer.clone())).collect()
     }
 
-    /// Returns the number of shards that each node stores, counting joining members and learners.
+    /// Returns the number of groups that each node stores, counting joining members and learners.
     pub fn kept(&self) -> BTreeMap<StoreId, usize> {
         let mut kept: BTreeMap<StoreId, usize> = self.nodes.keys().map(|store| (*store, 0)).collect();
-        for row in self.shards.values() {
-            for store in row.everyone() {
+        for row in self.groups.values() {
+            for store in row.all_replicas() {
                 *kept.entry(store).or_default() += 1;
             }
         }
         kept
     }
 
-    /// Returns the number of shards for which each node is the latest nominated manager.
+    /// Returns, for each node, the number of groups that it was last nominated to lead.
     pub fn managed(&self) -> BTreeMap<StoreId, usize> {
         let mut managed: BTreeMap<StoreId, usize> = self.nodes.keys().map(|store| (*store, 0)).collect();
-        for (_, manager) in self.shards.values().filter_map(ShardRow::manager) {
+        for (_, manager) in self.groups.values().filter_map(GroupRow::manager) {
             *managed.entry(manager).or_default() += 1;
         }
         managed
@@ -381,12 +472,15 @@ mod tests {
             register.nominate(above, Members::of(&[StoreId(2), StoreId(u64::MAX)])).unwrap();
         let nomination = Some(Nomination { epoch, manager: StoreId(2), membership, led: false });
         let learners = Members::of(&[StoreId(u64::MAX)]);
-        map.shards.insert(ShardId { namespace: 0, index: 0 }, ShardRow { register, nomination, learners });
+        map.groups.insert(
+            ShardId { namespace: 0, index: 0 },
+            GroupRow { register, nomination, learners, ..GroupRow::new(1, Members::of(&[])) },
+        );
         map
     }
 
     #[test]
-    fn a_map_comes_back_from_its_bytes() {
+    fn a_map_round_trips_through_json() {
         let map = map();
         let bytes = serde_json::to_vec(&map).unwrap();
         assert_eq!(serde_json::from_slice::<Map>(&bytes).unwrap(), map);
@@ -396,10 +490,10 @@ mod tests {
     }
 
     #[test]
-    fn coming_members_count_as_keepers_and_the_left_as_nothing() {
+    fn joining_members_count_as_replicas_and_removed_nodes_are_ignored() {
         let map = map();
-        let shard = &map.shards[&ShardId { namespace: 0, index: 0 }];
-        assert_eq!(shard.everyone(), [StoreId(2), StoreId(u64::MAX)]);
+        let shard = &map.groups[&ShardId { namespace: 0, index: 0 }];
+        assert_eq!(shard.all_replicas(), [StoreId(2), StoreId(u64::MAX)]);
         assert_eq!(shard.members().as_slice(), [StoreId(2)]);
         assert_eq!(shard.acting().as_slice().len(), 2);
         assert_eq!(map.kept()[&StoreId(u64::MAX)], 1);

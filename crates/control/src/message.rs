@@ -2,8 +2,8 @@
 //! releases understand them. The bytes of a snapshot chunk follow its JSON header.
 //!
 //! ```text
-//! J  json                                                        a call, a question or a heartbeat
-//! S  length of the head (u32, little-endian)  head: json  bytes  a piece of a snapshot
+//! J  json                                                     a call, a question or a heartbeat
+//! S  header length (u32, little-endian)  header: json  bytes  a snapshot chunk
 //! ```
 
 use crate::change::{Answers, Proposal};
@@ -34,20 +34,21 @@ pub(crate) enum Call {
     Map,
     /// Asks for the current term and the last entry of the log.
     LastEntry,
-    /// Makes the called node the only voter, by an entry of this term.
+    /// Makes the called node the only voter, by appending a membership entry with this term. Used in disaster
+    /// recovery.
     TakeOver {
         term: u64,
     },
 }
 
 /// The replies to [`Call::Append`], [`Call::Vote`] and [`Call::Snapshot`].
-pub(crate) type Appended = AppendEntriesResponse<u64>;
-pub(crate) type Voted = VoteResponse<u64>;
-pub(crate) type Installed = InstallSnapshotResponse<u64>;
+pub(crate) type AppendReply = AppendEntriesResponse<u64>;
+pub(crate) type VoteReply = VoteResponse<u64>;
+pub(crate) type InstallSnapshotReply = InstallSnapshotResponse<u64>;
 
 /// The reply to [`Call::Propose`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Proposed {
+pub(crate) enum ProposeReply {
     Applied(Answers),
     /// The proposal was definitely not accepted here. Holds the leader, as far as this node knows.
     NotLeader(Option<StoreId>),
@@ -75,8 +76,8 @@ pub(crate) enum Question {
     /// Asks whether the sender still belongs to the cluster. Sent by a node that no longer receives
     /// heartbeats.
     Known { store: StoreId, cluster: ClusterId },
-    /// Asks whether the store is in use elsewhere. Sent by a starting node, with the lives that its directory
-    /// has recorded.
+    /// Asks whether the store is in use elsewhere. Sent by a starting node, with the ids of the process runs
+    /// (lives) that its directory has recorded.
     InUse { store: StoreId, cluster: ClusterId, lives: Vec<u64> },
 }
 
@@ -108,33 +109,39 @@ pub(crate) struct Introduction {
 pub(crate) enum Known {
     /// The store belongs to the cluster.
     Here,
-    /// The store was permanently removed or replaced.
+    /// The asking node's store was permanently removed from the cluster, or replaced.
     Left,
-    /// The store or the cluster is unknown.
+    /// The replying node does not know the asking node's store or its cluster.
     Unknown,
 }
 
 /// The reply to [`Question::InUse`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Usage {
+pub(crate) struct StoreUsage {
     /// The replying node.
     pub by: StoreId,
-    /// Whether the life registered in the map is none of those in the question.
+    /// Whether the cluster map has registered a process run on the asking node's store that its data
+    /// directory has no record of. Another copy of the directory has then superseded it.
     pub is_overtaken: bool,
-    /// The process that last sent a heartbeat for this store.
-    pub heard: Option<Heard>,
-    /// The store's epoch in the map of the answering node, which shows how recent that map is.
+    /// The process that last sent the replying node a heartbeat under the asking node's store id.
+    pub heard: Option<LastSeenProcess>,
+    /// The epoch of the asking node's store in the replying node's cluster map, which shows how recent that
+    /// map is.
     #[serde(default)]
     pub epoch: Option<Epoch>,
-    /// The highest durable sequence that the store has announced.
+    /// The highest durable write-ahead log position that the asking node's store has announced in a
+    /// heartbeat.
     #[serde(default)]
     pub synced: u64,
+    /// Whether the store was permanently removed from the cluster.
+    #[serde(default)]
+    pub has_left: bool,
 }
 
-impl Usage {
-    /// The answer of a node that knows nothing about the store.
-    pub(crate) fn unknown(by: StoreId) -> Usage {
-        Usage { by, is_overtaken: false, heard: None, epoch: None, synced: 0 }
+impl StoreUsage {
+    /// Returns the reply of the node `by` to a starting node whose store it knows nothing about.
+    pub(crate) fn unknown(by: StoreId) -> StoreUsage {
+        StoreUsage { by, is_overtaken: false, heard: None, epoch: None, synced: 0, has_left: false }
     }
 }
 
@@ -151,7 +158,7 @@ pub async fn may_be_replaced(links: &dyn Links, address: &str, name: &str) -> Re
 
 /// A process from which a heartbeat was received.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Heard {
+pub(crate) struct LastSeenProcess {
     pub name: String,
     pub peer: String,
     pub silent_micros: u64,
@@ -159,21 +166,21 @@ pub(crate) struct Heard {
 }
 
 /// Replies to a question on behalf of a node that is still starting and takes part in nothing yet.
-pub fn answer_early(me: StoreId, body: &[u8]) -> Result<Bytes, String> {
+pub fn answer_while_starting(me: StoreId, body: &[u8]) -> Result<Bytes, String> {
     match decode(body) {
-        Ok(Question::InUse { .. }) => encode(&Usage::unknown(me)),
+        Ok(Question::InUse { .. }) => encode(&StoreUsage::unknown(me)),
         _ => Err("the node is starting".to_owned()),
     }
 }
 
 /// The reply to [`Question::Join`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Welcome {
+pub(crate) enum JoinReply {
     /// The node has been added to the map. `nodes` holds the addresses of the members.
     In { cluster: ClusterId, nodes: Vec<(StoreId, String)> },
-    /// The request is refused permanently.
+    /// The request to join the cluster is refused permanently, for the given reason.
     Refused(String),
-    /// The request cannot be granted now and should be retried.
+    /// The request to join the cluster cannot be granted now, for the given reason, and should be retried.
     Later(String),
 }
 
@@ -189,8 +196,8 @@ pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Bytes, String> {
 
 /// Parses a message from untrusted bytes.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let json = bytes.strip_prefix(&[JSON]).ok_or("a control message begins with J")?;
-    serde_json::from_slice(json).map_err(|error| format!("a control message: {error}"))
+    let json = bytes.strip_prefix(&[JSON]).ok_or("a control message must begin with J")?;
+    serde_json::from_slice(json).map_err(|error| format!("invalid control message: {error}"))
 }
 
 /// Serializes a call.
@@ -205,15 +212,15 @@ pub(crate) fn encode_call(call: &mut Call) -> Result<Bytes, String> {
 /// Parses a call from untrusted bytes.
 pub(crate) fn decode_call(bytes: &[u8]) -> Result<Call, String> {
     let Some(rest) = bytes.strip_prefix(&[PIECE]) else { return decode(bytes) };
-    let short = "a piece of a snapshot shorter than it says";
+    let short = "truncated snapshot chunk";
     let (length, rest) = rest.split_first_chunk().ok_or(short)?;
     let length = usize::try_from(u32::from_le_bytes(*length)).map_err(|_| short)?;
     let (head, data) = rest.split_at_checked(length).ok_or(short)?;
     let mut call: Call =
-        serde_json::from_slice(head).map_err(|error| format!("a piece of a snapshot: {error}"))?;
+        serde_json::from_slice(head).map_err(|error| format!("invalid snapshot chunk: {error}"))?;
     match &mut call {
         Call::Snapshot(piece) => piece.data = data.to_vec(),
-        _ => return Err("only pieces of snapshots have bytes behind them".to_owned()),
+        _ => return Err("only snapshot chunks may have trailing bytes".to_owned()),
     }
     Ok(call)
 }
@@ -234,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_of_a_snapshot_comes_back_from_its_bytes() {
+    fn a_snapshot_chunk_round_trips() {
         let bytes = encode_call(&mut piece()).unwrap();
         let (Call::Snapshot(sent), Call::Snapshot(came)) = (piece(), decode_call(&bytes).unwrap()) else {
             panic!("another call");
@@ -247,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_and_flipped_messages_are_errors_or_harmless() {
+    fn truncated_and_corrupted_messages_do_not_panic() {
         let messages = [
             encode_call(&mut piece()).unwrap(),
             encode_call(&mut Call::Vote(VoteRequest::new(Vote::new(1, 2), None))).unwrap(),
@@ -268,6 +275,6 @@ mod tests {
         let head = serde_json::to_vec(&Call::Vote(VoteRequest::new(Vote::new(1, 2), None))).unwrap();
         vote.extend((head.len() as u32).to_le_bytes());
         vote.extend(head);
-        assert!(decode_call(&vote).unwrap_err().contains("only pieces"));
+        assert!(decode_call(&vote).unwrap_err().contains("only snapshot chunks"));
     }
 }

@@ -2,7 +2,7 @@
 //! of it.
 
 use crate::map::{ClusterId, NodeInfo};
-use crate::message::{Appended, Call, Installed, Voted, decode, encode_call};
+use crate::message::{AppendReply, Call, InstallSnapshotReply, VoteReply, decode, encode_call};
 use crate::pace;
 use crate::raft::Types;
 use bytes::Bytes;
@@ -41,7 +41,8 @@ pub trait Links: Send + Sync + 'static {
     fn send(&self, to: StoreId, body: Bytes);
     /// Calls a peer.
     fn call(&self, to: StoreId, body: Bytes, deadline: Duration) -> Pending<Result<Bytes, LinkError>>;
-    /// Asks the node that listens at an address.
+    /// Sends a request to whichever node listens at `address`, which need not be a known peer, and returns
+    /// its reply.
     fn ask(&self, address: &str, body: Bytes, deadline: Duration) -> Pending<Result<Bytes, LinkError>>;
     /// Whether there is a session with a peer.
     fn is_up(&self, store: StoreId) -> bool;
@@ -99,7 +100,7 @@ impl RaftNetwork<Types> for Connection {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<Appended, CallError<openraft::error::Infallible>> {
+    ) -> Result<AppendReply, CallError<openraft::error::Infallible>> {
         self.call(Call::Append(request), option.hard_ttl()).await
     }
 
@@ -107,7 +108,7 @@ impl RaftNetwork<Types> for Connection {
         &mut self,
         request: InstallSnapshotRequest<Types>,
         option: RPCOption,
-    ) -> Result<Installed, CallError<InstallSnapshotError>> {
+    ) -> Result<InstallSnapshotReply, CallError<InstallSnapshotError>> {
         self.call(Call::Snapshot(request), option.hard_ttl()).await
     }
 
@@ -115,7 +116,7 @@ impl RaftNetwork<Types> for Connection {
         &mut self,
         request: VoteRequest<u64>,
         option: RPCOption,
-    ) -> Result<Voted, CallError<openraft::error::Infallible>> {
+    ) -> Result<VoteReply, CallError<openraft::error::Infallible>> {
         self.call(Call::Vote(request), option.hard_ttl()).await
     }
 

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long the log is given to deliver a version before it is fetched.
+/// How long this node waits for the Raft log to deliver a newer map, before it fetches the map from another
+/// node.
 const LOG_DELAY_MAX: Duration = Duration::from_millis(400);
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Publishes a map unless a newer one is known.
 pub(crate) fn publish(maps: &watch::Sender<Arc<Map>>, map: &Map) {
@@ -54,7 +55,7 @@ impl Inner {
     }
 
     async fn fetch_map(&self, store: StoreId) -> Result<Map, String> {
-        let answer = self.links.call(store, encode(&Call::Map)?, ANSWER_WITHIN).await;
+        let answer = self.links.call(store, encode(&Call::Map)?, REPLY_TIMEOUT).await;
         decode(&answer.map_err(|error| error.to_string())?)
     }
 }

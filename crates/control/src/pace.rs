@@ -4,10 +4,10 @@
 //! times, and runs normally when they are short.
 //!
 //! ```text
-//! need = the longer of: the own sync · sync and round trip of those who make a majority
-//! an election timeout takes   longer by need / 75 ms, if that is more than once; by up to three times of that by chance
-//! an answer may take          2.5 × need more
-//! a heartbeat is sent         as often as ever
+//! need                 max(local sync time, sync + round-trip time of the fastest majority)
+//! election timeout     if need > 75 ms: multiplied by need / 75 ms, and by a random factor of 1 to 3
+//! reply timeout        extended by 2.5 × need
+//! heartbeat interval   unchanged
 //! ```
 
 use openraft::{AsyncRuntime, Instant, TokioRuntime};
@@ -15,19 +15,20 @@ use std::cell::Cell;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
-/// Up to this latency the configured timeouts apply unchanged. A vote takes at most four times as long, when
-/// each sync has to wait for another one.
+/// Up to this latency of a durable majority acknowledgement, the configured Raft timeouts apply unchanged. A
+/// vote takes at most four times as long, when each sync has to wait for another one.
 const QUICK_MICROS: u64 = 75_000;
 
-/// The cap on the latency. A slower disk is as bad as a failed one.
-const NEED_MICROS_MAX: u64 = 10_000_000;
+/// The cap on the latency by which Raft timeouts are extended. A slower disk is as bad as a failed one.
+const QUORUM_LATENCY_MICROS_MAX: u64 = 10_000_000;
 
-/// The largest random factor applied to a stretched timeout. If two candidates vote for themselves, one must
-/// reach the other before the other times out.
+/// The largest random factor applied to a Raft election timeout that was extended for slow disks. If two
+/// candidates vote for themselves, one must reach the other before the other times out.
 const SPREAD: f64 = 3.0;
 
 thread_local! {
-    /// The pace of the control plane's own thread, on which all of openraft runs.
+    /// The extension of Raft timeouts for the current disk and network latencies. It is set on the control
+    /// plane's own thread, on which all of openraft runs.
     static PACE: Cell<Pace> = const { Cell::new(Pace { stretch: 1.0, need: Duration::ZERO }) };
     /// The time of openraft's next tick.
     static NEXT_TICK: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
@@ -48,15 +49,16 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Returns the pace for a latency of `need_micros`. `chance` is a random number from 0 to 1.
-    pub(super) fn of(need_micros: u64, chance: f64) -> Pace {
-        let need = need_micros.min(NEED_MICROS_MAX);
+    /// Returns the extension of Raft timeouts for a majority that takes `quorum_latency_micros` to make an
+    /// entry durable. `chance`, a random number from 0 to 1, randomizes the election timeout.
+    pub(super) fn of(quorum_latency_micros: u64, chance: f64) -> Pace {
+        let need = quorum_latency_micros.min(QUORUM_LATENCY_MICROS_MAX);
         let stretch = need as f64 / QUICK_MICROS as f64;
         let stretch = if stretch <= 1.0 { 1.0 } else { stretch * (1.0 + (SPREAD - 1.0) * chance) };
         Pace { stretch, need: Duration::from_micros(need) }
     }
 
-    /// Makes this the pace of the current thread.
+    /// Makes the current thread use this extension of Raft timeouts.
     pub(super) fn keep(self) {
         PACE.set(self);
     }
@@ -65,21 +67,22 @@ impl Pace {
         PACE.get()
     }
 
-    /// Returns the timeout `at_most`, extended for this pace.
+    /// Returns the timeout `at_most`, extended by 2.5 times the latency of a durable majority
+    /// acknowledgement.
     pub(super) fn time_limit(self, at_most: Duration) -> Duration {
         at_most + self.need * 5 / 2
     }
 }
 
-/// Returns the timeout `at_most`, extended for the current pace. Must be called on the control plane's
-/// thread.
+/// Returns the timeout `at_most`, extended for the current disk and network latencies. Must be called on the
+/// control plane's thread.
 pub(super) fn time_limit(at_most: Duration) -> Duration {
     Pace::kept().time_limit(at_most)
 }
 
 /// Returns the time that a node needs to get a durable acknowledgement from a majority. `own` is its sync
 /// latency, and `others` holds the sync latency plus round-trip time of each other voter that is not silent.
-pub(super) fn need_micros(own: u64, mut others: Vec<u64>, voters: usize) -> u64 {
+pub(super) fn quorum_latency_micros(own: u64, mut others: Vec<u64>, voters: usize) -> u64 {
     others.sort_unstable();
     // The node's own vote counts towards the majority.
     let last = (voters / 2).checked_sub(1).and_then(|last| others.get(last).or(others.last()));
@@ -87,61 +90,61 @@ pub(super) fn need_micros(own: u64, mut others: Vec<u64>, voters: usize) -> u64 
 }
 
 /// An instant of the real clock. Subtracting a duration from it, as an election timeout does, stretches the
-/// duration by the current pace.
+/// duration according to the current disk and network latencies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Moment(tokio::time::Instant);
+pub(crate) struct PacedInstant(tokio::time::Instant);
 
-impl Instant for Moment {
-    fn now() -> Moment {
-        Moment(tokio::time::Instant::now())
+impl Instant for PacedInstant {
+    fn now() -> PacedInstant {
+        PacedInstant(tokio::time::Instant::now())
     }
 }
 
-impl Add<Duration> for Moment {
-    type Output = Moment;
+impl Add<Duration> for PacedInstant {
+    type Output = PacedInstant;
 
-    fn add(self, duration: Duration) -> Moment {
-        Moment(self.0 + duration)
+    fn add(self, duration: Duration) -> PacedInstant {
+        PacedInstant(self.0 + duration)
     }
 }
 
-impl Sub<Duration> for Moment {
-    type Output = Moment;
+impl Sub<Duration> for PacedInstant {
+    type Output = PacedInstant;
 
-    fn sub(self, duration: Duration) -> Moment {
-        Moment(self.0.checked_sub(duration.mul_f64(Pace::kept().stretch)).unwrap_or(self.0))
+    fn sub(self, duration: Duration) -> PacedInstant {
+        PacedInstant(self.0.checked_sub(duration.mul_f64(Pace::kept().stretch)).unwrap_or(self.0))
     }
 }
 
-impl Sub for Moment {
+impl Sub for PacedInstant {
     type Output = Duration;
 
-    fn sub(self, other: Moment) -> Duration {
+    fn sub(self, other: PacedInstant) -> Duration {
         self.0.saturating_duration_since(other.0)
     }
 }
 
-impl AddAssign<Duration> for Moment {
+impl AddAssign<Duration> for PacedInstant {
     fn add_assign(&mut self, duration: Duration) {
         *self = *self + duration;
     }
 }
 
-impl SubAssign<Duration> for Moment {
+impl SubAssign<Duration> for PacedInstant {
     fn sub_assign(&mut self, duration: Duration) {
         *self = *self - duration;
     }
 }
 
-/// The tokio runtime, with timeouts that follow the current pace.
+/// The tokio runtime, with timeouts that adapt to the current disk and network latencies.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Paced;
+pub(crate) struct PacedRuntime;
 
-impl AsyncRuntime for Paced {
+impl AsyncRuntime for PacedRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: Send + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
-    type Instant = Moment;
+    type Instant = PacedInstant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + Send> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
@@ -161,8 +164,8 @@ impl AsyncRuntime for Paced {
         TokioRuntime::sleep(duration)
     }
 
-    fn sleep_until(deadline: Moment) -> Self::Sleep {
-        // Only the tick sleeps in this way.
+    fn sleep_until(deadline: PacedInstant) -> Self::Sleep {
+        // Only openraft's tick timer calls `sleep_until`, so this deadline is its next tick.
         NEXT_TICK.set(Some(deadline.0));
         TokioRuntime::sleep_until(deadline.0)
     }
@@ -171,7 +174,7 @@ impl AsyncRuntime for Paced {
         TokioRuntime::timeout(time_limit(duration), future)
     }
 
-    fn timeout_at<R, F: Future<Output = R> + Send>(deadline: Moment, future: F) -> Self::Timeout<R, F> {
+    fn timeout_at<R, F: Future<Output = R> + Send>(deadline: PacedInstant, future: F) -> Self::Timeout<R, F> {
         TokioRuntime::timeout_at(deadline.0, future)
     }
 
@@ -193,16 +196,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_beat_comes_with_the_tick_and_is_never_late() {
+    async fn periodic_tasks_align_with_the_raft_tick_and_are_never_late() {
         let (now, ms) = (tokio::time::Instant::now(), Duration::from_millis);
-        let tick = Paced::sleep_until(Moment(now + ms(40)));
+        let tick = PacedRuntime::sleep_until(PacedInstant(now + ms(40)));
         assert_eq!((next_beat(ms(150)), next_beat(ms(10))), (now + ms(40), now + ms(10)));
         tick.await;
         assert_eq!(next_beat(ms(150)), tokio::time::Instant::now() + ms(150), "no tick is due");
     }
 
     #[test]
-    fn healthy_disks_change_nothing() {
+    fn healthy_disks_do_not_stretch_timeouts() {
         let pace = Pace::of(QUICK_MICROS, 1.0);
         assert_eq!(pace.stretch.to_bits(), 1.0_f64.to_bits());
         assert!(Pace::of(5_000, 0.5).time_limit(Duration::from_millis(100)) < Duration::from_millis(115));
@@ -221,17 +224,21 @@ mod tests {
     }
 
     #[test]
-    fn the_need_is_that_of_a_majority_and_never_less_than_the_own() {
-        assert_eq!(need_micros(1, vec![2_000_000, 3], 3), 3, "one slow disk of three");
-        assert_eq!(need_micros(1, vec![2_000_000], 3), 2_000_000, "the third is silent");
-        assert_eq!(need_micros(2_000_000, vec![1, 3], 3), 2_000_000, "a slow disk stretches the time limit");
-        assert_eq!(need_micros(7, Vec::new(), 1), 7);
-        assert_eq!(need_micros(1, vec![9, 5, 2, 3], 5), 3);
+    fn quorum_latency_is_that_of_a_majority_and_at_least_the_local_one() {
+        assert_eq!(quorum_latency_micros(1, vec![2_000_000, 3], 3), 3, "one slow disk of three");
+        assert_eq!(quorum_latency_micros(1, vec![2_000_000], 3), 2_000_000, "the third is silent");
+        assert_eq!(
+            quorum_latency_micros(2_000_000, vec![1, 3], 3),
+            2_000_000,
+            "a slow disk stretches the time limit"
+        );
+        assert_eq!(quorum_latency_micros(7, Vec::new(), 1), 7);
+        assert_eq!(quorum_latency_micros(1, vec![9, 5, 2, 3], 5), 3);
     }
 
     #[test]
-    fn looking_back_takes_as_long_as_things_take() {
-        let now = Moment::now();
+    fn only_subtracted_durations_are_stretched() {
+        let now = PacedInstant::now();
         let second = Duration::from_secs(1);
         assert_eq!(now - (now - second), second);
         Pace::of(2 * QUICK_MICROS, 0.0).keep();

@@ -8,7 +8,8 @@ use kvorum_catalog::functions::LIBRARIES_BYTES_MAX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The size of a piece. Escaped as JSON within JSON, it may be several times as large.
+/// The size of the pieces into which a large change to the cluster map is split, one for each log entry.
+/// Escaped as JSON within JSON, a piece may be several times as large.
 pub(crate) const PIECE_BYTES: usize = 16 << 10;
 
 /// The maximum size of a whole change as JSON, in which one byte may expand to eight.
@@ -27,7 +28,7 @@ impl Pieces {
         self.text.is_empty()
     }
 
-    /// Adds the piece that starts at byte offset `at`.
+    /// Buffers the piece at byte offset `at` of the large change with the id `of`.
     pub(crate) fn add(&mut self, of: u64, at: usize, piece: &str) -> Result<Applied, Refused> {
         if at == 0 {
             *self = Pieces { of, text: String::new() };
@@ -40,7 +41,7 @@ impl Pieces {
         Ok(Applied::Outdated)
     }
 
-    /// Applies the buffered change, whose pieces must total `bytes` bytes.
+    /// Applies the large change with the id `of` to `map`. Its buffered pieces must total `bytes` bytes.
     pub(crate) fn apply<C: DeserializeOwned>(
         &mut self,
         of: u64,
@@ -85,7 +86,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn a_change_is_put_together_again_or_refused() {
+    fn a_split_change_is_reassembled_or_refused() {
         let library = LibraryRow { text: "é\n\"".repeat(20_000).into(), functions: Vec::new() };
         let change = FunctionsChange::Load { name: "long".into(), library, replaces: false };
         let text = serde_json::to_string(&change).unwrap();
@@ -101,7 +102,7 @@ mod tests {
         let mut others = pieces.clone();
         assert_eq!(pieces.apply(7, text.len(), Change::Functions, &mut map).unwrap(), Applied::Functions(1));
         assert!(map.functions.rows.contains_key("long") && pieces.is_empty());
-        // Another change has started in the meantime.
+        // Check that the pieces of a change are discarded when a piece of another change arrives in between.
         others.add(8, 0, "x").unwrap();
         assert!(
             others.add(7, text.len(), "x").is_err()

@@ -1,12 +1,13 @@
-//! Chooses the nodes that store a shard, by replica count. The choice is deterministic, so all nodes agree on
-//! it.
+//! Chooses the nodes that store a replica group, by replica count. The choice is deterministic, so all nodes
+//! agree on it.
 
 use crate::map::{Map, NodeState, ShardId};
+use kvorum_catalog::ShardRange;
 use kvorum_sync::StoreId;
 use std::collections::BTreeMap;
 
-/// Returns the `count` candidates that store the fewest shards. Ties are broken by a hash of shard and node,
-/// so that neighbouring shards are placed on different nodes.
+/// Returns the `count` candidates that store the fewest groups. Ties are broken by a hash of group and node,
+/// so that neighbouring groups are placed on different nodes.
 pub(crate) fn choose(
     shard: ShardId,
     candidates: impl Iterator<Item = StoreId>,
@@ -19,29 +20,37 @@ pub(crate) fn choose(
     ranked.into_iter().take(count).map(|(_, _, store)| store).collect()
 }
 
-/// Chooses the initial members of all shards of a namespace. Draining nodes are used only if there are not
+/// Divides the `shards` shards of a namespace into `groups` groups whose sizes differ by at most one.
+pub(crate) fn even_groups(namespace: u16, shards: u16, groups: u16) -> Vec<ShardRange> {
+    let start = |group: u16| (u32::from(group) * u32::from(shards) / u32::from(groups)) as u16;
+    let group =
+        |at| ShardRange { first: ShardId { namespace, index: start(at) }, count: start(at + 1) - start(at) };
+    (0..groups).map(group).collect()
+}
+
+/// Chooses the initial members of the replica groups of a namespace. Draining nodes are used only if there are not
 /// enough others.
-pub(crate) fn first_members(map: &Map, namespace: u16, shards: u16) -> Vec<(ShardId, Vec<StoreId>)> {
+pub(crate) fn first_members(map: &Map, groups: Vec<ShardRange>) -> Vec<(ShardRange, Vec<StoreId>)> {
     let mut kept = map.kept();
-    let wanted = map.wanted(namespace);
     let of = |drains: bool| {
         let fits = move |store: &StoreId| (map.state(*store) == NodeState::Draining) == drains;
         map.eligible().map(|(store, _)| store).filter(fits)
     };
-    (0..shards)
-        .map(|index| {
-            let shard = ShardId { namespace, index };
+    groups
+        .into_iter()
+        .map(|shards| {
+            let (shard, wanted) = (shards.first, map.wanted(shards.first.namespace));
             let mut members = choose(shard, of(false), &kept, wanted);
             members.extend(choose(shard, of(true), &kept, wanted - members.len()));
             for store in &members {
                 *kept.entry(*store).or_default() += 1;
             }
-            (shard, members)
+            (shards, members)
         })
         .collect()
 }
 
-/// A number that depends on all bits of shard and store (splitmix64's finalizer).
+/// A number that depends on all bits of group and store (splitmix64's finalizer).
 pub(crate) fn weight(shard: ShardId, store: StoreId) -> u64 {
     let mut mixed = store.0
         ^ (u64::from(shard.namespace) << 16 | u64::from(shard.index)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -65,7 +74,7 @@ mod tests {
     fn members_are_spread_evenly() {
         for nodes in 1..=9 {
             let map = map(nodes);
-            let members = first_members(&map, 0, 16);
+            let members = first_members(&map, even_groups(0, 16, 16));
             let mut counts: BTreeMap<StoreId, usize> = map.kept();
             for (_, members) in &members {
                 assert_eq!(members.len(), 3.min(nodes as usize));
@@ -83,7 +92,7 @@ mod tests {
             |store: u64| map.nodes.get_mut(&StoreId(store * 1_000_003)).unwrap().state = NodeState::Draining;
         drain(2);
         drain(3);
-        for (_, members) in first_members(&map, 0, 16) {
+        for (_, members) in first_members(&map, even_groups(0, 16, 16)) {
             let drained = members.iter().filter(|store| map.state(**store) == NodeState::Draining).count();
             assert_eq!((members.len(), drained), (3, 1));
         }

@@ -5,7 +5,7 @@
 use super::{Control, Inner};
 use crate::change::{Answers, Applied, Change, Proposal, RequestId};
 use crate::decommission::name_of;
-use crate::message::{Call, Proposed, decode, encode_call};
+use crate::message::{Call, ProposeReply, decode, encode_call};
 use crate::raft::Raft;
 use kvorum_catalog::settings::NamespaceChange;
 use kvorum_sync::StoreId;
@@ -13,13 +13,14 @@ use openraft::error::{ClientWriteError, RaftError};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The timeout for one attempt.
-const TRY: Duration = Duration::from_secs(2);
+/// The timeout for one attempt to get a proposal committed through the Raft leader.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause between two attempts, during which an election may be in progress.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The number of consecutive durable writes needed to apply a change.
+/// The number of consecutive durable writes needed to apply a change to the cluster map. The timeout for a
+/// proposal allows for each of them.
 const STEPS: usize = 3;
 
 /// The timeout for all attempts together: longer than two elections and one attempt.
@@ -46,7 +47,7 @@ impl Control {
         self.0.check_releases(&change)?;
         let Answers(answers) = self.0.propose(vec![change]).await?;
         let answer = answers.into_iter().next();
-        let answer = answer.ok_or_else(|| ControlError::Unknown("an answer without content".to_owned()))?;
+        let answer = answer.ok_or_else(|| ControlError::Unknown("empty reply".to_owned()))?;
         answer.map_err(|refused| ControlError::Refused(refused.0))
     }
 }
@@ -54,6 +55,10 @@ impl Control {
 impl Inner {
     /// Refuses a change that a node of an earlier release could not read from the log.
     fn check_releases(&self, change: &Change) -> Result<(), ControlError> {
+        if let Some(Err(error)) = change.feature().map(|feature| feature.check(self.map().cluster_version()))
+        {
+            return Err(ControlError::Refused(error.to_string()));
+        }
         let is_size = |change: &NamespaceChange| matches!(change, NamespaceChange::BytesMax(_));
         let has_size = match change {
             Change::CreateNamespace { settings, .. } => settings.bytes_max.is_some(),
@@ -63,7 +68,8 @@ impl Inner {
         let ignorant = self.detector.lock().without_max_size(self.now()).filter(|_| has_size);
         ignorant.map_or(Ok(()), |store| {
             let name = name_of(&self.map(), store);
-            let text = format!("the node `{name}` runs a release that knows no max-size: update it first");
+            let text =
+                format!("the node `{name}` runs a release that does not support max-size: update it first");
             Err(ControlError::Refused(text))
         })
     }
@@ -87,10 +93,10 @@ impl Inner {
                     None => self.propose_at(leader, &proposal).await,
                 };
                 match proposed {
-                    Proposed::Applied(answers) => return Some(answers),
-                    Proposed::NotLeader(Some(other)) if Some(other) != leader => hint = Some(other),
-                    Proposed::NotLeader(_) => {}
-                    Proposed::Unknown(why) => last = why,
+                    ProposeReply::Applied(answers) => return Some(answers),
+                    ProposeReply::NotLeader(Some(other)) if Some(other) != leader => hint = Some(other),
+                    ProposeReply::NotLeader(_) => {}
+                    ProposeReply::Unknown(why) => last = why,
                 }
                 if hint.is_none() {
                     tokio::time::sleep(PAUSE).await;
@@ -137,40 +143,47 @@ impl Inner {
         others.get(round % others.len().max(1)).copied().filter(|_| view.has_broken_link(self.me))
     }
 
-    pub(super) async fn propose_at(&self, leader: Option<StoreId>, proposal: &Proposal) -> Proposed {
-        let Some(leader) = leader else { return Proposed::NotLeader(None) };
+    pub(super) async fn propose_at(&self, leader: Option<StoreId>, proposal: &Proposal) -> ProposeReply {
+        let Some(leader) = leader else { return ProposeReply::NotLeader(None) };
         if leader == self.me {
             return self.propose_here(proposal).await;
         }
         self.call_with(leader, Call::Propose(proposal.clone())).await
     }
 
-    async fn call_with(&self, to: StoreId, mut call: Call) -> Proposed {
+    async fn call_with(&self, to: StoreId, mut call: Call) -> ProposeReply {
         let body = match encode_call(&mut call) {
             Ok(body) => body,
-            Err(error) => return Proposed::Unknown(error),
+            Err(error) => return ProposeReply::Unknown(error),
         };
-        match self.links.call(to, body, self.timeout_for_change(TRY)).await {
-            Ok(answer) => decode(&answer).unwrap_or_else(Proposed::Unknown),
-            Err(error) => Proposed::Unknown(format!("{}: {error}", name_of(&self.map(), to))),
+        match self.links.call(to, body, self.timeout_for_change(ATTEMPT_TIMEOUT)).await {
+            Ok(answer) => decode(&answer).unwrap_or_else(ProposeReply::Unknown),
+            Err(error) => ProposeReply::Unknown(format!("{}: {error}", name_of(&self.map(), to))),
         }
     }
 
     /// Proposes to the local Raft instance, or returns `NotLeader` if this node is not the leader.
-    pub(super) async fn propose_here(&self, proposal: &Proposal) -> Proposed {
-        match tokio::time::timeout(self.timeout_for_change(TRY), write(&self.raft, proposal.clone())).await {
+    pub(super) async fn propose_here(&self, proposal: &Proposal) -> ProposeReply {
+        match tokio::time::timeout(
+            self.timeout_for_change(ATTEMPT_TIMEOUT),
+            write(&self.raft, proposal.clone()),
+        )
+        .await
+        {
             Ok(proposed) => proposed,
-            Err(_) => Proposed::Unknown("no majority of the voters took the change in time".to_owned()),
+            Err(_) => {
+                ProposeReply::Unknown("no majority of the voters accepted the change in time".to_owned())
+            }
         }
     }
 }
 
-async fn write(raft: &Raft, proposal: Proposal) -> Proposed {
+async fn write(raft: &Raft, proposal: Proposal) -> ProposeReply {
     match raft.client_write(proposal).await {
-        Ok(response) => Proposed::Applied(response.data),
+        Ok(response) => ProposeReply::Applied(response.data),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-            Proposed::NotLeader(forward.leader_id.map(StoreId))
+            ProposeReply::NotLeader(forward.leader_id.map(StoreId))
         }
-        Err(error) => Proposed::Unknown(error.to_string()),
+        Err(error) => ProposeReply::Unknown(error.to_string()),
     }
 }

@@ -16,26 +16,29 @@ use std::collections::BTreeMap;
 /// | --- | --- |
 /// | 1 | |
 /// | 2 | collections with an entry for each element, streams; recreated numbered databases |
-/// | 3 | epochs sent with forwarded commands, by which a follower vouches for what they read |
-pub const PROTOCOL: u16 = 3;
+/// | 3 | a follower sends its epoch with forwarded reads, which confirms the leader without another round |
+/// | 4 | cluster versions; replica groups |
+///
+/// From version 3 on, it is also the newest [cluster version](kvorum_catalog::version) that the build can run.
+pub const PROTOCOL: u16 = kvorum_catalog::version::NEWEST;
 
 impl NodeInfo {
     /// Returns the node's protocol version; 1 if it announced none.
-    pub fn speaks(&self) -> u16 {
+    pub fn protocol_version(&self) -> u16 {
         self.protocol.max(1)
     }
 }
 
 impl Map {
     /// Returns the minimum protocol version that a node needs to apply this map.
-    pub(crate) fn least_protocol(&self) -> u16 {
-        let anew = self.namespaces.iter().any(|(id, row)| row.is_database_anew(*id));
-        if anew { 2 } else { 1 }
+    pub(crate) fn required_protocol(&self) -> u16 {
+        let anew = self.namespaces.iter().any(|(id, row)| row.is_recreated_database(*id));
+        self.finalizing.max(if anew { 2 } else { 1 })
     }
 
     /// Returns whether the map lists a node with an earlier protocol version.
     pub(crate) fn has_earlier_releases(&self) -> bool {
-        self.nodes.values().any(|row| row.state != NodeState::Left && row.info.speaks() < PROTOCOL)
+        self.nodes.values().any(|row| row.state != NodeState::Left && row.info.protocol_version() < PROTOCOL)
     }
 }
 
@@ -58,22 +61,22 @@ impl Inner {
             return PROTOCOL;
         }
         let heard = self.detector.lock().protocol(store, self.now());
-        heard.unwrap_or_else(|| map.nodes.get(&store).map_or(1, |row| row.info.speaks()))
+        heard.unwrap_or_else(|| map.nodes.get(&store).map_or(1, |row| row.info.protocol_version()))
     }
 
     /// Returns an error message if one of `nodes` runs a release too old to found the cluster with this
     /// node's namespaces.
-    pub(super) fn early_founder(&self, nodes: &BTreeMap<StoreId, NodeInfo>) -> Option<String> {
-        let anew = self.namespaces.iter().any(|(id, row)| row.is_database_anew(*id));
-        let late = nodes.values().find(|info| anew && info.speaks() < 2)?;
+    pub(super) fn check_founder_releases(&self, nodes: &BTreeMap<StoreId, NodeInfo>) -> Option<String> {
+        let anew = self.namespaces.iter().any(|(id, row)| row.is_recreated_database(*id));
+        let late = nodes.values().find(|info| anew && info.protocol_version() < 2)?;
         Some(format!(
-            "the node `{}` runs an earlier release, which can't found a cluster with --database-shards: update it first",
+            "the node `{}` runs an earlier release, which cannot bootstrap a cluster with --database-shards: update it first",
             late.name
         ))
     }
 
     /// Returns a change that records a node's protocol version, if the map has an outdated one.
-    pub(super) fn untold_protocol(&self, map: &Map) -> Option<Change> {
+    pub(super) fn protocol_version_update(&self, map: &Map) -> Option<Change> {
         let leader = self.leader()?;
         if self.protocol_of(leader, map) < 2 {
             return None;
@@ -82,7 +85,11 @@ impl Inner {
         here.into_iter().find_map(|(store, row)| {
             let protocol = self.protocol_of(*store, map);
             let info = NodeInfo { protocol, ..row.info.clone() };
-            (protocol > row.info.speaks()).then_some(Change::Join { store: *store, info, replaces: None })
+            (protocol > row.info.protocol_version()).then_some(Change::Join {
+                store: *store,
+                info,
+                replaces: None,
+            })
         })
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 openraft::declare_raft_types!(
     /// The openraft types of the control plane. A node's id is its store id. The membership carries each
-    /// node's `NodeInfo`, so that any leader can write the first map.
+    /// node's `NodeInfo`, so that any leader can write the initial cluster map.
     pub(crate) Types:
         D = Proposal,
         R = Answers,
@@ -16,7 +16,7 @@ openraft::declare_raft_types!(
         Node = NodeInfo,
         Entry = openraft::Entry<Types>,
         SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = crate::pace::Paced,
+        AsyncRuntime = crate::pace::PacedRuntime,
 );
 
 pub(crate) type Raft = openraft::Raft<Types>;
@@ -73,11 +73,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn openraft_takes_the_settings_and_three_seconds_hold_them() {
+    fn the_raft_config_is_valid_and_two_elections_fit_into_two_seconds() {
         let config = Arc::unwrap_or_clone(config(false)).validate().unwrap();
         let look = config.heartbeat_interval * 3 / 2;
         let detection = config.election_timeout_max + config.election_timeout_max + look;
-        // A candidate that lacks entries fails, and another one has to try.
+        // Allow time for a second election, because the first candidate may lack log entries and lose.
         let second_try = config.election_timeout_max + look;
         assert!(detection + second_try <= 2_000, "{detection} + {second_try}");
     }

@@ -20,7 +20,7 @@ pub(super) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     panic!("not within two minutes: {what}");
 }
 
-/// Starts a node again, and waits until the map has registered that start.
+/// Restarts a node, and waits until the map has registered the new run of its process.
 async fn start_again(machine: &mut Machine) {
     machine.start(Bootstrap::Alone).await;
     let (store, boots) = (machine.store_id, machine.boots);
@@ -55,7 +55,8 @@ async fn a_node_that_was_away_follows_a_leader_that_joined_meanwhile() {
     stop_all(&mut machines).await;
 }
 
-/// Regression test: only the leader that had begun a change of voters ever finished it.
+/// Regression test: a change of voters stayed in its joint configuration after a leader change, because only
+/// the leader that had begun it ever finished it.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_leaves_a_joint_configuration() {
     let network = TestNetwork::new();
@@ -79,10 +80,10 @@ async fn a_new_leader_leaves_a_joint_configuration() {
     stop_all(&mut machines).await;
 }
 
-/// Regression test: the directory had forgotten the start that the stale map named, and considered itself a
-/// copy.
+/// Regression test: a peer's stale map named a run of the node so old that the node's directory had forgotten
+/// it, so the node considered itself a superseded copy.
 #[tokio::test(start_paused = true)]
-async fn a_stale_map_does_not_condemn_a_node_that_has_restarted_often() {
+async fn a_stale_map_does_not_reject_a_node_that_has_restarted_often() {
     let network = TestNetwork::new();
     let mut machines = three(&network).await;
     let b = machines[1].store_id;
@@ -98,7 +99,8 @@ async fn a_stale_map_does_not_condemn_a_node_that_has_restarted_often() {
     stop_all(&mut machines).await;
 }
 
-/// Regression test: the node kept its old map, and so its old users, for as long as the link was down.
+/// Regression test: a node kept its old map, and so its old users, for as long as its link to the Raft leader
+/// was down.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_cannot_reach_the_leader_gets_and_makes_changes_through_another() {
     let network = TestNetwork::new();
@@ -156,7 +158,7 @@ async fn a_node_keeps_committed_entries_that_the_majority_has_forgotten() {
     machines[2].roll_back(&snapshot);
     machines[1].start(Bootstrap::Alone).await;
     machines[2].start(Bootstrap::Alone).await;
-    // More elections than the first history had, so that the second one wins.
+    // Hold more elections than before the rollback, so that the rolled-back majority has the higher term.
     for _ in 0..4 {
         start_again_after_stop(&mut machines[1]).await;
         start_again_after_stop(&mut machines[2]).await;

@@ -1,13 +1,13 @@
-//! What a node reports about its replicas in every heartbeat.
+//! The state of a node's replicas, as reported in every heartbeat.
 
 use crate::map::ShardId;
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The most shards in one list of a report. The others follow as the first ones are resolved.
+/// The maximum number of groups in each list of a report. The others follow as the first ones are resolved.
 const SHARDS_MAX: usize = 1024;
-/// The most transfers in a report.
+/// The maximum number of data transfers between replicas that one heartbeat reports.
 const TRANSFERS_MAX: usize = 64;
 
 /// The state of a node's replicas. It is empty on a healthy node with little data, and on nodes of earlier releases.
@@ -20,7 +20,7 @@ pub struct ReplicaReport {
     pub receiving: BTreeSet<ShardId>,
     /// Replicas with a damaged file.
     pub damaged: BTreeSet<ShardId>,
-    /// Nodes that have not caught up in some shard that this node leads.
+    /// Nodes that have not caught up in some group that this node leads.
     pub lagging: BTreeSet<StoreId>,
     /// The mean size of a shard in bytes, by namespace. Namespaces with small shards are left out.
     pub shard_bytes: Vec<(u16, u64)>,
@@ -31,15 +31,15 @@ pub struct ReplicaReport {
 /// The progress of a transfer, as its source sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
-    /// The shard whose data is sent.
+    /// The group whose data is sent.
     pub shard: ShardId,
-    /// The receiver.
+    /// The store that receives the replica's data.
     pub to: StoreId,
     /// Bytes sent so far.
     pub sent_bytes: u64,
     /// The size of the replica at the source. A transfer of recent changes ends before it has sent this much.
     pub total_bytes: u64,
-    /// Time since the transfer began.
+    /// The time since the data transfer began, in milliseconds.
     pub millis: u64,
 }
 
@@ -51,7 +51,7 @@ impl ReplicaReport {
         *self == ReplicaReport::default()
     }
 
-    /// A copy whose lists fit into a heartbeat.
+    /// Returns a copy of the report with its lists truncated so that it fits into a heartbeat.
     pub(crate) fn bounded(&self) -> ReplicaReport {
         let first = |shards: &BTreeSet<ShardId>| shards.iter().copied().take(SHARDS_MAX).collect();
         ReplicaReport {

@@ -3,11 +3,11 @@
 
 use crate::decommission::{name_of, names};
 use crate::detector::View;
-use crate::map::{Map, NodeState, ShardId, ShardRow};
+use crate::map::{GroupRow, Map, NodeState, ShardId};
 use kvorum_sync::{Members, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The reasons why a node may not stop now. If there are none, the control plane and every shard
+/// The reasons why a node may not stop now. If there are none, the control plane and every group
 /// keep a majority of running, up-to-date replicas without it.
 pub(crate) fn obstacles_to_stopping(map: &Map, view: &View, store: StoreId) -> Vec<String> {
     let name = name_of(map, store);
@@ -23,14 +23,14 @@ pub(crate) fn obstacles_to_stopping(map: &Map, view: &View, store: StoreId) -> V
     }
     let lagging = view.lagging();
     let mut stopped: BTreeMap<u16, usize> = BTreeMap::new();
-    for (shard, row) in &map.shards {
+    for (shard, row) in &map.groups {
         let counts =
             |other: &StoreId| runs(*other) && !lagging.contains(other) && view.is_sound(*shard, *other);
         let needs_it = |members: &Members| {
             members.contains(store) && !members.is_majority(members.as_slice().iter().copied().filter(counts))
         };
         if needs_it(row.members()) || needs_it(row.acting()) {
-            *stopped.entry(shard.namespace).or_default() += 1;
+            *stopped.entry(shard.namespace).or_default() += usize::from(row.shards);
         }
     }
     for (namespace, shards) in stopped {
@@ -45,7 +45,8 @@ pub(crate) fn obstacles_to_stopping(map: &Map, view: &View, store: StoreId) -> V
     obstacles
 }
 
-/// The other nodes that do not count at the moment.
+/// Describes the nodes other than `store` that currently cannot count towards a majority, grouped by the
+/// reason.
 fn causes(map: &Map, view: &View, store: StoreId) -> Vec<String> {
     let lagging = view.lagging();
     let others = || map.addresses().into_iter().map(|(other, _)| other).filter(move |other| *other != store);
@@ -55,18 +56,19 @@ fn causes(map: &Map, view: &View, store: StoreId) -> Vec<String> {
     let lists = [
         ("not reachable", names(map, others().filter(|other| !view.is_alive(*other)))),
         ("not accepting writes", names(map, others().filter(|other| view.halted.contains(other)))),
-        ("still catching up", names(map, others().filter(is_catching_up))),
+        // A node that has just stopped is reported as lagging before its heartbeats are missed.
+        ("catching up or just stopped", names(map, others().filter(is_catching_up))),
     ];
     let listed = lists.into_iter().filter(|(_, nodes)| !nodes.is_empty());
     listed.map(|(state, nodes)| format!("{state}: {nodes}")).collect()
 }
 
-/// The number of shards for which a node is receiving a replica, or is about to. Shards whose
+/// The number of shards for which a node is receiving a replica, or is about to. Groups whose
 /// majority has been removed are not counted, because waiting would not complete them.
 pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize {
     let can_take = matches!(map.state(store), NodeState::Up | NodeState::Down | NodeState::Draining);
     let stays = |member: &StoreId| map.state(*member) != NodeState::Left;
-    let is_missing = |(shard, row): &(&ShardId, &ShardRow)| {
+    let is_missing = |(shard, row): &(&ShardId, &GroupRow)| {
         let members = row.members().as_slice().iter().copied();
         if !row.members().is_majority(members.clone().filter(stays)) {
             return false;
@@ -76,15 +78,17 @@ pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize 
         }
         can_take && members.filter(stays).count() < map.wanted(shard.namespace)
     };
-    map.shards.iter().filter(is_missing).count()
+    map.groups.iter().filter(is_missing).map(|(_, row)| usize::from(row.shards)).sum()
 }
 
-/// Whether a node holds current replicas of all its shards, and has taken the vote of a node that it replaces.
+/// Returns whether a node holds current replicas of all its groups, and has become a control plane voter in
+/// place of a voter that it replaces.
 pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
     let removed_voters = map.voters.iter().filter(|voter| map.state(**voter) == NodeState::Left).count();
     let awaits_vote = removed_voters > 0 && 2 * removed_voters < map.voters.len();
-    // Only a leader knows how far behind a replica is, so each must have had the chance to report.
-    let managers = map.shards.values().filter_map(ShardRow::manager);
+    // Only a group's leader knows how far behind a replica is, so the node cannot count as caught up while
+    // the first heartbeat of some leader is still expected.
+    let managers = map.groups.values().filter_map(GroupRow::manager);
     let is_awaited = |manager: StoreId| {
         !view.is_alive(manager) && !view.is_dead(manager) && map.state(manager) != NodeState::Left
     };
@@ -100,7 +104,7 @@ pub(crate) fn has_majority(map: &Map, view: &View) -> bool {
     map.voters.iter().filter(|voter| view.is_running(**voter)).count() > map.voters.len() / 2
 }
 
-/// The zones whose loss would stop the control plane or a shard, with a description of what would stop.
+/// The zones whose loss would stop the control plane or a group, with a description of what would stop.
 pub(crate) fn zones_at_risk(map: &Map, view: &View) -> Vec<(String, String)> {
     let zones: BTreeSet<&String> = view.zones.values().collect();
     let of_zone = |zone: &String| {
@@ -108,12 +112,14 @@ pub(crate) fn zones_at_risk(map: &Map, view: &View) -> Vec<(String, String)> {
             let outside = stores.iter().filter(|store| view.zones.get(store) != Some(zone)).count();
             outside < stores.len() && outside <= stores.len() / 2
         };
-        // One or two replicas survive no loss, wherever they are.
+        // Ignore groups with one or two replicas: they lose their majority with any replica, whichever zones
+        // they are in.
         let is_replicated = |shard: &ShardId| map.wanted(shard.namespace) >= 3;
-        let settled = map.shards.iter().filter(|(shard, row)| {
+        let settled = map.groups.iter().filter(|(shard, row)| {
             is_replicated(shard) && row.members().as_slice().len() == map.wanted(shard.namespace)
         });
-        let shards = settled.filter(|(_, row)| is_needed(row.members().as_slice())).count();
+        let at_risk = settled.filter(|(_, row)| is_needed(row.members().as_slice()));
+        let shards: usize = at_risk.map(|(_, row)| usize::from(row.shards)).sum();
         let voters: Vec<StoreId> = map.voters.iter().copied().collect();
         let control = (voters.len() >= 3 && is_needed(&voters)).then(|| "the control plane".to_owned());
         let parts: Vec<String> =

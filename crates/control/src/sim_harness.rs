@@ -1,11 +1,11 @@
 //! The decision logic of the control plane without Raft, sockets and clocks: heartbeats go in, and
-//! nominations come out. It lets the simulation of whole replicas choose managers with the same planner that
-//! real nodes run.
+//! nominations of leaders come out. It lets the simulation of whole replicas choose leaders with the same
+//! planner that real nodes run.
 
 use crate::change::{Change, Proposal, RequestId, State};
 use crate::detector::Detector;
 use crate::heartbeat::{Heartbeat, Report, Reports};
-use crate::map::{ClusterId, NamespaceRow, NodeInfo, ShardId, ShardRow};
+use crate::map::{ClusterId, GroupRow, NamespaceRow, NodeInfo, ShardId};
 use crate::planner::{Planner, PlannerConfig};
 use crate::protocol::PROTOCOL;
 use kvorum_catalog::namespace::Mode;
@@ -59,7 +59,7 @@ impl NodeSide {
     /// Returns the next heartbeat, assuming that the node knows the newest map.
     pub fn heartbeat(&mut self, plane: &SimHarness, now: u64) -> SimHeartbeat {
         let map = &plane.state.map;
-        self.detector.look(map, now);
+        self.detector.check_clock(map, now);
         self.reports.prune(map, now);
         self.heartbeats += 1;
         SimHeartbeat(Heartbeat {
@@ -135,37 +135,38 @@ impl SimHarness {
 
     /// Simulates a change of the Raft leader. The new one has received all heartbeats too, but has no backoff
     /// state.
-    pub fn change_hands(&mut self) {
+    pub fn change_raft_leader(&mut self) {
         self.planner = Planner::new(PlannerConfig::default());
     }
 
     /// Runs one planning round and applies its changes.
     pub fn decide(&mut self, now: u64) {
-        self.detector.look(&self.state.map, now);
+        self.detector.check_clock(&self.state.map, now);
         let changes = self.planner.plan(&self.state.map, &self.detector.view(now));
         if !changes.is_empty() {
             self.apply(changes);
         }
     }
 
-    fn row(&self) -> Option<&ShardRow> {
-        self.state.map.shards.get(&SHARD)
+    fn row(&self) -> Option<&GroupRow> {
+        self.state.map.groups.get(&SHARD)
     }
 
-    /// The last nomination: epoch, manager, members.
+    /// Returns the latest nomination of a leader for the shard: its epoch, the nominated replica and the
+    /// members.
     #[must_use]
     pub fn nomination(&self) -> Option<(Epoch, StoreId, Membership)> {
         let last = self.row()?.nomination.as_ref()?;
         Some((last.epoch, last.manager, last.membership.clone()))
     }
 
-    /// The replicas that are to be caught up, once the last nominated manager is known to lead.
+    /// Returns the replicas that are to be caught up, once the last nominated replica is known to lead.
     #[must_use]
     pub fn learners(&self) -> Option<Members> {
         self.row().filter(|row| row.is_led()).map(|row| row.learners.clone())
     }
 
-    /// Returns whether the nominated manager leads the shard and its members are exactly `stores`.
+    /// Returns whether the nominated replica leads the shard and the shard's members are exactly `stores`.
     #[must_use]
     pub fn is_settled(&self, stores: &[StoreId]) -> bool {
         self.row().is_some_and(|row| {

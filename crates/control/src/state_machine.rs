@@ -28,12 +28,12 @@ pub(crate) struct StateMachine {
 type Stored = Arc<tokio::sync::Mutex<Option<LogId>>>;
 
 /// A snapshot: what it covers, and the state as JSON.
-struct Saved {
+struct StoredSnapshot {
     meta: SnapshotMeta,
     state: Vec<u8>,
 }
 
-impl Saved {
+impl StoredSnapshot {
     fn open(self) -> Snapshot<Types> {
         Snapshot { meta: self.meta, snapshot: Box::new(Cursor::new(self.state)) }
     }
@@ -53,22 +53,22 @@ impl Saved {
     }
 
     /// Loads the stored snapshot, if there is one. May block on disk I/O.
-    fn load(log_tree: &LogTree) -> io::Result<Option<Saved>> {
+    fn load(log_tree: &LogTree) -> io::Result<Option<StoredSnapshot>> {
         let Some(bytes) = log_tree.get(SNAPSHOT)? else { return Ok(None) };
         let split = || {
             let (length, rest) = bytes.split_first_chunk()?;
             rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
         };
-        let (head, state) = split().ok_or_else(|| damaged(SNAPSHOT, "a head as long as it says"))?;
+        let (head, state) = split().ok_or_else(|| damaged(SNAPSHOT, "a header of the stated length"))?;
         let meta = serde_json::from_slice(head).map_err(|error| damaged(SNAPSHOT, &error.to_string()))?;
-        Ok(Some(Saved { meta, state: state.to_vec() }))
+        Ok(Some(StoredSnapshot { meta, state: state.to_vec() }))
     }
 }
 
 impl StateMachine {
     /// Restores the state from the last snapshot. May block on disk I/O.
     pub(crate) fn open(log_tree: Arc<LogTree>, maps: watch::Sender<Arc<Map>>) -> io::Result<StateMachine> {
-        let saved = Saved::load(&log_tree)?;
+        let saved = StoredSnapshot::load(&log_tree)?;
         let stored = saved.as_ref().and_then(|saved| saved.meta.last_log_id);
         let mut machine = StateMachine {
             log_tree,
@@ -80,7 +80,7 @@ impl StateMachine {
         };
         if let Some(saved) = saved {
             let state = machine.read(&saved.state)?;
-            machine.become_snapshot(&saved.meta, state);
+            machine.restore_snapshot(&saved.meta, state);
         }
         Ok(machine)
     }
@@ -105,7 +105,7 @@ impl StateMachine {
         serde_json::from_slice(state).map_err(|error| damaged(SNAPSHOT, &error.to_string()))
     }
 
-    fn become_snapshot(&mut self, meta: &SnapshotMeta, state: State) {
+    fn restore_snapshot(&mut self, meta: &SnapshotMeta, state: State) {
         self.state = state;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -186,19 +186,19 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
-        let saved = Saved { meta: meta.clone(), state: snapshot.into_inner() };
+        let saved = StoredSnapshot { meta: meta.clone(), state: snapshot.into_inner() };
         // Parse the snapshot first, so that an unreadable one is never stored.
         let state = self.read(&saved.state).map_err(failed(ErrorVerb::Read))?;
         saved.store(&self.log_tree, &self.stored).await.map_err(failed(ErrorVerb::Write))?;
-        self.become_snapshot(&saved.meta, state);
+        self.restore_snapshot(&saved.meta, state);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
         let log_tree = self.log_tree.clone();
-        let loaded = tokio::task::spawn_blocking(move || Saved::load(&log_tree)).await;
+        let loaded = tokio::task::spawn_blocking(move || StoredSnapshot::load(&log_tree)).await;
         let loaded = loaded.map_err(io::Error::other).flatten().map_err(failed(ErrorVerb::Read))?;
-        Ok(loaded.map(Saved::open))
+        Ok(loaded.map(StoredSnapshot::open))
     }
 }
 
@@ -214,7 +214,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
         let state =
             serde_json::to_vec(&self.state).map_err(|error| failed(ErrorVerb::Write)(error.into()))?;
-        let saved = Saved { meta: self.meta.clone(), state };
+        let saved = StoredSnapshot { meta: self.meta.clone(), state };
         saved.store(&self.log_tree, &self.stored).await.map_err(failed(ErrorVerb::Write))?;
         Ok(saved.open())
     }

@@ -60,7 +60,7 @@ fn found() -> Change {
 }
 
 #[tokio::test]
-async fn log_and_vote_are_there_after_a_restart() {
+async fn log_and_vote_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     {
         let (store, _, mut log, _, _) = open(dir.path());
@@ -97,7 +97,7 @@ async fn log_and_vote_are_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_snapshot_carries_the_map_over_a_restart_and_to_others() {
+async fn a_snapshot_restores_the_map_after_a_restart_and_on_other_nodes() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let map = {
         let (store, _, _, mut machine, maps) = open(one.path());
@@ -118,7 +118,7 @@ async fn a_snapshot_carries_the_map_over_a_restart_and_to_others() {
 }
 
 #[tokio::test]
-async fn an_older_snapshot_built_beside_does_not_replace_a_received_one() {
+async fn an_older_snapshot_built_concurrently_does_not_replace_a_received_one() {
     let dir = tempfile::tempdir().unwrap();
     let (_store, log_tree, _, mut machine, _maps) = open(dir.path());
     machine.apply([proposal(1, vec![found()])]).await.unwrap();
@@ -141,8 +141,8 @@ async fn a_gap_in_the_log_is_an_error_that_names_the_entry() {
     assert!(error.contains("log/") && error.contains("follows the one before"), "{error}");
 }
 
-/// Regression test: a killed leader resumes with its uncommitted entries, and a healthy node mistook them for
-/// a rollback.
+/// Regression test: a killed leader restarted and sent its uncommitted entries. A healthy node took the
+/// conflict with its own committed entries as a sign that the cluster had been rolled back.
 #[tokio::test]
 async fn the_uncommitted_entries_of_a_deposed_leader_contradict_nothing() {
     let dir = tempfile::tempdir().unwrap();

@@ -53,7 +53,7 @@ struct Wires {
     running: BTreeMap<String, Running>,
     /// The blocked links, as (sender, receiver).
     cut: BTreeSet<(StoreId, StoreId)>,
-    /// Only calls of this kind arrive.
+    /// If set, only calls of this kind, such as `Vote`, are delivered.
     only: Option<&'static str>,
     /// The source of random delays and losses, while fault injection is on.
     dice: Option<fastrand::Rng>,
@@ -156,7 +156,7 @@ impl TestNetwork {
     }
 
     /// Starts delaying and dropping messages at random; `None` stops that.
-    pub(super) fn set_weather(&self, seed: Option<u64>) {
+    pub(super) fn set_random_faults(&self, seed: Option<u64>) {
         self.wires.lock().dice = seed.map(fastrand::Rng::with_seed);
     }
 
@@ -288,6 +288,7 @@ impl Machine {
             functions: Libraries::default(),
             users: Users::default(),
             zone: String::new(),
+            sentinel: String::new(),
             synced_at_open,
             stress: false,
         })

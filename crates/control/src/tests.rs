@@ -34,12 +34,12 @@ pub(super) fn leader(machines: &[Machine]) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_single_node_is_a_cluster_and_is_one_again_after_a_restart() {
+async fn a_single_node_forms_a_cluster_that_survives_a_restart() {
     let network = TestNetwork::new();
     let mut a = network.machine("a", 1);
     a.start(Bootstrap::Alone).await;
     let map = a.sees("a map", Map::is_founded).await;
-    assert_eq!((map.nodes.len(), map.namespaces.len(), map.shards.len()), (1, 17, 16));
+    assert_eq!((map.nodes.len(), map.namespaces.len(), map.groups.len()), (1, 17, 16));
     assert_eq!(a.control().change(create("jobs")).await, Ok(Applied::Namespace(17)));
     let again = a.control().change(create("jobs")).await;
     assert!(matches!(again, Err(ControlError::Refused(_))), "{again:?}");
@@ -51,7 +51,7 @@ async fn a_single_node_is_a_cluster_and_is_one_again_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn three_found_a_cluster_and_outlive_its_leader() {
+async fn a_cluster_of_three_survives_the_loss_of_its_leader() {
     let network = TestNetwork::new();
     let mut machines = three(&network).await;
     let first = leader(&machines);
@@ -81,7 +81,7 @@ async fn three_found_a_cluster_and_outlive_its_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_minority_changes_nothing_and_the_majority_goes_on() {
+async fn only_the_majority_side_of_a_partition_can_change_the_map() {
     let network = TestNetwork::new();
     let mut machines = three(&network).await;
     let alone = leader(&machines);
@@ -99,7 +99,7 @@ async fn a_minority_changes_nothing_and_the_majority_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_enters_and_a_wiped_one_takes_the_place_of_its_name() {
+async fn a_node_joins_and_replaces_its_old_store_after_a_wipe() {
     let network = TestNetwork::new();
     let (mut a, mut b) = (network.machine("a", 1), network.machine("b", 2));
     a.start(Bootstrap::Alone).await;
@@ -118,7 +118,7 @@ async fn a_node_enters_and_a_wiped_one_takes_the_place_of_its_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_is_free_elsewhere_only_after_a_long_silence() {
+async fn a_name_is_reusable_at_another_address_only_after_a_long_silence() {
     let network = TestNetwork::new();
     let (mut a, mut b, mut twin) =
         (network.machine("a", 1), network.machine("b", 2), network.machine("twin", 3));
@@ -130,7 +130,8 @@ async fn a_name_is_free_elsewhere_only_after_a_long_silence() {
     twin.start(Bootstrap::Join(a.address())).await;
     let seconds = std::time::Duration::from_secs;
     tokio::time::sleep(seconds(8)).await;
-    // Stay silent for long enough to be considered dead.
+    // Cut `b` off for long enough to be considered dead. The other node that claims its name must still not
+    // replace it.
     network.set_cut(&b, &[&a], true);
     tokio::time::sleep(seconds(3)).await;
     network.set_cut(&b, &[&a], false);
@@ -150,10 +151,11 @@ async fn a_name_is_free_elsewhere_only_after_a_long_silence() {
     a.stop().await;
 }
 
-/// Simulates the reports of a machine's replicas: managers lead, and learners catch up, immediately.
+/// Simulates the reports of a machine's replicas: nominated replicas lead, and learners catch up,
+/// immediately.
 fn lead(machine: &Machine) {
     let control = machine.control();
-    for (shard, row) in &control.map().shards {
+    for (shard, row) in &control.map().groups {
         let Some((epoch, manager)) = row.manager().filter(|(_, manager)| *manager == machine.store_id) else {
             continue;
         };
@@ -183,13 +185,13 @@ pub(super) async fn work_until(machines: &[Machine], what: &str, wanted: impl Fn
 
 pub(super) fn all_led(copies: usize) -> impl Fn(&Map) -> bool {
     move |map| {
-        let done = |row: &super::map::ShardRow| row.is_led() && row.members().as_slice().len() == copies;
-        !map.shards.is_empty() && map.shards.values().all(done)
+        let done = |row: &super::map::GroupRow| row.is_led() && row.members().as_slice().len() == copies;
+        !map.groups.is_empty() && map.groups.values().all(done)
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn copies_and_voters_grow_as_nodes_join_and_a_dead_leaders_shards_move() {
+async fn joining_nodes_add_replicas_and_voters_and_a_dead_leaders_shards_move() {
     let network = TestNetwork::new();
     let mut machines = vec![network.machine("a", 1), network.machine("b", 2), network.machine("c", 3)];
     machines[0].start(Bootstrap::Alone).await;
@@ -234,7 +236,7 @@ async fn a_peer_with_a_new_disk_founds_no_second_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_not_on_the_list_says_so() {
+async fn a_node_that_is_missing_from_the_peer_list_reports_it() {
     let network = TestNetwork::new();
     let (mut a, b) = (network.machine("a", 1), network.machine("b", 2));
     a.start(peers(&[&b])).await;

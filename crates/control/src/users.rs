@@ -23,7 +23,7 @@ impl Inner {
         if let Some(store) = self.detector.lock().without_users(self.now()) {
             let name = crate::decommission::name_of(&self.map(), store);
             return Err(ControlError::Refused(format!(
-                "the node `{name}` runs a release that knows no users: update it first"
+                "the node `{name}` runs a release that does not support users: update it first"
             )));
         }
         let text =
@@ -39,7 +39,7 @@ impl Inner {
             Some(Ok(Applied::Users(version))) => Ok(Some(version)),
             Some(Ok(Applied::Outdated)) => Ok(None),
             Some(Err(refused)) => Err(ControlError::Refused(refused.0)),
-            other => Err(ControlError::Unknown(format!("it answered {other:?}"))),
+            other => Err(ControlError::Unknown(format!("unexpected reply: {other:?}"))),
         }
     }
 

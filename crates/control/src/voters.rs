@@ -13,18 +13,18 @@ const REPLACE_AFTER_MICROS: u64 = 10_000_000;
 
 /// A removed node keeps receiving the log for this long, so that it learns of its removal and its in-flight
 /// requests finish.
-const PARTING_MICROS: u64 = 3_000_000;
+const DEPARTURE_GRACE_MICROS: u64 = 3_000_000;
 
 /// The nodes that have left, and when this Raft leader first saw that.
 #[derive(Debug, Default)]
-pub(crate) struct Parting(BTreeMap<StoreId, u64>);
+pub(crate) struct DepartedNodes(BTreeMap<StoreId, u64>);
 
-impl Parting {
+impl DepartedNodes {
     /// Returns the removed nodes whose grace period has ended at `now` (microseconds).
     pub(crate) fn over(&mut self, map: &Map, now: u64) -> BTreeSet<StoreId> {
         let left = map.nodes.iter().filter(|(_, row)| row.state == NodeState::Left);
         self.0 = left.map(|(store, _)| (*store, self.0.get(store).copied().unwrap_or(now))).collect();
-        let over = |(_, since): &(&StoreId, &u64)| now.saturating_sub(**since) >= PARTING_MICROS;
+        let over = |(_, since): &(&StoreId, &u64)| now.saturating_sub(**since) >= DEPARTURE_GRACE_MICROS;
         self.0.iter().filter(over).map(|(store, _)| *store).collect()
     }
 }
@@ -47,10 +47,10 @@ impl VoterStep {
     /// Describes the step for the log.
     pub(crate) fn told(&self, map: &Map) -> String {
         match self {
-            VoterStep::Learn(store) => format!("{} gets its log", name_of(map, *store)),
+            VoterStep::Learn(store) => format!("{} is added as a learner", name_of(map, *store)),
             VoterStep::Vote(stores) => format!("its voters are {}", names(map, stores.iter().copied())),
-            VoterStep::Yield => "another node is to lead it".to_owned(),
-            VoterStep::Forget(store) => format!("{} gets its log no more", name_of(map, *store)),
+            VoterStep::Yield => "leadership moves to another node".to_owned(),
+            VoterStep::Forget(store) => format!("{} is removed", name_of(map, *store)),
         }
     }
 }
@@ -94,7 +94,7 @@ fn choose(
     voters: &BTreeSet<StoreId>,
 ) -> BTreeSet<StoreId> {
     let managed = map.managed();
-    // Writes wait during a shard's leadership transfer, so avoid a control plane election until the node
+    // Writes wait during a group's leadership transfer, so avoid a control plane election until the node
     // leads nothing.
     let leads = |store: &StoreId| managed.get(store).is_some_and(|count| *count > 0);
     let stays = |store: &StoreId| match map.state(*store) {
@@ -128,7 +128,8 @@ fn choose(
     fewer.unwrap_or(&order).iter().copied().collect()
 }
 
-/// The first `count` of the ranked nodes. Among healthy ones, a zone with fewer voters comes before a better rank.
+/// Chooses `count` voters from the ranked nodes, lowest rank first. Among healthy nodes, one in a zone with
+/// fewer voters is preferred to one with a better rank.
 fn spread_over_zones(view: &View, mut ranked: Vec<(u8, StoreId)>, count: usize) -> Vec<StoreId> {
     const HEALTHY_RANK_MAX: u8 = 2;
     let mut chosen = Vec::new();
@@ -165,13 +166,20 @@ mod tests {
     }
 
     fn step(map: &Map, view: &View, nodes: &[u64], voters: &[u64]) -> Option<VoterStep> {
-        let mut parting = Parting::default();
+        let mut parting = DepartedNodes::default();
         assert!(parting.over(map, 0).is_empty(), "not at once");
-        next_step(map, view, StoreId(1), &set(nodes), &set(voters), &parting.over(map, PARTING_MICROS))
+        next_step(
+            map,
+            view,
+            StoreId(1),
+            &set(nodes),
+            &set(voters),
+            &parting.over(map, DEPARTURE_GRACE_MICROS),
+        )
     }
 
     #[test]
-    fn a_new_node_learns_and_an_odd_number_votes() {
+    fn a_new_node_starts_as_a_learner_and_the_voter_count_is_odd() {
         let alive = view(&[1, 2, 3, 4, 5, 6], &[]);
         assert_eq!(step(&map(2), &alive, &[1], &[1]), Some(VoterStep::Learn(StoreId(2))));
         assert_eq!(step(&map(2), &alive, &[1, 2], &[1]), None, "two voters are worse than one");
@@ -220,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_votes_no_more_and_is_then_dropped() {
+    fn a_removed_node_loses_its_vote_and_is_then_dropped() {
         let mut map = map(4);
         map.nodes.get_mut(&StoreId(3)).unwrap().state = NodeState::Left;
         let view = view(&[1, 2, 4], &[]);

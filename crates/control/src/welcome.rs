@@ -5,21 +5,21 @@ use super::{ControlError, Inner};
 use crate::change::Change;
 use crate::detector::DEAD_AFTER_MICROS;
 use crate::map::{ClusterId, NodeInfo, NodeRow, NodeState};
-use crate::message::Welcome;
+use crate::message::JoinReply;
 use kvorum_sync::StoreId;
 
-/// A node at a different address takes over a name only after its holder has been silent for this long. The
-/// name may be a mistake, and its holder may be about to restart.
+/// A joining node at a different address takes over an existing node's name only after that node has been
+/// silent for this long. The name may be a mistake, and the existing node may be about to restart.
 const NAME_FREE_AFTER_MICROS: u64 = 600_000_000;
 
-/// The required silence if an operator has declared the holder gone. It is longer than a pause or a partition
-/// that the shards bridge by themselves.
+/// How long a node that an operator has declared gone must be silent before a new node takes over its name.
+/// This is longer than a pause or a partition that the groups bridge by themselves.
 const REPLACED_AFTER_MICROS: u64 = 5_000_000;
 
 /// Returns how long the holder of a name must have been silent before `new` may replace it.
-fn free_after(before: &NodeRow, new: &NodeInfo, replaces: bool) -> u64 {
+fn name_reuse_delay(before: &NodeRow, new: &NodeInfo, replaces: bool) -> u64 {
     if before.info.peer == new.peer {
-        // The address was free, so the previous process has ended: its disk was lost.
+        // The new node listens at the old node's address, so the old process has ended and its disk was lost.
         DEAD_AFTER_MICROS
     } else if replaces {
         REPLACED_AFTER_MICROS
@@ -36,18 +36,18 @@ impl Inner {
         info: NodeInfo,
         cluster: Option<ClusterId>,
         replaces: bool,
-    ) -> Welcome {
+    ) -> JoinReply {
         let map = self.map();
         if !map.is_founded() {
-            return Welcome::Later("it has no map yet".to_owned());
+            return JoinReply::Later("it has no cluster map yet".to_owned());
         }
         if let Some(other) = cluster.filter(|cluster| *cluster != map.cluster) {
-            return Welcome::Refused(format!("it belongs to the cluster {other}, this is {}", map.cluster));
+            return JoinReply::Refused(format!("it belongs to the cluster {other}, this is {}", map.cluster));
         }
-        let (least, speaks) = (map.least_protocol(), info.speaks());
-        if speaks < least {
-            return Welcome::Refused(format!(
-                "it speaks version {speaks} of the peer protocol, and this cluster has what only version {least} knows: start it with the release of the others"
+        let (least, protocol_version) = (map.required_protocol(), info.protocol_version());
+        if protocol_version < least {
+            return JoinReply::Refused(format!(
+                "it speaks version {protocol_version} of the peer protocol, but this cluster uses features of version {least}: start it with the same release as the other nodes"
             ));
         }
         let namesake = map.named(&info.name).filter(|other| *other != store);
@@ -55,9 +55,9 @@ impl Inner {
         if let Some((other, row)) = before {
             let now = self.now();
             let silent = if other == self.me { 0 } else { self.detector.lock().silent_micros(other, now) };
-            let free_after = free_after(row, &info, replaces);
-            if silent < free_after {
-                return Welcome::Later(taken(row, silent, free_after));
+            let name_reuse_delay = name_reuse_delay(row, &info, replaces);
+            if silent < name_reuse_delay {
+                return JoinReply::Later(taken(row, silent, name_reuse_delay));
             }
         }
         let now = self.now();
@@ -69,32 +69,37 @@ impl Inner {
             is_another && row.info.peer == info.peer && lives(**other)
         });
         if let Some((_, row)) = neighbour {
-            return Welcome::Later(format!(
-                "the node `{}` is reached at {} already: each node needs an address of its own (--peer, --advertise)",
+            return JoinReply::Later(format!(
+                "the node `{}` already uses the address {}: each node needs its own address (--peer, --advertise)",
                 row.info.name, info.peer
             ));
         }
         let change = Change::Join { store, info, replaces: namesake };
         match self.propose(vec![change]).await {
             Ok(answers) => match answers.0.into_iter().next() {
-                Some(Ok(_)) => Welcome::In { cluster: map.cluster, nodes: self.map().addresses() },
-                Some(Err(refused)) => Welcome::Refused(refused.0),
-                None => Welcome::Later("an answer without content".to_owned()),
+                Some(Ok(_)) => JoinReply::In { cluster: map.cluster, nodes: self.map().addresses() },
+                Some(Err(refused)) => JoinReply::Refused(refused.0),
+                None => JoinReply::Later("empty reply".to_owned()),
             },
-            Err(ControlError::Refused(why)) => Welcome::Refused(why),
-            Err(ControlError::Unknown(why)) => Welcome::Later(why),
+            Err(ControlError::Refused(why)) => JoinReply::Refused(why),
+            Err(ControlError::Unknown(why)) => JoinReply::Later(why),
         }
     }
 }
 
 /// Explains why a name is not free. The text must be stable, because it is logged whenever it changes.
-fn taken(row: &NodeRow, silent: u64, free_after: u64) -> String {
+fn taken(row: &NodeRow, silent: u64, name_reuse_delay: u64) -> String {
     let NodeInfo { name, peer, .. } = &row.info;
-    let state = if silent < DEAD_AFTER_MICROS { "runs" } else { "may come back" };
+    if name_reuse_delay <= DEAD_AFTER_MICROS {
+        return format!(
+            "this node replaces `{name}` at {peer} once a majority of the cluster has noticed that it is gone"
+        );
+    }
+    let state = if silent < DEAD_AFTER_MICROS { "is running" } else { "may come back" };
     format!(
-        "the node `{name}` at {peer} {state}. If this is another node, give it a --name of its own; if it is to take the place of `{name}`: that happens once that one was \
+        "the node `{name}` at {peer} {state}. If this is another node, give it a different --name. Otherwise it replaces `{name}` once that node has been \
          silent for {} s, or 5 s with --replace",
-        free_after / 1_000_000
+        name_reuse_delay / 1_000_000
     )
 }
 
@@ -103,13 +108,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_free_at_once_only_where_its_node_was() {
+    fn a_name_is_immediately_reusable_only_at_the_same_address() {
         let at = |peer: &str| NodeInfo { name: "n2".into(), peer: peer.into(), ..NodeInfo::default() };
         let before = NodeRow { info: at("a:1"), slot: 0, state: NodeState::Up };
-        assert_eq!(free_after(&before, &at("a:1"), false), DEAD_AFTER_MICROS, "a new disk");
-        assert_eq!(free_after(&before, &at("b:1"), false), 600_000_000, "the name may be a mistake");
-        assert_eq!(free_after(&before, &at("b:1"), true), 5_000_000);
+        assert_eq!(name_reuse_delay(&before, &at("a:1"), false), DEAD_AFTER_MICROS, "a new disk");
+        assert_eq!(name_reuse_delay(&before, &at("b:1"), false), 600_000_000, "the name may be a mistake");
+        assert_eq!(name_reuse_delay(&before, &at("b:1"), true), 5_000_000);
         let why = taken(&before, 0, 600_000_000);
-        assert!(why.contains("`n2` at a:1 runs") && why.contains("--replace"), "{why}");
+        assert!(why.contains("`n2` at a:1 is running") && why.contains("--replace"), "{why}");
     }
 }

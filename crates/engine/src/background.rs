@@ -10,8 +10,8 @@ use std::time::Duration;
 const LOG_TURN: Duration = Duration::from_millis(500);
 /// How often the flush thread checks for work when it is not woken.
 const FLUSH_TURN: Duration = Duration::from_secs(1);
-/// How often the compaction thread checks for work when it is not woken. Floors can rise and entries can
-/// expire without a write.
+/// How often the compaction thread checks for work when it is not woken. Work can arise without a write,
+/// because garbage collection limits can rise and entries can expire.
 const COMPACTION_TURN: Duration = Duration::from_secs(2);
 /// The initial delay after a failed flush or compaction. It doubles with each failure.
 const BACK_OFF_MIN: Duration = Duration::from_millis(50);
@@ -49,17 +49,17 @@ impl Workers {
 
 fn keep_log(shared: &Shared) {
     while shared.signals.pause(LOG_TURN) {
-        look_at_space(shared);
+        check_disk_space(shared);
         shared.log.maintain();
         shared.fit_rows();
         if let Err(error) = shared.persist_floors() {
-            tracing::warn!(%error, "floors could not be made durable");
+            tracing::warn!(%error, "cannot persist the GC watermarks");
         }
     }
 }
 
 /// Checks the free disk space, updates write admission, and grows or releases the ballast file.
-pub(crate) fn look_at_space(shared: &Shared) {
+pub(crate) fn check_disk_space(shared: &Shared) {
     let Ok(free) = shared.parts.fs.free_bytes(&shared.path) else { return };
     let now = shared.parts.clock.monotonic();
     shared.stall.note_free(now, free);
@@ -75,10 +75,11 @@ fn flush(shared: &Shared) {
                 back_off = BACK_OFF_MIN;
                 shared.signals.flush_wanted();
             }
-            // Reads continue, but nothing can be flushed until the store is reopened.
+            // The log or the manifest has failed. Reads continue, but nothing can be flushed until the store
+            // is reopened.
             Err(Error::Poisoned { .. }) => {}
             Err(error) => {
-                tracing::warn!(event = "flush_failed", %error, retry_ms = u64::try_from(back_off.as_millis()).unwrap_or(u64::MAX), "a flush failed and is tried again");
+                tracing::warn!(event = "flush_failed", %error, retry_ms = u64::try_from(back_off.as_millis()).unwrap_or(u64::MAX), "a flush failed and will be retried");
                 if !shared.signals.pause(back_off) {
                     return;
                 }
@@ -118,7 +119,7 @@ fn compact(shared: &Shared) {
             }
             Err(Error::Poisoned { .. } | Error::Closed) => {}
             Err(error) => {
-                tracing::warn!(event = "compaction_failed", %error, retry_ms = u64::try_from(back_off.as_millis()).unwrap_or(u64::MAX), "a compaction failed and is tried again");
+                tracing::warn!(event = "compaction_failed", %error, retry_ms = u64::try_from(back_off.as_millis()).unwrap_or(u64::MAX), "a compaction failed and will be retried");
                 if !shared.signals.pause(back_off) {
                     return;
                 }

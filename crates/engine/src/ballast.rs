@@ -12,15 +12,19 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 const NAME: &str = "BALLAST";
-/// The size of the ballast is the disk reserve divided by this number.
+/// The size of the ballast file, which holds disk space for emergencies, is the disk reserve divided by this
+/// number.
 const PART: u64 = 4;
-/// The ballast is restored to its full size once the free space exceeds this multiple of the reserve.
+/// The ballast file, which holds disk space for emergencies, is restored to its full size once the free space
+/// exceeds this multiple of the configured disk reserve.
 const REFILL_RESERVES: u64 = 2;
 
-/// The time after the release of the ballast after which any free space is reserved again.
+/// The time after the ballast file, which holds disk space for emergencies, was released before it may grow
+/// again into whatever space is free on a nearly full disk.
 const USED_FOR: Duration = Duration::from_secs(60);
 
-/// Tracks whether the ballast must be released so that space can be reclaimed.
+/// Tracks whether the ballast file, which holds disk space for emergencies, must be removed so that flushes
+/// and compactions have the space to reclaim deleted data.
 #[derive(Default)]
 pub(crate) struct Ballast {
     is_wanted: AtomicBool,
@@ -28,21 +32,23 @@ pub(crate) struct Ballast {
 }
 
 impl Ballast {
-    /// Requests the release of the ballast, because data was deleted on a full disk. It is not released
-    /// earlier, because the program that is filling the disk would take that space too.
+    /// Requests the removal of the ballast file (disk space held for emergencies), because data was deleted
+    /// on a full disk. It is not removed earlier, because the program that is filling the disk would take
+    /// that space too.
     pub(crate) fn want(&self) {
         self.is_wanted.store(true, Relaxed);
     }
 
-    /// Requests the release of the ballast if a flush or compaction failed for lack of space. Otherwise the
-    /// log would grow with every restart, and deletions would never free any space.
+    /// Requests the removal of the ballast file (disk space held for emergencies) if a flush or compaction
+    /// failed for lack of space. Otherwise the log would grow with every restart, and deletions would never
+    /// free any space.
     pub(crate) fn want_after(&self, error: &Error) {
         if error.is_full() {
             self.want();
         }
     }
-    /// Creates the file when there is plenty of free space. Releases it when the disk is nearly full and a
-    /// release was requested.
+    /// Creates the ballast file, which holds disk space for emergencies, when there is plenty of free space.
+    /// Removes it when the disk is nearly full and its removal was requested.
     pub(crate) fn adjust(&self, fs: &dyn Fs, path: &Path, reserve_bytes: u64, free: u64, now: Duration) {
         if free < reserve_bytes / PART {
             let mut given_up = self.given_up.lock();
@@ -50,38 +56,38 @@ impl Ballast {
                 *given_up = now;
                 release_if_short(fs, path, reserve_bytes);
             } else if free > 0 && now.saturating_sub(*given_up) >= USED_FOR {
-                hold_back(fs, path, reserve_bytes, free);
+                allocate_ballast(fs, path, reserve_bytes, free);
             }
         } else if free / REFILL_RESERVES > reserve_bytes {
-            hold_back(fs, path, reserve_bytes, free);
+            allocate_ballast(fs, path, reserve_bytes, free);
         }
     }
 }
 
-/// Removes the file if the disk is nearly full.
+/// Removes the ballast file, which holds disk space for emergencies, if the disk is nearly full.
 pub(crate) fn release_if_short(fs: &dyn Fs, path: &Path, reserve_bytes: u64) {
     let file = path.join(NAME);
     let is_short = fs.free_bytes(path).is_ok_and(|free| free < reserve_bytes / PART);
     if is_short && fs.exists(&file).unwrap_or(false) && fs.remove(&file).is_ok() {
-        tracing::warn!(event = "disk_full", path = %path.display(), "the device is full: the space that was held back is used to delete");
+        tracing::warn!(event = "disk_full", path = %path.display(), "the disk is full: released the ballast file so that deletes can proceed");
     }
 }
 
-/// Reserves the free space, up to the usual size of the ballast. Called on open, because other programs may
-/// fill the disk at any time, and on close, because the next open must write a manifest and a log segment
-/// before it may remove anything.
-pub(crate) fn hold_back_what_is_free(fs: &dyn Fs, path: &Path, reserve_bytes: u64) {
+/// Allocates free disk space to the ballast file, an emergency reserve, up to its usual size. Called on open,
+/// because other programs may fill the disk at any time, and on close, because the next open must write a
+/// manifest and a log segment before it may remove anything.
+pub(crate) fn allocate_ballast_from_free_space(fs: &dyn Fs, path: &Path, reserve_bytes: u64) {
     if let Ok(free) = fs.free_bytes(path) {
-        hold_back(fs, path, reserve_bytes, free);
+        allocate_ballast(fs, path, reserve_bytes, free);
     }
 }
 
-fn hold_back(fs: &dyn Fs, path: &Path, reserve_bytes: u64, free: u64) {
+fn allocate_ballast(fs: &dyn Fs, path: &Path, reserve_bytes: u64, free: u64) {
     let whole = reserve_bytes / PART;
     if whole > 0
         && let Err(error) = grow(fs, &path.join(NAME), whole, free)
     {
-        tracing::debug!(%error, "no space could be held back");
+        tracing::debug!(%error, "cannot allocate the ballast file");
     }
 }
 

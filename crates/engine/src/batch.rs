@@ -40,7 +40,8 @@ pub struct Batch {
     /// The bytes that the batch adds, and the bytes of the keys that it deletes.
     added_bytes: u64,
     deleted_bytes: u64,
-    /// Whether trees without history accept versions at or below their floor. Set by `take_over`.
+    /// Whether trees without history accept versions as old as tombstones that were already purged. Set by
+    /// `take_over`, for data that is copied from another replica.
     pub(crate) takes_over: bool,
     last: record::Last,
 }
@@ -48,7 +49,8 @@ pub struct Batch {
 /// One tree that a batch touches.
 pub(crate) struct BatchTree {
     pub(crate) state: Arc<TreeState>,
-    /// The lowest version that is written or retracted. It must be above the floor.
+    /// The lowest version that the batch writes or retracts in this tree. It must be above the tree's floor,
+    /// the version at or below which writes are rejected.
     pub(crate) lowest: Version,
     /// Whether the batch contains a clear of this tree.
     pub(crate) clears: bool,
@@ -94,7 +96,7 @@ impl Batch {
         self.add_clear(tree, Kind::Clear, version, record::CLEAR_BELOW_TAG);
     }
 
-    /// Retracts a clear of this version.
+    /// Undoes the deletion of the whole tree that `Batch::clear` wrote at this version.
     pub fn retract_clear(&mut self, tree: &Tree, version: Version) {
         self.add_clear(tree, Kind::Retract, version, 0);
     }
@@ -112,7 +114,7 @@ impl Batch {
         self.add(tree, (Space::Notes, Kind::Note), &[], version, note, Attributes::default());
     }
 
-    /// Retracts the note of this version.
+    /// Removes the opaque record that `Batch::note` stored under this version.
     pub fn retract_note(&mut self, tree: &Tree, version: Version) {
         self.add(tree, (Space::Notes, Kind::Retract), &[], version, &[], Attributes::default());
     }
@@ -189,7 +191,8 @@ impl Batch {
         }
         let index = self.tree_index(tree);
         let entry = &mut self.trees[index];
-        // Notes are not part of the history, so floors do not apply to them.
+        // Notes (the caller's opaque records, stored by version) may be written at any version, so they are
+        // left out of the check against the tree's floor.
         if space != Space::Notes {
             entry.lowest = entry.lowest.min(version);
         }

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_place_counts_as_much_as_the_bytes() {
+    fn a_block_checksum_covers_the_file_id_and_the_offset() {
         let here = block_checksum(7, 4096, b"bytes");
         assert_ne!(here, block_checksum(7, 4096, b"bytez"));
         assert_ne!(here, block_checksum(8, 4096, b"bytes"));
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_hash_does_not_depend_on_the_pieces() {
+    fn a_file_hash_does_not_depend_on_the_chunk_size() {
         let bytes: Vec<u8> = (0..10_000u32).map(|i| (i % 251) as u8).collect();
         let mut whole = FileHasher::new();
         whole.update(&bytes);

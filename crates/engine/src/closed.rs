@@ -2,7 +2,8 @@
 //! manifest.
 //!
 //! ```text
-//! CLOSED = "log reaches " · sequence · space · crc32c of what is before it in hex · line feed · a manifest of one edit, the whole state
+//! CLOSED = "log reaches " · sequence · space · crc32c of the preceding bytes in hex · line feed
+//!          · a manifest with the whole state in one edit
 //! ```
 //! Without the marker, damage to the last group of the log looks like a tail torn by a crash. The marker is
 //! stored next to the manifest, because the log may be on another device. It remains valid after the store is
@@ -31,7 +32,8 @@ pub(crate) fn write_mark(fs: &dyn Fs, path: &Path, reaches: Sequence, state: &[C
     let line = line(reaches);
     let whole = [line.as_bytes(), &copy_of(state)?].concat();
     match write_whole(fs, path, NAME, &whole) {
-        // The first line may fit on a disk that has no space for the copy of the manifest.
+        // On a full disk, omit the backup copy of the manifest from the clean-shutdown marker. The line that
+        // records the end of the log may still fit.
         Err(error) if error.is_full() => write_whole(fs, path, NAME, line.as_bytes()),
         written => written,
     }
@@ -53,7 +55,7 @@ pub(crate) fn read_mark(fs: &dyn Fs, path: &Path) -> Result<Sequence> {
     let number = text.strip_prefix("log reaches ").and_then(|rest| rest.split(' ').next()?.parse().ok());
     let marked = number.filter(|&reaches| content.starts_with(line(reaches).as_bytes()));
     if marked.is_none() {
-        tracing::warn!(file = %file.display(), "the mark of the last clean shutdown is damaged, and is not used");
+        tracing::warn!(file = %file.display(), "ignoring the damaged clean-shutdown marker");
     }
     Ok(marked.unwrap_or(0))
 }

@@ -147,7 +147,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn varints_at_the_edges_come_back() {
+    fn boundary_varints_round_trip() {
         for value in [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX - 1, u64::MAX] {
             let mut out = Vec::new();
             put_varint(&mut out, value);
@@ -166,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_come_back(value: u64, other: u64) {
+        fn varints_and_zigzag_numbers_round_trip(value: u64, other: u64) {
             prop_assert_eq!(unzigzag(zigzag(value)), value);
             prop_assert_eq!(other.wrapping_add(unzigzag(zigzag(value.wrapping_sub(other)))), value);
             let mut out = Vec::new();
@@ -175,7 +175,7 @@ mod tests {
         }
 
         #[test]
-        fn reading_stays_within_any_input(bytes: Vec<u8>, from in 0usize..40, len: usize) {
+        fn the_reader_never_reads_past_its_input(bytes: Vec<u8>, from in 0usize..40, len: usize) {
             let mut reader = Reader::at(&bytes, from);
             while reader.varint().is_some() {}
             let _ = (reader.u32(), reader.u64(), reader.u128(), reader.slice(len), reader.prefixed());
@@ -183,7 +183,7 @@ mod tests {
         }
 
         #[test]
-        fn common_prefix_is_what_it_says(a in "[ab]{0,30}", b in "[ab]{0,30}") {
+        fn common_prefix_returns_the_longest_shared_prefix(a in "[ab]{0,30}", b in "[ab]{0,30}") {
             let n = common_prefix(a.as_bytes(), b.as_bytes());
             prop_assert_eq!(&a[..n], &b[..n]);
             prop_assert!(a.as_bytes().get(n) != b.as_bytes().get(n) || n == a.len() && n == b.len());

@@ -13,7 +13,7 @@ const FILES_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct DamagedFiles {
-    /// Lets a store without damage skip the lock.
+    /// Whether any damaged file is recorded. Lets a store without damage skip locking `first_errors`.
     has_any: AtomicBool,
     first_errors: Mutex<BTreeMap<PathBuf, Error>>,
 }

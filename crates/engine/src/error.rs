@@ -39,7 +39,7 @@ pub enum Error {
         found: String,
     },
     /// The store was written in a format that this version of the program does not support.
-    #[error("{} has format {found}, this program reads {supported}: use the program that wrote it, or a newer one", path.display())]
+    #[error("{} has format {found}, this program reads {supported}: use the release that wrote it, or a newer one", path.display())]
     UnknownFormat {
         /// The store's directory, or a file in it.
         path: PathBuf,
@@ -72,7 +72,7 @@ pub enum Error {
     },
     /// An earlier write or sync of the log or manifest failed. The state on disk is unknown, so writes are
     /// rejected until the store is reopened. Reads continue.
-    #[error("the store takes no writes until it is reopened, because {reason}")]
+    #[error("the store rejects writes until it is reopened, because {reason}")]
     Poisoned {
         /// The failure that poisoned the store.
         reason: String,
@@ -85,12 +85,13 @@ pub enum Error {
         /// The lowest version that can still be read.
         floor: Version,
     },
-    /// A write or retract at or below the floor.
+    /// A write, or the undoing of one, has a version at or below the tree's floor, the version up to which
+    /// old data may already have been garbage collected.
     #[error("version {version} is at or below the floor {floor}")]
     BelowFloor {
         /// The version of the write.
         version: Version,
-        /// The floor.
+        /// The version at or below which the tree rejects writes.
         floor: Version,
     },
     /// A key, value, batch or name exceeds a limit.
@@ -114,7 +115,7 @@ pub enum Error {
     /// A memory-only read needs disk I/O. The public memory-only methods report this in their return value
     /// instead.
     #[doc(hidden)]
-    #[error("the answer is not in memory")]
+    #[error("the result is not in memory")]
     WouldRead,
 }
 

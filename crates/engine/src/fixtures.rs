@@ -64,7 +64,7 @@ fn a_log_of_format_1_is_read() {
 
 #[test]
 #[ignore = "writes the fixture that another test reads"]
-fn write_the_log() {
+fn write_log_fixture() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) =
         Log::open_replaying(Arc::new(StdFs), dir.path(), &log_settings(), &mut |_, _| Ok(())).unwrap();
@@ -109,7 +109,7 @@ fn manifests_of_format_1_are_read_with_copies_and_without() {
 
 #[test]
 #[ignore = "writes the fixture that another test reads"]
-fn write_the_manifest() {
+fn write_manifest_fixture() {
     let dir = folder("manifest-1");
     std::fs::create_dir_all(&dir).unwrap();
     let changes = manifest_changes();
@@ -157,7 +157,7 @@ fn a_blob_file_of_format_1_is_read() {
 
 #[test]
 #[ignore = "writes the fixture that another test reads"]
-fn write_the_blobs() {
+fn write_blob_fixture() {
     let dir = folder("blob-1");
     std::fs::create_dir_all(&dir).unwrap();
     let fs: Arc<dyn Fs> = Arc::new(StdFs);

@@ -5,7 +5,7 @@
 //! freed.
 
 use crate::blob::BlobStore;
-use crate::compaction::{Written, sync_dirs};
+use crate::compaction::{OutputFiles, sync_dirs};
 use crate::error::Result;
 use crate::iter::Cleared;
 use crate::memtable::Memtable;
@@ -14,15 +14,15 @@ use crate::sst::TableMeta;
 use crate::store::Shared;
 use crate::tree::{Sources, TreeState};
 use crate::types::{Durability, Sequence, Version};
-use crate::version::{Change, Foreign, Levels, TableFile};
+use crate::version::{Change, IngestedMeta, Levels, TableFile};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 /// The files and metadata ingested from another store.
-pub(crate) struct Arrived {
+pub(crate) struct IngestedFiles {
     /// The tables, oldest first.
-    pub(crate) tables: Vec<(TableMeta, Foreign)>,
+    pub(crate) tables: Vec<(TableMeta, IngestedMeta)>,
     pub(crate) blobs: Vec<Arc<BlobStore>>,
     pub(crate) clears: Vec<Cleared>,
     pub(crate) largest_version: Version,
@@ -35,7 +35,7 @@ struct Part<'a> {
     memtables: Vec<Arc<dyn Memtable>>,
     upto: Sequence,
     bytes: u64,
-    written: Option<Written<'a>>,
+    written: Option<OutputFiles<'a>>,
 }
 
 impl Shared {
@@ -52,9 +52,9 @@ impl Shared {
         self.flush_trees(&self.tree_states())
     }
 
-    /// Flushes the memtables that need it: sealed and cluttered ones, the largest ones when memory is short,
-    /// those that pin a long log, and those of idle trees that keep space from being freed. Returns whether
-    /// there were any.
+    /// Flushes the memtables that need it: sealed ones, those with garbage that slows down scans, the largest
+    /// ones when memory is short, those that pin a long log, and those of idle trees that keep space from
+    /// being freed. Returns whether there were any.
     pub(crate) fn flush_some(&self) -> Result<bool> {
         let chosen = self.choose();
         if chosen.is_empty() {
@@ -78,8 +78,8 @@ impl Shared {
         for tree in &trees {
             let sources = tree.sources.load();
             let pins = sources.first_unflushed().is_some_and(|first| first < pinned_below);
-            let rests = self.resting.rests_on_garbage(tree, &sources, &log, now, is_full);
-            if pins || rests || sources.wants_tidying() || !sources.sealed.is_empty() {
+            let rests = self.resting.is_idle_with_garbage(tree, &sources, &log, now, is_full);
+            if pins || rests || sources.wants_garbage_flush() || !sources.sealed.is_empty() {
                 chosen.insert(tree.id);
             } else if let Some(active) = &sources.active {
                 rest.push((active.summary().bytes, tree.id));
@@ -109,15 +109,16 @@ impl Shared {
     }
 
     /// Installs ingested tables. They rank as newer than all flushed data and older than all later writes.
-    pub(crate) fn install_foreign(&self, tree: &Arc<TreeState>, foreign: Arrived) -> Result<()> {
+    pub(crate) fn install_foreign(&self, tree: &Arc<TreeState>, foreign: IngestedFiles) -> Result<()> {
         let _flushing = self.flushing.lock();
-        // Later writes are searched first, so they must be marked late unless their version is above all
-        // ingested versions.
+        // Lookups search later writes before the ingested tables. Raise `sealed_largest`, the highest version
+        // outside the active memtable, so that a lookup stops at such a write only if its version is above
+        // all ingested versions.
         let sealed = self.flush_held(std::slice::from_ref(tree), || {
             tree.sealed_largest.fetch_max(foreign.largest_version, Relaxed);
         })?;
-        let Arrived { tables, blobs, clears, blobs_added: mut changes, .. } = foreign;
-        let arrive = |(meta, foreign): (TableMeta, Foreign)| {
+        let IngestedFiles { tables, blobs, clears, blobs_added: mut changes, .. } = foreign;
+        let arrive = |(meta, foreign): (TableMeta, IngestedMeta)| {
             TableFile::new(&self.files, meta.arrived(sealed), Some(foreign))
         };
         let tables: Vec<_> = tables.into_iter().map(arrive).collect();
@@ -125,7 +126,7 @@ impl Shared {
             let meta = Box::new(file.meta.clone());
             Change::TableAdded { tree: tree.id, level: 0, meta, foreign: file.foreign }
         }));
-        let voiding = (!is_mutated(Mutation::RowOutlivesArrival)).then(|| tree.era.void());
+        let voiding = (!is_mutated(Mutation::RowOutlivesArrival)).then(|| tree.era.invalidate());
         self.edit(changes, || {
             tree.sources.rcu(|sources| {
                 let mut next = Sources::clone(sources);
@@ -168,7 +169,7 @@ impl Shared {
         let edited =
             self.edit(edit_of(&parts, needed_from), || parts.iter().for_each(|part| self.install(part)));
         if edited.is_ok() || self.versions.has_failed() {
-            parts.iter_mut().filter_map(|part| part.written.as_mut()).for_each(Written::keep);
+            parts.iter_mut().filter_map(|part| part.written.as_mut()).for_each(OutputFiles::keep);
         }
         edited?;
         let bytes = parts.iter().map(|part| part.bytes).sum();
@@ -209,8 +210,8 @@ impl Shared {
 
     /// Returns the first sequence that the log must keep once these memtables are flushed.
     fn needed_from(&self, flushed: &[Part<'_>]) -> Sequence {
-        // Read this before inspecting the memtables, so that concurrent writes have a sequence at or above
-        // it.
+        // Read the next sequence number before inspecting the memtables. Any concurrent write that the
+        // inspection misses is then at or above it, so its log record is kept.
         let next = self.published.load(Acquire) + 1;
         if is_mutated(Mutation::OtherTreesForgotten) {
             return next;

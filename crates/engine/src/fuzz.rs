@@ -11,14 +11,14 @@ use crate::options::WalRetention;
 use crate::record::Operations;
 use crate::sst::{Access, BlobPointer, Table, TableMeta, walk_block, walk_table};
 use crate::version::{BlobFile, Files, Graveyard, StoreState, decode_edit, read_manifest};
-use crate::wal::{Log, LogSettings, read_whole_records};
+use crate::wal::{Log, LogSettings, read_intact_records};
 use std::path::Path;
 use std::sync::Arc;
 
 /// A fuzz target: its name in `fuzz/`, and its entry point.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All targets.
+/// All fuzz targets of the engine, each with its name.
 pub const TARGETS: [Target; 6] = [
     ("wal", |bytes| _ = wal(bytes)),
     ("record", |bytes| _ = record(bytes)),
@@ -46,7 +46,7 @@ fn device(path: &str, bytes: &[u8]) -> Result<SimFs> {
 fn wal(bytes: &[u8]) -> Result<u64> {
     let (fs, dir) = (device("/wal/000000000001.wal", bytes)?, Path::new("/wal"));
     let mut records = 0;
-    read_whole_records(&fs, dir, (1, 0), &mut |_, _| records += 1)?;
+    read_intact_records(&fs, dir, (1, 0), &mut |_, _| records += 1)?;
     let settings = LogSettings {
         segment_bytes: 8192,
         buffer_bytes_max: 1024,
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bytes_make_a_reader_panic() {
+    fn mutated_corpus_files_never_panic_a_reader() {
         let changes = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(CHANGES);
         for (name, run) in TARGETS {
             let mut seeds: Vec<_> = std::fs::read_dir(corpus(name)).expect("a corpus").collect();
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corpus_is_what_the_readers_read() {
+    fn the_corpus_files_are_valid_inputs() {
         let first = |name| std::fs::read(corpus(name).join("whole")).expect("a file");
         assert!(wal(&first("wal")).expect("a log") > 10);
         assert!(record(&first("record")).expect("a batch") > 2);

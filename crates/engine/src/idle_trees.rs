@@ -11,24 +11,24 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// A tree counts as idle after this time without writes.
-const RESTS_AFTER: Duration = Duration::from_secs(15);
+const IDLE_AFTER: Duration = Duration::from_secs(15);
 /// Reclaiming less space than this does not justify writing a small table.
 const WORTH_BYTES_MIN: u64 = 1 << 20;
 
 /// The last sequence in each tree's memtables, and the time when it was first observed.
 #[derive(Default)]
-pub(crate) struct Resting {
+pub(crate) struct IdleTracker {
     writes: Mutex<HashMap<TreeId, (Sequence, Duration)>>,
 }
 
-impl Resting {
+impl IdleTracker {
     fn rests(&self, tree: TreeId, last: Sequence, now: Duration) -> bool {
         let mut writes = self.writes.lock();
         let seen = writes.entry(tree).or_insert((last, now));
         if seen.0 != last {
             *seen = (last, now);
         }
-        now.saturating_sub(seen.1) >= RESTS_AFTER
+        now.saturating_sub(seen.1) >= IDLE_AFTER
     }
 
     fn forget(&self, tree: TreeId) {
@@ -37,7 +37,7 @@ impl Resting {
 
     /// Returns whether to flush a tree regardless of its memtable size, because the tree is idle and a flush
     /// would free space in the log or through compaction. On a full disk, every tree counts as idle.
-    pub(crate) fn rests_on_garbage(
+    pub(crate) fn is_idle_with_garbage(
         &self,
         tree: &TreeState,
         sources: &Sources,

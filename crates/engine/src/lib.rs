@@ -9,7 +9,7 @@
 //! use kvorum_engine::{Attributes, Batch, Durability, Parts, Settings, Store, TreeSettings, View};
 //!
 //! # fn main() -> kvorum_engine::Result<()> {
-//! # let dir = tempfile::tempdir().expect("a folder");
+//! # let dir = tempfile::tempdir().expect("a temporary directory");
 //! let store = Store::open(dir.path().join("store"), Settings::default(), Parts::real())?;
 //! let users = store.tree("users", TreeSettings::default())?;
 //!
@@ -44,13 +44,13 @@
 //! ```
 //! # use kvorum_engine::{Attributes, Batch, Durability, Parts, Settings, Store, TreeSettings, View};
 //! # fn main() -> kvorum_engine::Result<()> {
-//! # let dir = tempfile::tempdir().expect("a folder");
+//! # let dir = tempfile::tempdir().expect("a temporary directory");
 //! # let store = Store::open(dir.path().join("store"), Settings::default(), Parts::real())?;
 //! let (from, to) = (store.tree("from", TreeSettings::default())?, store.tree("to", TreeSettings::default())?);
 //! let mut batch = Batch::new();
 //! batch.delete(&from, b"k", 7, Attributes::default());
 //! batch.put(&to, b"k", 7, b"moved", Attributes::default());
-//! // Waits while the write buffers are full, where `write` would answer `Busy`.
+//! // Waits while the write buffers are full, where `write` would return `Busy`.
 //! let commit = store.write_waiting(&batch, Durability::Written)?;
 //! commit.wait()?;
 //! # Ok(())
@@ -74,7 +74,7 @@
 //! ```
 //! # use kvorum_engine::{Attributes, Batch, Direction, Durability, Parts, Settings, Store, TreeSettings, View};
 //! # fn main() -> kvorum_engine::Result<()> {
-//! # let dir = tempfile::tempdir().expect("a folder");
+//! # let dir = tempfile::tempdir().expect("a temporary directory");
 //! # let store = Store::open(dir.path().join("store"), Settings::default(), Parts::real())?;
 //! # let tree = store.tree("t", TreeSettings::default())?;
 //! let mut batch = Batch::new();
@@ -126,13 +126,13 @@
 //! # Files
 //!
 //! ```text
-//! LOCK · FORMAT                    one process at a time; what this program does not know it does not touch
+//! LOCK · FORMAT                    one process at a time; a store in an unknown format is not modified
 //! CURRENT → MANIFEST-NNNNNN        which files the store consists of: a log of edits
-//! BALLAST                          space that is given up when the device is full, so that deletes continue
+//! BALLAST                          space that is released when the disk is full, so that deletes continue
 //! CLOSED                           how far the log reached at the last clean shutdown, and a copy of the manifest
-//! wal/NNNNNNNNNNNN.wal             batches, until they are in tables; may be on a device of its own (docs/formats/log.md)
+//! wal/NNNNNNNNNNNN.wal             batches, until they are in tables; may be on a separate disk (docs/formats/log.md)
 //! tables/NNNNNNNNNNNN.sst          sorted entries (docs/formats/table.md)
-//! blobs/NNNNNNNNNNNN.blob          large values, apart from their keys (docs/formats/blob.md)
+//! blobs/NNNNNNNNNNNN.blob          large values, stored separately from their keys (docs/formats/blob.md)
 //! ```
 
 mod background;
@@ -196,3 +196,8 @@ pub use tree::{Delta, DeltaEntry, Exported, Tree, TreeStats};
 pub use types::{Durability, KEY_BYTES_MAX, Kind, Sequence, TreeId, Version};
 pub use view::{Cached, Direction, Found, FoundKind, FoundVersion, View};
 pub use wal::Commit;
+
+/// Runs the examples of the manual's page about this crate as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/engine.md")]
+struct ManualExamples;

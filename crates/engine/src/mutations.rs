@@ -23,9 +23,10 @@ pub enum Mutation {
     OtherTreesForgotten,
     /// The log switches to the next segment before the previous one is synced.
     SegmentLeftUnsynced,
-    /// A group claims that all earlier data is durable when it is only written.
+    /// The header of a commit group in the log claims that all earlier records are synced when they are only
+    /// written.
     DurabilityOverstated,
-    /// Recovery builds on replayed records without making them durable.
+    /// Recovery uses the log records that it has replayed without making them durable first.
     ReplayedNotMadeDurable,
     /// A log segment's directory entry is not made durable.
     SegmentFolderNotSynced,
@@ -45,7 +46,8 @@ pub enum Mutation {
     TombstoneDroppedTooEarly,
     /// A flush or compaction drops retract markers whose target is in a deeper level.
     RetractDroppedTooEarly,
-    /// A flush or compaction clears the late bit of entries although an older source has a higher version.
+    /// A flush or compaction clears an entry's late bit, which makes lookups search older tables too,
+    /// although an older table has a higher version of the key.
     LateBitCleared,
     /// The output of a compaction within level 0 becomes its newest table.
     OutputBecomesNewest,
@@ -78,19 +80,19 @@ pub enum Mutation {
     /// A flush during recovery frees log segments as in a running store, as if the whole log had been
     /// replayed.
     ReplayForgets,
-    /// The leader of a group does not wake the next leader.
+    /// The thread that wrote a commit group does not wake a waiter to write the next group.
     NoLeaderNominated,
-    /// A hot row stays valid after its key was written.
+    /// A row cache entry stays valid after its key was written.
     RowOutlivesWrite,
-    /// Hot rows are still valid after a clear of their tree.
+    /// Row cache entries stay valid after a clear of their tree.
     RowOutlivesClear,
-    /// Hot rows are still valid after files were ingested into their tree.
+    /// Row cache entries stay valid after files were ingested into their tree.
     RowOutlivesArrival,
-    /// Hot rows of a dropped tree are still returned through its handles.
+    /// Row cache entries of a dropped tree are still returned through its handles.
     RowOutlivesTree,
-    /// Hot rows are used while the log is poisoned.
+    /// The row cache is used after a write or sync of the log has failed.
     RowAfterPoison,
-    /// Hot rows are used for any view, not only for the newest state.
+    /// The row cache is used for reads of older versions and snapshots, not only for the newest state.
     RowForAnyView,
     /// A read caches its result although the key was written concurrently.
     RowKeptAfterWrite,

@@ -15,8 +15,8 @@ const LOG_PART: u64 = 16;
 /// and compactions, and freed memory that the allocator retains. It hardly depends on the memory setting: 55
 /// to 85 MiB were measured at settings from 32 to 256 MiB.
 const PROCESS_BYTES: u64 = 104 << 20;
-/// The limit of that allowance, in eighths of the memory setting. A small setting is exceeded instead,
-/// because a store without a cache would be useless.
+/// The maximum allowance for untracked process memory (code, threads, connections), in eighths of the memory
+/// setting. A small setting is exceeded instead, because a store without a cache would be useless.
 const PROCESS_EIGHTHS_MAX: u64 = 3;
 
 /// The share of the cache memory that hot rows may take, in tenths. Reading a value from a row takes less
@@ -33,9 +33,9 @@ pub struct Settings {
     /// - A sixteenth for the log's two buffers.
     /// - 104 MiB, but at most three eighths, for the program itself: threads, connections, flushes,
     ///   compactions, and memory that the allocator retains.
-    /// - The rest, 72 MiB by default, for the caches. Up to seven tenths of this hold hot rows: keys of at
-    ///   most 1 KiB that have been read, with their values, or all such keys if they fit and reads are
-    ///   frequent. The remainder holds blocks, indexes and filters.
+    /// - The rest, 80 MiB by default, for the caches. Up to seven tenths of this hold hot rows: keys of at
+    ///   most 1 KiB that have been read, with their values. If reads are frequent and all rows fit, the
+    ///   unread ones are loaded too. The remainder holds blocks, indexes and filters.
     ///
     /// A budget below about 128 MiB is exceeded, because the program needs about 50 MiB even with few
     /// connections.
@@ -96,11 +96,12 @@ pub struct Settings {
 /// others do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PurgeKeys {
-    /// The first byte of markers' keys.
+    /// The first key byte of purge markers, which are range deletions that only compaction applies.
     pub marker: u8,
-    /// The first byte of the keys that they cover.
+    /// The first byte of the keys that purge markers (range deletions) can cover.
     pub covered: u8,
-    /// The name prefix of the trees that have markers. In other trees the two bytes have no special meaning.
+    /// The name prefix of the trees that have purge markers (range deletions). In other trees, the key bytes
+    /// `marker` and `covered` have no special meaning.
     pub trees: &'static str,
 }
 
@@ -109,7 +110,7 @@ pub struct PurgeKeys {
 /// sections that it touches. This affects the cost of scans, never their results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeySections {
-    /// The first byte of the keys.
+    /// The first byte of the keys that are divided into independently sorted sections.
     pub first: u8,
     /// The length of the prefix that the keys of a section share, including the first byte. Values above 16
     /// are treated as 16.
@@ -119,7 +120,7 @@ pub struct KeySections {
 /// The retention policy for log segments whose content has been flushed to tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WalRetention {
-    /// Segments are freed.
+    /// Log segments are deleted once their contents have been flushed to tables.
     Freed,
     /// Segments are never freed, so an empty data directory can be rebuilt from the log.
     All,
@@ -189,8 +190,8 @@ impl Settings {
         self.cache_bytes() / 10 * ROWS_TENTHS
     }
 
-    /// Returns the maximum record size of a batch. It fits a value of half the write buffers, its key, and
-    /// the caller's note.
+    /// Returns the maximum size of a batch's log record. It fits a value of half the write buffers, its key,
+    /// and a small opaque record that the caller stores with the batch.
     pub(crate) fn batch_limit_bytes(&self) -> u64 {
         (self.write_budget_bytes() / 2 + 2 * KEY_BYTES_MAX as u64).min(u64::from(u32::MAX))
     }
@@ -211,7 +212,8 @@ pub struct TreeSettings {
 }
 
 impl TreeSettings {
-    /// Returns the settings of a tree that keeps the history above its floor. This is the default.
+    /// Returns the settings of a tree that keeps older versions of its keys until its GC watermark (`floor`)
+    /// passes them. This is the default.
     pub fn with_history() -> TreeSettings {
         TreeSettings { newest_only: false }
     }

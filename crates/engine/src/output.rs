@@ -84,7 +84,7 @@ impl Drop for Output {
         if !self.done
             && let Err(error) = self.fs.remove(&self.path)
         {
-            tracing::warn!(path = %self.path.display(), %error, "an unfinished file could not be removed; the next start will");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove an unfinished file; it will be removed at the next start");
         }
     }
 }

@@ -32,12 +32,13 @@ impl RateLimiter {
         *paid_at = (*paid_at).max(now.saturating_sub(BURST)).saturating_add(cost);
     }
 
-    /// Returns the time until the debt is paid off.
+    /// Returns how long a caller must wait until the bytes charged so far are within the rate limit.
     pub(crate) fn owed(&self, now: Duration) -> Duration {
         self.paid_at.lock().saturating_sub(now)
     }
 
-    /// Cancels the debt, so that urgent work does not delay later work.
+    /// Forgets the bytes that were charged in excess of the rate limit, so that urgent work does not delay
+    /// later work.
     pub(crate) fn forgive(&self, now: Duration) {
         let mut paid_at = self.paid_at.lock();
         *paid_at = (*paid_at).min(now);
@@ -60,7 +61,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn what_is_charged_is_paid_for_at_the_rate() {
+    fn charged_bytes_are_paid_off_at_the_configured_rate() {
         let rate_limiter = RateLimiter::new(1000);
         rate_limiter.charge(3000, 10 * SECOND);
         assert_eq!(
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn urgent_work_is_not_paid_for_later() {
+    fn urgent_work_does_not_delay_later_work() {
         let rate_limiter = RateLimiter::new(10);
         rate_limiter.charge(1000, SECOND);
         rate_limiter.forgive(2 * SECOND);
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_rate_nothing_is_owed() {
+    fn a_rate_of_zero_means_no_limit() {
         let rate_limiter = RateLimiter::new(0);
         rate_limiter.charge(u64::MAX, SECOND);
         assert_eq!(rate_limiter.owed(SECOND), Duration::ZERO);

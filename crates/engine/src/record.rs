@@ -16,7 +16,8 @@ const TAG: u8 = 0x20;
 const SAME_TREE: u8 = 0x40;
 const SAME_VERSION: u8 = 0x80;
 
-/// The tag of a clear that keeps all writes at its own version. Earlier builds ignore the tag.
+/// The tag of a clear (a tombstone for the whole tree) that keeps all writes at its own version. Earlier
+/// builds ignore the tag.
 pub(crate) const CLEAR_BELOW_TAG: u8 = 1;
 
 /// One operation of a batch, borrowing from its record.
@@ -121,7 +122,7 @@ impl<'a> Operations<'a> {
         } else {
             self.last.version.ok_or("a version in the first operation")?
         };
-        let expires_at = if head & EXPIRES == 0 { None } else { Some(self.varint("a time of expiry")?) };
+        let expires_at = if head & EXPIRES == 0 { None } else { Some(self.varint("an expiry time")?) };
         let tag =
             if head & TAG == 0 { 0 } else { self.take(1, "a tag")?.first().copied().unwrap_or_default() };
         let key = if space == Space::Data { self.bytes(KEY_BYTES_MAX as u64, "a key")? } else { &[] };
@@ -204,7 +205,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_pushed_is_read(
+        fn operations_round_trip(
             operations in prop::collection::vec(
                 (0..3_u32, kinds(), 0..3_u64, prop::option::of(any::<u64>()), 0..2_u8, prop::collection::vec(any::<u8>(), 0..300), prop::collection::vec(any::<u8>(), 0..20)),
                 0..20
@@ -232,7 +233,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_never_panic_the_decoder(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
             for operation in Operations::new(&bytes) {
                 if operation.is_err() {
                     break;

@@ -66,11 +66,13 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
         warn_if_open_to_others(&*fs, &log_dir);
     }
     let (log, stored) = Log::open(Arc::clone(&fs), &log_dir, &log_settings)?;
-    // On a full disk, the ballast and unused log segments provide the space for a new manifest.
+    // On a full disk, a new manifest needs the space of the ballast file (an emergency reserve) and of the
+    // unused log segments.
     ballast::release_if_short(&*fs, path, settings.disk_reserve_bytes);
     let versions = VersionSet::begin(Arc::clone(&fs), path, number + 1, state)?;
-    // Orphans can be removed only now, because the last edit that was read may never have been synced. A
-    // power failure would then restore the previous state, which refers to the files that the edit removed.
+    // Unreferenced files can be removed only now that the new manifest is durable, because the last edit of
+    // the old one may never have been synced. A power failure would then restore the previous state, which
+    // refers to the files that the edit removed.
     versions.read(|state| check_files(&files, state, Orphans::Removed))?;
     log.prepare(true);
     let published = stored.before_first();
@@ -95,10 +97,10 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
         tracing::info!(event = "recovered", "recovered {operations} operations from the log in {took} ms");
     }
     if let Some(torn) = &replayed.torn {
-        tell_torn(torn, replayed.next_sequence - 1);
+        log_torn_tail(torn, replayed.next_sequence - 1);
     }
     shared.fit_rows();
-    ballast::hold_back_what_is_free(&*fs, path, shared.settings.disk_reserve_bytes);
+    ballast::allocate_ballast_from_free_space(&*fs, path, shared.settings.disk_reserve_bytes);
     if shared.settings.wal_retention == WalRetention::All {
         // A crash may have occurred between a change of tree names and the update of the catalog.
         shared.versions.read(|state| write_catalog(&*fs, &log_dir, state))?;
@@ -117,15 +119,15 @@ fn files_in(path: &Path, settings: &Settings, parts: &Parts) -> Arc<Files> {
     })
 }
 
-fn tell_torn(torn: &Torn, last: Sequence) {
+fn log_torn_tail(torn: &Torn, last: Sequence) {
     tracing::warn!(
         event = "log_end_dropped",
         segment = %torn.path.display(),
         offset = torn.offset,
         bytes = torn.bytes,
         operations = torn.operations,
-        "the log ends with bytes that are not whole, as a crash leaves them: what was written behind sequence {last} is dropped. None of it was \
-         acknowledged as synced, unless the device has damaged it since"
+        "the log ends with a torn write, as after a crash: everything after sequence {last} is dropped. \
+         None of it was acknowledged as synced, unless the disk has corrupted it since"
     );
 }
 
@@ -145,7 +147,7 @@ pub(crate) fn inspect(
         // Opening would create an empty log. That is correct for a checkpoint, which has no log until it is
         // first opened.
         let nothing = LogFound { next_sequence: log_settings.begins_at, ..LogFound::default() };
-        let lost = || Error::damaged(&log_dir, 0, "the folder of the log", "no folder");
+        let lost = || Error::damaged(&log_dir, 0, "the log directory", "no directory");
         return log_settings.may_be_empty().then_some(nothing).ok_or_else(lost);
     }
     // Every manifest records the next file id, so 0 means that there is no manifest.
@@ -173,8 +175,8 @@ pub(crate) fn log_without_manifest(path: &Path, log_dir: &Path) -> Error {
         &path.join("CURRENT"),
         0,
         format!(
-            "the manifest of the store that wrote the log in {0} (a log that was kept whole by wal_retention = all is enough: \
-             `kvorum check {0} --rebuild TARGET` makes the store anew)",
+            "the manifest of the store that wrote the log in {0} (if wal_retention = all kept the whole log, \
+             `kvorum check {0} --rebuild TARGET` rebuilds the store from it)",
             log_dir.display()
         ),
         "no file",
@@ -231,13 +233,14 @@ pub(crate) fn read_format(fs: &dyn Fs, path: &Path) -> Result<Option<u32>> {
     }
     let content = read_whole(fs, &file, 1 << 10)?;
     let content = String::from_utf8_lossy(&content);
-    let known = (FORMAT_FIRST..=FORMAT_NEWEST).find(|&format| content == format_content(format));
-    let unknown = || {
-        // Report the format number if there is one, because it identifies the release that is needed.
-        let number = content.strip_prefix("kvorum store\nformat ").and_then(|rest| rest.strip_suffix('\n'));
-        let found = number.map_or_else(|| format!("{content:?}"), str::to_owned);
-        Error::UnknownFormat { path: path.to_owned(), found, supported: FORMATS }
+    let number = content.strip_prefix("kvorum store\nformat ").and_then(|rest| rest.split_once('\n'));
+    let Some((number, _)) = number.filter(|(number, _)| number.parse::<u32>().is_ok()) else {
+        let found = if content.is_empty() { "an empty file".to_owned() } else { format!("{content:?}") };
+        return Err(Error::damaged(&file, 0, "the format of the store", found));
     };
+    let known = (FORMAT_FIRST..=FORMAT_NEWEST).find(|&format| content == format_content(format));
+    let unknown =
+        || Error::UnknownFormat { path: path.to_owned(), found: number.to_owned(), supported: FORMATS };
     known.map(Some).ok_or_else(unknown)
 }
 
@@ -260,7 +263,7 @@ pub(crate) fn read_state(fs: &dyn Fs, path: &Path, is_new: bool) -> Result<(u64,
     for change in stored.changes {
         let applied = state.apply(change);
         applied.map_err(|what| {
-            Error::damaged(&path.join("CURRENT"), 0, "a manifest whose edits fit together", what)
+            Error::damaged(&path.join("CURRENT"), 0, "a manifest with consistent edits", what)
         })?;
     }
     sort_legacy_level_0(&mut state);
@@ -324,7 +327,7 @@ fn check_dir(
             }
             _ if removed_below == 0 => {}
             _ => {
-                tracing::warn!(path = %path.display(), "a file that this store did not make; it is left alone");
+                tracing::warn!(path = %path.display(), "ignoring a file that this store did not create");
             }
         }
     }
@@ -332,7 +335,7 @@ fn check_dir(
         Some(id) => Err(Error::damaged(
             &dir.join(format!("{id:012}.{extension}")),
             0,
-            "a file that the manifest names",
+            "a file listed in the manifest",
             "no file",
         )),
         None => Ok(()),

@@ -18,17 +18,19 @@ const FLUSH_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// The longest time that a rejected writer is asked to wait.
 const RETRY_MAX: Duration = Duration::from_millis(50);
 const RETRY_MIN: Duration = Duration::from_micros(200);
-/// Writes are throttled once level 0 of a tree holds this multiple of the write buffers. Throttling is
-/// strongest at `DEBT_MOST`.
+/// Writes are throttled once the compaction debt, the size of a tree's level 0, reaches this multiple of the
+/// total memory budget for memtables.
 const DEBT_SLOW: u64 = 4;
-/// Compaction ignores its rate limit once level 0 holds this multiple of the write buffers. This is above the
-/// size that triggers a compaction.
-const DEBT_PRESSES: u64 = 3;
+/// Compaction ignores its rate limit once the compaction debt, the size of a tree's level 0, reaches this
+/// multiple of the total memory budget for memtables. This is above the size that triggers a compaction.
+const DEBT_URGENT: u64 = 3;
+/// Throttling is strongest once a tree's level 0 reaches this multiple of the memory budget for memtables.
 const DEBT_MOST: u64 = 16;
 /// The minimum write rate under throttling, as a percentage of the flush throughput.
 const ROOM_PERCENT_MIN: u64 = 5;
-/// Free disk space is checked this many times per reserve's worth of written bytes, and every `DISK_RECHECK`
-/// while it is below the reserve.
+/// Free disk space is checked whenever the bytes written since the last check reach the disk reserve (the
+/// space that is kept free) divided by this number. While the free space is below the reserve, it is checked
+/// every `DISK_RECHECK`.
 const DISK_CHECKS_PER_RESERVE: u64 = 16;
 const DISK_RECHECK: Duration = Duration::from_millis(100);
 
@@ -153,8 +155,8 @@ impl Stall {
     }
 
     /// Returns whether writes would soon be throttled because of the compaction backlog.
-    pub(crate) fn presses(&self) -> bool {
-        self.used.load(Relaxed) >= self.slow_from || self.debt.load(Relaxed) >= self.limit * DEBT_PRESSES
+    pub(crate) fn is_backlog_urgent(&self) -> bool {
+        self.used.load(Relaxed) >= self.slow_from || self.debt.load(Relaxed) >= self.limit * DEBT_URGENT
     }
 
     fn is_slow(&self, used: u64, debt: u64) -> bool {
@@ -213,9 +215,9 @@ impl Stall {
         self.easings.load(Acquire)
     }
 
-    /// Registers `waker` for the next time that memory is freed or compaction catches up. Returns `false` if
-    /// that has already happened since `seen`.
-    pub(crate) fn await_easing(&self, seen: u64, waker: &Waker) -> bool {
+    /// Registers `waker` for the next time that memory is freed or compaction catches up. `seen` is the count
+    /// of such events that the caller last observed. Returns `false` if another has occurred since.
+    pub(crate) fn register_capacity_waker(&self, seen: u64, waker: &Waker) -> bool {
         let mut awaiting = self.awaiting.lock();
         if self.easings() != seen {
             return false;
@@ -312,9 +314,9 @@ impl Disk {
 mod tests {
     use super::*;
 
-    struct Still(AtomicU64);
+    struct ManualClock(AtomicU64);
 
-    impl Clock for Still {
+    impl Clock for ManualClock {
         fn monotonic(&self) -> Duration {
             Duration::from_nanos(self.0.load(Relaxed))
         }
@@ -327,7 +329,7 @@ mod tests {
     #[test]
     fn writes_are_slowed_before_they_are_refused() {
         let stall = Stall::new(&Settings { memory_bytes: 4 << 20, ..Settings::of_server() });
-        let clock = Still(AtomicU64::new(1));
+        let clock = ManualClock(AtomicU64::new(1));
         assert!(!stall.add(stall.flush_from - 1));
         assert!(stall.add(1), "from half on something is flushed");
         stall.add(stall.slow_from - stall.flush_from);
@@ -347,7 +349,7 @@ mod tests {
     #[test]
     fn a_writer_that_cannot_retry_delays_the_others() {
         let stall = Stall::new(&Settings { memory_bytes: 4 << 20, ..Settings::of_server() });
-        let clock = std::sync::Arc::new(Still(AtomicU64::new(1)));
+        let clock = std::sync::Arc::new(ManualClock(AtomicU64::new(1)));
         let parts = Parts { clock: clock.clone(), ..Parts::real() };
         let path = Path::new("/");
         stall.add(stall.slow_from);

@@ -25,12 +25,12 @@ pub struct StoreStats {
     pub memtable_bytes: u64,
     /// Memory of indexes and filters, in bytes.
     pub pinned_bytes: u64,
-    /// Memory of cached blocks, values and hot rows, in bytes.
+    /// The memory of cached blocks, cached values and the row cache, in bytes.
     pub cache_bytes: u64,
     /// The number of cache misses.
     pub cache_misses: u64,
-    /// The number of cache hits for blocks and large values. Hot rows are checked before the cache and are
-    /// not counted.
+    /// The number of cache hits for blocks and large values. Hits in the row cache, which is checked first,
+    /// are not counted.
     pub cache_hits: u64,
     /// The number of tables.
     pub tables: u64,
@@ -70,9 +70,10 @@ pub struct StoreStats {
     /// The total time that compactions waited because of
     /// [`Settings::background_bytes_per_second`](crate::Settings::background_bytes_per_second).
     pub background_wait: Duration,
-    /// The number of entries that were written with a version not above the largest sealed version.
+    /// The number of entries that were written out of version order: with a version not above the largest in
+    /// their tree's sealed memtables and tables.
     pub late_entries: u64,
-    /// Retracts written.
+    /// The number of retract operations, each of which undoes an earlier write.
     pub retracts: u64,
     /// The number of log segments.
     pub wal_segments: u64,

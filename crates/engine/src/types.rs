@@ -55,22 +55,25 @@ impl Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Space {
-    /// Entries with keys: values, blob pointers, tombstones and retract markers.
+    /// Entries with keys: values, blob pointers, tombstones, and retract markers, which undo one write.
     Data = 0,
-    /// Notes by version, and retract markers of notes.
+    /// Notes, which are opaque bytes that the caller stores under a version, and the markers that undo a
+    /// note.
     Notes = 1,
-    /// Clears by version, and retract markers of clears.
+    /// Clears, which are tombstones for the whole tree up to a version, and the markers that undo a clear.
     Clears = 2,
 }
 
 /// An entry as it is passed between memtables, tables and iterators. Order: `(key ↑, version ↓, sequence ↓)`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InternalEntry {
-    /// The caller's key; empty for clears and notes, which live in spaces of their own.
+    /// The caller's key. It is empty for clears (tombstones for the whole tree) and notes (the caller's
+    /// opaque records), which are stored separately from keyed entries.
     pub(crate) key: Bytes,
     /// The caller's version.
     pub(crate) version: Version,
-    /// The log sequence; 0 in a table whose entry no live snapshot distinguishes.
+    /// The position in the write-ahead log. An entry from a table has 0 if no live snapshot needed its
+    /// sequence when the table was written.
     pub(crate) sequence: Sequence,
     /// The kind of the entry.
     pub(crate) kind: Kind,
@@ -80,9 +83,11 @@ pub(crate) struct InternalEntry {
     /// The expiry time, in the caller's unit (Kvorum: Unix milliseconds), or `None` if the entry does not
     /// expire.
     pub(crate) expires_at: Option<u64>,
-    /// Opaque to the engine (strong namespaces: data type; available: `from`).
+    /// A byte that the engine does not interpret. Kvorum stores the data type here in strong namespaces, and
+    /// the replication factor (`from`) in available ones.
     pub(crate) tag: u8,
-    /// The value, the blob pointer or the note; empty for the rest.
+    /// The value, the blob pointer or the note. For a clear, the first sequence of its batch. Empty for other
+    /// kinds.
     pub(crate) payload: Bytes,
 }
 

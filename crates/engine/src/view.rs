@@ -9,7 +9,8 @@ use bytes::Bytes;
 pub struct View<'a> {
     /// The highest visible version.
     pub at: Version,
-    /// Versions at or below `at` to hide, because they are still pending elsewhere. The list should be short.
+    /// Versions at or below `at` to hide, such as those of writes that the caller has not committed yet. The
+    /// list should be short.
     pub hidden: &'a [Version],
     /// The snapshot to read from, instead of the current state.
     pub snapshot: Option<&'a Snapshot>,
@@ -67,7 +68,7 @@ pub struct Found {
     pub value: Bytes,
     /// The expiry time. The store never compares it with a clock.
     pub expires_at: Option<u64>,
-    /// The caller's tag.
+    /// A byte that the caller stored with the entry, and that the store does not interpret.
     pub tag: u8,
 }
 
@@ -89,7 +90,7 @@ pub struct FoundVersion {
     pub kind: FoundKind,
     /// The expiry time.
     pub expires_at: Option<u64>,
-    /// The caller's tag.
+    /// A byte that the caller stored with the entry, and that the store does not interpret.
     pub tag: u8,
 }
 

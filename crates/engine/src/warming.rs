@@ -1,12 +1,13 @@
-//! Cache warming: if the whole store fits into the hot rows, it is loaded into them once read misses show
-//! that this pays off.
+//! Cache warming: if the whole store fits into the row cache, which holds the newest lookup result of each
+//! key, it is loaded into that cache once read misses show that this pays off.
 //!
-//! A read that misses the rows costs several times as much as a hit. Without warming, every key would have to
-//! miss once, and with ten million keys most reads would miss for minutes. A sequential scan costs about a
-//! tenth of a miss per key.
+//! A read that misses the row cache costs several times as much as a hit. Without warming, every key would
+//! have to miss once, and with ten million keys most reads would miss for minutes. A sequential scan costs
+//! about a tenth of a miss per key.
 //!
 //! Keys may be written during the scan. A row is therefore cached only if its key has no entry that the scan
-//! does not see, and only under a stamp that was taken before that check.
+//! does not see. The key's write counter is read before that check, so that a write after the check
+//! invalidates the row.
 
 use crate::cache::{RowKey, Rows};
 use crate::checksum::key_hash;
@@ -30,27 +31,29 @@ use std::sync::atomic::{
 /// The cost of a row miss that is served from tables. The unit is the cost of warming one key, which is about
 /// the extra cost of a miss that is served from memtables.
 const TABLES_COST: u64 = 8;
-/// The first warm-up starts when misses have cost the price of a full warm-up divided by this number, because
-/// reads of a freshly opened or loaded store tend to continue. Later warm-ups start when misses have cost the
-/// full price, which bounds the total at twice the optimum.
+/// The first warm-up of the row cache starts when misses have cost the price of a full warm-up divided by
+/// this number, because reads of a freshly opened or loaded store tend to continue. Later warm-ups start when
+/// misses have cost the full price, which bounds the total at twice the optimum.
 const FIRST_PART: u64 = 64;
-/// The minimum cost of misses before warming is considered.
+/// The minimum total cost of row cache misses before a warm-up of the cache is considered. The unit is the
+/// cost of warming one key.
 const COST_MIN: u64 = 4096;
-/// The approximate size of a row, excluding its key and value.
+/// The approximate size of an entry in the row cache, excluding its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 48;
-/// The share of the rows' memory that warming may fill, in tenths. The rest is left for rows that concurrent
-/// reads cache.
+/// The share of the row cache's memory that warming may fill, in tenths. The rest is left for rows that
+/// concurrent reads cache.
 const FILLED_TENTHS_MAX: u64 = 9;
 /// The number of keys that are inserted together, so that their CPU cache misses in the row index overlap.
 const PORTION_KEYS: usize = 256;
-/// The number of portions per step. Compactions wait for a step, which takes about a tenth of a second.
+/// The number of batches of `PORTION_KEYS` keys that one step of cache warming loads. Compactions wait for a
+/// step, which takes about a tenth of a second.
 const TURN_PORTIONS: usize = 1024;
 
 /// The trigger and the progress of warming.
 pub(crate) struct Warming {
-    /// The total cost of row misses since the last warm-up.
+    /// The total cost of row cache misses since the last warm-up, in units of the cost of warming one key.
     cost: AtomicU64,
-    /// The cost at which warming is next considered.
+    /// The total cost of row cache misses at which a warm-up of the cache is next considered.
     look_at: AtomicU64,
     progress: Mutex<Progress>,
 }
@@ -71,14 +74,15 @@ impl Default for Warming {
 }
 
 impl Warming {
-    /// Schedules the next check for when misses have reached `cost`.
+    /// Schedules the next decision on a cache warm-up for when the total cost of row cache misses has reached
+    /// `cost`.
     fn look_at(&self, cost: u64) {
         self.look_at.store(cost.max(COST_MIN), Relaxed);
     }
 }
 
 impl Shared {
-    /// Records a read that missed the hot rows and was served from memtables or tables.
+    /// Records a read that missed the row cache and was served from memtables or tables.
     pub(crate) fn note_cold_read(&self, from_tables: bool) {
         let cost = if from_tables { TABLES_COST } else { 1 };
         let before = self.warming.cost.fetch_add(cost, Relaxed);
@@ -88,7 +92,7 @@ impl Shared {
         }
     }
 
-    /// Gives the hot rows more memory if the data has outgrown them. They are empty afterwards.
+    /// Gives the row cache more memory if the data has outgrown it. Growing empties the cache.
     pub(crate) fn fit_rows(&self) {
         let Some(rows) = self.rows.as_ref().filter(|rows| rows.can_grow()) else { return };
         let data_bytes = self.tree_states().iter().map(|tree| size(&tree.sources.load()).1).sum();
@@ -98,7 +102,7 @@ impl Shared {
         }
     }
 
-    /// Loads more keys into hot rows if warming pays off. Returns whether there is more to do now.
+    /// Loads more keys into the row cache if warming pays off. Returns whether there is more to do now.
     pub(crate) fn warm_some(&self) -> bool {
         let Some(rows) = &self.rows else { return false };
         let now = self.parts.clock.monotonic();
@@ -112,7 +116,7 @@ impl Shared {
         }
         let Some(tree) = trees.last() else { return false };
         let more = self.warm(rows, tree, behind).unwrap_or_else(|error| {
-            tracing::warn!(%error, "keys could not be read into memory ahead; reads that need them get the error");
+            tracing::warn!(%error, "cannot read keys while warming the cache; reads that need them will fail");
             false
         });
         if !more {
@@ -126,7 +130,8 @@ impl Shared {
         !trees.is_empty()
     }
 
-    /// Returns all trees if they fit into the rows and warming pays off now, and no trees otherwise.
+    /// Returns all trees if their data fits into the row cache and warming pays off now, and no trees
+    /// otherwise.
     fn worth_warming(&self, rows: &Rows, is_first: bool) -> Vec<Arc<TreeState>> {
         let cost = self.warming.cost.load(Relaxed);
         if cost < self.warming.look_at.load(Relaxed) {
@@ -145,7 +150,8 @@ impl Shared {
             self.warming.look_at(due);
             Vec::new()
         } else if bytes > rows.log_bytes() / 10 * FILLED_TENTHS_MAX {
-            // Check again later, when there may be less data or more memory.
+            // The data does not fit into the row cache. Check again later, when there may be less data or
+            // more memory.
             self.warming.look_at(cost + entries);
             Vec::new()
         } else {
@@ -153,11 +159,13 @@ impl Shared {
         }
     }
 
-    /// Warms a part of a tree, starting after the key in `behind`, and advances `behind`. Returns whether
-    /// there may be more.
+    /// Loads the next keys of a tree into the row cache, starting after the key in `behind`, and advances
+    /// `behind`. Returns whether there may be more.
     fn warm(&self, rows: &Rows, tree: &TreeState, behind: &mut Option<Bytes>) -> Result<bool> {
-        // Read the era before the sources, because a row is valid only in the era of its sources. A tree
-        // without an era is dropped or not worth waiting for.
+        // Read the tree's row cache generation (`era`) before its list of memtables and tables, because a
+        // cached row is valid only in the generation of the list that it was read from. There is no
+        // generation while the tree is being emptied, ingested into or dropped, and warming is not worth
+        // waiting for that.
         let Some(era) = tree.era.now() else { return Ok(false) };
         let mut walk = Walk::new(self, (tree, era), rows, behind.clone())?;
         for _ in 0..TURN_PORTIONS {
@@ -172,7 +180,8 @@ impl Shared {
     }
 }
 
-/// Estimates the number of entries and the memory that their rows would take.
+/// Estimates the number of entries in a tree's memtables and tables, and the memory that they would take in
+/// the row cache.
 fn size(sources: &Sources) -> (u64, u64) {
     let memtables = sources.memtables().map(|memtable| memtable.summary()).map(|s| (s.entries, s.bytes));
     let tables = sources.levels.tables().map(|table| &table.meta.properties);
@@ -233,13 +242,14 @@ impl<'s> Walk<'s> {
         Ok(portion)
     }
 
-    /// Caches the entries that are still the newest of their keys. Returns `false`, and caches nothing, if
-    /// the tree's sources have changed.
+    /// Adds the entries that are still the newest of their keys to the row cache. Returns `false`, and caches
+    /// nothing, if the tree's set of memtables and tables has changed since the scan began.
     fn keep(&self, portion: &[(Bytes, Found)]) -> bool {
         let hashes: Vec<u64> = portion.iter().map(|(key, _)| key_hash(key)).collect();
         self.rows.prefetch_index(&hashes);
         let stamps: Vec<_> = hashes.iter().map(|&hash| self.rows.stamp(hash)).collect();
-        // Check after taking the stamps, so that every write made under an earlier stamp is in these sources.
+        // Check that the tree's memtables and tables are still the scanned ones. Do so after reading the
+        // keys' write counters, so that every write that preceded those reads is in them.
         if !Arc::ptr_eq(&self.sources, &self.tree.sources.load()) {
             return false;
         }

@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_say_whether_tls_is_meant() {
+    fn the_scheme_of_an_address_selects_tls() {
         assert_eq!(split("https://n1:8379/"), (Some(true), "n1:8379"));
         assert_eq!(split("redis://[::1]:6379"), (Some(false), "[::1]:6379"));
         assert_eq!(split("n1:8379"), (None, "n1:8379"));

@@ -7,6 +7,9 @@ use std::ffi::c_int;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The name of the global allocator.
+pub(crate) const NAME: &str = "mimalloc";
+
 /// `mi_option_purge_delay` in `mimalloc.h`: how long freed memory is kept before it is returned to the
 /// system, in milliseconds.
 const PURGE_DELAY: c_int = 15;
@@ -14,7 +17,7 @@ const PURGE_DELAY: c_int = 15;
 /// Makes the allocator return freed memory to the system immediately instead of after a second. Otherwise the
 /// memory that caches, write buffers and clients free in turn would be resident several times over.
 #[expect(unsafe_code, reason = "the allocator's option has no safe interface")]
-pub(crate) fn return_at_once() {
+pub(crate) fn disable_purge_delay() {
     // SAFETY: the function only stores a number. It must not run concurrently with readers of the options,
     // and the program has no other thread yet.
     unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, 0) }

@@ -1,22 +1,28 @@
 //! The HTTP client with which subcommands talk to a running node.
 
 use crate::address::split;
-use crate::reach::{Trust, authorization, is_secured};
+use crate::reach::{ClientCertificates, authorization, is_secured};
 use crate::settings::Settings;
+use kvorum_node::certificates::with_advice;
 use serde_json::Value;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_rustls::rustls::crypto::ring::default_provider;
 use ureq::http::Response;
 use ureq::tls::TlsConfig;
 use ureq::{Agent, Body, RequestBuilder};
 
 /// The connect timeout.
-const CONNECT_WITHIN: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The response timeout. A node flushes before it sends a backup, so the first byte may take a while.
-const SILENT_MAX: Duration = Duration::from_secs(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The response timeout for requests that a node serves immediately or after an election.
-const SOON: Duration = Duration::from_secs(5);
+const SHORT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The interval between the attempts of [`retry_for`].
+const RETRY_EVERY: Duration = Duration::from_millis(500);
 
 /// The maximum number of bytes shown of an error response.
 const REFUSAL_BYTES_MAX: u64 = 4 << 10;
@@ -25,7 +31,7 @@ const REFUSAL_BYTES_MAX: u64 = 4 << 10;
 const JSON_BYTES_MAX: u64 = 64 << 20;
 
 /// A client for the node at an HTTP address.
-pub(crate) struct Asked<'s> {
+pub(crate) struct NodeClient<'s> {
     pub(crate) address: &'s str,
     authorization: Option<String>,
     /// The TLS configuration; `None` for plain HTTP.
@@ -34,7 +40,7 @@ pub(crate) struct Asked<'s> {
 }
 
 /// The method and body of a request.
-pub(crate) enum Ask<'v> {
+pub(crate) enum HttpRequest<'v> {
     Get,
     Post,
     /// A `POST` with a text body.
@@ -48,7 +54,7 @@ pub(crate) enum Ask<'v> {
 fn agent(silent_max: Duration, tls: Option<&TlsConfig>) -> Agent {
     let configuration = Agent::config_builder()
         .tls_config(tls.cloned().unwrap_or_default())
-        .timeout_connect(Some(CONNECT_WITHIN))
+        .timeout_connect(Some(CONNECT_TIMEOUT))
         .timeout_recv_response(Some(silent_max))
         .http_status_as_error(false)
         .max_redirects(0)
@@ -57,33 +63,65 @@ fn agent(silent_max: Duration, tls: Option<&TlsConfig>) -> Agent {
     Agent::new_with_config(configuration)
 }
 
-impl Asked<'_> {
+fn http_address<'s>(settings: &'s Settings, what: &str) -> Result<&'s str, String> {
+    settings.http.as_deref().ok_or_else(|| format!("{what} needs HTTP, which is off: pass --http ADDR"))
+}
+
+/// Repeats a request until it succeeds. Returns its last error after `wait`.
+#[expect(clippy::disallowed_methods, reason = "a subcommand can only poll another process")]
+pub(crate) fn retry_for(wait: Duration, request: impl Fn() -> Result<(), String>) -> Result<(), String> {
+    let deadline = Instant::now() + wait;
+    loop {
+        match request() {
+            Err(_) if Instant::now() < deadline => std::thread::sleep(RETRY_EVERY),
+            outcome => return outcome,
+        }
+    }
+}
+
+impl NodeClient<'_> {
     /// Creates a client for the node in the settings. `what` names the operation in the error if HTTP is off.
-    pub(crate) fn of<'s>(settings: &'s Settings, what: &str) -> Result<Asked<'s>, String> {
-        let address = settings.http.as_deref();
-        let address =
-            address.ok_or_else(|| format!("{what} goes over HTTP, which is off: say --http ADDR"))?;
-        let tls = is_secured(address, settings).then(|| Trust::of(settings)?.for_http()).transpose()?;
-        let agent = agent(SILENT_MAX, tls.as_ref());
-        Ok(Asked { address: split(address).1, authorization: authorization(settings), tls, agent })
+    pub(crate) fn of<'s>(settings: &'s Settings, what: &str) -> Result<NodeClient<'s>, String> {
+        let address = http_address(settings, what)?;
+        let tls = is_secured(address, settings)
+            .then(|| ClientCertificates::of(settings)?.for_http())
+            .transpose()?;
+        let agent = agent(RESPONSE_TIMEOUT, tls.as_ref());
+        Ok(NodeClient { address: split(address).1, authorization: authorization(settings), tls, agent })
+    }
+
+    /// Creates a client for health probes. It sends no credentials, so it can accept any certificate: that of
+    /// a node is rarely valid for its listen address.
+    pub(crate) fn for_probes(settings: &Settings) -> Result<NodeClient<'_>, String> {
+        let address = http_address(settings, "this command")?;
+        let tls = is_secured(address, settings).then(|| {
+            let provider = Arc::new(default_provider());
+            TlsConfig::builder()
+                .disable_verification(true)
+                .unversioned_rustls_crypto_provider(provider)
+                .build()
+        });
+        let agent = agent(SHORT_RESPONSE_TIMEOUT, tls.as_ref());
+        Ok(NodeClient { address: split(address).1, authorization: None, tls, agent })
     }
 
     /// Returns a client for another node of the same cluster.
-    pub(crate) fn other<'s>(&self, address: &'s str) -> Asked<'s> {
+    pub(crate) fn other<'s>(&self, address: &'s str) -> NodeClient<'s> {
         let (authorization, tls) = (self.authorization.clone(), self.tls.clone());
-        Asked { address, authorization, tls, agent: self.agent.clone() }
+        NodeClient { address, authorization, tls, agent: self.agent.clone() }
     }
 
     /// Shortens the response timeout, for quick requests that a user is waiting for.
-    pub(crate) fn soon(self) -> Self {
-        Asked { agent: agent(SOON, self.tls.as_ref()), ..self }
+    pub(crate) fn with_short_timeout(self) -> Self {
+        NodeClient { agent: agent(SHORT_RESPONSE_TIMEOUT, self.tls.as_ref()), ..self }
     }
 
     /// Sends a request and returns the body of a 200, 201 or 202 response. Any other status becomes a
     /// one-line error.
-    pub(crate) fn ask(&self, path: &str, ask: &Ask<'_>) -> Result<Body, String> {
-        let response =
-            self.send(path, ask).map_err(|error| format!("cannot ask {}: {error}", self.address))?;
+    pub(crate) fn ask(&self, path: &str, ask: &HttpRequest<'_>) -> Result<Body, String> {
+        let response = self
+            .send(path, ask)
+            .map_err(|error| format!("request to {} failed: {}", self.address, with_advice(&error)))?;
         let (status, mut body) = (response.status(), response.into_body());
         if matches!(status.as_u16(), 200..=202) {
             return Ok(body);
@@ -93,29 +131,30 @@ impl Asked<'_> {
         let error = error.as_ref().and_then(|body| body["error"].as_str()).unwrap_or(text.trim());
         let remedy = match status.as_u16() {
             401 => " (--requirepass SECRET, or KVORUM_REQUIREPASS)",
-            400 if error.starts_with("there is no such path") => " (a Kvorum of another version?)",
+            400 | 404 if error.starts_with("there is no such path") => " (a Kvorum of another version?)",
             _ => "",
         };
         Err(format!("{} refused: {status}: {error}{remedy}", self.address))
     }
 
-    /// Like [`ask`](Asked::ask), but parses the response as JSON.
-    pub(crate) fn json(&self, path: &str, ask: &Ask<'_>) -> Result<Value, String> {
+    /// Like [`ask`](NodeClient::ask), but parses the response as JSON.
+    pub(crate) fn json(&self, path: &str, ask: &HttpRequest<'_>) -> Result<Value, String> {
         let text = self.ask(path, ask)?.with_config().limit(JSON_BYTES_MAX).read_to_vec();
-        let text = text.map_err(|error| format!("the answer of {} broke off: {error}", self.address))?;
+        let text =
+            text.map_err(|error| format!("cannot read the response from {}: {error}", self.address))?;
         serde_json::from_slice(&text)
-            .map_err(|error| format!("{} does not answer JSON: {error}", self.address))
+            .map_err(|error| format!("the response from {} is not JSON: {error}", self.address))
     }
 
-    fn send(&self, path: &str, ask: &Ask<'_>) -> Result<Response<Body>, ureq::Error> {
+    fn send(&self, path: &str, ask: &HttpRequest<'_>) -> Result<Response<Body>, ureq::Error> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{}{path}", self.address);
         match ask {
-            Ask::Get => self.authorized(self.agent.get(url)).call(),
-            Ask::Delete => self.authorized(self.agent.delete(url)).call(),
-            Ask::Post => self.authorized(self.agent.post(url)).send_empty(),
-            Ask::PostText(text) => self.authorized(self.agent.post(url)).send(text),
-            Ask::Put(body, condition) => {
+            HttpRequest::Get => self.authorized(self.agent.get(url)).call(),
+            HttpRequest::Delete => self.authorized(self.agent.delete(url)).call(),
+            HttpRequest::Post => self.authorized(self.agent.post(url)).send_empty(),
+            HttpRequest::PostText(text) => self.authorized(self.agent.post(url)).send(text),
+            HttpRequest::Put(body, condition) => {
                 let request = self.authorized(self.agent.put(url)).header(*condition, "*");
                 request.header("Content-Type", "application/json").send(body.to_string())
             }

@@ -1,8 +1,8 @@
 //! `kvorum backup` and `kvorum restore`.
 
-use crate::ask::{Ask, Asked};
-use crate::meter::Meter;
-use crate::output::tell_line;
+use crate::ask::{HttpRequest, NodeClient};
+use crate::meter::ProgressMeter;
+use crate::output::print_line;
 use crate::settings::{Settings, show_bytes};
 use kvorum_engine::fs::StdFs;
 use kvorum_node::NodeParts;
@@ -19,7 +19,7 @@ pub(crate) fn partial_flag() -> clap::Arg {
 /// Backs up the node in `settings`, or its whole cluster, into `target`.
 pub(crate) fn backup(settings: &Settings, target: &Path, partial: bool) -> Result<(), String> {
     require_directory(target)?;
-    let asked = Asked::of(settings, "a backup")?;
+    let asked = NodeClient::of(settings, "a backup")?;
     let address = asked.address;
     // Check the target first, so that the node does not prepare a backup in vain.
     let held = backup::held(&StdFs, target).map_err(|error| error.to_string())?;
@@ -31,36 +31,36 @@ pub(crate) fn backup(settings: &Settings, target: &Path, partial: bool) -> Resul
         ));
     }
     let path = if partial { "/v1/backup?partial=true" } else { "/v1/backup" };
-    let ask = if known.is_empty() { Ask::Post } else { Ask::PostText(known) };
+    let ask = if known.is_empty() { HttpRequest::Post } else { HttpRequest::PostText(known) };
     let mut body = asked.ask(path, &ask)?.into_with_config().limit(u64::MAX).reader();
-    let meter = Meter::new("backup");
+    let meter = ProgressMeter::new("backup");
     let received = backup::receive(&StdFs, &mut body, target, &held, &mut |done| meter.show(done));
     meter.end();
-    let page = received.map_err(|error| format!("no backup was taken of {address}: {error}"))?;
-    tell_line!("backup of {address} in {}: {}", target.display(), about(&page));
+    let page = received.map_err(|error| format!("the backup of {address} failed: {error}"))?;
+    print_line!("backup of {address} in {}: {}", target.display(), about(&page));
     if page.parts.is_none() && is_one_of_several(&asked) {
         return Err(format!(
-            "{} holds only what {address} keeps, which runs an earlier version and is one of several nodes: ask one that is upgraded",
+            "{} holds only the data of {address}, which is one of several nodes and runs an earlier version: back up through an upgraded node",
             target.display()
         ));
     }
     let absent = page.parts.iter().flat_map(|parts| &parts.absent);
     for name in absent {
-        tell_line!(
-            "without {name}, which does not answer: what was acknowledged with a smaller ack than its namespace asks for may be missing"
+        print_line!(
+            "{name} did not respond and was skipped: writes acknowledged with a smaller ack than their namespace's default may be missing"
         );
     }
     report_missing(&page);
     Ok(())
 }
 
-/// Prints what a partial backup lacks.
+/// Prints a warning that lists the missing data if the backup's manifest (`page`) says that it is partial.
 fn report_missing(page: &Page) {
     if !page.missing().is_empty() {
-        tell_line!("WARNING: this backup is partial. It lacks:");
+        print_line!("WARNING: this backup is partial. It lacks:");
     }
     for data in page.missing() {
-        tell_line!("  {data}");
+        print_line!("  {data}");
     }
 }
 
@@ -79,8 +79,8 @@ fn require_directory(path: &Path) -> Result<(), String> {
 }
 
 /// Returns whether the node belongs to a cluster of several nodes.
-fn is_one_of_several(asked: &Asked<'_>) -> bool {
-    let status = asked.json("/v1/cluster", &Ask::Get);
+fn is_one_of_several(asked: &NodeClient<'_>) -> bool {
+    let status = asked.json("/v1/cluster", &HttpRequest::Get);
     status.is_ok_and(|status| status["nodes"].as_array().is_some_and(|nodes| nodes.len() > 1))
 }
 
@@ -89,22 +89,24 @@ pub(crate) fn restore(settings: &Settings, source: &Path) -> Result<(), String> 
     require_directory(source)?;
     let data = &settings.data;
     let parts = NodeParts::real().map_err(|error| error.to_string())?;
-    let meter = Meter::new("restore");
+    let meter = ProgressMeter::new("restore");
     let restored = backup::restore(&parts, source, data, &mut |done| meter.show(done));
     meter.end();
     let restored = restored
         .map_err(|error| format!("cannot restore {} to {}: {error}", source.display(), data.display()))?;
-    tell_line!("restored {} to {}: {}", source.display(), data.display(), about(&restored.page));
+    print_line!("restored {} to {}: {}", source.display(), data.display(), about(&restored.page));
     report_missing(&restored.page);
     if restored.is_part {
-        tell_line!("it was taken of a single node of a cluster: what only other nodes kept is not in it");
+        print_line!(
+            "this is a backup of a single node of a cluster: it lacks data that only other nodes stored"
+        );
     }
-    tell_line!("a store of its own: id {}, epoch {}", restored.store_id, restored.epoch);
-    tell_line!("serve it with: kvorum --data {}", data.display());
+    print_line!("new store: id {}, epoch {}", restored.store_id, restored.epoch);
+    print_line!("serve it with: kvorum --data {}", data.display());
     Ok(())
 }
 
-/// Returns a one-line summary of a backup.
+/// Returns a one-line summary of a backup from its manifest (`page`).
 pub(crate) fn about(page: &Page) -> String {
     let (files, size, id) = (page.files.len(), show_size(page.bytes()), &page.store_id);
     match &page.parts {

@@ -22,10 +22,10 @@ pub(crate) fn for_clients(settings: &Settings) -> Result<Option<Arc<Certificates
         user_in: settings.tls_user,
     };
     if files.user_in.is_some() && files.authority_file.is_none() {
-        return Err("--tls-user needs --tls-authority: whose certificates count?".to_owned());
+        return Err("--tls-user needs --tls-authority to verify client certificates".to_owned());
     }
     if settings.tls_clients_required == Some(true) && files.authority_file.is_none() {
-        return Err("--tls-clients required needs --tls-authority: whose certificates count?".to_owned());
+        return Err("--tls-clients required needs --tls-authority to verify client certificates".to_owned());
     }
     Certificates::load(&files).map(Some)
 }

@@ -3,16 +3,19 @@
 use crate::bench;
 use crate::maintenance::Maintenance;
 use crate::namespaces::Action;
-use crate::nodes::OnNode;
+use crate::nodes::NodeCommand;
 use crate::playground::NODES_MAX;
 use crate::prompt;
-use crate::settings::{CONFIG_VARIABLE, Sources, TABLE};
+use crate::settings::{CONFIG_VARIABLE, Sources, TABLE, redis_advice};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
 use clap_complete::Shell;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// The settings by which subcommands reach a node over HTTP.
-const OVER_HTTP: [&str; 6] = ["http", "user", "requirepass", "tls_authority", "tls_certificate", "tls_key"];
+const OVER_HTTP: [&str; 7] =
+    ["http", "user", "requirepass", "requirepass_file", "tls_authority", "tls_certificate", "tls_key"];
 
 /// The subcommand to execute.
 pub(crate) enum Command {
@@ -25,14 +28,16 @@ pub(crate) enum Command {
     /// Create a store from a backup.
     Restore { sources: Sources, source: PathBuf },
     /// Look for damage in a closed store or a backup.
-    Check { sources: Sources, dir: PathBuf, saving: Option<Saving> },
+    Check { sources: Sources, dir: PathBuf, saving: Option<RecoveryMode> },
     /// Manage the namespaces of a running node.
     Namespace { sources: Sources, action: Action },
+    /// Check whether a node is ready, retrying for up to `wait`.
+    Ready { sources: Sources, wait: Duration },
     /// Show the status of a cluster.
     ClusterStatus { sources: Sources, shards: bool },
     /// Drain or remove a node.
-    OnNode { sources: Sources, command: OnNode },
-    /// Check whether a node may stop, or recover a cluster.
+    Node { sources: Sources, command: NodeCommand },
+    /// Check whether a node may stop, recover a cluster, or finalize an upgrade.
     Maintenance { sources: Sources, command: Maintenance },
     /// Compare the replicas of a cluster.
     ClusterVerify(Sources),
@@ -48,31 +53,31 @@ pub(crate) enum Command {
     Bench { sources: Sources, matches: Box<ArgMatches> },
 }
 
-/// How a check recovers data, and the target directory.
-pub(crate) enum Saving {
+/// How `kvorum check` recovers data from a damaged store, with the directory of the new store.
+pub(crate) enum RecoveryMode {
     /// Copy the intact data of a store.
     Salvage(PathBuf),
     /// Rebuild a store from a fully retained write-ahead log.
     Rebuild(PathBuf),
 }
 
-impl Saving {
-    fn of(matches: &ArgMatches) -> Option<Saving> {
+impl RecoveryMode {
+    fn of(matches: &ArgMatches) -> Option<RecoveryMode> {
         let target = |name| matches.get_one::<PathBuf>(name).cloned();
-        target("salvage").map(Saving::Salvage).or_else(|| target("rebuild").map(Saving::Rebuild))
+        target("salvage").map(RecoveryMode::Salvage).or_else(|| target("rebuild").map(RecoveryMode::Rebuild))
     }
 }
 
 /// Parses the command line and the environment. Exits with a message if they are invalid.
 pub(crate) fn parse() -> Command {
-    let matches = program().get_matches();
+    let matches = program().try_get_matches().unwrap_or_else(|error| with_redis_advice(error).exit());
     match matches.subcommand() {
         Some(("config", matches)) => {
             if !matches.get_flag("print") {
                 let mut program = program();
                 program.build();
-                let usage = "nothing to do: say `kvorum config --print`";
-                program.error(clap::error::ErrorKind::MissingRequiredArgument, usage).exit();
+                let usage = "nothing to do: run `kvorum config --print`";
+                program.error(ErrorKind::MissingRequiredArgument, usage).exit();
             }
             Command::PrintConfig(sources(matches))
         }
@@ -87,12 +92,16 @@ pub(crate) fn parse() -> Command {
         Some(("check", matches)) => Command::Check {
             sources: sources(matches),
             dir: folder(matches, "dir"),
-            saving: Saving::of(matches),
+            saving: RecoveryMode::of(matches),
         },
         Some(("namespace", matches)) => {
             let (word, matches) = matches.subcommand().unwrap_or(("list", matches));
             Command::Namespace { sources: sources(matches), action: Action::of(word, matches) }
         }
+        Some(("ready", matches)) => Command::Ready {
+            sources: sources(matches),
+            wait: Duration::from_secs(matches.get_one::<u32>("wait").copied().unwrap_or(0).into()),
+        },
         Some(("cluster", matches)) => cluster_command(matches),
         Some(("playground", matches)) => {
             Command::Playground { nodes: matches.get_one::<u64>("nodes").map_or(3, |nodes| *nodes as usize) }
@@ -112,11 +121,31 @@ pub(crate) fn parse() -> Command {
     }
 }
 
+/// Adds advice to the error for an argument that `redis-server` would accept.
+fn with_redis_advice(error: clap::Error) -> clap::Error {
+    let argument = error.get(ContextKind::InvalidSubcommand).or_else(|| error.get(ContextKind::InvalidArg));
+    let Some(ContextValue::String(argument)) = argument else { return error };
+    let first = std::env::args_os().nth(1).unwrap_or_default();
+    if program()
+        .find_subcommand(first)
+        .is_some_and(|command| !matches!(command.get_name(), "serve" | "config"))
+    {
+        return error;
+    }
+    let is_file = argument.ends_with(".conf") || argument.ends_with(".toml");
+    let advice = match argument.strip_prefix("--") {
+        Some(flag) => redis_advice(flag, |setting| format!("--{}", setting.flag())),
+        None => is_file.then(|| format!("use --config {argument}")),
+    };
+    let Some(advice) = advice else { return error };
+    program().error(ErrorKind::UnknownArgument, format!("unexpected argument '{argument}'; {advice}"))
+}
+
 fn cluster_command(matches: &ArgMatches) -> Command {
     let (word, matches) = matches.subcommand().unwrap_or(("status", matches));
     let sources = sources(matches);
-    match (OnNode::of(word, matches), Maintenance::of(word, matches)) {
-        (Some(command), _) => Command::OnNode { sources, command },
+    match (NodeCommand::of(word, matches), Maintenance::of(word, matches)) {
+        (Some(command), _) => Command::Node { sources, command },
         (_, Some(command)) => Command::Maintenance { sources, command },
         _ if word == "verify" => Command::ClusterVerify(sources),
         _ => Command::ClusterStatus { sources, shards: matches.get_flag("shards") },
@@ -180,13 +209,14 @@ pub(crate) fn program() -> clap::Command {
         .subcommand(serve)
         .subcommand(config)
         .subcommands([backup, restore, check, load])
-        .subcommand(prompt::command().args(flags_of(&["resp", "requirepass"])).args_override_self(true))
-        .subcommands(of_clusters())
-        .subcommands(for_installation())
+        .subcommand(prompt::command().args(flags_of(&["resp", "requirepass", "requirepass_file"])).args_override_self(true))
+        .subcommand(crate::ready::command().args(flags_of(&["http"])).args_override_self(true))
+        .subcommands(cluster_subcommands())
+        .subcommands(packaging_subcommands())
 }
 
 /// The subcommands used to package the program.
-fn for_installation() -> [clap::Command; 2] {
+fn packaging_subcommands() -> [clap::Command; 2] {
     let shell = Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell));
     let completions = clap::Command::new("completions")
         .about("Print a shell completion script")
@@ -201,7 +231,7 @@ fn for_installation() -> [clap::Command; 2] {
 }
 
 /// The subcommands for namespaces and clusters.
-fn of_clusters() -> [clap::Command; 3] {
+fn cluster_subcommands() -> [clap::Command; 3] {
     let namespace = clap::Command::new("namespace")
         .about("List, create, change and drop the namespaces of a running node, over HTTP")
         .subcommand_required(true)
@@ -220,7 +250,7 @@ fn of_clusters() -> [clap::Command; 3] {
         .about("Show cluster status, verify replicas, drain or remove nodes")
         .subcommand_required(true)
         .subcommands([status, verify])
-        .subcommands(OnNode::commands(&flags_of(&OVER_HTTP)))
+        .subcommands(NodeCommand::commands(&flags_of(&OVER_HTTP)))
         .subcommands(Maintenance::commands(&flags_of(&OVER_HTTP)));
     let nodes = Arg::new("nodes").long("nodes").value_name("N").default_value("3");
     let nodes = nodes.value_parser(value_parser!(u64).range(1..=NODES_MAX as u64)).help("Number of nodes");
@@ -263,7 +293,7 @@ fn flags() -> Vec<Arg> {
 }
 
 fn sources(matches: &ArgMatches) -> Sources {
-    // A subcommand may not have the flag.
+    // Use `try_get_one`, because not every subcommand defines the flag of every setting.
     let given = |name| matches.try_get_one::<String>(name).ok().flatten().cloned();
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));

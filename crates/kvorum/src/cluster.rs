@@ -1,17 +1,13 @@
 //! Converts the cluster settings into a node's configuration, with all names and addresses resolved.
 
 use crate::allocator;
-use crate::settings::Settings;
+use crate::settings::{Settings, secrets};
 use kvorum_node::{Bootstrap, ClusterSettings, PeerListener, PeerTls};
 use kvorum_server::Bound;
 use std::net::SocketAddr;
-use std::path::Path;
 
 /// The default peer address of a joining node.
 const PEER_ADDRESS: &str = "127.0.0.1:7379";
-
-/// The minimum length of the cluster secret, in bytes.
-const SECRET_BYTES_MIN: usize = 16;
 
 /// Binds the peer port and returns the node's cluster settings; `None` for a standalone node. `bound` holds
 /// the client listeners.
@@ -20,7 +16,7 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
         return Ok(None);
     }
     if !settings.peers.is_empty() && settings.join.is_some() {
-        return Err("--peers begins a cluster, --join enters one: say only one of them".to_owned());
+        return Err("--peers creates a cluster and --join joins one: pass only one of them".to_owned());
     }
     let own = own_entry(settings)?;
     let address = match (&settings.peer, own) {
@@ -41,13 +37,17 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
         .or_else(|| own.and_then(|(_, address)| Some(address.rsplit_once(':')?.0)));
     cluster.advertise = Some(match own {
         Some((_, address)) => address.clone(),
-        None => reached(settings, host, peer, "--peer")?,
+        None => advertised_address(settings, host, peer, "--peer")?,
     });
-    cluster.resp = reached(settings, host, bound.resp_address(), "--resp")?;
-    let http = bound.http_address().map(|http| reached(settings, host, http, "--http"));
+    cluster.resp = advertised_address(settings, host, bound.resp_address(), "--resp")?;
+    let http = bound.http_address().map(|http| advertised_address(settings, host, http, "--http"));
     cluster.http = http.transpose()?.unwrap_or_default();
-    let door = bound.resp_cluster_address().map(|door| reached(settings, host, door, "--resp-cluster"));
+    let door =
+        bound.resp_cluster_address().map(|door| advertised_address(settings, host, door, "--resp-cluster"));
     cluster.resp_cluster = door.transpose()?.unwrap_or_default();
+    let sentinel =
+        bound.sentinel_address().map(|sentinel| advertised_address(settings, host, sentinel, "--sentinel"));
+    cluster.sentinel = sentinel.transpose()?.unwrap_or_default();
     cluster.bootstrap = match &settings.join {
         Some(address) => Bootstrap::Join(address.clone()),
         None if settings.peers.is_empty() => Bootstrap::Alone,
@@ -56,7 +56,10 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
     cluster.zone = settings.zone.clone().unwrap_or_default();
     cluster.replaces = settings.replace;
     cluster.tls = tls(settings)?;
-    cluster.secret = settings.cluster_secret_file.as_deref().map(secret).transpose()?;
+    cluster.secret = match &settings.cluster_secret_file {
+        Some(file) => Some(secrets::read_cluster_secret(file)?),
+        None => settings.cluster_secret.clone().map(String::into_bytes),
+    };
     Ok(Some(cluster))
 }
 
@@ -73,12 +76,17 @@ fn own_entry(settings: &Settings) -> Result<Option<&(String, String)>, String> {
     };
     match found {
         Some(own) => Ok(Some(own)),
-        None => Err("--peers names all nodes: say which of them this one is, with --name NAME".to_owned()),
+        None => Err("cannot find this node in --peers: pass --name with one of the listed names".to_owned()),
     }
 }
 
 /// Returns the `host:port` at which others reach a listener.
-fn reached(settings: &Settings, host: Option<&str>, bound: SocketAddr, flag: &str) -> Result<String, String> {
+fn advertised_address(
+    settings: &Settings,
+    host: Option<&str>,
+    bound: SocketAddr,
+    flag: &str,
+) -> Result<String, String> {
     let wildcard = bound.ip().is_unspecified();
     match host {
         Some(host) if wildcard || settings.advertise.is_some() => {
@@ -90,7 +98,7 @@ fn reached(settings: &Settings, host: Option<&str>, bound: SocketAddr, flag: &st
             Ok(format!("{host}:{}", bound.port()))
         }
         None if wildcard => Err(format!(
-            "{flag} listens on all addresses: say by which one others reach it, with --advertise HOST"
+            "{flag} listens on all addresses: pass --advertise HOST with the address at which others reach it"
         )),
         _ => Ok(bound.to_string()),
     }
@@ -117,23 +125,10 @@ fn tls(settings: &Settings) -> Result<Option<PeerTls>, String> {
     }
 }
 
-fn secret(file: &Path) -> Result<Vec<u8>, String> {
-    let place = file.display();
-    let text =
-        std::fs::read(file).map_err(|error| format!("cannot read the cluster's secret: {place}: {error}"))?;
-    let secret = text.trim_ascii();
-    if secret.len() < SECRET_BYTES_MIN {
-        return Err(format!(
-            "the cluster's secret in {place} has less than {SECRET_BYTES_MIN} bytes: head -c 32 /dev/urandom | base64 > {place}"
-        ));
-    }
-    Ok(secret.to_vec())
-}
-
 fn explain(address: SocketAddr, error: &std::io::Error) -> String {
     if error.kind() != std::io::ErrorKind::AddrInUse {
         return format!("cannot listen on {address} for other nodes: {error}");
     }
-    let free = crate::probe::free_neighbour(address);
+    let free = crate::probe::next_free_address(address);
     format!("cannot listen on {address} for other nodes: in use. Start with: kvorum --peer {free}")
 }

@@ -1,4 +1,4 @@
-//! The `kvorum` program: settings, subcommands, start lines, signals.
+//! The `kvorum` program: settings, subcommands, the startup message, and signal handling.
 
 mod address;
 mod allocator;
@@ -9,6 +9,8 @@ mod certificates;
 mod check;
 mod cli;
 mod cluster;
+#[cfg(target_os = "linux")]
+mod huge_pages;
 mod log;
 mod maintenance;
 mod manual;
@@ -22,12 +24,14 @@ mod playground;
 mod probe;
 mod prompt;
 mod reach;
+mod ready;
 mod reload;
 mod rewrite;
 mod serve;
 mod settings;
 mod start_lines;
 mod status;
+mod unverified;
 mod verify;
 
 use crate::output::tell;
@@ -38,7 +42,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 fn main() -> ExitCode {
-    allocator::return_at_once();
+    #[cfg(target_os = "linux")]
+    huge_pages::restrict();
+    allocator::disable_purge_delay();
     let command = cli::parse();
     if !matches!(command, cli::Command::Serve(_) | cli::Command::Playground { .. }) {
         // Let `kvorum … | head -1` exit quietly. Registering cannot fail, because `SIGPIPE` can be caught.
@@ -64,20 +70,23 @@ fn main() -> ExitCode {
         cli::Command::ClusterStatus { sources, shards } => {
             load(&sources).and_then(|settings| status::status(&settings, shards))
         }
-        cli::Command::OnNode { sources, command } => {
-            load(&sources).and_then(|settings| nodes::on_node(&settings, &command))
+        cli::Command::Node { sources, command } => {
+            load(&sources).and_then(|settings| nodes::run_node_command(&settings, &command))
         }
         cli::Command::Maintenance { sources, command } => {
             load(&sources).and_then(|settings| command.run(&settings))
         }
+        cli::Command::Ready { sources, wait } => {
+            load(&sources).and_then(|settings| ready::ready(&settings, wait))
+        }
         cli::Command::ClusterVerify(sources) => load(&sources).and_then(|settings| verify::verify(&settings)),
         cli::Command::Playground { nodes } => playground::playground(nodes),
-        cli::Command::Prompt { sources, matches } => match load(&sources) {
-            Ok(settings) => {
-                return prompt::run(prompt::Options::of(&matches, &settings.resp, settings.requirepass));
+        cli::Command::Prompt { sources, matches } => {
+            match load(&sources).and_then(|settings| prompt::Options::of(&matches, &settings)) {
+                Ok(options) => return prompt::run(options),
+                Err(problem) => Err(problem),
             }
-            Err(problem) => Err(problem),
-        },
+        }
         cli::Command::Completions(shell) => manual::completions(shell, cli::program()),
         cli::Command::Manual(dir) => manual::pages(cli::program(), &dir),
         cli::Command::PrintConfig(sources) => load(&sources).map(|settings| tell!("{}", settings.print())),

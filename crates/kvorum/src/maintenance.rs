@@ -1,23 +1,23 @@
-//! `kvorum cluster may-stop` and `kvorum cluster recover`.
+//! `kvorum cluster may-stop`, `kvorum cluster recover` and `kvorum cluster upgrade`.
 
-use crate::ask::{Ask, Asked, part};
-use crate::output::tell_line;
+use crate::ask::{HttpRequest, NodeClient, part, retry_for};
+use crate::output::print_line;
 use crate::settings::Settings;
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
 use serde_json::Value;
 use std::time::Duration;
-
-const ASK_EVERY: Duration = Duration::from_millis(500);
 
 pub(crate) enum Maintenance {
     /// Checks whether a node may stop, retrying for up to `wait`.
     MayStop { name: String, wait: Duration },
     /// Continues without nodes that are permanently lost.
     Recover { lost: Vec<String>, dry_run: bool },
+    /// Shows the cluster version, after raising it if `finalize` is set.
+    Upgrade { finalize: bool },
 }
 
 impl Maintenance {
-    pub(crate) fn commands(flags: &[Arg]) -> [clap::Command; 2] {
+    pub(crate) fn commands(flags: &[Arg]) -> [clap::Command; 3] {
         let command =
             |word, about| clap::Command::new(word).about(about).args(flags).args_override_self(true);
         let wait = Arg::new("wait").long("wait").value_name("SECONDS").value_parser(value_parser!(u32));
@@ -31,7 +31,10 @@ impl Maintenance {
         let recover = command("recover", "Continue with the surviving nodes after the permanent loss of a majority; acknowledged writes may be lost")
             .arg(Arg::new("lost").value_name("LOST").num_args(0..).help("Names of all lost nodes"))
             .arg(dry_run.help("Show what may be lost without changing anything"));
-        [may_stop, recover]
+        let finalize = Arg::new("finalize").long("finalize").action(ArgAction::SetTrue);
+        let upgrade = command("upgrade", "Show the cluster version and the newest version that each node can run")
+            .arg(finalize.help("Raise the version, which enables new features; no node can go back to an earlier release afterwards"));
+        [may_stop, recover, upgrade]
     }
 
     /// Parses the subcommand `word`; `None` if it is not a maintenance command.
@@ -45,52 +48,73 @@ impl Maintenance {
                 lost: matches.get_many::<String>("lost").into_iter().flatten().cloned().collect(),
                 dry_run: matches.get_flag("dry-run"),
             }),
+            "upgrade" => Some(Maintenance::Upgrade { finalize: matches.get_flag("finalize") }),
             _ => None,
         }
     }
 
     pub(crate) fn run(&self, settings: &Settings) -> Result<(), String> {
-        let asked = Asked::of(settings, "this")?;
+        let asked = NodeClient::of(settings, "this command")?;
         match self {
-            Maintenance::MayStop { name, wait } => may_stop(&asked.soon(), name, *wait),
+            Maintenance::MayStop { name, wait } => may_stop(&asked.with_short_timeout(), name, *wait),
             Maintenance::Recover { lost, dry_run } => recover(&asked, lost, *dry_run),
+            Maintenance::Upgrade { finalize } => upgrade(&asked, *finalize),
         }
     }
 }
 
-fn may_stop(asked: &Asked<'_>, name: &str, wait: Duration) -> Result<(), String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    let runtime = runtime.map_err(|error| format!("cannot wait: {error}"))?;
-    let (path, deadline) =
-        (format!("/v1/cluster/nodes/{}/may-stop", part(name)), tokio::time::Instant::now() + wait);
-    while let Err(refusal) = asked.json(&path, &Ask::Get) {
-        if tokio::time::Instant::now() >= deadline {
-            return Err(refusal);
-        }
-        runtime.block_on(async { tokio::time::sleep(ASK_EVERY).await });
-    }
-    tell_line!("{name} may stop now");
+fn may_stop(asked: &NodeClient<'_>, name: &str, wait: Duration) -> Result<(), String> {
+    let path = format!("/v1/cluster/nodes/{}/may-stop", part(name));
+    retry_for(wait, || asked.json(&path, &HttpRequest::Get).map(drop))?;
+    print_line!("{name} may stop now");
     Ok(())
 }
 
-fn recover(asked: &Asked<'_>, lost: &[String], dry_run: bool) -> Result<(), String> {
+fn recover(asked: &NodeClient<'_>, lost: &[String], dry_run: bool) -> Result<(), String> {
     let path = format!("/v1/cluster/recover?lost={}", part(&lost.join(",")));
-    let plan = asked.json(&path, &Ask::Get)?;
+    let plan = asked.json(&path, &HttpRequest::Get)?;
     let (removed, notes) = (texts(&plan["removed"]).join(", "), texts(&plan["notes"]));
     if removed.is_empty() && notes.is_empty() {
-        tell_line!("nothing to recover: the control plane and all shards have their majorities");
+        print_line!("nothing to recover: the control plane and all shards have their majorities");
         return Ok(());
     }
     if !removed.is_empty() {
-        tell_line!("nodes to remove for good: {removed}");
+        print_line!("nodes to remove permanently: {removed}");
     }
-    notes.iter().for_each(|note| tell_line!("{note}"));
+    notes.iter().for_each(|note| print_line!("{note}"));
     if dry_run {
-        tell_line!("nothing was changed; to recover, run this command without --dry-run");
+        print_line!("nothing was changed; to recover, run this command without --dry-run");
         return Ok(());
     }
-    asked.json(&path, &Ask::Post)?;
-    tell_line!("recovered; start the removed nodes only with empty data directories");
+    asked.json(&path, &HttpRequest::Post)?;
+    print_line!("recovered; start the removed nodes only with empty data directories");
+    Ok(())
+}
+
+fn upgrade(asked: &NodeClient<'_>, finalize: bool) -> Result<(), String> {
+    let request = if finalize { HttpRequest::Post } else { HttpRequest::Get };
+    let upgrade = asked.json("/v1/cluster/upgrade", &request)?;
+    let (version, newest) = (&upgrade["version"], &upgrade["newest"]);
+    print_line!("cluster version {version}");
+    let nodes = upgrade["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
+    for node in nodes {
+        let name = node["name"].as_str().unwrap_or_default().escape_debug();
+        match node["newest"].as_u64() {
+            Some(newest) => print_line!("{name} can run version {newest}"),
+            None => print_line!("{name} cannot be reached"),
+        }
+    }
+    if upgrade["finalizing"] == true {
+        print_line!("finalizing: the version rises to {newest} when every node has recorded it");
+    } else if version == newest {
+        print_line!("the upgrade is finalized");
+    } else if nodes.iter().all(|node| node["newest"] == *newest) {
+        print_line!("every node can still go back; to raise the version to {newest}, add --finalize");
+    } else {
+        print_line!(
+            "every node can still go back; the version can be raised once all of them can run {newest}"
+        );
+    }
     Ok(())
 }
 

@@ -4,18 +4,18 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kvorum_node::backup::Progress;
 
 /// A progress bar on standard error.
-pub(crate) struct Meter(ProgressBar);
+pub(crate) struct ProgressMeter(ProgressBar);
 
-impl Meter {
+impl ProgressMeter {
     /// Creates a bar, which is drawn at the first update.
-    pub(crate) fn new(what: &'static str) -> Meter {
+    pub(crate) fn new(what: &'static str) -> ProgressMeter {
         // Draws on a terminal only; hidden otherwise.
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
         let template = "{prefix} [{wide_bar}] {bytes}/{total_bytes} {bytes_per_sec} eta {eta}";
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style.progress_chars("=> "));
         }
-        Meter(bar.with_prefix(what))
+        ProgressMeter(bar.with_prefix(what))
     }
 
     /// Updates the bar.
@@ -29,7 +29,7 @@ impl Meter {
         self.0.set_position(bytes);
     }
 
-    /// Removes the bar. The output that follows reports the result.
+    /// Removes the progress bar from the terminal, so that the caller can print the result.
     pub(crate) fn end(&self) {
         self.0.finish_and_clear();
     }

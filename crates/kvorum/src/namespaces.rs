@@ -1,7 +1,7 @@
 //! `kvorum namespace`: lists, creates, changes and drops the namespaces of a running node.
 
-use crate::ask::{Ask, Asked, part, table};
-use crate::output::{tell, tell_line};
+use crate::ask::{HttpRequest, NodeClient, part, table};
+use crate::output::{print_line, tell};
 use crate::settings::Settings;
 use clap::{Arg, ArgMatches};
 use serde_json::{Map, Value};
@@ -19,7 +19,7 @@ impl Action {
     pub(crate) fn commands(flags: &[Arg]) -> Vec<clap::Command> {
         let name = || Arg::new("name").value_name("NAME").required(true).help("Name of the namespace");
         let settings = |least| {
-            let help = "Settings: mode, shards (both fixed at creation), replication, durability, history, grace, read, conflicts, events, max-size";
+            let help = "Settings, as SETTING=VALUE or SETTING VALUE: mode, shards (both fixed at creation), groups, replication, durability, history, grace, read, conflicts, events, max-size";
             Arg::new("setting").value_name("SETTING=VALUE").num_args(least..).required(least > 0).help(help)
         };
         let command =
@@ -47,24 +47,24 @@ impl Action {
 
 /// Executes a namespace subcommand.
 pub(crate) fn namespace(settings: &Settings, action: &Action) -> Result<(), String> {
-    let asked = Asked::of(settings, "this")?;
+    let asked = NodeClient::of(settings, "this command")?;
     let path = |name: &str| format!("/v1/ns/{}", part(name));
     match action {
         Action::List => {
-            let all = asked.json("/v1/ns", &Ask::Get)?;
+            let all = asked.json("/v1/ns", &HttpRequest::Get)?;
             tell!("{}", listing(all["namespaces"].as_array().map(Vec::as_slice).unwrap_or_default()));
         }
         Action::Create { name, settings } => {
-            let made = asked.json(&path(name), &Ask::Put(&object(settings)?, "If-None-Match"))?;
+            let made = asked.json(&path(name), &HttpRequest::Put(&object(settings)?, "If-None-Match"))?;
             tell!("{}", listing(&[made]));
         }
         Action::Set { name, settings } => {
-            let changed = asked.json(&path(name), &Ask::Put(&object(settings)?, "If-Match"))?;
+            let changed = asked.json(&path(name), &HttpRequest::Put(&object(settings)?, "If-Match"))?;
             tell!("{}", listing(&[changed]));
         }
         Action::Drop { name } => {
-            asked.json(&path(name), &Ask::Delete)?;
-            tell_line!("dropped {name}");
+            asked.json(&path(name), &HttpRequest::Delete)?;
+            print_line!("dropped {name}");
         }
     }
     Ok(())
@@ -72,9 +72,12 @@ pub(crate) fn namespace(settings: &Settings, action: &Action) -> Result<(), Stri
 
 fn object(settings: &[String]) -> Result<Value, String> {
     let mut object = Map::new();
-    for setting in settings {
-        let (word, value) =
-            setting.split_once('=').ok_or_else(|| format!("{setting:?} is not a SETTING=VALUE"))?;
+    let mut words = settings.iter().map(String::as_str);
+    while let Some(setting) = words.next() {
+        let pair = setting
+            .split_once('=')
+            .or_else(|| Some((setting, words.next().filter(|value| !value.contains('='))?)));
+        let (word, value) = pair.ok_or_else(|| format!("{setting:?} is not a SETTING=VALUE"))?;
         object.insert(word.to_ascii_lowercase(), value.into());
     }
     Ok(Value::Object(object))
@@ -86,7 +89,7 @@ fn listing(namespaces: &[Value]) -> String {
             Value::String(text) => text.clone(),
             other => other.to_string(),
         };
-        let rest = ["history", "read", "grace", "conflicts", "max-size"].into_iter();
+        let rest = ["groups", "history", "read", "grace", "conflicts", "max-size"].into_iter();
         let rest: Vec<_> = rest
             .filter(|word| !namespace[*word].is_null())
             .map(|word| format!("{word}={}", text(word)))

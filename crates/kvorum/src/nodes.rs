@@ -1,22 +1,22 @@
 //! `kvorum cluster drain` and `remove`: start the operation on a node and follow it until it completes.
 
-use crate::ask::{Ask, Asked, part};
-use crate::output::tell_line;
+use crate::ask::{HttpRequest, NodeClient, part};
+use crate::output::print_line;
 use crate::settings::Settings;
 use clap::{Arg, ArgAction, ArgMatches};
 use serde_json::Value;
 use std::time::Duration;
 
 /// The interval at which progress is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_EVERY: Duration = Duration::from_millis(300);
 
 /// The number of polls without progress after which the command stops waiting: half a minute for leadership
 /// transfers, ten minutes for the copy of a shard.
-const STILL_LEADS_MAX: usize = 100;
-const STILL_KEEPS_MAX: usize = 2000;
+const DRAIN_IDLE_POLLS_MAX: usize = 100;
+const REMOVAL_IDLE_POLLS_MAX: usize = 2000;
 
 /// An operation on a node.
-pub(crate) enum What {
+pub(crate) enum NodeOperation {
     /// Move all leaders off the node.
     Drain,
     /// Allow the node to lead again.
@@ -28,14 +28,14 @@ pub(crate) enum What {
 }
 
 /// A command on a node.
-pub(crate) struct OnNode {
-    what: What,
+pub(crate) struct NodeCommand {
+    what: NodeOperation,
     name: String,
     /// Whether to wait until the operation completes.
     waits: bool,
 }
 
-impl OnNode {
+impl NodeCommand {
     /// Returns the definitions of the subcommands.
     pub(crate) fn commands(flags: &[Arg]) -> Vec<clap::Command> {
         let name = || Arg::new("name").value_name("NAME").required(true).help("Name of the node");
@@ -63,49 +63,48 @@ impl OnNode {
     }
 
     /// Parses the subcommand `word`; `None` if it is neither `drain` nor `remove`.
-    pub(crate) fn of(word: &str, matches: &ArgMatches) -> Option<OnNode> {
+    pub(crate) fn of(word: &str, matches: &ArgMatches) -> Option<NodeCommand> {
         let what = match word {
-            "drain" if matches.get_flag("end") => What::EndDrain,
-            "drain" => What::Drain,
-            "remove" if matches.get_flag("force") => What::RemoveLost,
-            "remove" => What::Remove,
+            "drain" if matches.get_flag("end") => NodeOperation::EndDrain,
+            "drain" => NodeOperation::Drain,
+            "remove" if matches.get_flag("force") => NodeOperation::RemoveLost,
+            "remove" => NodeOperation::Remove,
             _ => return None,
         };
         let name = matches.get_one::<String>("name").cloned().unwrap_or_default();
-        Some(OnNode { what, name, waits: !matches.get_flag("no-wait") })
+        Some(NodeCommand { what, name, waits: !matches.get_flag("no-wait") })
     }
 }
 
 /// Executes the command and prints its progress.
-pub(crate) fn on_node(settings: &Settings, command: &OnNode) -> Result<(), String> {
-    let asked = match command.what {
-        // Use the long timeout: the node waits for late heartbeats before it decides.
-        What::Remove | What::RemoveLost => Asked::of(settings, "this")?,
-        What::Drain | What::EndDrain => Asked::of(settings, "this")?.soon(),
-    };
-    let OnNode { what, name, waits } = command;
+pub(crate) fn run_node_command(settings: &Settings, command: &NodeCommand) -> Result<(), String> {
+    // The short response timeout is not enough here. The node retries a change for ten seconds while the
+    // control plane elects a leader, which a previous drain can have caused.
+    let asked = NodeClient::of(settings, "this command")?;
+    let NodeCommand { what, name, waits } = command;
     let path = format!("/v1/cluster/nodes/{}/drain", part(name));
     match what {
-        What::EndDrain => {
-            let node = asked.json(&path, &Ask::Delete)?;
-            tell_line!("{name} is {}", node["state"].as_str().unwrap_or("?"));
+        NodeOperation::EndDrain => {
+            let node = asked.json(&path, &HttpRequest::Delete)?;
+            print_line!("{name} is {}", node["state"].as_str().unwrap_or("?"));
             Ok(())
         }
-        What::Drain => {
-            asked.json(&path, &Ask::Post)?;
-            tell_line!("{name} drains; it may lead again after: kvorum cluster drain {name} --end");
+        NodeOperation::Drain => {
+            asked.json(&path, &HttpRequest::Post)?;
+            print_line!("{name} is draining; to let it lead again, run: kvorum cluster drain {name} --end");
             if *waits {
-                let node = follow(&asked, name, STILL_LEADS_MAX, leads)?;
-                tell_line!("{}", rests(name, &node));
+                let node = follow(&asked, name, DRAIN_IDLE_POLLS_MAX, leads)?;
+                print_line!("{}", describe_drained(name, &node));
             }
             Ok(())
         }
-        What::Remove => remove(&asked, name, *waits),
-        What::RemoveLost => {
-            let removal = asked.json(&format!("/v1/cluster/nodes/{}/force", part(name)), &Ask::Delete)?;
+        NodeOperation::Remove => remove(&asked, name, *waits),
+        NodeOperation::RemoveLost => {
+            let removal =
+                asked.json(&format!("/v1/cluster/nodes/{}/force", part(name)), &HttpRequest::Delete)?;
             say_notes(&removal);
-            tell_line!(
-                "{name} was removed, and can't come back: the others make new copies of what they have"
+            print_line!(
+                "{name} was removed and cannot rejoin: the other nodes create new replicas from the data they have"
             );
             Ok(())
         }
@@ -114,33 +113,33 @@ pub(crate) fn on_node(settings: &Settings, command: &OnNode) -> Result<(), Strin
 
 fn say_notes(removal: &Value) {
     for note in removal["notes"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-        tell_line!("{note}");
+        print_line!("{note}");
     }
 }
 
 /// Decommissions a node. With `waits`, returns only once it has left.
-fn remove(asked: &Asked<'_>, name: &str, waits: bool) -> Result<(), String> {
-    let removal = asked.json(&format!("/v1/cluster/nodes/{}", part(name)), &Ask::Delete)?;
+fn remove(asked: &NodeClient<'_>, name: &str, waits: bool) -> Result<(), String> {
+    let removal = asked.json(&format!("/v1/cluster/nodes/{}", part(name)), &HttpRequest::Delete)?;
     say_notes(&removal);
     if removal["node"]["state"] != "left" {
-        tell_line!("{name} is being removed; that goes on without this command: kvorum cluster status");
+        print_line!("{name} is being removed in the background; see kvorum cluster status");
         if !waits {
             return Ok(());
         }
         // Poll another node if possible, because the removed node exits when it is done.
-        let status = asked.json("/v1/cluster", &Ask::Get)?;
-        match another(&status, name) {
-            Some(other) => follow(&asked.other(&other), name, STILL_KEEPS_MAX, left_to_transfer)?,
-            None => follow(asked, name, STILL_KEEPS_MAX, left_to_transfer)?,
+        let status = asked.json("/v1/cluster", &HttpRequest::Get)?;
+        match other_node_address(&status, name) {
+            Some(other) => follow(&asked.other(&other), name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?,
+            None => follow(asked, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?,
         };
     }
-    tell_line!("{name} was removed: its data folder is of no use any more");
+    print_line!("{name} was removed: its data directory is no longer needed");
     Ok(())
 }
 
 /// Prints the remaining work whenever it changes, until none is left. Returns the node's final status.
 fn follow(
-    asked: &Asked<'_>,
+    asked: &NodeClient<'_>,
     name: &str,
     still_max: usize,
     to_do: impl Fn(&Value) -> Option<String>,
@@ -149,22 +148,22 @@ fn follow(
     let runtime = runtime.map_err(|error| format!("cannot wait: {error}"))?;
     let (mut before, mut still) = (String::new(), 0);
     loop {
-        let status = asked.json("/v1/cluster", &Ask::Get)?;
+        let status = asked.json("/v1/cluster", &HttpRequest::Get)?;
         let nodes = status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
         let node = nodes.iter().find(|node| node["name"] == name).unwrap_or(&Value::Null);
         let Some(text) = to_do(node) else { return Ok(node.clone()) };
         if text == before {
             still += 1;
         } else {
-            tell_line!("{name} {text}");
+            print_line!("{name} {text}");
             (before, still) = (text, 0);
         }
         if still >= still_max {
             return Err(format!(
-                "{name} {before}, for a while by now; it goes on by itself: see kvorum cluster status"
+                "stopped waiting, no recent progress: {name} {before}. The operation continues: see kvorum cluster status"
             ));
         }
-        runtime.block_on(async { tokio::time::sleep(LOOK_EVERY).await });
+        runtime.block_on(async { tokio::time::sleep(POLL_EVERY).await });
     }
 }
 
@@ -178,15 +177,15 @@ fn leads(node: &Value) -> Option<String> {
 }
 
 /// Describes a node that has been drained.
-fn rests(name: &str, node: &Value) -> String {
+fn describe_drained(name: &str, node: &Value) -> String {
     if node["reachable"] == false {
-        return format!("{name} is down, and leads nothing; it will not lead when it is back either");
+        return format!("{name} is down, and leads no shards; it stays drained when it returns");
     }
-    format!("{name} leads nothing: it keeps its copies, and serves")
+    format!("{name} leads no shards: it keeps its replicas and serves clients")
 }
 
 /// Returns the HTTP address of another reachable node, if `status` comes from the node `name` itself.
-fn another(status: &Value, name: &str) -> Option<String> {
+fn other_node_address(status: &Value, name: &str) -> Option<String> {
     let nodes = status["nodes"].as_array()?;
     nodes.iter().find(|node| node["name"] == name && node["id"] == status["me"])?;
     let http = |node: &Value| node["http"].as_str().filter(|http| !http.is_empty()).map(str::to_owned);
@@ -213,9 +212,9 @@ mod tests {
         assert_eq!(leads(&json!({"name": "n1", "leads": 0})), None);
         assert_eq!(leads(&json!({"name": "n1", "leads": 1})).unwrap(), "still leads 1 shard");
         assert_eq!(leads(&json!({"name": "n1", "leads": 7})).unwrap(), "still leads 7 shards");
-        let dead = rests("n1", &json!({"reachable": false}));
+        let dead = describe_drained("n1", &json!({"reachable": false}));
         assert!(dead.starts_with("n1 is down"), "a node that is down serves no clients: {dead}");
-        assert!(rests("n1", &json!({"reachable": true})).ends_with("and serves"));
+        assert!(describe_drained("n1", &json!({"reachable": true})).ends_with("and serves clients"));
     }
 
     #[test]
@@ -226,8 +225,8 @@ mod tests {
             said(json!({"shards": 1, "slots": 2048, "waits": null})),
             "has 1 shard and 2048 slots to go"
         );
-        let waits = json!({"shards": 0, "slots": null, "waits": "it is not heard: start it"});
-        assert_eq!(said(waits), "has 0 shards and some slots to go (it is not heard: start it)");
+        let waits = json!({"shards": 0, "slots": null, "waits": "it is unreachable: start it"});
+        assert_eq!(said(waits), "has 0 shards and some slots to go (it is unreachable: start it)");
         assert_eq!(left_to_transfer(&Value::Null), None);
     }
 
@@ -236,7 +235,7 @@ mod tests {
         let node = |name: &str, id: &str, http: &str| json!({"name": name, "id": id, "http": http, "reachable": true});
         let nodes = [node("n1", "1", "h:1"), node("n2", "2", ""), node("n3", "3", "h:3")];
         let status = |me: &str| json!({"me": me, "nodes": nodes});
-        assert_eq!(another(&status("1"), "n1").as_deref(), Some("h:3"));
-        assert_eq!(another(&status("3"), "n1"), None, "the one that is asked stays");
+        assert_eq!(other_node_address(&status("1"), "n1").as_deref(), Some("h:3"));
+        assert_eq!(other_node_address(&status("3"), "n1"), None, "the one that is asked stays");
     }
 }

@@ -5,20 +5,20 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The variable that names the manager's socket.
+/// The environment variable in which systemd passes the path of its notification socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
 /// Sends one datagram, if a service manager has started the program.
 pub(crate) fn ready() {
     let Some(socket) = std::env::var_os(SOCKET).filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, b"READY=1") {
-        tracing::warn!("cannot tell the service manager that the node serves: {error}");
+        tracing::warn!("cannot notify the service manager that the node has started: {error}");
     }
 }
 
 fn send(socket: &OsStr, text: &[u8]) -> io::Result<()> {
     let address = match socket.as_bytes() {
-        // A socket in the abstract namespace.
+        // A leading `@` denotes a socket in Linux's abstract namespace.
         [b'@', name @ ..] => abstract_address(name)?,
         _ => SocketAddr::from_pathname(socket)?,
     };
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn the_manager_hears_of_it_on_either_kind_of_socket() {
+    fn the_service_manager_is_notified_on_path_and_abstract_sockets() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let name = format!("kvorum-test-{}", std::process::id());

@@ -1,6 +1,6 @@
 //! Divides the process's limit of open files between client connections and the store.
 
-/// The number of tables that the store keeps open if the limit allows it.
+/// The number of SSTables that the store keeps open if the limit of open files allows it.
 const TABLES_MAX: u64 = 512;
 
 /// Descriptors for the log, files that are being written, other nodes, a backup, and the connections that
@@ -8,15 +8,16 @@ const TABLES_MAX: u64 = 512;
 const OTHER_FILES: u64 = 128;
 
 /// Descriptors that clients cannot use.
-const KEPT_BACK: u64 = TABLES_MAX + OTHER_FILES;
+const RESERVED_FILES: u64 = TABLES_MAX + OTHER_FILES;
 
 /// Returns the number of clients that the limit allows, after raising it as far as possible.
 pub(crate) fn clients_fitting() -> usize {
     fitting(raise_limit())
 }
 
-/// Returns the number of tables that the store may keep open, after raising the limit as far as possible.
-pub(crate) fn tables_fitting() -> usize {
+/// Returns the number of SSTables that the store may keep open, after raising the process's limit of open
+/// files as far as possible.
+pub(crate) fn open_tables_max() -> usize {
     tables_within(raise_limit())
 }
 
@@ -27,20 +28,21 @@ fn raise_limit() -> u64 {
     })
 }
 
-fn kept_back(limit: u64) -> u64 {
-    KEPT_BACK.min(limit / 8 * 5)
+fn reserved_files(limit: u64) -> u64 {
+    RESERVED_FILES.min(limit / 8 * 5)
 }
 
-/// The table cache shrinks first, because a table that is not in it is simply opened again.
+/// Returns the number of SSTables that may stay open under a limit of `limit` file descriptors. Their share
+/// shrinks first, because a closed SSTable is simply opened again.
 fn tables_within(limit: u64) -> usize {
-    let kept = kept_back(limit);
+    let kept = reserved_files(limit);
     usize::try_from(kept.saturating_sub(OTHER_FILES).max(kept / 8).max(1)).unwrap_or(usize::MAX)
 }
 
-/// Returns the number of clients for a limit. Even of a small limit the store gets the larger part, because
-/// without files it cannot accept writes.
+/// Returns the number of clients that fit under a limit of `limit` file descriptors. The store gets the
+/// larger part of a small limit, because without files it cannot accept writes.
 fn fitting(limit: u64) -> usize {
-    usize::try_from((limit - kept_back(limit)).max(1)).unwrap_or(usize::MAX)
+    usize::try_from((limit - reserved_files(limit)).max(1)).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
@@ -49,7 +51,7 @@ mod tests {
 
     // Regression test: 970 clients used up the usual 1,024 files, and the store could no longer write.
     #[test]
-    fn the_store_keeps_its_files() {
+    fn file_descriptors_are_reserved_for_the_store() {
         assert_eq!(fitting(1 << 20), (1 << 20) - 640);
         assert_eq!(fitting(1024), 384);
         assert_eq!(fitting(256), 96);

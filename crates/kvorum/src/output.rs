@@ -7,8 +7,8 @@ use std::process::exit;
 /// Writes to standard output. Exits if that fails, because truncated output would be misleading.
 pub(crate) fn write(text: Arguments<'_>) {
     if let Err(error) = stdout().write_fmt(text).and_then(|()| stdout().flush()) {
-        // Standard error may be on the same disk.
-        let _ = writeln!(stderr(), "kvorum: can't write to standard output: {error}");
+        // Ignore a failure to report the error, because standard error may be on the same full disk.
+        let _ = writeln!(stderr(), "kvorum: cannot write to standard output: {error}");
         exit(1);
     }
 }
@@ -16,7 +16,7 @@ pub(crate) fn write(text: Arguments<'_>) {
 /// Like [`write()`], for arbitrary bytes.
 pub(crate) fn write_bytes(bytes: &[u8]) {
     if let Err(error) = stdout().write_all(bytes).and_then(|()| stdout().flush()) {
-        let _ = writeln!(stderr(), "kvorum: can't write to standard output: {error}");
+        let _ = writeln!(stderr(), "kvorum: cannot write to standard output: {error}");
         exit(1);
     }
 }
@@ -27,8 +27,8 @@ macro_rules! tell {
 }
 
 /// `println!` without a panic.
-macro_rules! tell_line {
+macro_rules! print_line {
     ($($text:tt)*) => { $crate::output::write(format_args!("{}\n", format_args!($($text)*))) };
 }
 
-pub(crate) use {tell, tell_line};
+pub(crate) use {print_line, tell};

@@ -19,7 +19,7 @@ const MEMORY_BYTES: u64 = 64 << 20;
 const LED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The interval at which startup progress is checked.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// A node of the playground.
 struct Running {
@@ -36,7 +36,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
     log::start(LogLevel::Error, log::Format::Text);
     say(&format!("starting a cluster of {nodes} nodes …"));
     let folder = tempfile::Builder::new().prefix("kvorum-playground-").tempdir();
-    let folder = folder.map_err(|error| format!("cannot make a folder for the data: {error}"))?;
+    let folder = folder.map_err(|error| format!("cannot create a data directory: {error}"))?;
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let bind = |_| PeerListener::bind(any).map_err(|error| format!("cannot listen for other nodes: {error}"));
     let listeners = (0..nodes).map(bind).collect::<Result<Vec<_>, _>>()?;
@@ -44,6 +44,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
         |(at, listener): (usize, &PeerListener)| (format!("n{}", at + 1), listener.address().to_string());
     let peers: Vec<_> = listeners.iter().enumerate().map(named).collect();
     let mut server = ServerSettings::default();
+    server.allocator = allocator::NAME;
     (server.resp, server.resp_cluster, server.http, server.threads) = (any, Some(any), Some(any), 1);
     server.max_clients = server.max_clients.min(open_files::clients_fitting() / nodes.max(1));
     server.log_level = LogLevel::Error;
@@ -54,15 +55,16 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
         one.live_settings().log_with(log::set_level);
         bound.push(one);
     }
-    let doors: Vec<ShutdownHandle> = bound.iter().map(kvorum_server::Bound::shutdown_handle).collect();
-    stop_on_signals(doors.clone())?;
+    let shutdown_handles: Vec<ShutdownHandle> =
+        bound.iter().map(kvorum_server::Bound::shutdown_handle).collect();
+    stop_on_signals(shutdown_handles.clone())?;
     let mut running = Vec::with_capacity(nodes);
     for (((name, _), listener), bound) in peers.iter().zip(listeners).zip(bound) {
         let (resp, http) = (bound.resp_address(), bound.http_address().unwrap_or(any));
         let door = bound.resp_cluster_address().unwrap_or(any);
         let mut settings = NodeSettings::new(folder.path().join(name));
         settings.memory_bytes = MEMORY_BYTES;
-        settings.open_files_max = Some(open_files::tables_fitting() / nodes);
+        settings.open_files_max = Some(open_files::open_tables_max() / nodes);
         let mut cluster = ClusterSettings::new(name, listener);
         cluster.tidy = Some(allocator::collect);
         cluster.threads = bound.threads();
@@ -72,7 +74,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
         settings.cluster = Some(cluster);
         let node = Node::open(settings).map_err(|error| format!("cannot open {name}: {error}"))?;
         stop_when_removed(&node, bound.shutdown_handle())?;
-        let (served, all) = (node.clone(), doors.clone());
+        let (served, all) = (node.clone(), shutdown_handles.clone());
         let serving = std::thread::spawn(move || {
             let outcome = bound
                 .logging(log::last_lines())
@@ -86,20 +88,20 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
         });
         running.push(Running { name: name.clone(), node, resp, door, http, serving });
     }
-    if wait_until_led(&running, doors.first())? {
+    if wait_until_led(&running, shutdown_handles.first())? {
         say_ready(&running).map_err(|error| format!("cannot write to standard output: {error}"))?;
     }
     end(running)
 }
 
-/// Waits until every shard in use has a leader and every node leads some. Returns `false` if the playground
+/// Waits until every shard in use has a leader and every node has joined. Returns `false` if the playground
 /// is stopped first.
 fn wait_until_led(running: &[Running], stopped: Option<&ShutdownHandle>) -> Result<bool, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot wait for the cluster: {error}"))?;
     let led = |status: &ClusterStatus| {
         let all_led = !status.shards.is_empty() && status.shards.iter().all(|shard| shard.led);
-        all_led && status.nodes.len() == running.len() && status.nodes.iter().all(|node| node.leads > 0)
+        all_led && status.nodes.len() == running.len()
     };
     let all = async {
         for node in running {
@@ -127,7 +129,7 @@ fn wait_until_led(running: &[Running], stopped: Option<&ShutdownHandle>) -> Resu
 async fn tell(running: &[Running]) {
     let mut before = String::new();
     loop {
-        tokio::time::sleep(TELL_EVERY).await;
+        tokio::time::sleep(PROGRESS_EVERY).await;
         let status = running.first().and_then(|first| first.node.cluster_status());
         let text = status.map(|status| progress(&status)).unwrap_or_default();
         if text != before {
@@ -157,7 +159,7 @@ fn say_ready(running: &[Running]) -> std::io::Result<()> {
         writeln!(out, "{name}  resp {resp}  resp-cluster {door}  http {http}")?;
     }
     if let ([first, ..], [.., last]) = (running, running) {
-        writeln!(out, "any node takes any command:")?;
+        writeln!(out, "any node accepts any command:")?;
         writeln!(out, "  redis-cli -p {} SET greeting 'hello world'", first.resp.port())?;
         writeln!(out, "  redis-cli -p {} GETV greeting", last.resp.port())?;
         writeln!(out, "  curl -X PUT --data-binary 'any bytes' http://{}/v1/ns/0/keys/k1", last.http)?;
@@ -166,7 +168,7 @@ fn say_ready(running: &[Running]) -> std::io::Result<()> {
         writeln!(out, "  kvorum cluster status --http {}", first.http)?;
         writeln!(out, "in a browser: http://{}/console", first.http)?;
     }
-    writeln!(out, "stop with Ctrl-C: the data goes too")?;
+    writeln!(out, "stop with Ctrl-C, which also deletes the data")?;
     out.flush()
 }
 

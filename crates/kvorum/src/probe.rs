@@ -41,7 +41,7 @@ fn ask(address: SocketAddr) -> Option<String> {
 }
 
 /// Returns an address with the next free port after that of `address`.
-pub(crate) fn free_neighbour(address: SocketAddr) -> SocketAddr {
+pub(crate) fn next_free_address(address: SocketAddr) -> SocketAddr {
     let candidates = (1..=20).filter_map(|step| address.port().checked_add(step));
     let mut candidates = candidates.map(|port| SocketAddr::new(address.ip(), port));
     candidates

@@ -2,12 +2,14 @@
 
 use crate::address::split;
 use crate::settings::Settings;
+use crate::unverified::AnyServer;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kvorum_node::certificates::{read_certificates, read_key};
+use kvorum_node::certificates::{pair_with_key, read_certificates, read_key, read_pem, with_advice};
 use std::sync::Arc;
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
@@ -40,47 +42,64 @@ pub(crate) fn login(settings: &Settings) -> Option<Vec<String>> {
 }
 
 /// The certificates of a client.
-pub(crate) struct Trust {
+pub(crate) struct ClientCertificates {
     /// The authorities that a node's certificate must come from.
     authorities: Vec<CertificateDer<'static>>,
     /// The client certificate, for nodes that request one.
-    shown: Option<Shown>,
+    shown: Option<ClientIdentity>,
 }
 
 /// A client's certificate and key.
-struct Shown {
+struct ClientIdentity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     key_pem: Vec<u8>,
 }
 
-impl Trust {
+impl ClientCertificates {
     /// Reads the files that the settings name. If they name no authority, the system's root certificates are
     /// used.
-    pub(crate) fn of(settings: &Settings) -> Result<Trust, String> {
+    pub(crate) fn of(settings: &Settings) -> Result<ClientCertificates, String> {
         let authorities = match &settings.tls_authority {
             Some(file) => read_certificates(file)?,
             None => rustls_native_certs::load_native_certs().certs,
         };
         if authorities.is_empty() {
-            return Err("this system trusts no authorities: say --tls-authority FILE".to_owned());
+            return Err("this system has no trusted CA certificates: pass --tls-authority FILE".to_owned());
         }
+        ClientCertificates::trusting(authorities, settings)
+    }
+
+    /// Returns a `rustls` configuration that encrypts, but accepts any server.
+    pub(crate) fn unverified_config(settings: &Settings) -> Result<Arc<ClientConfig>, String> {
+        let mut config = ClientCertificates::trusting(Vec::new(), settings)?.config()?;
+        Arc::make_mut(&mut config).dangerous().set_certificate_verifier(Arc::new(AnyServer));
+        Ok(config)
+    }
+
+    fn trusting(
+        authorities: Vec<CertificateDer<'static>>,
+        settings: &Settings,
+    ) -> Result<ClientCertificates, String> {
         let shown = match (&settings.tls_certificate, &settings.tls_key) {
             (Some(certificate), Some(file)) => {
                 let (chain, key) = (read_certificates(certificate)?, read_key(file)?);
-                let key_pem = std::fs::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
-                Some(Shown { chain, key, key_pem })
+                let key_pem = read_pem(file, "a private key")?;
+                Some(ClientIdentity { chain, key, key_pem })
             }
             (None, None) => None,
-            _ => return Err("a certificate is shown with --tls-certificate and --tls-key, both".to_owned()),
+            _ => return Err("a client certificate needs both --tls-certificate and --tls-key".to_owned()),
         };
-        Ok(Trust { authorities, shown })
+        Ok(ClientCertificates { authorities, shown })
     }
 
     /// Returns the TLS configuration for the HTTP client.
     pub(crate) fn for_http(&self) -> Result<TlsConfig, String> {
         let authorities = self.authorities.iter().map(|der| Certificate::from_der(der).to_owned());
-        let shown = self.shown.as_ref().map(|Shown { chain, key_pem, .. }| {
+        let shown = self.shown.as_ref().map(|ClientIdentity { chain, key, key_pem }| {
+            // The HTTP client panics if rustls rejects the pair.
+            CertifiedKey::from_der(chain.clone(), key.clone_key(), &default_provider())
+                .map_err(|error| unusable(&error))?;
             let chain: Vec<_> = chain.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
             let key = PrivateKey::from_pem(key_pem).map_err(|error| error.to_string())?;
             Ok::<_, String>(ClientCert::new_with_certs(&chain, key))
@@ -102,12 +121,16 @@ impl Trust {
             .with_root_certificates(roots);
         let config = match &self.shown {
             None => config.with_no_client_auth(),
-            Some(Shown { chain, key, .. }) => config
-                .with_client_auth_cert(chain.clone(), key.clone_key())
-                .map_err(|error| format!("the client certificate can't be used: {error}"))?,
+            Some(ClientIdentity { chain, key, .. }) => {
+                config.with_client_cert_resolver(pair_with_key(chain, key).map_err(|error| unusable(&error))?)
+            }
         };
         Ok(Arc::new(config))
     }
+}
+
+fn unusable(error: &dyn std::fmt::Display) -> String {
+    format!("the client certificate cannot be used: {}", with_advice(error))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use crate::serve::{has_terminal, on_signal};
 use crate::settings::{Settings, Sources, TABLE};
-use kvorum_node::certificates::{Certificates, Checked};
+use kvorum_node::certificates::{Certificates, ValidatedCertificates};
 use kvorum_node::{Node, Text};
 use kvorum_server::{ClientTls, LiveSettings, ServerSettings, ShutdownHandle, TlsSettings};
 use signal_hook::consts::SIGHUP;
@@ -28,7 +28,7 @@ pub(crate) fn on_hangup(mut all: Vec<Reload>, running: ShutdownHandle) -> Result
     })
 }
 
-#[expect(clippy::disallowed_methods, reason = "nothing tells that a terminal is gone")]
+#[expect(clippy::disallowed_methods, reason = "there is no event for a closed terminal")]
 fn is_terminal_gone() -> bool {
     std::thread::sleep(GONE_WITHIN);
     !has_terminal()
@@ -48,12 +48,13 @@ pub(crate) fn settings(
         let new = match Settings::load(&sources) {
             Ok(new) => new,
             Err(error) => {
-                tracing::error!(event = "settings_refused", "the settings stay as they were: {error}");
+                tracing::error!(event = "settings_refused", "the settings were not reloaded: {error}");
                 return;
             }
         };
-        let has_files =
-            certificates.as_deref().is_some_and(|certificates| take_files(certificates, &read, &new));
+        let has_files = certificates
+            .as_deref()
+            .is_some_and(|certificates| reload_certificate_files(certificates, &read, &new));
         let mut later = Vec::new();
         let changed = TABLE.iter().filter(|setting| (setting.get)(&read) != (setting.get)(&new));
         for setting in changed {
@@ -61,7 +62,7 @@ pub(crate) fn settings(
             let taken = setting.name == "durability" || is_file && has_files || {
                 let mut taken = false;
                 let Ok(()) = server.change(|server| {
-                    taken = take_over(server, setting.name, &new);
+                    taken = apply_setting(server, setting.name, &new);
                     Ok::<_, Infallible>(())
                 });
                 taken
@@ -81,7 +82,7 @@ pub(crate) fn settings(
         if !later.is_empty() {
             tracing::warn!(
                 event = "restart_needed",
-                "changed, but only from the next start on: {}",
+                "these changed settings take effect at the next start: {}",
                 later.join(", ")
             );
         }
@@ -104,13 +105,13 @@ fn warn_about_password(node: &Node, new: &Settings) {
 
 /// Loads the certificate and key for clients together if the name of either file has changed. Returns whether
 /// they were replaced.
-fn take_files(certificates: &Certificates<ClientTls>, read: &Settings, new: &Settings) -> bool {
+fn reload_certificate_files(certificates: &Certificates<ClientTls>, read: &Settings, new: &Settings) -> bool {
     let (Some(certificate_file), Some(key_file)) = (&new.tls_certificate, &new.tls_key) else { return false };
     if (&read.tls_certificate, &read.tls_key) == (&new.tls_certificate, &new.tls_key) {
         return false;
     }
     let (certificate_file, key_file) = (certificate_file.clone(), key_file.clone());
-    match Checked::load(TlsSettings { certificate_file, key_file, ..certificates.settings() }) {
+    match ValidatedCertificates::load(TlsSettings { certificate_file, key_file, ..certificates.settings() }) {
         Ok(checked) => {
             certificates.replace(checked);
             true
@@ -118,7 +119,7 @@ fn take_files(certificates: &Certificates<ClientTls>, read: &Settings, new: &Set
         Err(why) => {
             tracing::error!(
                 event = "certificates_refused",
-                "the certificate for clients stays as it was: {why}"
+                "the certificate for clients was not replaced: {why}"
             );
             false
         }
@@ -126,9 +127,9 @@ fn take_files(certificates: &Certificates<ClientTls>, read: &Settings, new: &Set
 }
 
 /// Applies the named setting if it can change while the server is running, and returns whether it can.
-fn take_over(server: &mut ServerSettings, name: &str, new: &Settings) -> bool {
+fn apply_setting(server: &mut ServerSettings, name: &str, new: &Settings) -> bool {
     match name {
-        "requirepass" => server.requirepass.clone_from(&new.requirepass),
+        "requirepass" | "requirepass_file" => server.requirepass.clone_from(&new.requirepass),
         "protected_mode" => server.protected_mode = new.protected_mode,
         "max_clients" => server.max_clients = new.max_clients.min(server.clients_fitting),
         "timeout" => server.timeout_seconds = new.timeout_seconds as u64,

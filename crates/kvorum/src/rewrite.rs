@@ -1,7 +1,8 @@
 //! `CONFIG REWRITE`: writes settings that were changed at run time to the configuration file. Comments and
 //! all other lines are preserved.
 
-use kvorum_node::{Durability, durability_word};
+use crate::settings::{Settings, Sources, parse_toml};
+use kvorum_node::{Durability, durability_name, text_file};
 use kvorum_server::{ServerSettings, TlsSettings};
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -12,6 +13,7 @@ use std::path::Path;
 /// one.
 pub(crate) fn rewrite(
     file: &Path,
+    sources: &Sources,
     server: &ServerSettings,
     durability: Durability,
     tls: Option<&TlsSettings>,
@@ -19,8 +21,18 @@ pub(crate) fn rewrite(
     let explain = |error: std::io::Error| error.to_string();
     // Resolve symbolic links, so that the rename does not replace the link.
     let file = fs::canonicalize(file).map_err(explain)?;
-    let former = fs::read_to_string(&file).map_err(explain)?;
+    let former = text_file::read_to_string(&file).map_err(explain)?;
     let mut settings = live(server, durability).to_vec();
+    let stored = Settings::load(sources).map_err(|error| error.to_string())?;
+    if let Some(password_file) = &stored.requirepass_file {
+        if stored.requirepass != server.requirepass {
+            return Err(format!(
+                "the password differs from that in {}: change it there",
+                password_file.display()
+            ));
+        }
+        settings.retain(|(name, _)| *name != "requirepass");
+    }
     for (name, path) in tls.into_iter().flat_map(tls_files) {
         let path = path.to_str().ok_or_else(|| format!("{name} is not in UTF-8: {}", path.display()))?;
         settings.push((name, path.into()));
@@ -49,7 +61,7 @@ fn live(server: &ServerSettings, durability: Durability) -> [(&'static str, toml
     let number = |number: usize| toml::Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let seconds = usize::try_from(server.timeout_seconds).unwrap_or(usize::MAX);
     [
-        ("durability", durability_word(durability).into()),
+        ("durability", durability_name(durability).into()),
         ("log", server.log_level.word().into()),
         ("max_clients", number(server.max_clients)),
         ("protected_mode", server.protected_mode.into()),
@@ -64,9 +76,14 @@ fn tls_files(tls: &TlsSettings) -> [(&'static str, &Path); 2] {
 
 /// Returns the text of a configuration file, updated with these settings.
 fn with(text: &str, settings: &[(&'static str, toml::Value)]) -> Result<String, String> {
-    let told: toml::Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
+    let told = parse_toml(text)?;
+    // A file may not set the password in both ways.
+    let is_allowed = |name: &str| {
+        name != "requirepass" || told.get("requirepass_file").is_none_or(|file| file.as_str() == Some(""))
+    };
+    let settings: Vec<_> = settings.iter().filter(|(name, _)| is_allowed(name)).collect();
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    for (name, value) in settings {
+    for (name, value) in &settings {
         let line = format!("{name} = {value}");
         let is_own =
             |other: &&mut String| other.split_once('=').is_some_and(|(before, _)| before.trim() == *name);
@@ -83,10 +100,10 @@ fn with(text: &str, settings: &[(&'static str, toml::Value)]) -> Result<String, 
     }
     let new = lines.join("\n") + "\n";
     // Verify the result, because a multi-line string may contain a line that looks like a setting.
-    let read: toml::Table = new.parse().map_err(|error: toml::de::Error| error.to_string())?;
+    let read = parse_toml(&new)?;
     match settings.iter().all(|(name, value)| read.get(*name).is_none_or(|read| read == value)) {
         true => Ok(new),
-        false => Err("the file is written in a way that can't be changed safely".into()),
+        false => Err("the file's syntax does not allow a safe rewrite".into()),
     }
 }
 
@@ -105,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lines_change_that_say_something_else() {
+    fn only_lines_with_changed_values_are_rewritten() {
         let settings = |password: &str, timeout: i64| {
             let mut server = ServerSettings::default();
             server.requirepass = (!password.is_empty()).then(|| password.to_owned());

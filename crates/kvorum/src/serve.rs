@@ -18,15 +18,12 @@ use std::time::{Duration, Instant};
 const EXIT_INTERRUPTED: i32 = 130;
 
 /// The interval at which the node's readiness is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// Runs a node until it is stopped. Listeners are bound before anything is written, so that a port in use
 /// leaves no directory behind.
 pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String> {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the start line says how long the start took; nothing decides by it"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "used only to report how long startup took")]
     let began = Instant::now();
     log::start(settings.log, settings.log_format);
     // `SIGHUP` must not kill the process, even before the reload handler is installed.
@@ -44,13 +41,14 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     let part = node.cluster.clone();
     let node =
         Node::open(node).map_err(|error| format!("cannot open {}: {error}", settings.data.display()))?;
+    check_users(settings, &node)?;
     let stop = bound.shutdown_handle();
     stop_on(&[SIGINT, SIGTERM], move || stop.shutdown())?;
     if let Some(file) = sources.file.clone() {
-        let certificates = certificates.clone();
+        let (certificates, sources) = (certificates.clone(), sources.clone());
         bound.live_settings().rewrite_with(move |server, durability| {
             let tls = certificates.as_ref().map(|certificates| certificates.settings());
-            rewrite::rewrite(&file, server, durability, tls.as_ref())
+            rewrite::rewrite(&file, &sources, server, durability, tls.as_ref())
         });
     }
     let settings_again =
@@ -77,10 +75,20 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
         .map_err(|error| error.to_string());
     let closed =
         node.shutdown().map_err(|error| format!("while closing {}: {error}", settings.data.display()));
-    if node.is_to_restart() { served.and_then(|()| restart()) } else { served.and(closed) }
+    if node.is_restart_requested() { served.and_then(|()| restart()) } else { served.and(closed) }
 }
 
-/// Replaces this process with a new start of the program, which then replaces the damaged store.
+/// Checks the users file if the node is going to load it, so that an error precedes the startup message.
+fn check_users(settings: &Settings, node: &Node) -> Result<(), String> {
+    match &settings.users_file {
+        // An empty node of a cluster needs no file if the other nodes already have users.
+        Some(file) if node.is_clustered() && !file.exists() => Ok(()),
+        Some(file) if node.users().version == 0 => kvorum_server::check_users_file(file),
+        _ => Ok(()),
+    }
+}
+
+/// Re-executes the program in this process, so that the node replaces its damaged store at startup.
 fn restart() -> Result<(), String> {
     log::flush();
     let mut words = std::env::args_os();
@@ -93,8 +101,12 @@ fn restart() -> Result<(), String> {
 
 fn server_settings(settings: &Settings) -> Result<ServerSettings, String> {
     let mut server = ServerSettings::default();
+    server.allocator = allocator::NAME;
     server.resp = resolve(&settings.resp)?;
     server.resp_cluster = settings.resp_cluster.as_deref().map(resolve).transpose()?;
+    server.sentinel = settings.sentinel.as_deref().map(resolve).transpose()?;
+    server.sentinel_name.clone_from(&settings.sentinel_name);
+    server.sentinel_auth = settings.sentinel_auth;
     server.advertise.clone_from(&settings.advertise);
     server.http = settings.http.as_deref().map(resolve).transpose()?;
     match settings.threads {
@@ -130,13 +142,15 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     node.wal_dir.clone_from(&settings.wal_dir);
     node.memory_bytes = settings.memory_bytes();
     node.max_value_bytes = settings.max_value_bytes;
+    node.max_script_time_ms = settings.max_script_time_ms as u64;
     node.background_bytes_per_second = settings.background_bytes_per_second;
     node.scrub_bytes_per_second = settings.scrub_bytes_per_second;
     node.stress = settings.stress;
     node.durability = settings.durability;
     node.entity_namespace.clone_from(&settings.entity_namespace);
+    node.initial_version = settings.initial_version as u16;
     node.database_shards = settings.database_shards as u16;
-    node.open_files_max = Some(open_files::tables_fitting());
+    node.open_files_max = Some(open_files::open_tables_max());
     node.keep_whole_wal = settings.keep_whole_wal;
     node.max_clock_skew_ms = settings.max_clock_skew_ms as u64;
     node
@@ -149,7 +163,7 @@ fn explain_bind(error: &BindError) -> String {
     }
     let holder = if error.setting == "http" { String::new() } else { probe::describe(address) };
     let flag = format!("--{}", error.setting.replace('_', "-"));
-    let free = probe::free_neighbour(address);
+    let free = probe::next_free_address(address);
     format!("cannot listen on {address}: in use{holder}. Start with: kvorum {flag} {free}")
 }
 
@@ -226,7 +240,7 @@ fn say_when_ready(
     let node = node.clone();
     let ready = async move {
         while node.unready().is_some() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
     };
     let wait = move || {

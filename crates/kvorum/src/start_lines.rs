@@ -11,7 +11,8 @@ use tracing::Level;
 
 /// The addresses, data directory and other facts determined at startup.
 pub(crate) struct StartLines {
-    /// Each fact with a hint for the user on what to try next.
+    /// The lines of the startup message: a fact such as an address, and a hint for the user on what to try
+    /// next.
     facts: Vec<(String, String)>,
     durability: Durability,
     is_json: bool,
@@ -27,7 +28,7 @@ impl StartLines {
     ) -> StartLines {
         let has_tls = settings.tls_certificate.is_some();
         let mut facts = vec![(format!("kvorum {}", env!("CARGO_PKG_VERSION")), String::new())];
-        facts.extend(doors(bound, has_tls, settings.console));
+        facts.extend(client_addresses(bound, has_tls, settings.console));
         facts.extend(cluster.into_iter().flat_map(peers));
         let mut add = |fact: String| facts.push((fact, String::new()));
         if max_clients < settings.max_clients {
@@ -37,8 +38,11 @@ impl StartLines {
             ));
         }
         let memory = show_bytes(node.settings().memory_bytes);
-        let why =
-            if settings.memory.is_none() { ", by what this machine allows: --memory changes it" } else { "" };
+        let why = if settings.memory.is_none() {
+            ", based on this machine's limit: --memory changes it"
+        } else {
+            ""
+        };
         add(format!("data {} (memory {memory}{why})", settings.data.display()));
         let is_json = settings.log_format == log::Format::Json;
         StartLines { facts, durability: settings.durability, is_json }
@@ -89,7 +93,7 @@ impl StartLines {
                 "written: survives a killed process, power loss may take the last second; --durability synced loses nothing"
             }
             Durability::Buffered => {
-                "buffered: a killed process loses what it had; --durability synced loses nothing"
+                "buffered: a killed process loses buffered writes; --durability synced loses nothing"
             }
         };
         writeln!(out, "durability {durability}")?;
@@ -98,26 +102,33 @@ impl StartLines {
     }
 }
 
-/// The addresses for clients.
-fn doors(bound: &Bound, has_tls: bool, console: ConsoleAccess) -> Vec<(String, String)> {
+/// Returns the lines of the startup message that list the client addresses, each with a hint on how to
+/// connect.
+fn client_addresses(bound: &Bound, has_tls: bool, console: ConsoleAccess) -> Vec<(String, String)> {
     let (tls, scheme) = if has_tls { ("--tls ", "https") } else { ("", "http") };
     let resp = bound.resp_address();
-    let mut doors =
+    let mut client_addresses =
         vec![(format!("resp {resp}"), format!("try: redis-cli {tls}-h {} -p {}", resp.ip(), resp.port()))];
     if let Some(cluster) = bound.resp_cluster_address() {
         let next = format!("try: redis-cli {tls}-c -h {} -p {}", cluster.ip(), cluster.port());
-        doors.push((format!("resp-cluster {cluster}"), next));
+        client_addresses.push((format!("resp-cluster {cluster}"), next));
+    }
+    if let Some(sentinel) = bound.sentinel_address() {
+        let next =
+            format!("try: redis-cli {tls}-h {} -p {} SENTINEL MASTERS", sentinel.ip(), sentinel.port());
+        client_addresses.push((format!("sentinel {sentinel}"), next));
     }
     if let Some(http) = bound.http_address() {
-        doors.push((format!("http {http}"), format!("try: curl {scheme}://{http}/healthz")));
+        client_addresses.push((format!("http {http}"), format!("try: curl {scheme}://{http}/healthz")));
         if console != ConsoleAccess::Off {
-            doors.push((format!("console {scheme}://{}/console", reached_at(http)), String::new()));
+            client_addresses
+                .push((format!("console {scheme}://{}/console", reached_at(http)), String::new()));
         }
     }
-    doors
+    client_addresses
 }
 
-/// The address for other nodes.
+/// Returns the lines of the startup message about the address at which other nodes reach this one.
 fn peers(cluster: &ClusterSettings) -> Vec<(String, String)> {
     let (peer, name) = (cluster.listener.address(), &cluster.name);
     let how = match &cluster.bootstrap {

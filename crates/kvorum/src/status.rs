@@ -1,6 +1,6 @@
 //! `kvorum cluster status`: a cluster as one of its nodes sees it.
 
-use crate::ask::{Ask, Asked, table};
+use crate::ask::{HttpRequest, NodeClient, table};
 use crate::nodes::left_to_transfer;
 use crate::output::tell;
 use crate::settings::Settings;
@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 
 /// Prints the status of the cluster. With `shards`, lists every shard.
 pub(crate) fn status(settings: &Settings, shards: bool) -> Result<(), String> {
-    let status = Asked::of(settings, "this")?.soon().json("/v1/status?scope=cluster", &Ask::Get)?;
+    let status = NodeClient::of(settings, "this command")?
+        .with_short_timeout()
+        .json("/v1/status?scope=cluster", &HttpRequest::Get)?;
     tell!("{}", text_of(&status, shards));
     Ok(())
 }
@@ -73,12 +75,28 @@ fn tables(cluster: &Value, each: bool) -> String {
     } else {
         text.push_str(&table(&["NAMESPACE", "SHARDS", "LED", "REPLICAS", "COMING"], &by_namespace(shards)));
     }
+    // Before cluster version 4, every shard is a replica group of its own, so a table of groups would only
+    // repeat what `--shards` lists.
+    let groups: Vec<_> = list(&cluster["groups"]).iter().map(group).collect();
+    if cluster["upgrade"]["version"].as_u64() >= Some(4) && !groups.is_empty() && !each {
+        text.push('\n');
+        text.push_str(&table(&["GROUP", "LEADER", "MEMBERS"], &groups));
+    }
     let transfers: Vec<_> = list(&cluster["transfers"]).iter().map(transfer).collect();
     if !transfers.is_empty() {
         text.push('\n');
         text.push_str(&table(&["TRANSFER", "FROM", "TO", "SENT", "LEFT AT MOST", "TIME LEFT"], &transfers));
     }
     text
+}
+
+fn group(group: &Value) -> Vec<String> {
+    let leader = match show(&group["leader"]) {
+        leader if group["sealed"] == true => format!("{leader} (splitting or merging)"),
+        leader if group["led"] == true => leader,
+        leader => format!("{leader} (not yet)"),
+    };
+    vec![show(&group["name"]), leader, names(&group["members"])]
 }
 
 fn transfer(transfer: &Value) -> Vec<String> {
@@ -110,7 +128,7 @@ fn show(value: &Value) -> String {
 fn node(node: &Value) -> Vec<String> {
     let state = show(&node["state"]);
     let silent = node["reachable"] == false && state != "down";
-    let state = if silent { format!("{state}, but not heard") } else { state };
+    let state = if silent { format!("{state}, unreachable") } else { state };
     let state = if node["clock_wrong"] == true { format!("{state}, clock wrong") } else { state };
     let state = match left_to_transfer(node) {
         Some(rest) => format!("{state}: {rest}"),
@@ -185,9 +203,9 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_in_tables_with_what_is_wrong_above() {
+    fn the_status_shows_problems_above_the_tables() {
         let problem = json!({"code": "node_unreachable", "severity": "warning", "node": "n2", "since": 1_000,
-                             "text": "the node n2 can't be reached at h:1", "remedy": "start it"});
+                             "text": "the node n2 cannot be reached at h:1", "remedy": "start it"});
         let status = json!({"node": "n1", "ready": true, "time": 301_000, "problems": [problem],
             "cluster": {"cluster": "ab", "version": 7, "control": "n1",
                 "nodes": [node("n1", "up", true), node("n2", "down", false), node("n3", "draining", false)],
@@ -196,11 +214,11 @@ mod tests {
             text_of(&status, false),
             "node n1 serves reads and writes\n\
              cluster ab  map 7  control plane led by n1\n\n\
-             warning, for 5 min: the node n2 can't be reached at h:1\n  start it\n\n\
-             NODE  STATE                    PEER  RESP  HTTP  VOTES  KEEPS  LEADS\n\
-             n1    up                       h:1   h:2   -     yes    16     8\n\
-             n2    down                     h:1   h:2   -     yes    16     8\n\
-             n3    draining, but not heard  h:1   h:2   -     yes    16     8\n\n\
+             warning, for 5 min: the node n2 cannot be reached at h:1\n  start it\n\n\
+             NODE  STATE                  PEER  RESP  HTTP  VOTES  KEEPS  LEADS\n\
+             n1    up                     h:1   h:2   -     yes    16     8\n\
+             n2    down                   h:1   h:2   -     yes    16     8\n\
+             n3    draining, unreachable  h:1   h:2   -     yes    16     8\n\n\
              NAMESPACE  SHARDS  LED  REPLICAS     COMING\n\
              0          2       1    1 to 2 of 3  0\n"
         );
@@ -210,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_is_told_beside_the_state() {
+    fn a_wrong_clock_is_shown_next_to_the_state() {
         let mut wrong = node("n1", "up", true);
         wrong["clock_wrong"] = json!(true);
         assert_eq!(super::node(&wrong)[1], "up, clock wrong");

@@ -1,13 +1,13 @@
 //! `kvorum cluster verify`: checks that the replicas of each shard hold the same data.
 
-use crate::ask::{Ask, Asked, table};
+use crate::ask::{HttpRequest, NodeClient, table};
 use crate::output::tell;
 use crate::settings::Settings;
 use serde_json::Value;
 
 /// Prints the shards that differ or could not be compared, and returns an error if there are any.
 pub(crate) fn verify(settings: &Settings) -> Result<(), String> {
-    let verified = Asked::of(settings, "this")?.json("/v1/cluster/verify", &Ask::Get)?;
+    let verified = NodeClient::of(settings, "this command")?.json("/v1/cluster/verify", &HttpRequest::Get)?;
     let (text, differing) = text_of(&verified);
     tell!("{text}");
     match differing {
@@ -61,7 +61,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_equal_is_only_counted() {
+    fn equal_shards_are_counted_but_not_listed() {
         let shard = |place: u64, equal: Value, detail: &str| json!({"namespace": "0", "place": place, "nodes": ["a", "b"], "equal": equal, "detail": detail});
         let verified = json!({"differing": 1, "unknown": 1, "shards": [
             shard(0, json!(true), ""),

@@ -20,7 +20,7 @@ pub(crate) enum RepairStep {
     Send(ReplicaRequest),
     /// The repair is finished: both nodes agree on the entries of the shard that both should store.
     Done {
-        /// The number of slots that differed.
+        /// The number of hash slots whose digests differed between the two nodes.
         slots: usize,
         /// The number of entries copied, in either direction.
         moved: usize,
@@ -36,12 +36,13 @@ pub(crate) struct ShardRepair {
     index: u16,
     /// The slots that differ; `None` until the digests have been compared.
     slots: Option<BTreeSet<u16>>,
-    /// The key up to which the lists have been compared.
+    /// The key up to which the two nodes' key lists have been compared.
     after: Option<Bytes>,
     more: bool,
     fetch: Vec<Bytes>,
     push: VecDeque<Bytes>,
-    /// The remaining entries of the key that is being pushed.
+    /// The entries (the newest one and its siblings) that remain to be sent for the key being copied to the
+    /// peer.
     writing: VecDeque<(Bytes, Entry)>,
     moved: usize,
     refused: usize,
@@ -51,15 +52,15 @@ pub(crate) struct ShardRepair {
 /// Options for a shard repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct RepairMode {
-    /// A local entry up to this version counts as deleted, and is removed, if the peer should store it but
-    /// does not.
+    /// The version up to which a local entry counts as deleted, and is removed, if the peer should also store
+    /// it but does not have it.
     pub(crate) deleted_upto: u64,
     /// Only fetch entries; never push local ones to the peer.
-    pub(crate) only_takes: bool,
+    pub(crate) fetch_only: bool,
     /// Accept fetched entries even if they are older than tombstones purged locally.
-    pub(crate) takes_over: bool,
+    pub(crate) accepts_old_entries: bool,
     /// Have the peer accept pushed entries even if they are older than tombstones that it has purged.
-    pub(crate) gives_over: bool,
+    pub(crate) pushes_old_entries: bool,
 }
 
 impl ShardRepair {
@@ -107,7 +108,8 @@ impl ShardRepair {
             ReplicaResponse::List { listed, more } => self.compare(&listed, more, me, placement)?,
             ReplicaResponse::Fetched(entries) => {
                 let missing = self.fetch.len();
-                let reason = if self.mode.takes_over { WriteReason::Move } else { WriteReason::Repair };
+                let reason =
+                    if self.mode.accepts_old_entries { WriteReason::Move } else { WriteReason::Repair };
                 for (key, entry) in entries {
                     self.fetch.retain(|wanted| *wanted != key);
                     match me.handle(
@@ -117,20 +119,22 @@ impl ShardRepair {
                         ceiling,
                     ) {
                         Ok((_, sequence)) => self.moved += usize::from(sequence > 0),
-                        // Skip this entry, so that it does not hold up the others.
+                        // The entry's version comes from a clock that is too far ahead. Skip it, so that it
+                        // does not block the repair of other entries.
                         Err(Refusal::Ahead { .. }) => self.refused += 1,
                         Err(refusal) => return Err(refusal),
                     }
                 }
                 if self.fetch.len() == missing {
-                    // The peer no longer has these keys; leave them to the next repair.
+                    // The peer returned none of the requested keys, so it no longer has them. Leave them to
+                    // the next repair.
                     self.fetch.clear();
                 }
             }
             ReplicaResponse::Stored { .. } | ReplicaResponse::Found(_) => {}
             // The peer rejected the entry. Skip it, so that it does not hold up the others.
             ReplicaResponse::Ahead => self.moved = self.moved.saturating_sub(1),
-            ReplicaResponse::OtherNodes
+            ReplicaResponse::PlacementMismatch
             | ReplicaResponse::Rebuilding
             | ReplicaResponse::Status(_)
             | ReplicaResponse::HeartbeatAck { .. }
@@ -156,11 +160,12 @@ impl ShardRepair {
         loop {
             if let Some((key, entry)) = self.writing.pop_front() {
                 self.moved += 1;
-                let reason = if self.mode.gives_over { WriteReason::Move } else { WriteReason::Repair };
+                let reason =
+                    if self.mode.pushes_old_entries { WriteReason::Move } else { WriteReason::Repair };
                 return Ok(RepairStep::Send(ReplicaRequest::Write { key, entry, reason }));
             }
             let Some(key) = self.push.pop_front() else { break };
-            self.writing.extend(me.handed(&key)?.into_iter().map(|entry| (key.clone(), entry)));
+            self.writing.extend(me.entries_to_send(&key)?.into_iter().map(|entry| (key.clone(), entry)));
         }
         match &self.slots {
             Some(slots) if self.more => {
@@ -210,7 +215,8 @@ impl ShardRepair {
                 }
                 (Some(one), Some(other)) if one.version < other.version => self.fetch.push(other.key.clone()),
                 (Some(one), Some(other)) if one.version == other.version => {
-                    // Replace a shadow with the real entry on a node that should store it.
+                    // Replace a shadow (the marker of a removed copy) with the real entry on a node that
+                    // should store it.
                     if other.shadow && keeps(self.peer, one) {
                         self.push.push_back(one.key.clone());
                     } else if one.shadow && keeps(me.store_id(), other) {
@@ -233,7 +239,7 @@ impl ShardRepair {
                 _ => {}
             }
         }
-        if self.mode.only_takes {
+        if self.mode.fetch_only {
             self.push.clear();
         }
         self.more = end.is_some();

@@ -4,8 +4,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-const ASKS: u8 = 0;
-const ANSWERS: u8 = 1;
+const REQUESTS: u8 = 0;
+const RESPONSES: u8 = 1;
 
 /// The size of the header before each request or response, which holds its number and length.
 const HEAD_BYTES: usize = 12;
@@ -14,9 +14,9 @@ const HEAD_BYTES: usize = 12;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PeerBatch {
     /// A batch of requests.
-    Asks(BatchParts),
+    Requests(BatchParts),
     /// A batch of responses. An empty response means that the request was refused.
-    Answers(BatchParts),
+    Responses(BatchParts),
 }
 
 /// An iterator over the parts of a batch, yielding each one's request number and bytes.
@@ -29,11 +29,11 @@ pub(super) struct BatchBuilder(BytesMut);
 
 impl BatchBuilder {
     pub(super) fn asks() -> BatchBuilder {
-        BatchBuilder::of(ASKS)
+        BatchBuilder::of(REQUESTS)
     }
 
     pub(super) fn answers() -> BatchBuilder {
-        BatchBuilder::of(ANSWERS)
+        BatchBuilder::of(RESPONSES)
     }
 
     fn of(kind: u8) -> BatchBuilder {
@@ -66,8 +66,8 @@ impl BatchBuilder {
 /// iteration.
 pub(crate) fn read(mut from: Bytes) -> Option<PeerBatch> {
     match from.try_get_u8().ok()? {
-        ASKS => Some(PeerBatch::Asks(BatchParts(from))),
-        ANSWERS => Some(PeerBatch::Answers(BatchParts(from))),
+        REQUESTS => Some(PeerBatch::Requests(BatchParts(from))),
+        RESPONSES => Some(PeerBatch::Responses(BatchParts(from))),
         _ => None,
     }
 }
@@ -103,20 +103,20 @@ mod tests {
 
     fn parts(message: Bytes) -> Vec<(u64, Bytes)> {
         match read(message) {
-            Some(PeerBatch::Asks(parts) | PeerBatch::Answers(parts)) => parts.collect(),
+            Some(PeerBatch::Requests(parts) | PeerBatch::Responses(parts)) => parts.collect(),
             None => Vec::new(),
         }
     }
 
     #[test]
-    fn parts_come_back_in_order_and_none_that_is_cut() {
+    fn batch_parts_round_trip_in_order_and_truncated_ones_are_skipped() {
         let all = [(7, "one".into()), (u64::MAX, Bytes::new()), (8, "three".into())];
         assert_eq!(parts(some()), all);
         for end in 0..some().len() {
             let complete = parts(some().slice(..end));
             assert!(complete.len() < 3 && all.starts_with(&complete));
         }
-        assert!(matches!(read(BatchBuilder::asks().finish()), Some(PeerBatch::Asks(_))));
+        assert!(matches!(read(BatchBuilder::asks().finish()), Some(PeerBatch::Requests(_))));
         assert_eq!(read(Bytes::from_static(&[2])), None);
     }
 

@@ -51,7 +51,8 @@ pub enum Outcome {
         /// The highest newer version that a replica already had, if any. That version wins over this write.
         newer: Option<u64>,
     },
-    /// The newest entry of `ack` replicas; it may be a tombstone, and may have expired.
+    /// The result of a read: the newest entry among a quorum of replicas. It may be a tombstone, and may have
+    /// expired.
     Read(Option<Entry>),
     /// Not enough replicas answered in time. Some of them may have stored a write, and it may take
     /// effect later.
@@ -86,8 +87,8 @@ enum Reply {
 }
 
 impl Coordinator {
-    /// Starts a request and returns the actions that contact all replicas. The caller must have checked that
-    /// `from` does not exceed the number of nodes, and that `ack` does not exceed `from`.
+    /// Starts a request and returns the actions that contact all replicas. If `from` exceeds the number of
+    /// nodes, all of them are contacted. The caller must have checked that `ack` does not exceed either.
     pub(crate) fn begin(
         key: Bytes,
         slot: u16,
@@ -240,7 +241,8 @@ impl Coordinator {
         if is_mutated(Mutation::FirstAnswerWins) {
             return found.into_iter().next().cloned();
         }
-        let found = found.filter(|entry| entry.value.is_some() || !is_mutated(Mutation::DeletionIsNoAnswer));
+        let found =
+            found.filter(|entry| entry.value.is_some() || !is_mutated(Mutation::ReadIgnoresTombstones));
         found.max_by_key(|entry| (entry.version, !entry.shadow)).cloned()
     }
 
@@ -256,12 +258,13 @@ impl Coordinator {
             Operation::Read { .. } => {
                 let Some(newest) = self.newest() else { return };
                 let behind = all().filter(|((_, reply), rank)| match reply {
-                    // A shadow only records that a copy was removed, and an older version does that just as
-                    // well.
+                    // An outdated shadow (the marker of a removed copy) needs no repair, unless the replica
+                    // should store the entry.
                     Reply::Found(Some(entry)) if entry.version < newest.version => {
                         !entry.shadow || *rank < newest.from
                     }
-                    // The replica has nothing or only a shadow; repair it if it should store the entry.
+                    // The replica has no entry, or only a shadow (the marker of a removed copy). Repair it if
+                    // it should store the entry.
                     Reply::Found(found) if found.as_ref().is_none_or(|entry| entry.shadow) => {
                         *rank < newest.from && !newest.shadow
                     }

@@ -21,14 +21,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The interval between checks for requests that have passed their deadline.
-const LATE_EVERY: Duration = Duration::from_millis(50);
+const TIMEOUT_CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// Requests larger than this use the lane of their slot. Smaller ones are batched on the current thread's
-/// lane, or on [`SMALL`] if it has none.
+/// Requests larger than this use the lane (one of several connections to a peer) that belongs to their key's
+/// slot. Smaller ones are batched on the current thread's lane, or on [`SMALL_REQUEST_LANE`] if it has none.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
-/// The default lane for small requests, separate from the lane of unbatched calls.
-const SMALL: Lane = Lane::Data(1);
+/// The default lane (one of several connections to a peer) for small requests, separate from the lane of
+/// unbatched calls.
+const SMALL_REQUEST_LANE: Lane = Lane::Data(1);
 
 impl LeaderlessService {
     /// Coordinates a request. It continues after the client was answered, and after the client went
@@ -90,7 +91,7 @@ impl LeaderlessService {
             // Avoid timer wakeups while no request is in flight.
             let next = async {
                 self.in_flight.some().await;
-                tokio::time::sleep(LATE_EVERY).await;
+                tokio::time::sleep(TIMEOUT_CHECK_EVERY).await;
             };
             tokio::select! {
                 () = next => {}
@@ -111,18 +112,20 @@ impl LeaderlessService {
         }
     }
 
-    /// Handles a replica without a connection. It may return before the deadline, so it only counts as failed
-    /// once the client has its answer.
+    /// Handles a replica without a connection. The connection may come back before the deadline, so the
+    /// replica only counts as failed once the client has its reply.
     fn handle_disconnected(self: &Arc<Self>, request: &Arc<Request>, store: StoreId) {
         if !self.in_flight.postpone(request, store) {
             self.handle_event(request, CoordinatorEvent::Failed(store));
         }
     }
 
-    /// Asks the replicas again that had no connection. A write keeps its version, so it may arrive twice.
+    /// Retries the requests to replicas that had no connection. A write keeps its version, so it is harmless
+    /// if it arrives twice.
     fn ask_postponed(self: &Arc<Self>) {
         for (request, store) in self.in_flight.take_postponed() {
-            // After a change of the nodes, failing lets `coordinate` start again with the new placement.
+            // If the set of nodes has changed, report the replica as failed, so that `coordinate` starts
+            // again with the new nodes.
             let is_current = self.placement().fingerprint() == request.context.placement.fingerprint();
             let failure = match request.ask.get() {
                 Some(ask) if is_current => self.ask_peer(&request, store, ask),
@@ -158,12 +161,12 @@ impl LeaderlessService {
             let Some(request) = self.in_flight.get(number) else { continue };
             let refused = bytes.is_empty();
             match decode_response(bytes) {
-                Some(ReplicaResponse::OtherNodes)
+                Some(ReplicaResponse::PlacementMismatch)
                     if self.placement().fingerprint() != request.context.placement.fingerprint() =>
                 {
                     self.handle_event(&request, CoordinatorEvent::Failed(from));
                 }
-                Some(ReplicaResponse::OtherNodes | ReplicaResponse::Rebuilding) => {
+                Some(ReplicaResponse::PlacementMismatch | ReplicaResponse::Rebuilding) => {
                     self.retry_later(&request, from, true);
                 }
                 Some(answer) => {
@@ -171,7 +174,7 @@ impl LeaderlessService {
                     self.handle_event(&request, CoordinatorEvent::Answered(from, answer));
                 }
                 None => {
-                    let reason = if refused { "refused" } else { "gave an answer that can't be read" };
+                    let reason = if refused { "refused" } else { "sent a malformed response" };
                     tracing::debug!(store = from.0, "a replica {reason}");
                     self.handle_event(&request, CoordinatorEvent::Failed(from));
                 }
@@ -232,8 +235,11 @@ impl LeaderlessService {
     ) -> Option<CoordinatorEvent> {
         let bytes = request.encoded.get_or_init(|| encode_request(&request.context.head(), ask));
         let is_small = bytes.len() <= SMALL_BYTES_MAX;
-        let lane =
-            if is_small { own_lane().unwrap_or(SMALL) } else { Lane::Data(slot(&request.wanted.key) as u8) };
+        let lane = if is_small {
+            own_lane().unwrap_or(SMALL_REQUEST_LANE)
+        } else {
+            Lane::Data(slot(&request.wanted.key) as u8)
+        };
         match self.in_flight.ask(request, to, lane, bytes) {
             Ok(message) => {
                 message.into_iter().for_each(|outgoing| self.send_requests(outgoing));
@@ -247,7 +253,7 @@ impl LeaderlessService {
         let (to, lane) = (outgoing.to, outgoing.lane);
         let (numbers, body) = outgoing.finish();
         if let Err(reason) = self.transport.send(to, lane, Channel::Entity, body) {
-            tracing::debug!(store = to.0, %reason, "a replica can't be asked");
+            tracing::debug!(store = to.0, %reason, "could not send requests to a replica");
             for request in numbers.into_iter().filter_map(|number| self.in_flight.get(number)) {
                 if reason == NotSent::Down {
                     self.handle_disconnected(&request, to);

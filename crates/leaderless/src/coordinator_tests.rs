@@ -40,7 +40,7 @@ fn done(steps: &[CoordinatorAction]) -> Option<&Outcome> {
 }
 
 #[test]
-fn all_of_from_are_asked_at_once_and_the_fastest_ack_answer() {
+fn all_replicas_are_contacted_in_parallel_and_the_fastest_form_the_quorum() {
     let (mut write, steps, placement) = write(3, 2);
     let asked: Vec<_> = steps
         .iter()
@@ -60,7 +60,7 @@ fn all_of_from_are_asked_at_once_and_the_fastest_ack_answer() {
 }
 
 #[test]
-fn a_replica_that_missed_a_write_gets_a_hint_and_a_hint_is_no_ack() {
+fn a_missed_write_is_hinted_and_hints_do_not_count_towards_the_quorum() {
     let (mut write, _, placement) = write(3, 2);
     assert_eq!(write.step(CoordinatorEvent::Failed(placement[0])), []);
     write.step(CoordinatorEvent::Answered(placement[1], STORED));
@@ -77,7 +77,7 @@ fn a_replica_that_missed_a_write_gets_a_hint_and_a_hint_is_no_ack() {
 }
 
 #[test]
-fn too_few_are_known_as_soon_as_they_are_too_few() {
+fn a_write_fails_as_soon_as_a_quorum_is_impossible() {
     for (from, ack) in [(1, 1), (2, 1), (2, 2), (3, 1), (3, 2), (3, 3)] {
         let (mut write, _, placement) = write(from, ack);
         for failed in 1..=from {
@@ -90,7 +90,7 @@ fn too_few_are_known_as_soon_as_they_are_too_few() {
 }
 
 #[test]
-fn copies_beyond_from_are_replaced_too() {
+fn a_write_with_a_smaller_from_also_replaces_the_extra_copies() {
     let (mut write, _, placement) = write(1, 1);
     let steps =
         write.step(CoordinatorEvent::Answered(placement[0], ReplicaResponse::Stored { newer: 0, wider: 3 }));
@@ -109,7 +109,7 @@ fn copies_beyond_from_are_replaced_too() {
 }
 
 #[test]
-fn a_write_that_came_too_late_returns_the_newer_version() {
+fn a_superseded_write_returns_the_newer_version() {
     let (mut write, _, placement) = write(2, 2);
     write.step(CoordinatorEvent::Answered(placement[0], ReplicaResponse::Stored { newer: 12, wider: 0 }));
     let steps = write.step(CoordinatorEvent::Answered(placement[1], STORED));
@@ -137,7 +137,7 @@ fn the_newest_entry_wins_and_stale_replicas_are_repaired() {
 }
 
 #[test]
-fn a_tombstone_is_an_answer() {
+fn a_newer_tombstone_wins_a_read_and_is_repaired() {
     let (mut read, placement) = read(2, 2);
     let tombstone = Entry { value: None, ..entry(11, 2) };
     read.step(CoordinatorEvent::Answered(placement[0], ReplicaResponse::Found(Some(entry(10, 2)))));
@@ -153,12 +153,13 @@ fn a_tombstone_is_an_answer() {
 }
 
 #[test]
-fn repair_keeps_to_the_entrys_prefix() {
+fn read_repair_skips_empty_replicas_beyond_the_entrys_from() {
     let (mut read, placement) = read(3, 3);
     for (index, found) in [Some(entry(10, 1)), None, Some(entry(8, 3))].into_iter().enumerate() {
         let steps = read.step(CoordinatorEvent::Answered(placement[index], ReplicaResponse::Found(found)));
         if index == 2 {
-            // The second replica has no copy and gets none; the third has an old copy, which must be removed.
+            // The newest entry has a replication factor of 1. So read repair sends nothing to the second
+            // replica, which has no copy, but must make the third one remove its old copy.
             let newest = entry(10, 1);
             assert_eq!(
                 steps,
@@ -172,7 +173,7 @@ fn repair_keeps_to_the_entrys_prefix() {
 }
 
 #[test]
-fn what_does_not_fit_the_question_is_no_answer() {
+fn a_response_of_the_wrong_kind_counts_as_a_failure() {
     let (mut read, placement) = read(1, 1);
     assert_eq!(
         read.step(CoordinatorEvent::Answered(placement[0], STORED)),
@@ -186,7 +187,7 @@ fn what_does_not_fit_the_question_is_no_answer() {
 }
 
 #[test]
-fn a_cluster_that_shrank_has_too_few() {
+fn a_write_fails_immediately_if_ack_exceeds_the_number_of_nodes() {
     let (coordinator, steps) =
         Coordinator::begin("k".into(), SLOT, Operation::Write(entry(1, 3)), 3, &placement(2));
     assert_eq!(done(&steps), Some(&Outcome::TooFew { at_most: 2 }));
@@ -194,7 +195,7 @@ fn a_cluster_that_shrank_has_too_few() {
 }
 
 #[test]
-fn a_shadow_gives_way_to_its_entry() {
+fn an_entry_wins_over_its_shadow() {
     let (mut read, placement) = read(2, 2);
     let shadow = Entry { value: None, shadow: true, ..entry(10, 2) };
     read.step(CoordinatorEvent::Answered(placement[0], ReplicaResponse::Found(Some(shadow))));
@@ -209,14 +210,15 @@ fn a_shadow_gives_way_to_its_entry() {
     );
 }
 
-/// Regression test: after several overwrites of a key, replicas that store no copy had shadows of different
-/// versions. Every read repaired them, at the cost of a sync each time.
+/// Regression test: after several overwrites of a key, replicas that store no copy had shadows (markers of a
+/// removed copy) of different versions. Every read repaired them, at the cost of a sync each time.
 #[test]
-fn an_older_memory_of_a_copy_that_is_gone_needs_no_repair() {
+fn an_older_shadow_beyond_from_needs_no_repair() {
     let (mut read, placement) = read(3, 2);
     let gone = |version, from| Entry { shadow: true, value: None, ..entry(version, from) };
     read.step(CoordinatorEvent::Answered(placement[0], ReplicaResponse::Found(Some(entry(10, 2)))));
-    // The second replica should store the entry; the third should not.
+    // The newest entry belongs on two replicas, so read repair must update the second replica but not the
+    // third.
     read.step(CoordinatorEvent::Answered(placement[1], ReplicaResponse::Found(Some(gone(9, 1)))));
     let steps = read.step(CoordinatorEvent::Answered(placement[2], ReplicaResponse::Found(Some(gone(9, 1)))));
     assert_eq!(steps, [CoordinatorAction::Repair(placement[1], entry(10, 2))]);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Counters since the node started.
 #[derive(Default)]
-pub(super) struct Counts {
+pub(super) struct LeaderlessStats {
     /// Acknowledged writes that lost against an existing entry with a higher version.
     pub(super) superseded: AtomicU64,
     /// Entries that a read found missing or outdated on a replica.

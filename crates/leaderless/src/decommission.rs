@@ -52,7 +52,7 @@ impl LeaderlessService {
             .namespaces_with_trees()
             .into_iter()
             .any(|id| is_served(&host, id) && !open.iter().any(|(other, _)| *other == id));
-        let set_aware = open.iter().all(|(_, replica)| replica.is_among(placement));
+        let set_aware = open.iter().all(|(_, replica)| replica.has_placement(placement));
         let slots = |(id, replica): &(u16, Arc<LeaderlessReplica>)| {
             let shards = replica.shards();
             let left = (0..shards).filter(|index| !handed_off.contains(&(*id, *index))).count() as u64;

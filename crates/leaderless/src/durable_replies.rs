@@ -15,14 +15,14 @@ const PENDING_MAX: usize = 256 << 10;
 pub(super) struct PendingReply {
     pub(super) sequence: Sequence,
     pub(super) durability: Durability,
-    /// The number of the coordinator's request.
+    /// The id that the coordinating node gave the request that this reply belongs to.
     pub(super) number: u64,
-    /// The coordinator's node and lane, or `None` if this node is the coordinator.
+    /// The coordinator's node and the connection to reply on, or `None` if this node is the coordinator.
     pub(super) to: Option<(StoreId, Lane)>,
     pub(super) answer: ReplicaResponse,
 }
 
-/// The queue of a node's pending replies.
+/// The queue of a node's replies that wait for their writes to become durable.
 #[derive(Default)]
 pub(super) struct DurableReplies {
     state: Mutex<State>,
@@ -48,7 +48,8 @@ impl DurableReplies {
         Ok(())
     }
 
-    /// Ends a batch by requesting that its writes be made durable.
+    /// Asks the commit thread to make the writes of all queued replies durable. Called at the end of a batch
+    /// of requests.
     pub(super) fn flush(&self) {
         let mut state = self.state.lock();
         if state.durable_replies.is_empty() || state.wanted {
@@ -82,8 +83,8 @@ impl DurableReplies {
         }
     }
 
-    /// Waits for work, and returns the sequence to commit and its durability class. Returns `None` once
-    /// stopped.
+    /// Waits until a commit is requested for the queued replies, and returns the log sequence to commit and
+    /// its durability class. Returns `None` once stopped.
     fn next(&self) -> Option<(Sequence, Durability)> {
         let mut state = self.state.lock();
         loop {
@@ -101,8 +102,8 @@ impl DurableReplies {
         }
     }
 
-    /// Removes and returns the replies that are done and, if the log has failed, all the others. Requests
-    /// another commit if any replies remain.
+    /// Removes and returns the replies whose writes are durable and, if the log has failed, all the others.
+    /// Requests another commit if any replies remain.
     fn take(
         &self,
         is_done: impl Fn(&PendingReply) -> bool,
@@ -135,7 +136,7 @@ mod tests {
         let mut batch = Batch::new();
         batch.put(tree, b"k", number, b"v", Attributes::default());
         let sequence = store.write(&batch, durability).unwrap().sequence();
-        PendingReply { sequence, durability, number, to: None, answer: ReplicaResponse::OtherNodes }
+        PendingReply { sequence, durability, number, to: None, answer: ReplicaResponse::PlacementMismatch }
     }
 
     /// Returns the request numbers of each released group, and whether its replies could be sent.
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn every_answer_waits_for_its_own_class() {
+    fn each_reply_waits_for_its_own_durability_class() {
         let (store, tree) = open(&SimFs::new(2));
         let durable_replies = DurableReplies::default();
         durable_replies.put(write(&store, &tree, 1, Durability::Written)).unwrap();
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_taken_after_the_end() {
+    fn no_reply_is_queued_after_stopping() {
         let (store, tree) = open(&SimFs::new(4));
         let durable_replies = DurableReplies::default();
         durable_replies.stop();

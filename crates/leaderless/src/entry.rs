@@ -25,6 +25,7 @@ pub struct Entry {
     /// Whether this is a shadow: a marker that a replica keeps instead of the entry when it only had to
     /// remove an older copy. A shadow has no value, and the real entry of the same version takes precedence.
     pub shadow: bool,
-    /// In namespaces that keep siblings: the version that the writer had read.
+    /// The version of the key that the writer had read. Set in namespaces that keep the losing values of
+    /// concurrent writes (siblings).
     pub base: Option<u64>,
 }

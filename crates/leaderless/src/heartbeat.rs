@@ -53,7 +53,7 @@ impl LeaderlessService {
                     tracing::warn!(
                         event = "replica_rebuilt",
                         namespace = name,
-                        "this node stood still or was cut off for as long as the grace: it collects {name} anew"
+                        "this node was paused or isolated for the tombstone grace period: rebuilding its replica of {name}"
                     );
                 }
                 replica.mark_stale(&placement, &self.sources(&self.control.map()));
@@ -85,8 +85,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Sends a heartbeat of a replica that is not stale, and raises the watermark below which
-    /// tombstones are purged.
+    /// Sends heartbeats to the other nodes for a replica that is not stale, and raises the watermark below
+    /// which tombstones are purged.
     async fn send_heartbeats(
         self: &Arc<Self>,
         host: &Arc<dyn Host>,
@@ -140,20 +140,23 @@ impl LeaderlessService {
         };
         let (replica, floor) = (Arc::clone(replica), host.hybrid_clock().floor(purge_upto_ms));
         if let Err(error) = blocking(move || replica.set_tombstone_floor(floor).map_err(refused)).await {
-            tracing::warn!("tombstones can't be purged: {error}");
+            tracing::warn!("tombstones cannot be purged: {error}");
         }
     }
 
-    /// Syncs the log, and returns whether that succeeded. A peer may purge tombstones once it learns of a
-    /// completed comparison, so the entries received from it must survive a power failure.
+    /// Syncs the log, and returns whether that succeeded. A peer may purge tombstones once it learns that
+    /// anti-entropy with it has finished, so the entries received from that peer must survive a power
+    /// failure.
     async fn sync_compared(&self, host: &Arc<dyn Host>) -> bool {
         let store = host.store().clone();
         let synced = blocking(move || Ok(store.commit_at(store.visible(), Durability::Synced).wait()?)).await;
-        synced.inspect_err(|error| tracing::warn!("what was compared is not safe: {error}")).is_ok()
+        synced
+            .inspect_err(|error| tracing::warn!("could not sync the results of anti-entropy: {error}"))
+            .is_ok()
     }
 
-    /// Handles a heartbeat from another node. The sender has compared everything that this node held at
-    /// `seen_ms`, by this node's clock.
+    /// Handles a heartbeat from another node. The sender has completed anti-entropy for all entries that this
+    /// node held at `seen_ms`, by this node's clock.
     pub(super) fn handle_heartbeat(
         &self,
         host: &Arc<dyn Host>,
@@ -222,7 +225,7 @@ impl LeaderlessService {
         let Some(alive_ms) = alive_ms else { return };
         let service = Arc::clone(self);
         if let Err(error) = blocking(move || service.rebuild_state.set_alive(alive_ms)).await {
-            tracing::debug!("the time of this node's liveness lease is not stored: {error}");
+            tracing::debug!("could not store the time of this node's liveness lease: {error}");
         }
     }
 

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_outlive_a_restart_and_go_once_delivered() {
+    fn hints_survive_a_restart_and_are_removed_once_delivered() {
         let dir = tempfile::tempdir().unwrap();
         let open = || Store::open(dir.path(), store_settings(), Parts::real()).unwrap();
         let store = open();
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_of_a_key_is_kept_and_an_older_delivery_leaves_it() {
+    fn delivering_an_older_hint_does_not_remove_the_newest_one() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), store_settings(), Parts::real()).unwrap();
         let mut hints = Hints::open(&store, 1 << 20).unwrap();

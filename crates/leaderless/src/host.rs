@@ -12,7 +12,7 @@ pub trait Host: Send + Sync + 'static {
     /// The node's store.
     fn store(&self) -> &Store;
 
-    /// The clock that versions come from.
+    /// Returns the node's hybrid logical clock, which issues the versions of writes.
     fn hybrid_clock(&self) -> &HybridClock;
 
     /// The node's time, in Unix milliseconds. It goes backwards only after the clock was found to be wrong.
@@ -39,15 +39,15 @@ pub trait Host: Send + Sync + 'static {
     /// Lowers the durable upper bound on hybrid timestamps, after the clock was set back. Blocks.
     fn lower_stamp_bound(&self) -> Result<()>;
 
-    /// The applied index of this node's replica of a *strong* shard, and the digest of its data at
-    /// a version, if that is available. Blocks.
+    /// Returns the applied index of this node's replica of a shard in a strong (leader-based) namespace, and
+    /// the digest of its data at the version `at`, if that is available. Blocks.
     fn strong_digest(&self, shard: ShardId, at: Option<u64>, expired_ms: u64) -> Result<(u64, Option<u64>)>;
 }
 
 /// A node's local state of a namespace.
 #[derive(Debug, Clone, Copy)]
 pub struct NamespaceState {
-    /// The namespace.
+    /// The id of the namespace that this state describes.
     pub id: NamespaceId,
     /// Whether the namespace was dropped since this node started.
     pub is_dropped: bool,
@@ -58,7 +58,8 @@ pub struct NamespaceState {
 }
 
 impl NamespaceState {
-    /// Whether this node serves it as an available namespace.
+    /// Returns whether this node serves the namespace with leaderless replication (as an available
+    /// namespace).
     pub(crate) fn is_served(&self) -> bool {
         !self.is_dropped && self.id.mode() == Mode::Available
     }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 /// The maximum number of outstanding requests to one node. Further requests to that node fail immediately, so
 /// that a hung node cannot exhaust the memory of the others.
-const ASKED_PER_NODE_MAX: usize = 16 << 10;
+const REQUESTS_PER_NODE_MAX: usize = 16 << 10;
 
 /// The number of separately locked partitions of the request table.
 const PARTS: usize = 16;
@@ -37,7 +37,7 @@ pub(super) struct Request {
     until: Instant,
     /// The request for the replicas, which is the same for all of them.
     pub(super) ask: OnceLock<ReplicaRequest>,
-    /// The encoded form of `ask`, for remote replicas.
+    /// The wire encoding of the request for the replicas, for sending to other nodes.
     pub(super) encoded: OnceLock<Bytes>,
     state: Mutex<State>,
 }
@@ -60,14 +60,14 @@ pub(super) struct InFlight {
     begun: AtomicU64,
     /// The number of outstanding requests to each node.
     asked: Mutex<HashMap<StoreId, usize>>,
-    /// Requests to replicas, gathered for the current batch.
+    /// The batches of replica requests that have not been sent yet, one for each node and connection.
     builders: Mutex<Vec<OutgoingRequests>>,
     /// Set while the timeout task is waiting for a request to begin.
-    is_resting: AtomicBool,
+    is_timer_idle: AtomicBool,
     begins: Notify,
 }
 
-/// A batch of replica requests for one node and lane, with the numbers of their client requests.
+/// A batch of replica requests for one connection (lane) to one node, with the ids of their client requests.
 pub(super) struct OutgoingRequests {
     pub(super) to: StoreId,
     pub(super) lane: Lane,
@@ -99,9 +99,9 @@ impl InFlight {
         if let Some(part) = self.part(number) {
             part.lock().insert(number, Arc::clone(&request));
         }
-        // The partition lock orders this with the check in `some`: either the flag is visible here, or that
-        // check finds the request.
-        if self.is_resting.load(Relaxed) && self.is_resting.swap(false, Relaxed) {
+        // Wake the timeout task if it is idle. The partition lock orders this with that task's check in
+        // `some`: either its idle flag is visible here, or its check finds the new request.
+        if self.is_timer_idle.load(Relaxed) && self.is_timer_idle.swap(false, Relaxed) {
             self.begins.notify_one();
         }
         request
@@ -110,9 +110,9 @@ impl InFlight {
     /// Waits until at least one request is in flight.
     pub(super) async fn some(&self) {
         loop {
-            self.is_resting.store(true, Relaxed);
+            self.is_timer_idle.store(true, Relaxed);
             if self.parts.iter().any(|part| !part.lock().is_empty()) {
-                self.is_resting.store(false, Relaxed);
+                self.is_timer_idle.store(false, Relaxed);
                 return;
             }
             self.begins.notified().await;
@@ -140,7 +140,8 @@ impl InFlight {
         }
         let mut steps = state.coordinator.step(input);
         if state.coordinator.is_answered() {
-            // The client no longer needs these replicas, so their hints are stored without delay.
+            // The client has its reply, so stop waiting for disconnected replicas. Reporting them as failed
+            // stores their hints without delay.
             for store in std::mem::take(&mut state.postponed) {
                 steps.extend(state.coordinator.step(CoordinatorEvent::Failed(store)));
             }
@@ -170,7 +171,7 @@ impl InFlight {
         true
     }
 
-    /// Removes and returns the postponed replicas of all requests.
+    /// Removes and returns, for all requests, the replicas that had no connection and must be asked again.
     pub(super) fn take_postponed(&self) -> Vec<(Arc<Request>, StoreId)> {
         let mut all = Vec::new();
         for request in self.late(None) {
@@ -203,7 +204,7 @@ impl InFlight {
             }
             let mut asked = self.asked.lock();
             let count = asked.entry(to).or_default();
-            if *count >= ASKED_PER_NODE_MAX {
+            if *count >= REQUESTS_PER_NODE_MAX {
                 return Err(());
             }
             *count += 1;
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_of_a_turn_go_to_each_node_in_one_message() {
+    fn requests_are_batched_into_one_message_per_node() {
         let in_flight = InFlight::default();
         for _ in 0..5 {
             let (request, steps) = read(&in_flight);
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_wakes_the_one_who_waits_for_some() {
+    fn a_new_request_wakes_the_timeout_task() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(async {
             let in_flight = InFlight::default();
@@ -400,7 +401,7 @@ mod tests {
     #[test]
     fn an_unresponsive_node_holds_a_bounded_number_of_requests_until_their_deadline() {
         let in_flight = InFlight::default();
-        let all: Vec<_> = (0..ASKED_PER_NODE_MAX).map(|_| read(&in_flight).0).collect();
+        let all: Vec<_> = (0..REQUESTS_PER_NODE_MAX).map(|_| read(&in_flight).0).collect();
         for request in &all {
             in_flight.ask(request, StoreId(2), Lane::Data(1), b"").unwrap();
         }
@@ -409,7 +410,7 @@ mod tests {
         assert!(in_flight.ask(&more, StoreId(3), Lane::Data(1), b"").is_ok());
         assert_eq!(in_flight.waiting_for_peer(StoreId(2)).len(), all.len());
         in_flight.step(&all[0], CoordinatorEvent::Answered(StoreId(2), ReplicaResponse::Found(None)));
-        // A duplicate response must not release a second slot.
+        // A duplicate response must not decrement the node's count of outstanding requests again.
         in_flight.step(&all[0], CoordinatorEvent::Answered(StoreId(2), ReplicaResponse::Found(None)));
         assert!(in_flight.ask(&more, StoreId(2), Lane::Data(1), b"").is_ok());
         assert!(in_flight.ask(&more, StoreId(2), Lane::Data(1), b"").is_err());

@@ -19,7 +19,8 @@ pub(super) struct LivenessLease {
     /// before the process started.
     base_ms: i64,
     peers: BTreeMap<StoreId, Peer>,
-    /// Entries after this time were written while the node was isolated, until its lease expired.
+    /// The time from which the node was isolated until its lease expired, in Unix milliseconds of its own
+    /// clock. No other node knew the entries written after it.
     isolated_ms: u64,
 }
 
@@ -27,11 +28,12 @@ pub(super) struct LivenessLease {
 struct Peer {
     /// The send time of the last heartbeat that the peer answered, in process uptime.
     asked_ms: Option<u64>,
-    /// The peer's time in that answer, in Unix milliseconds.
+    /// The peer's time in its last reply to a heartbeat, in Unix milliseconds.
     now_ms: u64,
-    /// Everything that the peer held at this time, by its own clock, has been compared.
+    /// Anti-entropy has compared all entries that the peer held at this time, by the peer's clock.
     seen_ms: u64,
-    /// The current round of comparisons: its start time by the peer's clock, and the shards that remain.
+    /// The current anti-entropy pass with this peer: its start time by the peer's clock, and the shards that
+    /// remain to be compared.
     round: Option<(u64, BTreeSet<u16>)>,
 }
 
@@ -49,13 +51,14 @@ impl LivenessLease {
         (peer.asked_ms, peer.now_ms) = (Some(asked_ms), now_ms);
     }
 
-    /// Returns the time up to which all of the peer's data has been compared, in Unix milliseconds of the
-    /// peer's clock. Returns zero if no full comparison has finished.
+    /// Returns the time up to which anti-entropy has compared all of the peer's data, in Unix milliseconds of
+    /// the peer's clock. Returns zero if no full comparison has finished.
     pub(super) fn seen_ms(&self, peer: StoreId) -> u64 {
         self.peers.get(&peer).map_or(0, |peer| peer.seen_ms)
     }
 
-    /// Records that a shard is about to be compared with `peer`, and starts a new round if none is running.
+    /// Records that anti-entropy is about to compare a shard with `peer`. Starts a new pass over all `shards`
+    /// if none is running.
     pub(super) fn begin_comparison(&mut self, peer: StoreId, shards: u16) {
         if let Some(peer) = self.peers.get_mut(&peer)
             && peer.round.is_none()
@@ -76,7 +79,8 @@ impl LivenessLease {
         }
     }
 
-    /// Returns the latest time at which enough peers had heard from this node, in process uptime.
+    /// Returns the latest time, in process uptime, at which the lease was renewed. That is the time by which
+    /// so many peers had heard from this node that no majority could consider it silent.
     fn renewed_ms(&self, local: LocalTime, others: &[StoreId]) -> i64 {
         let needed = peers_needed(others.len() + 1);
         if needed == 0 {
@@ -96,15 +100,16 @@ impl LivenessLease {
         out_ms > signed(local.lease_ms()) && !is_blind
     }
 
-    /// Restarts the lease when the replica becomes stale. What the replica then learns from its peers is
-    /// valid for one timeout; a rebuild that has not finished by then starts over. `contact_ms` is when the
-    /// node last reached any peer, in Unix milliseconds of its own clock.
+    /// Restarts the lease when the replica becomes stale, that is, may have missed deletions and must be
+    /// rebuilt. What the replica then learns from its peers is valid for one lease timeout; a rebuild that
+    /// has not finished by then starts over. `contact_ms` is when the node last reached any peer, in Unix
+    /// milliseconds of its own clock.
     pub(super) fn restart(&mut self, local: LocalTime, contact_ms: u64) {
         (self.base_ms, self.isolated_ms) = (signed(local.uptime_ms), contact_ms);
     }
 
-    /// Returns the time after which this node's entries were unknown to all other nodes when the lease
-    /// expired, in Unix milliseconds of its own clock.
+    /// Returns the time from which this node was isolated until its lease expired, in Unix milliseconds of
+    /// its own clock. No other node knew the entries that it wrote after that time.
     pub(super) fn isolated_ms(&self) -> u64 {
         self.isolated_ms
     }
@@ -145,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_lost_when_too_few_have_heard_it_for_almost_the_grace() {
+    fn the_lease_expires_if_too_few_peers_renew_it_for_almost_the_grace_period() {
         let has_expired =
             |lease: &LivenessLease, hours, others| lease.has_expired(local(hours * HOUR), &OTHERS[..others]);
         let mut lease = LivenessLease::begin(0, 0, BEGUN);
@@ -166,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn all_is_seen_once_all_shards_were_compared_since() {
+    fn the_seen_time_advances_only_after_all_shards_were_compared() {
         let mut lease = LivenessLease::begin(0, 0, BEGUN);
         lease.begin_comparison(OTHERS[0], 2);
         [0, 1].iter().for_each(|index| lease.end_comparison(OTHERS[0], *index));
@@ -182,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_forward_does_not_hide_a_sleep() {
+    fn a_clock_that_was_set_forward_does_not_hide_a_suspension() {
         let mut lease = LivenessLease::begin(3 * HOUR, 0, BEGUN);
         let far = LocalTime { now_ms: BEGUN + 999 * HOUR, ..local(5 * HOUR) };
         assert_eq!(lease.alive_ms(far, &OTHERS[..2]), None, "of an earlier life");

@@ -1,5 +1,5 @@
-//! Auxiliary reads: the siblings of a key, the base version for a write, and the key that a scan cursor
-//! refers to.
+//! Auxiliary reads: the concurrently written values (siblings) of a key, the version that a new write is
+//! based on, and the key that a scan cursor refers to.
 
 use super::request::{ClientRequest, RequestContext};
 use super::scan_cursors::is_cursor_of;
@@ -42,8 +42,8 @@ impl LeaderlessService {
         Ok(Siblings::of(all).concurrent)
     }
 
-    /// Returns the version that the next write is based on, or `None` if the namespace does not keep
-    /// siblings.
+    /// Returns the base version for the next write of a key, which is used to detect concurrent writes.
+    /// Returns `None` if the namespace does not keep siblings.
     pub async fn base(
         self: &Arc<Self>,
         namespace: u16,

@@ -198,7 +198,8 @@ impl Model {
     }
 }
 
-/// Returns the rows of the table in the manual.
+/// Returns the Markdown rows of the manual's table of lost writes, by cluster size, quorum, partition and
+/// clock skew.
 fn table() -> Vec<String> {
     let mut lines = Vec::new();
     for (nodes, ack, from, is_cut) in [(3, 2, 3, false), (5, 2, 3, false), (3, 1, 3, true), (5, 1, 3, true)] {
@@ -219,7 +220,7 @@ fn table() -> Vec<String> {
 }
 
 #[test]
-fn the_page_shows_what_is_lost() {
+fn the_manual_matches_the_lost_writes_of_the_model() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/available.md");
     let page = std::fs::read_to_string(page).unwrap();
     let told: BTreeSet<&str> = page.lines().collect();
@@ -232,7 +233,7 @@ fn the_page_shows_what_is_lost() {
 /// version on a replica still acknowledged its own write as the newest, so an older write hid an acknowledged
 /// one.
 #[test]
-fn quorums_that_overlap_lose_nothing_to_older_writes_whatever_the_clocks_say() {
+fn overlapping_quorums_lose_nothing_to_older_writes_despite_clock_skew() {
     for (nodes, ack, from, skew_ms) in [(3, 3, 3, 1000), (5, 2, 3, 0), (5, 2, 3, 1000), (5, 1, 1, 1000)] {
         let setup = Setup { nodes, ack, from, skew_ms, is_cut: false };
         assert_eq!(Model::new(setup).run().lost, 0, "{setup:?}");

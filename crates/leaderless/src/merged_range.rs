@@ -11,7 +11,7 @@ use super::service::LeaderlessService;
 use super::{Entry, ReplicaRequest, ReplicaResponse};
 use bytes::Bytes;
 use kvorum_catalog::{Error, Result};
-use kvorum_model::gone_since;
+use kvorum_model::expired_since;
 use kvorum_sync::StoreId;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,11 +25,11 @@ const STRAGGLERS_WAIT: Duration = Duration::from_millis(500);
 
 /// The range to read.
 pub struct KeyRange {
-    /// The namespace.
+    /// The id of the namespace whose keys are read.
     pub namespace: u16,
     /// The start of the range, which is exclusive unless `is_first` is set.
     pub from: Bytes,
-    /// Whether `from` itself is part of the range.
+    /// Whether the range's start key (`from`) is itself included.
     pub is_first: bool,
     /// The exclusive end of the range, or `None` if it is unbounded.
     pub end: Option<Bytes>,
@@ -43,7 +43,7 @@ pub struct MergedRange {
     service: Arc<LeaderlessService>,
     /// The part of the range that has not been returned yet.
     key_range: KeyRange,
-    /// `ack` of `from`.
+    /// The quorum as `(ack, from)`: how many replicas must respond, and how many store each entry.
     copies: (u8, u8),
     context: RequestContext,
     /// One cursor for each responsive node.
@@ -61,7 +61,8 @@ struct Cursor {
 }
 
 impl MergedRange {
-    /// Starts a range read. `copies` is the pair of `ack` and `from` that the node's service specifies.
+    /// Starts a range read. `copies` is the quorum as `(ack, from)`: how many replicas must respond, and how
+    /// many store each entry.
     pub fn begin(
         host: &Arc<dyn Host>,
         service: &Arc<LeaderlessService>,
@@ -205,7 +206,7 @@ impl MergedRange {
                 }
             }
             (self.key_range.from, self.key_range.is_first) = (key.clone(), false);
-            let living = newest.filter(|entry| gone_since(entry.expires_at, now).is_none());
+            let living = newest.filter(|entry| expired_since(entry.expires_at, now).is_none());
             merged.push((key, living.and_then(|entry| entry.value)));
         }
         merged

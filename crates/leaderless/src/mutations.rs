@@ -9,55 +9,56 @@ pub(super) enum Mutation {
     /// A read returns the first response instead of the newest.
     FirstAnswerWins,
     /// A read ignores tombstones in the responses.
-    DeletionIsNoAnswer,
-    /// A replica outside the first `from` of an entry does not remove its older copy.
+    ReadIgnoresTombstones,
+    /// A node that should not store a key's new entry does not remove its older copy of the key.
     OldCopiesStay,
-    /// A replica with an empty disk answers reads at once.
+    /// A replica that is still being refilled after starting with an empty disk counts towards read quorums.
     EmptyAnswers,
     /// A replica stores entries that belong to other nodes.
     StoresBeyondFrom,
     /// A write is acknowledged before it is durable.
     AcknowledgesEarly,
-    /// Deletions are not compared.
+    /// Anti-entropy ignores tombstones.
     ComparesNoDeletions,
     /// Digests cover keys but not versions.
     DigestsWithoutVersions,
-    /// Entries that differ are not copied.
+    /// Anti-entropy finds the entries that differ between two replicas, but does not copy them.
     MovesNothing,
-    /// A stale replica merges its entries like any other.
+    /// A replica that may have missed purged tombstones is merged like any other, so deleted entries can
+    /// return.
     StaleMerges,
-    /// An entry that a replica lacks counts as deleted there, though that replica is incomplete
-    /// itself.
-    IncompleteJudges,
+    /// An entry that a peer lacks counts as deleted, although the peer's replica is itself incomplete.
+    TrustsIncompleteReplica,
     /// A node that owns more slots because another one left answers for them before it has their entries.
     OwnersAnswerAtOnce,
-    /// Writes to a new owner count before the other nodes know that it is an owner.
+    /// A slot's new owner counts towards write quorums before the other nodes know that it is an owner.
     CountsUnknown,
-    /// A request from a coordinator with a different placement is executed.
+    /// A replica executes a request from a coordinator that uses a different set of nodes.
     PlacementsMix,
     /// A handed-off copy is removed before all new owners have it.
     DropsTooEarly,
-    /// Handed-off entries are refused where younger tombstones were purged.
+    /// The new owner refuses handed-off entries that are older than tombstones that it has purged.
     MovedAreRefused,
     /// Tombstones are purged based only on the node's own clock.
     PurgesByOwnClock,
     /// Tombstones are purged that a reachable node has not seen.
     PurgesUnseen,
-    /// A node treats a peer as unresponsive on its own, without a majority.
+    /// The report of a single node, instead of a majority, suffices to treat a peer as unresponsive.
     EachPurgesAlone,
-    /// A replica that was isolated for too long merges its entries like any other.
+    /// The entries of a replica that was isolated for too long are merged like those of any other replica.
     IsolatedMerges,
-    /// Siblings are not copied.
+    /// Repair copies only a key's winning entry, and not the concurrently written values (siblings) kept with
+    /// it.
     SiblingsStay,
 }
 
 #[cfg(test)]
 impl Mutation {
-    /// All mutations.
+    /// All the deliberate bugs that tests can enable.
     pub(super) const ALL: [Mutation; 22] = [
         Mutation::HintIsAck,
         Mutation::FirstAnswerWins,
-        Mutation::DeletionIsNoAnswer,
+        Mutation::ReadIgnoresTombstones,
         Mutation::OldCopiesStay,
         Mutation::EmptyAnswers,
         Mutation::StoresBeyondFrom,
@@ -66,7 +67,7 @@ impl Mutation {
         Mutation::DigestsWithoutVersions,
         Mutation::MovesNothing,
         Mutation::StaleMerges,
-        Mutation::IncompleteJudges,
+        Mutation::TrustsIncompleteReplica,
         Mutation::OwnersAnswerAtOnce,
         Mutation::CountsUnknown,
         Mutation::PlacementsMix,
@@ -85,7 +86,7 @@ thread_local! {
     static ACTIVE: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
 }
 
-/// Activates a mutation on this thread, replacing any other.
+/// Enables a deliberate bug on this thread, replacing any other.
 #[cfg(test)]
 pub(super) fn mutate(fault: Option<Mutation>) {
     ACTIVE.set(fault);

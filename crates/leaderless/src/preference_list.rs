@@ -70,7 +70,7 @@ impl Placement {
 
     /// Returns the rank that node `of` had in a slot's preference list under another placement, given by its
     /// name hashes. Returns `None` if the node was not part of it.
-    pub(crate) fn rank_among(&self, names: &[u64], slot: u16, of: StoreId) -> Option<u8> {
+    pub(crate) fn rank_in_placement(&self, names: &[u64], slot: u16, of: StoreId) -> Option<u8> {
         let (_, name) = self.nodes.iter().find(|(store, _)| *store == of)?;
         names.contains(name).then_some(())?;
         let mine = weight(*name, slot);
@@ -101,7 +101,7 @@ mod tests {
     const FIVE: [(u64, &str); 5] = [(1, "a"), (2, "b"), (3, "c"), (4, "d"), (5, "e")];
 
     #[test]
-    fn ranks_are_places_in_the_order() {
+    fn ranks_are_indexes_into_the_preference_list() {
         let placement = placement(&FIVE);
         for slot in 0..2000 {
             for (rank, store) in (0..).zip(placement.preference_list(slot)) {
@@ -113,13 +113,13 @@ mod tests {
     }
 
     #[test]
-    fn places_among_the_nodes_that_were_are_known() {
+    fn ranks_under_a_previous_placement_can_be_computed() {
         let (before, after) = (placement(&FIVE[..4]), placement(&FIVE));
         for slot in 0..2000 {
             for store in (1..=4).map(StoreId) {
-                assert_eq!(after.rank_among(&before.names(), slot, store), before.rank(slot, store));
+                assert_eq!(after.rank_in_placement(&before.names(), slot, store), before.rank(slot, store));
             }
-            assert_eq!(after.rank_among(&before.names(), slot, StoreId(5)), None);
+            assert_eq!(after.rank_in_placement(&before.names(), slot, StoreId(5)), None);
         }
     }
 
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_only_takes_and_a_new_store_takes_over() {
+    fn adding_a_node_or_replacing_a_store_preserves_the_order_of_the_others() {
         let (before, after) = (placement(&FIVE[..4]), placement(&FIVE));
         let replaced = placement(&[(1, "a"), (2, "b"), (3, "c"), (44, "d")]);
         for slot in 0..2000 {

@@ -2,7 +2,7 @@
 //! join and leave.
 
 use super::host::Host;
-use super::rebuild_state::Moment;
+use super::rebuild_state::LeaseTime;
 use super::replica::{LeaderlessReplica, Sources};
 use super::request::RequestContext;
 use super::service::{LeaderlessService, ceiling, refused};
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl LeaderlessService {
-    /// Switches a replica to the placement of the current cluster map. Blocks on disk I/O.
+    /// Switches a replica to the set of nodes in the current cluster map. Blocks on disk I/O.
     pub(super) fn set_placement(
         &self,
         host: &Arc<dyn Host>,
@@ -29,11 +29,11 @@ impl LeaderlessService {
         let _one = self.changing_placement.lock();
         let (map, placement) = (self.control.map(), self.placement());
         self.record_first_map(&map)?;
-        if !is_opened && replica.is_among(&placement) {
+        if !is_opened && replica.has_placement(&placement) {
             return Ok(());
         }
         let local = self.local(host, replica.namespace());
-        let moment = Moment { now_ms: local.now_ms, lease_ms: local.lease_ms() };
+        let moment = LeaseTime { now_ms: local.now_ms, lease_ms: local.lease_ms() };
         self.rebuild_state.set_placement(replica, &placement, &self.sources(&map), moment, is_opened)?;
         if is_opened {
             self.open_lease(host, replica);
@@ -77,7 +77,7 @@ impl LeaderlessService {
             Ok(())
         });
         if let Err(error) = opened.await {
-            tracing::warn!("a replica of an available namespace can't be opened yet: {error}");
+            tracing::warn!("a replica of an available namespace cannot be opened yet: {error}");
         }
     }
 
@@ -89,7 +89,7 @@ impl LeaderlessService {
         let unused =
             |id: &u16| super::service::is_served(&host, *id) && super::service::is_unused(&host, *id);
         let namespaces: Vec<u16> = self.control.map().namespaces.keys().copied().filter(unused).collect();
-        let never = Moment { now_ms: 0, lease_ms: u64::MAX };
+        let never = LeaseTime { now_ms: 0, lease_ms: u64::MAX };
         let mut all = true;
         for namespace in namespaces {
             let (service, names) = (Arc::clone(self), placement.names());
@@ -114,7 +114,7 @@ impl LeaderlessService {
         all
     }
 
-    /// Applies a changed placement to all open replicas, some of which may now own more slots.
+    /// Applies a changed set of nodes to all open replicas, some of which may now own more hash slots.
     pub(super) async fn update_replicas(self: &Arc<Self>) {
         for (_, replica) in self.opened() {
             let service = Arc::clone(self);
@@ -123,7 +123,7 @@ impl LeaderlessService {
                 None => Ok(()),
             });
             if let Err(error) = begun.await {
-                tracing::warn!("what a replica lacks is not known yet: {error}");
+                tracing::warn!("could not apply the new placement to a replica yet: {error}");
             }
         }
     }
@@ -152,7 +152,7 @@ impl LeaderlessService {
             let noted = blocking(move || {
                 let _one = service.changing_placement.lock();
                 let placement = service.placement();
-                let holds = replica.is_complete() && replica.is_among(&placement);
+                let holds = replica.is_complete() && replica.has_placement(&placement);
                 if holds {
                     service.rebuild_state.set_complete(replica.namespace(), &placement.names())
                 } else {
@@ -160,12 +160,12 @@ impl LeaderlessService {
                 }
             });
             if let Err(error) = noted.await {
-                tracing::warn!("that a replica has all it should have is not noted: {error}");
+                tracing::warn!("could not record that a replica is complete: {error}");
             }
         }
     }
 
-    /// Announces to all other nodes, in parallel, that this node is now a replica. Its writes count towards
+    /// Announces to all other nodes, in parallel, that this node is now a replica. Writes to it count towards
     /// `ack` as soon as they know.
     async fn announce(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>) {
         let context = RequestContext::internal(replica.namespace(), &self.placement());
@@ -177,7 +177,7 @@ impl LeaderlessService {
         let asked = replica.unaware().into_iter().filter(reached).map(ask).collect();
         for (store, answer) in join(asked).await {
             if let Some(answer) = answer
-                && replica.is_among(&context.placement)
+                && replica.has_placement(&context.placement)
             {
                 replica.set_aware(
                     store,
@@ -200,10 +200,11 @@ impl LeaderlessService {
                     .step(answer, &replica, &placement, (ceiling(&host), isolated_from))
                     .map_err(refused)?;
                 if let StreamStep::Done(streamed) = &next {
-                    // Received entries must be durable before the peer counts as streamed.
+                    // The received entries must be durable before the rebuild from this peer is recorded as
+                    // finished.
                     host.store().commit_at(host.store().visible(), Durability::Synced).wait()?;
                     let _one = service.changing_placement.lock();
-                    if replica.is_among(&placement) {
+                    if replica.has_placement(&placement) {
                         streamed.note(&replica);
                     }
                 }
@@ -213,7 +214,7 @@ impl LeaderlessService {
                 Ok((going_on, StreamStep::Send(next))) => (collect, ask) = (going_on, next),
                 Ok(_) => return,
                 Err(error) => {
-                    tracing::debug!(store = peer.0, %error, "what a node has is not collected yet");
+                    tracing::debug!(store = peer.0, %error, "could not stream entries from a node yet");
                     return;
                 }
             }
@@ -238,7 +239,7 @@ impl LeaderlessService {
                 }
                 Ok((_, HandoffStep::Done(all))) => return all,
                 Err(error) => {
-                    tracing::debug!(%error, "entries that others keep stay until the next round");
+                    tracing::debug!(%error, "could not hand off misplaced entries; will retry in the next round");
                     return false;
                 }
             }

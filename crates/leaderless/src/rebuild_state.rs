@@ -35,7 +35,7 @@ const NEVER: u64 = u64::MAX;
 
 /// The current time and lease duration, for checking whether a lease has expired.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Moment {
+pub(super) struct LeaseTime {
     /// The node's hybrid time, in Unix milliseconds.
     pub(super) now_ms: u64,
     /// How long the liveness lease lasts: after that others may have purged tombstones that this
@@ -60,29 +60,31 @@ impl RebuildState {
         Some(self.alive_ms.load(Acquire)).filter(|alive| *alive != NEVER)
     }
 
-    /// Switches a replica to `placement`. If that leaves it incomplete, it must be rebuilt from `sources`.
-    /// `is_opened` is true if the replica is just being opened, in which case its lease may have expired.
-    /// Blocks on disk I/O.
+    /// Switches a replica to `placement`, the set of nodes that determines which keys it stores. If the
+    /// replica then lacks entries, it must be rebuilt from `sources`. `is_opened` is true if the replica is
+    /// just being opened, in which case its lease may have expired. Blocks on disk I/O.
     pub(super) fn set_placement(
         &self,
         replica: &LeaderlessReplica,
         placement: &Placement,
         sources: &Sources,
-        moment: Moment,
+        moment: LeaseTime,
         is_opened: bool,
     ) -> Result<()> {
         if self.alive_ms().is_none() {
-            // First start: no purged tombstone can concern this node.
+            // On its first start the node has no entries whose tombstones others could have purged, so its
+            // liveness lease starts now.
             self.set_alive(moment.now_ms)?;
         }
         let (namespace, names) = (replica.namespace(), placement.names());
         let mut start_state = self.start_state(namespace, &names, moment)?;
         if !is_opened {
-            // Whether the lease had expired was checked when the replica was opened.
+            // Only the set of nodes has changed. The liveness lease was checked when the replica was opened,
+            // so do not mark it stale here.
             start_state =
                 StartState { is_incomplete: self.is_incomplete(namespace, &names)?, is_stale: false };
         }
-        let before = self.complete_among(namespace)?.unwrap_or_default();
+        let before = self.complete_placement(namespace)?.unwrap_or_default();
         replica.set_placement(placement, start_state, sources, before);
         if replica.is_complete() { self.set_complete(namespace, &names) } else { Ok(()) }
     }
@@ -97,22 +99,23 @@ impl RebuildState {
     }
 
     /// Returns the initial state of a replica in a cluster whose nodes have the sorted name hashes `names`.
-    pub(super) fn start_state(&self, namespace: u16, names: &[u64], moment: Moment) -> Result<StartState> {
+    pub(super) fn start_state(&self, namespace: u16, names: &[u64], moment: LeaseTime) -> Result<StartState> {
         let is_expired = |alive| moment.now_ms.saturating_sub(alive) > moment.lease_ms;
         let is_stale = self.alive_ms().is_some_and(is_expired) && !is_mutated(Mutation::StaleMerges);
         Ok(StartState { is_incomplete: is_stale || self.is_incomplete(namespace, names)?, is_stale })
     }
 
     fn is_incomplete(&self, namespace: u16, names: &[u64]) -> Result<bool> {
-        Ok(match self.complete_among(namespace)? {
-            // Added nodes only take slots away from this one; a removed node may give it more.
+        Ok(match self.complete_placement(namespace)? {
+            // The replica is incomplete only if a node has been removed since it was last complete: this node
+            // may have inherited that node's slots, whereas added nodes only take slots away from it.
             Some(known) => known.iter().any(|name| names.binary_search(name).is_err()),
             None => u64::from(namespace) <= self.number(FIRST)?.unwrap_or(u64::MAX),
         })
     }
 
-    /// Returns the name hashes of the placement under which the replica was last complete.
-    fn complete_among(&self, namespace: u16) -> Result<Option<Vec<u64>>> {
+    /// Returns the hashed names of the nodes that the cluster had when the replica was last complete.
+    fn complete_placement(&self, namespace: u16) -> Result<Option<Vec<u64>>> {
         let Some(mut bytes) = self.system.available(&format!("{COMPLETE}{namespace}"))? else {
             return Ok(None);
         };
@@ -123,9 +126,10 @@ impl RebuildState {
         Ok(Some(names))
     }
 
-    /// Records that the replica is complete under the placement with these name hashes. Blocks on disk I/O.
+    /// Records that the replica has all its entries in a cluster whose nodes have the hashed names `names`.
+    /// Blocks on disk I/O.
     pub(super) fn set_complete(&self, namespace: u16, names: &[u64]) -> Result<()> {
-        if self.complete_among(namespace)?.as_deref() == Some(names) {
+        if self.complete_placement(namespace)?.as_deref() == Some(names) {
             return Ok(());
         }
         let mut bytes = BytesMut::new();
@@ -144,10 +148,7 @@ impl RebuildState {
         let Some(bytes): Option<Bytes> = self.system.available(row)? else { return Ok(None) };
         let number = bytes.as_ref().try_into().map(u64::from_le_bytes);
         number.map(Some).map_err(|_| {
-            Error::Storage(format!(
-                "what the store says of its replicas ({row}) has {} bytes instead of 8",
-                bytes.len()
-            ))
+            Error::Storage(format!("the stored rebuild state ({row}) has {} bytes instead of 8", bytes.len()))
         })
     }
 
@@ -167,7 +168,7 @@ mod tests {
     const HOUR: u64 = 3_600_000;
 
     #[test]
-    fn a_store_remembers_what_it_lacks() {
+    fn the_rebuild_state_survives_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let open = || {
             let store = Store::open(dir.path(), store_settings(), Parts::real()).unwrap();
@@ -175,7 +176,7 @@ mod tests {
             (RebuildState::open(&system, &store).unwrap(), store)
         };
         let start_state = |is_incomplete, is_stale| StartState { is_incomplete, is_stale };
-        let at = |now_ms| Moment { now_ms, lease_ms: HOUR };
+        let at = |now_ms| LeaseTime { now_ms, lease_ms: HOUR };
         let (rebuild_state, store) = open();
         rebuild_state.begin(16).unwrap();
         rebuild_state.begin(20).unwrap();

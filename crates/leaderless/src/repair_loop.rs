@@ -21,24 +21,25 @@ use tokio::time::Instant;
 const REPAIR_EVERY: Duration = Duration::from_millis(100);
 
 /// The minimum interval while there is nothing to repair, because no replica is open and there are no hints.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Each repair step is followed by a pause of this multiple of its duration, so that repair uses only a small
 /// fraction of a core.
-const REST_TIMES: u32 = 9;
+const PAUSE_FACTOR: u32 = 9;
 
 /// The maximum number of hints delivered in one step.
 const HINTS_AT_ONCE: usize = 32;
 
-/// The progress of the repair loop under one placement.
+/// The progress of the background repair loop since the set of nodes last changed.
 #[derive(Default)]
 struct RepairRound {
     next: usize,
-    /// The fingerprint of the placement.
+    /// A hash of the set of nodes that this repair progress applies to.
     nodes: u64,
-    /// Whether all namespaces that are unused on this node have been checked for completeness.
+    /// Whether this node has checked, for every namespace that it has never stored data for, whether other
+    /// nodes have data.
     knows_unused: bool,
-    /// The shards that hold no misplaced entries under this placement.
+    /// The shards that, under the current set of nodes, hold no more entries that belong on other nodes.
     handed_off: HandedOff,
     schedule: RepairSchedule,
 }
@@ -60,9 +61,9 @@ impl LeaderlessService {
                 self.check_lease(&host);
             }
             self.repair_once(&mut round).await;
-            // A node that is being removed has nothing else to do.
-            let rest = if self.placement().has(self.me) { REST_TIMES } else { 0 };
-            let least = if self.has_nothing_to_repair() { LOOK_EVERY } else { REPAIR_EVERY };
+            // A node that is being removed has nothing else to do, so it does not throttle its repair steps.
+            let rest = if self.placement().has(self.me) { PAUSE_FACTOR } else { 0 };
+            let least = if self.has_nothing_to_repair() { POLL_EVERY } else { REPAIR_EVERY };
             pause = least.max(since(now) * rest);
         }
     }
@@ -137,7 +138,9 @@ impl LeaderlessService {
         let (hints, map) = (Arc::clone(&self.hints), self.control.map());
         let comes_back = move |store| map.state(store) != NodeState::Left;
         if let Err(error) = blocking(move || hints.lock().retain(comes_back)).await {
-            tracing::warn!("hints for nodes that have left stay until nodes come or go again: {error}");
+            tracing::warn!(
+                "could not drop the hints for removed nodes; will retry at the next membership change: {error}"
+            );
         }
     }
 
@@ -195,7 +198,7 @@ impl LeaderlessService {
                         tracing::warn!(
                             from = self.control.name(peer),
                             refused,
-                            "entries of a clock that is too far ahead wait"
+                            "postponed entries whose versions come from a clock that is too far ahead"
                         );
                     }
                     tracing::trace!(store = peer.0, slots, moved, "compared a shard");

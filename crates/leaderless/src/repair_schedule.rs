@@ -8,10 +8,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a shard must go without writes to count as quiescent.
-const REST: Duration = Duration::from_secs(1);
+const QUIESCENT_AFTER: Duration = Duration::from_secs(1);
 
-/// The interval after which a shard is compared with a peer even if it is not quiescent.
-const REST_MAX: Duration = Duration::from_secs(30);
+/// The interval after which anti-entropy compares a shard with a peer even if the shard is still being
+/// written to.
+const COMPARE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// A namespace id and a shard index.
 pub(super) type Shard = (u16, u16);
@@ -32,12 +33,12 @@ impl RepairSchedule {
         if *before != changes {
             (*before, *since) = (changes, now);
         }
-        let is_quiescent = changes == 0 || now.saturating_duration_since(*since) >= REST;
+        let is_quiescent = changes == 0 || now.saturating_duration_since(*since) >= QUIESCENT_AFTER;
         is_quiescent
             || self
                 .end_comparison
                 .get(&(index, with))
-                .is_none_or(|at| now.saturating_duration_since(*at) >= REST_MAX)
+                .is_none_or(|at| now.saturating_duration_since(*at) >= COMPARE_INTERVAL_MAX)
     }
 
     /// Records that a comparison of the shard with node `with` starts now.
@@ -54,11 +55,11 @@ mod tests {
     const PEERS: [StoreId; 2] = [StoreId(2), StoreId(3)];
 
     #[test]
-    fn a_shard_that_is_written_all_the_time_is_compared_now_and_then() {
+    fn a_continuously_written_shard_is_still_compared_periodically() {
         let (mut schedule, begun) = (RepairSchedule::default(), Instant::now());
         let mut end_comparison = 0;
         for tick in 0..1200 {
-            let now = begun + tick * REST / 10;
+            let now = begun + tick * QUIESCENT_AFTER / 10;
             if schedule.is_due(PLACE, PEERS[0], u64::from(tick) + 1, now) {
                 schedule.begin_comparison(PLACE, PEERS[0], now);
                 end_comparison += 1;
@@ -74,9 +75,9 @@ mod tests {
         schedule.begin_comparison(PLACE, PEERS[0], begun);
         assert!(!schedule.is_due(PLACE, PEERS[0], 1, begun));
         assert!(schedule.is_due(PLACE, PEERS[1], 1, begun), "it was never compared");
-        assert!(!schedule.is_due(PLACE, PEERS[0], 1, begun + REST / 2));
-        assert!(schedule.is_due(PLACE, PEERS[0], 1, begun + REST));
-        assert!(!schedule.is_due(PLACE, PEERS[0], 2, begun + REST), "written again");
-        assert!(schedule.is_due(PLACE, PEERS[0], 3, begun + REST_MAX));
+        assert!(!schedule.is_due(PLACE, PEERS[0], 1, begun + QUIESCENT_AFTER / 2));
+        assert!(schedule.is_due(PLACE, PEERS[0], 1, begun + QUIESCENT_AFTER));
+        assert!(!schedule.is_due(PLACE, PEERS[0], 2, begun + QUIESCENT_AFTER), "written again");
+        assert!(schedule.is_due(PLACE, PEERS[0], 3, begun + COMPARE_INTERVAL_MAX));
     }
 }

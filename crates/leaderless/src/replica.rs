@@ -35,29 +35,31 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The durability class that writes are submitted with. The caller then waits for the class that the
 /// namespace or the client requires.
-const SAFE: Durability = Durability::Written;
+const SUBMIT_DURABILITY: Durability = Durability::Written;
 
-/// The maximum number of keys in one page of a list.
+/// The maximum number of keys in one page of a shard's key listing, as used by anti-entropy.
 pub(super) const LISTED_MAX: usize = 512;
 
 /// The size in bytes beyond which no further entry is added to a response.
 const FETCHED_BYTES: usize = 1 << 20;
 
-/// The bit of an entry's tag, next to `from`, that marks a shadow: the record that a replica outside the
-/// first `from` has removed its older copy. A shadow is not a copy and is excluded from digests.
+/// The bit of an entry's tag byte that marks a shadow: the record that a node which should not store the
+/// entry has removed its older copy. The other bits hold the replication factor. A shadow is not a copy and
+/// is excluded from digests.
 const SHADOW: u8 = 0x80;
 
 /// The reason why a replica refused a request. The request was definitely not executed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// The replica is incomplete or stale: it accepts writes and answers no reads.
+    /// The replica is being rebuilt, because it lacks entries or may have missed deletions. It accepts writes
+    /// but serves no reads.
     #[error("this replica is still being rebuilt")]
     Rebuilding,
-    /// The caller has another placement.
-    #[error("this replica knows other nodes of the cluster")]
-    OtherNodes,
+    /// The caller's set of nodes differs from the one that this replica uses.
+    #[error("this replica uses a different placement")]
+    PlacementMismatch,
     /// The coordinator's clock is too far ahead.
-    #[error("the clock of the node that gave version {version} is too far ahead of this node's")]
+    #[error("the clock of the node that issued version {version} is too far ahead of this node's")]
     Ahead {
         /// The rejected version.
         version: u64,
@@ -76,10 +78,11 @@ impl From<kvorum_engine::Error> for Refusal {
     }
 }
 
-/// The cached digests of a shard's keys and versions, by slot and by the entries' `from`.
+/// The cached digests of a shard's keys and versions, by hash slot and by the entries' replication factor.
 #[derive(Default)]
 struct Digests {
-    /// The shard's change count and tombstone floor when the digests were computed.
+    /// The number of changes to the shard, and the version up to which tombstones may be purged, when the
+    /// digests were computed. The digests are outdated once either differs.
     at: Option<(u64, u64)>,
     sums: HashMap<(u16, u8), u64>,
 }
@@ -94,12 +97,13 @@ pub(crate) struct LeaderlessReplica {
     digests: Vec<Mutex<Digests>>,
     /// Tombstones up to this version may have been purged.
     tombstone_floor: AtomicU64,
-    /// The fingerprint of the current placement, once it is set. Requests hold the read lock while they run,
-    /// so none from the old placement is running after a change, and a comparison misses nothing.
+    /// The fingerprint of the set of nodes that this replica uses, once it is set. Requests hold the read
+    /// lock while they run, so no request under the old set is still running after a change, and anti-entropy
+    /// misses no write.
     among: RwLock<Option<u64>>,
     coverage: Coverage,
     keeps_siblings: AtomicBool,
-    /// Versions above this one come from a wrong clock.
+    /// Versions above this one were issued by a clock that was wrongly ahead, so any new write replaces them.
     wrong_above: AtomicU64,
     stripes: Vec<Mutex<()>>,
 }
@@ -114,7 +118,8 @@ impl LeaderlessReplica {
     ) -> LeaderlessReplica {
         let changes = trees.iter().map(|_| AtomicU64::new(0)).collect();
         let digests = trees.iter().map(|_| Mutex::default()).collect();
-        // Restore the floor, because tombstones purged before a restart stay purged.
+        // Restore the version up to which tombstones may have been purged, because those purged before a
+        // restart stay purged.
         let forgotten = trees.iter().map(Tree::tombstone_floor).max().unwrap_or(0);
         let (tombstone_floor, coverage) = (AtomicU64::new(forgotten), Coverage::default());
         let (among, keeps_siblings) = (RwLock::new(None), AtomicBool::new(false));
@@ -135,7 +140,7 @@ impl LeaderlessReplica {
         }
     }
 
-    /// The store of this node.
+    /// Returns the store id that identifies this node.
     pub(crate) fn store_id(&self) -> StoreId {
         self.me
     }
@@ -150,8 +155,8 @@ impl LeaderlessReplica {
         self.namespace.shards()
     }
 
-    /// Switches to `placement`. An incomplete replica must be rebuilt from all `sources`. `before` holds the
-    /// name hashes of the placement under which it was last complete.
+    /// Switches to the set of nodes in `placement`. An incomplete replica must be rebuilt from all `sources`.
+    /// `before` holds the hashed names of the nodes that the cluster had when the replica was last complete.
     pub(super) fn set_placement(
         &self,
         placement: &Placement,
@@ -164,8 +169,8 @@ impl LeaderlessReplica {
         *among = Some(placement.fingerprint());
     }
 
-    /// Returns whether `placement` is the replica's current placement.
-    pub(super) fn is_among(&self, placement: &Placement) -> bool {
+    /// Returns whether `placement` is the set of nodes that this replica currently uses.
+    pub(super) fn has_placement(&self, placement: &Placement) -> bool {
         *self.among.read() == Some(placement.fingerprint())
     }
 
@@ -183,7 +188,8 @@ impl LeaderlessReplica {
         self.coverage.is_stale()
     }
 
-    /// Records that `store` uses the current placement, and whether its replica is complete.
+    /// Records that node `store` uses the same set of nodes as this replica, and whether its own replica has
+    /// all of its entries.
     pub(super) fn set_aware(&self, store: StoreId, is_complete: bool) {
         self.coverage.set_aware(store, is_complete);
     }
@@ -194,12 +200,12 @@ impl LeaderlessReplica {
         self.coverage.streamed(from, is_complete);
     }
 
-    /// Returns the nodes whose data has not been streamed yet.
+    /// Returns the nodes from which this replica still has to receive data for its rebuild.
     pub(crate) fn not_streamed(&self) -> Vec<StoreId> {
         self.coverage.not_streamed()
     }
 
-    /// Returns the nodes that are not yet known to use this replica's placement.
+    /// Returns the nodes that are not yet known to use the same set of nodes as this replica.
     pub(crate) fn unaware(&self) -> Vec<StoreId> {
         self.coverage.unaware()
     }
@@ -212,7 +218,7 @@ impl LeaderlessReplica {
     fn among(&self, placement: &Placement) -> Result<RwLockReadGuard<'_, Option<u64>>, Refusal> {
         let among = self.among.read();
         let fits = *among == Some(placement.fingerprint()) || is_mutated(Mutation::PlacementsMix);
-        if fits { Ok(among) } else { Err(Refusal::OtherNodes) }
+        if fits { Ok(among) } else { Err(Refusal::PlacementMismatch) }
     }
 
     /// Returns a reason to refuse the request that does not depend on the stored data, if there is one.
@@ -248,8 +254,8 @@ impl LeaderlessReplica {
         }
     }
 
-    /// Returns the response to a completed write: `answer`, or `Rebuilding` if this replica must not count
-    /// towards the client's `ack` yet.
+    /// Returns the response to a completed write: `answer`, or `Rebuilding` if this replica is still being
+    /// rebuilt and must not count towards the client's write quorum (`ack`) yet.
     fn counted(
         &self,
         key: &[u8],
@@ -259,7 +265,10 @@ impl LeaderlessReplica {
         answer: ReplicaResponse,
     ) -> ReplicaResponse {
         let WriteReason::Client { ack } = reason else { return answer };
-        let request = CountedRequest { slot: slot(key), ack, from: entry.from, is_read: false };
+        // Cap the number of copies at the number of nodes, because the quorum `ack` refers to the replicas
+        // that exist.
+        let from = entry.from.min(u8::try_from(placement.node_count()).unwrap_or(u8::MAX));
+        let request = CountedRequest { slot: slot(key), ack, from, is_read: false };
         let counts =
             !self.is_owner(key, entry, placement) || self.coverage.is_counted(request, placement, self.me);
         if counts { answer } else { ReplicaResponse::Rebuilding }
@@ -277,7 +286,8 @@ impl LeaderlessReplica {
         ceiling: u64,
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
         let _among = self.among(placement)?;
-        // The caller has the same placement.
+        // The caller uses the same set of nodes as this replica, or the request would have been refused
+        // above, so record that.
         self.set_aware(from, false);
         if let Some(refusal) = self.refusal(ask, placement, ceiling) {
             return Err(refusal);
@@ -329,7 +339,7 @@ impl LeaderlessReplica {
             ReplicaRequest::KeyOfCursor { cursor, .. } => {
                 Ok((ReplicaResponse::Key(self.key_of_cursor(*cursor)?), 0))
             }
-            ReplicaRequest::RandomKey { seed } => Ok((ReplicaResponse::Key(self.draw_key(*seed)?), 0)),
+            ReplicaRequest::RandomKey { seed } => Ok((ReplicaResponse::Key(self.pick_random_key(*seed)?), 0)),
             // Heartbeats are handled by the service, not by the replica.
             ReplicaRequest::Heartbeat { .. } => Err(Refusal::Rebuilding),
         }
@@ -394,8 +404,9 @@ impl LeaderlessReplica {
         !entry.shadow && rank.is_some_and(|rank| rank < entry.from || is_mutated(Mutation::StoresBeyondFrom))
     }
 
-    /// Stores the entry atomically with `batch` if it is newer than `found`. A replica outside the entry's
-    /// first `from` only removes an older copy.
+    /// Stores `entry` atomically with `batch` if it is newer than `found`, the key's current entry. A replica
+    /// that is not among the first `entry.from` nodes of the key's preference list only removes an older
+    /// copy.
     fn keep(
         &self,
         key: &[u8],
@@ -433,12 +444,13 @@ impl LeaderlessReplica {
             Some(value) => batch.put(tree, key, entry.version, value, attributes),
             None => batch.delete(tree, key, entry.version, attributes),
         });
-        // If an even older entry is present, the new one cannot be a deleted entry coming back.
+        // If the replica still has an older entry, no purged tombstone can have deleted the key since. The
+        // new entry is then safe to store even if it is older than purged tombstones.
         let is_newer = found.is_some();
         if (reason == WriteReason::Move && !is_mutated(Mutation::MovedAreRefused)) || is_newer {
             batch.take_over();
         }
-        let commit = match self.store.write(&batch, SAFE) {
+        let commit = match self.store.write(&batch, SUBMIT_DURABILITY) {
             // Tombstones this old have been purged. The entry may have been deleted, and must not come back.
             Err(kvorum_engine::Error::BelowFloor { .. }) => return Ok((answer(entry.version + 1), 0)),
             written => written?,
@@ -447,9 +459,10 @@ impl LeaderlessReplica {
         Ok((answer(0), if is_mutated(Mutation::AcknowledgesEarly) { 0 } else { commit.sequence() }))
     }
 
-    /// Writes the batch with an entry's siblings, unless it is empty.
+    /// Writes `batch`, which may update the concurrently written values (siblings) of a key, unless it is
+    /// empty.
     fn write_siblings(&self, batch: &Batch) -> Result<Sequence, Refusal> {
-        if batch.is_empty() { Ok(0) } else { Ok(self.store.write(batch, SAFE)?.sequence()) }
+        if batch.is_empty() { Ok(0) } else { Ok(self.store.write(batch, SUBMIT_DURABILITY)?.sequence()) }
     }
 
     fn read(&self, key: &[u8]) -> Result<(ReplicaResponse, Sequence), Refusal> {
@@ -468,23 +481,24 @@ impl LeaderlessReplica {
         self.get(key)?.map(|found| self.with_base(key, entry_of(found))).transpose()
     }
 
-    /// Removes a copy that this node should not have, or that was deleted elsewhere. Only a shadow
-    /// remains.
+    /// Removes a copy that this node should not have, or that was deleted elsewhere. Only a shadow remains: a
+    /// marker with the entry's version and no value.
     pub(crate) fn remove_copy(&self, key: &[u8], entry: &Entry) -> Result<(), Refusal> {
         let (index, tree) = self.tree_of(key)?;
         let _one = self.stripe(key);
         let attributes = Attributes { expires_at: None, tag: entry.from | SHADOW };
         let mut batch = Batch::new();
-        // Write the shadow even if its version is below the tombstone floor.
+        // Write the marker of the removed copy even if tombstones of its version may have been purged
+        // already.
         batch.take_over();
         with_user_key(key, |key| batch.delete(tree, key, entry.version, attributes));
         if self.keeps_siblings() && self.get(key)?.is_none_or(|found| found.version <= entry.version) {
-            let siblings_digest = sibling_key(key);
-            if let Some(row) = tree.get(&siblings_digest, &View::newest())? {
-                batch.delete(tree, &siblings_digest, row.version + 1, Attributes::default());
+            let row_key = sibling_key(key);
+            if let Some(row) = tree.get(&row_key, &View::newest())? {
+                batch.delete(tree, &row_key, row.version + 1, Attributes::default());
             }
         }
-        // If this write is lost, the copy is found and removed again.
+        // Do not wait for this write to be durable: if it is lost, the copy is found and removed again.
         drop(self.store.write(&batch, Durability::Written)?);
         self.changed(index);
         Ok(())
@@ -541,7 +555,8 @@ pub fn is_shadow(tag: u8) -> bool {
     of_tag(tag).1
 }
 
-/// Splits a tag into `from` and the shadow flag.
+/// Splits an entry's tag into its number of copies (`from`) and the flag that marks a shadow, the record of a
+/// removed copy.
 fn of_tag(tag: u8) -> (u8, bool) {
     ((tag & !SHADOW).max(1), tag & SHADOW != 0)
 }

@@ -21,7 +21,8 @@ fn replica(me: StoreId) -> LeaderlessReplica {
     replica
 }
 
-/// Switches the replica to `placement`. It is incomplete unless `others` is empty.
+/// Switches the replica to the set of nodes in `placement`. Unless `others` is empty, the replica must then
+/// be rebuilt from those nodes.
 fn set_placement(replica: &LeaderlessReplica, placement: &Placement, others: &[StoreId], is_stale: bool) {
     let sources = Sources { others: others.to_vec(), removed: 0 };
     replica.set_placement(
@@ -59,7 +60,7 @@ fn ask(replica: &LeaderlessReplica, ask: &ReplicaRequest) -> ReplicaResponse {
 }
 
 #[test]
-fn the_higher_version_stays_in_whatever_order_they_come() {
+fn the_highest_version_wins_in_any_arrival_order() {
     let (replica, key) = (replica(ONE), key_of(ONE));
     assert_eq!(
         ask(&replica, &ReplicaRequest::Read { key: key.clone(), ack: 1, from: 1 }),
@@ -77,7 +78,7 @@ fn the_higher_version_stays_in_whatever_order_they_come() {
 }
 
 #[test]
-fn a_replica_behind_from_stores_no_copy_and_removes_an_older_one() {
+fn a_replica_beyond_from_stores_no_copy_and_removes_an_older_one() {
     let (replica, key) = (replica(ONE), key_of(TWO));
     write(&replica, &key, &entry(1, Some("not here"), 1));
     assert_eq!(replica.entry(&key).unwrap(), None);
@@ -90,15 +91,16 @@ fn a_replica_behind_from_stores_no_copy_and_removes_an_older_one() {
     let shadow = Entry { shadow: true, ..entry(3, None, 1) };
     assert_eq!(replica.entry(&key).unwrap(), Some(shadow));
     assert_eq!(replica.digests(0, ONE, &placement()).unwrap(), [], "what it remembers is no copy");
-    // The placement changed, and this replica is now an owner.
+    // With two copies this replica must store the entry, which replaces the removal marker of the same
+    // version.
     write(&replica, &key, &entry(3, Some("here now"), 2));
     assert_eq!(replica.entry(&key).unwrap(), Some(entry(3, Some("here now"), 2)));
 }
 
 #[test]
-fn a_shadow_goes_where_older_copies_are_and_stays_one() {
-    // Three nodes: the first stores the entry, the third has its shadow, the second missed
-    // everything.
+fn a_shadow_replaces_older_copies_and_yields_to_its_own_entry() {
+    // This replica missed the newest write. It first gets that write's shadow (the marker of a removed copy),
+    // as from a node that stores no copy, and then the entry itself.
     let (second, key) = (replica(ONE), key_of(ONE));
     write(&second, &key, &entry(2, Some("old"), 2));
     let shadow = Entry { shadow: true, ..entry(3, None, 2) };
@@ -125,7 +127,8 @@ fn a_purged_tombstone_does_not_bring_back_the_value() {
     assert_eq!(replica.entry(&key).unwrap(), None);
 }
 
-/// Only values were moved back, so a deletion kept its future version and won over all later writes.
+/// Regression test: after a clock had been ahead, only the versions of values were corrected. A tombstone
+/// kept its future version and won over all later writes.
 #[test]
 fn a_deletion_by_a_clock_that_was_ahead_is_moved_back() {
     let (replica, key) = (replica(ONE), key_of(ONE));
@@ -188,7 +191,7 @@ fn equal_content_has_equal_digests() {
 }
 
 #[test]
-fn long_lists_and_large_entries_come_in_pieces() {
+fn long_key_lists_and_large_entries_are_repaired_in_pages() {
     let (one, two) = (replica(ONE), replica(TWO));
     let many = LISTED_MAX as u64 * 2 + 100;
     for number in 0..many {
@@ -237,8 +240,8 @@ fn a_stale_replica_drops_what_was_deleted() {
         write(replica, &keys[0], &entry(5, Some("old"), 2));
         write(replica, &keys[1], &entry(6, Some("old"), 2));
     }
-    // While one node is suspended the other deletes, writes, and purges the tombstone; the
-    // suspended one received an entry shortly before.
+    // While one node is suspended, the other deletes a key, writes another and purges the tombstone. The
+    // suspended node also has a recent entry that the other lacks.
     write(&running, &keys[0], &entry(8, None, 2));
     write(&running, &keys[2], &entry(9, Some("new"), 2));
     write(&suspended, &keys[3], &entry(25, Some("late"), 2));
@@ -251,7 +254,7 @@ fn a_stale_replica_drops_what_was_deleted() {
         refused(ReplicaRequest::Digests { index: 0 })
             && refused(ReplicaRequest::Read { key: keys[0].clone(), ack: 1, from: 1 })
     );
-    let mode = RepairMode { deleted_upto: 20, takes_over: true, ..RepairMode::default() };
+    let mode = RepairMode { deleted_upto: 20, accepts_old_entries: true, ..RepairMode::default() };
     repair(&suspended, &running, ShardRepair::for_rebuild(TWO, 0, mode));
     suspended.streamed(TWO, true);
     assert!(suspended.is_complete() && !suspended.is_stale());
@@ -262,7 +265,7 @@ fn a_stale_replica_drops_what_was_deleted() {
             [None, Some("old".into()), Some("new".into()), Some("late".into())]
         );
     }
-    // Nothing is left to move, in either direction.
+    // The two replicas now have equal digests, so anti-entropy has nothing left to copy.
     assert_eq!(
         suspended.digests(0, TWO, &placement()).unwrap(),
         running.digests(0, ONE, &placement()).unwrap()
@@ -296,11 +299,12 @@ fn misplaced_entries_are_found_and_removed() {
         reason: WriteReason::Client { ack: 1 },
     };
     replica.handle(ONE, &ask, &alone, u64::MAX).unwrap();
-    // After another node has joined, requests that use the old placement are refused.
+    // After another node has joined, requests that use the old placement (the assignment of keys to nodes)
+    // are refused.
     set_placement(&replica, &placement(), &[], false);
     let refused = |placement: &Placement| replica.handle(ONE, &ask, placement, u64::MAX);
-    assert!(matches!(refused(&alone), Err(Refusal::OtherNodes)));
-    assert!(matches!(replica.handle_cached(&ask, &alone, u64::MAX), Some(Err(Refusal::OtherNodes))));
+    assert!(matches!(refused(&alone), Err(Refusal::PlacementMismatch)));
+    assert!(matches!(replica.handle_cached(&ask, &alone, u64::MAX), Some(Err(Refusal::PlacementMismatch))));
     assert_eq!(replica.misplaced(0, &alone, None).unwrap(), []);
     assert_eq!(replica.misplaced(0, &placement(), None).unwrap(), [(others.clone(), 6)]);
     let theirs = replica.entry(&others).unwrap().unwrap();

@@ -9,9 +9,9 @@ use std::sync::Arc;
 /// A request that a node coordinates.
 #[derive(Debug, Clone)]
 pub struct ClientRequest {
-    /// The namespace.
+    /// The id of the namespace that contains the requested key.
     pub namespace: u16,
-    /// The key.
+    /// The key that the client reads or writes.
     pub key: Bytes,
     /// A read or a write.
     pub operation: Operation,
@@ -21,7 +21,7 @@ pub struct ClientRequest {
     pub durability: Option<Durability>,
 }
 
-/// The namespace and placement of a request.
+/// The namespace of a request, and the set of nodes from which its replicas are chosen.
 #[derive(Clone)]
 pub struct RequestContext {
     pub(super) namespace: u16,

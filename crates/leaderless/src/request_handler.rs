@@ -57,11 +57,11 @@ impl LeaderlessService {
     /// [`LeaderlessService::flush`].
     pub fn receive(self: &Arc<Self>, from: StoreId, lane: Lane, body: Bytes) {
         match read(body) {
-            Some(PeerBatch::Asks(asks)) => self.receive_requests(from, lane, asks),
-            Some(PeerBatch::Answers(answers)) => self.receive_responses(from, answers),
+            Some(PeerBatch::Requests(asks)) => self.receive_requests(from, lane, asks),
+            Some(PeerBatch::Responses(answers)) => self.receive_responses(from, answers),
             None => {
                 let from = self.control.name(from);
-                tracing::warn!(from, "a message about entities that can't be read: dropped");
+                tracing::warn!(from, "dropped a malformed message for an available namespace");
             }
         }
     }
@@ -98,7 +98,7 @@ impl LeaderlessService {
         let mut context = RequestContext::internal(head.namespace, placement);
         context.durability = head.durability;
         if head != context.head() {
-            return Reply::Now(encode_response(&ReplicaResponse::OtherNodes));
+            return Reply::Now(encode_response(&ReplicaResponse::PlacementMismatch));
         }
         match self.answer_cached(host, &context, &ask) {
             CachedResult::Answered(answer, depends_on) => {
@@ -122,7 +122,7 @@ impl LeaderlessService {
                 Reply::Now(encode_response(&ReplicaResponse::Rebuilding))
             }
             CachedResult::Refused(refusal) => {
-                tracing::debug!(store = from.0, %refusal, "refused what another node asked");
+                tracing::debug!(store = from.0, %refusal, "refused a request from another node");
                 Reply::Now(REFUSED)
             }
             CachedResult::Slow if self.slow_requests.enter() => {
@@ -152,7 +152,7 @@ impl LeaderlessService {
         }
         let service = Arc::clone(self);
         tokio::spawn(async move {
-            // The coordinator has timed out by then.
+            // Retry only until the coordinator's request has timed out.
             let until = Instant::now() + ANSWER_TIME_MAX;
             while Instant::now() < until {
                 tokio::time::sleep(RETRY_AFTER).await;

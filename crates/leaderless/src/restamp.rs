@@ -11,20 +11,18 @@ use kvorum_catalog::tasks::blocking;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The interval between checks for wrong versions.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The interval between checks for versions that were issued by a clock that was wrongly ahead.
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 impl LeaderlessService {
     /// Corrects versions issued by a wrong clock, until the node shuts down.
     pub async fn run_restamping(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
             let Some(host) = self.host().filter(|host| self.has_wrong_stamps(host)) else { continue };
             let service = Arc::clone(&self);
             if let Err(error) = blocking(move || service.move_back(&host)).await {
-                tracing::warn!(
-                    "versions that a wrong clock gave stay as they are, and are tried again: {error}"
-                );
+                tracing::warn!("could not correct the versions issued by a wrong clock; will retry: {error}");
             }
         }
     }
@@ -47,7 +45,7 @@ impl LeaderlessService {
         tracing::warn!(
             event = "clock_was_ahead",
             ahead_ms,
-            "this node's clock was ahead: versions that it gave in available namespaces are moved back"
+            "this node's clock was ahead: the versions that it issued in available namespaces are moved back"
         );
         let replicas = self.opened();
         let restamp = || -> Result<u64> {
@@ -57,7 +55,8 @@ impl LeaderlessService {
             }
             Ok(highest)
         };
-        // Correct most entries first, while new versions are still above all wrong ones.
+        // Correct most entries before the clock is set back, while new writes still get versions above all
+        // those that the wrong clock issued.
         let highest = restamp()?;
         replicas.iter().for_each(|(_, replica)| replica.set_wrong_above(shift.above));
         host.hybrid_clock().go_back(highest, now_ms);

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_marks_are_remembered() {
+    fn the_most_recent_cursors_are_cached() {
         let mut scan_cursors = ScanCursors::default();
         let key = |number: usize| Bytes::from(format!("{number}"));
         let first = scan_cursors.add(7, &key(0));

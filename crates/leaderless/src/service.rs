@@ -1,7 +1,7 @@
 //! The service that runs available namespaces on a node. It connects coordinators and replicas to the
 //! network, the disk and the clock, and makes no protocol decisions itself.
 
-use super::counts::{self, Counts};
+use super::counts::{self, LeaderlessStats};
 use super::durable_replies::DurableReplies;
 use super::hints::{Hint, Hints};
 use super::host::{Host, NamespaceState};
@@ -37,7 +37,7 @@ use tokio::time::Instant;
 /// The time that replicas have to respond to a request.
 pub(super) const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The delay before retrying a node that has a different placement or is being rebuilt.
+/// The delay before retrying a node that uses a different set of nodes or is being rebuilt.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// The maximum size of the hints stored for each unreachable node, in bytes.
@@ -58,12 +58,13 @@ pub struct LeaderlessService {
     host: Weak<dyn Host>,
     pub(super) hints: Arc<Mutex<Hints>>,
     pub(super) replicas: Mutex<HashMap<u16, Arc<LeaderlessReplica>>>,
-    /// The placement, and the version of the map that it was computed from.
+    /// The set of nodes that store available namespaces, and the version of the cluster map that it was
+    /// computed from.
     placement: Mutex<(u64, Arc<Placement>)>,
     pub(super) rebuild_state: RebuildState,
-    /// Notified when a replica is incomplete.
+    /// Notified when a local replica lacks entries and must be rebuilt from other nodes.
     pub(super) rebuild_needed: Notify,
-    pub(super) counts: Counts,
+    pub(super) counts: LeaderlessStats,
     pub(super) scan_cursors: Mutex<ScanCursors>,
     /// The requests that this node is coordinating.
     pub(super) in_flight: InFlight,
@@ -74,15 +75,17 @@ pub struct LeaderlessService {
     pub(super) lost_connections: (Mutex<Vec<StoreId>>, Notify),
     /// The number of calls in flight to each node.
     calls: Mutex<HashMap<StoreId, usize>>,
-    /// What is still to be handed off, if this node is being removed.
+    /// The data still to be handed off, if this node is being removed.
     pub(super) remaining: Mutex<Option<Remaining>>,
-    /// Held while a replica's placement changes, or it is marked stale.
+    /// Held while a replica switches to another set of nodes, or is marked as having possibly missed
+    /// deletions (stale).
     pub(super) changing_placement: Mutex<()>,
     /// When this process started: by the monotonic clock, and in Unix milliseconds of the hybrid
     /// clock.
     pub(super) begun: Instant,
     pub(super) begun_ms: u64,
-    /// When the lease was last checked, in Unix milliseconds of the hybrid clock; zero before that.
+    /// When this node's liveness lease was last checked, in Unix milliseconds of the hybrid clock; zero
+    /// before that.
     pub(super) checked_ms: AtomicU64,
     /// When the lease was last checked, in milliseconds of process uptime.
     pub(super) checked_at_ms: AtomicU64,
@@ -113,7 +116,7 @@ impl LeaderlessService {
             placement: Mutex::new((0, Arc::new(Placement::of([])))),
             rebuild_state: RebuildState::open(system, host.store())?,
             rebuild_needed: Notify::new(),
-            counts: Counts::default(),
+            counts: LeaderlessStats::default(),
             scan_cursors: Mutex::default(),
             in_flight: InFlight::default(),
             durable_replies: DurableReplies::default(),
@@ -132,7 +135,7 @@ impl LeaderlessService {
         }))
     }
 
-    /// The placement of the current cluster map.
+    /// Returns the set of nodes that store available namespaces according to the current cluster map.
     pub fn placement(&self) -> Arc<Placement> {
         let map = self.control.map();
         let mut known = self.placement.lock();
@@ -152,7 +155,7 @@ impl LeaderlessService {
         u32::try_from(self.placement().node_count()).unwrap_or(u32::MAX)
     }
 
-    /// What is still to be handed off, if this node is being removed.
+    /// Returns the data still to be handed off, if this node is being removed.
     pub fn remaining(&self) -> Option<Remaining> {
         self.remaining.lock().clone()
     }
@@ -168,12 +171,13 @@ impl LeaderlessService {
             Ok(None) => {
                 tracing::debug!("no capacity for a hint: anti-entropy will repair it");
             }
-            Err(error) => tracing::warn!("a write for a node that is away is not kept for it: {error}"),
+            Err(error) => tracing::warn!("could not store a hint for an unreachable node: {error}"),
         }
     }
 
     /// Sends a request to a replica, which may be the local one. Returns `None` if the replica does not
-    /// respond or refuses. Retries until the deadline while the replica has a different placement.
+    /// respond or refuses. Retries until the deadline while the replica and this node disagree on the set of
+    /// nodes that store the namespace.
     pub async fn ask(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -188,7 +192,7 @@ impl LeaderlessService {
                 self.call(context, to, &ask, until).await.map_err(Error::Storage)
             };
             let is_too_early = match &answer {
-                Ok(ReplicaResponse::OtherNodes) => {
+                Ok(ReplicaResponse::PlacementMismatch) => {
                     self.placement().fingerprint() == context.placement.fingerprint()
                 }
                 Ok(ReplicaResponse::Rebuilding) => context.waits_for_rebuild,
@@ -202,7 +206,9 @@ impl LeaderlessService {
         let answer = answer
             .inspect_err(|error| tracing::debug!(store = to.0, %error, "a replica did not answer"))
             .ok()
-            .filter(|answer| !matches!(answer, ReplicaResponse::OtherNodes | ReplicaResponse::Rebuilding))?;
+            .filter(|answer| {
+                !matches!(answer, ReplicaResponse::PlacementMismatch | ReplicaResponse::Rebuilding)
+            })?;
         self.observe_version(&answer);
         Some(answer)
     }
@@ -229,7 +235,7 @@ impl LeaderlessService {
         ask: &ReplicaRequest,
         until: Instant,
     ) -> Result<ReplicaResponse, String> {
-        let _counted = self.count_call(to).ok_or("too many questions wait for its answer")?;
+        let _counted = self.count_call(to).ok_or("too many outstanding calls to that node")?;
         let lane = Lane::Data(match ask {
             ReplicaRequest::Write { key, .. }
             | ReplicaRequest::Read { key, .. }
@@ -240,7 +246,7 @@ impl LeaderlessService {
         let left = until.saturating_duration_since(Instant::now());
         let answer = self.transport.call(to, lane, Channel::Entity, body, left).await;
         let answer = decode_response(answer.map_err(|error| error.to_string())?);
-        answer.ok_or_else(|| "what it answers can't be read".into())
+        answer.ok_or_else(|| "malformed response".into())
     }
 
     fn count_call(&self, to: StoreId) -> Option<CallSlot<'_>> {
@@ -255,13 +261,13 @@ impl LeaderlessService {
 
     /// Handles a call from another node.
     pub async fn answer(self: Arc<Self>, from: StoreId, body: Bytes) -> Result<Bytes, String> {
-        let (head, ask) = decode_request(body).ok_or("what is asked can't be read")?;
+        let (head, ask) = decode_request(body).ok_or("malformed request")?;
         let context = RequestContext {
             durability: head.durability,
             ..RequestContext::internal(head.namespace, &self.placement())
         };
         if head != context.head() {
-            return Ok(encode_response(&ReplicaResponse::OtherNodes));
+            return Ok(encode_response(&ReplicaResponse::PlacementMismatch));
         }
         let answered = self.answer_locally(from, &context, ask).await;
         answered.map(|answer| encode_response(&answer)).map_err(|error| error.to_string())
@@ -277,7 +283,7 @@ impl LeaderlessService {
     ) -> Result<ReplicaResponse> {
         let RequestContext { namespace, placement, .. } = context;
         let namespace = *namespace;
-        let host = self.host().ok_or_else(|| Error::Unknown("the node ends".into()))?;
+        let host = self.host().ok_or_else(|| Error::Unknown("the node is shutting down".into()))?;
         if let ReplicaRequest::StrongDigest { index, at, expired_ms } = ask {
             let shard = ShardId { namespace, index };
             let (checkpoint, digest) = blocking(move || host.strong_digest(shard, at, expired_ms)).await?;
@@ -305,7 +311,7 @@ impl LeaderlessService {
             CachedResult::Refused(refusal) => return Err(refused(refusal)),
             CachedResult::Slow => {
                 let (service, host, placement) = (Arc::clone(self), Arc::clone(&host), Arc::clone(placement));
-                blocking(move || service.answer_waiting(&host, from, namespace, &ask, &placement)).await?
+                blocking(move || service.answer_blocking(&host, from, namespace, &ask, &placement)).await?
             }
         };
         let durability = durability_of(&host, context);
@@ -336,7 +342,7 @@ impl LeaderlessService {
         self.check_lease(host);
         replica.set_keeps_siblings(keeps_siblings(host, context.namespace));
         match replica.handle_cached(ask, &context.placement, ceiling(host)) {
-            None | Some(Err(Refusal::OtherNodes | Refusal::Storage(Error::Busy { .. }))) => {
+            None | Some(Err(Refusal::PlacementMismatch | Refusal::Storage(Error::Busy { .. }))) => {
                 CachedResult::Slow
             }
             Some(Ok((answer, depends_on))) => {
@@ -349,7 +355,7 @@ impl LeaderlessService {
 
     /// Like [`LeaderlessService::answer_locally`], but blocks, and does not wait for the result to be
     /// durable.
-    fn answer_waiting(
+    fn answer_blocking(
         &self,
         host: &Arc<dyn Host>,
         from: StoreId,
@@ -359,7 +365,7 @@ impl LeaderlessService {
     ) -> Result<(ReplicaResponse, Sequence)> {
         let replica = self.replica(host, namespace)?;
         replica.set_keeps_siblings(keeps_siblings(host, namespace));
-        let (mut waited, mut handle_heartbeat) = (Duration::ZERO, false);
+        let (mut waited, mut has_retried) = (Duration::ZERO, false);
         loop {
             match replica.handle(from, ask, placement, ceiling(host)) {
                 Err(Refusal::Storage(Error::Busy { retry_after })) if waited < CAPACITY_WAIT_MAX => {
@@ -367,12 +373,13 @@ impl LeaderlessService {
                     host.wait_for_capacity(retry_after)?;
                 }
                 Err(Refusal::Rebuilding) => return Ok((ReplicaResponse::Rebuilding, 0)),
-                // Switch the replica to the current placement and retry once.
-                Err(Refusal::OtherNodes) if !handle_heartbeat => {
-                    handle_heartbeat = true;
+                // The replica may still use an older set of nodes than the caller. Switch it to the current
+                // set, and retry once.
+                Err(Refusal::PlacementMismatch) if !has_retried => {
+                    has_retried = true;
                     self.set_placement(host, &replica, false)?;
                 }
-                Err(Refusal::OtherNodes) => return Ok((ReplicaResponse::OtherNodes, 0)),
+                Err(Refusal::PlacementMismatch) => return Ok((ReplicaResponse::PlacementMismatch, 0)),
                 Err(refusal @ Refusal::Ahead { .. }) => return Ok((self.ahead(from, &refusal), 0)),
                 answered => {
                     observe(host, ask);
@@ -388,8 +395,8 @@ impl LeaderlessService {
         ReplicaResponse::Ahead
     }
 
-    /// Returns whether the local replica of a namespace is complete, or `None` if it is stale and must not be
-    /// read. Blocks if its trees have to be created.
+    /// Returns whether the local replica of a namespace has all entries that it should store, or `None` if it
+    /// may have missed deletions and must not be read. Blocks if its trees have to be created.
     pub fn is_complete(&self, host: &Arc<dyn Host>, namespace: u16) -> Result<Option<bool>> {
         let replica = self.replica(host, namespace)?;
         Ok(Some(replica.is_complete()).filter(|_| !replica.is_stale()))
@@ -410,9 +417,10 @@ impl LeaderlessService {
     }
 }
 
-/// The result of a request that was tried without the disk.
+/// The result of trying to execute a replica request from memory only, without disk reads.
 pub(super) enum CachedResult {
-    /// The response, which may be sent once the sequence is durable.
+    /// The replica's response, which may be sent once the write-ahead log is durable up to the given
+    /// sequence.
     Answered(ReplicaResponse, Sequence),
     Refused(Refusal),
     /// The request needs disk I/O or has to wait for capacity in the store.
@@ -443,7 +451,7 @@ pub(super) fn is_served(host: &Arc<dyn Host>, namespace: u16) -> bool {
     host.namespace(namespace).is_some_and(|kept| kept.is_served())
 }
 
-/// Whether a namespace keeps siblings.
+/// Returns whether a namespace keeps values that lost against a concurrent write (siblings).
 pub(super) fn keeps_siblings(host: &Arc<dyn Host>, namespace: u16) -> bool {
     host.namespace(namespace).is_some_and(|kept| kept.keeps_siblings)
 }
@@ -473,7 +481,8 @@ pub(super) fn ceiling(host: &Arc<dyn Host>) -> u64 {
     ceiling_at(host, host.hybrid_clock().now_ms(host.now_ms()))
 }
 
-/// Like `ceiling`, but at `now_ms`, a time of this node's hybrid clock in Unix milliseconds.
+/// Returns the highest version that a correct clock in the cluster can have issued by `now_ms`, a time of
+/// this node's hybrid clock in Unix milliseconds.
 pub(super) fn ceiling_at(host: &Arc<dyn Host>, now_ms: u64) -> u64 {
     host.hybrid_clock().floor(now_ms.saturating_add(CLOCK_AHEAD_MS_MAX))
 }

@@ -16,15 +16,17 @@ use super::wire::{entry, put_entry};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The maximum number of siblings kept for one key, and their maximum total size.
+/// The maximum number of concurrently written values (siblings) kept for one key, and their maximum total
+/// size.
 const SIBLINGS_MAX: usize = 16;
 const SIBLINGS_BYTES_MAX: usize = 1 << 20;
 
-/// The base assumed for an entry that was written before the namespace kept siblings. Such an entry counts as
-/// having seen all earlier ones.
+/// The base (the version that the writer had read) assumed for an entry that was written before the namespace
+/// kept siblings. Such an entry counts as having seen all earlier ones.
 const SAW_ALL: u64 = u64::MAX;
 
-/// The record stored next to an entry: its version, its base and its siblings.
+/// The conflict record stored next to an entry: the entry's version, the version that its writer had read
+/// (its base), and the values that lost against it concurrently (its siblings).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Siblings {
     winner: u64,
@@ -53,12 +55,13 @@ impl Siblings {
         to
     }
 
-    /// The base of the entry of this version, if it is known here.
+    /// Returns the version that the writer of the entry with this version had read, if it is known here.
     pub(super) fn base_of(&self, version: u64) -> Option<u64> {
         (self.winner == version && version > 0).then_some(self.base)
     }
 
-    /// Returns a digest of the base and siblings of the entry with this version, or zero if it has none.
+    /// Returns a digest of the conflict record of the entry with this version, or zero if it has none. The
+    /// record holds the version that the writer had read and the concurrently written values.
     pub(super) fn digest(&self, version: u64) -> u64 {
         if self.winner != version || (self.base == SAW_ALL && self.concurrent.is_empty()) {
             return 0;
@@ -67,7 +70,8 @@ impl Siblings {
         self.concurrent.iter().fold(xxh3_64_with_seed(&self.base.to_le_bytes(), version), sum)
     }
 
-    /// Merges in the entry `new`. `before` is the entry that was stored previously.
+    /// Merges the entry `new` into the key's winning entry and siblings. `before` is the entry that was
+    /// stored previously.
     pub(super) fn take(&mut self, new: &Entry, before: Option<Entry>) {
         let before = before.map(|entry| Entry { base: self.base_of(entry.version).or(entry.base), ..entry });
         let mut all = std::mem::take(&mut self.concurrent);
@@ -79,7 +83,8 @@ impl Siblings {
     /// value is not a sibling: none of its data is lost, and it may be an earlier attempt of the same write.
     pub(super) fn of(mut all: Vec<Entry>) -> Siblings {
         all.retain(|entry| !entry.shadow);
-        // Among duplicates of a version, keep the one whose base is known.
+        // Among duplicates of a version, keep the one that records which version its writer had read (its
+        // base).
         all.sort_by_key(|entry| std::cmp::Reverse((entry.version, entry.base.is_some())));
         all.dedup_by_key(|entry| entry.version);
         let Some(first) = all.first() else { return Siblings::default() };
@@ -89,10 +94,11 @@ impl Siblings {
             bytes += entry.value.as_ref().map_or(0, Bytes::len);
             bytes <= SIBLINGS_BYTES_MAX
         };
-        // Siblings are stored on the winner's replicas, whatever `from` they were written with.
+        // Concurrently written values (siblings) are stored on the winning entry's replicas, whatever
+        // replication factor they were written with.
         let from = first.from;
-        let siblings_digest = all.into_iter().skip(1).map(|entry| Entry { from, ..entry });
-        let concurrent = siblings_digest.filter(|entry| entry.version > base && entry.value != value);
+        let others = all.into_iter().skip(1).map(|entry| Entry { from, ..entry });
+        let concurrent = others.filter(|entry| entry.version > base && entry.value != value);
         let concurrent = concurrent.take(SIBLINGS_MAX).take_while(|entry| fits(entry)).collect();
         Siblings { winner, base, concurrent }
     }
@@ -111,14 +117,16 @@ mod tests {
         (siblings.winner, siblings.concurrent.iter().map(|sibling| sibling.version).collect())
     }
 
-    /// Returns the record that results from writing `entries` in order.
+    /// Returns the conflict record (the winner and its concurrent siblings) that results from writing
+    /// `entries` in order.
     fn taken(entries: &[Entry]) -> Siblings {
         let (mut siblings, mut rebuild_state) = (Siblings::default(), None::<Entry>);
         for entry in entries {
             siblings.take(entry, rebuild_state.clone());
             siblings = Siblings::decode(siblings.encode().freeze());
             if rebuild_state.as_ref().is_none_or(|rebuild_state| rebuild_state.version < entry.version) {
-                // As stored in the tree: without its base.
+                // Keep the newest entry as the tree stores it: without its base, the version that its writer
+                // had read.
                 rebuild_state = Some(Entry { base: None, ..entry.clone() });
             }
         }
@@ -142,7 +150,8 @@ mod tests {
         assert_eq!(versions(&taken(&conflict)), (20, vec![10]));
         let seen = [conflict[0].clone(), conflict[1].clone(), entry(30, Some(20))];
         assert_eq!(versions(&taken(&seen)), (30, vec![]));
-        // A resolved sibling that arrives late is not brought back.
+        // The write at version 30 has resolved the conflict, so the losing value does not become a sibling
+        // again when it arrives late.
         let late = [conflict[1].clone(), entry(30, Some(20)), conflict[0].clone()];
         assert_eq!(versions(&taken(&late)), (30, vec![]));
     }
@@ -156,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_tried_again_is_no_conflict_of_itself() {
+    fn a_retried_write_does_not_conflict_with_itself() {
         let first = entry(10, Some(5));
         let again = Entry { value: first.value.clone(), ..entry(30, Some(5)) };
         let siblings = taken(&[first, entry(20, Some(5)), again]);

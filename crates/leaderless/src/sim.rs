@@ -16,7 +16,7 @@ use super::coordinator::{Coordinator, CoordinatorAction, CoordinatorEvent};
 use super::hints::{Hint, Hints};
 use super::liveness_lease::LivenessLease;
 use super::mutations::{Mutation, is_mutated, mutate};
-use super::rebuild_state::{Moment, RebuildState};
+use super::rebuild_state::{LeaseTime, RebuildState};
 use super::replica::{LeaderlessReplica, Refusal, Sources};
 use super::tombstone_gc::{PeerHeartbeat, PeerHeartbeats, unresponsive};
 use super::wire::{RequestHeader, decode_request, decode_response, encode_request, encode_response};
@@ -37,10 +37,10 @@ use world::World;
 /// The default number of seeds.
 const SEEDS: u64 = 6;
 
-/// The maximum number of seeds tried to catch a mutation.
+/// The maximum number of seeds tried to detect a deliberately injected bug.
 const MUTATION_SEEDS: u64 = 60;
 
-/// The number of steps before the faults end.
+/// The number of simulation steps before fault injection ends.
 const STEPS: u64 = 2500;
 
 fn seeds() -> Vec<u64> {
@@ -112,7 +112,8 @@ fn acknowledged_writes_survive_partitions_longer_than_the_grace_period() {
 /// Cuts the power to all nodes as soon as a write is acknowledged.
 fn cut_power(seed: u64) {
     let mut world = World::new(seed, 3, false);
-    // Each restart can put the clock 10 s ahead. A few restarts stay below the limit that other nodes reject.
+    // Each restart can put a node's hybrid clock 10 s ahead. Restart only a few times, so that the other
+    // nodes still accept its timestamps.
     for number in 0..4 {
         let (key, value) = (Bytes::from(format!("key{number}")), Some(Bytes::from_static(b"kept")));
         assert!(world.put(0, &key, value.clone(), 1, 1).is_some());
@@ -125,14 +126,15 @@ fn cut_power(seed: u64) {
 /// The simulated power failure must happen before the store is closed. Closing writes everything out, and
 /// this test could then never fail.
 #[test]
-fn what_was_acknowledged_survives_a_power_cut() {
+fn an_acknowledged_write_survives_a_power_cut() {
     (0..4).for_each(cut_power);
 }
 
-/// Runs one simulation of each kind.
+/// Runs a power cut and three simulations with this seed: random faults, membership changes and long
+/// partitions. Seed 0 also runs the scripted scenarios.
 fn live(seed: u64) {
     if seed == 0 {
-        stories::each_story_ends_well();
+        stories::all_scripted_scenarios_pass();
     }
     cut_power(seed);
     let common = World::new(seed, 3 + (seed % 3) as usize, seed % 2 == 1);
@@ -156,7 +158,7 @@ fn each_mutation_is_caught() {
             life.is_err()
         })
     };
-    // `FAULT=name` runs only that mutation.
+    // The environment variable `FAULT=name` restricts the test to the injected bug of that name.
     let only = std::env::var("FAULT").ok();
     let is_tried = |fault: &Mutation| only.as_ref().is_none_or(|only| *only == format!("{fault:?}"));
     let missed: Vec<Mutation> =
@@ -165,7 +167,7 @@ fn each_mutation_is_caught() {
 }
 
 #[test]
-fn one_seed_is_one_life() {
+fn the_same_seed_gives_the_same_run() {
     let lives = [0, 0].map(|seed| {
         let mut world = World::new(seed, 3, false);
         for _ in 0..300 {

@@ -1,4 +1,5 @@
-//! Streams missing entries from each peer in turn, and moves misplaced ones to their owners.
+//! Data movement between nodes: a rebuild fetches missing entries from each peer in turn, and a handoff moves
+//! the entries that this node should no longer store to their owners.
 
 use super::anti_entropy::RepairMode;
 use super::anti_entropy::{RepairStep, ShardRepair};
@@ -17,7 +18,8 @@ pub(super) struct Stream {
     repair: Option<ShardRepair>,
     mode: RepairMode,
     is_complete: bool,
-    /// The number of entries rejected because their version is still in the future.
+    /// The number of the peer's entries that were rejected because their version, a timestamp, is too far in
+    /// the future.
     refused: usize,
 }
 
@@ -29,11 +31,11 @@ pub(super) enum StreamStep {
     /// The peer has no more entries. The received ones must be durable before [`StreamedPeer::note`] is
     /// called.
     Done(StreamedPeer),
-    /// The stream cannot be completed, at least for now.
+    /// The rebuild from this peer cannot be completed, at least for now.
     Failed,
 }
 
-/// A peer that was streamed.
+/// A peer from which all entries have been received.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct StreamedPeer {
     peer: StoreId,
@@ -48,9 +50,9 @@ impl StreamedPeer {
 }
 
 impl Stream {
-    /// Starts a stream and returns its first request.
+    /// Starts rebuilding the local replica from `peer`, and returns the first request to send to it.
     pub(super) fn begin(peer: StoreId) -> (Stream, ReplicaRequest) {
-        let mode = RepairMode { takes_over: true, ..RepairMode::default() };
+        let mode = RepairMode { accepts_old_entries: true, ..RepairMode::default() };
         let collect = Stream { peer, index: 0, repair: None, mode, is_complete: false, refused: 0 };
         (collect, ReplicaRequest::Status)
     }
@@ -69,15 +71,16 @@ impl Stream {
                 replica.set_aware(self.peer, status.is_complete);
                 self.is_complete = status.is_complete;
                 if replica.is_stale() && status.is_stale {
-                    // Both are stale: neither has better data than the other.
+                    // Both replicas are stale (they may have missed deletions whose tombstones are purged),
+                    // so neither has better data and nothing is copied.
                     return Ok(self.done());
                 }
-                // A missing entry proves a deletion only at a peer that is complete.
-                let judges = status.is_complete || is_mutated(Mutation::IncompleteJudges);
-                self.mode.only_takes = replica.is_stale() && !judges;
+                // An entry that the peer lacks counts as deleted only if the peer's replica is complete.
+                let judges = status.is_complete || is_mutated(Mutation::TrustsIncompleteReplica);
+                self.mode.fetch_only = replica.is_stale() && !judges;
                 if replica.is_stale() && judges {
                     self.mode.deleted_upto = status.floor.min(isolated_from);
-                    self.mode.gives_over = true;
+                    self.mode.pushes_old_entries = true;
                 }
                 ShardRepair::for_rebuild(self.peer, 0, self.mode)
             }
@@ -107,12 +110,12 @@ impl Stream {
 /// then removed locally.
 pub(super) struct Handoff {
     index: u16,
-    /// The key up to which the shard has been searched for misplaced entries.
+    /// The key up to which the shard has been searched for entries that belong on other nodes.
     after: Option<Bytes>,
     more: bool,
     found: VecDeque<(Bytes, u64)>,
     one: Option<HandoffEntry>,
-    /// Whether every misplaced entry so far has been handed off.
+    /// Whether every entry found so far that belongs on other nodes has been handed off to them.
     all: bool,
 }
 
@@ -132,7 +135,7 @@ struct HandoffEntry {
 pub(super) enum HandoffStep {
     /// Send this request to a node.
     Send(StoreId, ReplicaRequest),
-    /// The handoff has ended. The flag is true if no misplaced entry remains.
+    /// The handoff has ended. The flag is true if the shard has no entry left that belongs on other nodes.
     Done(bool),
 }
 
@@ -151,7 +154,8 @@ impl Handoff {
         placement: &Placement,
     ) -> Result<HandoffStep, Refusal> {
         if replica.is_stale() && !is_mutated(Mutation::StaleMerges) {
-            // Its entries may have been deleted: a stale replica hands off nothing.
+            // A stale replica (one that was isolated for so long that it may have missed deletions) hands off
+            // nothing, because its entries may have been deleted on other nodes.
             return Ok(HandoffStep::Done(false));
         }
         if let Some(one) = &mut self.one {
@@ -203,7 +207,7 @@ fn take(
     replica: &LeaderlessReplica,
     placement: &Placement,
 ) -> Result<Option<HandoffEntry>, Refusal> {
-    let entries = replica.handed(&key)?;
+    let entries = replica.entries_to_send(&key)?;
     let Some(entry) = entries.first().filter(|entry| entry.version == version).cloned() else {
         return Ok(None);
     };

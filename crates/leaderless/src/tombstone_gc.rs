@@ -5,7 +5,8 @@ use super::mutations::{Mutation, is_mutated};
 use kvorum_sync::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The granularity in which the tombstone floor rises.
+/// The granularity of the time up to which tombstones may be purged. That time is rounded down to a multiple
+/// of at most this value, so that replicas usually purge the same tombstones.
 const FLOOR_STEP_MS: u64 = 60_000;
 
 /// The minimum timeout before a node counts as unresponsive or considers its own lease expired, however short
@@ -16,19 +17,20 @@ const TIMEOUT_MS_MIN: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(super) struct PeerHeartbeats(BTreeMap<(u16, StoreId), PeerHeartbeat>);
 
-/// A heartbeat of a node whose replica is not stale.
+/// A heartbeat from another node. Nodes send heartbeats only while their replica is not stale, that is, while
+/// it cannot have missed a purged tombstone.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PeerHeartbeat {
     /// The sender's time, in Unix milliseconds.
     pub(super) now_ms: u64,
-    /// The sender has compared its data with everything that this node held at this time, by this node's
+    /// The sender has completed anti-entropy for all entries that this node held at this time, by this node's
     /// clock.
     pub(super) seen_ms: u64,
     /// When the heartbeat arrived, in milliseconds of process uptime.
     pub(super) after_ms: u64,
 }
 
-/// This node's own time.
+/// A reading of this node's clocks, with the tombstone grace period.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LocalTime {
     /// The hybrid time at process start and now, in Unix milliseconds.
@@ -46,15 +48,15 @@ impl LocalTime {
         self.grace_ms.max(TIMEOUT_MS_MIN)
     }
 
-    /// Returns how long a node may be without contact before it considers itself stale. This is shorter than
-    /// the timeout, so that the node becomes stale before any other node purges, even if their clocks run at
-    /// different rates.
+    /// Returns how long a node may be without contact before it considers itself stale, that is, assumes that
+    /// it has missed purged tombstones. This is shorter than `timeout_ms`, so that the node becomes stale
+    /// before any other node purges without it, even if their clocks run at different rates.
     pub(super) fn lease_ms(self) -> u64 {
         self.timeout_ms() - self.clock_margin_ms()
     }
 
-    /// Returns the margin for clock drift. Reports from several nodes are combined only if they were made
-    /// within this time.
+    /// Returns the margin for clock drift. The peers' lists of silent nodes are combined into a majority only
+    /// if they were all requested within this time.
     pub(super) fn clock_margin_ms(self) -> u64 {
         self.timeout_ms() / 16
     }
@@ -66,13 +68,13 @@ fn majority(nodes: usize) -> usize {
 }
 
 /// Returns how many peers must have heard from a node recently, in a cluster of `nodes` nodes, so that no
-/// majority can suspect it.
+/// majority can report it as silent.
 pub(super) fn peers_needed(nodes: usize) -> usize {
     nodes.saturating_sub(majority(nodes))
 }
 
-/// Returns the nodes that a majority of `nodes` nodes suspect. `missed` holds the suspects of each node that
-/// was asked.
+/// Returns the nodes that a majority of `nodes` nodes report as silent. `missed` holds one list of silent
+/// nodes for each node that was asked.
 pub(super) fn unresponsive(nodes: usize, missed: &[Vec<StoreId>]) -> BTreeSet<StoreId> {
     let mut by: BTreeMap<StoreId, usize> = BTreeMap::new();
     for store in missed.iter().flatten() {
@@ -83,7 +85,7 @@ pub(super) fn unresponsive(nodes: usize, missed: &[Vec<StoreId>]) -> BTreeSet<St
 }
 
 impl PeerHeartbeats {
-    /// Records a heartbeat of a replica that is not stale.
+    /// Records the latest heartbeat from node `store` for a namespace.
     pub(super) fn record(&mut self, namespace: u16, store: StoreId, heartbeat: PeerHeartbeat) {
         self.0.insert((namespace, store), heartbeat);
     }
@@ -104,7 +106,7 @@ impl PeerHeartbeats {
     ///
     /// All responsive nodes have seen those tombstones for the grace period, measured by the earliest clock,
     /// so that a clock that was set forward purges nothing. An unresponsive node does not delay purging,
-    /// because it will be stale when it returns.
+    /// because its lease will have expired when it returns, and it must then rebuild its replica.
     pub(super) fn purge_upto_ms(
         &self,
         namespace: u16,
@@ -164,7 +166,8 @@ mod tests {
             None,
             "another namespace"
         );
-        // An unresponsive node will be stale.
+        // An unresponsive node does not delay purging, because its lease will have expired when it returns,
+        // and it must then rebuild its replica.
         assert_eq!(gone(&heartbeats, &OTHERS[1..], local(50 * HOUR)), Some(BEGUN + 25 * HOUR));
         assert_eq!(gone(&heartbeats, &OTHERS, local(50 * HOUR)), Some(BEGUN + 26 * HOUR));
     }
@@ -183,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_away_when_more_than_half_of_all_miss_it() {
+    fn a_node_is_unresponsive_once_a_majority_suspects_it() {
         let mut heartbeats = PeerHeartbeats::default();
         heartbeats.record(16, OTHERS[0], heartbeat(BEGUN, BEGUN, HOUR));
         assert_eq!(heartbeats.suspected(16, &OTHERS, local(23 * HOUR)), []);
@@ -201,7 +204,8 @@ mod tests {
         for nodes in 1..=64 {
             let missed_by_at_most = nodes - 1 - peers_needed(nodes);
             assert!(missed_by_at_most < majority(nodes), "{nodes}");
-            // The bound is tight whenever any peers are needed.
+            // Check that `peers_needed` is minimal: with one peer fewer, a majority could report the node as
+            // silent.
             assert!(peers_needed(nodes) == 0 || missed_by_at_most + 1 >= majority(nodes), "{nodes}");
         }
     }

@@ -26,7 +26,8 @@ thread_local! {
     static OWN: RefCell<Option<Arc<Wakeups>>> = const { RefCell::new(None) };
 }
 
-/// Closes the queue when its delivery task ends, for whatever reason.
+/// A guard that closes the queue of task wakeups, and wakes the tasks still in it, when the task that drains
+/// the queue ends for whatever reason.
 struct Open(Arc<Wakeups>);
 
 impl Drop for Open {

@@ -9,7 +9,7 @@ use kvorum_sync::StoreId;
 
 /// A request from one node to another node's replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields are what their types and names say; the variants tell the rest")]
+#[expect(missing_docs, reason = "the documentation of each variant covers its fields")]
 pub enum ReplicaRequest {
     /// Store this entry, unless there is a newer one.
     Write { key: Bytes, entry: Entry, reason: WriteReason },
@@ -24,8 +24,9 @@ pub enum ReplicaRequest {
     Fetch { index: u16, keys: Vec<Bytes> },
     /// Return the state of the replica.
     Status,
-    /// A heartbeat. The sender's replica is not stale at `now_ms` of its own clock, and has compared
-    /// everything that the receiver had at `seen_ms` of the receiver's clock. Both are in Unix milliseconds.
+    /// A heartbeat. The sender's replica is not stale at `now_ms` of its own clock, and has completed
+    /// anti-entropy for all entries that the receiver had at `seen_ms` of the receiver's clock. Both are in
+    /// Unix milliseconds.
     Heartbeat { now_ms: u64, seen_ms: u64 },
     /// Read one page of entries in key order, including tombstones, from `from` (exclusive unless `is_first`)
     /// to `end` (exclusive). An empty page marks the end.
@@ -36,7 +37,8 @@ pub enum ReplicaRequest {
     /// For a strong namespace, return the replica's applied index and the digest of its data at version `at`,
     /// excluding entries that have expired by `expired_ms`.
     StrongDigest { index: u16, at: Option<u64>, expired_ms: u64 },
-    /// Read the entry of a key and its siblings. `ack` and `from` are as for `Read`.
+    /// Read the entry of a key and the concurrently written values (siblings) kept with it, for a client
+    /// request that asks `from` replicas and needs `ack` responses.
     Siblings { key: Bytes, ack: u8, from: u8 },
     /// Like `Range`, but return at most `most` keys and no values.
     Keys { from: Bytes, is_first: bool, end: Option<Bytes>, most: u16 },
@@ -48,11 +50,11 @@ pub enum ReplicaRequest {
 
 /// Why an entry is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields are what their types and names say; the variants tell the rest")]
+#[expect(missing_docs, reason = "the documentation of each variant covers its fields")]
 pub enum WriteReason {
-    /// A client waits for `ack` replicas.
+    /// A client issued the write, and waits until `ack` replicas have stored it.
     Client { ack: u8 },
-    /// The replica is out of date.
+    /// The write repairs a replica that is out of date.
     Repair,
     /// The entry is moving to a new owner. It is known not to be deleted, however old it is.
     Move,
@@ -70,26 +72,27 @@ impl WriteReason {
 
 /// A response to a [`ReplicaRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields are what their types and names say; the variants tell the rest")]
+#[expect(missing_docs, reason = "the documentation of each variant covers its fields")]
 pub enum ReplicaResponse {
     /// The entry, or a newer one, is durable here.
     Stored {
-        /// The version of the newer entry, or zero if there is none.
+        /// The version of the replica's existing entry if that is newer than the one written, and zero
+        /// otherwise.
         newer: u64,
-        /// The `from` of the previous entry if it is larger, or zero. It means that further replicas have
-        /// copies that the new entry must replace.
+        /// The number of copies (`from`) of the replaced entry if it exceeds that of the new one, or zero.
+        /// Further replicas then have copies that the new entry must replace.
         wider: u8,
     },
-    /// The entry, if there is one.
+    /// The reply to a read: the replica's entry for the key, if there is one.
     Found(Option<Entry>),
     /// The non-empty slots, with digests of their keys and versions.
     Digests(Vec<(u16, u64)>),
     /// A page of keys and versions, and whether more follow.
     List { listed: Vec<KeyVersion>, more: bool },
-    /// Keys with their entries.
+    /// The reply to a fetch: the requested keys with their entries.
     Fetched(Vec<(Bytes, Entry)>),
-    /// The request was not executed, because the replica's placement differs from the caller's.
-    OtherNodes,
+    /// The request was not executed, because the replica and the caller disagree on the set of nodes.
+    PlacementMismatch,
     /// The state of the replica.
     Status(ReplicaStatus),
     /// The heartbeat was received.
@@ -98,17 +101,19 @@ pub enum ReplicaResponse {
         now_ms: u64,
         /// Whether the responder has never stored data for the namespace.
         is_unused: bool,
-        /// The nodes that the responder has not heard from within the timeout.
+        /// The nodes that the responder has not heard from for so long that it would purge tombstones without
+        /// waiting for them.
         suspected: Vec<StoreId>,
     },
-    /// The replica is incomplete or stale, so its response does not count. A write was still applied.
+    /// The replica is being rebuilt, so its response does not count towards the quorum. A write was still
+    /// applied.
     Rebuilding,
     /// The request was not executed, because its version comes from a clock that is too far ahead.
     Ahead,
     /// The replica's applied index and the requested digest. The digest is `None` if the replica has not
     /// reached that version or no longer retains it.
     StrongDigest { checkpoint: u64, digest: Option<u64> },
-    /// A key, if there is one.
+    /// The reply to a request for a random key or for the key of a scan cursor, if there is such a key.
     Key(Option<Bytes>),
 }
 
@@ -125,18 +130,19 @@ pub struct ReplicaStatus {
     pub is_unused: bool,
 }
 
-/// A key without its value.
+/// A key with the version and metadata of its entry but no value, as listed for anti-entropy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyVersion {
-    /// The key.
+    /// The user key of the listed entry.
     pub key: Bytes,
-    /// The version of its entry.
+    /// The version of the listed key's entry.
     pub version: u64,
-    /// See [`Entry::from`].
+    /// The entry's replication factor. See [`Entry::from`].
     pub from: u8,
-    /// See [`Entry::shadow`].
+    /// Whether the entry is only a marker, without a value, that the replica keeps after removing an older
+    /// copy. See [`Entry::shadow`].
     pub shadow: bool,
-    /// A digest of its siblings; zero if there are none.
+    /// A digest of the concurrently written values (siblings) kept with the entry; zero if there are none.
     pub siblings_digest: u64,
 }
 
@@ -147,14 +153,16 @@ type Read<T> = Option<T>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RequestHeader {
     pub(crate) namespace: u16,
-    /// The fingerprint of the caller's [`Placement`](super::Placement).
+    /// A hash of the set of nodes ([`Placement`](super::Placement)) that the caller uses, which must match
+    /// the replica's.
     pub(crate) nodes: u64,
     /// The durability class that the client requested for a write, if any. The namespace may require a
     /// stronger one.
     pub(crate) durability: Option<Durability>,
 }
 
-/// The reason byte holds either a client's `ack` or one of these two values.
+/// The reason for a write is encoded in one byte: the write quorum of a client's write, or one of these two
+/// values for repairs and for moves to a new owner.
 const REASON_REPAIR: u8 = 0;
 const REASON_MOVE: u8 = 255;
 
@@ -335,7 +343,7 @@ pub(crate) fn encode_response(answer: &ReplicaResponse) -> Bytes {
                 put_entry(entry, to);
             });
         }
-        ReplicaResponse::OtherNodes => to.put_u8(5),
+        ReplicaResponse::PlacementMismatch => to.put_u8(5),
         ReplicaResponse::Status(status) => {
             to.put_u8(6);
             to.put_u64_le(status.floor);
@@ -390,7 +398,7 @@ pub(crate) fn decode_response(mut from: Bytes) -> Read<ReplicaResponse> {
         4 => ReplicaResponse::Fetched(all(&mut from, 4 + ENTRY_BYTES_MIN, |from| {
             Some((bytes(from)?, entry(from)?))
         })?),
-        5 => ReplicaResponse::OtherNodes,
+        5 => ReplicaResponse::PlacementMismatch,
         6 => {
             let floor = from.try_get_u64_le().ok()?;
             let mut flag = || Some(from.try_get_u8().ok()? == 1);
@@ -459,7 +467,7 @@ fn copies(from: u8) -> Read<u8> {
     (1..=COPIES_MAX).contains(&from).then_some(from)
 }
 
-/// Decodes `ack` and `from`.
+/// Decodes a quorum: the number of replicas that must respond, and the number that are asked.
 fn quorum(from: &mut Bytes) -> Read<(u8, u8)> {
     Some((copies(from.try_get_u8().ok()?)?, copies(from.try_get_u8().ok()?)?))
 }

@@ -70,7 +70,7 @@ fn answers() -> Vec<ReplicaResponse> {
             more: true,
         },
         ReplicaResponse::Fetched(vec![(key, Entry { shadow: true, ..some_entry(None, Some(1)) })]),
-        ReplicaResponse::OtherNodes,
+        ReplicaResponse::PlacementMismatch,
         ReplicaResponse::Status(ReplicaStatus {
             floor: 9,
             is_stale: true,
@@ -92,7 +92,7 @@ fn answers() -> Vec<ReplicaResponse> {
 }
 
 #[test]
-fn what_is_said_comes_back_and_no_part_of_it_does() {
+fn messages_round_trip_and_truncated_ones_are_rejected() {
     for ask in asks() {
         for durability in DURABILITIES {
             let head = RequestHeader { durability, ..HEAD };
@@ -109,7 +109,7 @@ fn what_is_said_comes_back_and_no_part_of_it_does() {
 }
 
 #[test]
-fn a_namespace_has_at_least_one_copy_and_not_too_many() {
+fn an_entry_whose_from_is_out_of_range_is_rejected() {
     for from in [0, COPIES_MAX + 1] {
         let ask = ReplicaRequest::Write {
             key: Bytes::new(),

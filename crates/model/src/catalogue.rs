@@ -10,12 +10,13 @@ fn simple(text: &'static str) -> Reply {
     Reply::Simple(text.into())
 }
 
-/// The entry of `COMMAND` and `COMMAND INFO`.
+/// Returns the description of one command in the replies of `COMMAND` and `COMMAND INFO`.
 pub(crate) fn info(spec: &CommandSpec) -> Reply {
     let categories = spec.all_categories();
     let is_movable = spec.key_specs.iter().any(KeySpec::is_movable);
     let flags = if is_movable { spec.flags.with(Flags::MOVABLE_KEYS) } else { spec.flags };
-    // Without keys at fixed positions, all three numbers are 0.
+    // For a command without keys at fixed indexes, the first key, last key and key step are all reported as
+    // 0.
     let place = |number: i32| Reply::Integer(if spec.first_key == 0 { 0 } else { number.into() });
     Reply::Array(vec![
         Reply::text(spec.name),
@@ -40,7 +41,8 @@ fn field(name: &'static str, value: Reply) -> (Reply, Reply) {
     (Reply::text(name), value)
 }
 
-/// A part of a key specification: its type and its fields.
+/// Builds one section of a key specification in the reply of `COMMAND INFO`: a map of `type` (`name`) and
+/// `spec` (`fields`).
 fn typed(name: &'static str, fields: &[(&'static str, Reply)]) -> Reply {
     let fields = fields.iter().map(|(name, value)| field(name, value.clone())).collect();
     Reply::Map(vec![field("type", Reply::text(name)), field("spec", Reply::Map(fields))])
@@ -66,12 +68,12 @@ fn key_specification(spec: &KeySpec) -> Reply {
     };
     let (begin, find) = match spec.place {
         KeyPlace::Range { first, last } => (at_index(first), in_range(first, last, 1, 0)),
-        KeyPlace::Counted { count } => {
-            let behind = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
+        KeyPlace::Counted { count, step } => {
+            let behind = [("keynumidx", 0), ("firstkey", 1), ("keystep", step)];
             let index = typed("index", &[("index", Reply::count(count))]);
-            (index, typed("keynum", &behind.map(|(name, number)| (name, Reply::Integer(number)))))
+            (index, typed("keynum", &behind.map(|(name, number)| (name, Reply::count(number)))))
         }
-        KeyPlace::HalfBehind { word, from } => (keyword(word, from), in_range(1, -1, 1, 2)),
+        KeyPlace::HalfAfter { word, from } => (keyword(word, from), in_range(1, -1, 1, 2)),
         KeyPlace::Option { word, from, .. } => (keyword(word, from), in_range(1, 1, 1, 0)),
         KeyPlace::Unknown(_) | KeyPlace::Made(_) => (typed("unknown", &[]), typed("unknown", &[])),
     };
@@ -99,7 +101,7 @@ fn in_range(first: i32, last: i32, step: i32, limit: i64) -> Reply {
     typed("range", &fields.map(|(name, number)| (name, Reply::Integer(number))))
 }
 
-/// The entry of `COMMAND DOCS`.
+/// Returns the documentation of one command in the reply of `COMMAND DOCS`.
 pub(crate) fn docs(spec: &CommandSpec) -> Reply {
     let mut fields = vec![
         (Reply::text("summary"), Reply::text(spec.summary)),

@@ -6,9 +6,9 @@ use crate::element::{ElementChanges, Expanded, Incarnation, pages_of};
 use crate::error::{Cause, ErrorReply, Stop};
 use crate::packed::{Packed, Unreadable};
 use crate::reply::Reply;
-use crate::room::Room;
+use crate::room::ReplyBudget;
 use crate::view::{
-    Label, Meta, Record, ScriptCall, TAG_HASH, TAG_PAGED, TAG_SORTED_SET, TAG_STRING, View, gone_since,
+    Label, Meta, Record, ScriptCall, TAG_HASH, TAG_PAGED, TAG_SORTED_SET, TAG_STRING, View, expired_since,
 };
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -28,13 +28,13 @@ pub struct Context<'a, 'r> {
     effects: &'a mut Effects<'r>,
     /// Whether the effects remain if the command ends with an error.
     keeps_effects: bool,
-    /// The expanded collections that the command has read.
-    seen: RefCell<SmallVec<[Seen; 1]>>,
+    /// The collections that the command has read and that are stored with one entry per element.
+    seen: RefCell<SmallVec<[ReadCollection; 1]>>,
 }
 
-/// An expanded collection that the command has read. Its elements become garbage once its key is overwritten
-/// or deleted.
-struct Seen {
+/// A collection that the command has read and that is stored with one entry per element. Those entries become
+/// garbage once its key is overwritten or deleted.
+struct ReadCollection {
     key: SmallVec<[u8; 32]>,
     tag: u8,
     all: Expanded,
@@ -88,8 +88,8 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Records a keyspace event for `key`, to be published with the command's effects.
-    pub(crate) fn tell(&mut self, key: &'r [u8], event: &'static str) {
-        self.effects.tell(key, event);
+    pub(crate) fn record_event(&mut self, key: &'r [u8], event: &'static str) {
+        self.effects.record_event(key, event);
     }
 
     /// The shard's time, Unix milliseconds.
@@ -105,33 +105,34 @@ impl<'r> Context<'_, 'r> {
     /// The key's record of any type; expired ones count as absent.
     pub(crate) fn record(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let found = self.view.get(key)?;
-        let found = found.filter(|record| gone_since(record.expires_at, self.now_ms).is_none());
+        let found = found.filter(|record| expired_since(record.expires_at, self.now_ms).is_none());
         if let Some(record) = &found
             && record.tag != TAG_STRING
             && let Some(all) = Expanded::read(&record.value, record.expires_at)
         {
             let mut seen = self.seen.borrow_mut();
             if !seen.iter().any(|seen| *seen.key == *key) {
-                seen.push(Seen { key: key.into(), tag: record.tag, all, part: None });
+                seen.push(ReadCollection { key: key.into(), tag: record.tag, all, part: None });
             }
         }
         Ok(found)
     }
 
-    /// Purges the elements of the expanded collection that was read under `key`, unless the key's new `value`
-    /// still refers to the same incarnation.
+    /// Discards the separately stored elements of the collection that was read under `key`, unless the key's
+    /// new `value` still refers to the same collection id (incarnation).
     fn release(&mut self, key: &'r [u8], value: &[u8]) {
         let seen = self.seen.get_mut();
         let Some(place) = seen.iter().position(|seen| *seen.key == *key) else { return };
         let incarnation = seen.get(place).map(|seen| seen.all.incarnation);
         if incarnation != Expanded::incarnation(value) {
-            let Seen { all, tag, .. } = seen.swap_remove(place);
+            let ReadCollection { all, tag, .. } = seen.swap_remove(place);
             let entries = if tag == TAG_PAGED { pages_of(all.count) } else { all.count };
             self.purge(key, all.incarnation, entries);
         }
     }
 
-    /// Records that the command works on a part of an expanded collection.
+    /// Records that the command has read only the elements in `part` of the large collection under `key`, so
+    /// that a later write stores only the changes to them.
     pub(crate) fn note_part(&self, key: &[u8], part: &Packed) {
         if let Some(seen) = self.seen.borrow_mut().iter_mut().find(|seen| *seen.key == *key) {
             seen.part = Some(part.clone());
@@ -143,14 +144,16 @@ impl<'r> Context<'_, 'r> {
         self.seen.borrow_mut().iter_mut().filter(|seen| *seen.key == *key).for_each(|seen| seen.part = None);
     }
 
-    /// The part of an expanded collection that the command works on, with the collection's incarnation and size.
+    /// Returns the subset of a large collection's elements that the command has read and works on, with the
+    /// collection's id (incarnation) and total element count.
     pub(crate) fn part_of(&self, key: &[u8]) -> Option<(Packed, Incarnation, u64)> {
         let seen = self.seen.borrow();
         let seen = seen.iter().find(|seen| *seen.key == *key)?;
         Some((seen.part.clone()?, seen.all.incarnation, seen.all.count))
     }
 
-    /// Returns the incarnation and element count of an expanded collection that the command has read.
+    /// Returns the id (incarnation) and element count of the collection under `key`, if the command has read
+    /// it and it is stored with one entry per element.
     pub(crate) fn seen(&self, key: &[u8]) -> Option<(Incarnation, u64)> {
         let seen = self.seen.borrow();
         seen.iter().find(|seen| *seen.key == *key).map(|seen| (seen.all.incarnation, seen.all.count))
@@ -173,10 +176,10 @@ impl<'r> Context<'_, 'r> {
     /// Like [`record`](Context::record), without the value.
     pub(crate) fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
         let found = self.view.meta(key)?;
-        Ok(found.filter(|meta| gone_since(meta.expires_at, self.now_ms).is_none()))
+        Ok(found.filter(|meta| expired_since(meta.expires_at, self.now_ms).is_none()))
     }
 
-    /// Whether an expired record is still stored.
+    /// Returns whether `key` has a record that has expired but is still stored.
     pub(crate) fn is_due(&self, key: &[u8]) -> Result<bool, Stop> {
         self.view.is_due(key)
     }
@@ -216,7 +219,7 @@ impl<'r> Context<'_, 'r> {
         self.view.next_version(key)
     }
 
-    /// Runs a script as this command. Its changes before an error remain, as in Redis.
+    /// Runs a script as this command. If the script fails, its earlier changes are kept, as in Redis.
     pub(crate) fn run_script(&mut self, script: &ScriptCall<'_>) -> Result<Reply, Stop> {
         self.keeps_effects = true;
         self.view.run_script(script, self.now_ms, self.effects)
@@ -233,8 +236,8 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// A budget for the values in this command's reply.
-    pub(crate) fn room(&self) -> Room {
-        Room::new(self.reply_bytes_max())
+    pub(crate) fn room(&self) -> ReplyBudget {
+        ReplyBudget::new(self.reply_bytes_max())
     }
 
     /// Whether a write of the key is in flight.
@@ -267,7 +270,7 @@ impl<'r> Context<'_, 'r> {
 
     /// Sets `key` to a value of any type.
     pub(crate) fn put_value(&mut self, key: &'r [u8], value: Value<'r>, expires_at: Option<u64>, tag: u8) {
-        if gone_since(expires_at, self.now_ms).is_some() {
+        if expired_since(expires_at, self.now_ms).is_some() {
             return self.delete(key);
         }
         self.release(key, value.as_slice());
@@ -287,7 +290,8 @@ impl<'r> Context<'_, 'r> {
     /// Deletes the key if it exists; returns whether it did.
     pub(crate) fn delete_present(&mut self, key: &'r [u8]) -> Result<bool, Stop> {
         let Some(meta) = self.meta(key)? else { return Ok(false) };
-        // A string has no elements to purge, so one lookup is enough.
+        // Only a key that is not a plain string needs a second lookup, to purge its separately stored
+        // elements.
         if meta.tag != TAG_STRING {
             self.replace(key)?;
         }
@@ -302,7 +306,8 @@ impl<'r> Context<'_, 'r> {
     }
 }
 
-/// The elements of a record that is a packed collection.
+/// Decodes the elements of a collection that is stored entirely in the value of `record` (the packed
+/// encoding).
 pub(crate) fn read_packed(key: &[u8], record: Record) -> Result<Packed, Stop> {
     let in_pairs = matches!(record.tag, TAG_HASH | TAG_SORTED_SET);
     let wrong = match Packed::read(record.value, record.expires_at) {

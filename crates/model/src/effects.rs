@@ -7,16 +7,17 @@ use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 
-/// Up to this number, effects are searched linearly; above it there is an index by key.
+/// The maximum number of effects (puts and deletes) that are searched linearly. Longer lists get an index by
+/// key.
 const SCANNED_EFFECTS_MAX: usize = 16;
 
 /// The bytes of a key or value: borrowed from the request, or owned if the command has built them.
 /// Compared by content.
 #[derive(Debug, Clone)]
 pub enum Value<'r> {
-    /// A part of the request.
+    /// Bytes borrowed from the client's request.
     Borrowed(&'r [u8]),
-    /// Built by the command, or taken from the view.
+    /// Bytes that the command has built, or has read from a stored value.
     Owned(Bytes),
 }
 
@@ -99,7 +100,7 @@ impl<'r> Effect<'r> {
         }
     }
 
-    /// Detaches the effect from the request.
+    /// Copies the bytes borrowed from the client's request, so that the effect can outlive it.
     pub fn into_owned(self) -> Effect<'static> {
         match self {
             Effect::Put { key, value, expires_at, tag } => {
@@ -114,15 +115,16 @@ impl<'r> Effect<'r> {
 #[derive(Debug, Clone, Default)]
 pub struct Effects<'r> {
     list: Vec<Effect<'r>>,
-    /// Key → index in `list`; empty while the list is short.
+    /// Maps each changed key to its index in `list`. Empty while the list is short.
     places: HashMap<Value<'r>, usize>,
     /// Whether all keys of the namespace are deleted first.
     clears: bool,
-    /// The changes inside expanded collections. The change of each collection's metadata entry is in `list`.
+    /// The changes inside collections that are stored with one entry per element. The change to each
+    /// collection's own key is in `list`, with the other changed keys.
     elements: ElementChanges<'r>,
     /// Keyspace events that cannot be derived from the command's name.
     events: Vec<(&'r [u8], &'static str)>,
-    /// The number of new incarnations that the command has requested.
+    /// The number of new incarnations (ids of newly expanded collections) that the command has requested.
     requested: u16,
 }
 
@@ -204,16 +206,17 @@ impl<'r> Effects<'r> {
     }
 
     /// Records a keyspace event for `key`.
-    pub(crate) fn tell(&mut self, key: &'r [u8], event: &'static str) {
+    pub(crate) fn record_event(&mut self, key: &'r [u8], event: &'static str) {
         self.events.push((key, event));
     }
 
     /// Returns the events that the command has recorded for `key`.
-    pub(crate) fn told(&self, key: &[u8]) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn recorded_events(&self, key: &[u8]) -> impl Iterator<Item = &'static str> {
         self.events.iter().filter(move |(of, _)| *of == key).map(|(_, event)| *event)
     }
 
-    /// The changes of elements, owner records and purge markers.
+    /// Returns the changes inside collections that are stored with one entry per element: to their elements,
+    /// to the records that name their owning keys, and to their range deletions.
     pub fn elements(&self) -> &ElementChanges<'r> {
         &self.elements
     }
@@ -222,21 +225,23 @@ impl<'r> Effects<'r> {
         &mut self.elements
     }
 
-    /// Returns the number of new incarnations that were requested.
+    /// Returns the number of new collection ids (incarnations) that were requested for collections stored
+    /// with one entry per element.
     pub fn requested_incarnations(&self) -> u16 {
         self.requested
     }
 
-    /// Requests a new incarnation and returns its index, given that earlier commands have requested `before`.
-    /// Returns `None` if there are too many.
+    /// Requests a new collection id (incarnation) and returns its index, given that earlier commands have
+    /// requested `before` ids. Returns `None` if there are too many.
     pub(crate) fn request_incarnation(&mut self, before: u16) -> Option<u16> {
         let index = before.checked_add(self.requested)?;
         self.requested = self.requested.checked_add(1)?;
         Some(index)
     }
 
-    /// Appends the effects of a later command. The indexes of its new incarnations must continue after those
-    /// requested here: see [`View::requested_incarnations`](crate::View::requested_incarnations).
+    /// Appends the effects of a later command. The indexes of its new collection ids (incarnations) must
+    /// continue after those requested here: see
+    /// [`View::requested_incarnations`](crate::View::requested_incarnations).
     pub fn extend(&mut self, later: Effects<'r>) {
         if later.clears {
             self.clear_all();
@@ -246,7 +251,7 @@ impl<'r> Effects<'r> {
         later.list.into_iter().for_each(|effect| self.push(effect));
     }
 
-    /// Detaches the effects from the request.
+    /// Copies the bytes borrowed from the client's request, so that the effects can outlive it.
     pub fn into_owned(self) -> Effects<'static> {
         let mut owned = Effects { clears: self.clears, requested: self.requested, ..Effects::default() };
         owned.elements = self.elements.into_owned();
@@ -254,8 +259,8 @@ impl<'r> Effects<'r> {
         owned
     }
 
-    /// Assigns the final ids to the requested incarnations: each gets the op id that `op_id` returns for its
-    /// user key, and its index is offset by `before`.
+    /// Replaces the placeholder ids (incarnations) of newly expanded collections with final ones: each gets
+    /// the op id that `op_id` returns for its user key, and its index is offset by `before`.
     pub fn settle_incarnations(&mut self, before: u16, op_id: impl Fn(&[u8]) -> u64) {
         if self.requested == 0 {
             return;

@@ -7,17 +7,18 @@ use std::fmt;
 #[derive(Debug, Clone)]
 pub struct ErrorReply(Cow<'static, str>, Cause);
 
-/// The cause of an error, where its code does not say enough: Redis uses `ERR` for all of these.
+/// The cause of an error whose code does not identify it: Redis uses the code `ERR` for all of these causes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Cause {
-    /// The code describes the cause; for `ERR`, the command itself is at fault.
+    /// The error's code, such as `WRONGTYPE`, already describes the cause. With the code `ERR`, the command
+    /// itself is at fault.
     #[default]
     Coded,
     /// A limit is exceeded.
     TooLarge,
     /// The disk is full: nothing was written.
     DiskFull,
-    /// The store could not be read.
+    /// The node's storage engine could not read the data.
     Storage,
 }
 
@@ -40,19 +41,19 @@ impl ErrorReply {
         ErrorReply(text, Cause::Coded)
     }
 
-    /// Adds the cause.
+    /// Sets the error's cause, such as a full disk, which its code `ERR` does not reveal.
     pub fn because_of(self, cause: Cause) -> ErrorReply {
         ErrorReply(self.0, cause)
     }
 
-    /// The cause.
+    /// Returns the error's cause, such as a full disk.
     pub fn cause(&self) -> Cause {
         self.1
     }
 
     /// Encodes the error for other nodes. The cause is encoded as trailing newlines, since no error text
     /// contains any; a release without this encoding shows them as spaces.
-    pub fn told(&self) -> String {
+    pub fn to_wire(&self) -> String {
         let line_ends = match self.1 {
             Cause::Coded => "",
             Cause::TooLarge => "\n",
@@ -63,9 +64,9 @@ impl ErrorReply {
     }
 
     /// Decodes an error from another node.
-    pub fn heard(told: &str) -> ErrorReply {
-        let text = told.trim_end_matches('\n');
-        let cause = match told.len() - text.len() {
+    pub fn from_wire(to_wire: &str) -> ErrorReply {
+        let text = to_wire.trim_end_matches('\n');
+        let cause = match to_wire.len() - text.len() {
             1 => Cause::TooLarge,
             2 => Cause::DiskFull,
             3 => Cause::Storage,
@@ -104,8 +105,8 @@ impl ErrorReply {
         ErrorReply::new(format!("CONFLICT {current}"))
     }
 
-    /// The namespace is an available one, but the command has to read before it writes, or needs
-    /// other types than strings.
+    /// Returns the error for a command that an available (leaderless) namespace cannot execute, because it
+    /// has to read before it writes, or needs types other than strings.
     pub fn needs_strong() -> ErrorReply {
         ErrorReply::new("ERR needs a strong namespace")
     }

@@ -8,7 +8,7 @@ use crate::error::ErrorReply;
 
 /// The textual form of a number, before it is rounded to a floating-point type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Spelled<'t> {
+pub(crate) enum NumberText<'t> {
     /// `inf` or `infinity`.
     Infinite,
     /// The digits before and after the point, multiplied by 10 to the power of `exponent`, or by 2 to that
@@ -16,17 +16,17 @@ pub(crate) enum Spelled<'t> {
     Digits { is_hex: bool, whole: &'t [u8], fraction: &'t [u8], exponent: i64 },
 }
 
-impl Spelled<'_> {
+impl NumberText<'_> {
     /// Parses `text` into whether it is negative and its magnitude. Accepts what C's `strtod` accepts, except
     /// `nan`, which no command allows.
-    pub(crate) fn read(text: &[u8]) -> Option<(bool, Spelled<'_>)> {
+    pub(crate) fn read(text: &[u8]) -> Option<(bool, NumberText<'_>)> {
         let (is_negative, text) = match text {
             [b'-', rest @ ..] => (true, rest),
             [b'+', rest @ ..] => (false, rest),
             rest => (false, rest),
         };
         if text.eq_ignore_ascii_case(b"inf") || text.eq_ignore_ascii_case(b"infinity") {
-            return Some((is_negative, Spelled::Infinite));
+            return Some((is_negative, NumberText::Infinite));
         }
         let (is_hex, text) = match text {
             [b'0', b'x' | b'X', rest @ ..] => (true, rest),
@@ -50,14 +50,14 @@ impl Spelled<'_> {
             [b'p' | b'P', rest @ ..] if is_hex => power(rest)?,
             _ => return None,
         };
-        Some((is_negative, Spelled::Digits { is_hex, whole, fraction, exponent }))
+        Some((is_negative, NumberText::Digits { is_hex, whole, fraction, exponent }))
     }
 
     /// Whether all digits are 0. Any other number that rounds to 0 is out of range.
     fn is_zero(&self) -> bool {
         match self {
-            Spelled::Infinite => false,
-            Spelled::Digits { whole, fraction, .. } => {
+            NumberText::Infinite => false,
+            NumberText::Digits { whole, fraction, .. } => {
                 whole.iter().chain(*fraction).all(|digit| *digit == b'0')
             }
         }
@@ -104,8 +104,8 @@ pub(crate) fn hex(whole: &[u8], fraction: &[u8], exponent: i64) -> (u128, i64, b
 pub(crate) fn parse(text: &[u8]) -> Option<f64> {
     let (number, spelled) = nearest(text)?;
     let fits = match spelled {
-        Spelled::Infinite => true,
-        Spelled::Digits { .. } => number.is_finite() && (number != 0.0 || spelled.is_zero()),
+        NumberText::Infinite => true,
+        NumberText::Digits { .. } => number.is_finite() && (number != 0.0 || spelled.is_zero()),
     };
     fits.then_some(number)
 }
@@ -115,12 +115,14 @@ pub(crate) fn parse_rounded(text: &[u8]) -> Option<f64> {
     nearest(text).map(|(number, _)| number)
 }
 
-fn nearest(text: &[u8]) -> Option<(f64, Spelled<'_>)> {
-    let (is_negative, spelled) = Spelled::read(text)?;
+fn nearest(text: &[u8]) -> Option<(f64, NumberText<'_>)> {
+    let (is_negative, spelled) = NumberText::read(text)?;
     let size = match spelled {
-        Spelled::Infinite => f64::INFINITY,
-        Spelled::Digits { is_hex: false, .. } => std::str::from_utf8(text).ok()?.parse::<f64>().ok()?.abs(),
-        Spelled::Digits { whole, fraction, exponent, .. } => {
+        NumberText::Infinite => f64::INFINITY,
+        NumberText::Digits { is_hex: false, .. } => {
+            std::str::from_utf8(text).ok()?.parse::<f64>().ok()?.abs()
+        }
+        NumberText::Digits { whole, fraction, exponent, .. } => {
             let (value, power, has_more) = hex(whole, fraction, exponent);
             let power = i32::try_from(power.clamp(-4_000, 4_000)).ok()?;
             // Scale in two steps, because for the smallest numbers the whole power of 2 would underflow.
@@ -140,8 +142,8 @@ pub(crate) fn not_a_float() -> ErrorReply {
     ErrorReply::new("ERR value is not a valid float")
 }
 
-/// The shortest text that parses to the same double, in the format of Redis 7.2: the format of
-/// [`Reply::Double`](crate::Reply::Double).
+/// Formats a [`Reply::Double`](crate::Reply::Double) as Redis does: a whole number up to 2⁶² exactly, and any
+/// other as the shortest text that parses to the same double.
 pub fn double_text(number: f64) -> String {
     if number.is_nan() {
         return "nan".to_owned();
@@ -151,10 +153,8 @@ pub fn double_text(number: f64) -> String {
     }
     const WHOLE_MAX: f64 = (i64::MAX / 2) as f64;
     if number.abs() <= WHOLE_MAX && number.fract() == 0.0 {
-        // Integers are much faster to format. However, they have no negative zero, and above 2⁵³ they print
-        // more significant digits than the shortest representation.
-        let is_exact = number != 0.0 && number.abs() < (1_u64 << f64::MANTISSA_DIGITS) as f64;
-        return if is_exact { (number as i64).to_string() } else { number.to_string() };
+        // Integers have no negative zero.
+        return if number == 0.0 { number.to_string() } else { (number as i64).to_string() };
     }
     // Scientific notation: one digit, a point, the remaining digits, and the decimal exponent.
     let shortest = format!("{:e}", number.abs());
@@ -187,12 +187,14 @@ pub fn decimal_text(number: f64) -> String {
     if text == "-0" { "0".to_owned() } else { text.to_owned() }
 }
 
-/// Encodes a score as an element of a packed sorted set: its bits in big-endian order.
+/// Encodes a score for a packed sorted set, which is stored as a single value. The encoding is the score's
+/// bits in big-endian order.
 pub(crate) fn score_bytes(score: f64) -> [u8; 8] {
     score.to_bits().to_be_bytes()
 }
 
-/// Decodes a score of a packed sorted set. Returns 0 if the element is not 8 bytes long.
+/// Decodes a score of a packed sorted set, which is stored as a single value. Returns 0 if the element is not
+/// 8 bytes long.
 pub(crate) fn score(element: &[u8]) -> f64 {
     element.try_into().map_or(0.0, |bytes| f64::from_bits(u64::from_be_bytes(bytes)))
 }
@@ -258,6 +260,7 @@ mod tests {
             (0.1, "0.1"),
             (1e17, "100000000000000000"),
             (1e18, "1000000000000000000"),
+            (346_028_771_779_807_212_i64 as f64, "346028771779807232"),
             (1e19, "1e+19"),
             (1.5e-5, "0.000015"),
             (3.3e-7, "3.3e-7"),

@@ -9,6 +9,7 @@ use crate::rdb::{
     DumpedStream, load_value, save_collection, save_hash_with_times, save_stream, save_string, seal,
 };
 use crate::view::TAG_STRING;
+use crate::write_limits::WriteLimits;
 
 /// Limit for decompressed strings in bytes.
 const STRING_BYTES_MAX: usize = 16 << 20;
@@ -27,9 +28,9 @@ pub fn run(name: &str, bytes: &[u8]) {
 /// Parses the body of a payload. The correct checksum is added here, because the fuzzer would not
 /// find it.
 fn rdb(body: &[u8]) {
-    _ = load_value(body, STRING_BYTES_MAX);
+    _ = load_value(body, STRING_BYTES_MAX, WriteLimits::NONE);
     _ = crate::restored_libraries(&seal(body.to_vec()), STRING_BYTES_MAX);
-    let Ok(first) = load_value(&seal(body.to_vec()), STRING_BYTES_MAX) else { return };
+    let Ok(first) = load_value(&seal(body.to_vec()), STRING_BYTES_MAX, WriteLimits::NONE) else { return };
     let payload = if first.tag == TAG_STRING {
         save_string(&first.value)
     } else if let Some(stream) = &first.stream {
@@ -41,11 +42,13 @@ fn rdb(body: &[u8]) {
             false => save_hash_with_times(&all, &first.times),
         }
     };
-    let again = load_value(&payload, STRING_BYTES_MAX).unwrap_or_else(|error| panic!("{error}"));
+    let again =
+        load_value(&payload, STRING_BYTES_MAX, WriteLimits::NONE).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!((again.tag, again.times), (first.tag, first.times));
     let entries = |stream: Option<DumpedStream>| stream.map(|stream| (stream.entries, stream.last_id));
     assert_eq!(entries(again.stream), entries(first.stream));
-    // The members of a set have no order.
+    // Compare only the lengths of the two values, because the members of a set may be reordered by the round
+    // trip.
     assert!(again.value.len() == first.value.len(), "{}", body.escape_ascii());
 }
 
@@ -83,7 +86,7 @@ mod tests {
             let (path, name) = file.map(|file| (file.path(), file.file_name())).expect("a name");
             let bytes = std::fs::read(path).expect("a file");
             assert_eq!(
-                load_value(&seal(bytes.clone()), STRING_BYTES_MAX).is_ok(),
+                load_value(&seal(bytes.clone()), STRING_BYTES_MAX, WriteLimits::NONE).is_ok(),
                 name != "libraries",
                 "{name:?}"
             );

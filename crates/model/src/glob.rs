@@ -219,7 +219,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_taken(pattern: Vec<u8>, text: Vec<u8>, byte: u8) {
+        fn arbitrary_patterns_do_not_panic(pattern: Vec<u8>, text: Vec<u8>, byte: u8) {
             glob_match(&pattern, &text, Case::Ignored);
             prop_assert!(class_element(&pattern, byte, Case::Exact).1 <= pattern.len());
         }

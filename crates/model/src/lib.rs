@@ -17,6 +17,7 @@ mod context;
 mod effects;
 mod element;
 mod error;
+mod event;
 mod float;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
@@ -35,39 +36,43 @@ mod slot;
 mod spec;
 mod table;
 mod view;
+mod write_limits;
 
 pub use args::Args;
-pub use command::blocking::BlockingCall;
 pub use command::keyspace::{SCAN_COUNT_DEFAULT, ScanOptions, check_flush, pattern_matches};
 pub use command::part::STRING_BYTES_MAX;
-pub use command::rename::to_database;
-pub use command::script::bound_to;
+pub use command::rename::cross_database_spec;
+pub use command::script::with_caller_rules;
 pub use context::{Context, evaluate};
 pub use effects::{Effect, Effects, Value};
 pub use element::{
     Anchor, ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
-    LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, fields_due_from, incarnation_in,
-    incarnation_of, is_by_score, is_named_by_key, merge_changes, rest_of, string_bytes,
+    LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, earliest_field_expiry,
+    incarnation_in, incarnation_of, is_by_score, is_named_by_key, merge_changes, rest_of, string_bytes,
 };
 pub use error::{Cause, ErrorReply, Stop};
+pub use event::EventClasses;
 pub use float::{decimal_text, double_text};
 pub use glob::{Case, glob_match, literal_prefix};
-pub use notice::{EventClasses, Listeners, Notices};
+pub use notice::{Listeners, NotificationSettings};
 pub use number::{parse_i64, parse_u64};
 pub use packed::{PACKED_BYTES_MAX, PackedLimits};
-pub use page::coming_from_redis;
+pub use page::{coming_from_redis, command_reference};
 pub use publication::{Audience, CHANNEL_BYTES_MAX, Publication, Publishing, check_channel};
 pub use rdb::{dumped_libraries, restored_libraries};
 pub use reply::{Container, Reply, Strings};
 pub use slot::{SLOTS, hashed_part, slot};
 pub use spec::argument::{Argument, ArgumentKind};
+pub use spec::blocking::BlockingCall;
 pub use spec::flags::{Categories, Flags, Group};
 pub use spec::keys::{KeyPlace, KeySpec};
 pub use spec::{
-    AnswerFn, Available, CommandSpec, DataFn, Keyspace, Run, SessionCommand, StringWrite, StringWriteFn,
+    AnswerFn, Available, CommandSpec, DataFn, KeyAccessFn, Keyspace, Run, SessionCommand, StringWrite,
+    StringWriteFn,
 };
 pub use table::{find, lookup, place, resolve, resolve_forwarded, table};
 pub use view::{
     Label, Meta, Record, ScriptCall, ScriptName, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_SET, TAG_SORTED_SET,
-    TAG_STREAM, TAG_STRING, View, WholeRead, Window, gone_since, type_name,
+    TAG_STREAM, TAG_STRING, View, WholeRead, Window, expired_since, type_name,
 };
+pub use write_limits::{WRITE_OVERHEAD_BYTES, WriteLimits};

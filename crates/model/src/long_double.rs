@@ -1,7 +1,7 @@
 //! Extended-precision arithmetic for `INCRBYFLOAT` and `HINCRBYFLOAT`. Like Redis, it uses a 64-bit mantissa,
 //! as C's `long double` has on x86, so that sums of short decimal numbers give the expected result.
 
-use crate::float::{Spelled, hex};
+use crate::float::{NumberText, hex};
 
 /// Longest text that is read as a number, in bytes.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
@@ -29,7 +29,7 @@ pub(crate) enum LongDouble {
 }
 
 impl LongDouble {
-    /// 0.
+    /// Positive zero.
     pub(crate) const ZERO: LongDouble =
         LongDouble::Finite { is_negative: false, mantissa: 0, exponent: EXPONENT_MIN };
 
@@ -39,8 +39,8 @@ impl LongDouble {
         if text.len() > TEXT_BYTES_MAX {
             return None;
         }
-        let (is_negative, spelled) = Spelled::read(text)?;
-        let Spelled::Digits { is_hex, whole, fraction, exponent } = spelled else {
+        let (is_negative, spelled) = NumberText::read(text)?;
+        let NumberText::Digits { is_hex, whole, fraction, exponent } = spelled else {
             return Some(LongDouble::Infinite { is_negative });
         };
         if whole.iter().chain(fraction).all(|digit| *digit == b'0') {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_range_is_no_number() {
+    fn out_of_range_numbers_are_rejected() {
         for text in
             ["1e5000", "1e4933", "1e-5000", "1e-4960", "1e99999999999999999999", "nan", "", "x", "0x1p99999"]
         {
@@ -310,7 +310,7 @@ mod tests {
         }
 
         #[test]
-        fn decimals_come_back(whole in -999_999i64..999_999, cents in 0..100u32) {
+        fn decimals_round_trip(whole in -999_999i64..999_999, cents in 0..100u32) {
             let text = format!("{whole}.{cents:02}");
             let short = text.trim_end_matches('0').trim_end_matches('.');
             prop_assert_eq!(sum(&text, "0").parse::<f64>().unwrap(), short.parse::<f64>().unwrap());

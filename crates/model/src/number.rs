@@ -81,7 +81,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_read_writes_the_same(text in "[-+ 0-9]{0,22}") {
+        fn a_parsed_integer_formats_to_the_same_text(text in "[-+ 0-9]{0,22}") {
             if let Some(number) = parse_i64(text.as_bytes()) {
                 prop_assert_eq!(number.to_string(), text);
             }

@@ -28,11 +28,12 @@
 use crate::error::{Cause, ErrorReply};
 use bytes::Bytes;
 
-/// The maximum size of a packed collection in bytes. It is limited because every write copies the whole
-/// value.
+/// The maximum size in bytes of a packed collection, which stores all its elements in one value. It is
+/// limited because every write copies the whole value.
 pub const PACKED_BYTES_MAX: usize = 1024 * 1024;
 
-/// The maximum number of bytes copied into one buffer. This exceeds the limit for the effects of a command.
+/// The maximum number of bytes of a collection that are copied into one in-memory buffer. This exceeds the
+/// limit on what one command may write.
 pub(crate) const COPIED_BYTES_MAX: usize = 64 * PACKED_BYTES_MAX;
 
 const PACKED: u8 = 0;
@@ -43,10 +44,12 @@ const MORE: u8 = 1 << LENGTH_BITS;
 /// The maximum size of an encoded length in bytes. This is enough for any valid length, which is below 2³² − 1.
 const LENGTH_BYTES_MAX: usize = 5;
 
-/// The size up to which a collection is packed. Beyond either limit it is expanded.
+/// The size up to which a collection is packed, that is, stored with all its elements as the value of its
+/// key. Beyond either limit it is expanded into a separate entry for each element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PackedLimits {
-    /// The maximum size of the packed value in bytes.
+    /// The maximum size of the packed value in bytes. It does not apply to a hash whose fields and values have
+    /// at most 64 bytes each.
     pub bytes_max: usize,
     /// The maximum number of elements. A field with its value, or a member with its score, counts once.
     pub elements_max: usize,
@@ -89,7 +92,7 @@ impl Packed {
             (_, rest) = first_element(rest).ok_or(Unreadable::Damaged)?;
             count += 1;
         }
-        // An empty collection does not exist.
+        // Empty collections are never stored, so a value without elements is damaged.
         if count == 0 { Err(Unreadable::Damaged) } else { Ok(Packed { value, count, expires_at }) }
     }
 
@@ -98,7 +101,7 @@ impl Packed {
         self.count
     }
 
-    /// Whether the collection is absent.
+    /// Returns whether the collection has no elements, which means that its key is absent.
     pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -108,7 +111,7 @@ impl Packed {
         self.value.len()
     }
 
-    /// The whole value.
+    /// Returns the encoded collection, as it is stored under its key.
     pub(crate) fn value(&self) -> Bytes {
         self.value.clone()
     }
@@ -290,18 +293,18 @@ impl Packer {
         self.count
     }
 
-    /// Bytes of the value so far.
+    /// Returns the size in bytes of the value that has been built so far.
     pub(crate) fn bytes(&self) -> usize {
         self.value.len()
     }
 
-    /// The elements so far.
+    /// Returns an iterator over the elements that have been added so far.
     pub(crate) fn elements(&self) -> Elements<'_> {
         Elements::new(self.value.get(1..).unwrap_or_default(), self.count)
     }
 
-    /// Returns whether the collection is too large to be stored packed. `width` is the number of elements
-    /// that form one logical element, such as 2 for a field and its value.
+    /// Returns whether the collection is too large to be packed into a single value. `width` is the number of
+    /// elements that form one logical element, such as 2 for a field and its value.
     pub(crate) fn exceeds(&self, limits: PackedLimits, width: usize) -> bool {
         self.count > 0 && (self.value.len() > limits.bytes_max || self.count / width > limits.elements_max)
     }
@@ -314,7 +317,7 @@ impl Packer {
         Ok(Packed { value: self.value.into(), count: self.count, expires_at })
     }
 
-    /// The value; `None` if there are no elements.
+    /// Returns the encoded collection, or `None` if it has no elements. Fails if it exceeds the size limit.
     pub(crate) fn finish(self) -> Result<Option<Bytes>, ErrorReply> {
         if self.is_over || self.value.len() > PACKED_BYTES_MAX {
             return Err(over(PACKED_BYTES_MAX));
@@ -343,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_these_for_ever() {
+    fn the_encoding_is_stable() {
         assert_eq!(&value(&[b"field", b""])[..], b"\0\x05field\0");
         let long = [b'x'; 300];
         let golden = [&b"\0\x01a\xac\x02"[..], &long[..], b"\x01b"].concat();
@@ -372,8 +375,9 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_the_last_length_that_fits() {
-        // The encoding byte, and three bytes for the length.
+    fn the_size_limit_is_inclusive() {
+        // The largest element that fits: four bytes of the limit go to the encoding byte and the element's
+        // length.
         let most = vec![0; PACKED_BYTES_MAX - 4];
         assert_eq!(value(&[&most]).len(), PACKED_BYTES_MAX);
         let over = |elements: &[&[u8]]| Packer::of(elements.iter().copied()).finish().is_err();
@@ -387,7 +391,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_elements_come_back(elements in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 1..20), cut: prop::sample::Index) {
+        fn elements_round_trip(elements in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 1..20), cut: prop::sample::Index) {
             let packed = Packed::read(value(&elements.iter().map(Vec::as_slice).collect::<Vec<_>>()), None).unwrap();
             prop_assert!(packed.iter().eq(elements.iter().map(Vec::as_slice)));
             // Split the elements at an arbitrary index and join them again.
@@ -406,7 +410,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_are_decoded_or_rejected(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             if let Ok(packed) = Packed::read(Bytes::from(bytes.clone()), None) {
                 prop_assert_eq!(packed.iter().count(), packed.len());
                 prop_assert!(packed.iter().map(<[u8]>::len).sum::<usize>() < bytes.len());

@@ -13,14 +13,15 @@ pub const CHANNEL_BYTES_MAX: usize = 65_534;
 /// Estimated overhead of a message in bytes.
 const OVERHEAD_BYTES: u64 = 64;
 
-/// The content of an invalidation of all keys.
+/// The payload of a message that invalidates all keys in client-side caches.
 const ANY: Bytes = Bytes::from_static(b"*");
 
-/// The prefix of the namespace's name in the content of an invalidation. Earlier releases send no namespace.
+/// The prefix of the namespace's name in the payload of a client-side cache invalidation. Earlier releases
+/// send no namespace.
 const IN: &[u8] = b"in ";
 
-/// The prefix of the content of an invalidation that the other nodes have already received.
-const TOLD: &[u8] = b"told";
+/// The payload prefix that marks a client-side cache invalidation as already received by the other nodes.
+const PROPAGATED: &[u8] = b"told";
 
 /// The recipients of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +64,7 @@ impl Publication {
         })
     }
 
-    /// Invalidates the copies of a key that was written in the namespace of this name.
+    /// Creates the message that invalidates `key` in client-side caches after it was written in `namespace`.
     pub fn written(key: &[u8], namespace: &str) -> Publication {
         let channel = Bytes::copy_from_slice(key);
         Publication {
@@ -75,22 +76,23 @@ impl Publication {
 
     /// The name of the namespace in which the key was written, if the message has it.
     pub fn namespace(&self) -> Option<&[u8]> {
-        let content = self.message.strip_prefix(TOLD).map_or(&self.message[..], <[u8]>::trim_ascii_start);
+        let content =
+            self.message.strip_prefix(PROPAGATED).map_or(&self.message[..], <[u8]>::trim_ascii_start);
         content.strip_prefix(IN).filter(|_| self.audience == Audience::Caches)
     }
 
-    /// Marks an invalidation that the other nodes have already received.
+    /// Marks this client-side cache invalidation as one that the other nodes have already received.
     #[must_use]
-    pub fn told(self) -> Publication {
-        Publication { message: [TOLD, b" ", &self.message].concat().into(), ..self }
+    pub fn propagated(self) -> Publication {
+        Publication { message: [PROPAGATED, b" ", &self.message].concat().into(), ..self }
     }
 
     /// Whether the other nodes have already received this invalidation.
-    pub fn is_told(&self) -> bool {
-        self.audience == Audience::Caches && self.message.starts_with(TOLD)
+    pub fn is_propagated(&self) -> bool {
+        self.audience == Audience::Caches && self.message.starts_with(PROPAGATED)
     }
 
-    /// Invalidates the copies of all keys.
+    /// Creates the message that invalidates all keys in client-side caches.
     pub fn any_written() -> Publication {
         Publication { audience: Audience::Caches, channel: Bytes::new(), message: ANY }
     }
@@ -113,7 +115,7 @@ pub fn check_channel(name: &[u8]) -> Result<(), ErrorReply> {
     }
     let bytes = name.len();
     Err(ErrorReply::new(format!(
-        "ERR the name of a channel has {CHANNEL_BYTES_MAX} bytes at most, and this one has {bytes}"
+        "ERR the channel name has {bytes} bytes, but the limit is {CHANNEL_BYTES_MAX}"
     )))
 }
 
@@ -128,7 +130,7 @@ pub struct Publishing {
 }
 
 impl Reply {
-    /// Adds messages to the reply.
+    /// Attaches Pub/Sub messages to the reply, to be published when it is sent.
     #[must_use]
     pub fn publishing(self, messages: Vec<Publication>) -> Reply {
         if messages.is_empty() {
@@ -138,7 +140,7 @@ impl Reply {
         }
     }
 
-    /// Whether this reply, or one within a transaction, has messages.
+    /// Whether this reply, or one within a transaction's reply, has Pub/Sub messages attached.
     pub fn is_publishing(&self) -> bool {
         match self {
             Reply::Publishing(_) => true,
@@ -147,7 +149,8 @@ impl Reply {
         }
     }
 
-    /// Removes and returns the messages of this reply, and of those within a transaction.
+    /// Moves the Pub/Sub messages attached to this reply, and to those within a transaction's reply, into
+    /// `messages`.
     pub fn take_messages(&mut self, messages: &mut Vec<Publication>) {
         match self {
             Reply::Publishing(publishing) => {
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_out_of_a_transaction_in_their_order() {
+    fn messages_of_a_transaction_are_extracted_in_order() {
         let plain = Reply::Array(vec![Reply::Ok, Reply::Integer(1)]);
         assert!(!plain.is_publishing());
         let mut reply = Reply::Array(vec![

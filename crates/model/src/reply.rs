@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_stand_for_the_reply_with_one_item_for_each() {
+    fn packed_strings_equal_the_reply_with_separate_items() {
         let words = [&b"a"[..], b"", &[b'x'; 300], b"d"];
         let all = Packer::of(words.into_iter()).into_packed(None).unwrap();
         let [a, b, c, d] = words.map(Reply::bulk);

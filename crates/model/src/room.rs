@@ -3,21 +3,23 @@
 use crate::error::ErrorReply;
 use crate::reply::Reply;
 
-/// Overhead of a value besides its bytes.
+/// The bytes charged for each value in a reply, in addition to its contents.
 const LENGTH_BYTES: u64 = 5;
-/// Memory of an array item while the reply is built, however short it is.
+/// The memory charged for each item of an array while the reply is built, regardless of the item's length.
 pub(crate) const ITEM_BYTES: u64 = 2 * size_of::<Reply>() as u64;
 
 /// Counts the bytes of a reply against the limit.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Room {
+pub(crate) struct ReplyBudget {
     bytes_max: u64,
     used: u64,
+    /// The part of `used` that was charged per item instead of for the contents of values.
+    item_bytes: u64,
 }
 
-impl Room {
-    pub(crate) fn new(bytes_max: u64) -> Room {
-        Room { bytes_max, used: 0 }
+impl ReplyBudget {
+    pub(crate) fn new(bytes_max: u64) -> ReplyBudget {
+        ReplyBudget { bytes_max, used: 0, item_bytes: 0 }
     }
 
     /// Reserves the bytes of one value; an error if they exceed the limit.
@@ -27,11 +29,21 @@ impl Room {
 
     /// Reserves memory for an array before it is built.
     pub(crate) fn take_items(&mut self, count: usize) -> Result<(), ErrorReply> {
-        self.add(ITEM_BYTES.saturating_mul(count as u64))
+        let bytes = ITEM_BYTES.saturating_mul(count as u64);
+        self.item_bytes = self.item_bytes.saturating_add(bytes);
+        self.add(bytes)
     }
 
     fn add(&mut self, bytes: u64) -> Result<(), ErrorReply> {
         self.used = self.used.saturating_add(bytes);
-        if self.used > self.bytes_max { Err(ErrorReply::long_reply(self.bytes_max)) } else { Ok(()) }
+        if self.used <= self.bytes_max {
+            return Ok(());
+        }
+        let error = ErrorReply::long_reply(self.bytes_max);
+        if self.item_bytes == 0 {
+            return Err(error);
+        }
+        let text = format!("{error}, counting {ITEM_BYTES} bytes for each item in addition to its contents");
+        Err(ErrorReply::new(text).because_of(error.cause()))
     }
 }

@@ -73,7 +73,7 @@ mod tests {
     use super::{SLOTS, crc16, hashed_part, slot};
 
     #[test]
-    fn the_specification_s_vectors_hold() {
+    fn the_test_vectors_of_the_specification_pass() {
         // Redis Cluster specification, appendix: the output of CRC16 for "123456789" is 0x31C3.
         assert_eq!(crc16(b"123456789"), 0x31c3);
         // CLUSTER KEYSLOT of a real server.
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn strides_change_nothing() {
+    fn the_strided_crc_equals_the_bytewise_crc() {
         let bytewise = |bytes: &[u8]| {
             let fold = |crc: u16, byte: &u8| {
                 (0..8).fold(crc ^ (u16::from(*byte) << 8), |crc, _| match crc & 0x8000 {

@@ -10,6 +10,7 @@ const GROUPS: &[&[CommandSpec]] = &[
     command::counter::SPECS,
     command::part::SPECS,
     command::many::SPECS,
+    command::msetex::SPECS,
     command::compare::SPECS,
     command::lcs::SPECS,
     command::bit::SPECS,
@@ -197,7 +198,8 @@ fn unknown_command(args: Args<'_>) -> ErrorReply {
     let name = quoted(args.name(), QUOTED_BYTES_MAX);
     if name.eq_ignore_ascii_case("swapdb") {
         return ErrorReply::new(
-            "ERR SWAPDB can't be done at one moment: databases are namespaces, each with shards and leaders of its own",
+            "ERR SWAPDB is not supported: databases have separate shards and leaders, so they cannot be \
+             swapped atomically",
         );
     }
     ErrorReply::new(format!("ERR unknown command '{name}', with args beginning with: {list}"))

@@ -5,6 +5,7 @@ use crate::element::{Anchor, ElementKey, ElementRange, TreeKey, Visit};
 use crate::error::{ErrorReply, Stop};
 use crate::packed::PackedLimits;
 use crate::reply::Reply;
+use crate::write_limits::WriteLimits;
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -27,18 +28,18 @@ pub const TAG_PAGED: u8 = 7;
 /// Returns the time since which a record with this expiry has been expired, or `None` if it still exists. A
 /// record exists throughout the millisecond in which it expires, so it never lives for less than its time to
 /// live.
-pub fn gone_since(expires_at: Option<u64>, now_ms: u64) -> Option<u64> {
+pub fn expired_since(expires_at: Option<u64>, now_ms: u64) -> Option<u64> {
     expires_at.filter(|last| *last < now_ms).map(|last| last + 1)
 }
 
 /// A key's newest value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// The version it was written at; never 0.
+    /// The version at which the value was written; never 0.
     pub version: u64,
     /// The value.
     pub value: Bytes,
-    /// The last millisecond in which it exists, absolute Unix time.
+    /// The last millisecond in which the key exists, in absolute Unix time.
     pub expires_at: Option<u64>,
     /// Data type; [`TAG_STRING`] for strings.
     pub tag: u8,
@@ -47,9 +48,9 @@ pub struct Record {
 /// A key's metadata, without the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Meta {
-    /// The version it was written at; never 0.
+    /// The version at which the key was last written; never 0.
     pub version: u64,
-    /// The last millisecond in which it exists, absolute Unix time.
+    /// The last millisecond in which the key exists, in absolute Unix time.
     pub expires_at: Option<u64>,
     /// Data type; [`TAG_STRING`] for strings.
     pub tag: u8,
@@ -58,19 +59,20 @@ pub struct Meta {
 /// Whether a write of the key is in flight at the time of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Label {
-    /// No write in flight.
+    /// No write of the key was in flight when it was read.
     #[default]
     Stable,
-    /// A write is in flight; this is the value before it.
+    /// A write of the key is in flight, and the read returned the value from before it.
     Old,
-    /// A write is in flight; this is its new value, which may still be cancelled.
+    /// A write of the key is in flight, and the read returned its new value, which may still be cancelled.
     New,
-    /// The leader was not asked; this was the state at most this many milliseconds ago.
+    /// The read did not contact the leader. The value was current at most this many milliseconds ago.
     Stale(u64),
 }
 
 impl Label {
-    /// The word in the reply of `GETV`.
+    /// Returns the label as `GETV` reports it: `stable`, `old`, `new` or `stale:` with an age in
+    /// milliseconds.
     pub fn word(self) -> Cow<'static, str> {
         match self {
             Label::Stable => "stable".into(),
@@ -98,8 +100,8 @@ pub trait View {
         Ok(record.map(|found| Meta { version: found.version, expires_at: found.expires_at, tag: found.tag }))
     }
 
-    /// The version for a write of `key` by the command under evaluation: the next op id of its
-    /// shard.
+    /// Returns the version that the current command's write of `key` will get: the id of the next entry in
+    /// the log of the key's shard.
     fn next_version(&self, key: &[u8]) -> u64;
 
     /// Limit for the values in one reply, in bytes.
@@ -107,9 +109,21 @@ pub trait View {
         u64::MAX
     }
 
-    /// Whether the command may read keys of any slot. [`Stop::WouldRead`]: it may when it is evaluated again.
+    /// Returns the limits for the command's writes. Commands check them only to avoid large allocations, so the
+    /// caller must still check the effects.
+    fn write_limits(&self) -> WriteLimits {
+        WriteLimits::NONE
+    }
+
+    /// Returns whether the command may read keys of any hash slot. [`Stop::WouldRead`] means that it will be
+    /// allowed to when it is evaluated again.
     fn has_all_slots(&self) -> Result<bool, Stop> {
         Ok(false)
+    }
+
+    /// Returns whether a script has called the command.
+    fn is_script(&self) -> bool {
+        false
     }
 
     /// The seed for random choices (`SPOP`, `HRANDFIELD`). It must stay the same while a command is
@@ -119,7 +133,7 @@ pub trait View {
         0
     }
 
-    /// Whether an expired record is still stored.
+    /// Returns whether the key has a record that has expired but is still stored.
     fn is_due(&self, _key: &[u8]) -> Result<bool, Stop> {
         Ok(false)
     }
@@ -129,46 +143,47 @@ pub trait View {
         Ok(None)
     }
 
-    /// Records that the reply depends on this time having passed, because a hash field expired then. For
-    /// expired keys, the view records this itself.
+    /// Records that the reply depends on the time `_last_ms` having passed, because a hash field expired
+    /// then. Expired keys need no such call: the view detects them itself.
     fn note_expired(&self, _last_ms: u64) {}
 
-    /// Returns the value of an element of an expanded collection. The collection's metadata entry must have
-    /// been read first.
+    /// Returns the value of an element of a collection that is stored with one entry per element. The
+    /// collection's metadata entry, under the collection's own key, must have been read first.
     fn element(&self, _key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         Err(no_elements())
     }
 
-    /// A hint: one of the next commands will probably read and write this element.
+    /// Notifies the view that one of the next commands will probably read and write this element. This is
+    /// only a hint.
     fn expect_write(&self, _key: &ElementKey<'_>) {}
 
-    /// Visits a range of elements, including the changes of earlier commands. `each` receives the part of
-    /// each element's key after the space byte, and the value; it can end the visit by returning `Break`.
-    /// `each` may already have been called when [`Stop::WouldRead`] is returned.
+    /// Visits a range of a collection's elements, including the changes of earlier commands. `each` receives
+    /// each element's storage key without the common prefix, and its value; it can end the visit by returning
+    /// `Break`. `each` may already have been called when [`Stop::WouldRead`] is returned.
     fn elements(&self, _range: &ElementRange<'_>, _each: Visit<'_>) -> Result<(), Stop> {
         Err(no_elements())
     }
 
-    /// Returns the bounds of a subrange that an earlier command in the same input buffer has read. Its
-    /// elements are available without I/O.
+    /// Returns the bounds of a part of this element range that an earlier command of the same pipeline has
+    /// read. Its elements are available without I/O.
     fn read_part(&self, _range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
         None
     }
 
     /// Returns the tree key of a random member of a large set, for a command that will remove it. Only
-    /// members with short names are returned. With `None`, the command has to find a member itself. The view
-    /// may cache the other members of the window for later commands.
+    /// members with short names are returned. With `None`, the command has to find a member itself. `_window`
+    /// chooses a random key range to pick from; the view may cache the other members of that range for later
+    /// commands.
     fn candidate(&self, _all: &ElementRange<'_>, _window: Window<'_, '_>) -> Result<Option<TreeKey>, Stop> {
         Ok(None)
     }
 
-    /// Returns the progress of reading all elements of this range on a thread that may block.
+    /// Returns the progress of the background disk read, if any, that loads all elements of this range.
     fn whole_read(&self, _all: &ElementRange<'_>) -> WholeRead {
         WholeRead::None
     }
 
-    /// Returns the number of deleted elements that commands have skipped so far while scanning ranges that
-    /// are not ordered by score.
+    /// Returns the number of deleted elements that commands have skipped so far while scanning ranges.
     fn crossed(&self) -> u64 {
         0
     }
@@ -195,14 +210,15 @@ pub trait View {
         None
     }
 
-    /// Returns the size limits for packed collections. With `None`, all collections are packed, up to
+    /// Returns the size limits up to which a collection is packed, that is, stored as a single value instead
+    /// of one entry per element. With `None`, all collections are packed, up to
     /// [`PACKED_BYTES_MAX`](crate::PACKED_BYTES_MAX).
     fn packed_limits(&self) -> Option<PackedLimits> {
         None
     }
 
-    /// Returns the number of incarnations requested by earlier commands whose effects have not been assigned
-    /// op ids yet.
+    /// Returns the number of new collection ids (incarnations) requested by earlier commands whose effects
+    /// have not been assigned a position in the log yet.
     fn requested_incarnations(&self) -> u16 {
         0
     }
@@ -234,12 +250,12 @@ pub trait View {
         _now_ms: u64,
         _effects: &mut Effects<'_>,
     ) -> Result<Reply, Stop> {
-        Err(ErrorReply::new("ERR scripts can't be run here").into())
+        Err(ErrorReply::new("ERR scripts cannot be run here").into())
     }
 }
 
 fn no_elements() -> Stop {
-    ErrorReply::new("ERR the elements of large collections can't be read here").into()
+    ErrorReply::new("ERR the elements of large collections cannot be read here").into()
 }
 
 /// The progress of reading a whole collection. See [`View::whole_read`].
@@ -259,11 +275,11 @@ pub type Window<'w, 'k> = &'w dyn Fn(usize) -> ElementRange<'k>;
 /// One execution of a script.
 #[derive(Debug, Clone, Copy)]
 pub struct ScriptCall<'a> {
-    /// The script.
+    /// The script to run, identified by its source text, its digest or a function name.
     pub name: ScriptName<'a>,
-    /// `KEYS`.
+    /// The key names that the script receives as `KEYS`.
     pub keys: &'a [&'a [u8]],
-    /// `ARGV`.
+    /// The arguments that the script receives as `ARGV`.
     pub args: &'a [&'a [u8]],
     /// Whether commands that write are refused.
     pub read_only: bool,
@@ -277,7 +293,7 @@ pub struct ScriptCall<'a> {
 pub enum ScriptName<'a> {
     /// The source text of the script.
     Text(&'a [u8]),
-    /// The SHA-1 of its text, in hexadecimal digits, as the client sent it.
+    /// The SHA-1 of the script's text, in hexadecimal digits, as the client sent it.
     Digest(&'a [u8]),
     /// The name of a function that a library has registered.
     Function(&'a [u8]),

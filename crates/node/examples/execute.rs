@@ -1,6 +1,6 @@
-//! What a command costs inside the node: no sockets, no waiting for the disk.
+//! Measures the CPU cost of commands inside the node, without sockets or disk waits.
 //!
-//! `cargo run --release -p kvorum-node --example execute [keys] [seconds for each row] [only rows that contain this]`
+//! `cargo run --release -p kvorum-node --example execute [keys] [seconds per row] [row filter]`
 #![expect(clippy::unwrap_used, reason = "a measuring program ends at the first failure")]
 
 use kvorum_model::{Args, CommandSpec, resolve};
@@ -81,7 +81,7 @@ impl Bench {
         if !title.contains(&self.only) {
             return;
         }
-        // The buffers are made before: they cost the server, not the node.
+        // Build the buffers in advance, because their cost belongs to the server, not the node.
         let mut random = fastrand::Rng::with_seed(7);
         let keys: Vec<_> = (0..4096).map(|_| Bench::key(random.usize(0..self.keys))).collect();
         let keys: &'k [Vec<u8>] = keys.leak();
@@ -100,7 +100,7 @@ impl Bench {
     }
 }
 
-/// What this thread has used of the processor.
+/// Returns the CPU time that this thread has used, in nanoseconds.
 fn cpu_nanos() -> u64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     text.split(' ').next().unwrap().parse().unwrap()

@@ -10,15 +10,15 @@ use kvorum_transport as transport;
 /// A fuzz target: its name in `fuzz/`, and its function.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All targets.
+/// All fuzz targets.
 pub const TARGETS: [Target; 6] = [
     ("forward_ask", |bytes| {
-        _ = route::decode_ask(Bytes::copy_from_slice(bytes));
-        _ = route::decode_asks(Bytes::copy_from_slice(bytes));
+        _ = route::decode_request(Bytes::copy_from_slice(bytes));
+        _ = route::decode_batch(Bytes::copy_from_slice(bytes));
         _ = pubsub::List::decode(Bytes::copy_from_slice(bytes));
         _ = pubsub::decode_message(&Bytes::copy_from_slice(bytes));
     }),
-    ("forward_answer", |bytes| _ = route::decode_answer(Bytes::copy_from_slice(bytes))),
+    ("forward_answer", |bytes| _ = route::decode_reply(Bytes::copy_from_slice(bytes))),
     ("frame", |bytes| _ = transport::decode_all(bytes)),
     ("handshake", |bytes| _ = transport::decode_handshake(bytes)),
     ("shard_message", |bytes| {
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bytes_make_a_reader_panic() {
+    fn decoders_do_not_panic_on_mutated_corpus_files() {
         let changes = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(CHANGES);
         for (name, run) in TARGETS {
             for file in std::fs::read_dir(corpus(name)).expect("every target has a corpus") {
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corpus_is_what_the_readers_read() {
+    fn the_corpus_matches_the_current_encodings() {
         let whole = |name| std::fs::read(corpus(name).join("whole")).expect("a file");
         assert_eq!(transport::decode_all(&whole("frame")), Ok(7));
         assert_eq!(transport::decode_handshake(&whole("handshake")), Ok(()));
@@ -95,8 +95,8 @@ mod tests {
 
     fn is_read(target: &str, name: &str, bytes: Bytes) -> bool {
         match target {
-            "forward_ask" => route::decode_ask(bytes).is_ok(),
-            "forward_answer" => route::decode_answer(bytes).is_ok(),
+            "forward_ask" => route::decode_request(bytes).is_ok(),
+            "forward_answer" => route::decode_reply(bytes).is_ok(),
             "shard_message" => shard::wire::decode(&bytes).is_ok(),
             _ => shard::is_read(name, &bytes),
         }

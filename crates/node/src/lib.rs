@@ -6,81 +6,59 @@
 //! replies that depend on writes that are not yet durable come with a [`Commit`].
 #![forbid(unsafe_code)]
 
-mod answering;
+// The unit tests share a fixture with the integration tests, which refers to this crate by name.
+#[cfg(test)]
+extern crate self as kvorum_node;
+
+mod admin;
 mod available;
 pub mod backup;
-mod candidates;
-mod census;
+mod base;
+mod cache;
+mod counters;
 /// TLS configurations that reload when their files change, and readers for certificates and keys.
 pub mod certificates {
-    pub use kvorum_transport::pem::{ends, read_authorities, read_certificates, read_key};
-    pub use kvorum_transport::{CertificateStatus, Certificates, Checked, FromFiles, NameField, names};
+    pub use kvorum_transport::pem::{
+        ends, pair_with_key, read_authorities, read_certificates, read_key, read_pem,
+    };
+    pub use kvorum_transport::tls_advice::{advice, with_advice};
+    pub use kvorum_transport::{
+        CertificateStatus, Certificates, FromFiles, NameField, ValidatedCertificates, names,
+    };
 }
-mod codec;
-mod consistency;
-mod cursor;
-mod durations;
-mod entity;
 mod execute;
-mod expired;
-mod fetching;
-mod folders;
 mod functions;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
-mod hot_keys;
-mod hot_keys_of_nodes;
-mod interest;
-mod key_list;
-mod keyspace;
-mod known_users;
-mod lag;
-mod limits;
 mod local_store;
-mod long_pages;
-mod long_read;
-mod maintenance;
-mod measured_fs;
-mod measures;
-mod namespace_sizes;
 mod namespaces;
 mod node;
-mod node_parts;
 mod orphans;
-mod other_nodes;
-mod prefetch;
-mod problems;
 mod pubsub;
-mod ranks;
 mod repair;
-mod replica_digest;
-mod request;
 mod route;
 mod runtime;
-mod servers;
 mod session;
 mod settings;
-mod shard;
-mod standalone;
-mod stats;
-mod timings;
-mod topology;
-mod transaction;
-mod users;
-mod verify;
-mod waits;
-mod walk;
-mod watched;
-mod worker;
 
-pub use census::Census;
-pub use consistency::{Consistency, InForce, Quorum};
-pub use durations::{DurationCounter, Durations};
-pub use entity::{Entity, Entry, Range};
-pub use execute::{OWN_KEYS, RunningCode, ScriptGuard, StringForm, StringsRead};
-pub use folders::{FolderEntry, FolderPage, FolderQuery, KeyFacts};
-pub use hot_keys_of_nodes::{HotKeyRow, HotKeys, SilentNode};
-pub use key_list::KeyList;
+pub use admin::census::Census;
+pub use admin::hot_keys_of_nodes::{HotKeyRow, HotKeys, SilentNode};
+pub use admin::measures::{Lag, LeaderChanges, NodeMetrics, PeerMetrics};
+pub use admin::primaries::{Primaries, Primary, SentinelNode};
+pub use admin::servers::NodeAnswer;
+pub use admin::stats::{NamespaceStats, NodeStats};
+pub use admin::topology::{SlotRange, Topology, TopologyNode};
+pub use admin::verify::{Verified, VerifiedShard};
+pub use available::entity::{Entity, Entry, Range};
+pub use base::consistency::{Consistency, EffectiveConsistency, Quorum};
+pub use base::durations::{DurationCounter, Durations};
+pub use base::waits::Waited;
+pub use cache::ranks::RankSettings;
+pub use execute::disk::long_pages::PAGE_BYTES;
+pub use execute::disk::prefetch::{Fetched, Prefetch};
+pub use execute::keyspace::folders::{FolderEntry, FolderPage, FolderQuery, KeyMetadata};
+pub use execute::{OWN_KEYS, RunningCode, ScriptGuard, StringEncoding, StringsRead};
+pub use functions::SentTo;
 pub use kvorum_catalog::functions::{FunctionRow, Libraries, LibraryRow, RestorePolicy};
 pub use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
 pub use kvorum_catalog::namespace::{Mode, NamespaceId, SHARDS_DEFAULT, SHARDS_MAX, STRONG_NAMESPACES};
@@ -88,26 +66,21 @@ pub use kvorum_catalog::problem::{Problem, Severity};
 pub use kvorum_catalog::settings::NAMESPACES_MAX;
 pub use kvorum_catalog::settings::{Conflicts, NamespaceChange, NamespaceSettings, REPLICATION_MAX};
 pub use kvorum_catalog::users::{Text, Users, UsersChange};
-pub use kvorum_catalog::words::{ReadMode, durability_of_word, durability_word};
+pub use kvorum_catalog::version;
+pub use kvorum_catalog::words::{ReadMode, durability_name, parse_durability};
 pub use kvorum_catalog::{Commit, Error, Result};
 pub use kvorum_control::Recovery;
+pub use kvorum_control::{NodeRelease, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};
-pub use long_pages::PAGE_BYTES;
-pub use long_read::LongRead;
-pub use measures::{Lag, LeaderChanges, Measures, PeerMeasures};
+pub use kvorum_transport::text_file;
 pub use namespaces::{NamespaceInfo, Namespaces};
 pub use node::{Node, NodeParts};
-pub use prefetch::{Fetched, Prefetch};
 pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic};
-pub use ranks::RankSettings;
-pub use route::{Held, STALE_AGE_MAX_MS, Served};
+pub use route::long_read::LongRead;
+pub use route::{Caller, Held, STALE_AGE_MAX_MS};
 pub use runtime::{
-    ClusterStatus, LeavingStatus, NodeStatus, Nodes, Removal, ReplicaStatus, ShardStatus, TransferStatus,
+    ClusterStatus, GroupStatus, LeavingStatus, NodeStatus, Nodes, Removal, ReplicaStatus, ShardStatus,
+    TransferStatus,
 };
-pub use servers::NodeAnswer;
-pub use session::{Outcome, Progress, Request, Session, Transaction, Watched};
+pub use session::{Progress, Request, Session, Step, Transaction, TransactionOutcome, Watched};
 pub use settings::{Bootstrap, ClusterSettings, Durability, NodeSettings, PeerListener, PeerTls};
-pub use stats::{NamespaceStats, NodeStats};
-pub use topology::{SlotRange, Topology, TopologyNode};
-pub use verify::{Verified, VerifiedShard};
-pub use waits::Waited;

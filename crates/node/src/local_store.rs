@@ -2,34 +2,37 @@
 //! scripts. A [`LocalStore`] is independent of other nodes, so modules that need only this can be read
 //! without the cluster code.
 
-use crate::candidates::Candidates;
-use crate::cursor::Cursors;
-use crate::execute::{KnownCode, LongScripts, Tools};
+use crate::base::consistency::default_copies;
+use crate::base::known_users::UserCache;
+use crate::base::limits::{Limits, SCRIPTS_BYTES_MAX};
+use crate::base::node_parts::NodeParts;
+use crate::base::other_nodes::OtherNodes;
+use crate::cache::candidates::Candidates;
+use crate::cache::cursor::Cursors;
+use crate::cache::ranks::Ranks;
+use crate::counters::hot_keys::AccessSampler;
+use crate::counters::timings::Timings;
+use crate::execute::{CodeRegistry, ExecutionServices, LongScripts};
 use crate::functions::Functions;
-use crate::hot_keys::Accesses;
-use crate::known_users::KnownUsers;
-use crate::limits::{Limits, SCRIPTS_BYTES_MAX};
 use crate::namespaces::Table;
-use crate::node_parts::NodeParts;
-use crate::other_nodes::OtherNodes;
+use crate::namespaces::shard::Shard;
+use crate::namespaces::standalone::{StandaloneGuard, StandaloneMode};
 use crate::pubsub::PubSub;
-use crate::ranks::Ranks;
 use crate::settings::{Durability, NodeSettings};
-use crate::shard::Shard;
-use crate::standalone::{StandaloneGuard, StandaloneMode};
-use crate::timings::Timings;
 use kvorum_catalog::clock::{HybridClock, Time};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::system::System;
+use kvorum_catalog::version;
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Result, ShardId};
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Clock, Sequence, Store, Tree};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU16;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The data directory format that supports elements of expanded collections.
+/// The data directory format that supports large collections stored with one entry per element.
 const FORMAT_WITH_ELEMENTS: u32 = 2;
 
 /// The part of a node that needs no other node.
@@ -48,27 +51,33 @@ pub(crate) struct LocalStore {
     /// Held while a namespace is created, changed or dropped, and while its trees are created.
     pub(crate) changing_namespaces: Mutex<()>,
     pub(crate) cursors: Mutex<Cursors>,
-    pub(crate) scripts: KnownCode,
-    pub(crate) users: KnownUsers,
+    pub(crate) scripts: CodeRegistry,
+    pub(crate) users: UserCache,
     pub(crate) long_scripts: LongScripts,
     pub(crate) other_nodes: OtherNodes,
     pub(crate) pubsub: Arc<PubSub>,
     pub(crate) limits: Limits,
-    pub(crate) accesses: Accesses,
+    pub(crate) accesses: AccessSampler,
     pub(crate) timings: Timings,
-    /// Boundary caches and rank indexes of large sorted sets.
+    /// The caches for large sorted sets: their first members and empty ranges, which let reads skip
+    /// tombstones, and the ranks of their members.
     pub(crate) ranks: Ranks,
     candidates: Candidates,
-    /// Memory that is used outside of the node.
+    /// The bytes of the memory budget that are used outside the node. The caches shrink by this amount.
     lent_bytes: AtomicU64,
-    /// Used only in a cluster. A node without one is always standalone.
+    /// Tracks whether this node is still the only one of its cluster (standalone) or replicates its writes.
+    /// Unused without a cluster, where a node is always standalone.
     pub(crate) standalone_mode: Arc<StandaloneMode>,
     durability: AtomicU8,
+    /// The cluster version that the store has durably recorded.
+    version: AtomicU16,
+    /// The highest cluster version at which this node may found a cluster.
+    pub(crate) founding_version: u16,
     background_threads: bool,
 }
 
 impl LocalStore {
-    /// Begins a new epoch of the node whose store this is. Blocks.
+    /// Builds the local state on an opened store, and begins a new epoch of that store. Blocks.
     pub(crate) fn open(
         settings: NodeSettings,
         store: Store,
@@ -78,24 +87,26 @@ impl LocalStore {
         let clock = parts.storage.clock;
         let (system, mut found) = System::open(&store)?;
         let time = Time::new(Arc::clone(&clock), settings.max_clock_skew_ms, &found);
+        let is_new = found.store_id.is_none();
         let store_id = found.store_id.unwrap_or(parts.seed.to_le_bytes());
         // In a cluster the map defines the databases' shards, including at bootstrap.
         let database_shards = settings.cluster.is_none().then_some(settings.database_shards);
         let epoch =
             system.begin(&store, &mut found, store_id, &settings.entity_namespace, database_shards)?;
         let local = LocalStore {
-            accesses: Accesses::new(time.now()),
+            accesses: AccessSampler::new(time.now()),
             timings,
             time: Arc::new(time),
-            // Slot 0 is for a standalone node. The control plane assigns the others.
+            // A standalone node uses node slot 0 in its hybrid timestamps. The control plane assigns the
+            // other slots.
             hybrid: HybridClock::new(0, found.stamp_bound),
             opened_at: clock.monotonic(),
             clock,
             namespaces: Arc::new(Table::open(&store, &found.namespaces, epoch)?),
             changing_namespaces: Mutex::new(()),
             cursors: Mutex::new(Cursors::new(parts.seed as u64 ^ epoch)),
-            scripts: KnownCode::new(SCRIPTS_BYTES_MAX, Functions::new(found.functions)),
-            users: KnownUsers::new(found.users),
+            scripts: CodeRegistry::new(SCRIPTS_BYTES_MAX, Functions::new(found.functions)),
+            users: UserCache::new(found.users),
             long_scripts: LongScripts::default(),
             other_nodes: OtherNodes::default(),
             pubsub: Arc::new(PubSub::new(epoch)),
@@ -104,6 +115,8 @@ impl LocalStore {
             candidates: Candidates::default(),
             lent_bytes: AtomicU64::new(0),
             standalone_mode: Arc::default(),
+            version: AtomicU16::new(found.version.max(version::OLDEST)),
+            founding_version: found.version.max(found.created_at.min(settings.initial_version)),
             durability: AtomicU8::new(settings.durability as u8),
             background_threads: parts.background_threads,
             settings,
@@ -113,11 +126,32 @@ impl LocalStore {
             store_id,
             epoch,
         };
+        // Only a new store without a cluster records its cluster version here. In a cluster the store takes
+        // the version from the cluster map, which may be lower than `founding_version`.
+        if is_new && local.settings.cluster.is_none() {
+            local.store_version(local.founding_version)?;
+        }
         local.timings.expired.follow(&local.namespaces);
         for namespace in local.namespaces.all() {
             local.pubsub.describe(namespace.id, &namespace.name(), namespace.settings().events);
         }
         Ok(local)
+    }
+
+    /// Returns the cluster version that the store has durably recorded.
+    pub(crate) fn version(&self) -> u16 {
+        self.version.load(Relaxed)
+    }
+
+    /// Durably raises the cluster version of the store, after which earlier releases refuse it. Blocks.
+    pub(crate) fn store_version(&self, version: u16) -> Result<()> {
+        if version > self.version() {
+            let mut batch = Batch::new();
+            self.system.put_version(&mut batch, version);
+            self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+            self.version.fetch_max(version, Relaxed);
+        }
+        Ok(())
     }
 
     /// Returns a guard for standalone execution, or `None` if the node is replicated or does not know its
@@ -130,8 +164,8 @@ impl LocalStore {
     }
 
     /// Returns the services that commands need on every execution path.
-    pub(crate) fn tools(&self) -> Tools<'_> {
-        Tools {
+    pub(crate) fn services(&self) -> ExecutionServices<'_> {
+        ExecutionServices {
             limits: &self.limits,
             code: &self.scripts,
             pubsub: &self.pubsub,
@@ -141,7 +175,7 @@ impl LocalStore {
             ranks: &self.ranks,
             candidates: &self.candidates,
             expired: &self.timings.expired,
-            takes_elements: self.store.format() >= FORMAT_WITH_ELEMENTS,
+            supports_elements: self.store.format() >= FORMAT_WITH_ELEMENTS,
         }
     }
 
@@ -156,19 +190,19 @@ impl LocalStore {
         self.store.lend_memory(self.lent_bytes.load(Relaxed) + self.ranks.bytes());
     }
 
-    /// Raises the data directory's format to support elements. Releases that would misread them refuse the
-    /// directory from then on. Blocks on the disk.
-    pub(crate) fn take_elements(&self) -> Result<()> {
+    /// Raises the data directory's format to support collections stored with one entry per element. Releases
+    /// that would misread them refuse the directory from then on. Blocks on the disk.
+    pub(crate) fn enable_elements(&self) -> Result<()> {
         Ok(self.store.raise_format(FORMAT_WITH_ELEMENTS)?)
     }
 
-    /// Prepares for the first expanded collection that this node creates. In a cluster all other nodes must
-    /// support elements, because any of them may lead the shard next.
+    /// Prepares for the first collection that this node stores with one entry per element. In a cluster all
+    /// other nodes must support that encoding, because any of them may lead the shard next.
     pub(crate) fn prepare_for_elements(&self) -> Result<()> {
         if self.store.format() < FORMAT_WITH_ELEMENTS {
             self.other_nodes.check("large collections and streams", 2)?;
         }
-        self.take_elements()
+        self.enable_elements()
     }
 
     /// Returns the current time for expiry checks in a namespace.
@@ -196,6 +230,13 @@ impl LocalStore {
         self.durability.store(durability as u8, Relaxed);
     }
 
+    /// Returns the number of copies that an entry of an available namespace should have by default.
+    pub(crate) fn default_copies(&self, namespace: NamespaceId) -> u8 {
+        default_copies(
+            self.namespaces.get(namespace.id()).and_then(|namespace| namespace.settings().replication),
+        )
+    }
+
     /// Returns a namespace's durability class for connections that did not choose one.
     pub(crate) fn durability_of(&self, namespace: NamespaceId, node: Durability) -> Durability {
         self.namespaces.get(namespace.id()).map_or(node, |namespace| namespace.durability(None, node))
@@ -206,7 +247,7 @@ impl LocalStore {
         self.shard(shard)?.tree.get()
     }
 
-    /// Whether the trees of a namespace are there.
+    /// Returns whether the trees that store a namespace's shards have been created on this node.
     pub(crate) fn has_trees(&self, namespace: NamespaceId) -> bool {
         self.tree(ShardId::of(namespace, namespace.shards() - 1)).is_some()
     }
@@ -224,14 +265,28 @@ impl LocalStore {
         now_ms: u64,
         durability: Durability,
     ) -> Result<Sequence> {
-        if let Some(sequence) = self.time.noted_by(expires_at) {
+        if let Some(sequence) = self.time.recorded_at_sequence(expires_at) {
             return Ok(sequence);
         }
         let mut batch = Batch::new();
         self.system.put_time(&mut batch, now_ms);
-        let sequence = self.write_patiently(&batch, durability)?.sequence();
+        let sequence = self.write_with_retry(&batch, durability)?.sequence();
         self.time.note(now_ms, sequence);
         Ok(sequence)
+    }
+
+    /// Stores the history of the wall clock for the next run of the process, if it has changed. Blocks.
+    pub(crate) fn persist_clock_history(&self) -> Result<()> {
+        // Reading this time brings the history up to date.
+        self.time.passed_ms();
+        if let Some(clock) = self.time.state_to_persist() {
+            let mut batch = Batch::new();
+            self.system.put_clock(&mut batch, &clock);
+            // No sync is needed. If this write is lost, the node merely has to observe the wall clock for
+            // longer after a restart before it trusts that clock again.
+            drop(self.write_with_retry(&batch, Durability::Buffered)?);
+        }
+        Ok(())
     }
 
     pub(crate) fn raise_stamp_bound(&self) -> Result<()> {
@@ -246,12 +301,12 @@ impl LocalStore {
     fn keep_stamp_bound(&self, bound: u64) -> Result<()> {
         let mut batch = Batch::new();
         self.system.put_stamp_bound(&mut batch, bound);
-        Ok(self.write_patiently(&batch, Durability::Synced)?.wait()?)
+        Ok(self.write_with_retry(&batch, Durability::Synced)?.wait()?)
     }
 
     /// Writes a batch of the node's own state, waiting for capacity if necessary. On a full disk it uses
     /// reserved space, because without this state the node could not even delete. Blocks.
-    pub(crate) fn write_patiently(
+    pub(crate) fn write_with_retry(
         &self,
         batch: &Batch,
         durability: Durability,

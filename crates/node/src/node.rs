@@ -1,22 +1,23 @@
 //! The node: opening, shutdown and shared state.
 
-use crate::backup::{self, Saves};
-use crate::census::Censuses;
-use crate::execute::{Bound, StringForm, StringsRead};
+use crate::admin::census::Censuses;
+use crate::admin::problems::ProblemTracker;
+use crate::admin::servers::ServerAnswers;
+use crate::backup::{self, CheckpointTracker};
+use crate::base::worker::Worker;
+use crate::counters::timings::Timings;
+use crate::execute;
+use crate::execute::disk::long_pages::OpenReads;
+use crate::execute::disk::prefetch::Fetched;
+use crate::execute::standalone::transaction;
+use crate::execute::{RestrictedRequests, StringEncoding, StringsRead};
 use crate::local_store::LocalStore;
-use crate::long_pages::OpenReads;
 use crate::orphans::OrphanSweep;
-use crate::prefetch::{Fetched, Prefetch};
-use crate::problems::Ledger;
 use crate::repair::Replacement;
 use crate::route::Batcher;
 use crate::runtime::{Cluster, ClusterStatus};
-use crate::servers::ServerAnswers;
-use crate::session::{Outcome, Progress, Request, Session, Transaction, Watched, has_scan};
+use crate::session::{Progress, Request, Session, Step, Transaction, Watched, has_scan};
 use crate::settings::{Durability, NodeSettings};
-use crate::timings::Timings;
-use crate::worker::Worker;
-use crate::{execute, transaction};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
 use kvorum_control as control;
@@ -28,10 +29,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-pub use crate::node_parts::NodeParts;
+pub use crate::base::node_parts::NodeParts;
 
 /// How often the state of the cluster is checked for a waiting caller.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// A Kvorum node. Cheap to clone; all clones refer to the same node. It stops on [`Node::shutdown`] or when
 /// the last clone is dropped.
@@ -52,15 +53,15 @@ pub(crate) struct Inner {
     pub(crate) scrubber: Worker,
     /// Set when the node must be started again to replace its store.
     pub(crate) wants_restart: tokio::sync::watch::Sender<bool>,
-    pub(crate) saves: Arc<Saves>,
-    pub(crate) ledger: Ledger,
-    /// This node's prepared part of a cluster backup.
-    pub(crate) part: Mutex<Option<backup::Part>>,
+    pub(crate) saves: Arc<CheckpointTracker>,
+    pub(crate) ledger: ProblemTracker,
+    /// This node's state for the cluster backup in progress, if there is one.
+    pub(crate) part: Mutex<Option<backup::Participation>>,
     /// Commands that are ready to be executed at this node's own replicas.
     pub(crate) batcher: Batcher,
     pub(crate) server_answers: ServerAnswers,
     pub(crate) open_reads: OpenReads,
-    /// Empty in a node without a cluster.
+    /// The runtime that connects this node to its cluster. Empty in a node without a cluster.
     pub(crate) cluster: OnceLock<Arc<Cluster>>,
 }
 
@@ -73,7 +74,8 @@ impl Deref for Inner {
 }
 
 impl Node {
-    /// Opens the store in `settings.data_dir`, creating it if missing, and begins a new epoch. Blocks.
+    /// Opens the store in `settings.data_dir`, creating it if missing, and begins a new epoch, so that new
+    /// writes get higher versions than those of earlier runs. Blocks.
     pub fn open(settings: NodeSettings) -> Result<Node> {
         Node::open_with(settings, NodeParts::real()?)
     }
@@ -105,7 +107,8 @@ impl Node {
         };
         Node::start(settings, parts, store.clone(), timings).map_err(|error| {
             let error = if store.damage().is_empty() { error } else { Error::Unusable(error.to_string()) };
-            // Other handles may outlive this call, and the directory is about to be moved.
+            // Close the store explicitly: other handles may outlive this call, and the directory is about to
+            // be moved.
             drop(store.close());
             error
         })
@@ -113,10 +116,10 @@ impl Node {
 
     fn start(settings: NodeSettings, parts: NodeParts, store: Store, timings: Timings) -> Result<Node> {
         let (fs, clock, synced_at_open) = (&parts.storage.fs, &parts.storage.clock, store.synced());
-        let saves = Saves::open(Arc::clone(fs), &settings.data_dir, Arc::clone(clock))?;
-        if settings.cluster.is_none() && control::has_something(&store)? {
+        let saves = CheckpointTracker::open(Arc::clone(fs), &settings.data_dir, Arc::clone(clock))?;
+        if settings.cluster.is_none() && control::has_cluster_state(&store)? {
             return Err(Error::Invalid(format!(
-                "{} belongs to a cluster: start it with --peer, and as before",
+                "{} belongs to a cluster: start it with --peer and its previous options",
                 settings.data_dir.display()
             )));
         }
@@ -131,7 +134,7 @@ impl Node {
             scrubber: Worker::default(),
             wants_restart: tokio::sync::watch::Sender::new(false),
             saves: Arc::new(saves),
-            ledger: Ledger::default(),
+            ledger: ProblemTracker::default(),
             part: Mutex::default(),
             batcher: Batcher::default(),
             server_answers: ServerAnswers::default(),
@@ -162,8 +165,8 @@ impl Node {
         let Some(cluster) = self.inner.cluster.get() else { return };
         let mut changes = cluster.control.changes();
         while !condition(&cluster.status()) {
-            // Which nodes can be reached is not in the map.
-            if let Ok(Err(_)) = tokio::time::timeout(LOOK_EVERY, changes.changed()).await {
+            // Poll as well, because the reachability of nodes changes without a change of the cluster map.
+            if let Ok(Err(_)) = tokio::time::timeout(CHECK_EVERY, changes.changed()).await {
                 return;
             }
         }
@@ -191,7 +194,7 @@ impl Node {
     }
 
     /// Whether [`Node::wants_restart`] has resolved.
-    pub fn is_to_restart(&self) -> bool {
+    pub fn is_restart_requested(&self) -> bool {
         *self.inner.wants_restart.borrow()
     }
 
@@ -245,16 +248,16 @@ impl Node {
         requests: &[Request<'_>],
         replies: &mut Vec<Reply>,
     ) -> Progress {
-        let Some(hold) = self.inner.standalone() else {
+        let Some(guard) = self.inner.standalone() else {
             // Drop the prefetched data: it is valid only in standalone mode.
             session.resume(Fetched::default());
             return Progress { elsewhere: true, ..Progress::default() };
         };
         let rules = session.rules.clone();
         let local = &self.inner.local;
-        match Bound::of(rules.as_ref(), requests) {
-            Some(bound) => execute::execute(local, session, &bound.requests(requests), replies, &hold),
-            None => execute::execute(local, session, requests, replies, &hold),
+        match RestrictedRequests::of(rules.as_ref(), requests) {
+            Some(bound) => execute::execute(local, session, &bound.requests(requests), replies, &guard),
+            None => execute::execute(local, session, requests, replies, &guard),
         }
     }
 
@@ -266,10 +269,10 @@ impl Node {
         session: &mut Session,
         requests: &[Request<'_>],
         buffer: &mut Vec<u8>,
-        form: &StringForm,
+        form: &StringEncoding,
     ) -> StringsRead {
-        let Some(hold) = self.inner.standalone() else { return StringsRead::default() };
-        execute::read_strings(&self.inner.local, session, requests, (buffer, form), &hold)
+        let Some(guard) = self.inner.standalone() else { return StringsRead::default() };
+        execute::read_strings(&self.inner.local, session, requests, (buffer, form), &guard)
     }
 
     /// Executes `requests` atomically and in isolation, as one durable batch, unless a watched key has
@@ -279,48 +282,46 @@ impl Node {
         session: &mut Session,
         requests: &[Request<'_>],
         watched: &Watched,
-    ) -> Transaction {
-        let hold = self.inner.standalone().filter(|_| !self.is_clustered() || !has_scan(requests));
-        match hold {
-            Some(hold) => {
+    ) -> Step<Transaction> {
+        let guard = self.inner.standalone().filter(|_| !self.is_clustered() || !has_scan(requests));
+        match guard {
+            Some(guard) => {
                 let rules = session.rules.clone();
-                let bound = Bound::of(rules.as_ref(), requests);
+                let bound = RestrictedRequests::of(rules.as_ref(), requests);
                 let bound = bound.as_ref().map(|bound| bound.requests(requests));
                 let requests = bound.as_deref().unwrap_or(requests);
-                transaction::transaction(&self.inner.local, session, requests, watched, &hold)
+                transaction::transaction(&self.inner.local, session, requests, watched, &guard)
             }
             None => {
                 session.resume(Fetched::default());
-                Transaction { outcome: Outcome::Elsewhere, commit: None }
+                Step::Elsewhere
             }
         }
     }
 
-    /// Adds `keys` to `watched` with their current versions. If this returns a [`Prefetch`], nothing was
-    /// added: run it, [`resume`](Session::resume), and call again. Fails if a key cannot be read, or if the
-    /// namespace is replicated, in which case use [`serve_watch`](Node::serve_watch).
+    /// Adds `keys` to `watched` with their current versions, in standalone mode and without blocking on the
+    /// disk. Fails if a key cannot be read.
     pub fn watch(
         &self,
         session: &mut Session,
         namespace: NamespaceId,
         keys: &[&[u8]],
         watched: &mut Watched,
-    ) -> Result<Option<Prefetch>> {
-        let not_alone = || Error::Invalid("groups keep this namespace".into());
-        self.watch_alone(session, namespace, keys, watched).ok_or_else(not_alone)?
-    }
-
-    /// Like [`Node::watch`], but returns `None` if the namespace is not served in standalone mode.
-    pub(crate) fn watch_alone(
-        &self,
-        session: &mut Session,
-        namespace: NamespaceId,
-        keys: &[&[u8]],
-        watched: &mut Watched,
-    ) -> Option<Result<Option<Prefetch>>> {
-        let kept = self.inner.namespaces.get(namespace.id());
-        let hold = self.inner.standalone().filter(|hold| kept.is_none_or(|kept| hold.covers(kept)))?;
-        Some(transaction::watch(&self.inner.local, session, namespace, keys, watched, &hold))
+    ) -> Step<Result<()>> {
+        let namespace_entry = self.inner.namespaces.get(namespace.id());
+        let Some(guard) = self
+            .inner
+            .standalone()
+            .filter(|guard| namespace_entry.is_none_or(|namespace_entry| guard.covers(namespace_entry)))
+        else {
+            session.resume(Fetched::default());
+            return Step::Elsewhere;
+        };
+        match transaction::watch(&self.inner.local, session, namespace, keys, watched, &guard).transpose() {
+            Some(Ok(prefetch)) => Step::Blocked(prefetch),
+            Some(Err(error)) => Step::Done(Err(error)),
+            None => Step::Done(Ok(())),
+        }
     }
 
     /// Returns the node's time in Unix milliseconds. It never decreases and is used for expiry.
@@ -354,7 +355,7 @@ impl Node {
         let mut batch = Batch::new();
         inner.system.put_time(&mut batch, inner.time.now());
         inner.system.put_stamp_bound(&mut batch, inner.hybrid.tight_bound());
-        inner.write_patiently(&batch, Durability::Synced)?.wait()?;
+        inner.write_with_retry(&batch, Durability::Synced)?.wait()?;
         Ok(inner.store.close()?)
     }
 
@@ -379,7 +380,7 @@ fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
     store.max_value_bytes = settings.max_value_bytes;
     store.background_bytes_per_second = settings.background_bytes_per_second;
     store.open_files_max = settings.open_files_max.unwrap_or(store.open_files_max);
-    // Segments are reserved whole: a node with little memory should not reserve much disk.
+    // Log segments are preallocated in full, and a node with little memory should not reserve much disk.
     store.wal_segment_bytes = (settings.memory_bytes / 4).clamp(1 << 20, 64 << 20);
     store.wal_dir = settings.wal_dir.clone();
     store.wal_retention = if settings.keep_whole_wal { WalRetention::All } else { WalRetention::Freed };

@@ -1,24 +1,24 @@
 //! The types exchanged between a connection and the node.
 
-use crate::consistency::Consistency;
-use crate::execute::Partly;
-use crate::prefetch::{Fetched, Prefetch};
+use crate::base::consistency::Consistency;
+use crate::base::waits::{Waited, Waits};
+use crate::base::watched::Watch;
+use crate::execute::ChunkProgress;
+use crate::execute::disk::prefetch::{Fetched, Prefetch};
 use crate::route::PartialReplies;
-use crate::waits::{Waited, Waits};
-use crate::watched::Watch;
 use bytes::Bytes;
 use kvorum_catalog::Commit;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::Sequence;
-use kvorum_model::Reply;
+use kvorum_model::{ErrorReply, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-pub use crate::request::Request;
-pub(crate) use crate::request::has_scan;
+pub use crate::base::request::Request;
+pub(crate) use crate::base::request::has_scan;
 
 /// The maximum number of keys that a connection may watch.
 const WATCHED_KEYS_MAX: usize = 65_536;
@@ -38,14 +38,14 @@ pub struct Session {
     /// An upper bound on the staleness of the last reads, in milliseconds. Zero unless they were stale reads.
     pub age_ms: u64,
     pub(crate) fetched: Fetched,
-    /// Whether the connection has read elements of expanded collections. If so, its next collection reads
-    /// take their latches immediately.
+    /// Whether the connection has read elements of collections that are stored with one entry per element.
+    /// Such reads need the shard's latch, so the connection's later collection reads take it from the start.
     pub(crate) reads_elements: bool,
     /// The progress of a request that is executed in chunks.
-    pub(crate) partly: Option<Partly>,
+    pub(crate) chunk_progress: Option<ChunkProgress>,
     /// Requests that other nodes have partially executed.
     pub(crate) partial_replies: Option<PartialReplies>,
-    /// The position of the connection's writes.
+    /// The log positions of the connection's writes, for `WAIT`.
     pub(crate) written: Written,
     /// Whether a reply from another node was lost since the last call of [`Session::lost_answer`].
     pub(crate) lost_answer: Arc<AtomicBool>,
@@ -86,13 +86,13 @@ impl Session {
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
-    /// Whether requests were executed whose replies are yet to come.
-    pub fn is_halfway(&self) -> bool {
+    /// Returns whether some requests have been executed whose replies have not been returned yet.
+    pub fn has_partial_replies(&self) -> bool {
         self.partial_replies.is_some()
     }
 
-    /// Returns whether a reply from another node was lost since the last call. If so, a reply may come from
-    /// an earlier execution whose messages were lost with that node.
+    /// Returns whether a reply from another node was lost since the last call. If so, the client-side cache
+    /// invalidations attached to that reply were lost too, and the caller must invalidate all keys.
     pub fn lost_answer(&mut self) -> bool {
         self.lost_answer.swap(false, Relaxed)
     }
@@ -108,6 +108,12 @@ impl Session {
     /// all of them.
     pub fn resume(&mut self, fetched: Fetched) {
         self.fetched = fetched;
+    }
+}
+
+impl AsMut<Session> for Session {
+    fn as_mut(&mut self) -> &mut Session {
+        self
     }
 }
 
@@ -128,29 +134,45 @@ pub struct Progress {
     pub elsewhere: bool,
 }
 
-/// The result of [`Node::transaction`](crate::Node::transaction).
+/// The result of one attempt at an operation that is executed as a whole, such as a transaction.
+#[must_use]
+pub enum Step<T> {
+    /// The operation has finished.
+    Done(T),
+    /// The operation needs the disk and had no effect. Proceed as for [`Progress::blocked`], then repeat it.
+    Blocked(Prefetch),
+    /// The operation must be forwarded and had no effect. See [`Progress::elsewhere`].
+    Elsewhere,
+}
+
+/// A transaction that has finished.
 #[must_use]
 pub struct Transaction {
-    /// The outcome.
-    pub outcome: Outcome,
-    /// As [`Progress::commit`].
+    /// The replies of the transaction, or why there are none.
+    pub outcome: TransactionOutcome,
+    /// Set if the outcome depends on writes that are not durable yet. See [`Progress::commit`].
     pub commit: Option<Commit>,
 }
 
+impl Transaction {
+    /// Waits until the outcome may be sent, and returns it.
+    pub async fn durable(self) -> Result<TransactionOutcome> {
+        if let Some(commit) = self.commit {
+            commit.durable().await?;
+        }
+        Ok(self.outcome)
+    }
+}
+
 /// The outcome of a transaction.
-pub enum Outcome {
-    /// Executed: a reply for each request.
+#[derive(Debug)]
+pub enum TransactionOutcome {
+    /// The transaction was executed. There is one reply for each request.
     Done(Vec<Reply>),
-    /// Not executed: a watched key has changed.
+    /// The transaction was not executed, because a watched key has changed.
     Changed,
-    /// Not executed yet, because it needs the disk. Proceed as for [`Progress::blocked`], then retry the
-    /// whole transaction.
-    Blocked(Prefetch),
-    /// Not executed: use [`Node::serve_transaction`](crate::Node::serve_transaction). See
-    /// [`Progress::elsewhere`].
-    Elsewhere,
-    /// Certainly not executed.
-    Refused(Error),
+    /// An error that replaces all replies. Unless its code is `UNKNOWN`, the transaction was not executed.
+    Error(ErrorReply),
 }
 
 /// The keys that a connection watches, with their state at the time of `WATCH`.
@@ -160,7 +182,7 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// Creates an empty set.
+    /// Creates an empty set of watched keys.
     pub fn new() -> Watched {
         Watched::default()
     }

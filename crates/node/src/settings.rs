@@ -1,6 +1,6 @@
 //! The settings of a node: plain data.
 
-use crate::ranks::RankSettings;
+use crate::cache::ranks::RankSettings;
 use kvorum_catalog::namespace::SHARDS_DEFAULT;
 pub use kvorum_engine::Durability;
 use kvorum_model::PackedLimits;
@@ -22,6 +22,8 @@ pub struct NodeSettings {
     pub memory_bytes: u64,
     /// Largest value, in bytes; `None` for the engine's default (an eighth of `memory_bytes`, at most 512 MiB).
     pub max_value_bytes: Option<u64>,
+    /// The CPU time after which a script or function is aborted, in milliseconds.
+    pub max_script_time_ms: u64,
     /// The I/O rate limit of flushes and compactions, in bytes per second. 0 means unlimited.
     pub background_bytes_per_second: u64,
     /// The read rate limit of the background scrub, in bytes per second. 0 disables the scrub.
@@ -37,6 +39,9 @@ pub struct NodeSettings {
     /// The number of shards per numbered database. Applies when the node is new or bootstraps an empty
     /// cluster.
     pub database_shards: u16,
+    /// The cluster version at which a new store or cluster begins. An earlier version than the newest keeps it
+    /// usable by the previous release until the upgrade is finalized.
+    pub initial_version: u16,
     /// The number of table and blob files that the store keeps open. `None`: the engine's default.
     pub open_files_max: Option<usize>,
     /// Keeps the whole write-ahead log, so that an empty data directory can be rebuilt from it.
@@ -46,8 +51,9 @@ pub struct NodeSettings {
     /// How long a backup of a cluster is retried while a leader changes, a node leaves or a replica is filled.
     #[doc(hidden)]
     pub backup_retry_ms: u64,
-    /// Collections up to this size are one value each; those beyond are expanded: each element has an entry of its own. `None`: all are one value, of at
-    /// most [`PACKED_BYTES_MAX`](kvorum_model::PACKED_BYTES_MAX).
+    /// Collections up to this size are packed into one value; larger ones are expanded, with one entry per
+    /// element. With `None`, all collections are packed, up to
+    /// [`PACKED_BYTES_MAX`](kvorum_model::PACKED_BYTES_MAX).
     #[doc(hidden)]
     pub packed: Option<PackedLimits>,
     /// Settings of the caches for large sorted sets.
@@ -65,12 +71,14 @@ impl NodeSettings {
             wal_dir: None,
             memory_bytes: 256 << 20,
             max_value_bytes: None,
+            max_script_time_ms: 3_000,
             background_bytes_per_second: 0,
             scrub_bytes_per_second: 8 << 20,
             stress: false,
             durability: Durability::Synced,
             entity_namespace: "entity".to_owned(),
             database_shards: SHARDS_DEFAULT,
+            initial_version: kvorum_catalog::version::NEWEST,
             open_files_max: None,
             keep_whole_wal: false,
             max_clock_skew_ms: 500,
@@ -88,19 +96,21 @@ impl NodeSettings {
 pub struct ClusterSettings {
     /// The node's name, unique in the cluster. A new store under the name of a lost node replaces that node.
     pub name: String,
-    /// Its failure domain, such as a rack or an availability zone; empty if it has none.
+    /// The node's failure domain, such as a rack or an availability zone; empty if it has none.
     pub zone: String,
     /// Where other nodes connect.
     pub listener: PeerListener,
-    /// `host:port` at which other nodes reach it; `None`: the listener's address.
+    /// The `host:port` at which other nodes reach this node; `None` for the listener's address.
     pub advertise: Option<String>,
     /// The `host:port` at which clients reach the RESP listener. Empty if there is none.
     pub resp: String,
     /// The `host:port` at which Redis Cluster clients reach their listener. Empty if there is none.
     pub resp_cluster: String,
+    /// `host:port` of the Sentinel listener, as clients reach it; empty if there is none.
+    pub sentinel: String,
     /// The `host:port` at which clients reach the HTTP listener. Empty if there is none.
     pub http: String,
-    /// How it finds its cluster when its store has none yet.
+    /// How the node finds its cluster if its store does not belong to one yet.
     pub bootstrap: Bootstrap,
     /// Whether this node immediately replaces the node of the same name, or the node whose data directory it
     /// was copied from. The operator thereby asserts that the old node is permanently gone.
@@ -125,7 +135,7 @@ pub struct ClusterSettings {
 pub struct PeerTls {
     /// This node's certificate, with any intermediate certificates.
     pub certificate_file: PathBuf,
-    /// Its private key.
+    /// The private key of this node's certificate.
     pub key_file: PathBuf,
     /// The authority that signed the certificates of all nodes.
     pub authority_file: PathBuf,
@@ -142,6 +152,7 @@ impl ClusterSettings {
             advertise: None,
             resp: String::new(),
             resp_cluster: String::new(),
+            sentinel: String::new(),
             http: String::new(),
             bootstrap: Bootstrap::Alone,
             replaces: false,
@@ -153,8 +164,8 @@ impl ClusterSettings {
     }
 }
 
-/// How a node finds its cluster. Once its store belongs to one, it continues with that and asks no
-/// other node.
+/// How a node finds its cluster. This applies only until its store belongs to a cluster; from then on the
+/// node stays in that cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Bootstrap {
     /// Bootstraps a new cluster with the node's existing data.
@@ -166,7 +177,7 @@ pub enum Bootstrap {
     Join(String),
 }
 
-/// A listener for other nodes, bound before anything is written.
+/// A listener for connections from other nodes. It is bound before the node writes any file.
 #[derive(Clone)]
 pub struct PeerListener {
     listener: Arc<TcpListener>,
@@ -189,7 +200,7 @@ impl PeerListener {
         self.address
     }
 
-    /// Another handle of the socket.
+    /// Returns a duplicate handle of the listening socket.
     pub(crate) fn socket(&self) -> io::Result<TcpListener> {
         self.listener.try_clone()
     }

@@ -5,7 +5,8 @@ use crate::outbox::{Done, Outbox};
 use crate::replica::ShardReplica;
 use kvorum_sync::{Holders, Moment, OpId, Token};
 
-/// A caller that waits for acknowledgements.
+/// A caller that waits until the replicas specified by `wanted` have acknowledged that they durably store the
+/// log item `op`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AckWatcher {
     token: Token,

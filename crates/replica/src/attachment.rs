@@ -3,13 +3,13 @@
 use crate::write_set::Payload;
 use bytes::Bytes;
 
-/// The data attached to an input of the core.
+/// The values that accompany an input to the replication state machine, which does not see them itself.
 #[derive(Debug, Clone)]
 pub(super) enum Attachment {
     Nothing,
     /// The writes of a proposal or of a `Write` message.
     WriteSet(Payload),
-    /// The data of a transfer piece.
+    /// The data of one piece (chunk) of a transfer between replicas.
     Piece(Bytes),
 }
 

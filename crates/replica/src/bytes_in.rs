@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_back_and_overlong_ones_are_refused() {
+    fn varints_round_trip_and_overlong_ones_are_rejected() {
         for value in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX] {
             let mut out = Vec::new();
             put_varint(&mut out, value);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn no_list_is_longer_than_its_bytes() {
+    fn a_list_length_beyond_the_input_is_rejected() {
         let mut out = Vec::new();
         put_varint(&mut out, 1 << 40);
         out.extend_from_slice(&[0; 100]);

@@ -6,31 +6,36 @@ use kvorum_sync::Config;
 /// The upper bound on the bytes of values that a leader may have in flight and still accept another item.
 pub const WINDOW_BYTES_MAX: usize = 64 << 20;
 
-/// The limit on the bytes of values staged for an adoption. It covers the items that a leader had in flight,
-/// and as many earlier ones that the other members did not yet know to be committed.
+/// The upper bound on the bytes of values that a leader caches for resending.
+const RECENT_BYTES_MAX: usize = 128 << 20;
+
+/// The limit on the bytes of values that a replica buffers in memory while it adopts a new epoch. The limit
+/// covers the items that a leader had in flight, and as many earlier ones that the other members did not yet
+/// know to be committed.
 pub const STAGED_BYTES_MAX: usize = 512 << 20;
 
-/// The settings of a replica. Each is a plain number with its unit in its name. The core's settings should be
-/// the same on all members.
+/// The settings of a replica. Each is a plain number with its unit in its name. The settings in `core` should
+/// be the same on all members.
 #[derive(Debug, Clone)]
 pub struct ReplicaConfig {
-    /// The settings of the replication core.
+    /// The settings of the replication state machine (`kvorum-sync`).
     pub core: Config,
-    /// The limit on the values of items that are proposed but not yet committed. A leader that has reached it
-    /// refuses proposals.
+    /// The limit on the total size of the values in log items that are proposed but not yet committed. A
+    /// leader that has reached it refuses proposals.
     pub window_bytes: usize,
     /// The limit on the item values cached for resending to members that lack them, including the items in
     /// flight.
     pub recent_bytes: usize,
-    /// The size of one transfer piece, unless a single entry is larger.
+    /// The size of each piece (chunk) of a transfer between replicas, unless a single entry is larger.
     pub piece_bytes: usize,
-    /// The limit on the values staged for an adoption. It is independent of this store's memory budget,
-    /// because other members have already accepted these values.
+    /// The limit on the values that are buffered in memory during the adoption of a new epoch. It is
+    /// independent of this store's memory budget, because other members have already accepted these values.
     pub staged_bytes_max: usize,
-    /// The tombstone grace period: tombstones are kept at least this long, unless all members are
-    /// known to have them. A replica that was away for less can still receive them.
+    /// The tombstone grace period: tombstones are kept at least this long, unless all members are known to
+    /// have them. A replica that was away for a shorter time can still receive the deletions.
     pub tombstone_micros: u64,
-    /// How long the record of an applied index may wait to be synced together with other records.
+    /// How long the write that persists a new applied index may wait, so that it is synced together with
+    /// other writes.
     pub lazy_micros: u64,
     /// The rules that are disabled, to show that the tests detect their absence.
     #[cfg(feature = "mutations")]
@@ -46,7 +51,7 @@ impl ReplicaConfig {
         ReplicaConfig {
             core: Config::default(),
             window_bytes: share(64, 1 << 20, WINDOW_BYTES_MAX),
-            recent_bytes: share(32, 2 << 20, 128 << 20),
+            recent_bytes: share(32, 2 << 20, RECENT_BYTES_MAX),
             piece_bytes: 256 << 10,
             staged_bytes_max: STAGED_BYTES_MAX,
             tombstone_micros: 600_000_000,
@@ -65,7 +70,7 @@ impl ReplicaConfig {
     /// Returns whether a rule is enabled, which is always the case without the `mutations` feature.
     #[cfg(not(feature = "mutations"))]
     #[inline]
-    #[expect(clippy::unused_self, reason = "this build asks its settings")]
+    #[expect(clippy::unused_self, reason = "the variant with the `mutations` feature uses `self`")]
     pub(super) const fn holds(&self, _rule: ReplicaRule) -> bool {
         true
     }

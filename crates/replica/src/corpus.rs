@@ -10,7 +10,7 @@ use kvorum_sync::{
     Applied, Digest, Epoch, Item, OpId, Promise, ReplicaState, ShortList, StoreId, TransferKind,
 };
 
-const WAYS: [(&str, TransferKind); 3] = [
+const TRANSFER_KINDS: [(&str, TransferKind); 3] = [
     ("piece-items", TransferKind::Items),
     ("piece-delta", TransferKind::Delta),
     ("piece-files", TransferKind::Files),
@@ -31,17 +31,20 @@ pub fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
         basis_end: op,
         applied: Applied { op, digest: Digest(11), time: 12 },
         replica_state: ReplicaState::Rebuilding { until: OpId::MAX },
-        tree: 5,
+        trees: vec![5],
+        origin: kvorum_sync::Epoch::ZERO,
         floor: OpId::from_version(6),
         gc_floor: OpId::from_version(7),
     };
     let data = |name: &str, bytes: &[u8]| ("shard_data", name.to_owned(), bytes.to_vec());
     let mut all = wire::examples::corpus();
     all.push(data("row", &row.encode()));
+    all.push(data("row-of-group", &HardState { trees: vec![5, 6], ..row }.encode()));
     all.push(data("note", &log_entry::encode(&item, log_entry::Origin::Own, &payload)));
     all.push(data("writes", payload.bytes()));
-    for (way, piece) in transfer::one_of_each(&payload) {
-        let name = WAYS.iter().find(|(_, other)| *other == way).map_or("", |(name, _)| name);
+    for (transfer_kind, piece) in transfer::one_of_each(&payload) {
+        let name =
+            TRANSFER_KINDS.iter().find(|(_, other)| *other == transfer_kind).map_or("", |(name, _)| name);
         all.push(data(name, &piece));
     }
     all
@@ -50,12 +53,14 @@ pub fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
 /// Returns whether `bytes` decode successfully as the kind of data that `name` denotes.
 pub fn is_read(name: &str, bytes: &Bytes) -> bool {
     match name {
-        "row" => HardState::decode(bytes).is_ok(),
+        "row" | "row-of-group" => HardState::decode(bytes).is_ok(),
         "note" => log_entry::decode(OpId::ZERO, bytes).is_ok(),
         "writes" => Payload::parse(bytes.clone()).is_ok_and(|payload| payload.writes().count() == 2),
         name => {
-            let way = WAYS.iter().find(|(other, _)| *other == name);
-            way.is_some_and(|(_, way)| transfer::check_piece(*way, bytes).is_ok())
+            let transfer_kind = TRANSFER_KINDS.iter().find(|(other, _)| *other == name);
+            transfer_kind.is_some_and(|(_, transfer_kind)| {
+                transfer::check_piece(*transfer_kind, bytes, u16::MAX).is_ok()
+            })
         }
     }
 }

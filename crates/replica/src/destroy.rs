@@ -1,16 +1,16 @@
-//! Removal of a replica after its store has left the shard's group. Only the promise is kept.
+//! Removal of a replica after its store has left the replica group. Only its promise, the durable commitment
+//! to ignore lower epochs, is kept.
 
-use crate::recovery::{ReplicaParts, own_tree};
+use crate::group::Trees;
+use crate::recovery::{ReplicaParts, own_trees};
 use crate::replica::ShardReplica;
-use crate::transfer::MADE;
 use crate::transfer::clean_up;
 use kvorum_catalog::Result;
-use kvorum_catalog::keys::tree_name;
-use kvorum_engine::{Batch, Durability, TreeSettings};
+use kvorum_engine::{Batch, Durability};
 use kvorum_sync::{Epoch, OpId, Record, ReplicaState};
 
 impl ShardReplica {
-    /// Removes the data of a shard of which this store is no longer a member. Returns whether there was
+    /// Removes the data of a group of which this store is no longer a member. Returns whether there was
     /// anything to remove.
     ///
     /// The promise is kept and the replica is marked as rebuilding, so that if the store becomes a member
@@ -23,27 +23,28 @@ impl ShardReplica {
     /// # Errors
     /// Returns any error from the store.
     pub fn destroy(parts: &ReplicaParts, known: Epoch) -> Result<bool> {
-        let Some(mut row) = parts.rows.read(parts.shard)? else { return Ok(false) };
+        let Some(mut row) = parts.stored_state()? else { return Ok(false) };
         if row.promise.epoch > known {
             return Ok(false);
         }
-        let base = tree_name(parts.shard);
+        let shards = parts.group.shards;
+        clean_up(&*parts.fs, parts.store.path(), shards)?;
+        // Looking up the replica's trees also drops obsolete ones, which completes an interrupted removal.
+        // Ignore an error: a missing tree is no obstacle to removing the others.
+        let own = own_trees(parts, Some(&row)).ok();
         let is_void = row.replica_state == ReplicaState::Rebuilding { until: OpId::MAX };
-        let own = parts.store.find_tree(&base).filter(|tree| tree.id() == row.tree);
-        if is_void && own.is_some_and(|tree| tree.stats().entries == 0) {
+        if is_void && own.is_some_and(|own| own.iter().all(|(_, tree)| tree.stats().entries == 0)) {
             return Ok(false);
         }
-        clean_up(&*parts.fs, parts.store.path(), parts.shard)?;
-        let name = format!("{base}{MADE}left");
-        parts.store.drop_trees(&[&name])?;
-        let empty = parts.store.tree(&name, TreeSettings::with_history())?;
+        let empty = Trees::create(&parts.store, shards, "left")?;
         row.apply(&Record::Rebuild);
-        row.tree = empty.id();
+        row.trees = empty.ids();
         let mut batch = Batch::new();
-        parts.rows.put(&mut batch, parts.shard, &row);
-        // Once this write is durable, the old tree belongs to no replica.
+        parts.rows.put(&mut batch, shards.first, &row);
+        // Once the replica's state durably refers to the empty trees, its old trees are unused and can be
+        // dropped.
         parts.store.write_reserved(&batch, Durability::Synced)?.wait()?;
-        own_tree(parts, Some(&row))?;
+        own_trees(parts, Some(&row))?;
         Ok(true)
     }
 }

@@ -14,17 +14,17 @@ impl ShardReplica {
         &mut self,
         now: Moment,
         effect: Effect,
-        beside: &Attachment,
+        attached: &Attachment,
         out: &mut Outbox,
     ) {
         match effect {
             Effect::Persist { id, record, durability } => {
-                self.persist(now, id, record, durability, beside, out);
+                self.persist(now, id, record, durability, attached, out);
             }
             Effect::Send { to, lane, message, after } => {
-                self.send(now, (to, lane, message, after), beside, out);
+                self.send(now, (to, lane, message, after), attached, out);
             }
-            Effect::Accepted { token, op } => self.accepted(token, op, beside),
+            Effect::Accepted { token, op } => self.accepted(token, op, attached),
             Effect::Refused { token, why } if self.proposing == Some(token) => self.refused = Some(why),
             Effect::Refused { token, why } => out.done.push((token, Done::Refused(why))),
             Effect::Capacity => out.capacity = true,
@@ -45,12 +45,12 @@ impl ShardReplica {
                 out.done.push((token, Done::ReadHere { applied, keys }));
             }
             Effect::ReadAtLeader { token, leader } => out.done.push((token, Done::AtLeader(leader))),
-            Effect::ReadPiece { transfer, to, number, way, want, cursor } => {
-                self.read_piece(now, (transfer, to), number, way, want, &cursor);
+            Effect::ReadPiece { transfer, to, number, transfer_kind, want, cursor } => {
+                self.read_piece(now, (transfer, to), number, transfer_kind, want, &cursor);
             }
             Effect::EndServing { transfer } => self.sources.end(transfer),
-            Effect::Ingest { transfer, number, way, ceiling } => {
-                self.ingest((transfer, number), way, ceiling, beside, out);
+            Effect::Ingest { transfer, number, transfer_kind, ceiling } => {
+                self.ingest((transfer, number), transfer_kind, ceiling, attached, out);
             }
             Effect::DropTransfer { transfer } => self.receiver.drop_transfer(transfer),
             Effect::Lead { epoch } => {
@@ -66,11 +66,11 @@ impl ShardReplica {
         }
     }
 
-    fn accepted(&mut self, token: Token, op: OpId, beside: &Attachment) {
+    fn accepted(&mut self, token: Token, op: OpId, attached: &Attachment) {
         if token != NO_TOKEN {
             self.clients.insert(op, token);
         }
-        if let Some(payload) = beside.writes() {
+        if let Some(payload) = attached.writes() {
             if payload.clears() {
                 self.clears.insert(op);
             }
@@ -101,13 +101,15 @@ impl ShardReplica {
         &mut self,
         now: Moment,
         (to, lane, message, after): (StoreId, Lane, Message, After),
-        beside: &Attachment,
+        attached: &Attachment,
         out: &mut Outbox,
     ) {
         let payload = match &message {
             Message::Write { item, .. } => {
-                // A new proposal is sent with its own payload if that is not in the cache.
-                let known = self.recent.get(item.op).or(beside.writes().filter(|_| self.proposing.is_some()));
+                // If the cache lacks the values of an item that is being proposed now, take them from the
+                // proposal.
+                let known =
+                    self.recent.get(item.op).or(attached.writes().filter(|_| self.proposing.is_some()));
                 let Some(payload) = known else {
                     self.repeats.push((to, lane, message));
                     return;
@@ -121,7 +123,7 @@ impl ShardReplica {
             Message::Piece(piece) => self.sources.piece(piece.transfer, piece.number),
             _ => Bytes::new(),
         };
-        let send = Send { to, lane, message: ShardMessage { message, payload } };
+        let send = Send { to, lane, message: ShardMessage { message, payload, origin: self.group.origin } };
         match after {
             After::Durable(record)
                 if !self.records.is_durable(record) && self.config.holds(ReplicaRule::AnswerAfterDurable) =>

@@ -57,7 +57,7 @@ mod tests {
     use kvorum_engine::Attributes;
 
     #[test]
-    fn what_is_in_flight_stays_and_the_oldest_goes() {
+    fn the_oldest_committed_items_are_evicted_but_none_in_flight() {
         let mut recent = EntryCache::default();
         let payload = || {
             let mut writes = WriteSet::new();

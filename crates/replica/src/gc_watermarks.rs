@@ -4,14 +4,15 @@
 use kvorum_sync::{Moment, OpId};
 use std::collections::VecDeque;
 
-/// The gap between two samples is at most this fraction of their age, so a watermark is late by no more than
-/// this fraction of its period. The number of samples grows with the logarithm of the period: about 250 for a
-/// day.
+/// The gap between two samples of the applied index is at most `1 / GAP_FRACTION` of their age, so a
+/// watermark is late by no more than that fraction of its retention period. The number of samples grows with
+/// the logarithm of the period: about 250 for a day.
 const GAP_FRACTION: u64 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct GcWatermarks {
-    /// The highest applied index whose record is durable. `time_ms` is the corresponding shard time.
+    /// The highest applied index that is durable in the store. `time_ms` is the replica group's time for key
+    /// expiry at that index.
     durable: OpId,
     pub(super) time_ms: u64,
     /// Samples of the durable applied index over time, oldest first.
@@ -45,7 +46,8 @@ impl GcWatermarks {
         GcWatermarks { history, ..GcWatermarks::default() }
     }
 
-    /// Records the durable applied index, and drops the samples that no period of up to `longest_micros` needs.
+    /// Records the durable applied index, and drops the samples that no retention period of up to
+    /// `longest_micros` needs.
     pub(super) fn sample(&mut self, now: Moment, longest_micros: u64) {
         while self.samples.get(1).is_some_and(|(at, _)| now.micros_since(*at) >= longest_micros) {
             self.samples.pop_front();
@@ -78,8 +80,9 @@ mod tests {
 
     const SECOND: u64 = 1_000_000;
 
-    /// Regression: the samples were halved whenever there were 128 of them, so under steady writes only the
-    /// first one grew older than eight minutes, and followers never purged a tombstone.
+    /// Regression: the samples of the applied index were halved whenever there were 128 of them. Under steady
+    /// writes only the first sample grew older than eight minutes, so the tombstone watermark stood still and
+    /// followers never purged a tombstone.
     #[test]
     fn under_steady_writes_a_watermark_is_never_early_and_at_most_a_tenth_late() {
         let periods = [5, 600, 36 * 3600];

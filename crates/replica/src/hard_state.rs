@@ -1,17 +1,23 @@
-//! The durable state of a replica, apart from its notes. It is one entry in the system tree, written in the
-//! same batch as the changes that it describes.
+//! The durable state of a replica apart from its log entries, like Raft's `HardState`. The state is one entry
+//! in the store's system tree, written in the same batch as the changes that it describes.
 
-use crate::bytes_in::{Expected, Reader, put_u64};
+use crate::bytes_in::{Expected, Reader, put_u64, put_varint};
+use crate::group::Group;
 use bytes::Bytes;
 use kvorum_catalog::system::System;
-use kvorum_catalog::{Error, Result, ShardId};
+use kvorum_catalog::{Error, Result, ShardId, ShardRange};
 use kvorum_engine::{Batch, Store, TreeId};
 use kvorum_sync::{Applied, Digest, Durable, Epoch, OpId, Promise, Record, ReplicaState, StoreId};
 use std::sync::Arc;
 
 const FORMAT: u8 = 1;
 
-/// The stored form of `kvorum_sync::Durable` without the tail, plus the replica's tree and GC watermarks.
+/// The format for a group that has several shards or came from a split or merge. The group's origin and its
+/// further trees follow the fields of `FORMAT`.
+const FORMAT_OF_GROUPS: u8 = 2;
+
+/// The stored form of `kvorum_sync::Durable` without the items above the applied index, plus the id of the
+/// replica's tree and its GC watermarks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct HardState {
     pub(super) promise: Promise,
@@ -19,17 +25,24 @@ pub(super) struct HardState {
     pub(super) basis_end: OpId,
     pub(super) applied: Applied,
     pub(super) replica_state: ReplicaState,
-    /// The tree that holds the replica's data. Other trees named after the shard are incomplete or obsolete.
-    pub(super) tree: TreeId,
-    /// Items at or below this op id were received without notes, or their notes may have been purged.
+    /// The trees that hold the replica's data, one for each shard of its group. Other trees named after these
+    /// shards are incomplete or obsolete.
+    pub(super) trees: Vec<TreeId>,
+    /// The epoch in which a split or merge created the group, or zero.
+    pub(super) origin: Epoch,
+    /// The history watermark. Items at or below this op id were received without their log entries (notes),
+    /// or those entries may have been purged.
     pub(super) floor: OpId,
-    /// Tombstones up to this op id may have been missing from transferred files.
+    /// The op id up to which the replica may lack tombstones, for example because they had been purged from
+    /// the files that it received from another replica.
     pub(super) gc_floor: OpId,
 }
 
 impl HardState {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = vec![FORMAT];
+        let (first, others) = self.trees.split_first().unwrap_or((&0, &[]));
+        let is_plain = others.is_empty() && self.origin == Epoch::ZERO;
+        let mut out = vec![if is_plain { FORMAT } else { FORMAT_OF_GROUPS }];
         out.extend_from_slice(&self.promise.epoch.get().to_le_bytes());
         put_u64(&mut out, self.promise.manager.0);
         put_u64(&mut out, self.promise.nonce);
@@ -45,15 +58,21 @@ impl HardState {
                 put_u64(&mut out, until.version());
             }
         }
-        out.extend_from_slice(&self.tree.to_le_bytes());
+        out.extend_from_slice(&first.to_le_bytes());
         put_u64(&mut out, self.floor.version());
         put_u64(&mut out, self.gc_floor.version());
+        if !is_plain {
+            out.extend_from_slice(&self.origin.get().to_le_bytes());
+            put_varint(&mut out, others.len() as u64);
+            others.iter().for_each(|tree| out.extend_from_slice(&tree.to_le_bytes()));
+        }
         out
     }
 
     pub(super) fn decode(bytes: &Bytes) -> std::result::Result<HardState, Expected> {
         let mut reader = Reader::new(bytes);
-        if reader.u8("the format of a shard's state")? != FORMAT {
+        let format = reader.u8("the format of a shard's state")?;
+        if ![FORMAT, FORMAT_OF_GROUPS].contains(&format) {
             return Err("a known format of a shard's state");
         }
         let promise = Promise {
@@ -73,13 +92,42 @@ impl HardState {
             1 => ReplicaState::Rebuilding { until: reader.op("an op id")? },
             _ => return Err("a replica state"),
         };
-        let tree = reader.u32("a tree")?;
+        let mut trees = vec![reader.u32("a tree")?];
         let (floor, gc_floor) = (reader.op("a floor")?, reader.op("a floor")?);
+        let mut origin = Epoch::ZERO;
+        if format == FORMAT_OF_GROUPS {
+            origin = self::epoch(&mut reader)?;
+            trees.extend(reader.list(4, "trees", |reader| reader.u32("a tree"))?);
+        }
         reader.end()?;
-        Ok(HardState { promise, epoch, basis_end, applied, replica_state, tree, floor, gc_floor })
+        Ok(HardState { promise, epoch, basis_end, applied, replica_state, trees, origin, floor, gc_floor })
     }
 
-    /// Applies `record` to this state, ignoring its changes to the tail.
+    /// Returns the state of a replica whose trees hold data that is committed but has no log entries, as if
+    /// `epoch` had begun with that data. `manager` (the nominated leader) and its boot `nonce` are recorded
+    /// in the replica's promise, the equivalent of a Raft vote.
+    pub(super) fn of_committed_data(epoch: Epoch, (manager, nonce): (StoreId, u64), time: u64) -> HardState {
+        let op = OpId::new(epoch, 0);
+        HardState {
+            promise: Promise { epoch, manager, nonce },
+            epoch,
+            basis_end: op,
+            applied: Applied { op, time, ..Applied::default() },
+            // The data has neither log entries nor a complete set of tombstones up to `op`. Set both GC
+            // watermarks to `op`, so that other replicas are sent the data as files instead of incrementally.
+            floor: op,
+            gc_floor: op,
+            ..HardState::default()
+        }
+    }
+
+    /// Returns the group of the replica whose state is stored under the shard `first`.
+    pub(super) fn group(&self, first: ShardId) -> Group {
+        let count = u16::try_from(self.trees.len()).unwrap_or(u16::MAX);
+        Group { shards: ShardRange { first, count }, origin: self.origin }
+    }
+
+    /// Applies `record` to this state, ignoring its changes to the log entries above the applied index.
     pub(super) fn apply(&mut self, record: &Record) {
         match record {
             Record::Item(_) => {}
@@ -95,6 +143,7 @@ impl HardState {
             Record::Rebuild => {
                 *self = HardState {
                     promise: self.promise,
+                    origin: self.origin,
                     replica_state: ReplicaState::Rebuilding { until: OpId::MAX },
                     ..HardState::default()
                 };
@@ -103,7 +152,8 @@ impl HardState {
         }
     }
 
-    /// Returns the state from which the core recovers, without the tail, which is read from the notes.
+    /// Returns the state from which the replication core recovers, without the log entries above the applied
+    /// index, which are stored and read separately.
     pub(super) fn durable(&self) -> Durable {
         Durable {
             promise: self.promise,
@@ -135,8 +185,21 @@ impl HardStates {
     }
 
     pub(super) fn read(&self, shard: ShardId) -> Result<Option<HardState>> {
-        let Some(bytes) = self.0.shard(shard)? else { return Ok(None) };
-        HardState::decode(&bytes).map(Some).map_err(|expected| {
+        self.0.shard(shard)?.map(|bytes| HardStates::decode(shard, &bytes)).transpose()
+    }
+
+    /// Returns the states of all replicas in a namespace with their groups, in the order of the shards.
+    pub(super) fn read_all(&self, namespace: u16) -> Result<Vec<(Group, HardState)>> {
+        let decode = |(shard, bytes)| HardStates::decode(shard, &bytes).map(|row| (row.group(shard), row));
+        self.0.shards(namespace)?.into_iter().map(decode).collect()
+    }
+
+    pub(super) fn delete(&self, batch: &mut Batch, shard: ShardId) {
+        self.0.delete_shard(batch, shard);
+    }
+
+    fn decode(shard: ShardId, bytes: &Bytes) -> Result<HardState> {
+        HardState::decode(bytes).map_err(|expected| {
             let ShardId { namespace, index } = shard;
             Error::Storage(format!(
                 "the state of shard {index} of namespace {namespace} lacks {expected}: {}",
@@ -170,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_comes_back_from_its_bytes() {
+    fn the_hard_state_round_trips() {
         let epoch = Epoch::new(7).unwrap();
         let row = HardState {
             promise: Promise { epoch, manager: StoreId(u64::MAX), nonce: 3 },
@@ -178,14 +241,22 @@ mod tests {
             basis_end: OpId::new(epoch, 4),
             applied: Applied { op: OpId::new(epoch, 9), digest: Digest(11), time: 12 },
             replica_state: ReplicaState::Rebuilding { until: OpId::MAX },
-            tree: 5,
+            trees: vec![5],
+            origin: Epoch::ZERO,
             floor: OpId::from_version(6),
             gc_floor: OpId::from_version(7),
         };
-        let bytes = Bytes::from(row.encode());
-        assert_eq!(HardState::decode(&bytes), Ok(row));
-        for length in 0..bytes.len() {
-            assert!(HardState::decode(&bytes.slice(..length)).is_err(), "{length}");
+        assert_eq!(row.encode()[0], FORMAT, "releases without replica groups can read it");
+        for row in [
+            HardState { trees: vec![5, 9, 2], ..row.clone() },
+            HardState { origin: epoch, ..row.clone() },
+            row,
+        ] {
+            let bytes = Bytes::from(row.encode());
+            assert_eq!(HardState::decode(&bytes), Ok(row));
+            for length in 0..bytes.len() {
+                assert!(HardState::decode(&bytes.slice(..length)).is_err(), "{length}");
+            }
         }
     }
 }

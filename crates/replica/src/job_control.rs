@@ -1,17 +1,22 @@
 //! Scheduling of a replica's disk jobs: issues them, one of each kind at a time, and processes their results.
 
-use crate::jobs::{Job, JobDone, Repeat, Result_};
+use crate::jobs::{Job, JobDone, JobResult, Repeat, RunningJobs};
 use crate::outbox::{Outbox, Send};
 use crate::replica::ShardReplica;
 use crate::wire::ShardMessage;
 use crate::write_set::Payload;
 use kvorum_sync::{Message, Moment};
 
-/// The maximum number of writes that one job reads back for resending. The core requests the others again
-/// later.
+/// The maximum number of writes that one job reads back for resending. The replication state machine requests
+/// the others again later.
 const REPEATS_MAX: usize = 256;
 
 impl ShardReplica {
+    /// Returns a handle that shows when this replica's jobs have ended after it has been dropped.
+    pub fn running_jobs(&self) -> RunningJobs {
+        RunningJobs::of(&self.issuer)
+    }
+
     /// Issues jobs for the pending disk work.
     pub(super) fn start_jobs(&mut self, out: &mut Outbox) {
         if self.halted.is_some() {
@@ -25,30 +30,30 @@ impl ShardReplica {
             self.repeating = true;
             let mut writes = std::mem::take(&mut self.repeats);
             writes.truncate(REPEATS_MAX);
-            out.jobs.push(Job::repeat(self.tree.clone(), writes));
+            out.jobs.push(Job::repeat(&self.issuer, self.trees.clone(), writes));
         }
     }
 
     pub(super) fn job_done(&mut self, now: Moment, done: JobDone, out: &mut Outbox) {
-        match done.0 {
-            Result_::Read { transfer, source, piece } => {
+        match done.result {
+            JobResult::Read { transfer, source, piece } => {
                 self.piece_was_read(now, transfer, source, piece, out);
             }
-            Result_::Ended => {}
-            Result_::Repeat(writes) => {
+            JobResult::Ended => {}
+            JobResult::Repeat(writes) => {
                 self.repeating = false;
                 self.repeat(writes, out);
             }
-            Result_::Receive(received) => self.received(now, received, out),
+            JobResult::Receive(received) => self.received(now, received, out),
         }
-        self.feed_nothing(now, out);
+        self.feed_queued(now, out);
     }
 
-    /// Feeds the core the inputs that a job's result has queued, which would otherwise wait for the next
-    /// step.
-    fn feed_nothing(&mut self, now: Moment, out: &mut Outbox) {
-        if let Some((input, beside)) = self.again.pop_front() {
-            self.feed(now, input, beside, out);
+    /// Passes to the replication state machine the inputs that a job's result has queued, which would
+    /// otherwise wait for the next step.
+    fn feed_queued(&mut self, now: Moment, out: &mut Outbox) {
+        if let Some((input, attached)) = self.again.pop_front() {
+            self.feed(now, input, attached, out);
         }
     }
 
@@ -57,7 +62,8 @@ impl ShardReplica {
         for ((to, lane, message), payload) in writes {
             let ours = matches!(&message, Message::Write { epoch: of, .. } if *of == epoch);
             if ours && self.leads() {
-                let message = ShardMessage { message, payload: payload.bytes().clone() };
+                let message =
+                    ShardMessage { message, payload: payload.bytes().clone(), origin: self.group.origin };
                 out.sends.push(Send { to, lane, message });
             }
         }

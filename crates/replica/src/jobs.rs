@@ -1,30 +1,52 @@
 //! Blocking disk work. A replica issues a job, the caller runs it on a thread that may block, and the result
 //! is passed back to the replica.
 
+use crate::group::Trees;
 use crate::log_entry;
 use crate::transfer::{ReadPiece, ReceiveJob, Received, Source, SourceFailed};
 use crate::write_set::Payload;
-use kvorum_engine::{Store, Tree};
+use kvorum_engine::Store;
 use kvorum_sync::{Lane, Message, OpId, StoreId, TransferId};
+use std::sync::{Arc, Weak};
 
 pub(super) type Repeat = (StoreId, Lane, Message);
 
 /// A unit of blocking disk work.
 #[derive(Debug)]
-pub struct Job(Kind);
+pub struct Job(Kind, Arc<()>);
 
 enum Kind {
     Read { transfer: TransferId, source: Box<Source> },
     End(Source),
-    Repeat { tree: Tree, writes: Vec<Repeat> },
+    Repeat { trees: Trees, writes: Vec<Repeat> },
     Receive(ReceiveJob),
 }
 
 /// The result of a job, to be passed to [`ShardReplica::step`](crate::ShardReplica::step).
 #[derive(Debug)]
-pub struct JobDone(pub(super) Result_);
+pub struct JobDone {
+    pub(super) result: JobResult,
+    /// Keeps the job counted in [`RunningJobs`] until its result has been processed or dropped.
+    _running: Arc<()>,
+}
 
-pub(super) enum Result_ {
+/// The jobs that one replica has issued and whose results still exist. They can outlive the replica.
+#[derive(Debug, Clone)]
+pub struct RunningJobs(Weak<()>);
+
+impl RunningJobs {
+    pub(super) fn of(issuer: &Arc<()>) -> RunningJobs {
+        RunningJobs(Arc::downgrade(issuer))
+    }
+
+    /// Returns whether the replica has been dropped and all its jobs have ended. Before that, its trees and
+    /// directories must not be opened again or removed.
+    pub fn have_ended(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
+pub(super) enum JobResult {
     Read { transfer: TransferId, source: Box<Source>, piece: Result<ReadPiece, SourceFailed> },
     Ended,
     Repeat(Vec<(Repeat, Payload)>),
@@ -32,52 +54,55 @@ pub(super) enum Result_ {
 }
 
 impl Job {
-    pub(super) fn read(transfer: TransferId, source: Box<Source>) -> Job {
-        Job(Kind::Read { transfer, source })
+    pub(super) fn read(issuer: &Arc<()>, transfer: TransferId, source: Box<Source>) -> Job {
+        Job(Kind::Read { transfer, source }, Arc::clone(issuer))
     }
 
-    pub(super) fn end(source: Source) -> Job {
-        Job(Kind::End(source))
+    pub(super) fn end(issuer: &Arc<()>, source: Source) -> Job {
+        Job(Kind::End(source), Arc::clone(issuer))
     }
 
-    pub(super) fn receive(job: ReceiveJob) -> Job {
-        Job(Kind::Receive(job))
+    pub(super) fn receive(issuer: &Arc<()>, job: ReceiveJob) -> Job {
+        Job(Kind::Receive(job), Arc::clone(issuer))
     }
 
-    pub(super) fn repeat(tree: Tree, writes: Vec<Repeat>) -> Job {
-        Job(Kind::Repeat { tree, writes })
+    pub(super) fn repeat(issuer: &Arc<()>, trees: Trees, writes: Vec<Repeat>) -> Job {
+        Job(Kind::Repeat { trees, writes }, Arc::clone(issuer))
     }
 
-    /// Runs the job. Blocks.
+    /// Performs the job's disk work on the calling thread, and returns the result to pass back to the
+    /// replica.
     pub fn run(self, store: &Store) -> JobDone {
-        JobDone(match self.0 {
+        let result = match self.0 {
             Kind::Read { transfer, mut source } => {
                 let piece = source.read();
-                Result_::Read { transfer, source, piece }
+                JobResult::Read { transfer, source, piece }
             }
             Kind::End(source) => {
                 if let Err(error) = source.end() {
-                    tracing::warn!(%error, "links of a transfer are left until the next start");
+                    tracing::warn!(%error, "cannot remove a transfer's hard links until the next start");
                 }
-                Result_::Ended
+                JobResult::Ended
             }
-            Kind::Repeat { tree, writes } => Result_::Repeat(read_again(store, &tree, writes)),
-            Kind::Receive(job) => Result_::Receive(job.run(store)),
-        })
+            Kind::Repeat { trees, writes } => JobResult::Repeat(read_again(store, &trees, writes)),
+            Kind::Receive(job) => JobResult::Receive(job.run(store)),
+        };
+        JobDone { result, _running: self.1 }
     }
 
     /// Returns the result for a job that cannot be run now.
     pub fn refuse(self) -> JobDone {
-        JobDone(match self.0 {
+        let result = match self.0 {
             Kind::Read { transfer, source } => {
-                let why = "too much waits for the disk".to_owned();
+                let why = "the queue of disk jobs is full".to_owned();
                 let piece = Err(SourceFailed { floor: OpId::ZERO, gc_floor: OpId::ZERO, why });
-                Result_::Read { transfer, source, piece }
+                JobResult::Read { transfer, source, piece }
             }
-            Kind::End(_) => Result_::Ended,
-            Kind::Repeat { .. } => Result_::Repeat(Vec::new()),
-            Kind::Receive(job) => Result_::Receive(Received::Refused(job)),
-        })
+            Kind::End(_) => JobResult::Ended,
+            Kind::Repeat { .. } => JobResult::Repeat(Vec::new()),
+            Kind::Receive(job) => JobResult::Receive(Received::Refused(job)),
+        };
+        JobDone { result, _running: self.1 }
     }
 }
 
@@ -87,37 +112,37 @@ impl std::fmt::Debug for Kind {
             Kind::Read { .. } => "read a piece",
             Kind::End(_) => "end a transfer",
             Kind::Repeat { .. } => "read writes again",
-            Kind::Receive(_) => "store what came",
+            Kind::Receive(_) => "store received data",
         })
     }
 }
 
-impl std::fmt::Debug for Result_ {
+impl std::fmt::Debug for JobResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Result_::Read { .. } => "a piece was read",
-            Result_::Ended => "a transfer ended",
-            Result_::Repeat(_) => "writes were read again",
-            Result_::Receive(_) => "what came was stored",
+            JobResult::Read { .. } => "a piece was read",
+            JobResult::Ended => "a transfer ended",
+            JobResult::Repeat(_) => "writes were read again",
+            JobResult::Receive(_) => "received data was stored",
         })
     }
 }
 
-fn read_again(store: &Store, tree: &Tree, writes: Vec<Repeat>) -> Vec<(Repeat, Payload)> {
+fn read_again(store: &Store, trees: &Trees, writes: Vec<Repeat>) -> Vec<(Repeat, Payload)> {
     let snapshot = store.snapshot();
     let op_of = |message: &Message| match message {
         Message::Write { item, .. } => Some(item.op),
         _ => None,
     };
     let ops: Vec<OpId> = writes.iter().filter_map(|(_, _, message)| op_of(message)).collect();
-    let notes = log_entry::of_items(tree, &ops).unwrap_or_else(|error| {
-        tracing::warn!(%error, "items can't be read again");
+    let notes = log_entry::of_items(trees.log(), &ops).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read items for resending");
         Default::default()
     });
     let read = |message: &Message| {
         let op = op_of(message)?;
         let note = log_entry::decode(op, notes.get(&op)?).ok()?;
-        note.read_back(tree, &snapshot).ok()?
+        note.read_back(trees, &snapshot).ok()?
     };
     let with_payload = |repeat: Repeat| read(&repeat.2).map(|payload| (repeat, payload));
     writes.into_iter().filter_map(with_payload).collect()

@@ -1,13 +1,13 @@
-//! Backoff for resending large items.
+//! Backoff for resending large log entries (items).
 //!
-//! The core resends any item that is not acknowledged within 100 ms, but a large item may take longer to
-//! arrive and be stored. Resending it at that rate would keep the other nodes busy with duplicates until the
-//! client is told that the outcome is unknown.
+//! The replication state machine resends any item that is not acknowledged within 100 ms, but a large item
+//! may take longer to arrive and be stored. Resending it at that rate would keep the other nodes busy with
+//! duplicates until the client is told that the outcome is unknown.
 
 use kvorum_sync::{Moment, OpId, StoreId};
 use std::collections::VecDeque;
 
-/// Items up to this size are sent whenever the core requests it.
+/// Log items up to this size are resent without backoff, whenever the replication state machine requests it.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// The time allowed for each KiB of an item before the item is considered lost, in microseconds.
@@ -23,10 +23,10 @@ const KNOWN_MAX: usize = 256;
 
 /// The large items that were sent recently.
 #[derive(Debug, Default)]
-pub(super) struct LargeItems(VecDeque<OnItsWay>);
+pub(super) struct LargeItems(VecDeque<InTransit>);
 
 #[derive(Debug)]
-struct OnItsWay {
+struct InTransit {
     to: StoreId,
     op: OpId,
     until: Moment,
@@ -52,7 +52,7 @@ impl LargeItems {
             self.0.pop_front();
         }
         let wait_micros = (bytes as u64 / 1024 * MICROS_PER_KIB).min(FIRST_WAIT_MICROS_MAX);
-        self.0.push_back(OnItsWay { to, op, until: now.after_micros(wait_micros), wait_micros });
+        self.0.push_back(InTransit { to, op, until: now.after_micros(wait_micros), wait_micros });
         true
     }
 
@@ -69,7 +69,7 @@ mod tests {
     const A: StoreId = StoreId(1);
     const B: StoreId = StoreId(2);
 
-    /// Returns how often an item is sent within five seconds if the core requests it every 100 ms.
+    /// Returns how often a log item is sent within five seconds if a resend is requested every 100 ms.
     fn sent(items: &mut LargeItems, to: StoreId, version: u64, bytes: usize) -> usize {
         let op = OpId::from_version(version);
         (0..50).filter(|tick| items.is_due(Moment(tick * 100_000), (to, op), bytes)).count()
@@ -78,7 +78,7 @@ mod tests {
     // Regression: in a debug build, a `ZADD` of 24,000 members failed with `UNKNOWN`, because resending its 1
     // MB item sent 55 MB to two nodes.
     #[test]
-    fn a_large_item_is_repeated_less_often_than_a_small_one() {
+    fn a_large_item_is_resent_less_often_than_a_small_one() {
         let mut items = LargeItems::default();
         assert_eq!(sent(&mut items, A, 1, SMALL_BYTES_MAX), 50);
         assert_eq!(sent(&mut items, A, 2, 300 << 10), 7, "after 0.3, 0.6 and then every second");
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_gets_it_at_once_and_again_over_a_new_connection() {
+    fn a_large_item_is_sent_immediately_to_each_node_and_after_a_reconnect() {
         let mut items = LargeItems::default();
         let (now, op) = (Moment(7), OpId::from_version(1));
         let is_due = |items: &mut LargeItems, to| items.is_due(now, (to, op), 1 << 20);

@@ -1,14 +1,14 @@
-//! One member of a shard's group: the replication core of `kvorum_sync`, on top of the storage engine's
+//! One member of a replica group: the replication core of `kvorum_sync`, on top of the storage engine's
 //! trees.
 //!
-//! A [`ShardReplica`] has no clock, socket or thread of its own. It is stepped under its shard's latch and
+//! A [`ShardReplica`] has no clock, socket or thread of its own. It is stepped under its group's latch and
 //! returns its output in an [`Outbox`]: messages to send, results for waiting callers, and blocking disk
 //! jobs. Records are passed to [`kvorum_engine::Store::write`] within the step, so they reach the store in
 //! the order in which the core produces them.
 //!
 //! ```text
 //!   values of an item          its note (item and keys)      promise, epoch, applied index …
-//!   tree, version = op    +    tree, note of version op      `sys`, `shard/{namespace}/{index}`       one batch, one record of the log
+//!   tree, version = op    +    tree, note of version op      `sys`, `shard/{namespace}/{first shard}`       one batch, one record of the log
 //! ```
 #![forbid(unsafe_code)]
 
@@ -22,6 +22,7 @@ mod destroy;
 mod effects;
 mod entry_cache;
 mod gc_watermarks;
+mod group;
 mod hard_state;
 mod job_control;
 mod jobs;
@@ -35,7 +36,9 @@ mod persist;
 mod propose;
 mod read;
 mod recovery;
+mod regroup;
 mod replica;
+mod seal;
 mod status;
 mod transfer;
 mod upkeep;
@@ -45,20 +48,22 @@ mod write_set;
 pub use config::{ReplicaConfig, STAGED_BYTES_MAX, WINDOW_BYTES_MAX};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use corpus::{corpus, is_read};
+pub use group::{Group, Trees};
 pub use hard_state::HardStates;
 pub use hard_state::promised_epoch;
-pub use jobs::{Job, JobDone};
-pub use kvorum_catalog::ShardId;
+pub use jobs::{Job, JobDone, RunningJobs};
 pub use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
+pub use kvorum_catalog::{ShardId, ShardRange};
 #[cfg(feature = "mutations")]
 pub use mutations::ReplicaMutations;
 pub use mutations::ReplicaRule;
 pub use outbox::{ControlReport, Done, Outbox, ReplicaInput, Send};
 pub use propose::Draft;
 pub use recovery::ReplicaParts;
+pub use regroup::MappedGroup;
 pub use replica::ShardReplica;
 pub use status::{ReplicaRole, ReplicaStatus};
-pub use transfer::Sending;
+pub use transfer::TransferProgress;
 pub use wire::ShardMessage;
 pub use write_set::{WriteSet, key_hash};
 
@@ -69,7 +74,7 @@ pub fn read_data(bytes: &bytes::Bytes) {
     let _row = hard_state::HardState::decode(bytes);
     let _note = log_entry::decode(OpId::ZERO, bytes);
     let _writes = write_set::Payload::parse(bytes.clone()).map(|writes| writes.digest(OpId::ZERO));
-    for way in [TransferKind::Items, TransferKind::Delta, TransferKind::Files] {
-        let _piece = transfer::check_piece(way, bytes);
+    for transfer_kind in [TransferKind::Items, TransferKind::Delta, TransferKind::Files] {
+        let _piece = transfer::check_piece(transfer_kind, bytes, u16::MAX);
     }
 }

@@ -2,19 +2,24 @@
 //! the item's tree keys, so that the item can be retracted or read back given only its op id.
 //!
 //! ```text
-//! format 1 · kind · time varint · digest u64 · clears · reads (count, op ids) · keys (count, each counted)
+//! format 1 · kind · time varint · digest u64 · clears · reads (count, op ids) · keys (count, each length-prefixed)
+//! format 2   the same, but `clears` is a list of shards, and each key is preceded by its shard
 //! ```
+//!
+//! Format 2 is used only if the item touches a shard other than the first one of its group.
 
 use crate::bytes_in::{Expected, Reader, put_counted, put_u64, put_varint};
-use crate::write_set::{Payload, WriteSet, key_hash, keys_of};
+use crate::group::Trees;
+use crate::write_set::{Payload, WriteSet, key_hash, keys_of, put_shards, read_shard};
 use bytes::Bytes;
 use kvorum_engine::{Attributes, Batch, FoundKind, Snapshot, Tree, View};
 use kvorum_sync::{Digest, Item, KeyHash, OpId, ShortList};
 use std::collections::{BTreeMap, BTreeSet};
 
 const FORMAT: u8 = 1;
+const FORMAT_WITH_SHARDS: u8 = 2;
 
-/// A size that covers a note without its keys in nearly all cases.
+/// The number of bytes that nearly always suffices for an encoded log entry, excluding its keys.
 const NOTE_BYTES: usize = 40;
 
 /// The way in which an item reached this replica.
@@ -22,38 +27,49 @@ const NOTE_BYTES: usize = 40;
 pub(super) enum Origin {
     /// The item is part of the replica's own log.
     Own = 0,
-    /// The item arrived in a transfer of committed data. It is not part of the replica's tail, even while it
-    /// is above the applied index.
+    /// The item arrived in a catch-up transfer of committed data. It is not one of the replica's own log
+    /// entries, even while it is above the applied index.
     Shipped = 1,
 }
 
-/// A decoded note.
+/// A decoded log entry. It is stored as opaque metadata (a note) of the write batch that holds the entry's
+/// values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LogEntry {
     pub(super) item: Item,
     pub(super) origin: Origin,
-    pub(super) clears: bool,
-    /// The keys that the item writes, as they are stored in the tree.
-    pub(super) keys: Vec<Bytes>,
+    /// The offsets within the group of the shards that the item clears.
+    pub(super) cleared: Vec<u16>,
+    /// The keys that the item writes, as they are stored in the trees, each with the offset of its shard.
+    pub(super) keys: Vec<(u16, Bytes)>,
 }
 
-/// Encodes the note for `item`, whose writes are `payload`.
+/// Encodes the log entry for `item`, whose writes are `payload`.
 pub(super) fn encode(item: &Item, origin: Origin, payload: &Payload) -> Bytes {
-    let keys: usize = payload.writes().map(|write| write.key.len() + 2).sum();
+    let keys: usize = payload.writes().map(|write| write.key.len() + 3).sum();
     let mut out = Vec::with_capacity(NOTE_BYTES + keys);
-    out.extend_from_slice(&[FORMAT, origin as u8]);
+    let has_shards = !payload.fits(1);
+    out.extend_from_slice(&[if has_shards { FORMAT_WITH_SHARDS } else { FORMAT }, origin as u8]);
     put_varint(&mut out, item.time);
     put_u64(&mut out, item.digest.0);
-    out.push(u8::from(payload.clears()));
+    match has_shards {
+        true => put_shards(&mut out, payload.cleared()),
+        false => out.push(u8::from(payload.clears())),
+    }
     let reads = item.reads.as_slice();
     put_varint(&mut out, reads.len() as u64);
     reads.iter().for_each(|read| put_u64(&mut out, read.version()));
     put_varint(&mut out, payload.writes().count() as u64);
-    payload.writes().for_each(|write| put_counted(&mut out, write.key));
+    for write in payload.writes() {
+        if has_shards {
+            put_varint(&mut out, u64::from(write.shard));
+        }
+        put_counted(&mut out, write.key);
+    }
     out.into()
 }
 
-/// Returns a copy of an encoded note with its origin replaced.
+/// Returns a copy of the encoded log entry `note` with its origin replaced.
 pub(super) fn with_origin(note: &Bytes, origin: Origin) -> Bytes {
     let mut out = note.to_vec();
     if let Some(kind) = out.get_mut(1) {
@@ -62,25 +78,33 @@ pub(super) fn with_origin(note: &Bytes, origin: Origin) -> Bytes {
     out.into()
 }
 
-/// Decodes the note stored under `op`.
+/// Decodes the log entry stored under the op id `op`.
 pub(super) fn decode(op: OpId, bytes: &Bytes) -> Result<LogEntry, Expected> {
     let mut reader = Reader::new(bytes);
-    if reader.u8("a note's format")? != FORMAT {
-        return Err("a known format of a note");
-    }
-    let origin = if reader.flag("how an item came")? { Origin::Shipped } else { Origin::Own };
+    let has_shards = match reader.u8("a note's format")? {
+        FORMAT => false,
+        FORMAT_WITH_SHARDS => true,
+        _ => return Err("a known format of a note"),
+    };
+    let origin = if reader.flag("the item's origin")? { Origin::Shipped } else { Origin::Own };
     let time = reader.varint("a time")?;
     let digest = Digest(reader.u64("a digest")?);
-    let clears = reader.flag("whether all is cleared")?;
+    let cleared = match has_shards {
+        true => reader.list(1, "cleared shards", read_shard)?,
+        false => reader.flag("the clear flag")?.then_some(0).into_iter().collect(),
+    };
     let reads = reader.list(8, "op ids", |reader| reader.op("an op id"))?;
-    let keys = reader.list(1, "keys", |reader| reader.counted("a key"))?;
+    let keys = reader.list(1, "keys", |reader| {
+        Ok((if has_shards { read_shard(reader)? } else { 0 }, reader.counted("a key")?))
+    })?;
     reader.end()?;
-    let hashes: Vec<KeyHash> = keys.iter().map(|key| key_hash(key)).collect();
-    let item = Item { op, time, digest, keys: keys_of(clears, &hashes), reads: ShortList::of(&reads) };
-    Ok(LogEntry { item, origin, clears, keys })
+    let hashes: Vec<KeyHash> = keys.iter().map(|(_, key)| key_hash(key)).collect();
+    let item =
+        Item { op, time, digest, keys: keys_of(!cleared.is_empty(), &hashes), reads: ShortList::of(&reads) };
+    Ok(LogEntry { item, origin, cleared, keys })
 }
 
-/// Returns the notes that the tree has for `ops`. May block on the disk.
+/// Returns the encoded log entries that the tree has for `ops`. May block on the disk.
 pub(super) fn of_items(tree: &Tree, ops: &[OpId]) -> kvorum_engine::Result<BTreeMap<OpId, Bytes>> {
     let (Some(first), Some(last)) = (ops.iter().min(), ops.iter().max()) else { return Ok(BTreeMap::new()) };
     let wanted: BTreeSet<OpId> = ops.iter().copied().collect();
@@ -90,31 +114,33 @@ pub(super) fn of_items(tree: &Tree, ops: &[OpId]) -> kvorum_engine::Result<BTree
 }
 
 impl LogEntry {
-    /// Adds the retraction of the item's writes and note to `batch`.
-    pub(super) fn retract(&self, batch: &mut Batch, tree: &Tree) {
+    /// Adds operations to `batch` that remove (retract) this log entry and the values that it wrote.
+    pub(super) fn retract(&self, batch: &mut Batch, trees: &Trees) {
         let version = self.item.op.version();
-        if self.clears {
+        for tree in self.cleared.iter().filter_map(|shard| trees.get(*shard)) {
             batch.retract_clear(tree, version);
         }
-        self.keys.iter().for_each(|key| batch.retract(tree, key, version));
-        batch.retract_note(tree, version);
+        for (shard, key) in &self.keys {
+            trees.get(*shard).into_iter().for_each(|tree| batch.retract(tree, key, version));
+        }
+        batch.retract_note(trees.log(), version);
     }
 
     /// Reads the item's writes back from the tree, or returns `None` if one is missing. May block on the
     /// disk.
     pub(super) fn read_back(
         &self,
-        tree: &Tree,
+        trees: &Trees,
         snapshot: &Snapshot,
     ) -> kvorum_engine::Result<Option<Payload>> {
         let version = self.item.op.version();
         let view = View::at(version).of(snapshot);
         let mut writes = WriteSet::new();
         writes.mark_read_back();
-        if self.clears {
-            writes.clear();
-        }
-        for key in &self.keys {
+        self.cleared.iter().for_each(|shard| writes.in_shard(*shard).clear());
+        for (shard, key) in &self.keys {
+            let Some(tree) = trees.get(*shard) else { return Ok(None) };
+            writes.in_shard(*shard);
             let found = tree.get(key, &view)?.filter(|found| found.version == version);
             let Some(found) = found else { return Ok(None) };
             let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
@@ -132,27 +158,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_names_what_its_item_wrote() {
-        let mut writes = WriteSet::new();
-        writes.put(b"\x10key", b"value", Attributes::default());
-        writes.clear();
-        let payload = writes.finish();
-        let op = OpId::from_version(9);
-        let item = Item {
-            op,
-            time: 1234,
-            digest: payload.digest(op),
-            keys: payload.keys().clone(),
-            reads: ShortList::of(&[OpId::from_version(7), OpId::from_version(8)]),
-        };
-        let bytes = encode(&item, Origin::Own, &payload);
-        let note = decode(op, &bytes).unwrap();
-        assert_eq!((&note.item, note.origin, note.clears), (&item, Origin::Own, true));
-        assert_eq!(note.keys, [&b"\x10key"[..]]);
-        let shipped = decode(op, &with_origin(&bytes, Origin::Shipped)).unwrap();
-        assert_eq!(shipped, LogEntry { origin: Origin::Shipped, ..note });
-        for length in 0..bytes.len() {
-            assert!(decode(op, &bytes.slice(..length)).is_err(), "{length}");
+    fn a_note_round_trips_with_the_keys_of_its_item() {
+        for (shard, format) in [(0, FORMAT), (200, FORMAT_WITH_SHARDS)] {
+            let mut writes = WriteSet::new();
+            writes.in_shard(shard).put(b"\x10key", b"value", Attributes::default());
+            writes.clear();
+            let payload = writes.finish();
+            let op = OpId::from_version(9);
+            let item = Item {
+                op,
+                time: 1234,
+                digest: payload.digest(op),
+                keys: payload.keys().clone(),
+                reads: ShortList::of(&[OpId::from_version(7), OpId::from_version(8)]),
+            };
+            let bytes = encode(&item, Origin::Own, &payload);
+            assert_eq!(bytes[0], format);
+            let note = decode(op, &bytes).unwrap();
+            assert_eq!((&note.item, note.origin, &note.cleared[..]), (&item, Origin::Own, &[shard][..]));
+            assert_eq!(note.keys, [(shard, Bytes::from_static(b"\x10key"))]);
+            let shipped = decode(op, &with_origin(&bytes, Origin::Shipped)).unwrap();
+            assert_eq!(shipped, LogEntry { origin: Origin::Shipped, ..note });
+            for length in 0..bytes.len() {
+                assert!(decode(op, &bytes.slice(..length)).is_err(), "{length}");
+            }
         }
     }
 }

@@ -6,20 +6,26 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum ReplicaRule {
-    /// A message that depends on a record is sent only once the record is durable.
+    /// A message that depends on a change to the replica's stored state, such as an acknowledgement, is sent
+    /// only once that change is durable.
     AnswerAfterDurable,
-    /// An adoption retracts the values of cancelled items, not only their op ids.
+    /// A replica that adopts a new epoch removes the values of cancelled log items, not only their op ids.
     RetractValues,
-    /// An adoption stores the values of the basis with its items.
+    /// A replica that adopts a new epoch stores the values of the log items that the epoch starts with, not
+    /// only the items.
     AdoptValues,
-    /// A replica that is opened recovers the items above its applied index from their notes.
+    /// A replica that is opened recovers the items above its applied index from the stored log entries.
     TailFromNotes,
-    /// Commands are evaluated at a time that is not earlier than that of any item.
+    /// Commands are evaluated at a time that is not earlier than the timestamp of any log item.
     TimeNeverFalls,
-    /// A reply that observed an item depends on it until the item is committed.
+    /// A reply that observed the writes of an uncommitted log item is held until that item is committed.
     PendingUntilCommitted,
     /// Clients of a deposed leader wait until the outcome of their items is known.
     DeposedClientsWait,
+    /// The values of a cancelled log item are removed from every tree of the group.
+    RetractInAllTrees,
+    /// A transfer contains the data of every tree of the group.
+    TransferAllTrees,
 }
 
 /// The set of rules that are disabled in a replica under test.

@@ -1,14 +1,15 @@
 //! Inputs and outputs of a replica.
 
+use crate::group::Trees;
 use crate::jobs::{Job, JobDone};
 use crate::wire::ShardMessage;
-use kvorum_engine::{Sequence, Tree};
+use kvorum_engine::Sequence;
 use kvorum_sync::{
     Alarm, Ask, Epoch, Holders, KeyState, Lane, Members, Membership, OpId, ReadScope, Refusal, ShortList,
     StepDown, StoreId, Token,
 };
 
-/// The token of an item that no caller waits for.
+/// The token of a log entry whose outcome no caller waits for.
 pub(super) const NO_TOKEN: Token = Token(u64::MAX);
 
 /// An event for a replica to process.
@@ -16,29 +17,29 @@ pub(super) const NO_TOKEN: Token = Token(u64::MAX);
 pub enum ReplicaInput {
     /// A message arrived from another member, which was identified in the connection's handshake.
     Message {
-        /// The sender.
+        /// The group member that sent the message.
         from: StoreId,
-        /// The message.
+        /// The replication message, with its payload.
         message: ShardMessage,
     },
     /// Time has passed.
     Tick,
-    /// Everything that the store wrote up to this sequence is durable.
+    /// Everything that the store wrote up to this position in its write-ahead log is durable.
     Durable(Sequence),
-    /// The control plane nominated this store as the manager of a new epoch.
+    /// The control plane chose this store as the manager (leader-elect) of a new epoch.
     Nominate {
-        /// The epoch.
+        /// The new epoch (leader term) that this replica is to lead.
         epoch: Epoch,
-        /// The epoch's member lists.
+        /// The group's member lists before and in the new epoch.
         membership: Membership,
     },
     /// The control plane's list of learners.
     Learners(Members),
     /// The connection to another node was established or lost.
     Peer {
-        /// The other node's store.
+        /// The store id of the node to which the connection was established or lost.
         store: StoreId,
-        /// Whether the store is reachable.
+        /// Whether this node now has a connection to the other node.
         reachable: bool,
     },
     /// A read is to be served by this follower, if possible.
@@ -47,7 +48,8 @@ pub enum ReplicaInput {
         token: Token,
         /// The keys that the read accesses: hashes of tree keys ([`super::key_hash`]), or a range.
         what: ReadScope,
-        /// Whether the read reports a write in flight as a label instead of waiting for it.
+        /// Whether this is a labelled read (`GETV`), which reports that a write of the key is in flight
+        /// instead of waiting for that write.
         labelled: bool,
     },
     /// A job has finished.
@@ -59,11 +61,12 @@ pub enum ReplicaInput {
 /// A message to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Send {
-    /// The recipient.
+    /// The store of the replica to which the message is sent.
     pub to: StoreId,
-    /// The connection to use.
+    /// The connection on which to send the message: the control connection or one of the data connections to
+    /// the recipient.
     pub lane: Lane,
-    /// The message.
+    /// The replication message, with its payload.
     pub message: ShardMessage,
 }
 
@@ -72,27 +75,29 @@ pub struct Send {
 pub enum Done {
     /// The item and all its dependencies are committed, so the reply may be sent.
     Committed,
-    /// The item was retracted and has definitely not been executed.
+    /// The log entry was rolled back, so its writes have definitely not taken effect.
     Cancelled,
     /// This replica will never know the item's outcome.
     Unknown,
     /// Everything that the read observed is committed, so the reply may be sent.
     ReadReady,
-    /// An item that the read observed is gone, or this replica is no longer the leader. Evaluate the read
-    /// again.
+    /// A log entry that the read observed was rolled back, or this replica is no longer the leader. Evaluate
+    /// the read again.
     Again,
     /// The request was refused and has definitely not been executed.
     Refused(Refusal),
-    /// The read may be served from [`super::ShardReplica::tree`]. Read each key at version `committed` if
-    /// that is not zero, and otherwise at the applied index. If the entry found at `committed` has another
-    /// version, forward the read to the leader. `pending` provides the label of a labelled read.
+    /// The follower read may be served from [`super::ShardReplica::trees`]. Read each key at the version in
+    /// its `KeyState::committed` if that is not zero, and otherwise at the applied index. If the entry found
+    /// at `committed` has another version, forward the read to the leader. A labelled read (`GETV`) reports
+    /// the write in flight from `KeyState::pending`.
     ReadHere {
         /// The applied index to read at.
         applied: OpId,
-        /// One state for each requested key.
+        /// For each key of the follower read, its committed and in-flight writes that this follower has not
+        /// applied yet.
         keys: ShortList<KeyState>,
     },
-    /// The replicas that durably store the watched item.
+    /// The result of a wait for acknowledgements: the replicas that durably store the log item in question.
     Held(Holders),
     /// The read must be forwarded to the leader.
     AtLeader(Option<StoreId>),
@@ -103,22 +108,27 @@ pub enum Done {
 pub enum ControlReport {
     /// This replica has become the leader.
     Led {
-        /// The epoch that it leads.
+        /// The epoch (leader term) that this replica now leads.
         epoch: Epoch,
     },
-    /// This replica requests a nomination.
+    /// This replica asks the control plane to nominate a leader for a new epoch.
     Wants {
-        /// The epoch that the new one must exceed.
+        /// The epoch (leader term) that the requested new epoch must exceed.
         above: Epoch,
-        /// The reason.
+        /// The reason why the replica asks for a new epoch.
         why: Ask,
     },
     /// The leader is unreachable.
     LeaderMissing {
-        /// The leader's epoch.
+        /// The epoch of the unreachable leader.
         epoch: Epoch,
         /// This replica's applied index.
         at: OpId,
+    },
+    /// The group is sealed for a split or merge, and this replica has durably applied its whole log.
+    Sealed {
+        /// The epoch (leader term) in which this replica has applied the group's whole log.
+        epoch: Epoch,
     },
 }
 
@@ -136,10 +146,11 @@ pub struct Outbox {
     pub reports: Vec<ControlReport>,
     /// The alarms for the operator.
     pub alarms: Vec<Alarm>,
-    /// The sequence up to which the caller must make the log durable soon, and then send
+    /// The sequence up to which the caller must sync the write-ahead log soon, and then send
     /// [`ReplicaInput::Durable`].
     pub written: Option<Sequence>,
-    /// There is capacity for proposals again.
+    /// Whether refused proposals may be retried, because the leader has capacity again or no longer blocks
+    /// writes.
     pub capacity: bool,
     /// The new applied index, if it advanced.
     pub visible: Option<OpId>,
@@ -147,8 +158,8 @@ pub struct Outbox {
     pub led: bool,
     /// Whether the replica was deposed. Callers that wait for its items get their results later.
     pub deposed: bool,
-    /// The tree that holds the replica's data from now on, if it was replaced.
-    pub tree: Option<Tree>,
+    /// The trees that hold the replica's data from now on, if they were replaced.
+    pub trees: Option<Trees>,
     /// Set if the replica refused an epoch that lacks committed writes. Contains the op id of the last such
     /// write.
     pub forgotten: Option<OpId>,

@@ -1,11 +1,11 @@
-//! Pausing writes, so that a backup can take a consistent cut of all shards at a moment when none accepts
+//! Pausing writes, so that a backup can take a consistent cut of all groups at a moment when none accepts
 //! writes.
 
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use kvorum_sync::{Epoch, Moment, OpId};
 
-/// A pause of writes, for a consistent cut of all shards.
+/// A pause of writes, for a consistent cut of all groups.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Pause {
     /// The time until which proposals are refused.
@@ -19,7 +19,8 @@ impl Pause {
         self.until.is_some()
     }
 
-    /// Returns the op id that the tree's history floor must not pass.
+    /// Returns the op id from which history must be retained for a backup. The tree's GC watermark must not
+    /// pass it.
     pub(super) fn lowest_needed(&mut self, now: Moment) -> OpId {
         self.keeps = self.keeps.filter(|(_, until)| now < *until);
         self.keeps.map_or(OpId::MAX, |(op, _)| op)
@@ -49,12 +50,12 @@ impl ShardReplica {
         }
     }
 
-    /// Keeps the shard readable as of op id `from` until `until`.
+    /// Keeps the group readable as of op id `from` until `until`.
     pub fn keep_history(&mut self, from: OpId, until: Moment) {
         self.pause.keeps = Some((from, until));
     }
 
-    /// Releases the history retained by `keep_history`. Returns whether the shard was still readable as of
+    /// Releases the history retained by `keep_history`. Returns whether the group was still readable as of
     /// `from`.
     pub fn release_history(&mut self, from: OpId) -> bool {
         self.pause.keeps = None;

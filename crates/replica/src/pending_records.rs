@@ -1,21 +1,25 @@
-//! Tracks the records that are not yet durable, and the messages that wait for them.
+//! Tracks the changes to a replica's persistent state (records) that are not yet durable, and the outgoing
+//! messages that wait for them.
 
 use crate::outbox::Send;
 use kvorum_engine::Sequence;
 use kvorum_sync::{OpId, RecordId};
 use std::collections::VecDeque;
 
-/// A record that has been or is about to be written to the store.
+/// A change to the replica's durable state (a record) that is not durable yet: it has been, or is about to
+/// be, written to the store.
 #[derive(Debug)]
 struct InFlight {
     id: RecordId,
-    /// The sequence of the record's batch, or `None` while the batch is still being filled.
+    /// The write-ahead log position of the batch that contains this state change, or `None` while the batch
+    /// is still being filled.
     sequence: Option<Sequence>,
-    /// The applied index that the record stores, if any.
+    /// The applied index that becomes durable with this state change, if it includes one.
     applied: Option<OpId>,
 }
 
-/// The records in flight. Their number is bounded by the core's window.
+/// The state changes (records) that the replication state machine has issued and that are not durable yet.
+/// Their number is bounded by its limit on log items in flight.
 #[derive(Debug, Default)]
 pub(super) struct Records {
     in_flight: VecDeque<InFlight>,
@@ -28,7 +32,8 @@ impl Records {
         self.in_flight.push_back(InFlight { id, sequence, applied });
     }
 
-    /// Assigns `sequence` to the records of the open batch, which the store has just accepted.
+    /// Assigns the write-ahead log position `sequence` to the state changes in the batch that the store has
+    /// just accepted.
     pub(super) fn stored(&mut self, sequence: Sequence) {
         for record in self.in_flight.iter_mut().rev().take_while(|record| record.sequence.is_none()) {
             record.sequence = Some(sequence);
@@ -60,7 +65,7 @@ impl Records {
         id <= self.durable
     }
 
-    /// Returns the last sequence in flight.
+    /// Returns the write-ahead log sequence of the last record that is written but not yet durable.
     pub(super) fn last(&self) -> Option<Sequence> {
         self.in_flight.iter().rev().find_map(|record| record.sequence)
     }
@@ -95,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_goes_out_with_its_record_and_no_earlier() {
+    fn a_held_message_is_released_only_when_its_record_is_durable() {
         let mut records = Records::default();
         records.add(RecordId(1), Some(10), None);
         records.add(RecordId(2), Some(12), Some(OpId::from_version(5)));

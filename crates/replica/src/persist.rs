@@ -1,7 +1,9 @@
-//! Writes the core's records to the store as batches.
+//! Writes the records of the replication state machine (its changes to durable state) to the store as
+//! batches.
 
 use crate::attachment::Attachment;
 use crate::gc_watermarks::GcWatermarks;
+use crate::group::Trees;
 use crate::log_entry::{self, Origin};
 use crate::mutations::ReplicaRule;
 use crate::outbox::Outbox;
@@ -13,25 +15,28 @@ use kvorum_engine::{Batch, Durability as Class};
 use kvorum_sync::{Adoption, Durability, Item, Moment, OpId, Record, RecordId};
 
 impl ShardReplica {
-    /// Stores a record after all earlier ones.
+    /// Writes a change to the replica's durable state (a record of the replication core) to the store, after
+    /// all earlier ones.
     pub(super) fn persist(
         &mut self,
         now: Moment,
         id: RecordId,
         record: Record,
         durability: Durability,
-        beside: &Attachment,
+        attached: &Attachment,
         out: &mut Outbox,
     ) {
-        let payload = beside.writes().cloned().unwrap_or_else(|| WriteSet::new().finish());
+        let payload = attached.writes().cloned().unwrap_or_else(|| WriteSet::new().finish());
         if record == Record::Rebuild {
-            self.start_over();
+            self.begin_rebuild();
         }
         if record == Record::Rebuild || !self.waiting.is_empty() {
             self.waiting.push_back((id, record, payload));
             return;
         }
-        let lazy = durability == Durability::Lazy;
+        // Never defer the sync in a group that is sealed for a split or merge: its clients are blocked until
+        // the replicas' final state is durable.
+        let lazy = durability == Durability::Lazy && !self.seal.is_on;
         if let Record::Item(item) = &record
             && let Some(mut batch) = self.draft.take()
         {
@@ -66,29 +71,29 @@ impl ShardReplica {
                 }
             }
             Record::Applied(applied) => retired = self.install(applied.op, out),
-            // A new promise ends the epoch for which any data was being fetched.
+            // Promising a higher epoch makes all data that was being fetched for the previous epoch obsolete.
             Record::Promise(_) => self.receiver.forget(),
             Record::Rebuild | Record::ReplicaState(_) => {}
         }
         let mut applied = None;
         if !matches!(record, Record::Item(_)) {
             self.row.apply(record);
-            self.row.tree = self.tree.id();
+            self.row.trees = self.trees.ids();
             self.row.floor = self.row.floor.max(self.floors.history());
             self.row.gc_floor = self.row.gc_floor.max(self.floors.tombstones());
-            self.rows.put(&mut batch, self.shard, &self.row);
+            self.rows.put(&mut batch, self.shard(), &self.row);
             applied = Some(self.row.applied.op);
         }
         let class = if lazy { Class::Buffered } else { Class::Synced };
-        // Bypass admission control: it was already checked for an item, and without its other records a
-        // replica could not even delete data.
+        // Bypass the store's admission control. A log item has already passed it, and if other changes to the
+        // replica's state were refused, the replica could not even delete data.
         match self.store.write_reserved(&*batch, class) {
             Ok(commit) => {
                 let sequence = commit.sequence();
                 self.last_write = sequence;
                 self.records.add(id, Some(sequence), applied);
                 if let Some(old) = retired {
-                    self.receiver.retire(sequence, old, self.tree.clone());
+                    self.receiver.retire(sequence, old, self.trees.clone());
                 }
                 if !lazy {
                     out.must_be_durable(sequence);
@@ -98,28 +103,34 @@ impl ShardReplica {
         }
     }
 
-    /// Adds the item's values to `batch`, with the item itself as their note.
+    /// Adds the item's values to `batch`, and its log entry as a note: opaque bytes that the engine stores
+    /// with the batch and that can be read back by version.
     fn add_item(&mut self, batch: &mut Batch, item: &Item, payload: &Payload) {
         let note = log_entry::encode(item, Origin::Own, payload);
-        // Also write to a tree that is being built from files, which would otherwise miss the items that
-        // arrive meanwhile.
-        for tree in [Some(&self.tree), self.receiver.filling()].into_iter().flatten() {
-            payload.add_to(batch, tree, item.op);
-            batch.note(tree, item.op.version(), &note);
+        // Also write to the trees that are being built from another replica's files, which would otherwise
+        // miss the log items that arrive during that transfer.
+        for trees in [Some(&self.trees), self.receiver.filling()].into_iter().flatten() {
+            payload.add_to(batch, trees, item.op);
+            batch.note(trees.log(), item.op.version(), &note);
         }
         self.tail.insert(item.op, note);
     }
 
-    /// Adds an adoption to `batch`: first the retractions, then the items of the basis.
+    /// Adds the switch to a new epoch to `batch`: first the removal of the cancelled items, then the items
+    /// that the epoch starts with.
     fn add_adoption(&mut self, batch: &mut Batch, adoption: &Adoption) -> kvorum_engine::Result<()> {
         for op in &adoption.retract {
-            // Installed files contain only committed data at or below their ceiling, so nothing there is
-            // retracted, whatever this replica's own tail held.
+            // A tree installed from transferred files contains only committed data up to the transfer's
+            // target (the ceiling), so nothing there is retracted, whatever uncommitted items this replica
+            // held.
             if *op > self.receiver.installed_upto()
                 && self.config.holds(ReplicaRule::RetractValues)
-                && let Some(note) = self.note_of(*op)
+                && let Some(mut note) = self.note_of(*op)
             {
-                note.retract(batch, &self.tree);
+                if !self.config.holds(ReplicaRule::RetractInAllTrees) {
+                    note.keys.retain(|(shard, _)| *shard != 1);
+                }
+                note.retract(batch, &self.trees);
             }
             self.tail.remove(op);
         }
@@ -140,25 +151,25 @@ impl ShardReplica {
         Ok(())
     }
 
-    /// Replaces the tree with one built from transferred files, if `applied` has reached their ceiling.
-    /// Returns the replaced tree.
-    fn install(&mut self, applied: OpId, out: &mut Outbox) -> Option<kvorum_engine::Tree> {
-        let (tree, ceiling) = self.receiver.take_built(applied)?;
+    /// Replaces the tree with one built from transferred files, if `applied` has reached the target op id of
+    /// that transfer (its ceiling). Returns the replaced tree.
+    fn install(&mut self, applied: OpId, out: &mut Outbox) -> Option<Trees> {
+        let (trees, ceiling) = self.receiver.take_built(applied)?;
         self.row.floor = self.row.floor.max(ceiling);
         self.row.gc_floor = self.row.gc_floor.max(ceiling);
         self.without_tombstones = self.without_tombstones.max(ceiling);
-        Some(self.replace_tree(tree, out))
+        Some(self.replace_trees(trees, out))
     }
 
-    fn replace_tree(&mut self, tree: kvorum_engine::Tree, out: &mut Outbox) -> kvorum_engine::Tree {
-        out.tree = Some(tree.clone());
+    fn replace_trees(&mut self, trees: Trees, out: &mut Outbox) -> Trees {
+        out.trees = Some(trees.clone());
         self.floors = GcWatermarks::of_tree(self.row.floor);
-        std::mem::replace(&mut self.tree, tree)
+        std::mem::replace(&mut self.trees, trees)
     }
 
     /// Discards the replica's data for a rebuild. Its records are queued until an empty tree has been
     /// created.
-    fn start_over(&mut self) {
+    fn begin_rebuild(&mut self) {
         self.tail.clear();
         self.recent.clear();
         self.receiver.forget();
@@ -167,17 +178,17 @@ impl ShardReplica {
 
     /// Switches to the new empty tree of a rebuilding replica, and stores the records that were queued for
     /// it.
-    pub(super) fn started_over(&mut self, tree: &kvorum_engine::Tree, out: &mut Outbox) {
+    pub(super) fn switch_to_empty_trees(&mut self, trees: &Trees, out: &mut Outbox) {
         let waiting = std::mem::take(&mut self.waiting);
         for (id, record, payload) in waiting {
             if self.halted.is_some() {
                 return;
             }
             if record == Record::Rebuild {
-                let old = self.replace_tree(tree.clone(), out);
+                let old = self.replace_trees(trees.clone(), out);
                 self.store_record(id, &record, &payload, false, out);
                 if let Some(sequence) = self.records.last() {
-                    self.receiver.retire(sequence, old, tree.clone());
+                    self.receiver.retire(sequence, old, trees.clone());
                 }
             } else {
                 self.store_record(id, &record, &payload, false, out);

@@ -12,13 +12,14 @@ use kvorum_sync::{Input, Moment, OpId, Proposal, Refusal, RoleName, ShortList, T
 /// A write that has not been proposed yet.
 #[derive(Debug, Clone, Default)]
 pub struct Draft {
-    /// The token of the caller that waits for the item, if any.
+    /// The token that identifies the caller that waits for this write to commit, if any.
     pub token: Option<Token>,
     /// The wall clock in Unix milliseconds.
     pub wall_ms: u64,
     /// The item's writes.
     pub writes: WriteSet,
-    /// The pending items that the item depends on.
+    /// The op ids of the uncommitted log items whose writes this write has read, and on which it therefore
+    /// depends.
     pub reads: ShortList<OpId>,
 }
 
@@ -31,7 +32,7 @@ impl ShardReplica {
         if self.halted.is_some() {
             return Err(Refusal::NotLeader(None));
         }
-        if self.pause.is_on() {
+        if self.pause.is_on() || self.seal.is_on {
             return Err(Refusal::Busy);
         }
         self.replica.capacity()?;
@@ -42,7 +43,7 @@ impl ShardReplica {
         Ok(())
     }
 
-    /// Proposes `draft` as an item, and adds its values and its note to `batch`.
+    /// Proposes `draft` as an item, and adds its values and its log entry to `batch`.
     ///
     /// When the batch is complete, the caller must pass it to [`kvorum_engine::Store::write_reserved`] under
     /// the same latch, and then call [`ShardReplica::stored`] or [`ShardReplica::lost`] before doing anything
@@ -61,6 +62,9 @@ impl ShardReplica {
         let op = self.replica.next_op().ok_or(Refusal::SerialsExhausted)?;
         let token = draft.token.unwrap_or(NO_TOKEN);
         let payload = draft.writes.finish();
+        if !payload.fits(self.group.shards.count) {
+            return Err(Refusal::NotLeader(None));
+        }
         let proposal = Proposal {
             token,
             time: draft.wall_ms,
@@ -103,7 +107,7 @@ impl ShardReplica {
         self.halted.is_none() && self.replica.is_sole_voter()
     }
 
-    /// Returns the sequence of the last batch written for this shard since the replica was opened.
+    /// Returns the sequence of the last batch written for this group since the replica was opened.
     pub fn last_write(&self) -> Sequence {
         self.last_write
     }
@@ -114,7 +118,7 @@ impl ShardReplica {
         if self.halted.is_some() { None } else { self.replica.next_op() }
     }
 
-    /// Returns the shard's time when the wall clock reads `wall_ms`, in Unix milliseconds. This time decides
+    /// Returns the group's time when the wall clock reads `wall_ms`, in Unix milliseconds. This time decides
     /// expiry. It decreases only if a clock was wrong.
     pub fn time_ms(&self, wall_ms: u64) -> u64 {
         if !self.config.holds(ReplicaRule::TimeNeverFalls) {
@@ -124,27 +128,33 @@ impl ShardReplica {
     }
 
     /// Returns the time of the newest item, up to which replicas can determine on their own what has expired.
-    /// `now_ms` is the shard's current time. An item with a later time comes from a wrong clock and proves
+    /// `now_ms` is the group's current time. An item with a later time comes from a wrong clock and proves
     /// nothing, so the result is then 0.
     pub fn item_time_ms(&self, now_ms: u64) -> u64 {
         Some(self.replica.shard_time()).filter(|time| *time <= now_ms).unwrap_or(0)
     }
 
-    /// Returns whether a version found in the tree may still be retracted. A reply that observed such a
-    /// version depends on it.
+    /// Returns whether `version`, found in the tree, belongs to an uncommitted log item and may still be
+    /// rolled back. A reply that observed such a version must wait for that item to commit.
     pub fn is_pending(&self, version: u64) -> bool {
         !self.replica.is_committed(OpId::from_version(version))
             && self.config.holds(ReplicaRule::PendingUntilCommitted)
     }
 
-    /// Returns the op id up to which the tree may lack tombstones, because they were purged at the source of
-    /// its files or before the last restart.
+    /// Returns the op id up to which the tree may lack tombstones, because they were purged before the last
+    /// restart or by the replica from which the tree's files were copied.
     pub fn without_tombstones(&self) -> OpId {
         self.without_tombstones
     }
 
-    /// Returns the leader's newest clear that is not known to be committed. A read that misses a key because
-    /// of this clear depends on it.
+    /// Lowers [`ShardReplica::without_tombstones`] to `op`. The stored state of a new group claims that all
+    /// earlier tombstones may be missing, but the caller may know better from the trees' previous owner.
+    pub fn know_tombstones_after(&mut self, op: OpId) {
+        self.without_tombstones = self.without_tombstones.min(op);
+    }
+
+    /// Returns the op id of the leader's newest clear (a deletion of a whole shard) that is not known to be
+    /// committed. A read that misses a key because of this clear depends on it.
     pub fn pending_clear(&self) -> Option<OpId> {
         self.clears.last().copied()
     }

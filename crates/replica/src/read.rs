@@ -6,28 +6,34 @@ use crate::replica::ShardReplica;
 use kvorum_sync::{Applied, Confirmation, Input, Moment, OpId, ShortList, Token};
 
 impl ShardReplica {
-    /// Requests confirmation of a reply without effects. The reply was evaluated on the newest state of
-    /// [`ShardReplica::tree`] and depends on the pending items in `rests_on`. `token` completes with
-    /// `ReadReady`, `Again` or `Refused`, in this outbox or a later one.
-    pub fn read(&mut self, now: Moment, token: Token, rests_on: &[OpId], out: &mut Outbox) {
+    /// Asks the replica when a reply that wrote nothing may be sent. The reply was evaluated on the newest
+    /// state of [`ShardReplica::trees`] and depends on the pending items in `depends_on`. `token` completes
+    /// with `ReadReady`, `Again` or `Refused`, in this outbox or a later one.
+    pub fn read(&mut self, now: Moment, token: Token, depends_on: &[OpId], out: &mut Outbox) {
         if self.halted.is_some() {
             out.done.push((token, Done::Again));
             return;
         }
-        self.feed(now, Input::Read { token, rests_on: ShortList::of(rests_on) }, Attachment::Nothing, out);
+        self.feed(
+            now,
+            Input::Read { token, depends_on: ShortList::of(depends_on) },
+            Attachment::Nothing,
+            out,
+        );
         self.start_jobs(out);
     }
 
-    /// Returns this replica's confirmation for a read that arrived at this node and is being forwarded to the
-    /// leader.
+    /// Returns this replica's statement that it still follows the leader's epoch, to accompany a read that
+    /// arrived at this node and is being forwarded to the leader.
     pub fn confirmation(&self) -> Option<Confirmation> {
         self.replica.confirmation().filter(|_| self.halted.is_none())
     }
 
-    /// Returns whether a reply without effects may be sent without calling [`ShardReplica::read`], because a
-    /// follower has confirmed the read and every item in `rests_on` is committed.
-    pub fn is_confirmed(&self, confirmation: Confirmation, rests_on: &[OpId]) -> bool {
-        self.halted.is_none() && self.replica.is_confirmed(confirmation, rests_on)
+    /// Returns whether a reply that wrote nothing may be sent without calling [`ShardReplica::read`], because
+    /// the follower that forwarded the read has confirmed the leadership and every item in `depends_on` is
+    /// committed.
+    pub fn is_confirmed(&self, confirmation: Confirmation, depends_on: &[OpId]) -> bool {
+        self.halted.is_none() && self.replica.is_confirmed(confirmation, depends_on)
     }
 
     /// Returns the version for a stale read, and how many microseconds it may lag behind the committed state,

@@ -1,10 +1,11 @@
-//! Opens a replica from its stored state, or creates the first one of a shard that was written in
+//! Opens a replica from its stored state, or creates the first one of a group that was written in
 //! standalone mode.
 
 use crate::attachment::Attachment;
 use crate::config::ReplicaConfig;
 use crate::entry_cache::EntryCache;
 use crate::gc_watermarks::GcWatermarks;
+use crate::group::{Group, Trees};
 use crate::hard_state::HardState;
 use crate::hard_state::HardStates;
 use crate::large_items::LargeItems;
@@ -14,35 +15,50 @@ use crate::outbox::Outbox;
 use crate::pause::Pause;
 use crate::pending_records::Records;
 use crate::replica::ShardReplica;
-use crate::transfer::MADE;
-use crate::transfer::{Receiver, Sources, clean_up};
+use crate::seal::Seal;
+use crate::transfer::BUILD_SEPARATOR;
+use crate::transfer::{OutgoingTransfers, Receiver, clean_up};
 use bytes::Bytes;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::tree_name;
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, Result, ShardId};
 use kvorum_engine::fs::Fs;
-use kvorum_engine::{Batch, Store, Tree, TreeSettings};
-use kvorum_sync::{Applied, Durable, Effects, Epoch, Input, Moment, OpId, Promise, Replica, StoreId};
+use kvorum_engine::{Batch, Store, Tree, TreeId, TreeSettings};
+use kvorum_sync::{Durable, Effects, Epoch, Input, Moment, OpId, Replica, StoreId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// The resources and settings needed to open a replica.
 #[derive(Clone)]
 pub struct ReplicaParts {
-    /// The store.
+    /// The storage engine instance that holds the replica's data.
     pub store: Store,
     /// The store's file system.
     pub fs: Arc<dyn Fs>,
     /// The states of all replicas in this store.
     pub rows: HardStates,
-    /// The shard.
-    pub shard: ShardId,
+    /// The replica's group.
+    pub group: Group,
     /// The store's id.
     pub me: StoreId,
-    /// The boot nonce, which is drawn at every start.
+    /// The boot nonce: a random number that identifies this run of the process.
     pub nonce: u64,
-    /// The limits and timeouts.
+    /// The replica's limits and timeouts.
     pub config: ReplicaConfig,
+}
+
+impl ReplicaParts {
+    /// Returns the stored state of the replica, if there is one.
+    pub(super) fn stored_state(&self) -> Result<Option<HardState>> {
+        let first = self.group.shards.first;
+        match self.rows.read(first)? {
+            Some(row) if row.group(first) != self.group => Err(Error::Storage(format!(
+                "the stored replica of {} belongs to another group than that of the shards {}",
+                tree_name(first),
+                self.group.shards
+            ))),
+            found => Ok(found),
+        }
+    }
 }
 
 impl ShardReplica {
@@ -51,13 +67,17 @@ impl ShardReplica {
     /// # Errors
     /// Fails if the stored state cannot be read or the store rejects an operation.
     pub fn open(parts: ReplicaParts, now: Moment, out: &mut Outbox) -> Result<ShardReplica> {
-        let found = parts.rows.read(parts.shard)?;
-        let tree = own_tree(&parts, found.as_ref())?;
-        clean_up(&*parts.fs, parts.store.path(), parts.shard)?;
-        let row = found.unwrap_or_else(|| HardState { tree: tree.id(), ..HardState::default() });
-        let (durable, tail) = recovered(&tree, &row, &parts.config)?;
+        let found = parts.stored_state()?;
+        let trees = own_trees(&parts, found.as_ref())?;
+        clean_up(&*parts.fs, parts.store.path(), parts.group.shards)?;
+        let origin = parts.group.origin;
+        let row = found.unwrap_or_else(|| HardState { trees: trees.ids(), origin, ..HardState::default() });
+        let (durable, tail) = recovered(trees.log(), &row, &parts.config)?;
         let mut effects = Effects::new();
-        let ReplicaParts { store, fs, rows, shard, me, nonce, config } = parts;
+        let ReplicaParts { store, fs, rows, group, me, nonce, config } = parts;
+        // Pass `intact = true`: whatever the durability class, the replication state machine is notified that
+        // a record is durable only after the write-ahead log has been synced, so no such record can have been
+        // lost.
         let replica = Replica::recover(me, nonce, config.core.clone(), &durable, true, &mut effects);
         // Serve no history below the applied index: the last transfer may have brought incomplete items, and
         // the previous run may have purged history up to there.
@@ -68,8 +88,8 @@ impl ShardReplica {
             store,
             fs,
             rows,
-            shard,
-            tree,
+            group,
+            trees,
             config,
             replica,
             row,
@@ -86,12 +106,14 @@ impl ShardReplica {
             refused: None,
             draft: None,
             wants_bytes: false,
-            sources: Sources::default(),
+            issuer: Arc::default(),
+            sources: OutgoingTransfers::default(),
             receiver: Receiver::default(),
             repeats: Vec::new(),
             repeating: false,
             floors,
             pause: Pause::default(),
+            seal: Seal::default(),
             without_tombstones: gc_floor,
             lazy_since: None,
             halted: None,
@@ -106,71 +128,73 @@ impl ShardReplica {
         Ok(shard_replica)
     }
 
-    /// Creates the first replica of a shard that this store wrote in standalone mode, treating all its data
+    /// Creates the first replica of a group that this store wrote in standalone mode, treating all its data
     /// as committed. Returns the op id up to which everything is committed, or `None` if a replica already
-    /// exists or the shard was never written.
+    /// exists or the group was never written.
     ///
     /// The replica's state is added to `batch`, which must be durable before the replica is opened. `epoch`
-    /// must be an epoch that this store started, above all op ids in the shard. `time_ms` must not be earlier
-    /// than any time that a client has seen. Call this only on the store that is the shard's sole member,
+    /// must be an epoch that this store started, above all op ids in the group. `time_ms` must not be earlier
+    /// than any time that a client has seen. Call this only on the store that is the group's sole member,
     /// because the new replica knows nothing of data in other stores.
     ///
     /// # Errors
-    /// Fails if the shard's stored state cannot be read.
+    /// Fails if the group's stored state cannot be read.
     pub fn convert(
         parts: &ReplicaParts,
         epoch: Epoch,
         time_ms: u64,
         batch: &mut Batch,
     ) -> Result<Option<OpId>> {
-        let Some(tree) = parts.store.find_tree(&tree_name(parts.shard)) else { return Ok(None) };
-        if parts.rows.read(parts.shard)?.is_some() {
+        let Group { shards, origin } = parts.group;
+        let tree_of = |shard| parts.store.find_tree(&tree_name(shard)).map(|tree| tree.id());
+        let Some(trees) = shards.iter().map(tree_of).collect() else { return Ok(None) };
+        let stored = parts.rows.read_all(shards.first.namespace)?;
+        if stored.iter().any(|(group, _)| group.shards.overlaps(shards)) {
             return Ok(None);
         }
-        let op = OpId::new(epoch, 0);
         let row = HardState {
-            promise: Promise { epoch, manager: parts.me, nonce: parts.nonce },
-            epoch,
-            basis_end: op,
-            applied: Applied { op, time: time_ms, ..Applied::default() },
-            tree: tree.id(),
-            // Data written in standalone mode has no notes, and its tombstones were purged while no other
-            // replica needed them.
-            floor: op,
-            gc_floor: op,
-            ..HardState::default()
+            trees,
+            origin,
+            ..HardState::of_committed_data(epoch, (parts.me, parts.nonce), time_ms)
         };
-        parts.rows.put(batch, parts.shard, &row);
-        Ok(Some(op))
+        parts.rows.put(batch, shards.first, &row);
+        Ok(Some(row.applied.op))
     }
 }
 
-/// Returns the tree that holds the replica's data, after making sure that it has the shard's name. The
-/// shard's other trees are incomplete or obsolete and are dropped.
-pub(super) fn own_tree(parts: &ReplicaParts, row: Option<&HardState>) -> Result<Tree> {
-    let (store, base) = (&parts.store, tree_name(parts.shard));
-    let made = format!("{base}{MADE}");
-    let others: Vec<Arc<str>> =
-        store.tree_names().into_iter().filter(|name| name.starts_with(&made)).collect();
-    if let Some(row) = row {
-        let is_own = |tree: &Tree| tree.id() == row.tree;
-        if !store.find_tree(&base).is_some_and(|tree| is_own(&tree)) {
-            let own = others.iter().find(|name| store.find_tree(name).is_some_and(|tree| is_own(&tree)));
-            let lost =
-                || Error::Storage(format!("the tree {} of {base} is not there: restore the store", row.tree));
-            let own = own.ok_or_else(lost)?;
-            store.tree(&base, TreeSettings::with_history())?;
-            store.swap_trees(&base, own)?;
-        }
+/// Returns the trees that hold the replica's data, after making sure that each has the name of its shard. The
+/// shards' other trees are incomplete or obsolete and are dropped.
+pub(super) fn own_trees(parts: &ReplicaParts, row: Option<&HardState>) -> Result<Trees> {
+    let (store, shards) = (&parts.store, parts.group.shards);
+    let names: Vec<String> = shards.iter().map(tree_name).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let is_other =
+        |name: &Arc<str>| name.split_once(BUILD_SEPARATOR).is_some_and(|(base, _)| names.contains(&base));
+    let others: Vec<Arc<str>> = store.tree_names().into_iter().filter(is_other).collect();
+    for (shard, own) in shards.iter().zip(row.iter().flat_map(|row| &row.trees)) {
+        name_tree(store, shard, *own, &others)?;
     }
-    let names: Vec<&str> = others.iter().map(AsRef::as_ref).collect();
-    store.drop_trees(&names)?;
-    Ok(store.tree(&base, TreeSettings::with_history())?)
+    store.drop_trees(&others.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
+    Ok(Trees::new(store.trees(&names, TreeSettings::with_history())?)?)
+}
+
+/// Gives the name of `shard` to the tree with the id `own`, which has that name already or is among `others`.
+fn name_tree(store: &Store, shard: ShardId, own: TreeId, others: &[Arc<str>]) -> Result<()> {
+    let base = tree_name(shard);
+    let is_own = |name: &str| store.find_tree(name).is_some_and(|tree| tree.id() == own);
+    if !is_own(&base) {
+        let lost = || Error::Storage(format!("the tree {own} of {base} is missing: restore the store"));
+        let name = others.iter().find(|name| is_own(name)).ok_or_else(lost)?;
+        store.tree(&base, TreeSettings::with_history())?;
+        store.swap_trees(&base, name)?;
+    }
+    Ok(())
 }
 
 type Tail = BTreeMap<OpId, Bytes>;
 
-/// Returns the core's durable state and the notes of the tail.
+/// Returns the durable state of the replication state machine, and the encoded log entries of the items above
+/// the applied index.
 fn recovered(tree: &Tree, row: &HardState, config: &ReplicaConfig) -> Result<(Durable, Tail)> {
     let (mut durable, mut tail) = (row.durable(), Tail::new());
     if !config.holds(ReplicaRule::TailFromNotes) {

@@ -5,6 +5,7 @@ use crate::attachment::Attachment;
 use crate::config::ReplicaConfig;
 use crate::entry_cache::EntryCache;
 use crate::gc_watermarks::GcWatermarks;
+use crate::group::{Group, Trees};
 use crate::hard_state::HardState;
 use crate::hard_state::HardStates;
 use crate::large_items::LargeItems;
@@ -12,53 +13,58 @@ use crate::log_entry;
 use crate::outbox::{Done, Outbox, ReplicaInput};
 use crate::pause::Pause;
 use crate::pending_records::Records;
-use crate::transfer::{Receiver, Sources, check_piece};
+use crate::seal::Seal;
+use crate::transfer::{OutgoingTransfers, Receiver, check_piece};
 use crate::wire::ShardMessage;
 use crate::write_set::Payload;
 use bytes::Bytes;
-use kvorum_catalog::ShardId;
 use kvorum_engine::fs::Fs;
-use kvorum_engine::{Batch, Error, Sequence, Store, Tree};
+use kvorum_engine::{Batch, Error, Sequence, Store};
 use kvorum_sync::{
     Effects, Input, Lane, Message, Moment, OpId, Record, RecordId, Refusal, Replica, StoreId, Token,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// One member of one shard's group. Used under the shard's latch.
+/// One member of a replica group. Used under the latch of the group's first shard.
 pub struct ShardReplica {
     pub(super) store: Store,
     pub(super) fs: Arc<dyn Fs>,
     pub(super) rows: HardStates,
-    pub(super) shard: ShardId,
-    pub(super) tree: Tree,
+    pub(super) group: Group,
+    pub(super) trees: Trees,
     pub(super) config: ReplicaConfig,
     pub(super) replica: Replica,
     pub(super) row: HardState,
     pub(super) records: Records,
     /// The records queued until the empty tree of a rebuilding replica has been created.
     pub(super) waiting: VecDeque<(RecordId, Record, Payload)>,
-    /// The notes of the items above the applied index, so that they can be retracted without reading the
-    /// disk.
+    /// The encoded log entries of the items above the applied index, cached so that the items can be rolled
+    /// back without reading the disk.
     pub(super) tail: BTreeMap<OpId, Bytes>,
     pub(super) recent: EntryCache,
     pub(super) large_items: LargeItems,
-    /// Clears of this leader that are not known to be committed.
+    /// The op ids of this leader's items that clear a whole shard and are not known to be committed.
     pub(super) clears: BTreeSet<OpId>,
-    /// Sequence of this shard's last batch in the write-ahead log.
+    /// Sequence of this group's last batch in the write-ahead log.
     pub(super) last_write: Sequence,
     /// Callers that wait for an item, by op id.
     pub(super) clients: BTreeMap<OpId, Token>,
-    /// Callers that wait until enough replicas hold an item. At most as many as there are tokens.
+    /// Callers that wait until a log item is durable on as many replicas as they requested. The list is
+    /// bounded by the number of request tokens in use.
     pub(super) watchers: Vec<AckWatcher>,
-    /// The token of the proposal being processed. `refused` holds the reason if the core refused it.
+    /// The token of the proposal being processed. `refused` holds the reason if the replication state machine
+    /// refused it.
     pub(super) proposing: Option<Token>,
     pub(super) refused: Option<Refusal>,
     /// The batch to which the proposal being processed is added.
     pub(super) draft: Option<Batch>,
     /// Whether a proposal was refused because too many bytes were in flight.
     pub(super) wants_bytes: bool,
-    pub(super) sources: Sources,
+    /// A handle that is cloned into each disk job of this replica, so that its reference count shows whether
+    /// jobs are still running.
+    pub(super) issuer: Arc<()>,
+    pub(super) sources: OutgoingTransfers,
     pub(super) receiver: Receiver,
     /// The writes to resend whose values are not in memory. `repeating` is set while a job is reading such
     /// values.
@@ -66,14 +72,16 @@ pub struct ShardReplica {
     pub(super) repeating: bool,
     pub(super) floors: GcWatermarks,
     pub(super) pause: Pause,
-    /// The op id up to which the tree may lack tombstones, because they were purged at the source of its
-    /// files.
+    pub(super) seal: Seal,
+    /// The op id up to which the tree may lack tombstones, because the replica from which the tree's files
+    /// were copied had purged them.
     pub(super) without_tombstones: OpId,
-    /// The time since which a lazy record has been waiting to be synced with other records.
+    /// The time since which a record that needs no sync of its own (an applied index) has been waiting to be
+    /// synced with other records.
     pub(super) lazy_since: Option<Moment>,
     pub(super) halted: Option<kvorum_engine::Error>,
     pub(super) again: VecDeque<(Input, Attachment)>,
-    /// A buffer for the core's effects, kept to avoid allocation.
+    /// A buffer for the effects that the replication state machine emits, kept to avoid allocation.
     pub(super) effects: Effects,
 }
 
@@ -112,21 +120,30 @@ impl ShardReplica {
     }
 
     fn message(&mut self, now: Moment, from: StoreId, message: ShardMessage, out: &mut Outbox) {
-        let ShardMessage { mut message, payload } = message;
-        let beside = match &mut message {
+        let ShardMessage { mut message, payload, origin } = message;
+        if origin != self.group.origin {
+            // The sender and this node disagree on the group, because one of them has not yet applied a split
+            // or merge. Drop the message; the sender will repeat it.
+            return;
+        }
+        let shards = self.group.shards.count;
+        let attached = match &mut message {
             Message::Write { item, .. } => {
                 let only_frees = match self.store.admission() {
                     Ok(()) => false,
                     // An item that the leader has accepted needs a majority, and disks tend to fill up at the
-                    // same time. So half of the reserve may be used for such items.
+                    // same time. So such items may use half of the disk space that the store keeps in
+                    // reserve.
                     Err(Error::DiskFull { available_bytes, needed_bytes, .. }) => {
                         available_bytes < needed_bytes / 2
                     }
-                    // Drop the write without acknowledging it. The leader will resend it.
+                    // The store accepts no writes now, so drop this one without acknowledging it. The leader
+                    // will resend it.
                     Err(_) => return,
                 };
-                let Ok(payload) = Payload::parse(payload) else {
-                    tracing::warn!(%from, op = %item.op, "an item's writes make no sense: dropped");
+                let Some(payload) = Payload::parse(payload).ok().filter(|payload| payload.fits(shards))
+                else {
+                    tracing::warn!(%from, op = %item.op, "dropped an item with malformed writes");
                     return;
                 };
                 if only_frees && !payload.frees() {
@@ -141,16 +158,17 @@ impl ShardReplica {
                 Attachment::WriteSet(payload)
             }
             Message::Piece(piece) => {
-                // Validate the piece first: once the core has accepted it, the source does not send it again.
-                if let Err(expected) = check_piece(piece.way, &payload) {
-                    tracing::warn!(%from, expected, "a piece of a transfer makes no sense: dropped");
+                // Validate the transferred chunk first: once the replication core has accepted it, the source
+                // does not send it again.
+                if let Err(expected) = check_piece(piece.transfer_kind, &payload, shards) {
+                    tracing::warn!(%from, expected, "dropped a malformed piece of a transfer");
                     return;
                 }
                 Attachment::Piece(payload)
             }
             Message::Adopt(adopt) => {
                 // Every epoch starts with everything committed before it, unless disks were rolled back.
-                // Refuse an epoch that does not.
+                // Refuse an epoch that lacks items that this replica has applied.
                 let applied = self.replica.applied().op;
                 let is_current =
                     adopt.promise.epoch >= self.promised() && adopt.promise.epoch > applied.epoch();
@@ -162,19 +180,19 @@ impl ShardReplica {
             }
             _ => Attachment::Nothing,
         };
-        self.feed(now, Input::Message { from, message }, beside, out);
+        self.feed(now, Input::Message { from, message }, attached, out);
     }
 
-    /// Passes an input to the core and executes its effects, then does the same for any inputs that they
-    /// generate.
-    pub(super) fn feed(&mut self, now: Moment, input: Input, beside: Attachment, out: &mut Outbox) {
-        self.again.push_back((input, beside));
-        while let Some((input, beside)) = self.again.pop_front() {
+    /// Passes an input to the replication state machine and executes the resulting effects, then does the
+    /// same for any inputs that those effects generate.
+    pub(super) fn feed(&mut self, now: Moment, input: Input, attached: Attachment, out: &mut Outbox) {
+        self.again.push_back((input, attached));
+        while let Some((input, attached)) = self.again.pop_front() {
             let mut effects = std::mem::take(&mut self.effects);
             self.replica.step(now, input, &mut effects);
             for effect in effects.drain() {
                 if self.halted.is_none() {
-                    self.execute_effects(now, effect, &beside, out);
+                    self.execute_effects(now, effect, &attached, out);
                 }
             }
             self.effects = effects;
@@ -190,6 +208,7 @@ impl ShardReplica {
             out.capacity = true;
         }
         self.notify_watchers(now, out);
+        self.report_seal(out);
     }
 
     /// Handles the store's report that everything up to `sequence` is durable.
@@ -206,7 +225,8 @@ impl ShardReplica {
         self.feed(now, Input::Persisted { upto }, Attachment::Nothing, out);
     }
 
-    /// Requests a sync if a lazy record has waited for `lazy_micros`.
+    /// Requests a sync if a record that needs no sync of its own (an applied index) has waited for
+    /// `lazy_micros`.
     fn sync_records(&mut self, now: Moment, out: &mut Outbox) {
         if let (Some(since), Some(last)) = (self.lazy_since, self.records.last())
             && now.micros_since(since) >= self.config.lazy_micros
@@ -216,7 +236,7 @@ impl ShardReplica {
         }
     }
 
-    /// Halts until the replica is opened again.
+    /// Stops the replica after the storage error `error`, as if it had crashed, until it is opened again.
     pub(super) fn halt(&mut self, error: Error, out: &mut Outbox) {
         self.abandon(out);
         self.again.clear();
@@ -236,7 +256,7 @@ impl ShardReplica {
         out.done.extend(readers.map(|token| (token, Done::Again)));
     }
 
-    /// Publishes a new applied index, and drops the cached notes at or below it.
+    /// Publishes a new applied index, and drops the cached log entries at or below it.
     pub(super) fn show(&mut self, applied: OpId, out: &mut Outbox) {
         while let Some(first) = self.tail.first_entry().filter(|first| *first.key() <= applied) {
             first.remove();
@@ -244,7 +264,7 @@ impl ShardReplica {
         out.visible = out.visible.max(Some(applied));
     }
 
-    /// Returns the note of an item above the applied index.
+    /// Returns the log entry of an item above the applied index.
     pub(super) fn note_of(&self, op: OpId) -> Option<crate::log_entry::LogEntry> {
         self.tail.get(&op).and_then(|bytes| log_entry::decode(op, bytes).ok())
     }
@@ -252,6 +272,9 @@ impl ShardReplica {
 
 impl std::fmt::Debug for ShardReplica {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Member").field("shard", &self.shard).field("row", &self.row).finish_non_exhaustive()
+        f.debug_struct("ShardReplica")
+            .field("group", &self.group)
+            .field("row", &self.row)
+            .finish_non_exhaustive()
     }
 }

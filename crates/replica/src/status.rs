@@ -1,5 +1,6 @@
 //! The state of a replica, for routing and for the status pages.
 
+use crate::group::{Group, Trees};
 use crate::replica::ShardReplica;
 use kvorum_catalog::ShardId;
 use kvorum_engine::Tree;
@@ -10,17 +11,17 @@ use kvorum_sync::{Epoch, OpId, RoleName, StoreId};
 pub enum ReplicaRole {
     /// The replica is the leader.
     Leading {
-        /// The epoch that it leads.
+        /// The epoch (leader term) that the replica leads.
         epoch: Epoch,
     },
     /// The replica was nominated and is not the leader yet.
     Managing {
-        /// The epoch for which it was nominated.
+        /// The epoch (leader term) that the control plane has nominated the replica to lead.
         epoch: Epoch,
     },
     /// The replica is a follower.
     Following {
-        /// The leader, if known.
+        /// The leader that the replica follows, if known.
         leader: Option<StoreId>,
     },
     /// The replica's leader is unreachable.
@@ -37,9 +38,9 @@ pub enum ReplicaRole {
 pub struct ReplicaStatus {
     /// The replica's role.
     pub role: ReplicaRole,
-    /// The adopted epoch.
+    /// The epoch (leader term) whose log the replica has adopted.
     pub epoch: Epoch,
-    /// The promised epoch.
+    /// The highest epoch that the replica has promised to follow, as in Paxos. It ignores lower epochs.
     pub promised: Epoch,
     /// The applied index, up to which every item is committed and stored locally.
     pub applied: OpId,
@@ -58,15 +59,24 @@ pub struct ReplicaStatus {
 }
 
 impl ShardReplica {
-    /// Returns the shard that this replica belongs to.
+    /// Returns the first shard of the replica's group, which identifies the group in the cluster map.
     pub fn shard(&self) -> ShardId {
-        self.shard
+        self.group.shards.first
     }
 
-    /// Returns the tree that holds the replica's data. A step that replaces the tree reports this in its
-    /// outbox.
-    pub fn tree(&self) -> &Tree {
-        &self.tree
+    /// Returns the group that this replica belongs to.
+    pub fn group(&self) -> Group {
+        self.group
+    }
+
+    /// Returns the trees that hold the replica's data. A step that replaces them reports this in its outbox.
+    pub fn trees(&self) -> &Trees {
+        &self.trees
+    }
+
+    /// Returns the tree of a shard, or `None` if the shard is not in the replica's group.
+    pub fn tree(&self, shard: ShardId) -> Option<&Tree> {
+        self.trees.get(self.group.shards.offset(shard)?)
     }
 
     /// Returns the replica's current role.
@@ -122,7 +132,7 @@ impl ShardReplica {
     }
 
     /// Returns the progress of the transfers that this replica is sending.
-    pub fn transfers(&self) -> impl Iterator<Item = crate::transfer::Sending> {
+    pub fn transfers(&self) -> impl Iterator<Item = crate::transfer::TransferProgress> {
         self.sources.progress()
     }
 
@@ -134,6 +144,7 @@ impl ShardReplica {
                 && self.repeats.is_empty()
                 && self.watchers.is_empty()
                 && !self.pause.is_on()
+                && !self.seal.is_on
                 && self.waiting.is_empty())
     }
 

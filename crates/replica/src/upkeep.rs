@@ -29,18 +29,23 @@ impl ShardReplica {
         let pinned = self.sources.lowest_needed().min(self.pause.lowest_needed(now));
         let history = self.floors.aged(now, history_micros).min(pinned).min(self.replica.floor_limit());
         if history > self.floors.history {
-            self.tree.set_floor(history.version())?;
+            self.trees.iter().try_for_each(|(_, tree)| tree.set_floor(history.version()))?;
             self.floors.history = history;
         }
-        let tombstones = self.known_everywhere(now).min(self.floors.history);
+        let tombstones = self.tombstone_gc_limit(now).min(self.floors.history);
         if tombstones > self.floors.tombstones {
-            self.tree.set_tombstone_floor(tombstones.version())?;
+            self.trees.iter().try_for_each(|(_, tree)| tree.set_tombstone_floor(tombstones.version()))?;
             self.floors.tombstones = tombstones;
         }
         // Subtract one, because a key still exists during the whole millisecond in which it expires.
-        self.tree.set_expiry_floor(self.floors.time_ms.min(passed_ms).saturating_sub(1))?;
+        let expired_ms = self.floors.time_ms.min(passed_ms).saturating_sub(1);
         let GcWatermarks { history, tombstones, .. } = self.floors;
-        self.tree.retain_notes_from(history.version() + 1);
+        for (_, tree) in self.trees.iter() {
+            tree.set_expiry_floor(expired_ms)?;
+            // Trim the log entries (notes) of every tree. Only the group's first tree gets new ones, but any
+            // tree may hold some from before a split or merge.
+            tree.retain_notes_from(history.version() + 1);
+        }
         let told = Input::GcWatermarks { floor: history, gc_floor: tombstones };
         self.feed(now, told, Attachment::Nothing, out);
         Ok(())
@@ -48,7 +53,7 @@ impl ShardReplica {
 
     /// Returns the op id up to which every member has either received all deletions or been away for longer
     /// than the tombstone grace period.
-    fn known_everywhere(&self, now: Moment) -> OpId {
+    fn tombstone_gc_limit(&self, now: Moment) -> OpId {
         let aged = self.floors.aged(now, self.config.tombstone_micros);
         match self.replica.slowest_applied() {
             Some(slowest) if self.replica.role() == RoleName::Leader => slowest.max(aged),

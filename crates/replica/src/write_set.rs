@@ -2,26 +2,34 @@
 //! digest.
 //!
 //! ```text
-//! flags (1: everything is cleared first · 2: read back from a tree) │ write │ write │ …
-//! write = kind (1 put, 2 delete; +16: expires) · tag · [expiry varint] · key (counted) · [value (counted)]
+//! flags │ [cleared shards: count, each a varint] │ write │ write │ …
+//! flags = 1: the first shard is cleared first · 2: read back from a tree · 4: the listed shards are cleared first
+//! write = kind (1 put, 2 delete; +16: expires; +32: has a shard) · tag · [shard varint] · [expiry varint]
+//!         · length · key · [length · value]
 //! ```
+//!
+//! A shard is given as its offset within the replica group, and offset 0 is left out. So a group of one shard
+//! uses only the encoding that releases without replica groups know.
 
 use crate::bytes_in::{Expected, Reader, put_counted, put_varint};
+use crate::group::Trees;
 use bytes::Bytes;
-use kvorum_engine::{Attributes, Batch, Tree};
+use kvorum_engine::{Attributes, Batch};
 use kvorum_sync::{Digest, KeyHash, Keys, OpId, ShortList};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 const CLEARS: u8 = 1;
 const READ_BACK: u8 = 2;
-const FLAGS: u8 = CLEARS | READ_BACK;
+const LISTS_CLEARS: u8 = 4;
+const FLAGS: u8 = CLEARS | READ_BACK | LISTS_CLEARS;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const EXPIRES: u8 = 16;
+const HAS_SHARD: u8 = 32;
 
-/// The number of bytes that a deleting item may add and still count as freeing space. This allows for the
-/// record of a request id.
+/// The number of bytes that a deleting item may add and still count as freeing space. This leaves room for
+/// the request's idempotency record.
 const FREES_BESIDE_BYTES_MAX: usize = 4 << 10;
 
 /// Returns the hash by which the log identifies a tree key.
@@ -34,16 +42,22 @@ pub fn key_hash(tree_key: &[u8]) -> KeyHash {
 pub struct WriteSet {
     bytes: Vec<u8>,
     hashes: Vec<KeyHash>,
+    /// The offset within the group of the shard that the next write or clear applies to.
+    shard: u16,
+    /// The highest offset, within the replica group, of any shard that was selected for writing.
+    last_shard: u16,
+    /// The shards whose whole contents the log item deletes, as offsets within the replica group.
+    cleared: Vec<u16>,
 }
 
 impl Default for WriteSet {
     fn default() -> Self {
-        WriteSet { bytes: vec![0], hashes: Vec::new() }
+        WriteSet::with_capacity(0, 0)
     }
 }
 
 impl WriteSet {
-    /// Creates an empty set. An item without writes only advances the shard's time.
+    /// Creates an empty set. An item without writes only advances the group's time.
     pub fn new() -> WriteSet {
         WriteSet::default()
     }
@@ -52,7 +66,14 @@ impl WriteSet {
     pub fn with_capacity(keys: usize, bytes: usize) -> WriteSet {
         let mut bytes = Vec::with_capacity(1 + bytes);
         bytes.push(0);
-        WriteSet { bytes, hashes: Vec::with_capacity(keys) }
+        WriteSet { bytes, hashes: Vec::with_capacity(keys), shard: 0, last_shard: 0, cleared: Vec::new() }
+    }
+
+    /// Selects the shard for the following writes and clears, by its offset within the replica group. At first
+    /// the group's first shard is selected.
+    pub fn in_shard(&mut self, offset: u16) -> &mut WriteSet {
+        (self.shard, self.last_shard) = (offset, self.last_shard.max(offset));
+        self
     }
 
     /// Adds a value under a key of the tree.
@@ -66,14 +87,16 @@ impl WriteSet {
         self.head(DELETE, tree_key, attributes);
     }
 
-    /// Makes the item delete everything in the tree before its other writes.
+    /// Makes the item delete everything in the selected shard before its other writes.
     pub fn clear(&mut self) {
-        self.set(CLEARS);
+        if !self.cleared.contains(&self.shard) {
+            self.cleared.push(self.shard);
+        }
     }
 
     /// Returns whether the set contains neither a write nor a clear.
     pub fn is_empty(&self) -> bool {
-        self.bytes == [0]
+        self.bytes == [0] && self.cleared.is_empty()
     }
 
     /// Returns the encoded size in bytes.
@@ -92,8 +115,8 @@ impl WriteSet {
         self.set(READ_BACK);
     }
 
-    /// Returns whether the writes add no data, or delete and add very little. Such writes are accepted on a
-    /// full disk.
+    /// Returns whether the writes add no data, or delete something while adding very little. Such writes are
+    /// accepted on a full disk.
     pub fn frees(&self) -> bool {
         self.clone().finish().frees()
     }
@@ -105,19 +128,54 @@ impl WriteSet {
     }
 
     fn head(&mut self, kind: u8, tree_key: &[u8], Attributes { expires_at, tag }: Attributes) {
-        push_head(&mut self.bytes, kind, tree_key, expires_at, tag);
+        push_head(&mut self.bytes, kind, (self.shard, tree_key), expires_at, tag);
         self.hashes.push(key_hash(tree_key));
     }
 
-    pub(super) fn finish(self) -> Payload {
-        let keys = keys_of(self.bytes.first().is_some_and(|flags| flags & CLEARS != 0), &self.hashes);
-        Payload { bytes: self.bytes.into(), keys }
+    pub(super) fn finish(mut self) -> Payload {
+        match self.cleared.as_slice() {
+            [] => {}
+            [0] => self.set(CLEARS),
+            cleared => {
+                let mut list = Vec::new();
+                put_shards(&mut list, cleared);
+                self.bytes.splice(1..1, list);
+                self.set(LISTS_CLEARS);
+            }
+        }
+        let keys = keys_of(!self.cleared.is_empty(), &self.hashes);
+        Payload { bytes: self.bytes.into(), keys, last_shard: self.last_shard, cleared: self.cleared }
     }
 }
 
-fn push_head(out: &mut Vec<u8>, kind: u8, tree_key: &[u8], expires_at: Option<u64>, tag: u8) {
+/// Appends a list of offsets of shards within their group.
+pub(super) fn put_shards(out: &mut Vec<u8>, shards: &[u16]) {
+    put_varint(out, shards.len() as u64);
+    shards.iter().for_each(|shard| put_varint(out, u64::from(*shard)));
+}
+
+/// Reads the offset of a shard within its group.
+pub(super) fn read_shard(reader: &mut Reader<'_>) -> Result<u16, Expected> {
+    u16::try_from(reader.varint("a shard")?).map_err(|_| "a shard")
+}
+
+/// Reads the head of a payload, and returns the offsets of the shards that it clears.
+fn read_head(reader: &mut Reader<'_>) -> Result<Vec<u16>, Expected> {
+    match reader.u8("flags")? {
+        flags if flags & !FLAGS != 0 => Err("known flags"),
+        flags if flags & LISTS_CLEARS != 0 => reader.list(1, "cleared shards", read_shard),
+        flags if flags & CLEARS != 0 => Ok(vec![0]),
+        _ => Ok(Vec::new()),
+    }
+}
+
+fn push_head(out: &mut Vec<u8>, kind: u8, (shard, tree_key): (u16, &[u8]), expires_at: Option<u64>, tag: u8) {
+    let kind = if shard > 0 { kind | HAS_SHARD } else { kind };
     out.push(if expires_at.is_some() { kind | EXPIRES } else { kind });
     out.push(tag);
+    if shard > 0 {
+        put_varint(out, u64::from(shard));
+    }
     if let Some(expires_at) = expires_at {
         put_varint(out, expires_at);
     }
@@ -127,7 +185,7 @@ fn push_head(out: &mut Vec<u8>, kind: u8, tree_key: &[u8], expires_at: Option<u6
 /// Appends one encoded write.
 pub(super) fn push_write<B: AsRef<[u8]>>(out: &mut Vec<u8>, write: &Write<B>) {
     let kind = if write.value.is_some() { PUT } else { DELETE };
-    push_head(out, kind, write.key.as_ref(), write.expires_at, write.tag);
+    push_head(out, kind, (write.shard, write.key.as_ref()), write.expires_at, write.tag);
     if let Some(value) = &write.value {
         put_counted(out, value.as_ref());
     }
@@ -140,6 +198,8 @@ pub(super) fn keys_of(clears: bool, hashes: &[KeyHash]) -> Keys {
 /// A single put or delete. `B` is a borrowed or shared byte string.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Write<B = Bytes> {
+    /// The offset of the key's shard within the replica group.
+    pub(super) shard: u16,
     pub(super) key: B,
     /// The value, or `None` for a delete.
     pub(super) value: Option<B>,
@@ -152,25 +212,29 @@ impl<'b> Write<&'b [u8]> {
     pub(super) fn borrow(reader: &mut Reader<'b>) -> Result<Write<&'b [u8]>, Expected> {
         let kind = reader.u8("a write")?;
         let tag = reader.u8("a tag")?;
+        let shard = if kind & HAS_SHARD == 0 { 0 } else { read_shard(reader)? };
         let expires_at = match kind & EXPIRES {
             0 => None,
-            _ => Some(reader.varint("a time of expiry")?),
+            _ => Some(reader.varint("an expiry time")?),
         };
         let key = reader.counted_slice("a key")?;
         if key.len() > kvorum_engine::KEY_BYTES_MAX {
             return Err("a shorter key");
         }
-        let value = match kind & !EXPIRES {
+        let value = match kind & !(EXPIRES | HAS_SHARD) {
             PUT => Some(reader.counted_slice("a value")?),
             DELETE => None,
             _ => return Err("a put or a delete"),
         };
-        Ok(Write { key, value, expires_at, tag })
+        Ok(Write { shard, key, value, expires_at, tag })
     }
 }
 
 impl<B: AsRef<[u8]>> Write<B> {
-    pub(super) fn add_to(&self, batch: &mut Batch, tree: &Tree, version: u64) {
+    pub(super) fn add_to(&self, batch: &mut Batch, trees: &Trees, version: u64) {
+        // The shard's tree always exists, because the shard offsets of received writes are validated on
+        // arrival.
+        let Some(tree) = trees.get(self.shard) else { return };
         let attributes = Attributes { expires_at: self.expires_at, tag: self.tag };
         match &self.value {
             Some(value) => batch.put(tree, self.key.as_ref(), version, value.as_ref(), attributes),
@@ -179,27 +243,41 @@ impl<B: AsRef<[u8]>> Write<B> {
     }
 }
 
-/// The complete, validated writes of an item.
+/// The encoded and validated writes of one log item (a write transaction).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Payload {
     bytes: Bytes,
     keys: Keys,
+    /// An upper bound on the offsets, within the replica group, of the shards that are written or emptied.
+    last_shard: u16,
+    /// The shards that are emptied before the writes are applied, as offsets within the replica group.
+    cleared: Vec<u16>,
 }
 
 impl Payload {
     /// Validates untrusted bytes as a payload.
     pub(super) fn parse(bytes: Bytes) -> Result<Payload, Expected> {
         let mut reader = Reader::new(&bytes);
-        let flags = reader.u8("flags")?;
-        if flags & !FLAGS != 0 {
-            return Err("known flags");
-        }
-        let mut hashes = Vec::new();
+        let cleared = read_head(&mut reader)?;
+        let (mut hashes, mut last_shard) = (Vec::new(), cleared.iter().copied().max().unwrap_or(0));
         while !reader.is_done() {
-            hashes.push(key_hash(Write::borrow(&mut reader)?.key));
+            let write = Write::borrow(&mut reader)?;
+            hashes.push(key_hash(write.key));
+            last_shard = last_shard.max(write.shard);
         }
-        let keys = keys_of(flags & CLEARS != 0, &hashes);
-        Ok(Payload { bytes, keys })
+        let keys = keys_of(!cleared.is_empty(), &hashes);
+        Ok(Payload { bytes, keys, last_shard, cleared })
+    }
+
+    /// Returns whether all writes and clears are within a group of `shards` shards.
+    pub(super) fn fits(&self, shards: u16) -> bool {
+        self.last_shard < shards
+    }
+
+    /// Returns the shards that are emptied before the writes are applied, as offsets within the replica
+    /// group.
+    pub(super) fn cleared(&self) -> &[u16] {
+        &self.cleared
     }
 
     pub(super) fn bytes(&self) -> &Bytes {
@@ -218,8 +296,8 @@ impl Payload {
         self.keys == Keys::All
     }
 
-    /// Returns whether the writes add no data, or delete and add very little. Such writes are accepted on a
-    /// full disk.
+    /// Returns whether the writes add no data, or delete something while adding very little. Such writes are
+    /// accepted on a full disk.
     pub(super) fn frees(&self) -> bool {
         let (mut deletes, mut added) = (self.clears(), 0);
         for write in self.writes() {
@@ -240,7 +318,7 @@ impl Payload {
     /// Returns each write together with its encoding.
     fn encoded(&self) -> impl Iterator<Item = (&[u8], Write<&[u8]>)> {
         let mut reader = Reader::new(&self.bytes);
-        let _flags = reader.u8("flags");
+        let _cleared = read_head(&mut reader);
         // The payload was validated when it was created, so decoding stops only at its end.
         std::iter::from_fn(move || {
             let start = self.bytes.len() - reader.left();
@@ -253,19 +331,20 @@ impl Payload {
     /// Returns the digest of these writes when they are stored under `op`.
     pub(super) fn digest(&self, op: OpId) -> Digest {
         let mut sum = Digest::default();
-        if self.clears() {
-            sum = sum.with(Digest(xxh3_64_with_seed(b"clear", op.version())));
+        for shard in &self.cleared {
+            let seed = op.version() ^ u64::from(*shard).rotate_right(16);
+            sum = sum.with(Digest(xxh3_64_with_seed(b"clear", seed)));
         }
         let digests = self.encoded().map(|(bytes, _)| Digest(xxh3_64_with_seed(bytes, op.version())));
         digests.for_each(|digest| sum = sum.with(digest));
         sum
     }
 
-    pub(super) fn add_to(&self, batch: &mut Batch, tree: &Tree, op: OpId) {
-        if self.clears() {
+    pub(super) fn add_to(&self, batch: &mut Batch, trees: &Trees, op: OpId) {
+        for tree in self.cleared.iter().filter_map(|shard| trees.get(*shard)) {
             batch.clear(tree, op.version());
         }
-        self.writes().for_each(|write| write.add_to(batch, tree, op.version()));
+        self.writes().for_each(|write| write.add_to(batch, trees, op.version()));
     }
 }
 
@@ -281,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_come_back_from_their_bytes() {
+    fn a_write_set_round_trips() {
         let payload = some().finish();
         let again = Payload::parse(payload.bytes().clone()).unwrap();
         assert_eq!(again, payload);
@@ -293,7 +372,25 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_is_of_op_key_and_value_in_any_order() {
+    fn writes_and_clears_keep_their_shards() {
+        let mut writes = some();
+        writes.in_shard(300).put(b"\x10c", b"two", Attributes { expires_at: Some(5), tag: 1 });
+        writes.in_shard(7).clear();
+        let payload = writes.finish();
+        assert_eq!(Payload::parse(payload.bytes().clone()), Ok(payload.clone()));
+        assert_eq!(payload.writes().map(|write| write.shard).collect::<Vec<_>>(), [0, 0, 300]);
+        assert_eq!((payload.cleared(), payload.keys()), (&[7][..], &Keys::All));
+        assert!(payload.fits(301) && !payload.fits(300));
+        let digest_of_clear = |shard| {
+            let mut writes = WriteSet::new();
+            writes.in_shard(shard).clear();
+            writes.finish().digest(OpId::from_version(5))
+        };
+        assert_ne!(digest_of_clear(0), digest_of_clear(1));
+    }
+
+    #[test]
+    fn the_digest_covers_op_id_keys_and_values_regardless_of_order() {
         let op = OpId::from_version(5);
         let digest = some().finish().digest(op);
         let mut turned = WriteSet::new();
@@ -308,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn what_deletes_is_told_from_what_adds() {
+    fn writes_that_free_space_are_distinguished_from_those_that_add_data() {
         let of = |make: &dyn Fn(&mut WriteSet)| {
             let mut writes = WriteSet::new();
             make(&mut writes);
@@ -330,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_and_strange_bytes_are_refused() {
+    fn truncated_and_invalid_payloads_are_rejected() {
         let whole = some().finish().bytes().clone();
         for length in 0..whole.len() {
             let cut = Payload::parse(whole.slice(..length));

@@ -1,6 +1,6 @@
 //! The scripts that a node has cached, for `EVALSHA` and `SCRIPT`.
 
-use crate::recent::Recent;
+use crate::recent::LruCache;
 use crate::script::{Digest, Script};
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ const OVERHEAD_BYTES: usize = 256;
 
 /// A cache of scripts by digest, limited in total size. The least recently used scripts are evicted first.
 #[derive(Debug)]
-pub struct Scripts(Recent<Arc<Script>>);
+pub struct Scripts(LruCache<Arc<Script>>);
 
 impl Scripts {
     /// Creates an empty cache.
     pub fn new(bytes_max: usize) -> Scripts {
-        Scripts(Recent::new(bytes_max, bytes_max / OVERHEAD_BYTES))
+        Scripts(LruCache::new(bytes_max, bytes_max / OVERHEAD_BYTES))
     }
 
     /// Adds a script. One that is larger than the limit is not kept.
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_used_script_goes_first() {
+    fn the_least_recently_used_script_is_evicted_first() {
         let mut scripts = Scripts::new(2 * (OVERHEAD_BYTES + 8));
         let [a, b, c] = ["return 1", "return 2", "return 3"].map(script);
         scripts.insert(a.clone());
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_over_the_limit_drives_nothing_out() {
+    fn a_script_over_the_limit_evicts_nothing() {
         let mut scripts = Scripts::new(OVERHEAD_BYTES + 8);
         scripts.insert(script("return 1"));
         scripts.insert(script("return 1000"));

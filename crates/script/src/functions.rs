@@ -4,7 +4,7 @@ use crate::library::Library;
 use crate::library::redis::raised;
 use crate::meter::Meter;
 use crate::raise::{Arguments, thrown};
-use crate::registered::{FunctionInfo, Registered};
+use crate::registered::{FunctionInfo, RegisteredFunction};
 use crate::sandbox::Sandbox;
 use crate::script::{Digest, ScriptFlags};
 use bytes::Bytes;
@@ -86,7 +86,10 @@ impl FunctionLibrary {
 }
 
 /// Runs a library's code and returns the functions that it registers.
-pub(crate) fn load(sandbox: &Sandbox, library: &FunctionLibrary) -> Result<Vec<Registered>, ErrorReply> {
+pub(crate) fn load(
+    sandbox: &Sandbox,
+    library: &FunctionLibrary,
+) -> Result<Vec<RegisteredFunction>, ErrorReply> {
     let fail = |text: String| ErrorReply::new(format!("ERR Error registering functions: {text}"));
     let (globals, open): (Table, Function) =
         sandbox.library_globals.call(()).map_err(|error| fail(error.to_string()))?;
@@ -152,11 +155,11 @@ pub(crate) fn open(library: &Library<'_>, redis: &Table) -> mlua::Result<()> {
             2 => positional(arguments)?,
             _ => return Err(raised("wrong number of arguments to redis.register_function")),
         };
-        register(meter, Registered { info, function: arguments.lua.create_registry_value(function)? })
+        register(meter, RegisteredFunction { info, function: arguments.lua.create_registry_value(function)? })
     })
 }
 
-fn register(meter: &Rc<Meter>, new: Registered) -> mlua::Result<()> {
+fn register(meter: &Rc<Meter>, new: RegisteredFunction) -> mlua::Result<()> {
     if !is_name(&new.info.name) {
         return Err(raised(BAD_NAME));
     }

@@ -2,6 +2,7 @@
 
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Stop};
 use scoped_tls_hkt::scoped_thread_local;
+use std::time::Duration;
 
 scoped_thread_local!(
     /// The host of the script running on this thread. It is a thread-local because the Lua functions outlive
@@ -10,7 +11,7 @@ scoped_thread_local!(
 );
 
 /// Calls `run` with `host` installed as the current thread's host.
-pub(crate) fn lend<T>(host: &mut dyn Host, run: impl FnOnce() -> T) -> T {
+pub(crate) fn run_with_host<T>(host: &mut dyn Host, run: impl FnOnce() -> T) -> T {
     HOST.set(host, run)
 }
 
@@ -40,6 +41,17 @@ pub trait Host {
         None
     }
 
+    /// Returns whether the host runs a script again with more memory after [`Ended::OverBudget`]. If so, a script
+    /// that runs out of memory ends for that reason instead of getting an error.
+    fn has_more_memory(&self) -> bool {
+        false
+    }
+
+    /// Returns the CPU time that the script has used, for `os.clock`.
+    fn cpu_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Whether the caller may execute the command, for `redis.acl_check_cmd`.
     fn allows(&self, _command: &'static CommandSpec, _words: Args<'_>) -> bool {
         true
@@ -62,9 +74,9 @@ pub enum LogLevel {
 /// The parameters of one execution of a script.
 #[derive(Debug, Clone, Copy)]
 pub struct Call<'a> {
-    /// `KEYS`.
+    /// The key names that the script receives as `KEYS`.
     pub keys: &'a [&'a [u8]],
-    /// `ARGV`.
+    /// The arguments that the script receives as `ARGV`.
     pub args: &'a [&'a [u8]],
     /// Whether write commands are refused, as by `EVAL_RO`. Scripts with the flag `no-writes` are
     /// always read-only.
@@ -80,8 +92,8 @@ pub struct Call<'a> {
 pub enum Ended {
     /// Data must be read from the disk first; then run the script again from the start.
     WouldRead,
-    /// The script has used up the instructions of its [`Call`], or the host's time limit. Run it
-    /// again where it may take longer.
+    /// The script has used up the instructions of its [`Call`], the host's time limit, or the memory of a small
+    /// interpreter. The caller should run it again with higher limits.
     OverBudget,
     /// The host has ended the script; the client gets this error.
     Interrupted(ErrorReply),

@@ -1,16 +1,16 @@
 //! Runs scripts on a reusable Lua state.
 
 use crate::functions::{self, FunctionLibrary};
-use crate::host::{Call, Ended, Host, lend};
+use crate::host::{Call, Ended, Host, run_with_host};
 use crate::library::base::compile_script;
 use crate::number::{LUA_DIGITS, general};
-use crate::raise::{is_out_of_memory, thrown, type_name};
-use crate::recent::Recent;
-use crate::registered::{FunctionInfo, Registered};
+use crate::raise::{is_memory_error, is_out_of_memory, out_of_memory, thrown, type_name};
+use crate::recent::LruCache;
+use crate::registered::{FunctionInfo, RegisteredFunction};
 use crate::reply::Converter;
 use crate::sandbox::Sandbox;
 use crate::script::{Script, ScriptFlags};
-use kvorum_model::{ErrorReply, Reply};
+use kvorum_model::{Cause, ErrorReply, Reply};
 use mlua::{Function, Lua, RegistryKey, Value};
 use std::rc::Rc;
 
@@ -43,7 +43,7 @@ impl Default for Limits {
 /// A script or function to execute.
 struct Job<'a> {
     function: &'a RegistryKey,
-    /// The name in error messages.
+    /// The name by which error messages refer to the script or function.
     name: &'a str,
     flags: ScriptFlags,
     is_library: bool,
@@ -56,17 +56,17 @@ struct Job<'a> {
 pub struct Interpreter {
     limits: Limits,
     sandbox: Option<Rc<Sandbox>>,
-    /// Cached functions live in Lua's registry. An mlua handle would take one of only 8,000 slots, which the
-    /// arguments of `redis.call` need too.
-    compiled: Recent<Rc<RegistryKey>>,
-    libraries: Recent<Rc<[Registered]>>,
+    /// The cache of compiled scripts, which are kept in Lua's registry. A direct mlua handle would take one
+    /// of only 8,000 slots, which the arguments of `redis.call` need too.
+    compiled: LruCache<Rc<RegistryKey>>,
+    libraries: LruCache<Rc<[RegisteredFunction]>>,
 }
 
 impl Interpreter {
     /// Creates an interpreter. Its Lua state is created when the first script needs it.
     pub fn new(limits: Limits) -> Interpreter {
-        let compiled = Recent::new(limits.compiled_bytes_max, COMPILED_MAX);
-        let libraries = Recent::new(2 * limits.compiled_bytes_max, COMPILED_MAX);
+        let compiled = LruCache::new(limits.compiled_bytes_max, COMPILED_MAX);
+        let libraries = LruCache::new(2 * limits.compiled_bytes_max, COMPILED_MAX);
         Interpreter { limits, sandbox: None, compiled, libraries }
     }
 
@@ -76,7 +76,7 @@ impl Interpreter {
     }
 
     /// Runs a script. A script error is returned as an error reply, and the script's earlier writes are kept,
-    /// as in Redis.
+    /// as in Redis. Only the error for exceeding the memory limit has the cause [`Cause::TooLarge`].
     pub fn run(&mut self, script: &Script, call: &Call<'_>, host: &mut dyn Host) -> Result<Reply, Ended> {
         let function = match self.prepare(script) {
             Ok(function) => function,
@@ -126,12 +126,12 @@ impl Interpreter {
             let text = "ERR Can not execute a script with write flag using *_ro command.";
             return Ok(Reply::Error(ErrorReply::new(text)));
         }
-        let Some(sandbox) = &self.sandbox else { return Ok(Reply::Error(no_memory())) };
+        let Some(sandbox) = &self.sandbox else { return Ok(Reply::Error(no_memory(self.limits))) };
         let (lua, meter) = (&sandbox.lua, &sandbox.meter);
         meter.start(call.instructions_max, call.seed, call.read_only || job.flags.no_writes);
         let words = call.keys.iter().chain(call.args);
         let argument_bytes = words.map(|word| word.len() + ARGUMENT_BYTES).sum();
-        let result = lend(host, || {
+        let result = run_with_host(host, || {
             let [keys, arguments] = meter.measured(lua, argument_bytes, || {
                 let [keys, arguments] = [list(lua, call.keys)?, list(lua, call.args)?];
                 // Functions get keys and arguments as parameters, scripts as globals.
@@ -148,33 +148,37 @@ impl Interpreter {
             let outcome: (bool, Value) = sandbox.run.call((job.function, keys, arguments))?;
             meter.measured(lua, 0, || match outcome {
                 (true, value) => Converter::new(meter).reply(&value, 0),
+                (false, raised) if is_memory_error(&raised) => Err(out_of_memory()),
                 (false, raised) => failure(sandbox, job.name, raised).map(Reply::Error),
             })
         });
         if let Some(ended) = meter.finish() {
             return Err(ended);
         }
-        Ok(result.unwrap_or_else(|error| {
-            if is_out_of_memory(&error) {
-                return Reply::Error(no_memory());
+        match result {
+            Ok(reply) => Ok(reply),
+            Err(error) if !is_out_of_memory(&error) => {
+                Ok(Reply::Error(ErrorReply::new(format!("ERR {error}"))))
             }
-            Reply::Error(ErrorReply::new(format!("ERR {error}")))
-        }))
+            Err(_) if host.has_more_memory() => Err(Ended::OverBudget),
+            Err(_) => Ok(Reply::Error(no_memory(self.limits))),
+        }
     }
 
     /// Loads a library into a state with enough free memory.
-    fn prepare_library(&mut self, library: &FunctionLibrary) -> Result<Rc<[Registered]>, ErrorReply> {
+    fn prepare_library(&mut self, library: &FunctionLibrary) -> Result<Rc<[RegisteredFunction]>, ErrorReply> {
         let sandbox = self.state()?;
         let digest = library.digest();
         if let Some(functions) = self.libraries.get(&digest) {
             return Ok(functions);
         }
-        let functions: Rc<[Registered]> =
+        let functions: Rc<[RegisteredFunction]> =
             functions::load(&sandbox, library).inspect_err(|_| self.discard_if_broken())?.into();
-        let bytes_of = |Registered { info, .. }: &Registered| {
+        let bytes_of = |RegisteredFunction { info, .. }: &RegisteredFunction| {
             FUNCTION_BYTES + info.name.len() + info.description.as_ref().map_or(0, String::len)
         };
-        // A loop can register far more functions than the length of the text suggests.
+        // Charge the cache for the registered functions if they are larger than the source text: a short loop
+        // can register many.
         let bytes = library.text().len().max(functions.iter().map(bytes_of).sum());
         self.libraries.insert(digest, functions.clone(), bytes);
         Ok(functions)
@@ -186,7 +190,7 @@ impl Interpreter {
         if let Some(sandbox) = &self.sandbox {
             return Ok(sandbox.clone());
         }
-        let fresh = Rc::new(Sandbox::new(self.limits.memory_bytes_max).map_err(|_| no_memory())?);
+        let fresh = Rc::new(Sandbox::new(self.limits.memory_bytes_max).map_err(|_| no_memory(self.limits))?);
         self.sandbox = Some(fresh.clone());
         Ok(fresh)
     }
@@ -249,8 +253,10 @@ fn list(lua: &Lua, words: &[&[u8]]) -> mlua::Result<Value> {
     Ok(Value::Table(table))
 }
 
-fn no_memory() -> ErrorReply {
-    ErrorReply::new("ERR not enough memory: the script is over the limit of its interpreter")
+fn no_memory(limits: Limits) -> ErrorReply {
+    let limit = limits.memory_bytes_max;
+    let text = format!("ERR not enough memory: the script is over the limit of {limit} bytes of Lua memory");
+    ErrorReply::new(text).because_of(Cause::TooLarge)
 }
 
 /// Builds the error reply for a value raised by a script, including the position of the error.

@@ -3,7 +3,7 @@
 use crate::host::{Ended, with_host};
 use crate::library::json_config;
 use crate::raise::{Raised, out_of_memory};
-use crate::registered::Registered;
+use crate::registered::RegisteredFunction;
 use mlua::{Lua, Value};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,8 +11,9 @@ use std::rc::Rc;
 /// The number of instructions between calls of the hook that counts them.
 pub(crate) const HOOK_INSTRUCTIONS: u32 = 1_000;
 
-/// Steps between two calls of [`Host::interrupted`](crate::Host::interrupted).
-const ASK_STEPS: u64 = 2_000;
+/// The number of steps, each costing about one Lua instruction, between two calls of
+/// [`Host::interrupted`](crate::Host::interrupted).
+const INTERRUPT_CHECK_STEPS: u64 = 2_000;
 
 /// Bytes that the garbage collector visits at the cost of about one instruction.
 pub(crate) const COLLECTED_BYTES_PER_STEP: u64 = 32;
@@ -25,11 +26,11 @@ const STACK_BYTES_MAX: usize = 256 * 1024;
 pub(crate) struct Meter {
     used: Cell<u64>,
     max: Cell<u64>,
-    ask_at: Cell<u64>,
+    check_interrupt_at: Cell<u64>,
     ended: RefCell<Option<Ended>>,
     /// Whether write commands are refused.
     pub(crate) is_read_only: Cell<bool>,
-    /// Memory in use after the last collection under memory pressure.
+    /// The bytes of Lua memory in use after the last garbage collection that was forced by memory pressure.
     collected: Cell<usize>,
     /// The position of the thread's stack when the script began.
     stack_start: Cell<usize>,
@@ -45,7 +46,7 @@ pub(crate) struct Meter {
     /// The position of the script's error, as messages name it: `@user_script:1`.
     pub(crate) failed_at: RefCell<Option<String>>,
     /// The functions registered so far, while a library loads.
-    pub(crate) registered: RefCell<Option<Vec<Registered>>>,
+    pub(crate) registered: RefCell<Option<Vec<RegisteredFunction>>>,
     /// Settings of `cjson`.
     pub(crate) json: Rc<json_config::Config>,
 }
@@ -55,7 +56,7 @@ impl Meter {
         Meter {
             used: Cell::new(0),
             max: Cell::new(u64::MAX),
-            ask_at: Cell::new(u64::MAX),
+            check_interrupt_at: Cell::new(u64::MAX),
             ended: RefCell::new(None),
             is_read_only: Cell::new(true),
             collected: Cell::new(0),
@@ -74,7 +75,7 @@ impl Meter {
     pub(crate) fn start(&self, instructions_max: u64, seed: u64, is_read_only: bool) {
         self.used.set(0);
         self.max.set(instructions_max);
-        self.ask_at.set(ASK_STEPS);
+        self.check_interrupt_at.set(INTERRUPT_CHECK_STEPS);
         self.ended.replace(None);
         self.is_read_only.set(is_read_only);
         self.collected.set(0);
@@ -85,10 +86,10 @@ impl Meter {
         self.json.reset();
     }
 
-    /// Ends the script; returns the stored reason, if any.
+    /// Stops metering after a script has run. Returns the reason why the script was ended early, if it was.
     pub(crate) fn finish(&self) -> Option<Ended> {
         self.max.set(u64::MAX);
-        self.ask_at.set(u64::MAX);
+        self.check_interrupt_at.set(u64::MAX);
         self.carried.replace(None);
         self.ended.replace(None)
     }
@@ -99,12 +100,21 @@ impl Meter {
         Raised::Ended.into()
     }
 
+    /// Ends a script that has run out of memory, if its host can run it again with more.
+    pub(crate) fn request_more_memory(&self) -> mlua::Result<()> {
+        if with_host(|host| host.has_more_memory()) == Some(true) {
+            return Err(self.end(Ended::OverBudget));
+        }
+        Ok(())
+    }
+
     /// Fails once the script has ended, so that no `pcall` can keep it running.
     pub(crate) fn check(&self) -> mlua::Result<()> {
         if self.ended.borrow().is_some() { Err(Raised::Ended.into()) } else { Ok(()) }
     }
 
-    /// Counts steps, each with the cost of about one instruction.
+    /// Charges `steps`, each worth about one Lua instruction, against the script's instruction limit. Fails
+    /// if the script must end.
     pub(crate) fn charge(&self, steps: u64) -> mlua::Result<()> {
         self.check()?;
         let used = self.used.get().saturating_add(steps);
@@ -112,8 +122,8 @@ impl Meter {
         if used > self.max.get() {
             return Err(self.end(Ended::OverBudget));
         }
-        if used >= self.ask_at.get() {
-            self.ask_at.set(used.saturating_add(ASK_STEPS));
+        if used >= self.check_interrupt_at.get() {
+            self.check_interrupt_at.set(used.saturating_add(INTERRUPT_CHECK_STEPS));
             if let Some(ended) = with_host(|host| host.interrupted()).flatten() {
                 return Err(self.end(ended));
             }

@@ -166,7 +166,7 @@ mod tests {
     use super::{general, leading, shortest, to_integer, to_unsigned};
 
     #[test]
-    fn numbers_are_written_as_by_c() {
+    fn numbers_are_formatted_as_in_c() {
         for (number, text) in [
             (0.0, "0"),
             (-0.0, "-0"),
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_get_the_shortest_text() {
+    fn command_arguments_use_the_shortest_number_format() {
         for (number, text) in
             [(1e15, "1000000000000000"), (0.1, "0.1"), (-2.5, "-2.5"), (1e100, "1e+100"), (1e-10, "1e-10")]
         {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_read_as_by_c() {
+    fn numbers_are_parsed_as_in_c() {
         for (text, number, length) in [
             ("12ab", 12.0, 2),
             ("-1.5e3,", -1500.0, 6),

@@ -12,7 +12,8 @@ const CAPTURES_MAX: usize = 32;
 /// The maximum recursion depth of the matcher.
 const DEPTH_MAX: usize = 1_000;
 
-/// The number of steps between charges to the meter.
+/// The number of matching steps that accumulate before they are charged against the script's instruction
+/// limit.
 const CHARGED_STEPS: u32 = 1_000;
 
 const ESCAPE: u8 = b'%';
@@ -40,7 +41,8 @@ pub(crate) struct Matcher<'a> {
 type Found = mlua::Result<Option<usize>>;
 
 fn malformed<T>(text: &str) -> mlua::Result<T> {
-    // The caller adds the position: only it knows the Lua state.
+    // The caller prefixes the script's position to the message, because the matcher has no access to the Lua
+    // state.
     Err(Raised::text(text).into())
 }
 

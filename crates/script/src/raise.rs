@@ -18,9 +18,9 @@ pub(crate) enum Raised {
     Text(Vec<u8>),
     /// A table with the field `err`, as raised by `redis.call`.
     Reply(String),
-    /// A Lua value that is stored in [`Meter::carried`].
+    /// An arbitrary Lua error value. It is stored in [`Meter::carried`], because a Rust error cannot hold it.
     Carried,
-    /// The script has ended: see [`Meter::check`].
+    /// The script has been aborted, for example at its instruction limit: see [`Meter::check`].
     Ended,
 }
 
@@ -60,6 +60,9 @@ pub(crate) fn out_of_memory() -> Error {
 /// which it must not be able to catch.
 pub(crate) fn thrown(lua: &Lua, meter: &Meter, caught: Value) -> mlua::Result<Value> {
     meter.check()?;
+    if is_memory_error(&caught) {
+        meter.request_more_memory()?;
+    }
     let error = match caught {
         Value::Error(error) => error,
         other => return Ok(other),
@@ -87,6 +90,15 @@ fn original(error: &Error) -> Result<&Raised, String> {
         Error::SyntaxError { message, .. } => Err(message.clone()),
         Error::StackError => Err("stack overflow".to_owned()),
         other => Err(other.to_string()),
+    }
+}
+
+/// Returns whether a value that a script has raised reports a failed allocation.
+pub(crate) fn is_memory_error(raised: &Value) -> bool {
+    match raised {
+        Value::Error(error) => is_out_of_memory(error),
+        Value::String(text) => *text == OUT_OF_MEMORY,
+        _ => false,
     }
 }
 

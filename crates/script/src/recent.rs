@@ -4,26 +4,26 @@ use crate::script::Digest;
 use std::collections::{BTreeMap, HashMap};
 
 #[derive(Debug)]
-pub(crate) struct Recent<V> {
+pub(crate) struct LruCache<V> {
     bytes_max: usize,
     entries_max: usize,
     bytes: usize,
-    known: HashMap<Digest, Known<V>>,
+    known: HashMap<Digest, CacheEntry<V>>,
     /// The digests by time of last use. The first one is evicted next.
     order: BTreeMap<u64, Digest>,
     uses: u64,
 }
 
 #[derive(Debug)]
-struct Known<V> {
+struct CacheEntry<V> {
     value: V,
     bytes: usize,
     used: u64,
 }
 
-impl<V: Clone> Recent<V> {
-    pub(crate) fn new(bytes_max: usize, entries_max: usize) -> Recent<V> {
-        Recent { bytes_max, entries_max, bytes: 0, known: HashMap::new(), order: BTreeMap::new(), uses: 0 }
+impl<V: Clone> LruCache<V> {
+    pub(crate) fn new(bytes_max: usize, entries_max: usize) -> LruCache<V> {
+        LruCache { bytes_max, entries_max, bytes: 0, known: HashMap::new(), order: BTreeMap::new(), uses: 0 }
     }
 
     /// Adds a value of size `bytes`, unless the digest is already cached or the value exceeds the limit by
@@ -35,7 +35,7 @@ impl<V: Clone> Recent<V> {
         self.bytes += bytes;
         self.uses += 1;
         self.order.insert(self.uses, digest);
-        self.known.insert(digest, Known { value, bytes, used: self.uses });
+        self.known.insert(digest, CacheEntry { value, bytes, used: self.uses });
         while self.bytes > self.bytes_max || self.known.len() > self.entries_max {
             let Some((_, oldest)) = self.order.pop_first() else { break };
             if let Some(gone) = self.known.remove(&oldest) {

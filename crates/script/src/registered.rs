@@ -15,7 +15,7 @@ pub struct FunctionInfo {
 }
 
 /// A function together with its value in the registry of a Lua state.
-pub(crate) struct Registered {
+pub(crate) struct RegisteredFunction {
     pub(crate) info: FunctionInfo,
     pub(crate) function: RegistryKey,
 }

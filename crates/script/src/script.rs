@@ -58,7 +58,8 @@ pub fn sha1_hex(bytes: &[u8]) -> String {
 /// The flags that a script declares in its first line: `#!lua flags=no-writes,allow-stale`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ScriptFlags {
-    /// The script has no such line. Redis then decides by the commands that it calls.
+    /// The script has no `#!lua` line. Redis then decides what is allowed from the commands that the script
+    /// calls.
     pub undeclared: bool,
     /// The script writes nothing.
     pub no_writes: bool,

@@ -1,4 +1,4 @@
-// What the server is busy with: slow commands, hot keys, clients, latencies.
+// The activity page: slow commands, hot keys, clients and latencies.
 import { get, send } from "./api.js";
 import { keyOf } from "./bytes.js";
 import { count, duration, micros, percentage, size, time } from "./format.js";
@@ -15,8 +15,8 @@ import { html, useState } from "./vendor/htm/standalone.module.js";
 /** @typedef {import("./route.js").Params} Params */
 /** @typedef {{ node: string | null, error: string }} Silent */
 
-/** Nodes whose part is missing. @param {{ of: Silent[] | undefined }} props */
-const Missing = ({ of = [] }) => (of.length === 0 ? null : html`<${Notice} kind="warn">Without ${of.map(({ node, error }) => `${node} (${error})`).join(", ")}.</${Notice}>`);
+/** Lists the nodes that did not respond. @param {{ of: Silent[] | undefined }} props */
+const Missing = ({ of = [] }) => (of.length === 0 ? null : html`<${Notice} kind="warn">No data from ${of.map(({ node, error }) => `${node} (${error})`).join(", ")}.</${Notice}>`);
 
 /**
  * @typedef {object} Slow
@@ -36,10 +36,10 @@ const Missing = ({ of = [] }) => (of.length === 0 ? null : html`<${Notice} kind=
  * @property {number} pipeline
  */
 
-/** All of its time. A node of an earlier release does not tell the parts. @param {Slow} row */
+/** The total duration of a command. Nodes of earlier releases do not report its parts. @param {Slow} row */
 const took = (row) => row.work_micros + row.disk_micros + row.commit_micros + row.forward_micros || row.micros;
 
-/** A part of the time; nothing, if it did not wait for that. @param {string} title @param {(row: Slow) => number} of @returns {import("./parts.js").Column<Slow>} */
+/** A column for one part of the duration; empty if the command did not wait for it. @param {string} title @param {(row: Slow) => number} of @returns {import("./parts.js").Column<Slow>} */
 const part = (title, of) => ({ title, end: true, cell: (row) => (of(row) > 0 ? micros(of(row)) : ""), by: of });
 
 /** @type {import("./parts.js").Column<Slow>[]} */
@@ -59,8 +59,8 @@ const SLOW = [
 function SlowLog() {
   const { data, error } = useLive(() => get("v1/slowlog?limit=128&scope=cluster"), 5, []);
   return html`<${Trouble} of=${error} /><${Missing} of=${data?.silent} />
-    ${data && html`<${Table} name="Slow commands" columns=${SLOW} rows=${data.entries} id=${(/** @type {Slow} */ row) => `${row.node} ${row.id}`} empty="No command was slow." />`}
-    <p class="dim">Commands that took longer than <code>slowlog-log-slower-than</code>. A node without others does not count the wait for the commit for that. Forwarding is the time of other nodes, with their disks and commits.</p>`;
+    ${data && html`<${Table} name="Slow commands" columns=${SLOW} rows=${data.entries} id=${(/** @type {Slow} */ row) => `${row.node} ${row.id}`} empty="No slow commands." />`}
+    <p class="dim">Commands that took longer than <code>slowlog-log-slower-than</code>. On a standalone node, the wait for the commit does not count towards that threshold. Forwarding is the time spent on other nodes, including their disk reads and commits.</p>`;
 }
 
 /** @typedef {{ key?: Bytes, key_base64?: string, namespace: string, node: string | null, per_second: number, reads: number, writes: number, bytes: number, error: number }} Hot */
@@ -84,7 +84,7 @@ function HotKeys() {
   const all = rows.reduce((sum, row) => sum + row.reads + row.writes, 0) || 1;
   return html`<${Trouble} of=${error} /><${Missing} of=${data?.silent} />
     ${data && html`<${Table} name="Hot keys" columns=${hot(all)} rows=${rows} id=${(/** @type {Hot} */ row) => `${row.node} ${row.namespace} ${row.key ?? row.key_base64}`} empty="No key was used in the last minute." />`}
-    <p class="dim">Of about the last minute. The share is of the keys listed here.</p>`;
+    <p class="dim">Covers about the last minute. Shares are relative to the keys listed here.</p>`;
 }
 
 /**

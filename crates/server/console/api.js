@@ -1,17 +1,21 @@
-// Requests to the node that has served this page. It asks the others.
+// Requests to the node that served this page, which forwards them to other nodes as needed.
 import { percent } from "./bytes.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
+/** @typedef {(Bytes | number)[]} Command */
 /** @typedef {"read" | "write"} Access */
 /** @typedef {{ method?: string, access?: Access, headers?: Record<string, string>, body?: BodyInit, isLogin?: boolean }} Options */
 
-/** How long an answer may take. */
+/** The response timeout. */
 const WITHIN_MS = 30_000;
+
+/** The headers of the console's own reads, which would displace the application's commands from the slow log. */
+const BROWSING = { "Kvorum-Slow-Log": "skip" };
 
 /** The tokens of this tab. Only `session.js` sets them. */
 export const tokens = { read: "", write: "" };
 
-/** Gets new tokens after a 401; whether there is one. @type {(access: Access) => Promise<boolean>} */
+/** Renews the tokens after a 401. Returns whether a token is available. @type {(access: Access) => Promise<boolean>} */
 let renew = async () => false;
 
 /** @param {typeof renew} renewal */
@@ -19,7 +23,7 @@ export function renewBy(renewal) {
   renew = renewal;
 }
 
-/** What the server refuses, or does not answer (status 0). */
+/** An error response, or no response at all (status 0). */
 export class Refusal extends Error {
   /**
    * @param {number} status
@@ -44,20 +48,20 @@ async function refusal(response) {
   try {
     body = JSON.parse(text);
   } catch {
-    // A proxy in front may answer with a page of its own.
+    // A reverse proxy may respond with its own error page.
   }
-  const said = typeof body.error === "string" ? body.error : `the server answers ${response.status} ${response.statusText}`;
+  const said = typeof body.error === "string" ? body.error : `the server responded with ${response.status} ${response.statusText}`;
   const isUnknown = said.startsWith("there is no such path");
-  return new Refusal(response.status, isUnknown ? "This release of the server does not offer this." : said, body);
+  return new Refusal(response.status, isUnknown ? "This server release does not support this feature." : said, body);
 }
 
-/** The response, if it is a good one; else a `Refusal` is thrown.
+/** Sends a request and returns the response. Throws a `Refusal` unless it succeeded.
  * @param {string} path
  * @param {Options} [options]
  */
 export async function request(path, { method = "GET", access = "read", headers = {}, body, isLogin = false } = {}) {
   for (let isSecond = false; ; isSecond = true) {
-    // Without any token a node that has no password would let everything pass, also from a locked console.
+    // A node without a password would accept any request that has no token, even from a locked console.
     if (!tokens.read && !isLogin && method !== "GET" && !(await renew("read"))) throw new Refusal(401, "Nothing was sent: there is no session.");
     const token = (access === "write" && tokens.write) || tokens.read;
     /** @type {Record<string, string>} */
@@ -67,7 +71,7 @@ export async function request(path, { method = "GET", access = "read", headers =
     try {
       response = await fetch(path, { method, headers: all, body, cache: "no-store", signal: AbortSignal.timeout(WITHIN_MS) });
     } catch {
-      throw new Refusal(0, "This node does not answer.");
+      throw new Refusal(0, "This node is not responding.");
     }
     if (response.ok) return response;
     if (response.status !== 401 || isLogin || isSecond || !(await renew(access))) throw await refusal(response);
@@ -78,7 +82,7 @@ export async function request(path, { method = "GET", access = "read", headers =
  * @param {string} path
  * @returns {Promise<any>}
  */
-export const get = async (path) => (await request(path)).json();
+export const get = async (path) => (await request(path, { headers: BROWSING })).json();
 
 /** Sends JSON.
  * @param {string} method
@@ -93,9 +97,9 @@ export async function send(method, path, content, options = {}) {
   return (await request(path, { access: "write", ...options, method, body, headers })).json();
 }
 
-/** Executes commands of the Redis protocol; their replies.
+/** Executes commands of the Redis protocol and returns their replies.
  * @param {string} namespace
- * @param {(Bytes | number)[][]} commands
+ * @param {Command[]} commands
  * @param {Access} [access]
  * @returns {Promise<any[]>}
  */
@@ -103,7 +107,16 @@ export async function run(namespace, commands, access = "read") {
   return (await send("POST", `v1/ns/${percent(namespace)}/commands`, commands, { access })).replies;
 }
 
-/** The text of a reply that is an error; null if it is none.
+/** Executes reads for a view. Leaders serve them, so they are never older than a version read earlier.
+ * @param {string} namespace
+ * @param {Command[]} commands
+ * @returns {Promise<any[]>}
+ */
+export async function browse(namespace, commands) {
+  return (await send("POST", `v1/ns/${percent(namespace)}/commands?read=leader`, commands, { access: "read", headers: BROWSING })).replies;
+}
+
+/** Returns the text of an error reply; null for any other reply.
  * @param {any} reply
  * @returns {string | null}
  */

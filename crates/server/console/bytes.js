@@ -1,4 +1,4 @@
-// Keys and values are any bytes. The server sends text as a string, and all else in base64.
+// Keys and values are arbitrary bytes. The server sends UTF-8 as a string, and anything else in base64.
 
 /** @typedef {string | { base64: string }} Bytes */
 
@@ -11,7 +11,7 @@ export function raw(bytes) {
   return Uint8Array.from(atob(bytes.base64), (char) => char.charCodeAt(0));
 }
 
-/** As the server would send it.
+/** Converts bytes to the form in which the server sends them.
  * @param {Uint8Array} array
  * @returns {Bytes}
  */
@@ -26,7 +26,7 @@ export function wrapped(array) {
   }
 }
 
-/** Percent-encoded, for paths and parameters.
+/** Percent-encodes bytes for paths and parameters.
  * @param {Bytes} bytes
  */
 export function percent(bytes) {
@@ -34,7 +34,7 @@ export function percent(bytes) {
   return Array.from(raw(bytes), (byte) => `%${byte.toString(16).padStart(2, "0")}`).join("");
 }
 
-/** A name that tells different bytes apart.
+/** Returns a string that uniquely identifies the bytes.
  * @param {Bytes} bytes
  */
 export const idOf = (bytes) => (typeof bytes === "string" ? `t${bytes}` : `b${bytes.base64}`);
@@ -45,13 +45,13 @@ export const idOf = (bytes) => (typeof bytes === "string" ? `t${bytes}` : `b${by
  */
 export const isSame = (one, other) => one === other || (one !== null && other !== null && idOf(one) === idOf(other));
 
-/** Of an answer with the field `key`, or `key_base64` if it is not UTF-8.
+/** Returns the key of a response: the field `key`, or `key_base64` if it is not UTF-8.
  * @param {{ key?: Bytes, key_base64?: string }} row
  * @returns {Bytes}
  */
 export const keyOf = (row) => row.key ?? { base64: row.key_base64 ?? "" };
 
-/** Hexadecimal digits to bytes; null if they are none.
+/** Parses hexadecimal digits; null if they are invalid.
  * @param {string} text
  */
 export function fromHex(text) {
@@ -60,7 +60,7 @@ export function fromHex(text) {
   return Uint8Array.from(digits.match(/../g) ?? [], (pair) => Number.parseInt(pair, 16));
 }
 
-/** Sixteen bytes a line.
+/** Formats bytes as hexadecimal digits, sixteen bytes per line.
  * @param {Uint8Array} array
  */
 export function toHex(array) {

@@ -1,4 +1,4 @@
-// Gives the prompt what a connection would. Each HTTP request has a session of its own, so the prompt keeps the
+// Emulates a connection for the prompt. Each HTTP request has its own session, so the prompt keeps the
 // namespace and an open transaction itself, and refuses commands whose effect would end with the request.
 import { errorOf, run } from "./api.js";
 import { shared } from "./live.js";

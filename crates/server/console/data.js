@@ -1,45 +1,65 @@
-// Reads and changes single keys. Each change names the version that was seen, so that nothing is overwritten unseen.
-import { errorOf, get, Refusal, run } from "./api.js";
+// Reads and changes single keys. Each change is conditional on the version that was read, so that it overwrites no concurrent change.
+import { browse, errorOf, get, Refusal, run, send } from "./api.js";
 import { isSame, keyOf, percent, raw, wrapped } from "./bytes.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
+/** @typedef {import("./api.js").Command} Command */
 /**
  * @typedef {object} Found
  * @property {Bytes} key
  * @property {string} type
  * @property {number | null} bytes in memory
- * @property {number | null} ttl milliseconds at `readAt`; null: it does not expire
+ * @property {number | null} ttl milliseconds at `readAt`; null if the key does not expire
  * @property {number} readAt
  * @property {string} version
- * @property {Uint8Array | null} value of a string, or its beginning
- * @property {boolean} isWhole whether that is all of it
+ * @property {number} [length] the number of elements of a collection
+ * @property {Uint8Array | null} value the value of a string, or its beginning
+ * @property {boolean} isWhole whether `value` is complete
  * @property {(Bytes | null)[]} siblings concurrent values that lost; null: a deletion
  */
 
-/** Longer strings are shown in part, and not edited here. */
+/** Longer strings are truncated and cannot be edited here. */
 const WHOLE_BYTES = 1 << 20;
 const PART_BYTES = 1 << 16;
-/** A longer value is deleted for good: a browser is no place to keep it. */
+/** Deleting a larger value cannot be undone, because the browser would have to keep it. */
 const UNDONE_BYTES = 1 << 24;
+const LENGTH_COMMANDS = new Map([["hash", "HLEN"], ["list", "LLEN"], ["set", "SCARD"], ["zset", "ZCARD"], ["stream", "XLEN"]]);
 
-/** The key has another version than the one that was seen; 0: it is gone. */
+/** Thrown if the key's version has changed since it was read. */
 export class Conflict extends Error {
-  /** @param {string} version */
-  constructor(version) {
-    super("The value was changed meanwhile. Nothing was overwritten.");
-    this.version = version;
+  constructor() {
+    super("The value has changed since it was read. Nothing was overwritten.");
   }
 }
 
-/** The reply, unless it is an error: then it is thrown. @param {any} reply */
+/** Returns the reply, or throws it if it is an error. @param {any} reply */
 function good(reply) {
   const error = errorOf(reply);
   if (error === null) return reply;
-  const conflict = /^CONFLICT (\d+)/.exec(error);
-  throw conflict?.[1] ? new Conflict(conflict[1]) : new Refusal(409, error);
+  throw error.startsWith("CONFLICT ") ? new Conflict() : new Refusal(409, error);
 }
 
-/** What is known of a key, of any type; null if there is none.
+/** Returns the reply to a read. @param {string} namespace @param {Command} command */
+export const query = async (namespace, command) => good((await browse(namespace, [command]))[0]);
+
+/** Runs a transaction if the key has this version (0: if it is absent; null: always). Returns the replies.
+ * @param {string} namespace
+ * @param {Bytes} key
+ * @param {string | null} version
+ * @param {Command[]} commands
+ * @returns {Promise<any[]>}
+ */
+export async function transact(namespace, key, version, commands) {
+  const condition = version === null ? "" : `?if_key=${percent(key)}&if_version=${version}`;
+  try {
+    const { replies } = await send("POST", `v1/ns/${percent(namespace)}/commands${condition}`, [["MULTI"], ...commands, ["EXEC"]]);
+    return replies.map(good).at(-1).map(good);
+  } catch (error) {
+    throw error instanceof Refusal && error.status === 412 ? new Conflict() : error;
+  }
+}
+
+/** Reads the details of a key of any type; null if it does not exist.
  * @param {string} namespace
  * @param {Bytes} key
  * @returns {Promise<Found | null>}
@@ -49,23 +69,29 @@ export async function read(namespace, key) {
   const row = keys[0];
   if (!row || !isSame(keyOf(row), key)) return null;
   const found = { key, type: row.type, bytes: row.bytes, ttl: row.ttl_ms, readAt: Date.now(), version: row.version, value: null, isWhole: true, siblings: [] };
+  const counting = LENGTH_COMMANDS.get(row.type);
+  if (counting) {
+    // A listing also reports an expiry for a hash whose fields all expire.
+    const [length, ttl] = (await browse(namespace, [[counting, key], ["PTTL", key]])).map(good);
+    return { ...found, length, ttl: ttl > 0 ? ttl : null };
+  }
   if (row.type !== "string") return found;
   if (row.bytes > WHOLE_BYTES) {
-    const [part] = await run(namespace, [["GETRANGE", key, 0, PART_BYTES - 1]]);
+    const [part] = await browse(namespace, [["GETRANGE", key, 0, PART_BYTES - 1]]);
     return { ...found, value: raw(good(part)), isWhole: false };
   }
-  const [all, left, lost] = await run(namespace, [["GETV", key], ["PTTL", key], ["CONFLICTS", key]]);
+  const [all, left, lost] = await browse(namespace, [["GETV", key], ["PTTL", key], ["CONFLICTS", key]]);
   const [value, version] = good(all);
   if (value === null) return null;
-  // Each with its version. Only available namespaces have any.
+  // Siblings come with their versions, and exist only in available namespaces.
   const siblings = Array.isArray(lost) ? lost.map(([value]) => value) : [];
   return { ...found, version, value: raw(value), ttl: left > 0 ? left : null, siblings };
 }
 
-/** What is left of the life of a key; null: it does not expire. @param {Found} found */
+/** Returns the remaining time to live of a key; null if it does not expire. @param {Found} found */
 export const ttlNow = (found) => (found.ttl === null ? null : Math.max(1, found.ttl - (Date.now() - found.readAt)));
 
-/** Writes a string if the key still has this version; 0: if there is none. Its new version.
+/** Writes a string if the key still has this version (0: if it does not exist). Returns the new version.
  * @param {string} namespace
  * @param {Bytes} key
  * @param {Uint8Array} value
@@ -78,22 +104,25 @@ export async function write(namespace, key, value, { version, ttl }) {
   return good(reply);
 }
 
-/** Sets when a key expires; null: never.
+/** @param {Bytes} key @param {number | null} ttl milliseconds; null for no expiry @returns {Command} */
+export const expiryCommand = (key, ttl) => (ttl === null ? ["PERSIST", key] : ["PEXPIRE", key, Math.round(ttl)]);
+
+/** Sets the time to live of a string; null removes it.
  * @param {string} namespace
  * @param {Found} found
  * @param {number | null} ttl
  */
 export async function expire(namespace, found, ttl) {
-  // Only a string can be written again as it is, on the condition that it has not changed.
+  // Available namespaces have no transactions, so rewrite the value conditionally if it was read whole.
   if (found.value && found.isWhole) return write(namespace, found.key, found.value, { version: found.version, ttl });
-  const [reply] = await run(namespace, [ttl === null ? ["PERSIST", found.key] : ["PEXPIRE", found.key, Math.round(ttl)]], "write");
+  const [reply] = await run(namespace, [expiryCommand(found.key, ttl)], "write");
   return good(reply);
 }
 
 /** Whether a deletion can be undone. @param {Found} found */
 export const isUndoable = (found) => (found.value !== null && found.isWhole) || (found.type !== "stream" && found.bytes !== null && found.bytes <= UNDONE_BYTES);
 
-/** Deletes a key that still has the version that was seen. What puts it back, with the rest of its life; null: nothing can.
+/** Deletes a key if its version is unchanged. Returns a function that restores it with its remaining time to live, or null if that is impossible.
  * @param {string} namespace
  * @param {Found} found
  * @returns {Promise<(() => Promise<unknown>) | null>}
@@ -119,7 +148,7 @@ export async function remove(namespace, found) {
     good(reply);
     return null;
   }
-  // What is deleted is what was dumped: both happen at once.
+  // Dump and delete atomically, so that the dump matches the deleted value.
   const replies = await run(namespace, [["MULTI"], ["DUMP", key], ["PTTL", key], deletion, ["EXEC"]], "write");
   const [dump, ttl, deleted] = good(replies[4]);
   good(deleted);

@@ -1,4 +1,4 @@
-// The editor of a string. A save that would overwrite another value shows both and overwrites nothing.
+// The editor for strings. If saving would overwrite a concurrent change, it shows both values instead.
 import { fromHex, toHex, wrapped } from "./bytes.js";
 import { Conflict, read, ttlNow, write } from "./data.js";
 import { duration } from "./format.js";
@@ -12,7 +12,7 @@ import { html, useState } from "./vendor/htm/standalone.module.js";
 
 const SHOWN = 20_000;
 
-/** The value as a text that a field keeps as it is; null if there is none: a field turns every carriage return into a line end.
+/** Returns the value as text if a textarea preserves it, otherwise null. A textarea converts carriage returns to newlines.
  * @param {Uint8Array} value
  */
 function editable(value) {
@@ -21,23 +21,36 @@ function editable(value) {
 }
 
 /** @param {string} typed @param {boolean} isHex */
-function typedValue(typed, isHex) {
+export function typedValue(typed, isHex) {
   const value = isHex ? fromHex(typed) : new TextEncoder().encode(typed);
-  if (value === null) throw new Error("These are no hexadecimal digits in pairs.");
+  if (value === null) throw new Error("Enter pairs of hexadecimal digits.");
   return value;
 }
 
-/** How long the key is to live, in milliseconds. @param {FormData} form @param {Found | null} found */
+/** The state of an input for bytes, which are typed as text or in hexadecimal. @param {Uint8Array} initial */
+export function useTyped(initial) {
+  /** @param {Uint8Array} value */
+  const stateOf = (value) => ({ isHex: editable(value) === null, typed: editable(value) ?? toHex(value) });
+  const [{ isHex, typed }, set] = useState(() => stateOf(initial));
+  const turn = () => {
+    const now = typedValue(typed, isHex);
+    if (isHex && editable(now) === null) throw new Error("These bytes cannot be edited as text without changing them.");
+    set(isHex ? stateOf(now) : { isHex: true, typed: toHex(now) });
+  };
+  return { isHex, typed, turn, onInput: (/** @type {any} */ event) => set({ isHex, typed: event.target.value }), reset: (/** @type {Uint8Array} */ value) => set(stateOf(value)) };
+}
+
+/** Returns the chosen time to live, in milliseconds. @param {FormData} form @param {Found | null} found */
 function ttlOf(form, found) {
   const choice = form.get("expiry");
   if (choice === "keep" && found) return ttlNow(found);
   const seconds = Number(form.get("seconds"));
   if (choice !== "after") return null;
-  if (!(seconds > 0)) throw new Error("Say after how many seconds it expires.");
+  if (!(seconds > 0)) throw new Error("Enter the number of seconds until the key expires.");
   return seconds * 1000;
 }
 
-/** When a key expires: a choice and, for one of them, a number. @param {{ found: Found | null }} props */
+/** The expiry inputs: a selection and, for one option, a number of seconds. @param {{ found: Found | null }} props */
 export function Expiry({ found }) {
   const hasTtl = found !== null && found.ttl !== null;
   const [choice, choose] = useState(hasTtl ? "keep" : "never");
@@ -51,27 +64,25 @@ export function Expiry({ found }) {
 
 export { ttlOf };
 
-/** Both values, and what can be done.
+/** Shows both values of a conflict, and the ways to resolve it.
  * @param {{ typed: Uint8Array, there: Found | null, onMine: () => void, onTheirs: () => void }} props
  */
 const Both = ({ typed, there, onMine, onTheirs }) => html`<${Notice} kind="warn">
   <p><strong>The value was ${there ? "changed" : "deleted"} while you were editing.</strong> Nothing was overwritten.</p>
   <div class="both">
     <section><h3>Yours, not saved</h3><pre tabindex="0"><${Text} of=${wrapped(typed)} lines=${true} limit=${SHOWN} /></pre></section>
-    <section><h3>${there ? html`There now <small>version ${there.version}</small>` : "There now"}</h3><pre tabindex="0">${
+    <section><h3>${there ? html`Current value <small>version ${there.version}</small>` : "Current value"}</h3><pre tabindex="0">${
       there ? (there.value ? html`<${Text} of=${wrapped(there.value)} lines=${true} limit=${SHOWN} />` : `a ${there.type}`) : "nothing"
     }</pre></section>
   </div>
-  <p class="buttons"><button type="button" onClick=${onMine}>Go on with mine</button>${there && html`<button type="button" onClick=${onTheirs}>Take what is there</button>`}</p>
+  <p class="buttons"><button type="button" onClick=${onMine}>Continue with mine</button>${there && html`<button type="button" onClick=${onTheirs}>Use the current value</button>`}</p>
 </${Notice}>`;
 
 /** @param {{ namespace: string, id: Bytes, found: Found | null, onSaved: () => void, onCancel: () => void }} props `id`: the key; `found`: null for a new one */
 export function Editor({ namespace, id, found, onSaved, onCancel }) {
-  // It stays when the console locks itself, with what was typed.
+  // The editor keeps its input when the console locks itself.
   const { isUnlocked } = session.use();
-  const value = found?.value ?? new Uint8Array();
-  const [isHex, setHex] = useState(editable(value) === null);
-  const [typed, type] = useState(editable(value) ?? toHex(value));
+  const { isHex, typed, turn, onInput, reset } = useTyped(found?.value ?? new Uint8Array());
   const [base, setBase] = useState(found);
   const [conflict, setConflict] = useState(/** @type {{ there: Found | null } | null} */ (null));
   /** @param {FormData} form */
@@ -84,13 +95,6 @@ export function Editor({ namespace, id, found, onSaved, onCancel }) {
       setConflict({ there: await read(namespace, id) });
     }
   };
-  const turn = () => {
-    const now = typedValue(typed, isHex);
-    const text = editable(now);
-    if (isHex && text === null) throw new Error("These bytes are no text that a field keeps as it is.");
-    type(isHex ? (text ?? "") : toHex(now));
-    setHex(!isHex);
-  };
   if (conflict) {
     const { there } = conflict;
     const goOn = () => {
@@ -98,24 +102,22 @@ export function Editor({ namespace, id, found, onSaved, onCancel }) {
       setConflict(null);
     };
     const take = () => {
-      const theirs = there?.value ?? new Uint8Array();
-      setHex(editable(theirs) === null);
-      type(editable(theirs) ?? toHex(theirs));
+      reset(there?.value ?? new Uint8Array());
       goOn();
     };
     return html`<${Both} typed=${typedValue(typed, isHex)} there=${there} onMine=${goOn} onTheirs=${take} />`;
   }
   return html`<${Form} label="Save" act=${save} onCancel=${onCancel} isBlocked=${!isUnlocked}>
     <label>Value${isHex && ", in hexadecimal digits"}
-      <textarea name="value" rows="12" spellcheck=${false} ref=${found && focused} value=${typed} onInput=${(/** @type {any} */ event) => type(event.target.value)}></textarea></label>
+      <textarea name="value" rows="12" spellcheck=${false} ref=${found && focused} value=${typed} onInput=${onInput}></textarea></label>
     <${Turn} isHex=${isHex} turn=${turn} />
     <${Expiry} found=${base} />
     ${!isUnlocked && html`<p class="dim">The console is locked: unlock it to save.</p>`}
   </${Form}>`;
 }
 
-/** From text to digits and back. @param {{ isHex: boolean, turn: () => void }} props */
-function Turn({ isHex, turn }) {
+/** A button that switches between text and hexadecimal. @param {{ isHex: boolean, turn: () => void }} props */
+export function Turn({ isHex, turn }) {
   const [trouble, tell] = useState("");
   const press = () => {
     try {

@@ -1,95 +1,63 @@
-// The elements of hashes, lists, sets, sorted sets and streams, some at a time.
-import { errorOf, Refusal, run } from "./api.js";
-import { Trouble } from "./parts.js";
+// Shows and searches the elements of a collection.
+import { raw } from "./bytes.js";
+import { actionColumn } from "./change.js";
+import { expiry } from "./format.js";
+import { PAGE_ROWS, usePages } from "./paging.js";
+import { SearchInput, Table } from "./parts.js";
 import { Text } from "./text.js";
-import { html, useEffect, useState } from "./vendor/htm/standalone.module.js";
+import { html, useState } from "./vendor/htm/standalone.module.js";
 
-/** @typedef {import("./bytes.js").Bytes} Bytes */
-/** @typedef {{ rows: Bytes[][], next: string | number | null }} Part */
+/** @typedef {{ cells: any[], version: string }} Row `version`: the key's version before the row was read */
 
-const PART = 100;
-/** Longer elements are cut. */
+/** Longer elements are truncated. */
 const SHOWN = 2000;
+/** The number of elements that a search reads per request. */
+const SEARCHED_ROWS = 500;
 
-/** Pairs, however the reply lists them. @param {any[]} items @returns {any[][]} */
-const pairs = (items) => (Array.isArray(items[0]) ? items : Array.from({ length: items.length / 2 }, (_, at) => [items[at * 2], items[at * 2 + 1]]));
+/** Returns whether a cell contains the search text, ignoring case. `*` matches anything. @param {any} cell @param {string} search */
+function contains(cell, search) {
+  const text = (typeof cell === "object" ? new TextDecoder().decode(raw(cell)) : String(cell)).toLowerCase();
+  let from = 0;
+  return search.toLowerCase().split("*").every((part) => {
+    const at = text.indexOf(part, from);
+    from = at + part.length;
+    return at >= 0;
+  });
+}
 
-/** @param {string | number} from @param {number} length */
-const after = (from, length) => (length < PART ? null : Number(from) + PART);
+/** Renders a value, or the fields of a stream entry. Short values never wrap. @param {any} cell @returns {unknown} */
+function shown(cell) {
+  if (Array.isArray(cell)) return cell.map(([field, value]) => html`<div>${shown(field)} = ${shown(value)}</div>`);
+  return html`<span class=${String(cell.base64 ?? cell).length > 32 ? "long" : "short"}><${Text} of=${cell} limit=${SHOWN} /></span>`;
+}
 
-/** Of each type: its columns, the command for the part that begins somewhere, and what its reply means.
- * @type {Map<string, { columns: string[], start: string | number, command: (key: Bytes, from: string | number) => (Bytes | number)[], parse: (reply: any, from: string | number) => Part }>}
- */
-const TYPES = new Map([
-  ["hash", {
-    columns: ["field", "value"],
-    start: 0,
-    command: (key, from) => ["HSCAN", key, from, "COUNT", PART],
-    parse: ([next, items]) => ({ rows: pairs(items), next: next === "0" ? null : next }),
-  }],
-  ["list", {
-    columns: ["index", "element"],
-    start: 0,
-    command: (key, from) => ["LRANGE", key, from, Number(from) + PART - 1],
-    parse: (items, from) => ({ rows: items.map((/** @type {Bytes} */ item, /** @type {number} */ at) => [String(Number(from) + at), item]), next: after(from, items.length) }),
-  }],
-  ["set", {
-    columns: ["member"],
-    start: 0,
-    command: (key, from) => ["SSCAN", key, from, "COUNT", PART],
-    parse: ([next, items]) => ({ rows: items.map((/** @type {Bytes} */ item) => [item]), next: next === "0" ? null : next }),
-  }],
-  ["zset", {
-    columns: ["score", "member"],
-    start: 0,
-    command: (key, from) => ["ZRANGE", key, from, Number(from) + PART - 1, "WITHSCORES"],
-    parse: (items, from) => {
-      const rows = pairs(items).map(([member, score]) => [String(score), member]);
-      return { rows, next: after(from, rows.length) };
-    },
-  }],
-  ["stream", {
-    columns: ["id", "fields"],
-    start: "-",
-    command: (key, from) => ["XRANGE", key, from, "+", "COUNT", PART],
-    parse: (items) => ({
-      rows: items.map((/** @type {any[]} */ [id, fields]) => [id, ...pairs(fields).flat()]),
-      next: items.length < PART ? null : `(${items.at(-1)[0]}`,
-    }),
-  }],
-]);
-
-/** @param {{ namespace: string, id: Bytes, type: string }} props `id`: the key */
-export function Elements({ namespace, id, type }) {
-  const kind = TYPES.get(type);
-  const [state, set] = useState({ rows: /** @type {Bytes[][]} */ ([]), next: /** @type {string | number | null} */ (kind?.start ?? null), error: /** @type {unknown} */ (null) });
-  const more = async () => {
-    if (!kind || state.next === null) return;
-    try {
-      const [reply] = await run(namespace, [kind.command(id, state.next)]);
-      const error = errorOf(reply);
-      if (error !== null) throw new Refusal(409, error);
-      const part = kind.parse(reply, state.next);
-      set({ rows: [...state.rows, ...part.rows], next: part.next, error: null });
-    } catch (error) {
-      set({ ...state, error });
-    }
+/** @param {{ namespace: string, found: import("./data.js").Found, type: import("./types.js").Type, propose: ((change: import("./change.js").Proposal) => void) | null }} props */
+export function Elements({ namespace, found, type, propose }) {
+  const [search, setSearch] = useState("");
+  const [isDown, setDown] = useState(false);
+  const { key, version } = found;
+  const pages = usePages(async (from) => {
+    const { rows, next } = await type.page(namespace, found, from, search ? SEARCHED_ROWS : PAGE_ROWS, isDown);
+    const matches = rows.filter((cells) => cells.slice(0, 2).flat(2).some((cell) => contains(cell, search)));
+    return { rows: matches.map((cells) => ({ cells, version })), next };
+  }, [search, isDown], found);
+  /** @type {import("./parts.js").Column<Row>[]} */
+  const columns = type.columns.map((title, at) => ({ title, cell: (row) => shown(row.cells[at]) }));
+  // The third cell of a hash field is its time to live in seconds.
+  if (pages.rows.some((row) => row.cells[2] >= 0)) columns.push({ title: "expires", end: true, cell: ({ cells }) => (cells[2] < 0 ? "" : expiry(cells[2] * 1000)) });
+  /** @param {Row} row */
+  const actions = ({ cells, version }) => {
+    const facts = type.columns.map((title, at) => html`<div><span class="dim">${title}</span> ${shown(cells[at])}</div>`);
+    return {
+      edit: type.edit && { ...type.edit(key, cells), title: "Edit element", version, content: facts[0] },
+      delete: { ...type.remove(key, cells), title: "Delete element permanently", version, content: facts, isDeletion: true },
+    };
   };
-  useEffect(() => {
-    more();
-  }, []);
-  if (!kind) return html`<p class="dim">This console can't show the type ${type}.</p>`;
-  return html`<div class="table elements"><table>
-      <caption class="unseen">Elements</caption>
-      <thead><tr>${kind.columns.map((name) => html`<th scope="col">${name}</th>`)}</tr></thead>
-      <tbody>${state.rows.map(
-        (row, at) => html`<tr key=${at}>${kind.columns.map((name, place) => {
-          // The fields of a stream's entry stand side by side.
-          const cells = type === "stream" && place === 1 ? row.slice(1) : [row[place]];
-          return html`<td data-title=${name}>${cells.map((cell, index) => html`${index > 0 && (index % 2 === 1 ? " = " : ", ")}<${Text} of=${cell} limit=${SHOWN} />`)}</td>`;
-        })}</tr>`,
-      )}</tbody>
-    </table></div>
-    <${Trouble} of=${state.error} />
-    ${state.next !== null && state.rows.length > 0 && html`<p><button type="button" onClick=${more}>Show more</button></p>`}`;
+  return html`<div class="buttons search">
+      <${SearchInput} label="Find" name="find" value=${search} onChange=${setSearch} />
+      ${type.isOrdered && html`<label><input type="checkbox" checked=${isDown} onChange=${() => setDown(!isDown)} /> Descending</label>`}
+      ${propose && html`<button type="button" class="main" onClick=${() => propose({ ...type.add(key), title: "Add element", version })}>Add …</button>`}
+    </div>
+    <div class="elements"><${Table} name="Elements" columns=${[...columns, ...actionColumn(propose, actions)]} rows=${pages.rows} empty=${pages.emptyText("No elements found.")} /></div>
+    ${pages.footer}`;
 }

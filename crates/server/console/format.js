@@ -1,4 +1,4 @@
-// Figures and times, as people read them. Null, which was not measured, is a dash and never a zero.
+// Formats numbers and times. Null means not measured, and is shown as a dash, never as zero.
 
 const NONE = "–";
 
@@ -10,7 +10,7 @@ export const isMissing = (value) => value === null || value === undefined || Num
 /** @param {Figure} value */
 export const count = (value) => (isMissing(value) ? NONE : Math.round(Number(value)).toLocaleString("en"));
 
-/** A rate per second: with a decimal where it matters.
+/** Formats a rate per second, with a decimal place for small values.
  * @param {Figure} value
  */
 export function rate(value) {
@@ -19,7 +19,7 @@ export function rate(value) {
   return number !== 0 && number < 10 ? number.toFixed(1) : count(number);
 }
 
-/** Three digits and a unit.
+/** Formats a value with three digits and a unit.
  * @param {number} value
  * @param {number} step
  * @param {string[]} units
@@ -38,7 +38,7 @@ function scaled(value, step, units) {
 /** @param {Figure} value */
 export const size = (value) => (isMissing(value) ? NONE : scaled(Number(value), 1024, ["B", "KiB", "MiB", "GiB", "TiB", "PiB"]));
 
-/** A short time in microseconds.
+/** Formats a short duration given in microseconds.
  * @param {Figure} value
  */
 export const micros = (value) => (isMissing(value) ? NONE : scaled(Number(value), 1000, ["µs", "ms", "s"]));
@@ -48,7 +48,7 @@ export const percentage = (part) => (isMissing(part) ? NONE : `${Math.round(Numb
 
 const UNITS = /** @type {[string, number][]} */ ([["d", 86_400], ["h", 3600], ["min", 60], ["s", 1]]);
 
-/** A long time: its largest unit, and the one below.
+/** Formats a long duration with its two largest units.
  * @param {Figure} seconds
  */
 export function duration(seconds) {
@@ -64,7 +64,7 @@ export function duration(seconds) {
 const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const DAY = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
 
-/** A time of day, with the date unless it is today.
+/** Formats a time of day, with the date unless it is today.
  * @param {number} ms
  */
 export function time(ms) {
@@ -73,7 +73,7 @@ export function time(ms) {
   return isToday ? CLOCK.format(date) : `${DAY.format(date)} ${CLOCK.format(date)}`;
 }
 
-/** What a key lives still.
+/** Formats a key's remaining time to live.
  * @param {Figure} ms
  */
 export const expiry = (ms) => (isMissing(ms) ? "never" : `in ${duration(Math.ceil(Number(ms) / 1000))}`);

@@ -1,16 +1,16 @@
-// The last hour of all nodes: loaded once, then what is new.
+// The last hour of metrics of all nodes: loaded once, then updated incrementally.
 import { get } from "./api.js";
 import { useLive } from "./live.js";
 import { useRef } from "./vendor/htm/standalone.module.js";
 
 /** @typedef {(number | null)[]} Values */
-/** @typedef {{ end: number, series: Record<string, Values> }} Past `end`: the place in time of the last value, counted in steps */
+/** @typedef {{ end: number, series: Record<string, Values> }} Past `end`: the time of the last value, in steps */
 
 const STEP_MS = 5000;
 const MINUTES = 60;
 const LENGTH = (MINUTES * 60_000) / STEP_MS;
 
-/** The values of an hour that end at `end`: the new ones where there are any, else the old ones.
+/** Returns one hour of values up to `end`, preferring new values to old ones.
  * @param {Past | undefined} old
  * @param {Past} fresh
  * @param {number} end
@@ -28,7 +28,7 @@ function merged(old, fresh, end, name) {
   });
 }
 
-/** Of all nodes, by name.
+/** Returns the history of all nodes, by name.
  * @param {string[]} names
  * @returns {import("./live.js").Live<Map<string, Past>>}
  */
@@ -44,7 +44,7 @@ export function useHistory(names) {
       /** @type {Map<string, Past>} */
       const all = new Map();
       const told = nodes.filter((/** @type {any} */ node) => node.series);
-      // In its first seconds a node has no past, and says that it ends at 0.
+      // A node that has just started has no history, and reports 0 as its end.
       const end = Math.max(0, ...told.map((/** @type {any} */ node) => Math.round(node.end / STEP_MS))) || Math.round(Date.now() / STEP_MS);
       for (const node of told) {
         const name = node.node ?? "";
@@ -52,7 +52,7 @@ export function useHistory(names) {
         const series = Object.fromEntries(names.map((one) => [one, merged(known.current.get(name), fresh, end, one)]));
         all.set(name, { end, series });
       }
-      // A node that is silent keeps its past, with a gap from now on.
+      // An unresponsive node keeps its history, followed by a gap.
       for (const [name, past] of known.current) {
         if (!all.has(name)) all.set(name, { end, series: Object.fromEntries(names.map((one) => [one, merged(past, past, end, one)])) });
       }
@@ -64,20 +64,33 @@ export function useHistory(names) {
   );
 }
 
-/** The times of the values, in seconds. @param {Map<string, Past>} all */
-export function timesOf(all) {
-  const end = [...all.values()][0]?.end ?? 0;
-  return Array.from({ length: LENGTH }, (_, index) => ((end - LENGTH + 1 + index) * STEP_MS) / 1000);
+/** Cuts the history to the last `minutes`, and omits the time before its first value.
+ * @param {Map<string, Past>} all
+ * @param {number} minutes
+ * @returns {Map<string, Past>}
+ */
+export function recent(all, minutes) {
+  const starts = [...all.values()].flatMap((past) => Object.values(past.series).map((values) => values.findIndex((value) => value !== null)));
+  // A time axis needs two points.
+  const first = Math.min(LENGTH - 2, ...starts.filter((index) => index >= 0));
+  const start = Math.max(first, LENGTH - (minutes * 60_000) / STEP_MS);
+  return new Map([...all].map(([node, { end, series }]) => [node, { end, series: Object.fromEntries(Object.entries(series).map(([name, values]) => [name, values.slice(start)])) }]));
 }
 
-/** One series of the cluster: rates are added up; of latencies the worst counts, because percentiles can't be added.
+/** The times of the values, in seconds. @param {Map<string, Past>} all */
+export function timesOf(all) {
+  const [{ end, series } = { end: 0, series: {} }] = all.values();
+  return (Object.values(series)[0] ?? []).map((_, index, { length }) => ((end - length + 1 + index) * STEP_MS) / 1000);
+}
+
+/** Combines one series of all nodes. Rates are summed; latencies use the maximum, because percentiles cannot be added.
  * @param {Map<string, Past>} all
  * @param {string} name
  * @param {"sum" | "max"} how
  */
 export function together(all, name, how) {
   const nodes = [...all.values()].map((past) => past.series[name] ?? []);
-  return Array.from({ length: LENGTH }, (_, at) => {
+  return (nodes[0] ?? []).map((_, at) => {
     const values = nodes.map((values) => values[at]).filter((value) => typeof value === "number");
     if (values.length === 0) return null;
     return how === "sum" ? values.reduce((sum, value) => sum + value, 0) : Math.max(...values);

@@ -1,8 +1,8 @@
-// JSON on several lines. The tokens stay as they are: a number beyond 2^53 must not change its digits.
+// Pretty-prints JSON. Tokens are copied verbatim, so that numbers beyond 2^53 keep their digits.
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 
-/** The text with indentation; null if it is no object and no list in JSON.
+/** Returns the indented text; null if it is not a JSON object or array.
  * @param {string} text
  */
 export function indented(text) {

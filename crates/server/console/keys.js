@@ -1,26 +1,27 @@
-// Keys in folders: the server seeks from prefix to prefix, and never reads the whole namespace.
+// The key browser, which groups keys into folders. The server seeks from prefix to prefix instead of reading the whole namespace.
 import { get } from "./api.js";
 import { idOf, isSame, keyOf, percent } from "./bytes.js";
-import { Editor } from "./edit.js";
+import { NewKey } from "./create.js";
 import { expiry, size } from "./format.js";
 import { useLive } from "./live.js";
-import { focused, Table, Trouble } from "./parts.js";
+import { isUnused } from "./namespaces.js";
+import { PAGE_ROWS, usePages } from "./paging.js";
+import { SearchInput, Table } from "./parts.js";
 import { DeletePrefix } from "./prefix.js";
 import { go, link, replace, word } from "./route.js";
+import { patternOf, search } from "./search.js";
 import { session } from "./session.js";
 import { plain, Text } from "./text.js";
-import { html, useEffect, useRef, useState } from "./vendor/htm/standalone.module.js";
+import { TYPE_NAMES } from "./types.js";
+import { html, useState } from "./vendor/htm/standalone.module.js";
 import { Key } from "./value.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 /** @typedef {import("./route.js").Params} Params */
 /** @typedef {{ id: Bytes, isFolder: boolean, type?: string, bytes?: number | null, ttl_ms?: number | null }} Row */
 
-const PART = 100;
-/** What fits on a screen is asked for first: of a large namespace each folder costs a seek in each shard, and each row time in the browser. */
+/** One screenful is requested first: in a large namespace each folder costs a seek per shard, and each row takes time to render. */
 const SCREEN = 40;
-/** How long after a key press the prefix counts. */
-const TYPING_MS = 250;
 
 /** @param {Params} params @returns {import("./parts.js").Column<Row>[]} */
 const columns = (params) => [
@@ -33,115 +34,81 @@ const columns = (params) => [
   { title: "Expires", end: true, cell: (row) => (row.isFolder ? "" : expiry(row.ttl_ms)) },
 ];
 
-/** The folders above, as links. @param {{ params: Params, prefix: Bytes, delimiter: string }} props */
+/** Breadcrumb links to the parent folders. @param {{ params: Params, prefix: Bytes, delimiter: string }} props */
 function Path({ params, prefix, delimiter }) {
   /** @type {string[]} */
   const above = [];
   if (typeof prefix === "string" && delimiter) {
     for (let at = prefix.indexOf(delimiter); at >= 0; at = prefix.indexOf(delimiter, at + delimiter.length)) above.push(prefix.slice(0, at + delimiter.length));
   }
-  const root = link("keys", { ...params, prefix: null, key: null, new: null });
+  const root = link("keys", { ...params, prefix: null, match: null, type: null, key: null, new: null });
   return html`<nav class="path" aria-label="Folders"><a href=${root}>all keys</a>${above.map(
     (one, at) => html` › <a href=${link("keys", { ...params, prefix: one, key: null, new: null })} aria-current=${one === prefix ? "true" : undefined}><${Text} of=${one.slice(above[at - 1]?.length ?? 0)} /></a>`,
   )}</nav>`;
 }
 
-/** What is looked for. @param {{ params: Params, prefix: Bytes, delimiter: string, names: string[] }} props */
+/** The search form. @param {{ params: Params, prefix: Bytes, delimiter: string, names: string[] }} props */
 function Search({ params, prefix, delimiter, names }) {
-  const [typed, type] = useState(plain(prefix));
-  const timer = useRef(0);
-  useEffect(() => type(plain(prefix)), [idOf(prefix)]);
   /** @param {Params} change */
   const show = (change) => replace(link("keys", { ...params, key: null, new: null, ...change }));
-  /** @param {any} event */
-  const typing = (event) => {
-    const text = event.target.value;
-    type(text);
-    clearTimeout(timer.current);
-    timer.current = setTimeout(() => show({ prefix: text }), TYPING_MS);
-  };
+  /** @param {string} text */
+  const find = (text) => show(/[*?[]/.test(text) ? { prefix: null, match: text } : { prefix: text, match: null });
   const namespace = word(params, "ns", "0");
   return html`<form class="search" role="search" onSubmit=${(/** @type {Event} */ event) => event.preventDefault()}>
     <label>Namespace <select value=${namespace} onChange=${(/** @type {any} */ event) => go(link("keys", { ns: event.target.value }))}>
-      ${(names.includes(namespace) ? names : [namespace, ...names]).map((name) => html`<option value=${name} selected=${name === namespace}>${name}</option>`)}
+      ${(names.includes(namespace) ? names : [namespace, ...names]).map((name) => html`<option key=${name} value=${name} selected=${name === namespace}>${name}</option>`)}
     </select></label>
-    <label class="wide">Prefix <input name="prefix" type="search" autocomplete="off" spellcheck=${false} value=${typed} onInput=${typing} /></label>
-    <label>Folders end with <input name="delimiter" size="3" autocomplete="off" value=${delimiter} onInput=${(/** @type {any} */ event) => show({ delimiter: event.target.value || " " })} /></label>
+    <${SearchInput} label="Prefix or pattern" name="prefix" value=${plain(params.match ?? prefix)} onChange=${find} />
+    <label>Type <select name="type" value=${word(params, "type")} onChange=${(/** @type {any} */ event) => show({ type: event.target.value })}>
+      <option value="">all</option>${TYPE_NAMES.map((name) => html`<option value=${name}>${name}</option>`)}
+    </select></label>
+    <label>Folder delimiter <input name="delimiter" size="3" autocomplete="off" value=${delimiter} onInput=${(/** @type {any} */ event) => show({ delimiter: event.target.value || " " })} /></label>
   </form>`;
 }
 
-/** A new string. @param {{ namespace: string, params: Params, onChange: () => void }} props */
-function NewKey({ namespace, params, onChange }) {
-  const asked = params.new ?? "";
-  const [name, type] = useState(plain(asked));
-  // Bytes that are no text stay as they are, until another name is typed.
-  const id = plain(asked) === name ? asked : name;
-  return html`<section class="key" aria-label="New key">
-    <div class="title"><h2>New key</h2><a href=${link("keys", { ...params, new: null })}>close</a></div>
-    <p><label>Key <input name="key" autocomplete="off" spellcheck=${false} ref=${focused} value=${name} onInput=${(/** @type {any} */ event) => type(event.target.value)} /></label></p>
-    <${Editor} namespace=${namespace} id=${id} found=${null} onCancel=${() => go(link("keys", { ...params, new: null }))} onSaved=${() => {
-      onChange();
-      go(link("keys", { ...params, new: null, key: id }));
-    }} />
-  </section>`;
-}
-
-/** @param {{ namespace: string, prefix: Bytes, delimiter: string }} place @param {string} cursor @param {number} [limit] */
-async function load({ namespace, prefix, delimiter }, cursor, limit = PART) {
-  const path = `v1/ns/${percent(namespace)}/keys?prefix=${percent(prefix)}&delimiter=${percent(delimiter)}&details=true&limit=${limit}${cursor && `&cursor=${encodeURIComponent(cursor)}`}`;
+/** Returns a page of folders and keys. @param {{ namespace: string, prefix: Bytes, delimiter: string }} place @param {string | null} cursor */
+async function load({ namespace, prefix, delimiter }, cursor) {
+  const path = `v1/ns/${percent(namespace)}/keys?prefix=${percent(prefix)}&delimiter=${percent(delimiter)}&details=true&limit=${cursor ? `${PAGE_ROWS}&cursor=${cursor}` : SCREEN}`;
   const { prefixes, keys, next } = await get(path);
   /** @type {Row[]} */
-  const folders = prefixes.map((/** @type {Bytes} */ id) => ({ id, isFolder: true }));
-  return { folders, keys: /** @type {Row[]} */ (keys.map((/** @type {any} */ row) => ({ ...row, id: keyOf(row), isFolder: false }))), next: /** @type {string | null} */ (next) };
+  const rows = [...prefixes.map((/** @type {Bytes} */ id) => ({ id, isFolder: true })), ...keys.map((/** @type {any} */ row) => ({ ...row, id: keyOf(row), isFolder: false }))];
+  return { rows, next };
 }
 
-/** @param {{ params: Params }} props */
-export function Keys({ params }) {
+/** Sorts by name, with folders first. @param {Row} one @param {Row} other */
+const order = (one, other) => Number(other.isFolder) - Number(one.isFolder) || (idOf(one.id) < idOf(other.id) ? -1 : 1);
+
+/** @param {{ status: import("./status.js").Status | null, params: Params }} props */
+export function Keys({ status, params }) {
   const { isUnlocked } = session.use();
   const [isDeleting, erase] = useState(false);
   const namespace = word(params, "ns", "0");
   const prefix = params.prefix ?? "";
-  // A space stands for no folders at all.
+  // A space as the delimiter disables folders.
   const delimiter = word(params, "delimiter", ":").trim();
-  const place = { namespace, prefix, delimiter };
-  // The keys come first: another request may have to wait for a connection.
-  const first = useLive(() => load(place, "", SCREEN), 0, [namespace, idOf(prefix), delimiter]);
-  const { data: names } = useLive(async () => (await get("v1/ns")).namespaces.map((/** @type {{ name: string }} */ one) => one.name), 0, []);
-  const [more, setMore] = useState({ of: /** @type {unknown} */ (null), folders: /** @type {Row[]} */ ([]), keys: /** @type {Row[]} */ ([]), next: /** @type {string | null} */ (null), error: /** @type {unknown} */ (null) });
-  const isMore = more.of === first.data;
-  const folders = [...(first.data?.folders ?? []), ...(isMore ? more.folders : [])];
-  const keys = [...(first.data?.keys ?? []), ...(isMore ? more.keys : [])];
-  const next = isMore ? more.next : first.data?.next;
-  /** @param {number} [limit] */
-  const add = async (limit = PART) => {
-    try {
-      const part = await load(place, next ?? "", limit);
-      const before = isMore ? more : { folders: [], keys: [] };
-      setMore({ of: first.data, folders: [...before.folders, ...part.folders], keys: [...before.keys, ...part.keys], next: part.next, error: null });
-    } catch (error) {
-      setMore({ ...more, of: first.data, next: next ?? null, error });
-    }
-  };
-  // The rest of the first part follows when the browser has painted what there is.
-  useEffect(() => {
-    if (first.data?.next) add(PART - SCREEN);
-  }, [first.data]);
+  const [pattern, type] = [params.match ?? patternOf(prefix), word(params, "type")];
+  const isFiltered = Boolean(params.match || type);
+  const [revision, setRevision] = useState(0);
+  const changed = () => setRevision((before) => before + 1);
+  // Request the keys first, because a later request may have to wait for a connection.
+  const pages = usePages((from) => (isFiltered ? search(namespace, pattern, type, from) : load({ namespace, prefix, delimiter }, from)), [namespace, idOf(pattern), type, delimiter, isFiltered], revision);
+  const empty = pages.emptyText(isFiltered ? "No key matches." : prefix === "" ? "This namespace has no keys." : "No key has this prefix.");
+  const { data: names } = useLive(/** @returns {Promise<string[]>} */ async () => (await get("v1/ns")).namespaces.map((/** @type {{ name: string }} */ one) => one.name), 0, []);
   const key = params.key ?? null;
   const isNew = params.new !== undefined;
   return html`<h1 class="unseen">Keys</h1>
-    <${Search} params=${params} prefix=${prefix} delimiter=${delimiter} names=${names ?? []} />
+    <${Search} params=${params} prefix=${prefix} delimiter=${delimiter} names=${(names ?? []).toSorted((one, other) => Number(isUnused(status, one)) - Number(isUnused(status, other)))} />
     <div class="title"><${Path} params=${params} prefix=${prefix} delimiter=${delimiter} />
-      ${isUnlocked && html`<span class="buttons"><a class="button" href=${link("keys", { ...params, key: null, new: prefix })}>New key</a>${prefix !== "" && html`<button type="button" class="danger" onClick=${() => erase(true)}>Delete prefix …</button>`}</span>`}
+      ${isUnlocked && html`<span class="buttons"><a class="button" href=${link("keys", { ...params, key: null, new: prefix })}>New key</a>${prefix !== "" && !isFiltered && html`<button type="button" class="danger" onClick=${() => erase(true)}>Delete prefix …</button>`}</span>`}
     </div>
     <div class=${key !== null || isNew ? "split" : ""}>
       <div class="list">
-        <${Trouble} of=${first.error ?? (isMore ? more.error : null)} />
-        ${first.data && html`<${Table} name="Keys" columns=${columns(params)} rows=${[...folders, ...keys]} id=${(/** @type {Row} */ row) => `${row.isFolder} ${idOf(row.id)}`}
-          isChosen=${(/** @type {Row} */ row) => !row.isFolder && isSame(row.id, key)} empty=${prefix === "" ? "This namespace has no keys." : "No key begins with this."} />`}
-        ${next && html`<p class="buttons"><button type="button" onClick=${() => add()}>Show more</button><span class="dim">${folders.length + keys.length} shown</span></p>`}
+        <${Table} name="Keys" columns=${columns(params)} rows=${pages.rows.toSorted(order)} id=${(/** @type {Row} */ row) => `${row.isFolder} ${idOf(row.id)}`}
+          isChosen=${(/** @type {Row} */ row) => !row.isFolder && isSame(row.id, key)} empty=${empty} />
+        ${pages.footer}
       </div>
-      ${key !== null && !isNew && html`<${Key} key=${idOf(key)} namespace=${namespace} id=${key} params=${params} onChange=${first.refresh} />`}
-      ${isNew && html`<${NewKey} namespace=${namespace} params=${params} onChange=${first.refresh} />`}
+      ${key !== null && !isNew && html`<${Key} key=${`${namespace} ${idOf(key)}`} namespace=${namespace} id=${key} params=${params} onChange=${changed} />`}
+      ${isNew && html`<${NewKey} namespace=${namespace} params=${params} onChange=${changed} />`}
     </div>
-    ${isDeleting && html`<${DeletePrefix} namespace=${namespace} prefix=${prefix} onClose=${() => erase(false)} onChange=${first.refresh} />`}`;
+    ${isDeleting && html`<${DeletePrefix} namespace=${namespace} prefix=${prefix} onClose=${() => erase(false)} onChange=${changed} />`}`;
 }

@@ -1,4 +1,4 @@
-// Measures of this node from `/metrics`, and the page that shows how long each command takes.
+// Reads this node's `/metrics`, and shows the latency of each command.
 import { request } from "./api.js";
 import { count, micros } from "./format.js";
 import { useLive } from "./live.js";
@@ -11,7 +11,7 @@ const LABEL = /(\w+)="((?:[^"\\]|\\.)*)"/g;
 /** @typedef {{ name: string, labels: Map<string, string>, value: number }} Measure */
 /** @typedef {{ command: string, calls: number, seconds: number, buckets: [number, number][] }} Row */
 
-/** What `/metrics` of this node says under names that begin so.
+/** Returns this node's metrics whose names start with `beginning`.
  * @param {string} beginning
  * @returns {Promise<Measure[]>}
  */
@@ -40,7 +40,7 @@ async function load() {
   return [...rows.values()].filter((row) => row.calls > 0);
 }
 
-/** The bound below which this part of all calls was, in microseconds. @param {Row} row @param {number} part */
+/** Returns the upper bound of the given percentile, in microseconds. @param {Row} row @param {number} part */
 function percentile(row, part) {
   const found = row.buckets.find(([, calls]) => calls >= row.calls * part);
   return found && Number.isFinite(found[0]) ? found[0] * 1e6 : null;
@@ -60,12 +60,12 @@ const COLUMNS = [
     cell: (/** @type {Row} */ row) => atMost(percentile(row, Number(part))),
     by: (/** @type {Row} */ row) => percentile(row, Number(part)),
   })),
-  { title: "All together", end: true, cell: (row) => micros(row.seconds * 1e6), by: (row) => row.seconds },
+  { title: "Total", end: true, cell: (row) => micros(row.seconds * 1e6), by: (row) => row.seconds },
 ];
 
 export function Latency() {
   const { data, error } = useLive(load, 5, []);
   return html`<${Trouble} of=${error} />
-    ${data && html`<${Table} name="Latency of commands" columns=${COLUMNS} rows=${data} id=${(/** @type {Row} */ row) => row.command} empty="There was no command yet." />`}
-    <p class="dim">Commands of the Redis protocol at this node since its start, without the wait for their commit.</p>`;
+    ${data && html`<${Table} name="Latency of commands" columns=${COLUMNS} rows=${data} id=${(/** @type {Row} */ row) => row.command} empty="No commands yet." />`}
+    <p class="dim">Redis protocol commands on this node since it started, excluding the wait for their commit.</p>`;
 }

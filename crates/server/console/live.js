@@ -1,7 +1,7 @@
-// What changes by itself: values that several parts of the page share, and answers that are asked for again and again.
+// Reactive state: values shared between components, and polled responses.
 import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm/standalone.module.js";
 
-/** A value that parts of the page share; they are drawn again when it changes.
+/** A shared value. Components that use it are rendered again when it changes.
  * @template {object} T
  * @param {T} initial
  */
@@ -30,14 +30,14 @@ export function shared(initial) {
   };
 }
 
-/** Told after a login: what failed for want of one is asked for again. */
-const AGAIN = "kvorum-again";
+/** The event that is dispatched after a login, so that requests that failed without one are retried. */
+export const AGAIN = "kvorum-again";
 
 export const refreshAll = () => dispatchEvent(new Event(AGAIN));
 
 /** @template T @typedef {{ data: T | null, error: unknown, at: number, refresh: () => void }} Live */
 
-/** Loads now, whenever `inputs` change, and so many seconds after each answer (0: not again). Pauses while the tab is hidden.
+/** Loads now, whenever `inputs` change, and at the given interval after each response (0: no polling). Pauses while the tab is hidden.
  * @template T
  * @param {() => Promise<T>} load
  * @param {number} seconds
@@ -47,7 +47,7 @@ export const refreshAll = () => dispatchEvent(new Event(AGAIN));
 export function useLive(load, seconds, inputs) {
   const [state, set] = useState(/** @type {{ data: T | null, error: unknown, at: number }} */ ({ data: null, error: null, at: 0 }));
   const refresh = useRef(() => {});
-  // Not `useEffect`: that would ask only when the browser has painted the page without the answer.
+  // `useEffect` would delay the request until the browser has painted the empty page.
   useLayoutEffect(() => {
     let timer = 0;
     let isLoading = false;

@@ -9,7 +9,7 @@ import { html } from "./vendor/htm/standalone.module.js";
 /** @typedef {{ time: number, level: "error" | "warn" | "info", event: string, text: string }} Line */
 
 const LINES = 50;
-/** Longer lines are cut. */
+/** Longer lines are truncated. */
 const SHOWN = 600;
 
 const KINDS = { error: /** @type {const} */ ("bad"), warn: /** @type {const} */ ("warn"), info: /** @type {const} */ ("idle") };
@@ -18,10 +18,10 @@ const KINDS = { error: /** @type {const} */ ("bad"), warn: /** @type {const} */ 
 const COLUMNS = [
   { title: "When", cell: (line) => time(line.time) },
   { title: "Level", cell: (line) => html`<${State} kind=${KINDS[line.level]}>${line.level}</${State}>` },
-  { title: "What", cell: (line) => html`<${Text} of=${line.text} limit=${SHOWN} />` },
+  { title: "Message", cell: (line) => html`<${Text} of=${line.text} limit=${SHOWN} />` },
 ];
 
-/** @param {{ node: string | null }} props `node`: null for the one that serves this page */
+/** @param {{ node: string | null }} props `node`: null for the node that serves this page */
 export function Log({ node }) {
   const { data, error } = useLive(() => get(`v1/log?limit=${LINES}${node === null ? "" : `&node=${encodeURIComponent(node)}`}`), 5, [node]);
   /** @type {Line[]} */

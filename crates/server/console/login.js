@@ -1,10 +1,10 @@
-// The dialogs that ask for a password: to look, and to write.
+// The password dialogs: to log in, and to unlock writes.
 import { Dialog, Form, Notice } from "./parts.js";
 import { isExposed, lock, logIn, session, unlock } from "./session.js";
 import { html, useState } from "./vendor/htm/standalone.module.js";
 
 const exposed = () =>
-  isExposed() && html`<${Notice} kind="warn">This connection is not encrypted: others on the network can read the password. TLS: <code>--tls-certificate</code>.</${Notice}>`;
+  isExposed() && html`<${Notice} kind="warn">This connection is not encrypted: others on the network can read the password. Enable TLS with <code>--tls-certificate</code>.</${Notice}>`;
 
 /** @param {FormData} form @param {string} name */
 const text = (form, name) => String(form.get(name) ?? "");
@@ -26,7 +26,7 @@ export function Lock() {
   const { isUnlocked, mayWrite, needsPassword, user } = session.use();
   const [isAsking, ask] = useState(false);
   const [trouble, tell] = useState("");
-  if (!mayWrite) return html`<span class="lock" title="The setting console = read">Read-only</span>`;
+  if (!mayWrite) return html`<span class="lock" title="The server runs with console = read">Read-only</span>`;
   const press = async () => {
     if (isUnlocked) return lock();
     if (needsPassword) return ask(true);
@@ -37,7 +37,7 @@ export function Lock() {
       tell(error instanceof Error ? error.message : String(error));
     }
   };
-  return html`<button type="button" class="lock" onClick=${press} title=${isUnlocked ? "Only look from now on" : "Allow changes, until 15 minutes pass without use"}>${
+  return html`<button type="button" class="lock" onClick=${press} title=${isUnlocked ? "Return to read-only mode" : "Allow changes, until 15 minutes of inactivity"}>${
     isUnlocked ? "Unlocked · lock" : "Locked · unlock"
   }</button>
   ${trouble && html`<${Dialog} title="Still locked" onClose=${() => tell("")}><p>${trouble}</p><p class="buttons"><button type="button" onClick=${() => tell("")}>Close</button></p></${Dialog}>`}
@@ -48,7 +48,7 @@ export function Lock() {
         await unlock(text(form, "password"));
         ask(false);
       }}>
-        <p>Changes are allowed until you lock again, or 15 minutes pass without use.</p>
+        <p>Changes are allowed until you lock the console or are inactive for 15 minutes.</p>
         ${exposed()}
         <input class="unseen" name="user" autocomplete="username" value=${user} readonly tabindex="-1" aria-label="User" />
         <label>Password of <code>${user}</code> <input name="password" type="password" autocomplete="current-password" autofocus /></label>
@@ -57,7 +57,7 @@ export function Lock() {
   }`;
 }
 
-/** What needs an unlocked console: the children, or a hint. @param {{ children?: unknown }} props */
+/** Renders its children if the console is unlocked, otherwise a hint. @param {{ children?: unknown }} props */
 export function Unlocked({ children }) {
   const { isUnlocked } = session.use();
   return isUnlocked ? children : null;

@@ -1,4 +1,4 @@
-// The frame of the console: header, navigation, the page that the address names.
+// The layout of the console: header, navigation, and the page selected by the URL.
 import { Activity } from "./activity.js";
 import { get } from "./api.js";
 import { time } from "./format.js";
@@ -18,10 +18,10 @@ import { html, render, useEffect, useRef } from "./vendor/htm/standalone.module.
 
 /** @typedef {import("./status.js").Status} Status */
 
-/** How often the state of the cluster is asked for: a node that dies is seen within 3 s. */
+/** The polling interval of the cluster status. A dead node is shown within 3 s. */
 const EVERY_SECONDS = 2;
 
-/** Pages that need no status: users without the right to it can work with keys all the same. */
+/** Pages that need no status, so that users without permission to read it can still work with keys. */
 const FREE = ["keys", "activity", "prompt"];
 
 const PAGES = new Map([
@@ -43,23 +43,23 @@ function Header({ status, namespace, isStale }) {
     <a class="skip" href="#main" onClick=${(/** @type {Event} */ event) => {
       event.preventDefault();
       document.querySelector("main")?.focus();
-    }}>To the content</a>
+    }}>Skip to content</a>
     <a class="brand" href=${link("overview")}>Kvorum</a>
     ${status && html`<span class="who">${status.node ?? location.host}</span>`}
-    ${rows.length > 1 && html`<a class=${`nodes ${up < rows.length || isStale ? "bad" : ""}`} href=${link("nodes")}>${up < rows.length ? `${up} of ${rows.length} nodes answer` : `${rows.length} nodes`}</a>`}
+    ${rows.length > 1 && html`<a class=${`nodes ${up < rows.length || isStale ? "bad" : ""}`} href=${link("nodes")}>${up < rows.length ? `${up} of ${rows.length} nodes respond` : `${rows.length} nodes`}</a>`}
     ${status && html`<a class=${problems > 0 ? "problem-count bad" : "problem-count"} href=${link("overview")}>${problems === 0 ? "no problems" : problems === 1 ? "1 problem" : `${problems} problems`}</a>`}
     <a class="namespace" href=${link("keys", { ns: namespace })}><span class="dim">namespace</span> ${namespace}</a>
     <${Lock} />
   </header>`;
 }
 
-/** The node that serves this page is silent: the others have a console, too.
+/** Shown when the node that serves this page does not respond. Links to the consoles of the other nodes.
  * @param {{ status: Status | null, error: unknown, at: number }} props
  */
 function Silence({ status, error, at }) {
   if (!status) return html`<${Trouble} of=${error} />`;
   const others = (status.cluster?.nodes ?? []).filter((node) => node.http && node.name !== status.node);
-  return html`<${Notice} kind="bad">${error instanceof Error ? error.message : "This node does not answer."} What is shown is of ${time(at)}.${
+  return html`<${Notice} kind="bad">${error instanceof Error ? error.message : "This node is not responding."} Showing data from ${time(at)}.${
     others.length > 0 && html` The other nodes have a console, too: ${others.map((node, place) => html`${place > 0 && ", "}<a href=${`${location.protocol}//${node.http}/console`}>${node.name}</a>`)}.`
   }</${Notice}>`;
 }
@@ -79,7 +79,7 @@ function App() {
     document.title = `${name} · ${status?.node ?? location.host} · Kvorum`;
   }, [name, status?.node]);
   useEffect(() => {
-    // Screen readers and keys go on where the new page begins.
+    // Move the focus to the start of the new page, for screen readers and keyboard users.
     if (before.current !== page) main.current?.focus();
     before.current = page;
   }, [page]);

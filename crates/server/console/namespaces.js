@@ -1,11 +1,11 @@
-// The namespaces with their settings and shards.
+// The namespaces with their settings, replica groups and shards.
 import { get, send } from "./api.js";
 import { count, rate, size } from "./format.js";
 import { useLive } from "./live.js";
 import { Confirmation, Dialog, Form, Table, Trouble } from "./parts.js";
 import { go, link, word } from "./route.js";
 import { session } from "./session.js";
-import { Shards } from "./shards.js";
+import { Groups, Shards } from "./shards.js";
 import { nodesOf, sum } from "./status.js";
 import { html, useState } from "./vendor/htm/standalone.module.js";
 
@@ -14,24 +14,38 @@ import { html, useState } from "./vendor/htm/standalone.module.js";
 /** @typedef {{ name: string, mode: string, shards: number } & Record<string, string | number>} Namespace */
 /** @typedef {{ keys: number | null, bytes: number | null, rate: number | null }} Use */
 
-/** The settings that can be changed: what they mean, and their values, if they are words. */
+/** The changeable settings, with their descriptions and, for enumerations, their values. */
 const SETTINGS = new Map(
   /** @type {[string, { note: string, words?: string[] }][]} */ ([
-    ["replication", { note: "copies of each key: 1 to 7, or default" }],
+    ["replication", { note: "replicas of each key: 1 to 7, or default" }],
+    ["groups", { note: "replica groups, each with one leader: 1 to the number of shards, or auto" }],
     ["durability", { note: "what an acknowledged write survives", words: ["default", "synced", "written", "buffered"] }],
     ["history", { note: "how long overwritten versions are kept: 0, 90s, 15m, 36h, 10d" }],
-    ["read", { note: "who answers reads", words: ["leader", "follower", "stale"] }],
-    ["events", { note: "events of keys, in the letters of notify-keyspace-events, or off" }],
+    ["read", { note: "which replicas serve reads", words: ["leader", "follower", "stale"] }],
+    ["events", { note: "keyspace events, as the flags of notify-keyspace-events, or off" }],
     ["grace", { note: "how long tombstones are kept" }],
-    ["conflicts", { note: "what becomes of a concurrent write that lost", words: ["newest", "keep"] }],
+    ["conflicts", { note: "what happens to the losing one of two concurrent writes", words: ["newest", "keep"] }],
   ]),
 );
 
-/** What all nodes together have of a namespace. @param {Status} status @param {string} name @returns {Use} */
+/** Returns all namespaces. The server omits the setting `groups` if it is `auto`. @returns {Promise<Namespace[]>} */
+async function namespaces() {
+  /** @type {Namespace[]} */
+  const all = (await get("v1/ns")).namespaces;
+  return all.map((one) => (one.mode === "strong" ? { groups: "auto", ...one } : one));
+}
+
+/** Returns a namespace's usage, summed over all nodes. @param {Status} status @param {string} name @returns {Use} */
 function useOf(status, name) {
   const parts = nodesOf(status).flatMap(({ told }) => told.namespaces?.filter((one) => one.name === name) ?? []);
   return { keys: sum(parts.map((one) => one.keys)), bytes: sum(parts.map((one) => one.bytes)), rate: sum(parts.flatMap((one) => [one.reads, one.writes])) };
 }
+
+/** Returns whether a namespace is empty and exists on every server. The default database always counts as used.
+ * @param {Status | null} status
+ * @param {string} name
+ */
+export const isUnused = (status, name) => /^([1-9]\d*|entity)$/.test(name) && !(status && useOf(status, name).keys);
 
 /** @param {(name: string) => Use} use @returns {import("./parts.js").Column<Namespace>[]} */
 const columns = (use) => [
@@ -45,7 +59,7 @@ const columns = (use) => [
   { title: "", cell: (row) => html`<a href=${link("keys", { ns: row.name })} aria-label=${`Keys of ${row.name}`}>keys</a>` },
 ];
 
-/** A setting, changed where it stands. @param {{ namespace: Namespace, name: string, onChange: () => void }} props */
+/** A setting that can be edited in place. @param {{ namespace: Namespace, name: string, onChange: () => void }} props */
 function Setting({ namespace, name, onChange }) {
   const { isUnlocked } = session.use();
   const [isEdited, edit] = useState(false);
@@ -57,7 +71,7 @@ function Setting({ namespace, name, onChange }) {
     onChange();
   };
   const field = words
-    ? html`<select name=${name} aria-label=${name}>${words.map((one) => html`<option selected=${one === value}>${one}</option>`)}</select>`
+    ? html`<select name=${name} aria-label=${name}>${words.map((one) => html`<option value=${one} selected=${one === value}>${one}</option>`)}</select>`
     : html`<input name=${name} aria-label=${name} defaultValue=${value} size="12" autocomplete="off" />`;
   return html`<div><dt>${name}</dt><dd>${
     isEdited
@@ -71,11 +85,13 @@ function One({ namespace, status, params, onChange }) {
   const { isUnlocked } = session.use();
   const [isDropped, drop] = useState(false);
   const shards = (status.cluster?.shards ?? []).filter((shard) => shard.namespace === namespace.name);
+  const groups = (status.cluster?.groups ?? []).filter((group) => group.namespace === namespace.name);
   return html`<section>
     <h2>${namespace.name} <small>${namespace.mode}, ${count(namespace.shards)} shards</small></h2>
     <dl class="facts">${[...SETTINGS.keys()].filter((name) => name in namespace).map((name) => html`<${Setting} key=${name} namespace=${namespace} name=${name} onChange=${onChange} />`)}</dl>
+    ${groups.length > 0 && html`<${Groups} groups=${groups} />`}
     ${shards.length > 0 && html`<${Shards} shards=${shards} chosen=${word(params, "shard")} name=${namespace.name} />`}
-    ${status.cluster && shards.length === 0 && html`<p class="dim">Its shards are made at the first write.</p>`}
+    ${status.cluster && shards.length === 0 && html`<p class="dim">The shards are created on the first write.</p>`}
     ${isUnlocked && html`<p class="buttons"><button type="button" class="danger" onClick=${() => drop(true)}>Drop …</button></p>`}
     ${
       isDropped &&
@@ -84,7 +100,7 @@ function One({ namespace, status, params, onChange }) {
           await send("DELETE", `v1/ns/${encodeURIComponent(namespace.name)}`);
           onChange();
           go(link("namespaces"));
-        }}><p>All its keys are deleted, on all nodes. This can't be undone.</p></${Confirmation}>`
+        }}><p>All its keys are deleted, on all nodes. This cannot be undone.</p></${Confirmation}>`
     }
   </section>`;
 }
@@ -99,9 +115,9 @@ const New = ({ onClose, onChange }) => html`<${Dialog} title="New namespace" onC
     go(link("namespaces", { ns: name }));
   }}>
     <label>Name <input name="name" required autocomplete="off" spellcheck=${false} autofocus /></label>
-    <label>Mode <select name="mode"><option value="strong">strong: writes have one order</option><option value="available">available: any node takes writes</option></select></label>
+    <label>Mode <select name="mode"><option value="strong">strong: a leader orders writes</option><option value="available">available: any node accepts writes</option></select></label>
     <label>Shards <input name="shards" type="number" min="1" max="1024" defaultValue="16" /></label>
-    <p class="dim">Mode and number of shards stay as they are made.</p>
+    <p class="dim">The mode and the number of shards cannot be changed later.</p>
   </${Form}>
 </${Dialog}>`;
 
@@ -109,11 +125,15 @@ const New = ({ onClose, onChange }) => html`<${Dialog} title="New namespace" onC
 export function Namespaces({ status, params }) {
   const { isUnlocked } = session.use();
   const [isNew, make] = useState(false);
-  const { data, error, refresh } = useLive(/** @returns {Promise<Namespace[]>} */ async () => (await get("v1/ns")).namespaces, 10, []);
+  const { data, error, refresh } = useLive(namespaces, 10, []);
   const chosen = data?.find((one) => one.name === word(params, "ns"));
+  const [showsUnused, showUnused] = useState(false);
+  const unused = data?.filter((one) => isUnused(status, one.name)) ?? [];
+  const rows = [...(data ?? []).filter((one) => !unused.includes(one)), ...unused.filter((one) => showsUnused || one === chosen)];
   return html`<div class="title"><h1>Namespaces</h1>${isUnlocked && html`<button type="button" onClick=${() => make(true)}>New namespace …</button>`}</div>
     <${Trouble} of=${error} />
-    ${data && html`<${Table} name="Namespaces" columns=${columns((name) => useOf(status, name))} rows=${data} id=${(/** @type {Namespace} */ row) => row.name} isChosen=${(/** @type {Namespace} */ row) => row === chosen} />`}
+    ${data && html`<${Table} name="Namespaces" columns=${columns((name) => useOf(status, name))} rows=${rows} id=${(/** @type {Namespace} */ row) => row.name} isChosen=${(/** @type {Namespace} */ row) => row === chosen} />`}
+    ${unused.length > 0 && html`<p><button type="button" class="plain" onClick=${() => showUnused(!showsUnused)}>${showsUnused ? "hide" : "show"} empty built-in namespaces (${unused.length})</button></p>`}
     ${chosen && html`<${One} key=${chosen.name} namespace=${chosen} status=${status} params=${params} onChange=${refresh} />`}
     ${isNew && html`<${New} onClose=${() => make(false)} onChange=${refresh} />`}`;
 }

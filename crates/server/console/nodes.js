@@ -1,8 +1,9 @@
-// All nodes in a table; of one its addresses, its last hour, and what can be done with it.
+// The nodes page: the cluster version, a table of all nodes, and the addresses, charts and actions of the
+// selected one.
 import { get, send } from "./api.js";
-import { Chart } from "./chart.js";
+import { Chart, minutesOf, TimeRange } from "./chart.js";
 import { count, duration, isMissing, micros, percentage, rate, size } from "./format.js";
-import { timesOf, useHistory } from "./history.js";
+import { recent, timesOf, useHistory } from "./history.js";
 import { measures } from "./latency.js";
 import { useLive } from "./live.js";
 import { Log } from "./log.js";
@@ -19,7 +20,7 @@ import { html, useState } from "./vendor/htm/standalone.module.js";
 
 const SERIES = ["reads", "writes", "command_p50", "command_p99", "cpu", "disk_free", "memory_resident", "replication_lag", "peer_bytes_in", "peer_bytes_out"];
 
-/** How far a node's replicas are behind, in seconds, by name. @returns {Promise<Map<string, number | null>>} */
+/** Returns the replication lag of each node in seconds, by name. @returns {Promise<Map<string, number | null>>} */
 async function lags() {
   const { nodes } = await get("v1/status/history?scope=cluster&minutes=1&series=replication_lag");
   return new Map(nodes.map((/** @type {any} */ node) => [node.node, node.series?.replication_lag.at(-1) ?? null]));
@@ -64,7 +65,7 @@ const PEERS = [
   { title: "Connection", cell: ({ figures }) => (figures.get("up") === 1 ? html`<${State} kind="good">up</${State}>` : html`<${State} kind="bad">down</${State}>`) },
   { title: "Sent", end: true, cell: ({ figures }) => size(figures.get("bytes_total out")) },
   { title: "Received", end: true, cell: ({ figures }) => size(figures.get("bytes_total in")) },
-  { title: "Waiting", end: true, cell: ({ figures }) => size(figures.get("queue_bytes")) },
+  { title: "Queued", end: true, cell: ({ figures }) => size(figures.get("queue_bytes")) },
   { title: "Messages dropped", end: true, cell: ({ figures }) => count(figures.get("rejected_messages_total")) },
 ];
 
@@ -73,12 +74,12 @@ function Peers() {
   return html`<${Trouble} of=${error} />${data && data.length > 0 && html`<${Table} name="Peers" columns=${PEERS} rows=${data} id=${(/** @type {Peer} */ peer) => peer.name} />`}`;
 }
 
-/** What is left to do of a removal. @param {{ node: ClusterNode }} props */
+/** Shows the progress of a node's removal. @param {{ node: ClusterNode }} props */
 function Leaving({ node }) {
   if (!node.leaving) return null;
   const { shards, slots, waits } = node.leaving;
   const slotsLeft = slots === null ? "" : ` and ${count(slots)} slots`;
-  return html`<${Notice} kind=${waits ? "warn" : "info"}>It is being removed: ${count(shards)} shards${slotsLeft} are still to be moved. ${waits}</${Notice}>`;
+  return html`<${Notice} kind=${waits ? "warn" : "info"}>This node is being removed: ${count(shards)} shards${slotsLeft} are still to be moved. ${waits}</${Notice}>`;
 }
 
 /** @param {{ node: ClusterNode }} props */
@@ -111,18 +112,20 @@ function Actions({ node }) {
         }}>
         <p>${
           isLost
-            ? "It does not answer. It is taken off the cluster at once; its replicas are made anew from the others. It can't come back with its data."
-            : "Its data moves to the other nodes first. Then it ends, and its data folder can't be used again."
+            ? "The node is unreachable. It will be removed immediately, and its replicas will be rebuilt from the other nodes. It cannot rejoin with its data."
+            : "Its data moves to the other nodes first. Then the node exits, and its data directory cannot be used again."
         }</p>
       </${Confirmation}>`
     }
   </${Unlocked}>`;
 }
 
-/** @param {{ row: NodeRow }} props */
-function Node({ row }) {
-  const { data } = useHistory(SERIES);
-  const past = data?.get(row.name) ?? data?.get("");
+/** @param {{ row: NodeRow, params: Params }} props */
+function Node({ row, params }) {
+  const { data: all } = useHistory(SERIES);
+  const hour = all?.get(row.name) ?? all?.get("");
+  const data = hour && recent(new Map([[row.name, hour]]), minutesOf(params));
+  const past = data?.get(row.name);
   const { known, told } = row;
   /** @param {string} name @param {string} series */
   const line = (name, series) => ({ name, values: past?.series[series] ?? [] });
@@ -143,7 +146,7 @@ function Node({ row }) {
     ${row.isHere && html`<${Peers} />`}
     ${
       past &&
-      html`<div class="charts">
+      html`<${TimeRange} page="nodes" params=${params} /><div class="charts">
         <${Chart} title="Commands per second" times=${times} format=${rate} lines=${[line("reads", "reads"), line("writes", "writes")]} />
         <${Chart} title="Latency of commands" times=${times} format=${micros} isLog=${true} lines=${[line("p50", "command_p50"), line("p99", "command_p99")]} />
         <${Chart} title="Traffic between nodes" note="per second" times=${times} format=${size} lines=${[line("received", "peer_bytes_in"), line("sent", "peer_bytes_out")]} />
@@ -156,13 +159,25 @@ function Node({ row }) {
   </section>`;
 }
 
+/** @typedef {{ version: number, newest: number, finalizing: boolean }} Upgrade */
+
+/** Shows the cluster version, which a standalone node has too, and whether an upgrade is unfinished. */
+function ClusterVersion() {
+  const { data, error } = useLive(/** @returns {Promise<Upgrade>} */ () => get("v1/cluster/upgrade"), 10, []);
+  if (!data) return html`<${Trouble} of=${error} />`;
+  const { version, newest, finalizing } = data;
+  const pending = version < newest && html`. This node can run version ${newest}; see <code>kvorum cluster upgrade</code>.`;
+  return html`<dl class="facts"><div><dt>Cluster version</dt><dd>${version}${finalizing ? ". The upgrade is being finalized." : pending}</dd></div></dl>`;
+}
+
 /** @param {{ status: Status, params: Params }} props */
 export function Nodes({ status, params }) {
   const rows = nodesOf(status);
   const { data: behind } = useLive(lags, 5, []);
   const chosen = rows.find((row) => row.name === word(params, "node"));
   return html`<h1>Nodes</h1>
+    <${ClusterVersion} />
     <${Table} name="Nodes" columns=${columns(behind)} rows=${rows} id=${(/** @type {NodeRow} */ row) => row.name} isChosen=${(/** @type {NodeRow} */ row) => row === chosen} />
-    ${!status.cluster && html`<p class="dim">This node is alone. Others join it once it has a peer address: <code>--peer</code>, then <code>--join</code> at the others.</p>`}
-    ${chosen && html`<${Node} key=${chosen.name} row=${chosen} />`}`;
+    ${!status.cluster && html`<p class="dim">This node is standalone. To form a cluster, start it with <code>--peer</code> and the other nodes with <code>--join</code>.</p>`}
+    ${chosen && html`<${Node} key=${chosen.name} row=${chosen} params=${params} />`}`;
 }

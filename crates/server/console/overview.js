@@ -1,7 +1,7 @@
-// The first page: what is wrong, how much there is to do, and how the last hour was.
-import { Chart } from "./chart.js";
+// The overview page: problems, current load, and charts of the last hour.
+import { Chart, minutesOf, TimeRange } from "./chart.js";
 import { duration, isMissing, micros, percentage, rate, size, time } from "./format.js";
-import { timesOf, together, useHistory } from "./history.js";
+import { recent, timesOf, together, useHistory } from "./history.js";
 import { Notice, State, Table } from "./parts.js";
 import { link } from "./route.js";
 import { highest, nodesOf, sum } from "./status.js";
@@ -9,6 +9,7 @@ import { html } from "./vendor/htm/standalone.module.js";
 
 /** @typedef {import("./status.js").Status} Status */
 /** @typedef {import("./status.js").NodeRow} NodeRow */
+/** @typedef {import("./route.js").Params} Params */
 
 const SERIES = ["reads", "writes", "command_p50", "command_p99", "command_p999", "commit_p99", "log_sync_p99", "disk_read_p99"];
 
@@ -42,19 +43,21 @@ function Tiles({ rows }) {
     <${Tile} name="Commands" value=${perSecond(sum(rows.map(({ told }) => told.rates?.commands)))} note=${`errors ${perSecond(sum(rows.map(({ told }) => told.rates?.errors)))}`} />
     <${Tile} name="Latency, p99" value=${p99 ? `≤ ${micros(p99.value)}` : "–"} note=${p99 ? of(p99, "highest") : "no command in the last 5 s"} />
     <${Tile} name="Memory" value=${percentage(used?.value)} note=${used ? `${size(used.row.told.memory?.resident)} of ${size(used.row.told.memory?.budget)} ${rows.length > 1 ? `· ${of(used, "highest")}` : ""}` : ""} />
-    <${Tile} name="Free disk" value=${full ? size(-full.value) : "–"} note=${of(full, "least")} />
+    <${Tile} name="Free disk" value=${full ? size(-full.value) : "–"} note=${of(full, "lowest")} />
   </div>`;
 }
 
-function Charts() {
-  const { data, error } = useHistory(SERIES);
-  if (error && !data) return html`<${Notice}>The last hour can't be shown: ${error instanceof Error ? error.message : ""}</${Notice}>`;
+/** @param {{ params: Params }} props */
+function Charts({ params }) {
+  const { data: hour, error } = useHistory(SERIES);
+  const data = hour && recent(hour, minutesOf(params));
+  if (error && !data) return html`<${Notice}>The last hour cannot be shown: ${error instanceof Error ? error.message : ""}</${Notice}>`;
   if (!data) return null;
   const times = timesOf(data);
   /** @param {string} name @param {string} series @param {"sum" | "max"} how */
   const line = (name, series, how) => ({ name, values: together(data, series, how) });
   const worst = data.size > 1 ? "highest of all nodes" : undefined;
-  return html`<div class="charts">
+  return html`<${TimeRange} page="overview" params=${params} /><div class="charts">
     <${Chart} title="Commands per second" times=${times} format=${rate} lines=${[line("reads", "reads", "sum"), line("writes", "writes", "sum")]} />
     <${Chart} title="Latency of commands" note=${worst} times=${times} format=${micros} isLog=${true}
       lines=${[line("p50", "command_p50", "max"), line("p99", "command_p99", "max"), line("p99.9", "command_p999", "max")]} />
@@ -74,13 +77,13 @@ const COLUMNS = [
   { title: "Free disk", end: true, cell: (row) => size(row.told.disk?.free), by: (row) => row.told.disk?.free },
 ];
 
-/** @param {{ status: Status }} props */
-export function Overview({ status }) {
+/** @param {{ status: Status, params: Params }} props */
+export function Overview({ status, params }) {
   const rows = nodesOf(status);
   return html`<h1 class="unseen">Overview</h1>
     <${Problems} status=${status} />
     <${Tiles} rows=${rows} />
-    <${Charts} />
+    <${Charts} params=${params} />
     <h2>Nodes</h2>
     <${Table} name="Nodes" columns=${COLUMNS} rows=${rows} id=${(/** @type {NodeRow} */ row) => row.name} />`;
 }

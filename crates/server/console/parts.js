@@ -1,20 +1,20 @@
-// Parts that all pages are made of: tables, dialogs, notices, tabs.
+// Components shared by all pages: tables, dialogs, notices, tabs.
 import { textOf } from "./api.js";
-import { html, useEffect, useRef, useState } from "./vendor/htm/standalone.module.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm/standalone.module.js";
 
 /**
  * @template Row
  * @typedef {object} Column
  * @property {string} title
  * @property {(row: Row) => unknown} cell
- * @property {(row: Row) => string | number | null | undefined} [by] what the column is sorted by; without it, it is not sorted
- * @property {boolean} [end] figures, aligned at their end
+ * @property {(row: Row) => string | number | null | undefined} [by] the sort key; without one, the column is not sortable
+ * @property {boolean} [end] whether the column is numeric and right-aligned
  */
 
 /** @param {string | number | null | undefined} one @param {string | number | null | undefined} other */
 function compare(one, other) {
   if (one === other) return 0;
-  // What is missing comes last.
+  // Missing values sort last.
   if (one === null || one === undefined) return 1;
   if (other === null || other === undefined) return -1;
   return one < other ? -1 : 1;
@@ -22,16 +22,16 @@ function compare(one, other) {
 
 /** A table; on a phone each row is a card.
  * @template Row
- * @param {{ name: string, columns: Column<Row>[], rows: Row[], id: (row: Row) => string | number, empty?: unknown, isChosen?: (row: Row) => boolean }} props
+ * @param {{ name: string, columns: Column<Row>[], rows: Row[], id?: (row: Row) => string | number, empty?: unknown, isChosen?: (row: Row) => boolean }} props
  */
-export function Table({ name, columns, rows, id, empty = "There are none.", isChosen = () => false }) {
+export function Table({ name, columns, rows, id, empty = "No entries.", isChosen = () => false }) {
   const [sorted, sort] = useState({ at: -1, isDown: false });
   const by = columns[sorted.at]?.by;
   const shown = by ? rows.toSorted((one, other) => compare(by(one), by(other)) * (sorted.isDown ? -1 : 1)) : rows;
   /** @param {Column<Row>} column @param {number} at */
   const head = (column, at) => {
     const isThis = sorted.at === at;
-    // Figures are looked at from the largest on.
+    // Numeric columns sort in descending order first.
     const next = { at, isDown: isThis ? !sorted.isDown : column.end === true };
     if (column.title === "") return html`<td></td>`;
     return html`<th scope="col" class=${column.end ? "end" : ""} aria-sort=${isThis ? (sorted.isDown ? "descending" : "ascending") : undefined}>${
@@ -43,25 +43,44 @@ export function Table({ name, columns, rows, id, empty = "There are none.", isCh
     <caption class="unseen">${name}</caption>
     <thead><tr>${columns.map(head)}</tr></thead>
     <tbody>${shown.map(
-      (row) => html`<tr key=${id(row)} class=${isChosen(row) ? "chosen" : ""}>${columns.map(
+      (row) => html`<tr key=${id?.(row)} class=${isChosen(row) ? "chosen" : ""}>${columns.map(
         (column) => html`<td class=${column.end ? "end" : ""} data-title=${column.title}>${column.cell(row)}</td>`,
       )}</tr>`,
     )}</tbody>
   </table></div>`;
 }
 
-/** As `ref`: the element has the focus when it appears. Dialogs do the same for `autofocus`. @param {HTMLElement | null} element */
+/** The debounce delay of search inputs. */
+const TYPING_MS = 250;
+
+/** An input that reports its text when the user pauses. @param {{ label: string, name: string, value: string, onChange: (text: string) => void }} props */
+export function SearchInput({ label, name, value, onChange }) {
+  const [typed, type] = useState(value);
+  const latest = useRef({ timer: 0, onChange }).current;
+  latest.onChange = onChange;
+  useLayoutEffect(() => type(value), [value]);
+  useEffect(() => () => clearTimeout(latest.timer), []);
+  /** @param {any} event */
+  const typing = ({ target }) => {
+    type(target.value);
+    clearTimeout(latest.timer);
+    latest.timer = setTimeout(() => latest.onChange(target.value), TYPING_MS);
+  };
+  return html`<label class="wide">${label} <input name=${name} type="search" autocomplete="off" spellcheck=${false} value=${typed} onInput=${typing} /></label>`;
+}
+
+/** A `ref` that focuses the element when it appears. Dialogs do the same for `autofocus`. @param {HTMLElement | null} element */
 export const focused = (element) => element?.focus();
 
-/** Something that is to be noticed: `bad`, `warn` or `info`.
+/** A notice of kind `bad`, `warn` or `info`.
  * @param {{ kind?: "bad" | "warn" | "info", children?: unknown }} props
  */
 export const Notice = ({ kind = "info", children }) => html`<div class=${`notice ${kind}`} role=${kind === "bad" ? "alert" : "status"}>${children}</div>`;
 
-/** Why something is missing, if it is. @param {{ of: unknown }} props */
+/** Shows an error, if there is one. @param {{ of: unknown }} props */
 export const Trouble = ({ of }) => (of ? html`<${Notice} kind="bad">${textOf(of)}</${Notice}>` : null);
 
-/** A dialog over the page, until `onClose`; Escape closes it, unless `isFirm`.
+/** A modal dialog. Escape calls `onClose`, unless `isFirm` is set.
  * @param {{ title: string, onClose?: () => void, isFirm?: boolean, children?: unknown }} props
  */
 export function Dialog({ title, onClose = () => {}, isFirm = false, children }) {
@@ -79,7 +98,7 @@ export function Dialog({ title, onClose = () => {}, isFirm = false, children }) 
   return html`<dialog ref=${dialog} aria-label=${title} onCancel=${cancel}><h2>${title}</h2>${children}</dialog>`;
 }
 
-/** A form that does one thing: while it does, it can't be sent again, and what goes wrong stands in it.
+/** A form with one action. It cannot be submitted again while the action runs, and shows the action's error.
  * @param {{ act: (form: FormData) => unknown, label: string, onCancel?: () => void, isDangerous?: boolean, isBlocked?: boolean, children?: unknown }} props
  */
 export function Form({ act, label, onCancel, isDangerous = false, isBlocked = false, children }) {
@@ -106,7 +125,7 @@ export function Form({ act, label, onCancel, isDangerous = false, isBlocked = fa
   </form>`;
 }
 
-/** Asks for a name to be typed before something that can't be undone.
+/** Asks the user to type a name to confirm an irreversible action.
  * @param {{ title: string, name: string, label: string, act: () => unknown, onClose: () => void, children?: unknown }} props
  */
 export function Confirmation({ title, name, label, act, onClose, children }) {
@@ -114,7 +133,7 @@ export function Confirmation({ title, name, label, act, onClose, children }) {
   return html`<${Dialog} title=${title} onClose=${onClose}>
     <${Form} act=${act} label=${label} onCancel=${onClose} isDangerous=${true} isBlocked=${typed !== name}>
       ${children}
-      <label>Type <code>${name}</code> to go on
+      <label>Type <code>${name}</code> to confirm
         <input name="name" autocomplete="off" spellcheck=${false} value=${typed} onInput=${(/** @type {any} */ event) => type(event.target.value)} />
       </label>
     </${Form}>
@@ -126,5 +145,5 @@ export const Tabs = ({ label, tabs }) => html`<nav class="tabs" aria-label=${lab
   ({ name, to, isHere }) => html`<a href=${to} aria-current=${isHere ? "true" : undefined}>${name}</a>`,
 )}</nav>`;
 
-/** A state in a word, with a sign beside its colour. @param {{ kind: "good" | "warn" | "bad" | "idle", children?: unknown }} props */
+/** A state label, with a symbol as well as a colour. @param {{ kind: "good" | "warn" | "bad" | "idle", children?: unknown }} props */
 export const State = ({ kind, children }) => html`<span class=${`state ${kind}`}>${children}</span>`;

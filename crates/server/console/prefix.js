@@ -1,4 +1,4 @@
-// Deletes all keys that begin alike: counts them first, and can be stopped.
+// Deletes all keys with a prefix. Counts them first, and can be stopped.
 import { errorOf, get, run } from "./api.js";
 import { keyOf, percent } from "./bytes.js";
 import { count } from "./format.js";
@@ -10,7 +10,7 @@ import { html, useEffect, useRef, useState } from "./vendor/htm/standalone.modul
 
 const PART = 1000;
 
-/** All keys below a prefix, part by part. @param {string} namespace @param {Bytes} prefix */
+/** Yields all keys with a prefix, page by page. @param {string} namespace @param {Bytes} prefix */
 async function* parts(namespace, prefix) {
   let next = "";
   do {
@@ -70,13 +70,13 @@ export function DeletePrefix({ namespace, prefix, onClose, onChange }) {
       step === "counting" ? `Counting: ${count(all)} …` : step === "asking" ? `${count(all)} keys.` : `${count(done)} of ${count(all)} deleted${step === "over" ? "." : " …"}`
     }</p>
     ${step === "deleting" && html`<progress aria-label="Deleted" max=${all} value=${done}></progress>`}
-    ${state.refused && html`<${Trouble} of=${`Some were refused: ${state.refused}`} />`}
+    ${state.refused && html`<${Trouble} of=${`Some deletions failed: ${state.refused}`} />`}
     <${Trouble} of=${state.error} />
     <form onSubmit=${submit}>
       ${
         step === "asking" &&
         all > 0 &&
-        html`<p>They can't be put back.</p><label>Type the prefix <code>${name}</code> to go on
+        html`<p>This cannot be undone.</p><label>Type the prefix <code>${name}</code> to confirm
           <input name="prefix" autocomplete="off" spellcheck=${false} autofocus value=${typed} onInput=${(/** @type {any} */ event) => type(event.target.value)} /></label>`
       }
       <p class="buttons">

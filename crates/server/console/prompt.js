@@ -1,4 +1,4 @@
-// A prompt for any command, with completion and its syntax.
+// A prompt for any command, with completion and syntax hints.
 import { get, textOf } from "./api.js";
 import { raw, wrapped } from "./bytes.js";
 import { abortTransaction, call, connection } from "./connection.js";
@@ -18,15 +18,15 @@ import { html, useEffect, useRef, useState } from "./vendor/htm/standalone.modul
 const ENTRIES_MAX = 200;
 const NAMED_MAX = 12;
 
-/** What they do is asked for once more. */
+/** Commands that need confirmation, with their effects. */
 const DANGEROUS = new Map([
   ["FLUSHALL", "deletes all keys of all namespaces"],
   ["FLUSHDB", "deletes all keys of this namespace"],
-  ["SHUTDOWN", "ends this node"],
+  ["SHUTDOWN", "shuts down this node"],
   ["NAMESPACE DROP", "deletes a namespace with all its keys"],
 ]);
 
-/** Of this tab, as long as the page is there: lines may contain passwords. @type {Entry[]} */
+/** The history, kept only in memory because lines may contain passwords. @type {Entry[]} */
 let entries = [];
 /** @type {string[]} */
 const lines = [];
@@ -37,7 +37,7 @@ const currentNamespace = () => connection.get().transaction?.namespace ?? word(c
 
 const ESCAPED = new Map([["n", "\n"], ["r", "\r"], ["t", "\t"], ["b", "\b"], ["a", "\x07"]]);
 
-/** The words of a line, quoted as in redis-cli; null if a quote is not closed.
+/** Splits a line into words, with the quoting rules of redis-cli; null if a quote is not closed.
  * @param {string} line
  * @returns {Bytes[] | null}
  */
@@ -61,13 +61,13 @@ export function words(line) {
   return found;
 }
 
-/** The command that a line begins with: of one word or two. @param {Command[]} commands @param {string} line */
+/** Returns the command that a line begins with. Its name has one or two words. @param {Command[]} commands @param {string} line */
 function commandOf(commands, line) {
   const [first = "", second = ""] = line.trim().toUpperCase().split(/\s+/);
   return commands.find(({ name }) => name === `${first} ${second}`) ?? commands.find(({ name }) => name === first);
 }
 
-/** What a line can go on with, and as far as that is certain. @param {Command[]} commands @param {string} line */
+/** Returns the possible completions of a line, and their common prefix. @param {Command[]} commands @param {string} line */
 function completion(commands, line) {
   const typed = line.trimStart().toUpperCase();
   if (typed === "") return { names: [], common: "" };

@@ -1,14 +1,14 @@
-// Replies as redis-cli shows them.
+// Formats replies as redis-cli does.
 import { errorOf } from "./api.js";
 import { Text } from "./text.js";
 import { html } from "./vendor/htm/standalone.module.js";
 
-/** Characters of one string. */
+/** The maximum number of characters shown of a string. */
 const SHOWN = 10_000;
-/** Elements of one list. */
+/** The maximum number of elements shown of a list. */
 const LISTED = 1000;
 
-/** Words that servers send without quotes. */
+/** Status replies, which are shown without quotes. */
 const STATES = new Set(["OK", "PONG", "QUEUED", "Background saving started"]);
 
 /** @param {{ of: any }} props */
@@ -18,7 +18,7 @@ export function Reply({ of }) {
   if (typeof of === "boolean") return html`<span>(${String(of)})</span>`;
   if (typeof of === "string") {
     if (STATES.has(of)) return html`<span>${of}</span>`;
-    // Reports of several lines, such as INFO.
+    // Multi-line reports, such as INFO.
     if (of.includes("\n")) return html`<pre><${Text} of=${of.replaceAll("\r\n", "\n")} lines=${true} limit=${SHOWN} /></pre>`;
     return html`<span>"${of !== "" && html`<${Text} of=${of} limit=${SHOWN} />`}"</span>`;
   }

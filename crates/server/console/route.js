@@ -1,4 +1,4 @@
-// The address holds the state, behind the `#`: a view can be sent to a colleague, and no server on the way logs the names of keys.
+// The state is kept in the URL fragment, so that a view can be shared and no proxy logs the names of keys.
 import { percent, wrapped } from "./bytes.js";
 import { useEffect, useState } from "./vendor/htm/standalone.module.js";
 
@@ -33,10 +33,10 @@ export function current() {
   return { page: page || "overview", params };
 }
 
-/** Parameters that say something even if they are empty: there may be a key without a name. */
+/** Parameters that are kept even if they are empty, because a key's name may be empty. */
 const KEPT = ["key", "new"];
 
-/** An address within the console; without what is null or empty.
+/** Builds a URL within the console, omitting null and empty parameters.
  * @param {string} page
  * @param {Params} [params]
  */
@@ -50,7 +50,7 @@ export function go(address) {
   location.hash = address;
 }
 
-/** As `go`, without an entry in the browser's history.
+/** Like `go`, but adds no entry to the browser's history.
  * @param {string} address
  */
 export function replace(address) {
@@ -58,7 +58,7 @@ export function replace(address) {
   dispatchEvent(new HashChangeEvent("hashchange"));
 }
 
-/** A parameter that is text.
+/** Returns a parameter as text.
  * @param {Params} params
  * @param {string} name
  * @param {string} [otherwise]

@@ -1,24 +1,24 @@
-// Who uses this tab, and whether it may write. The console opens locked: all it sends then carries a token that the server lets only read.
+// The user of this tab, and whether it may write. The console opens locked: its requests then carry a read-only token.
 import { get, Refusal, renewBy, request, send, tokens } from "./api.js";
 import { refreshAll, shared } from "./live.js";
 
-/** The token to read with stays for the life of the tab: not in a cookie, which all ports of a host would see. The one to write with goes with the page. */
+/** The read token lasts as long as the tab. It is not a cookie, which all ports of the host would see. The write token is lost on reload. */
 const STORED = "kvorum-read-token";
 
-/** Unlocked without a key or a click for so long, it locks itself. */
+/** The console locks itself after this long without a key press or click. */
 const IDLE_MS = 15 * 60_000;
 
 export const session = shared({
-  /** `starting`; `login`: the password is asked for; `open`. */
+  /** The state is `login` while the password dialog is shown. */
   state: /** @type {"starting" | "login" | "open"} */ ("starting"),
-  /** Whether there has been a login: then the page stays behind the next one, with what was typed. */
+  /** Whether the user has logged in before. If so, the page and its input stay behind the next login dialog. */
   hasBegun: false,
   user: "default",
   needsPassword: false,
   /** Whether the server lets the console write at all. */
   mayWrite: true,
   isUnlocked: false,
-  /** Why it is locked again, or why nobody is logged in any more. */
+  /** The reason why the console was locked or the session ended. */
   reason: "",
 });
 
@@ -39,7 +39,7 @@ function keep(token) {
   try {
     sessionStorage.setItem(STORED, token);
   } catch {
-    // A browser that stores nothing asks again after a reload.
+    // If storage is unavailable, the user must log in again after a reload.
   }
 }
 
@@ -65,7 +65,7 @@ export async function logIn(user, password) {
   refreshAll();
 }
 
-/** At the start of the page: with the token of this tab, or without a password if none is needed. */
+/** Starts the session on page load: with this tab's token, or without a password if none is needed. */
 export async function begin() {
   tokens.read = stored();
   try {
@@ -76,7 +76,7 @@ export async function begin() {
   } catch (error) {
     if (!(error instanceof Refusal) || error.status !== 401) return session.set({ state: "open", hasBegun: true });
     if (tokens.read) {
-      // It was of the server before its restart.
+      // The token was issued before the server restarted.
       keep("");
       return begin();
     }
@@ -84,17 +84,17 @@ export async function begin() {
   }
 }
 
-/** The renewal that is in flight: many requests may need it at once. @type {Promise<boolean> | null} */
+/** The renewal in flight, shared by all requests that need it. @type {Promise<boolean> | null} */
 let renewal = null;
 
-/** After a restart the node knows no token any more. @param {"read" | "write"} access */
+/** Renews a token. A restart of the node invalidates all tokens. @param {"read" | "write"} access */
 async function renewed(access) {
   if (access === "write" && tokens.write) {
-    lock("The server has ended the session that could write. Unlock again: what was typed is still there.");
+    lock("The server has ended the write session. Unlock again; your input was kept.");
     return false;
   }
-  // All tokens of a node end together.
-  if (tokens.write) lock("The server was started again, and the console is locked.");
+  // All tokens of a node become invalid together.
+  if (tokens.write) lock("The server was restarted, so the console is locked.");
   if (!session.get().needsPassword) {
     try {
       keep((await ask("default", "", "read")).token);
@@ -103,7 +103,7 @@ async function renewed(access) {
       if (!(error instanceof Refusal) || error.status !== 401) return false;
     }
   }
-  session.set({ state: "login", needsPassword: true, reason: "The session is over: the server was started again, or the password has changed." });
+  session.set({ state: "login", needsPassword: true, reason: "The session has ended: the server was restarted, or the password has changed." });
   return false;
 }
 
@@ -114,7 +114,7 @@ renewBy((access) => {
   return renewal;
 });
 
-/** Gets a token to write with. @param {string} password */
+/** Obtains a write token. @param {string} password */
 export async function unlock(password) {
   tokens.write = (await ask(session.get().user, password, "write")).token;
   lastUse = Date.now();
@@ -126,7 +126,7 @@ export function lock(reason = "") {
   const token = tokens.write;
   tokens.write = "";
   session.set({ isUnlocked: false, reason });
-  // `keepalive`: also while the page goes away.
+  // `keepalive` lets the request complete while the page unloads.
   if (token) fetch("v1/session", { method: "DELETE", headers: { Authorization: `Bearer ${token}` }, keepalive: true }).catch(() => {});
 }
 
@@ -137,7 +137,7 @@ for (const use of ["pointerdown", "keydown"]) {
   });
 }
 setInterval(() => {
-  if (session.get().isUnlocked && Date.now() - lastUse > IDLE_MS) lock("Locked after 15 minutes without use.");
+  if (session.get().isUnlocked && Date.now() - lastUse > IDLE_MS) lock("Locked after 15 minutes of inactivity.");
 }, 10_000);
 addEventListener("pagehide", () => {
   if (tokens.write) lock();

@@ -1,12 +1,33 @@
-// The shards of a namespace as a grid: a sign in each cell says what its colour says.
-import { State } from "./parts.js";
+// The replica groups of a namespace as a table, and its shards as a grid. Each cell of the grid shows its
+// state by a symbol as well as a colour.
+import { State, Table } from "./parts.js";
 import { link, replace } from "./route.js";
 import { stateOf } from "./status.js";
 import { html } from "./vendor/htm/standalone.module.js";
 
 /** @typedef {import("./status.js").Shard} Shard */
+/** @typedef {import("./status.js").Group} Group */
 
 const STEPS = new Map([["ArrowRight", 1], ["ArrowLeft", -1]]);
+
+/** @param {Group} group */
+function stateOfGroup({ sealed, led }) {
+  if (sealed) return html`<${State} kind="warn">splitting or merging</${State}>`;
+  return led ? html`<${State} kind="good">serving</${State}>` : html`<${State} kind="bad">no leader</${State}>`;
+}
+
+/** @type {import("./parts.js").Column<Group>[]} */
+const GROUPS = [
+  { title: "Group", cell: (group) => group.name, by: (group) => group.first },
+  { title: "Shards", cell: ({ first, shards }) => (shards === 1 ? String(first) : `${first} to ${first + shards - 1}`) },
+  { title: "Leader", cell: (group) => group.leader ?? "none", by: (group) => group.leader },
+  { title: "Members", cell: (group) => group.members.join(", ") },
+  { title: "State", cell: stateOfGroup },
+];
+
+/** @param {{ groups: Group[] }} props */
+export const Groups = ({ groups }) => html`<h3>Replica groups <small>${groups.length}</small></h3>
+  <${Table} name="Replica groups" columns=${GROUPS} rows=${groups} id=${(/** @type {Group} */ group) => group.name} />`;
 
 /** @param {{ shard: Shard }} props */
 function One({ shard }) {
@@ -14,8 +35,9 @@ function One({ shard }) {
   const { here } = shard;
   return html`<dl class="facts">
     <div><dt>Shard</dt><dd>${shard.place} <${State} kind=${kind}>${word}</${State}></dd></div>
+    <div><dt>Group</dt><dd>${shard.group}</dd></div>
     <div><dt>Leader</dt><dd>${shard.leader ?? "none"}, epoch ${shard.epoch}</dd></div>
-    <div><dt>Replicas</dt><dd>${shard.replicas} of ${shard.wanted}: ${shard.members.join(", ")}${shard.learners.length > 0 && `; being filled: ${shard.learners.join(", ")}`}</dd></div>
+    <div><dt>Replicas</dt><dd>${shard.replicas} of ${shard.wanted}: ${shard.members.join(", ")}${shard.learners.length > 0 && `; catching up: ${shard.learners.join(", ")}`}</dd></div>
     ${here && html`<div><dt>On this node</dt><dd>${here.role}, committed to ${here.committed}, applied to ${here.checkpoint}, ${here.tail} behind${here.readable ? "" : ", not readable yet"}</dd></div>`}
   </dl>`;
 }
@@ -35,7 +57,7 @@ export function Shards({ shards, chosen, name }) {
   const numbers = new Map();
   for (const shard of shards) numbers.set(stateOf(shard).word, (numbers.get(stateOf(shard).word) ?? 0) + 1);
   return html`<h3>Shards <small>${[...numbers].map(([word, number]) => `${number} ${word}`).join(", ")}</small></h3>
-    <div class="shards" role="group" aria-label="Shards; the arrow keys go from one to the next" onKeyDown=${move}>${shards.map((shard, place) => {
+    <div class="shards" role="group" aria-label="Shards; use the arrow keys to move between them" onKeyDown=${move}>${shards.map((shard, place) => {
       const { word, sign, kind } = stateOf(shard);
       const to = link("namespaces", { ns: name, shard: String(shard.place) });
       /** @param {MouseEvent} event */

@@ -1,4 +1,4 @@
-// The status of all nodes, as `/v1/status?scope=cluster` tells it, in rows.
+// Converts the response of `/v1/status?scope=cluster` to one row per node.
 
 /** @typedef {import("./format.js").Figure} Figure */
 /** @typedef {{ p50: Figure, p99: Figure, p999: Figure }} Percentiles */
@@ -25,6 +25,7 @@
  * @typedef {object} Shard
  * @property {string} namespace
  * @property {number} place
+ * @property {string} group
  * @property {number} epoch
  * @property {string | null} leader
  * @property {boolean} led
@@ -34,12 +35,23 @@
  * @property {string[]} learners
  * @property {Replica | null} here
  */
-/** @typedef {{ cluster: string, me: string, control: string | null, trouble: string | null, nodes: ClusterNode[], shards: Shard[] }} Cluster */
+/**
+ * @typedef {object} Group
+ * @property {string} name
+ * @property {string} namespace
+ * @property {number} first
+ * @property {number} shards
+ * @property {string | null} leader
+ * @property {boolean} led
+ * @property {string[]} members
+ * @property {boolean} sealed
+ */
+/** @typedef {{ cluster: string, me: string, control: string | null, trouble: string | null, nodes: ClusterNode[], shards: Shard[], groups: Group[] }} Cluster */
 /** @typedef {{ name: string, keys: Figure, bytes: Figure, reads: Figure, writes: Figure }} NamespaceUse */
 /**
  * @typedef {object} NodeStatus
  * @property {string | null} node
- * @property {string} [error] why it did not answer; then there is nothing else
+ * @property {string} [error] why the node did not respond; the other fields are then absent
  * @property {string} [version]
  * @property {boolean} [ready]
  * @property {Figure} [uptime_seconds]
@@ -55,12 +67,12 @@
 /** @typedef {NodeStatus & { mode: string, time: number, cluster?: Cluster, nodes?: NodeStatus[] }} Status */
 /** @typedef {{ name: string, told: NodeStatus, known: ClusterNode | null, state: string, kind: "good" | "warn" | "bad", isHere: boolean }} NodeRow */
 
-/** How a node alone is called. */
+/** The display name of a standalone node. */
 export const ALONE = "this node";
 
 const KINDS = new Map(/** @type {[string, "good" | "warn"][]} */ ([["up", "good"], ["draining", "warn"], ["leaving", "warn"]]));
 
-/** All nodes by name: they answer in any order.
+/** Returns all nodes sorted by name, because they respond in any order.
  * @param {Status} status
  * @returns {NodeRow[]}
  */
@@ -75,7 +87,7 @@ export function nodesOf(status) {
   return rows.sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true }));
 }
 
-/** The sum of what is known; null if nothing is.
+/** Returns the sum of the known values; null if there are none.
  * @param {Figure[]} values
  */
 export function sum(values) {
@@ -97,7 +109,7 @@ export function highest(rows, by) {
   return found;
 }
 
-/** Of a shard: its state in a word, and the sign for it.
+/** Returns the label and symbol for a shard's state.
  * @param {Shard} shard
  * @returns {{ word: string, sign: string, kind: "good" | "warn" | "bad" }}
  */

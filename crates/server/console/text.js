@@ -1,15 +1,15 @@
-// Text from strangers, as text nodes. What can't be seen, or would rearrange its surroundings, is shown as a mark.
+// Renders untrusted text as text nodes. Invisible characters, and those that would reorder the text around them, are shown as marks.
 import { raw } from "./bytes.js";
 import { html } from "./vendor/htm/standalone.module.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 
-/** Characters that are shown unless told otherwise. */
+/** The default number of characters shown. */
 const SHOWN = 200;
 
 // Controls, formats (U+202E), fillers, private and unassigned characters, line separators, odd spaces; and spaces at either end.
 const HIDDEN = /[[\p{C}\p{DI}\p{Z}]--[ ]]+|^ +| +$/gv;
-// The same in a text of several lines.
+// The same pattern for multi-line text.
 const HIDDEN_IN_LINES = /[[\p{C}\p{DI}\p{Z}]--[ \n\t]]+/gv;
 
 const ESCAPES = new Map([[" ", "␣"], ["\0", "\\0"], ["\t", "\\t"], ["\n", "\\n"], ["\r", "\\r"], ["\x1b", "\\e"]]);
@@ -40,7 +40,7 @@ function pieces(text, hidden) {
   return found;
 }
 
-/** Bytes that are not UTF-8: ASCII as it is, the others as \xff.
+/** Renders bytes that are not UTF-8: ASCII as it is, other bytes as \xff.
  * @param {Uint8Array} array
  */
 function escaped(array) {
@@ -52,14 +52,15 @@ function escaped(array) {
   return found;
 }
 
-/** Bytes as text.
- * @param {{ of: Bytes | null | undefined, limit?: number, lines?: boolean }} props `lines`: line ends and tabs stay what they are.
+/** Renders bytes as text.
+ * @param {{ of: Bytes | number | null | undefined, limit?: number, lines?: boolean }} props `lines`: preserve line breaks and tabs.
  */
 export function Text({ of, limit = SHOWN, lines = false }) {
   if (of === null || of === undefined) return html`<span class="dim">–</span>`;
+  if (typeof of === "number") return html`<span class="text">${String(of)}</span>`;
   if (of === "") return html`<span class="dim">(empty)</span>`;
   const whole = typeof of === "string" ? of : raw(of);
-  // No character is cut in half.
+  // Do not split a character.
   const cut = typeof whole === "string" && /[\ud800-\udbff]/.test(whole.charAt(limit - 1)) ? limit - 1 : limit;
   const shown = whole.length > limit ? whole.slice(0, cut) : whole;
   const rest = whole.length - shown.length;
@@ -68,7 +69,7 @@ export function Text({ of, limit = SHOWN, lines = false }) {
   }</bdi>`;
 }
 
-/** The same for attributes and titles, which have no marks.
+/** Converts bytes to plain text for attributes and titles, which cannot contain marks.
  * @param {Bytes} bytes
  */
 export function plain(bytes) {

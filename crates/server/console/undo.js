@@ -1,4 +1,4 @@
-// What was deleted can be put back for a while.
+// Lets the user undo a deletion for a short time.
 import { textOf } from "./api.js";
 import { shared } from "./live.js";
 import { html, useEffect, useState } from "./vendor/htm/standalone.module.js";
@@ -14,7 +14,7 @@ let last = 0;
 /** @param {number} id */
 const forget = (id) => deletions.set({ all: deletions.get().all.filter((one) => one.id !== id) });
 
-/** Tells of a deletion; with `undo` it can be undone.
+/** Shows a notice about a deletion, with an undo button if `undo` is given.
  * @param {unknown} what
  * @param {(() => Promise<unknown>) | null} undo
  */

@@ -18,7 +18,7 @@ const SHUT: Limits = Limits { bulk_bytes_max: 1 << 20, authenticated: false };
 /// A fuzz target: its name, as in `fuzz/`, and its function.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All targets.
+/// All fuzz targets of this crate: the RESP parser and the ACL rules.
 pub const TARGETS: [Target; 2] = [("resp", resp), ("rules", crate::acl::fuzz_rules)];
 
 /// Runs the target of this name.
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bytes_make_a_reader_panic_or_change_its_mind() {
+    fn fuzz_targets_pass_on_mutated_corpus_files() {
         let changes = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(CHANGES);
         for (target, _) in TARGETS {
             for file in std::fs::read_dir(corpus(target)).expect("a corpus") {
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corpus_is_what_the_reader_reads() {
+    fn the_corpus_parses_to_the_expected_commands() {
         let read = |name| feed([&std::fs::read(corpus("resp").join(name)).expect("a file")[..]], OPEN);
         let (pipeline, error) = read("pipeline");
         assert_eq!((pipeline.len(), error), (6, None));

@@ -1,7 +1,7 @@
 //! Settings of the server: plain data.
 
-use crate::audit::AuditTarget;
-use crate::log_level::LogLevel;
+use crate::acl::audit::AuditTarget;
+use crate::observe::log_level::LogLevel;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -41,6 +41,12 @@ pub struct ServerSettings {
     /// Address of the Redis protocol for cluster clients, which find the node of a key by
     /// themselves; `None`: no such listener.
     pub resp_cluster: Option<SocketAddr>,
+    /// Address of the Sentinel protocol; `None`: no such listener.
+    pub sentinel: Option<SocketAddr>,
+    /// An additional master name under which Sentinel clients find the namespace `0`.
+    pub sentinel_name: String,
+    /// Whether Sentinel clients must authenticate as other clients do.
+    pub sentinel_auth: bool,
     /// The host under which clients reach this node; `None`: the address of the listener.
     pub advertise: Option<String>,
     /// Address of HTTP; `None`: no HTTP.
@@ -81,7 +87,7 @@ pub struct ServerSettings {
     /// Hard limit in bytes for the messages that wait for one subscriber, which is disconnected
     /// beyond it. 0: `client_bytes_max`.
     pub subscriber_bytes_max: u64,
-    /// Soft limit in bytes for these messages; 0: none.
+    /// Soft limit in bytes for the messages that wait for one subscriber; 0: none.
     pub subscriber_soft_bytes_max: u64,
     /// Seconds for which the soft limit may be exceeded.
     pub subscriber_soft_seconds: u64,
@@ -97,6 +103,8 @@ pub struct ServerSettings {
     pub log_level: LogLevel,
     /// Whether `DEBUG` is allowed.
     pub debug_commands: bool,
+    /// The name of the program's memory allocator, for `INFO`.
+    pub allocator: &'static str,
     /// Largest body of an HTTP request in bytes. The node's own limits may be lower: its longest
     /// value, or for JSON an eighth of its memory.
     pub http_body_bytes_max: u64,
@@ -107,13 +115,14 @@ pub struct ServerSettings {
     pub console: ConsoleAccess,
     /// The interval between two points of `/v1/status/history`, which keeps at most 720 points.
     pub history_step: Duration,
-    /// The upper bounds of the limits above, which depend on the node.
-    pub(crate) highest: Highest,
+    /// The highest values to which the size limits of these settings can be changed at run time. They depend
+    /// on the node's own settings.
+    pub(crate) highest: LimitCeilings,
 }
 
 /// Upper bounds for limits that can be changed while the server runs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Highest {
+pub(crate) struct LimitCeilings {
     pub(crate) bulk_bytes: u64,
     pub(crate) query_buffer_bytes: u64,
 }
@@ -123,6 +132,9 @@ impl Default for ServerSettings {
         ServerSettings {
             resp: (Ipv4Addr::LOCALHOST, 6379).into(),
             resp_cluster: None,
+            sentinel: None,
+            sentinel_name: "mymaster".to_owned(),
+            sentinel_auth: true,
             advertise: None,
             http: Some((Ipv4Addr::LOCALHOST, 8379).into()),
             threads: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
@@ -147,18 +159,19 @@ impl Default for ServerSettings {
             slow_log_entries_max: 128,
             log_level: LogLevel::default(),
             debug_commands: false,
+            allocator: "libc",
             http_body_bytes_max: u64::MAX,
             http_hosts: Vec::new(),
             console: ConsoleAccess::default(),
             history_step: Duration::from_secs(5),
-            highest: Highest { bulk_bytes: u64::MAX, query_buffer_bytes: u64::MAX },
+            highest: LimitCeilings { bulk_bytes: u64::MAX, query_buffer_bytes: u64::MAX },
         }
     }
 }
 
 impl ServerSettings {
     /// Returns whether a command with duration `took` is recorded for `SLOWLOG` or `LATENCY`.
-    pub(crate) fn notes(&self, took: Duration) -> bool {
+    pub(crate) fn records_as_slow(&self, took: Duration) -> bool {
         let is_slow = |micros: u64| took >= Duration::from_micros(micros);
         u64::try_from(self.slow_log_micros).is_ok_and(is_slow)
             || self.latency_threshold_ms > 0 && is_slow(self.latency_threshold_ms.saturating_mul(1000))

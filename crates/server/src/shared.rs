@@ -1,29 +1,29 @@
 //! State that all connections of a server share.
 
 use crate::acl::Acl;
-use crate::audit::Audit;
+use crate::acl::audit::Audit;
+use crate::acl::logins::FailedLogins;
+use crate::acl::tokens::Tokens;
+use crate::base::counters::{Counters, Rate};
+use crate::blocking::wait_queues::WaitQueues;
+use crate::blocking::waiter::{ClaimOutcome, Host};
 use crate::clients::Clients;
-use crate::copies::Copies;
-use crate::counters::{Counters, Rate};
-use crate::expected::Expected;
-use crate::history::{HISTORY_BYTES_MAX, History};
+use crate::clients::monitors::Monitors;
+use crate::clients::pause::Pause;
+use crate::clients::tracking_table::TrackingTable;
+use crate::execute::request_ids::RequestIds;
 use crate::http::RequestTimes;
-use crate::latency::Latency;
-use crate::log_level::LogLevel;
-use crate::log_lines::{LOG_BYTES_MAX, LogLines};
-use crate::logins::Logins;
+use crate::memory::expected::ReplySizeEstimator;
 use crate::memory::{MEMORY_SIXTEENTHS, Memory, SubscriberLimits};
-use crate::monitors::Monitors;
-use crate::pause::Pause;
-use crate::request_ids::RequestIds;
-use crate::settings::{Highest, ServerSettings};
-use crate::slow_log::SlowLog;
-use crate::tally::Tally;
-use crate::threads::Threads;
-use crate::tls::ClientTls;
-use crate::tokens::Tokens;
-use crate::wait_queues::WaitQueues;
-use crate::waiter::{Host, Served};
+use crate::net::threads::Threads;
+use crate::net::tls::ClientTls;
+use crate::observe::command_stats::CommandStats;
+use crate::observe::latency::Latency;
+use crate::observe::log_level::LogLevel;
+use crate::observe::log_lines::{LOG_BYTES_MAX, LogLines};
+use crate::observe::slow_log::SlowLog;
+use crate::settings::{LimitCeilings, ServerSettings};
+use crate::status::history::{HISTORY_BYTES_MAX, History};
 use bytes::Bytes;
 use kvorum_model::{Audience, ErrorReply, Publication, Reply};
 use kvorum_node::certificates::Certificates;
@@ -31,6 +31,7 @@ use kvorum_node::{Durability, NamespaceId, Node};
 use parking_lot::RwLock;
 use std::convert::Infallible;
 use std::fmt;
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -74,7 +75,7 @@ type Rewrite = dyn Fn(&ServerSettings, Durability) -> Result<(), String> + Send 
 pub struct LiveSettings {
     current: Arc<RwLock<Arc<ServerSettings>>>,
     generation: Arc<AtomicU64>,
-    /// Set if there is a configuration file.
+    /// The callback for `CONFIG REWRITE`. It is set only if there is a configuration file.
     rewrite: Arc<OnceLock<Box<Rewrite>>>,
     /// The callback that applies a new log level.
     log: Arc<OnceLock<fn(LogLevel)>>,
@@ -132,23 +133,25 @@ impl LiveSettings {
 
 /// The state that connections share.
 pub(crate) struct Shared {
+    pub(crate) sentinel_events: crate::sentinel::Events,
+    pub(crate) sentinel_failover: crate::sentinel::Failover,
     pub(crate) node: Node,
     pub(crate) clients: Clients,
     pub(crate) counters: Arc<Counters>,
     pub(crate) memory: Arc<Memory>,
-    pub(crate) expected: Expected,
-    pub(crate) tally: Tally,
+    pub(crate) expected: ReplySizeEstimator,
+    pub(crate) command_stats: CommandStats,
     pub(crate) http_times: RequestTimes,
     pub(crate) slow_log: SlowLog,
     /// The last lines of the program's log.
     pub(crate) log: LogLines,
     pub(crate) rate: Rate,
     pub(crate) history: History,
-    pub(crate) logins: Logins,
+    pub(crate) logins: FailedLogins,
     pub(crate) tokens: Tokens,
     pub(crate) acl: Arc<Acl>,
     pub(crate) audit: Audit,
-    pub(crate) copies: Arc<Copies>,
+    pub(crate) tracking_table: Arc<TrackingTable>,
     pub(crate) monitors: Arc<Monitors>,
     pub(crate) wait_queues: Arc<WaitQueues>,
     pub(crate) request_ids: RequestIds,
@@ -156,6 +159,8 @@ pub(crate) struct Shared {
     pub(crate) latency: Latency,
     pub(crate) shutdown: ShutdownHandle,
     pub(crate) started: Instant,
+    /// 40 random hexadecimal digits, by which clients notice a restart.
+    pub(crate) run_id: String,
     pub(crate) threads: Threads,
     /// TLS for clients; `None`: all connections are plain.
     pub(crate) certificates: Option<Arc<Certificates<ClientTls>>>,
@@ -163,7 +168,8 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// `settings` contain the actual addresses of the listeners.
+    /// Creates the state that all connections share. `settings` must contain the addresses to which the
+    /// listeners are actually bound.
     pub(crate) fn new(node: Node, settings: LiveSettings, shutdown: ShutdownHandle, audit: Audit) -> Shared {
         let counters = Arc::<Counters>::default();
         let memory = {
@@ -173,8 +179,10 @@ impl Shared {
                 node.lend_memory(bytes + HISTORY_BYTES_MAX + LOG_BYTES_MAX);
             })
         };
-        let highest =
-            Highest { bulk_bytes: node.value_bytes_max(), query_buffer_bytes: memory.single_bytes_max() };
+        let highest = LimitCeilings {
+            bulk_bytes: node.value_bytes_max(),
+            query_buffer_bytes: memory.single_bytes_max(),
+        };
         let Ok(()) = settings.change(|settings| {
             settings.highest = highest;
             settings.bulk_bytes_max = settings.bulk_bytes_max.min(highest.bulk_bytes);
@@ -184,19 +192,21 @@ impl Shared {
         limit(&memory, &settings.now());
         let (memory, acl) = (Arc::new(memory), Arc::<Acl>::default());
         Shared {
+            sentinel_events: crate::sentinel::Events::default(),
+            sentinel_failover: crate::sentinel::Failover::default(),
             node,
             clients: Clients::default(),
             counters,
-            copies: Arc::new(Copies::new(Arc::clone(&memory), Arc::clone(&acl))),
+            tracking_table: Arc::new(TrackingTable::new(Arc::clone(&memory), Arc::clone(&acl))),
             memory,
-            expected: Expected::new(),
-            tally: Tally::default(),
+            expected: ReplySizeEstimator::new(),
+            command_stats: CommandStats::default(),
             http_times: RequestTimes::default(),
             slow_log: SlowLog::default(),
             log: LogLines::default(),
             rate: Rate::default(),
             history: History::default(),
-            logins: Logins::default(),
+            logins: FailedLogins::default(),
             tokens: Tokens::default(),
             acl,
             audit,
@@ -206,7 +216,8 @@ impl Shared {
             pause: Pause::default(),
             latency: Latency::default(),
             shutdown,
-            started: crate::time::now(),
+            started: crate::base::time::now(),
+            run_id: new_run_id(),
             threads: Threads::default(),
             certificates: None,
             settings,
@@ -215,8 +226,8 @@ impl Shared {
 
     /// Creates the state of a server on a new standalone node, for tests.
     #[cfg(test)]
-    pub(crate) fn in_folder(folder: &std::path::Path) -> Shared {
-        use crate::audit::{AuditReopen, AuditTarget};
+    pub(crate) fn in_directory(folder: &std::path::Path) -> Shared {
+        use crate::acl::audit::{AuditReopen, AuditTarget};
         use kvorum_node::{NodeParts, NodeSettings};
         let parts = NodeParts { background_threads: false, ..NodeParts::real().unwrap() };
         let node = Node::open_with(NodeSettings::new(folder.join("data")), parts).unwrap();
@@ -235,12 +246,13 @@ impl Shared {
         self.settings.now()
     }
 
-    /// A number that grows with each change of the settings or users.
+    /// Returns a counter that increases with each change of the settings or the ACL users.
     pub(crate) fn generation(&self) -> u64 {
         self.settings.generation.load(Ordering::Acquire)
     }
 
-    /// Updates `settings` if they or the users have changed since `generation`. Returns whether they have.
+    /// Reloads `settings` if the settings or the ACL users have changed since the change counter had the
+    /// value `generation`, and updates `generation`. Returns whether they have changed.
     pub(crate) fn refresh(&self, generation: &mut u64, settings: &mut Arc<ServerSettings>) -> bool {
         let now = self.generation();
         if now == *generation {
@@ -252,17 +264,18 @@ impl Shared {
     }
 
     /// Makes all sessions reload their user's permissions.
-    pub(crate) fn renew_sessions(&self) {
+    pub(crate) fn invalidate_sessions(&self) {
         self.settings.generation.fetch_add(1, Ordering::Release);
     }
 
     /// Publishes a message. `by`: the client whose command caused it, if any.
     pub(crate) fn publish(&self, publication: Publication, by: Option<u64>) {
         self.wake_waiting(&publication);
-        self.publish_further(publication, by);
+        self.publish_without_waking(publication, by);
     }
 
-    /// Serves the clients of this node that wait for elements of a written key, or wakes them.
+    /// If `publication` reports a written key, executes the commands of this node's clients that are blocked
+    /// on that key, or wakes those clients to retry.
     pub(crate) fn wake_waiting(&self, publication: &Publication) {
         if publication.audience != Audience::Caches || self.wait_queues.is_empty() {
             return;
@@ -275,9 +288,9 @@ impl Shared {
     }
 
     /// Publishes a message without serving or waking the blocked clients of this node.
-    pub(crate) fn publish_further(&self, publication: Publication, by: Option<u64>) {
+    pub(crate) fn publish_without_waking(&self, publication: Publication, by: Option<u64>) {
         if publication.audience == Audience::Caches {
-            self.copies.written(&publication, by);
+            self.tracking_table.written(&publication, by);
         }
         self.node.publish(publication);
     }
@@ -295,7 +308,7 @@ impl Shared {
         }
     }
 
-    /// Whether a pause or a monitoring connection requires that commands are checked one by one.
+    /// Returns whether `CLIENT PAUSE` or `MONITOR` is active, so that commands must be checked one by one.
     pub(crate) fn is_observed(&self) -> bool {
         self.pause.is_on() || self.monitors.is_any()
     }
@@ -341,12 +354,18 @@ impl Host for Shared {
         let generation = (!self.pause.is_on()).then(|| self.generation());
         for kind in self.wait_queues.kinds(key) {
             while let Some((ticket, claim)) = self.wait_queues.claim(key, &kind, generation) {
-                if claim.execute(|| self.wait_queues.served(&kind, key, ticket)) == Served::No {
+                if claim.execute(|| self.wait_queues.served(&kind, key, ticket)) == ClaimOutcome::No {
                     break;
                 }
             }
         }
     }
+}
+
+fn new_run_id() -> String {
+    // The standard library seeds `RandomState` from the system's random numbers.
+    let [first, second, third] = [0, 1, 2].map(|part| RandomState::new().hash_one(part));
+    format!("{first:016x}{second:016x}{:08x}", third >> 32)
 }
 
 /// Applies the settings to the memory limits.

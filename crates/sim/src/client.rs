@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use kvorum_sync::{Confirmation, OpId, StoreId};
 
 use crate::dice::Dice;
-use crate::fifo::{Step, Taken};
-use crate::history::{Asked, Operation, Told};
-use crate::plan::{Deed, Deeds, KEYS, Mode, Plan, Profile};
+use crate::fifo::{QueueResult, Step};
+use crate::history::{ClientRequest, ClientResult, Operation};
+use crate::plan::{KEYS, Mode, OperationKind, Plan, PlannedOperation, Profile};
 use crate::trace::Trace;
 use crate::tree::{Key, REQUESTS, Value, WriteSet};
 
@@ -29,7 +29,8 @@ pub(crate) struct Request {
     pub(crate) asks: Asks,
     /// The key of the request's idempotency record, if the request has an id.
     pub(crate) id: Option<Key>,
-    /// For a read that a follower forwarded to the leader, that follower's confirmation.
+    /// For a read that a follower forwarded to the leader, that follower's statement that it still follows
+    /// the leader's epoch.
     pub(crate) confirmation: Option<Confirmation>,
     /// The reply computed when the request was evaluated, held until it may be sent.
     pub(crate) answer: Option<Reply>,
@@ -37,7 +38,7 @@ pub(crate) struct Request {
 
 impl Request {
     /// Returns whether this is a read that a follower may forward to the leader.
-    pub(crate) fn may_be_passed_on(&self) -> bool {
+    pub(crate) fn may_be_forwarded(&self) -> bool {
         self.asks == Asks::Read(Mode::Leader) && self.confirmation.is_none()
     }
 
@@ -75,7 +76,7 @@ pub(crate) enum Reply {
         version: u64,
         age: u64,
     },
-    /// The result of a labelled read while a write is in flight.
+    /// The result of a labelled read (`GETV`) that found a write of the key in flight.
     Labelled,
     Done {
         version: u64,
@@ -109,7 +110,7 @@ pub(crate) fn with_record(writes: &WriteSet, id: Option<Key>) -> WriteSet {
 
 /// An event that a client schedules.
 #[derive(Clone, Debug)]
-pub(crate) enum Later {
+pub(crate) enum ClientEvent {
     /// The client checks whether its next operation is due.
     Turn { client: u32 },
     /// The client retries its current operation.
@@ -121,14 +122,14 @@ pub(crate) enum Later {
 }
 
 /// The clients' view of the simulation, which also collects the events that they schedule.
-pub(crate) struct Scene<'w> {
+pub(crate) struct ClientContext<'w> {
     pub(crate) now: u64,
     pub(crate) dice: &'w mut Dice,
     pub(crate) trace: &'w mut Trace,
-    /// The store of each node.
+    /// The store id of each node, by node index.
     pub(crate) stores: Vec<StoreId>,
     /// The scheduled events, each with its time.
-    pub(crate) later: Vec<(u64, Later)>,
+    pub(crate) later: Vec<(u64, ClientEvent)>,
     /// Returns whether an item at or above the given op id may have deleted the key, leaving it
     /// indistinguishable from a key that was never written.
     pub(crate) may_be_absent: &'w dyn Fn(Key, OpId) -> bool,
@@ -136,16 +137,16 @@ pub(crate) struct Scene<'w> {
     pub(crate) failure: Option<String>,
 }
 
-impl Scene<'_> {
-    fn after(&mut self, micros: u64, later: Later) {
+impl ClientContext<'_> {
+    fn after(&mut self, micros: u64, later: ClientEvent) {
         self.later.push((self.now + micros, later));
     }
 }
 
 /// An operation in flight.
 #[derive(Clone, Debug)]
-struct Doing {
-    deeds: Deeds,
+struct PendingOperation {
+    deeds: PlannedOperation,
     call: u64,
     attempt: u64,
     asks: Asks,
@@ -158,8 +159,8 @@ struct Doing {
 #[derive(Clone, Debug)]
 struct Client {
     id: u32,
-    todo: VecDeque<Deeds>,
-    doing: Option<Doing>,
+    todo: VecDeque<PlannedOperation>,
+    doing: Option<PendingOperation>,
     attempts: u64,
     operations: u32,
     /// The store that the client believes to be the leader.
@@ -175,28 +176,30 @@ impl Client {
     }
 
     /// Returns the command for a planned operation.
-    fn asks(&self, deeds: Deeds, values: &mut u64) -> Asks {
+    fn asks(&self, deeds: PlannedOperation, values: &mut u64) -> Asks {
         let mut fresh = || {
             *values += 1;
             Some(*values)
         };
         let put = |value: Value| WriteSet { clear: false, puts: vec![(deeds.key, value)] };
         match deeds.deed {
-            Deed::Read(mode) => Asks::Read(mode),
-            Deed::Write => Asks::Write { writes: put(fresh()), expected: None },
-            Deed::Delete => Asks::Write { writes: put(None), expected: None },
-            Deed::Conditional => {
+            OperationKind::Read(mode) => Asks::Read(mode),
+            OperationKind::Write => Asks::Write { writes: put(fresh()), expected: None },
+            OperationKind::Delete => Asks::Write { writes: put(None), expected: None },
+            OperationKind::Conditional => {
                 let expected = self.versions.get(&deeds.key).copied().unwrap_or(0);
                 Asks::Write { writes: put(fresh()), expected: Some(expected) }
             }
-            Deed::Pair => {
+            OperationKind::Pair => {
                 let (low, high) = (deeds.key & !1, deeds.key | 1);
                 let puts = vec![(low, fresh()), (high, fresh())];
                 Asks::Write { writes: WriteSet { clear: false, puts }, expected: None }
             }
-            Deed::Clear => Asks::Write { writes: WriteSet { clear: true, puts: vec![] }, expected: None },
-            Deed::Push => Asks::Push(fresh().unwrap_or(0)),
-            Deed::Pop => Asks::Pop,
+            OperationKind::Clear => {
+                Asks::Write { writes: WriteSet { clear: true, puts: vec![] }, expected: None }
+            }
+            OperationKind::Push => Asks::Push(fresh().unwrap_or(0)),
+            OperationKind::Pop => Asks::Pop,
         }
     }
 }
@@ -229,24 +232,24 @@ impl Clients {
     }
 
     /// Handles a scheduled client event. Arriving requests are handled by the nodes instead.
-    pub(crate) fn go_on(&mut self, later: &Later, scene: &mut Scene<'_>) {
+    pub(crate) fn handle_event(&mut self, later: &ClientEvent, scene: &mut ClientContext<'_>) {
         match *later {
-            Later::Turn { client } => self.turn(client, scene),
-            Later::Retry { client } => self.again(client, scene),
-            Later::Timeout { client, attempt } => self.answers(client, attempt, Reply::Unknown, scene),
-            Later::Asks { .. } => {}
+            ClientEvent::Turn { client } => self.turn(client, scene),
+            ClientEvent::Retry { client } => self.again(client, scene),
+            ClientEvent::Timeout { client, attempt } => self.answers(client, attempt, Reply::Unknown, scene),
+            ClientEvent::Asks { .. } => {}
         }
     }
 
     /// Starts the client's next operation if it is due.
-    fn turn(&mut self, client: u32, scene: &mut Scene<'_>) {
+    fn turn(&mut self, client: u32, scene: &mut ClientContext<'_>) {
         let me = &mut self.clients[client as usize];
         if me.doing.is_some() {
             return;
         }
         let Some(next) = me.todo.front().copied() else { return };
         if next.at > scene.now {
-            scene.later.push((next.at, Later::Turn { client }));
+            scene.later.push((next.at, ClientEvent::Turn { client }));
             return;
         }
         me.todo.pop_front();
@@ -256,12 +259,13 @@ impl Clients {
             .request_id
             .then(|| REQUESTS + (client << 12) + me.operations)
             .filter(|_| !matches!(asks, Asks::Read(_)));
-        me.doing = Some(Doing { deeds: next, call: scene.now, attempt: 0, asks, id, doubtful: false });
+        me.doing =
+            Some(PendingOperation { deeds: next, call: scene.now, attempt: 0, asks, id, doubtful: false });
         self.attempt(client, scene);
     }
 
     /// Sends the current operation to the presumed leader or to a random node.
-    fn attempt(&mut self, client: u32, scene: &mut Scene<'_>) {
+    fn attempt(&mut self, client: u32, scene: &mut ClientContext<'_>) {
         let me = &mut self.clients[client as usize];
         let guess = me.leader.and_then(|leader| scene.stores.iter().position(|store| *store == leader));
         let any = scene.dice.index(scene.stores.len());
@@ -276,12 +280,12 @@ impl Clients {
         let (key, asks) = (doing.deeds.key, doing.asks.clone());
         let request = Request { client, attempt, key, asks, id, confirmation: None, answer: None };
         let delay = scene.dice.range(50, 1_000);
-        scene.after(delay, Later::Asks { node, request });
-        scene.after(TIMEOUT_MICROS, Later::Timeout { client, attempt });
+        scene.after(delay, ClientEvent::Asks { node, request });
+        scene.after(TIMEOUT_MICROS, ClientEvent::Timeout { client, attempt });
     }
 
     /// Handles a reply, or a timeout, which is passed as `Reply::Unknown`.
-    pub(crate) fn answers(&mut self, client: u32, attempt: u64, reply: Reply, scene: &mut Scene<'_>) {
+    pub(crate) fn answers(&mut self, client: u32, attempt: u64, reply: Reply, scene: &mut ClientContext<'_>) {
         let me = &mut self.clients[client as usize];
         let Some(doing) = me.doing.as_mut().filter(|doing| doing.attempt == attempt) else { return };
         scene.trace.note(scene.now, &(client, reply));
@@ -295,7 +299,7 @@ impl Clients {
             Reply::Refused { leader } => {
                 me.leader = leader;
                 if doing.doubtful && doing.id.is_none() {
-                    self.finish(client, Told::Unknown, scene);
+                    self.finish(client, ClientResult::Unknown, scene);
                 } else if over {
                     self.give_up(client, scene);
                 } else {
@@ -309,27 +313,28 @@ impl Clients {
                 if (is_read || doing.id.is_some()) && !over {
                     self.retry(client, scene);
                 } else {
-                    self.finish(client, Told::Unknown, scene);
+                    self.finish(client, ClientResult::Unknown, scene);
                 }
             }
-            // A blocking pop: retry under the same id until there is an element.
+            // Simulate a blocking pop: if the list was empty, retry under the same request id until there is
+            // an element.
             Reply::Saw { value: None, .. }
                 if doing.asks == Asks::Pop && doing.id.is_some() && scene.now < doing.call + WAIT_MICROS =>
             {
                 self.retry(client, scene);
             }
-            Reply::Saw { value, version } => self.finish(client, Told::Saw { value, version }, scene),
-            Reply::Done { version } => self.finish(client, Told::Done { version }, scene),
-            Reply::Conflict { version } => self.finish(client, Told::Conflict { version }, scene),
+            Reply::Saw { value, version } => self.finish(client, ClientResult::Saw { value, version }, scene),
+            Reply::Done { version } => self.finish(client, ClientResult::Done { version }, scene),
+            Reply::Conflict { version } => self.finish(client, ClientResult::Conflict { version }, scene),
             Reply::Stale { value, version, age } => {
                 self.check_age(deeds.key, (version, value), age, scene);
-                self.next_deed(client, scene);
+                self.next_operation(client, scene);
             }
-            Reply::Labelled => self.next_deed(client, scene),
+            Reply::Labelled => self.next_operation(client, scene),
         }
     }
 
-    fn retry(&mut self, client: u32, scene: &mut Scene<'_>) {
+    fn retry(&mut self, client: u32, scene: &mut ClientContext<'_>) {
         if let Some(doing) = &mut self.clients[client as usize].doing {
             // Retry a refused follower read at the leader. Resetting `attempt` makes the client ignore late
             // replies to earlier attempts.
@@ -339,11 +344,11 @@ impl Clients {
             doing.attempt = 0;
         }
         let delay = scene.dice.range(5_000, 60_000);
-        scene.after(delay, Later::Retry { client });
+        scene.after(delay, ClientEvent::Retry { client });
     }
 
     /// Starts the next attempt after the retry delay.
-    fn again(&mut self, client: u32, scene: &mut Scene<'_>) {
+    fn again(&mut self, client: u32, scene: &mut ClientContext<'_>) {
         if self.clients[client as usize].doing.as_ref().is_some_and(|doing| doing.attempt == 0) {
             self.attempt(client, scene);
         }
@@ -351,43 +356,48 @@ impl Clients {
 
     /// Abandons the current operation. It is recorded as unknown if an attempt may have taken effect, and is
     /// otherwise omitted from the history.
-    fn give_up(&mut self, client: u32, scene: &mut Scene<'_>) {
+    fn give_up(&mut self, client: u32, scene: &mut ClientContext<'_>) {
         let doubtful = self.clients[client as usize].doing.as_ref().is_some_and(|doing| doing.doubtful);
-        if doubtful { self.finish(client, Told::Unknown, scene) } else { self.next_deed(client, scene) }
+        if doubtful {
+            self.finish(client, ClientResult::Unknown, scene);
+        } else {
+            self.next_operation(client, scene);
+        }
     }
 
     /// Records the operation in the history, once for every key that it touched.
-    fn finish(&mut self, client: u32, told: Told, scene: &mut Scene<'_>) {
+    fn finish(&mut self, client: u32, told: ClientResult, scene: &mut ClientContext<'_>) {
         let end = scene.now;
         let me = &mut self.clients[client as usize];
         let Some(doing) = me.doing.clone() else { return };
         let operation = |key, asked, told| Operation { client, key, call: doing.call, end, asked, told };
         match &doing.asks {
             Asks::Push(element) => {
-                let is_known = matches!(told, Told::Done { .. });
-                let taken = if is_known { Taken::Pushed(*element) } else { Taken::MaybePushed(*element) };
+                let is_known = matches!(told, ClientResult::Done { .. });
+                let taken =
+                    if is_known { QueueResult::Pushed(*element) } else { QueueResult::MaybePushed(*element) };
                 self.list.push(Step { call: doing.call, end, taken });
             }
             Asks::Pop => {
                 let taken = match told {
-                    // An unanswered attempt may still be in flight, and may pop an element that is pushed
-                    // later.
-                    Told::Saw { value: None, .. } if doing.doubtful => Taken::MaybePopped,
-                    Told::Saw { value, .. } => Taken::Popped(value),
-                    _ => Taken::MaybePopped,
+                    // Record the empty result as a possible pop: an earlier, unanswered attempt may still be
+                    // in flight, and may pop an element that is pushed later.
+                    ClientResult::Saw { value: None, .. } if doing.doubtful => QueueResult::MaybePopped,
+                    ClientResult::Saw { value, .. } => QueueResult::Popped(value),
+                    _ => QueueResult::MaybePopped,
                 };
                 self.list.push(Step { call: doing.call, end, taken });
             }
             Asks::Read(_) => {
-                if let Told::Saw { version, .. } = told {
+                if let ClientResult::Saw { version, .. } = told {
                     me.versions.insert(doing.deeds.key, version);
                 }
-                self.history.push(operation(doing.deeds.key, Asked::Read, told));
+                self.history.push(operation(doing.deeds.key, ClientRequest::Read, told));
             }
             Asks::Write { writes, expected } => {
-                if let Told::Done { version } | Told::Conflict { version } = told {
-                    let absent =
-                        matches!(doing.deeds.deed, Deed::Delete) && matches!(told, Told::Done { .. });
+                if let ClientResult::Done { version } | ClientResult::Conflict { version } = told {
+                    let absent = matches!(doing.deeds.deed, OperationKind::Delete)
+                        && matches!(told, ClientResult::Done { .. });
                     me.versions.insert(doing.deeds.key, if absent { 0 } else { version });
                 }
                 let puts: Vec<(Key, Value)> = if writes.clear {
@@ -396,34 +406,40 @@ impl Clients {
                     writes.puts.clone()
                 };
                 for (key, value) in puts {
-                    self.history.push(operation(key, Asked::Write { value, expected: *expected }, told));
+                    self.history.push(operation(
+                        key,
+                        ClientRequest::Write { value, expected: *expected },
+                        told,
+                    ));
                 }
             }
         }
-        self.next_deed(client, scene);
+        self.next_operation(client, scene);
     }
 
-    fn next_deed(&mut self, client: u32, scene: &mut Scene<'_>) {
+    fn next_operation(&mut self, client: u32, scene: &mut ClientContext<'_>) {
         self.clients[client as usize].doing = None;
-        scene.after(1, Later::Turn { client });
+        scene.after(1, ClientEvent::Turn { client });
     }
 
     /// Checks that a stale read reflects every write that was acknowledged more than its age ago.
-    fn check_age(&self, key: Key, (version, value): (u64, Value), age: u64, scene: &mut Scene<'_>) {
-        // Allow for clock drift and for the reply's travel time.
+    fn check_age(&self, key: Key, (version, value): (u64, Value), age: u64, scene: &mut ClientContext<'_>) {
+        // Extend the reported age of the stale read, to allow for clock drift and for the reply's travel
+        // time.
         let before = scene.now.saturating_sub(age + age / 10 + 2_000);
         let earlier = self.history.iter().filter(|operation| operation.key == key && operation.end < before);
         let last = earlier.filter_map(|operation| match (operation.asked, operation.told) {
-            (Asked::Write { .. }, Told::Done { version }) => Some(version),
+            (ClientRequest::Write { .. }, ClientResult::Done { version }) => Some(version),
             _ => None,
         });
-        // The key may be absent because of a tombstone that has since been purged.
+        // A read that found the key absent has not missed a write if a later delete, whose tombstone may
+        // since have been purged, explains the absence.
         let absent_since =
             |since: u64| value.is_none() && (scene.may_be_absent)(key, OpId::from_version(since));
         let missed = last.max().filter(|last| *last > version && !absent_since(*last));
         if let Some(missed) = missed {
             let text = format!(
-                "stale reads have their age: key {key} was shown at {version}, {age} µs old, without {missed}"
+                "stale read age: key {key} was read at {version} with an age of {age} µs, but lacks {missed}"
             );
             scene.failure.get_or_insert(text);
         }

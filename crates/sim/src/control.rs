@@ -1,5 +1,5 @@
-//! A stub of the control plane as one shard sees it. It nominates managers with new epochs, and changes the
-//! members one at a time.
+//! A stub of the control plane as one shard sees it. It nominates a manager (leader-elect) for each new
+//! epoch, and changes the members one at a time.
 
 use kvorum_sync::{Epoch, Members, Membership, Register, StoreId};
 
@@ -10,7 +10,7 @@ use crate::dice::Dice;
 pub(crate) enum Report {
     /// The leader is unreachable, or a new epoch is needed.
     Wants { above: u32 },
-    /// A manager has become the leader.
+    /// The nominated replica has become the leader.
     Leads { epoch: u32, store: u64, boot: u64 },
 }
 
@@ -18,10 +18,10 @@ pub(crate) enum Report {
 #[derive(Debug)]
 pub(crate) struct Control {
     pub(crate) register: Register,
-    /// The desired member list.
+    /// The member list that the simulated control plane is moving the group towards.
     pub(crate) target: Vec<StoreId>,
     pub(crate) leader: Option<(Epoch, StoreId)>,
-    /// The leader's boot number, by which the failure detector notices a restart.
+    /// The start count of the leader's process, by which the failure detector notices a restart.
     pub(crate) leader_boot: u64,
     pub(crate) nominated_at: u64,
     pub(crate) wanted: Option<Epoch>,
@@ -33,7 +33,7 @@ pub(crate) struct Control {
 
 /// The minimum time between two nominations, in microseconds.
 const REST_MICROS: u64 = 250_000;
-/// How long a manager may take to become leader before another one is nominated.
+/// How long a nominated replica may take to become leader before another one is nominated.
 const TIMEOUT_MICROS: u64 = 2_500_000;
 /// How long a leader may be down before it is replaced.
 const ABSENCE_MICROS: u64 = 300_000;
@@ -72,7 +72,7 @@ impl Control {
         }
     }
 
-    /// Returns whether a new manager should be nominated now.
+    /// Returns whether a new leader should be nominated now.
     pub(crate) fn is_due(&mut self, now: u64, alive: &[(StoreId, u64)]) -> bool {
         let gone = self.leader.is_none_or(|(_, store)| !alive.contains(&(store, self.leader_boot)));
         self.missing_since = if gone { self.missing_since.or(Some(now)) } else { None };
@@ -93,7 +93,7 @@ impl Control {
         Some(current.iter().copied().filter(|store| store != remove).collect())
     }
 
-    /// Nominates one of the `alive` stores as the manager of a new epoch with the member list `new`.
+    /// Nominates one of the `alive` stores as the leader-elect of a new epoch with the member list `new`.
     pub(crate) fn nominate(
         &mut self,
         now: u64,

@@ -7,14 +7,16 @@ use kvorum_sync::{Durable, OpId, Record, RecordId, TransferId};
 
 use crate::tree::{Tree, WriteSet};
 
-/// A write to the disk.
+/// A write that is queued for the simulated disk.
 #[derive(Clone, Debug)]
 pub(crate) enum Work {
-    /// A record of the core, with its values.
+    /// A change to the replica's durable state that the replication core has requested, with the values of
+    /// its log items.
     Record { id: RecordId, record: Record, values: BTreeMap<OpId, WriteSet> },
-    /// Committed data from a transfer. `entries` is empty if the piece was staged and only its arrival must
-    /// be reported. If `instead_upto` is set, the data replaces everything up to that op id: transferred
-    /// files are swapped in as a whole, because anything absent from them has been deleted.
+    /// Committed data from one message of a transfer. `entries` is empty if the data was only buffered in
+    /// memory and just its arrival must be reported. If `instead_upto` is set, the data replaces everything
+    /// up to that op id: transferred files are swapped in as a whole, because anything absent from them has
+    /// been deleted.
     Data { transfer: TransferId, number: u64, entries: BTreeMap<OpId, WriteSet>, instead_upto: Option<OpId> },
 }
 
@@ -25,7 +27,7 @@ pub(crate) struct Image {
     pub(crate) tree: Tree,
     /// The op id below which history has been purged.
     pub(crate) floor: OpId,
-    /// The highest purged tombstone that this member knows of.
+    /// The highest op id of a purged tombstone that this member knows of.
     pub(crate) gc_floor: OpId,
 }
 
@@ -51,16 +53,17 @@ impl Image {
                 for (op, writes) in entries {
                     self.tree.put(*op, writes);
                 }
-                // The source may have purged tombstones up to this op id, so a delta that this member served
-                // from a lower one would lack them.
+                // The source of the transfer may have purged tombstones up to `upto`. Raise the GC
+                // watermarks, so that this member serves no incremental transfer that would lack those
+                // tombstones.
                 self.floor = self.floor.max(*upto);
                 self.gc_floor = self.gc_floor.max(*upto);
             }
         }
     }
 
-    /// Stores `values`. Like the real store, it ignores those at or below the floor, which the tree already
-    /// reflects.
+    /// Stores `values`. Like the real store, it ignores versions at or below the GC watermark, which the tree
+    /// already reflects.
     fn put(&mut self, values: &BTreeMap<OpId, WriteSet>) {
         for (op, writes) in values.iter().filter(|(op, _)| **op > self.floor) {
             self.tree.put(*op, writes);
@@ -71,8 +74,8 @@ impl Image {
         if floor > self.floor {
             self.floor = floor;
         }
-        // Transferred files may have raised the floor above the applied index. Everything below the floor is
-        // committed even then.
+        // Transferred files may have raised the GC watermark above the applied index. Purging is safe even
+        // then, because everything below the watermark is committed.
         self.gc_floor = self.gc_floor.max(self.tree.collect(self.floor));
     }
 }
@@ -136,7 +139,8 @@ impl Disk {
     fn reach(&mut self, works: &[Work]) {
         for work in works {
             self.image.apply(work);
-            // The loss is reported at every start until the rebuild record is durable.
+            // A truncated log is reported at every start until the record that begins the replica's rebuild
+            // is durable.
             self.cut &= !matches!(work, Work::Record { record: Record::Rebuild, .. });
         }
     }
@@ -158,7 +162,8 @@ impl Disk {
 
     /// Purges history below `floor` from both the live and the durable state.
     pub(crate) fn collect(&mut self, floor: OpId) {
-        // Limit the durable floor, so that unsynced writes are stored in order before the floor passes them.
+        // Keep the GC watermark of the durable state at or below its applied index. Unsynced writes reach
+        // that state later, and would be ignored if the watermark had already passed them.
         self.image.collect(floor.min(self.image.durable.applied.op));
         self.live.collect(floor);
     }

@@ -1,4 +1,5 @@
-//! The driver of a simulated process, which executes the effects of the core.
+//! The driver of a simulated process, which executes the effects that the replication state machine
+//! (`kvorum-sync`) outputs.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use kvorum_sync::{
     After, Alarm, Applied, Effect, Effects, Input, Message, OpId, Outcome, Record, RecordId, ReplicaState,
 };
 
-use crate::client::{Asks, Later, Reply, Request};
+use crate::client::{Asks, ClientEvent, Reply, Request};
 use crate::control::Report;
 use crate::disk::Work;
 use crate::node::{Held, Payload};
@@ -17,7 +18,7 @@ use crate::tree::WriteSet;
 use crate::world::{Event, World};
 
 impl World {
-    /// Passes one input to a node's core and executes the resulting effects.
+    /// Passes one input to a node's replication state machine and executes the resulting effects.
     pub(crate) fn step(&mut self, node: usize, input: Input, payload: &Payload) {
         let moment = self.nodes[node].clock(self.now);
         self.trace.note(self.now, &(node, &input));
@@ -77,9 +78,7 @@ impl World {
             Effect::Accepted { token, op } => self.accepted(node, token, op, payload),
             Effect::Committed { first, last } => {
                 for version in first.version()..=last.version() {
-                    let op = OpId::from_version(version);
-                    self.ledger.commit(op);
-                    self.settle(node, op, Outcome::Kept);
+                    self.settle(node, OpId::from_version(version), Outcome::Kept);
                 }
             }
             Effect::Settled { op, outcome } => self.settle(node, op, outcome),
@@ -106,19 +105,21 @@ impl World {
         }
     }
 
-    /// Checks an alarm. Only a replica with corrupt data may be quarantined, and as long as a majority is
-    /// correct, the digests must identify it.
+    /// Checks that a data corruption alarm is justified. Only a replica with corrupt data may be quarantined
+    /// (excluded from majorities), and as long as a majority is correct, comparing the replicas' digests must
+    /// identify it.
     fn alarm(&mut self, alarm: Alarm) {
         match alarm {
             Alarm::Quarantined(store, op) => {
                 let right = self.nodes.iter().filter(|node| node.store == store).all(|node| {
-                    // The second alarm arrives when the replica is already rebuilding.
+                    // Both the leader and the quarantined replica raise this alarm. The second one arrives
+                    // when the replica is already rebuilding.
                     let replica_state = node.process.as_ref().map(|process| process.replica.replica_state());
                     !node.bad && replica_state == Some(ReplicaState::Complete)
                 });
                 if right {
                     self.ledger.fail(|| {
-                        format!("digests: {store} is quarantined at {op}, and nothing is wrong with it")
+                        format!("digests: {store} is quarantined at {op} although its data is correct")
                     });
                 }
             }
@@ -203,7 +204,8 @@ impl World {
         self.after(micros, Event::Synced { node, boot });
     }
 
-    /// Reports the records up to `upto` as stored once they are written, as in a weaker durability class.
+    /// Reports the replica's state changes up to `upto` as stored once they are written, without an fsync, as
+    /// the `written` durability class does.
     pub(crate) fn written(&mut self, node: usize, boot: u64, upto: RecordId) {
         if self.nodes[node].boot != boot || self.is_paused(node, || Event::Written { node, boot, upto }) {
             return;
@@ -212,7 +214,7 @@ impl World {
         self.step(node, Input::Persisted { upto }, &Payload::None);
     }
 
-    /// Sends the messages that were waiting for the records up to `upto`.
+    /// Sends the messages that were held until the replica's state changes up to `upto` were stored.
     fn stored(&mut self, node: usize, upto: RecordId) {
         let held = match &mut self.nodes[node].process {
             Some(process) => {
@@ -228,7 +230,8 @@ impl World {
         }
     }
 
-    /// Completes the running fsync: sends the messages that were waiting for it, and notifies the core.
+    /// Completes the running fsync: sends the messages that were waiting for it, and notifies the node's
+    /// replication state machine.
     pub(crate) fn persisted(&mut self, node: usize) {
         let done = self.nodes[node].disk.end_sync();
         let mut upto = None;
@@ -253,8 +256,8 @@ impl World {
         let bad = self.nodes[node].bad;
         if let Some(process) = &mut self.nodes[node].process {
             process.visible = process.visible.max(applied.op);
-            // A node with corrupt data on disk keeps the correct values in memory, so that other members
-            // receive those.
+            // A node with corrupt data on disk keeps the correct values in memory, so that it does not send
+            // corrupt values to other members.
             if !bad {
                 process.recent = process.recent.split_off(&applied.op);
             }
@@ -295,9 +298,9 @@ impl World {
 
     /// Forwards a read from a follower to the leader, with the follower's confirmation. Returns whether it
     /// was forwarded.
-    fn passes_on(&mut self, node: usize, request: &Request) -> bool {
+    fn forward_to_leader(&mut self, node: usize, request: &Request) -> bool {
         let replica = self.nodes[node].process.as_ref().map(|process| &process.replica);
-        let Some(replica) = replica.filter(|_| request.may_be_passed_on()) else { return false };
+        let Some(replica) = replica.filter(|_| request.may_be_forwarded()) else { return false };
         let leader = replica.leader().filter(|leader| *leader != replica.id());
         let confirmation = replica.confirmation();
         let Some(to) = leader.and_then(|leader| self.index_of(leader)).filter(|_| confirmation.is_some())
@@ -306,7 +309,7 @@ impl World {
         };
         let request = Request { confirmation, ..request.clone() };
         let delay = Request::delay(&mut self.dice);
-        self.after(delay, Event::Client(Later::Asks { node: to, request }));
+        self.after(delay, Event::Client(ClientEvent::Asks { node: to, request }));
         true
     }
 
@@ -317,7 +320,7 @@ impl World {
             return;
         }
         let again = request.clone();
-        if self.is_paused(node, || Event::Client(Later::Asks { node, request: again })) {
+        if self.is_paused(node, || Event::Client(ClientEvent::Asks { node, request: again })) {
             return;
         }
         let asked = request.clone();
@@ -326,7 +329,7 @@ impl World {
             self.answer(&asked, Reply::Refused { leader: None });
             return;
         }
-        if self.passes_on(node, &request) {
+        if self.forward_to_leader(node, &request) {
             return;
         }
         let wall_ms = self.wall_ms(node);
@@ -353,7 +356,8 @@ impl World {
         }
     }
 
-    /// Replies to the client of a read or proposal for which the core has produced a result.
+    /// Replies to the client of a read or proposal for which the replication state machine has produced a
+    /// result.
     fn reply_of(&mut self, node: usize, effect: Effect) {
         let token = match &effect {
             Effect::Refused { token, .. }

@@ -1,4 +1,5 @@
-//! Fault injection and recovery in the simulation of the core, and the control plane's reaction.
+//! Fault injection and recovery in the simulation of the replication protocol, and the control plane's
+//! reaction to the faults.
 
 use std::ops::Range;
 
@@ -130,7 +131,7 @@ impl World {
             self.answer(&request, Reply::Unknown);
         }
         for other in 0..self.nodes.len() {
-            self.tell_peers(node, other);
+            self.notify_peers(node, other);
         }
         self.at(until, Event::Restart { node });
     }
@@ -158,13 +159,13 @@ impl World {
 
     fn cut(&mut self, cut: (usize, usize), until: u64) {
         self.cuts.add(cut);
-        self.tell_peers(cut.0, cut.1);
+        self.notify_peers(cut.0, cut.1);
         self.at(until, Event::Heal { cut });
     }
 
     pub(crate) fn heal(&mut self, cut: (usize, usize)) {
         if self.cuts.heal(cut) {
-            self.tell_peers(cut.0, cut.1);
+            self.notify_peers(cut.0, cut.1);
         }
     }
 
@@ -220,10 +221,10 @@ impl World {
             return;
         };
         self.trace.line(self.now, || {
-            format!("the control plane names {manager} manager of {epoch} with {:?}", membership.new)
+            format!("the control plane nominates {manager} as manager of {epoch} with {:?}", membership.new)
         });
         let Some(node) = self.index_of(manager) else { return };
-        // A node that is down receives the nomination in its next run.
+        // A node that is down learns that it was nominated as leader after its restart.
         let boot = self.nodes[node].boot + u64::from(self.nodes[node].process.is_none());
         let delay = self.dice.range(micros.start, micros.end);
         self.after(delay, Event::Input { node, boot, input: Input::Nominate { epoch, membership } });

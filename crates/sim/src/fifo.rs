@@ -11,7 +11,7 @@ use crate::linear::STATES_MAX;
 
 /// The result of a queue operation, as far as the client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Taken {
+pub enum QueueResult {
     /// The client pushed this element.
     Pushed(u64),
     /// The client popped this element, or found the queue empty (`None`).
@@ -30,21 +30,25 @@ pub struct Step {
     /// The time at which the client received the reply. Meaningless if the outcome is unknown.
     pub end: u64,
     /// The result of the operation.
-    pub taken: Taken,
+    pub taken: QueueResult,
 }
 
 impl Step {
     fn is_known(&self) -> bool {
-        matches!(self.taken, Taken::Pushed(_) | Taken::Popped(_))
+        matches!(self.taken, QueueResult::Pushed(_) | QueueResult::Popped(_))
     }
 
     /// Returns the queue after this operation, or `None` if the operation is impossible on `queue`.
     fn after(&self, queue: &[u64]) -> Option<Vec<u64>> {
         match (self.taken, queue) {
-            (Taken::Pushed(element) | Taken::MaybePushed(element), _) => Some([queue, &[element]].concat()),
-            (Taken::Popped(None), []) => Some(Vec::new()),
-            (Taken::Popped(Some(element)), [first, rest @ ..]) if *first == element => Some(rest.to_vec()),
-            (Taken::MaybePopped, [_, rest @ ..]) => Some(rest.to_vec()),
+            (QueueResult::Pushed(element) | QueueResult::MaybePushed(element), _) => {
+                Some([queue, &[element]].concat())
+            }
+            (QueueResult::Popped(None), []) => Some(Vec::new()),
+            (QueueResult::Popped(Some(element)), [first, rest @ ..]) if *first == element => {
+                Some(rest.to_vec())
+            }
+            (QueueResult::MaybePopped, [_, rest @ ..]) => Some(rest.to_vec()),
             _ => None,
         }
     }
@@ -54,7 +58,7 @@ impl Step {
 pub fn check(history: &[Step]) -> Result<(), String> {
     let popped: Vec<u64> = history
         .iter()
-        .filter_map(|step| if let Taken::Popped(element) = step.taken { element } else { None })
+        .filter_map(|step| if let QueueResult::Popped(element) = step.taken { element } else { None })
         .collect();
     let mut once = BTreeSet::new();
     if let Some(element) = popped.iter().find(|element| !once.insert(**element)) {
@@ -62,14 +66,15 @@ pub fn check(history: &[Step]) -> Result<(), String> {
     }
     // Drop the pushes with an unknown outcome whose element no client saw, because no result depends on them.
     let explains = |step: &&Step| match step.taken {
-        Taken::MaybePushed(element) => once.contains(&element),
+        QueueResult::MaybePushed(element) => once.contains(&element),
         _ => true,
     };
     let mut steps: Vec<Step> = history.iter().filter(explains).copied().collect();
     steps.sort_by_key(|step| step.call);
-    let pushed = |step: &Step| if let Taken::Pushed(element) = step.taken { Some(element) } else { None };
+    let pushed =
+        |step: &Step| if let QueueResult::Pushed(element) = step.taken { Some(element) } else { None };
     let lost: Vec<u64> = steps.iter().filter_map(pushed).filter(|element| !once.contains(element)).collect();
-    let takers = steps.iter().filter(|step| step.taken == Taken::MaybePopped).count();
+    let takers = steps.iter().filter(|step| step.taken == QueueResult::MaybePopped).count();
     if lost.len() > takers {
         return Err(format!("elements {lost:?} are lost, and only {takers} pops have no known outcome"));
     }
@@ -95,11 +100,12 @@ struct Search<'s> {
 
 impl<'s> Search<'s> {
     fn new(steps: &'s [Step], seen: &'s BTreeSet<u64>) -> Search<'s> {
-        let pop_of = |element: u64| steps.iter().find(|step| step.taken == Taken::Popped(Some(element)));
+        let pop_of =
+            |element: u64| steps.iter().find(|step| step.taken == QueueResult::Popped(Some(element)));
         let pops: Vec<Option<&Step>> = steps
             .iter()
             .map(|step| match step.taken {
-                Taken::Pushed(element) | Taken::MaybePushed(element) => pop_of(element),
+                QueueResult::Pushed(element) | QueueResult::MaybePushed(element) => pop_of(element),
                 _ => None,
             })
             .collect();
@@ -112,11 +118,12 @@ impl<'s> Search<'s> {
         Search { steps, seen, before: pops.iter().map(before).collect() }
     }
 
-    /// Returns whether the precomputed constraints allow step `at` to come next.
+    /// Returns whether the operation with index `at` may come next in the linearization, according to the
+    /// constraints derived from the elements that were popped.
     fn may_follow(&self, at: usize, ordered: &[bool], queue: &[u64]) -> bool {
         match self.steps[at].taken {
             // A pop with an unknown outcome cannot have taken an element that another pop returned.
-            Taken::MaybePopped => queue.first().is_some_and(|first| !self.seen.contains(first)),
+            QueueResult::MaybePopped => queue.first().is_some_and(|first| !self.seen.contains(first)),
             _ => self.before[at].iter().all(|before| ordered[*before]),
         }
     }
@@ -152,20 +159,21 @@ impl<'s> Search<'s> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Taken::{MaybePopped, MaybePushed, Popped, Pushed};
+    use QueueResult::{MaybePopped, MaybePushed, Popped, Pushed};
 
-    fn history(steps: &[(u64, u64, Taken)]) -> Result<(), String> {
-        let step = |(call, end, taken): &(u64, u64, Taken)| Step { call: *call, end: *end, taken: *taken };
+    fn history(steps: &[(u64, u64, QueueResult)]) -> Result<(), String> {
+        let step =
+            |(call, end, taken): &(u64, u64, QueueResult)| Step { call: *call, end: *end, taken: *taken };
         check(&steps.iter().map(step).collect::<Vec<_>>())
     }
 
-    fn refused(steps: &[(u64, u64, Taken)], because: &str) {
+    fn refused(steps: &[(u64, u64, QueueResult)], because: &str) {
         let why = history(steps).unwrap_err();
         assert!(why.contains(because), "{why}");
     }
 
     #[test]
-    fn elements_come_in_the_order_in_which_they_were_pushed() {
+    fn elements_must_be_popped_in_push_order() {
         let pushes = [(0, 1, Pushed(1)), (2, 3, Pushed(2))];
         let pops = |first, second| [(4, 5, Popped(Some(first))), (6, 7, Popped(Some(second)))];
         history(&[&pushes[..], &pops(1, 2)].concat()).unwrap();
@@ -185,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_been_pushed_may_be_there_or_not() {
+    fn a_push_with_an_unknown_outcome_may_or_may_not_take_effect() {
         for rest in [Popped(Some(1)), Popped(None)] {
             history(&[(0, 0, MaybePushed(1)), (8, 9, rest)]).unwrap();
         }

@@ -19,7 +19,7 @@ pub(crate) struct Ledger {
     pub(crate) items: BTreeMap<OpId, WriteSet>,
     /// The committed items that wrote each key. A clear counts for every key.
     pub(crate) committed: BTreeMap<Key, BTreeSet<OpId>>,
-    /// The store that led each epoch, with its boot number.
+    /// The store that led each epoch, with the start count of its process.
     pub(crate) led: BTreeMap<Epoch, (StoreId, u64)>,
     pub(crate) seen: BTreeMap<OpId, Seen>,
     /// A count of the reported commits, for the summary.
@@ -98,7 +98,8 @@ impl Ledger {
             return;
         }
         if applied.op < node.disk.live.floor {
-            // Transferred files have replaced the history at this index, so the replica must not be readable.
+            // The applied index is below the GC watermark, as after a file transfer, so the state at that
+            // index is gone and the replica must not serve reads.
             let readable = node.process.as_ref().is_some_and(|process| process.replica.is_readable());
             if readable {
                 self.fail(|| format!("history kept: {} would show {} without it", node.store, applied.op));
@@ -119,8 +120,10 @@ impl Ledger {
         let seen = (applied.digest, values);
         let known = self.seen.entry(applied.op).or_insert_with(|| seen.clone());
         if *known != seen {
-            let text =
-                format!("one prefix: at {} one saw {known:?}, {} sees {seen:?}", applied.op, node.store);
+            let text = format!(
+                "one prefix: at {} another replica saw {known:?}, {} sees {seen:?}",
+                applied.op, node.store
+            );
             self.fail(|| text);
         }
     }

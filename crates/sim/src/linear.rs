@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use crate::history::{Asked, NO_VERSION, Operation, Told};
+use crate::history::{ClientRequest, ClientResult, NO_VERSION, Operation};
 
 /// The maximum number of states that one search may visit.
 pub const STATES_MAX: usize = 2_000_000;
@@ -20,14 +20,14 @@ pub enum Verdict {
     Linearizable,
     /// No valid order exists for this key.
     Violated {
-        /// The key.
+        /// The key whose history is not linearizable.
         key: u32,
         /// The key's operations, sorted by call time.
         operations: Vec<Operation>,
     },
     /// The search was inconclusive, because it visited [`STATES_MAX`] states.
     TooLarge {
-        /// The key.
+        /// The key whose history was too large to search.
         key: u32,
     },
 }
@@ -55,38 +55,39 @@ pub fn check(history: &[Operation]) -> Verdict {
 fn relevant(operations: Vec<Operation>) -> Vec<Operation> {
     let mut values = BTreeMap::new();
     for operation in &operations {
-        if let Told::Saw { value: Some(value), version } = operation.told {
+        if let ClientResult::Saw { value: Some(value), version } = operation.told {
             values.insert(value, version);
         }
     }
     let shown: BTreeSet<u64> = operations
         .iter()
         .filter_map(|operation| match operation.told {
-            Told::Saw { version, .. } | Told::Conflict { version } => Some(version),
+            ClientResult::Saw { version, .. } | ClientResult::Conflict { version } => Some(version),
             _ => None,
         })
         .chain(operations.iter().filter_map(|operation| match operation.asked {
-            Asked::Write { expected, .. } => expected,
-            Asked::Read => None,
+            ClientRequest::Write { expected, .. } => expected,
+            ClientRequest::Read => None,
         }))
         .collect();
-    let done: BTreeSet<u64> = operations
-        .iter()
-        .filter_map(
-            |operation| if let Told::Done { version } = operation.told { Some(version) } else { None },
-        )
-        .collect();
+    let done: BTreeSet<u64> =
+        operations
+            .iter()
+            .filter_map(|operation| {
+                if let ClientResult::Done { version } = operation.told { Some(version) } else { None }
+            })
+            .collect();
     let absent = shown.contains(&NO_VERSION);
     // An observed version that no acknowledged write has must come from a write with an unknown outcome.
     let orphans = shown.iter().any(|version| *version != NO_VERSION && !done.contains(version));
     operations
         .into_iter()
         .filter(|operation| match (operation.asked, operation.told) {
-            (Asked::Read, Told::Unknown) => false,
-            (Asked::Write { value: Some(value), .. }, Told::Unknown) => {
+            (ClientRequest::Read, ClientResult::Unknown) => false,
+            (ClientRequest::Write { value: Some(value), .. }, ClientResult::Unknown) => {
                 values.contains_key(&value) || orphans
             }
-            (Asked::Write { value: None, .. }, Told::Unknown) => absent || orphans,
+            (ClientRequest::Write { value: None, .. }, ClientResult::Unknown) => absent || orphans,
             _ => true,
         })
         .collect()
@@ -104,7 +105,8 @@ struct Register {
 impl Register {
     const NEW: Self = Self { value: None, version: Some(NO_VERSION), floor: 0 };
 
-    /// Returns whether clients may see `version`. An absent key has version 0 for them.
+    /// Returns whether a client may observe `version` in this state of the register. Clients see version 0
+    /// for an absent key.
     fn is_at(self, version: u64) -> bool {
         if self.value.is_none() {
             return version == NO_VERSION;
@@ -125,10 +127,10 @@ impl Register {
     /// Returns the register after `operation`, or `None` if its result is impossible in this state.
     fn after(self, operation: &Operation) -> Option<Self> {
         match (operation.asked, operation.told) {
-            (Asked::Read, Told::Saw { value, version }) => {
+            (ClientRequest::Read, ClientResult::Saw { value, version }) => {
                 (self.value == value && self.is_at(version)).then_some(self.pinned(version))
             }
-            (Asked::Write { value, expected }, Told::Done { version }) => {
+            (ClientRequest::Write { value, expected }, ClientResult::Done { version }) => {
                 let allowed = expected.is_none_or(|expected| self.is_at(expected));
                 let before = self.least(expected);
                 (allowed && version > before).then_some(Self {
@@ -137,15 +139,18 @@ impl Register {
                     floor: version,
                 })
             }
-            (Asked::Write { value, expected }, Told::Unknown) => {
+            (ClientRequest::Write { value, expected }, ClientResult::Unknown) => {
                 let allowed = expected.is_none_or(|expected| self.is_at(expected));
                 let floor = self.least(expected);
                 allowed.then_some(Self { value, version: None, floor })
             }
-            (Asked::Write { expected: Some(expected), .. }, Told::Conflict { version }) => (version
-                != expected
-                && self.is_at(version))
-            .then_some(Self { version: Some(version), floor: version, ..self }),
+            (ClientRequest::Write { expected: Some(expected), .. }, ClientResult::Conflict { version }) => {
+                (version != expected && self.is_at(version)).then_some(Self {
+                    version: Some(version),
+                    floor: version,
+                    ..self
+                })
+            }
             _ => None,
         }
     }
@@ -158,7 +163,7 @@ struct Event {
     is_call: bool,
     next: usize,
     before: usize,
-    /// For a call, the index of the operation's end event.
+    /// If this event is the invocation of an operation, the index of the event at which that operation ends.
     end: usize,
 }
 
@@ -177,7 +182,7 @@ impl<'a> Search<'a> {
         // At equal times, sort calls before ends, so that the operations overlap and more orders are allowed.
         let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(operations.len() * 2);
         for (at, operation) in operations.iter().enumerate() {
-            let end = if operation.told == Told::Unknown { u64::MAX } else { operation.end };
+            let end = if operation.told == ClientResult::Unknown { u64::MAX } else { operation.end };
             order.push((operation.call, false, at));
             order.push((end, true, at));
         }
@@ -221,8 +226,9 @@ impl<'a> Search<'a> {
                 } else {
                     at = next;
                 }
-            } else if self.operations[operation].told == Told::Unknown {
-                // Only operations with unknown outcomes remain, and these need not be ordered.
+            } else if self.operations[operation].told == ClientResult::Unknown {
+                // Only operations with unknown outcomes remain. They may never have taken effect, so the
+                // order found so far is a valid linearization.
                 return Some(true);
             } else {
                 let Some((back, before)) = self.taken.pop() else { return Some(false) };
@@ -270,19 +276,26 @@ mod tests {
     use super::*;
     use crate::dice::Dice;
 
-    fn write(client: u32, call: u64, end: u64, value: u64, told: Told) -> Operation {
+    fn write(client: u32, call: u64, end: u64, value: u64, told: ClientResult) -> Operation {
         Operation {
             client,
             key: 1,
             call,
             end,
-            asked: Asked::Write { value: Some(value), expected: None },
+            asked: ClientRequest::Write { value: Some(value), expected: None },
             told,
         }
     }
 
     fn read(client: u32, call: u64, end: u64, value: Option<u64>, version: u64) -> Operation {
-        Operation { client, key: 1, call, end, asked: Asked::Read, told: Told::Saw { value, version } }
+        Operation {
+            client,
+            key: 1,
+            call,
+            end,
+            asked: ClientRequest::Read,
+            told: ClientResult::Saw { value, version },
+        }
     }
 
     fn good(history: &[Operation]) -> bool {
@@ -291,23 +304,23 @@ mod tests {
 
     #[test]
     fn a_read_sees_the_write_before_it() {
-        let done = Told::Done { version: 1 };
+        let done = ClientResult::Done { version: 1 };
         assert!(good(&[write(1, 0, 10, 7, done), read(2, 20, 30, Some(7), 1)]));
         assert!(!good(&[write(1, 0, 10, 7, done), read(2, 20, 30, None, 0)]), "a stale read");
         assert!(good(&[write(1, 0, 10, 7, done), read(2, 5, 30, None, 0)]), "they overlap");
     }
 
     #[test]
-    fn reads_never_go_back() {
-        let w = write(1, 0, 100, 7, Told::Done { version: 1 });
+    fn a_read_must_not_see_an_older_value_than_an_earlier_read() {
+        let w = write(1, 0, 100, 7, ClientResult::Done { version: 1 });
         assert!(good(&[w, read(2, 10, 20, None, 0), read(2, 30, 40, Some(7), 1)]));
         assert!(!good(&[w, read(2, 10, 20, Some(7), 1), read(3, 30, 40, None, 0)]));
     }
 
     #[test]
-    fn an_unknown_write_may_come_late_or_never_but_only_once() {
-        let unknown = write(1, 0, 1, 7, Told::Unknown);
-        let other = write(2, 10, 20, 8, Told::Done { version: 5 });
+    fn an_unknown_write_may_take_effect_late_or_never_but_at_most_once() {
+        let unknown = write(1, 0, 1, 7, ClientResult::Unknown);
+        let other = write(2, 10, 20, 8, ClientResult::Done { version: 5 });
         assert!(good(&[unknown, other, read(3, 30, 40, Some(8), 5)]));
         assert!(good(&[unknown, other, read(3, 30, 40, Some(8), 5), read(3, 50, 60, Some(7), 6)]));
         assert!(
@@ -315,44 +328,49 @@ mod tests {
             "back again"
         );
         assert!(
-            !good(&[read(3, 0, 10, Some(7), 6), write(1, 20, 21, 7, Told::Unknown)]),
+            !good(&[read(3, 0, 10, Some(7), 6), write(1, 20, 21, 7, ClientResult::Unknown)]),
             "seen before its call"
         );
     }
 
     #[test]
     fn conditions_hold_at_the_moment_of_the_write() {
-        let first = write(1, 0, 10, 7, Told::Done { version: 1 });
+        let first = write(1, 0, 10, 7, ClientResult::Done { version: 1 });
         let conditional = |client, told| Operation {
             client,
             key: 1,
             call: 20,
             end: 30,
-            asked: Asked::Write { value: Some(u64::from(client)), expected: Some(1) },
+            asked: ClientRequest::Write { value: Some(u64::from(client)), expected: Some(1) },
             told,
         };
         assert!(good(&[
             first,
-            conditional(2, Told::Done { version: 2 }),
-            conditional(3, Told::Conflict { version: 2 })
+            conditional(2, ClientResult::Done { version: 2 }),
+            conditional(3, ClientResult::Conflict { version: 2 })
         ]));
-        let both =
-            [first, conditional(2, Told::Done { version: 2 }), conditional(3, Told::Done { version: 3 })];
+        let both = [
+            first,
+            conditional(2, ClientResult::Done { version: 2 }),
+            conditional(3, ClientResult::Done { version: 3 }),
+        ];
         assert!(!good(&both), "only one of two can win");
     }
 
     #[test]
-    fn versions_rise() {
-        let history =
-            [write(1, 0, 10, 7, Told::Done { version: 5 }), write(1, 20, 30, 8, Told::Done { version: 4 })];
+    fn versions_must_increase() {
+        let history = [
+            write(1, 0, 10, 7, ClientResult::Done { version: 5 }),
+            write(1, 20, 30, 8, ClientResult::Done { version: 4 }),
+        ];
         assert!(!good(&history));
     }
 
     /// A brute-force checker that tries every order of every subset that omits only operations with unknown
     /// outcomes.
     fn brute(operations: &[Operation], left: u32, register: Register) -> bool {
-        let must =
-            (0..operations.len()).filter(|at| left & 1 << at != 0 && operations[*at].told != Told::Unknown);
+        let must = (0..operations.len())
+            .filter(|at| left & 1 << at != 0 && operations[*at].told != ClientResult::Unknown);
         let Some(first_end) = must.map(|at| operations[at].end).min() else { return true };
         (0..operations.len()).filter(|at| left & 1 << at != 0 && operations[*at].call <= first_end).any(
             |at| {
@@ -377,12 +395,12 @@ mod tests {
                 } else {
                     let expected = dice.chance(0.3).then(|| dice.range(0, 4));
                     let told = match dice.range(0, 4) {
-                        0 => Told::Unknown,
-                        1 if expected.is_some() => Told::Conflict { version },
-                        _ => Told::Done { version },
+                        0 => ClientResult::Unknown,
+                        1 if expected.is_some() => ClientResult::Conflict { version },
+                        _ => ClientResult::Done { version },
                     };
                     Operation {
-                        asked: Asked::Write { value: Some(at), expected },
+                        asked: ClientRequest::Write { value: Some(at), expected },
                         ..write(client, call, end, at, told)
                     }
                 }
@@ -391,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn agrees_with_trying_every_order() {
+    fn the_checker_agrees_with_a_brute_force_search() {
         let (mut yes, mut no) = (0, 0);
         for seed in 0..20_000 {
             let history = random_history(&mut Dice::new(seed));

@@ -4,7 +4,7 @@
 use kvorum_sync::{Input, OpId, Proposal, Token};
 
 use crate::client::{Asks, Reply, Request, with_record};
-use crate::fifo::{Step, Taken};
+use crate::fifo::{QueueResult, Step};
 use crate::node::Node;
 use crate::server::Verdict;
 use crate::tree::{Key, Tree, Value, WriteSet};
@@ -85,7 +85,7 @@ impl Node {
         let saw = self.rests(&saw);
         request.answer = answer;
         let input = match writes {
-            None => Input::Read { token: Token(0), rests_on: saw },
+            None => Input::Read { token: Token(0), depends_on: saw },
             Some(writes) => {
                 let all = with_record(&writes, request.id);
                 request.asks = Asks::Write { writes, expected: None };
@@ -106,7 +106,11 @@ impl World {
             let Ends { first, next, .. } = Ends::of(tree);
             let left = (first..next).map(|at| tree.newest(ELEMENTS + at, OpId::MAX).1);
             let steps = left.chain([None]).zip(self.now + 1..);
-            history.extend(steps.map(|(value, at)| Step { call: at, end: at, taken: Taken::Popped(value) }));
+            history.extend(steps.map(|(value, at)| Step {
+                call: at,
+                end: at,
+                taken: QueueResult::Popped(value),
+            }));
         }
         history
     }

@@ -135,7 +135,10 @@ fn torture_nodes(arguments: Torture) -> ExitCode {
             println!("{report}");
             let in_time = limit.is_none_or(|limit| report.longest_gap() <= limit);
             if !in_time {
-                println!("writes stood still for longer than {} ms", limit.unwrap_or_default().as_millis());
+                println!(
+                    "writes were unavailable for longer than {} ms",
+                    limit.unwrap_or_default().as_millis()
+                );
             }
             if report.is_good() && in_time { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
@@ -155,7 +158,7 @@ fn summary(seed: u64, outcome: &Outcome) -> String {
         outcome.commits,
         outcome.epochs,
         outcome.micros as f64 / 1e6,
-        outcome.failure.as_deref().unwrap_or("all promises kept"),
+        outcome.failure.as_deref().unwrap_or("all guarantees held"),
     )
 }
 
@@ -186,22 +189,19 @@ fn explain(seed: u64, arguments: &Arguments) {
         println!("{line}");
     }
     for fault in &small.faults {
-        println!("left of the plan: {fault:?}");
+        println!("reduced plan: {fault:?}");
     }
     for deed in &small.deeds {
-        println!("left of the plan: {deed:?}");
+        println!("reduced plan: {deed:?}");
     }
-    println!("left of the plan: {:?}", Plan { faults: Vec::new(), deeds: Vec::new(), ..small });
+    println!("reduced plan: {:?}", Plan { faults: Vec::new(), deeds: Vec::new(), ..small });
     println!("shrunk from {}", summary(seed, &outcome));
     let whole = if arguments.cluster { "--cluster " } else { "" };
     let queues = if arguments.queues { "--queues " } else { "" };
     println!("replay: cargo run --profile sim -p kvorum-sim -- {whole}{queues}--seed {seed}");
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "how long a swarm flies is real time; nothing inside a run sees it"
-)]
+#[expect(clippy::disallowed_methods, reason = "the search is limited by real time, which no run can observe")]
 fn swarm(limit: Duration, arguments: &Arguments) -> ExitCode {
     let begun = std::time::Instant::now();
     let (mut runs, mut commits, mut operations, mut told) = (0_u64, 0, 0, 0);
@@ -227,7 +227,7 @@ fn swarm(limit: Duration, arguments: &Arguments) -> ExitCode {
         seed += 1;
     }
     println!(
-        "{runs} runs, {operations} operations, {commits} commits in {:.0} s: all promises kept",
+        "{runs} runs, {operations} operations, {commits} commits in {:.0} s: all guarantees held",
         begun.elapsed().as_secs_f64()
     );
     ExitCode::SUCCESS

@@ -1,4 +1,5 @@
-//! A simulated node: the core, its disk, and the driver's in-memory state.
+//! A simulated node: the replication state machine, its disk, and the in-memory state of the driver that
+//! performs its I/O.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +18,12 @@ pub(crate) enum Payload {
     None,
     /// The values of a write.
     Values(WriteSet),
-    /// The data of a piece: the remaining values of each item, and whether the piece is the last one.
+    /// The data of one piece of a transfer: each item's values that have not been purged, and whether the
+    /// piece is the last one.
     Piece { items: BTreeMap<OpId, WriteSet>, last: bool },
 }
 
-/// A message that waits for a record to be durable.
+/// An outgoing message that is held until the state change (record) on which it depends is durable.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
     pub(crate) behind: RecordId,
@@ -34,7 +36,8 @@ pub(crate) struct Held {
 #[derive(Clone, Debug)]
 pub(crate) struct Pin {
     pub(crate) tree: Tree,
-    /// The last op id of each piece read so far.
+    /// For each piece of the transfer that has been read so far, by piece number, the last op id that it
+    /// covers.
     pub(crate) ends: BTreeMap<u64, OpId>,
     pub(crate) pieces: BTreeMap<u64, BTreeMap<OpId, WriteSet>>,
 }
@@ -47,16 +50,17 @@ pub(crate) struct Process {
     pub(crate) durable: RecordId,
     /// The values of recent items, kept until they are below the applied index.
     pub(crate) recent: BTreeMap<OpId, WriteSet>,
-    /// The values staged for an adoption.
+    /// The values that were fetched for a new epoch, buffered until the replica adopts that epoch.
     pub(crate) staged: BTreeMap<OpId, WriteSet>,
-    /// The contents of transferred files, kept until the last piece swaps them in.
+    /// The contents of the files received in a transfer so far. They replace the replica's data when the last
+    /// piece arrives.
     pub(crate) shipped: BTreeMap<OpId, WriteSet>,
     pub(crate) pins: BTreeMap<TransferId, Pin>,
     pub(crate) visible: OpId,
     pub(crate) requests: BTreeMap<Token, Request>,
     pub(crate) by_op: BTreeMap<OpId, Token>,
     pub(crate) tokens: u64,
-    /// A buffer for the core's effects, kept to avoid allocation.
+    /// A buffer for the effects that the replication state machine emits, kept to avoid allocation.
     pub(crate) out: Effects,
 }
 
@@ -64,7 +68,8 @@ pub(crate) struct Process {
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) store: StoreId,
-    /// The number of starts. Events for an earlier process are ignored.
+    /// The number of times that the node's process has started. Events addressed to an earlier run are
+    /// ignored.
     pub(crate) boot: u64,
     pub(crate) disk: Disk,
     pub(crate) process: Option<Process>,
@@ -125,7 +130,7 @@ impl Node {
         });
     }
 
-    /// Returns the input that reports the tree's GC watermarks to the core.
+    /// Returns the input that reports the tree's GC watermarks to the replication state machine.
     pub(crate) fn floors(&self) -> Input {
         Input::GcWatermarks { floor: self.disk.live.floor, gc_floor: self.disk.live.gc_floor }
     }
@@ -136,7 +141,7 @@ impl Node {
         (replica.role() == kvorum_sync::RoleName::Leader).then(|| replica.epoch())
     }
 
-    /// Returns the values of an item that must be resent.
+    /// Returns the writes of the log item `op` for resending, from memory or else from the disk.
     pub(crate) fn values_of(&self, op: OpId) -> WriteSet {
         let recent = self.process.as_ref().and_then(|process| process.recent.get(&op)).cloned();
         recent.or_else(|| self.disk.live.tree.item(op)).unwrap_or_default()

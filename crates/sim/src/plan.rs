@@ -12,67 +12,67 @@ pub(crate) const KEYS: u64 = 6;
 pub enum Fault {
     /// The process crashes, and may lose writes that were not durable.
     Crash {
-        /// The affected node.
+        /// The index of the node that crashes.
         node: usize,
     },
     /// All processes crash simultaneously.
     PowerCut,
     /// The process is paused; its clock continues.
     Pause {
-        /// The affected node.
+        /// The index of the node that is paused.
         node: usize,
     },
     /// All messages from one node to another are lost.
     Cut {
-        /// The sending node.
+        /// The index of the node whose messages are lost.
         from: usize,
-        /// The receiving node.
+        /// The index of the node that no longer receives the messages.
         to: usize,
     },
     /// One node is cut off from all others.
     Isolate {
-        /// The affected node.
+        /// The index of the node that is isolated.
         node: usize,
     },
     /// Every fsync is slow.
     SlowDisk {
-        /// The affected node.
+        /// The index of the node with the slow disk.
         node: usize,
     },
-    /// Nothing can be stored.
+    /// A node's disk is full, so that it can store nothing.
     FullDisk {
-        /// The affected node.
+        /// The index of the node with the full disk.
         node: usize,
     },
     /// The disk is replaced with an empty one. The node returns as a new member, which replaces the old one.
     Wipe {
-        /// The affected node.
+        /// The index of the node whose disk is replaced.
         node: usize,
     },
-    /// The control plane nominates a new manager although nothing is wrong.
+    /// The control plane nominates a new leader although nothing is wrong.
     Nominate,
     /// The leader is cut off from the other members, one of which is nominated, while clients can still reach
     /// it. The other members may restart at the same moment.
     Depose {
-        /// Whether the others restart.
+        /// Whether the members other than the leader restart.
         restart: bool,
     },
-    /// In a group of three, the second member is nominated but cannot reach the leader. The third, which both
-    /// need for a majority, has a slow disk and crashes briefly.
+    /// In a group of three, one follower is nominated but cannot reach the leader. The other follower (the
+    /// third member), which both need for a majority, has a slow disk and crashes briefly.
     Pivot {
-        /// Which follower is the third one.
+        /// The index, among the followers, of the one that has the slow disk and crashes.
         third: usize,
-        /// Whether the leader crashes too.
+        /// Whether the leader crashes as well as the follower with the slow disk.
         both: bool,
     },
     /// A bit of a value flips in a member's memory before the value is stored.
     Flip {
-        /// The affected node.
+        /// The index of the node on which a value is corrupted.
         node: usize,
     },
     /// The machine loses power. With `written` durability, this may lose acknowledged writes.
     PowerLoss {
-        /// The affected node.
+        /// The index of the node that loses power.
         node: usize,
     },
     /// An operator drains the leader's node.
@@ -84,20 +84,21 @@ pub enum Fault {
 pub struct TimedFault {
     /// The start time in microseconds.
     pub at: u64,
-    /// The duration in microseconds.
+    /// The duration of the fault in microseconds.
     pub lasts: u64,
-    /// The fault.
+    /// The fault to inject.
     pub fault: Fault,
 }
 
-/// The read mode.
+/// The way in which a simulated client's read is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mode {
     /// The leader serves the read.
     Leader,
     /// The replica that received the read serves it, with the leader's confirmation.
     Follower,
-    /// Like `Follower`, but a write in flight is reported as a label.
+    /// Like `Follower`, but the read reports that a write of the key is in flight instead of waiting for it,
+    /// as `GETV` does.
     Labelled,
     /// Any replica serves the read at its applied index.
     Stale,
@@ -105,7 +106,7 @@ pub enum Mode {
 
 /// The kind of a client operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Deed {
+pub enum OperationKind {
     /// Read a key.
     Read(Mode),
     /// Write a key.
@@ -114,9 +115,9 @@ pub enum Deed {
     Delete,
     /// Write a key if it still has the version that the client saw last.
     Conditional,
-    /// Write a key and its neighbour in one item.
+    /// Write a key and its neighbour atomically, in one log entry.
     Pair,
-    /// Clear everything.
+    /// Delete all keys of the shard, like `FLUSHDB`.
     Clear,
     /// Push an element to the list.
     Push,
@@ -126,15 +127,15 @@ pub enum Deed {
 
 /// One planned operation of a client. A client performs its operations in sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Deeds {
+pub struct PlannedOperation {
     /// The earliest start time in microseconds.
     pub at: u64,
-    /// The client.
+    /// The index of the simulated client that performs the operation.
     pub client: u32,
-    /// The key.
+    /// The key that the operation accesses.
     pub key: Key,
     /// The kind of operation.
-    pub deed: Deed,
+    pub deed: OperationKind,
     /// Whether the operation has a request id, and is therefore retried when its outcome is unknown.
     pub request_id: bool,
 }
@@ -146,7 +147,7 @@ pub enum Profile {
     Mixed,
     /// Leaders that do not know that they were deposed, with clients reading from them.
     Deposed,
-    /// A member with a slow disk crashes while two epochs depend on it.
+    /// A member with a slow disk crashes while both the old and the new leader need it for a majority.
     Pivot,
     /// Digest checks: a value is corrupted, and the affected member is quarantined and rebuilt.
     Flips,
@@ -182,17 +183,20 @@ pub struct Plan {
     pub skew: bool,
     /// Whether history is garbage-collected during the run.
     pub collect: bool,
-    /// Whether values are stored like large collections, with purge markers. Used only in the simulation of
-    /// whole replicas.
+    /// Whether values are stored like large collections, whose elements are removed by range deletions (purge
+    /// markers). Used only in the simulation of whole replicas.
     pub purges: bool,
-    /// Whether windows and retention limits are small, so that the run reaches them.
+    /// The number of shards in the replica group. Used only in the simulation of whole replicas.
+    pub shards: u16,
+    /// Whether the limits on log items in flight and retained, and on transfer pieces in flight, are so small
+    /// that the run reaches them.
     pub tight: bool,
     /// The time in microseconds at which faults stop and the group must start to converge.
     pub heal_at: u64,
     /// The faults to inject.
     pub faults: Vec<TimedFault>,
     /// The clients' operations.
-    pub deeds: Vec<Deeds>,
+    pub deeds: Vec<PlannedOperation>,
 }
 
 impl Plan {
@@ -227,13 +231,14 @@ impl Plan {
             skew: dice.chance(0.5),
             collect: dice.chance(0.5),
             purges: true,
+            shards: 1,
             tight: dice.chance(0.4),
             heal_at,
             faults: Vec::new(),
             deeds: Vec::new(),
         };
         plan.draw_faults(&mut dice);
-        plan.draw_deeds(&mut dice);
+        plan.draw_operations(&mut dice);
         plan
     }
 
@@ -258,21 +263,21 @@ impl Plan {
         self.faults.sort_by_key(|fault| fault.at);
     }
 
-    fn draw_deeds(&mut self, dice: &mut Dice) {
+    fn draw_operations(&mut self, dice: &mut Dice) {
         for _ in 0..dice.range(20, 160) {
             let deed = match dice.range(0, 20) {
-                0..=3 => Deed::Read(Mode::Leader),
-                4..=6 => Deed::Read(Mode::Follower),
-                7 => Deed::Read(Mode::Labelled),
-                8 => Deed::Read(Mode::Stale),
-                9..=13 => Deed::Write,
-                14 => Deed::Delete,
-                15..=17 => Deed::Conditional,
-                18 => Deed::Pair,
-                _ if dice.chance(0.2) => Deed::Clear,
-                _ => Deed::Write,
+                0..=3 => OperationKind::Read(Mode::Leader),
+                4..=6 => OperationKind::Read(Mode::Follower),
+                7 => OperationKind::Read(Mode::Labelled),
+                8 => OperationKind::Read(Mode::Stale),
+                9..=13 => OperationKind::Write,
+                14 => OperationKind::Delete,
+                15..=17 => OperationKind::Conditional,
+                18 => OperationKind::Pair,
+                _ if dice.chance(0.2) => OperationKind::Clear,
+                _ => OperationKind::Write,
             };
-            self.deeds.push(Deeds {
+            self.deeds.push(PlannedOperation {
                 at: dice.range(150_000, self.heal_at),
                 client: u32::try_from(dice.range(0, u64::from(self.clients))).unwrap_or(0),
                 key: Key::try_from(dice.range(0, KEYS)).unwrap_or(0),

@@ -1,7 +1,7 @@
 //! Plans that each focus on one kind of scenario, which the mixed profile rarely produces.
 
 use crate::dice::Dice;
-use crate::plan::{Deed, Deeds, Fault, Mode, Plan, Profile, TimedFault};
+use crate::plan::{Fault, Mode, OperationKind, Plan, PlannedOperation, Profile, TimedFault};
 use crate::tree::Key;
 
 /// The number of keys used when clients should contend with each other.
@@ -21,6 +21,7 @@ impl Plan {
             skew: false,
             collect: false,
             purges: true,
+            shards: 1,
             tight: false,
             heal_at,
             faults: Vec::new(),
@@ -32,12 +33,12 @@ impl Plan {
     fn busy(&mut self, dice: &mut Dice, deeds: u64, keys: u64, reads: u64) {
         for _ in 0..deeds {
             let deed = match dice.range(0, 10) {
-                draw if draw < reads => Deed::Read(Mode::Leader),
-                8 => Deed::Conditional,
-                9 => Deed::Delete,
-                _ => Deed::Write,
+                draw if draw < reads => OperationKind::Read(Mode::Leader),
+                8 => OperationKind::Conditional,
+                9 => OperationKind::Delete,
+                _ => OperationKind::Write,
             };
-            self.deeds.push(Deeds {
+            self.deeds.push(PlannedOperation {
                 at: dice.range(100_000, self.heal_at),
                 client: u32::try_from(dice.range(0, u64::from(self.clients))).unwrap_or(0),
                 key: Key::try_from(dice.range(0, keys)).unwrap_or(0),
@@ -63,7 +64,8 @@ impl Plan {
         let heal_at = dice.range(3_000_000, 6_000_000);
         let mut plan = Self::quiet(seed, Profile::Deposed, heal_at);
         plan.clients = 12;
-        // Delay many messages, so that both replies to a read round can arrive after the leader was deposed.
+        // Delay many messages, so that both followers' replies to a read's leadership check can arrive after
+        // the leader was deposed.
         plan.late = 0.2 * dice.range(1, 4) as f64;
         plan.tight = dice.chance(0.3);
         plan.every(&mut dice, 700_000, |dice| {
@@ -151,11 +153,11 @@ impl Plan {
             (fault, dice.range(50_000, 900_000))
         });
         for _ in 0..120 {
-            plan.deeds.push(Deeds {
+            plan.deeds.push(PlannedOperation {
                 at: dice.range(100_000, heal_at),
                 client: u32::try_from(dice.range(0, u64::from(plan.clients))).unwrap_or(0),
                 key: 0,
-                deed: if dice.chance(0.5) { Deed::Push } else { Deed::Pop },
+                deed: if dice.chance(0.5) { OperationKind::Push } else { OperationKind::Pop },
                 // Omit some request ids, so that some outcomes stay unknown.
                 request_id: dice.chance(0.9),
             });

@@ -38,9 +38,9 @@ impl<E> Queue<E> {
 
 /// The directed links that are cut, each with the number of active faults that cut it.
 #[derive(Debug, Default)]
-pub(crate) struct Cuts(BTreeMap<(usize, usize), u32>);
+pub(crate) struct CutLinks(BTreeMap<(usize, usize), u32>);
 
-impl Cuts {
+impl CutLinks {
     pub(crate) fn add(&mut self, way: (usize, usize)) {
         *self.0.entry(way).or_insert(0) += 1;
     }

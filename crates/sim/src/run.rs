@@ -9,7 +9,7 @@ use crate::times::GOOD_CLOCKS_MS;
 use crate::world::World;
 
 /// The time allowed for convergence after the faults stop, in microseconds.
-const PEACE_MICROS: u64 = 40_000_000;
+const CONVERGENCE_MICROS: u64 = 40_000_000;
 /// The interval between two convergence checks.
 const LOOK_MICROS: u64 = 100_000;
 
@@ -34,7 +34,7 @@ pub struct Outcome {
     pub lines: Vec<String>,
 }
 
-/// Returns the core's settings for a plan.
+/// Returns the replication protocol's settings for a plan.
 #[must_use]
 pub fn config_of(plan: &Plan) -> Config {
     let mut config = Config { time_lead_ms: GOOD_CLOCKS_MS, ..Config::default() };
@@ -53,7 +53,7 @@ pub fn run(plan: &Plan, keep_lines: bool) -> Outcome {
     run_with(plan, config_of(plan), keep_lines)
 }
 
-/// Runs a plan with custom settings of the core.
+/// Runs a plan with custom settings for the replication protocol.
 #[must_use]
 pub fn run_with(plan: &Plan, config: Config, keep_lines: bool) -> Outcome {
     let mut world = World::new(plan.clone(), config);
@@ -62,7 +62,7 @@ pub fn run_with(plan: &Plan, config: Config, keep_lines: bool) -> Outcome {
     }
     while world.ledger.failure.is_none() && world.turn(plan.heal_at) {}
     world.now = world.now.max(plan.heal_at);
-    let end = plan.heal_at + PEACE_MICROS;
+    let end = plan.heal_at + CONVERGENCE_MICROS;
     let mut state = Some("nothing has happened".to_string());
     while world.ledger.failure.is_none() && state.is_some() && world.now < end {
         let look = world.now + LOOK_MICROS;
@@ -71,13 +71,13 @@ pub fn run_with(plan: &Plan, config: Config, keep_lines: bool) -> Outcome {
         state = world.has_converged();
     }
     if let Some(state) = state {
-        world
-            .ledger
-            .fail(|| format!("convergence: {} s after the last fault {state}", PEACE_MICROS / 1_000_000));
+        world.ledger.fail(|| {
+            format!("convergence: {} s after the last fault, {state}", CONVERGENCE_MICROS / 1_000_000)
+        });
     }
     if plan.profile == Profile::Drains && world.clients.unknowns > 0 {
         let unknowns = world.clients.unknowns;
-        world.ledger.fail(|| format!("draining: {unknowns} outcomes are unknown, and nothing went wrong"));
+        world.ledger.fail(|| format!("draining: {unknowns} outcomes are unknown although no fault occurred"));
     }
     if world.ledger.failure.is_none() {
         judge(&mut world);

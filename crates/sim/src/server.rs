@@ -1,5 +1,5 @@
-//! Request handling in a simulated node. The node evaluates a request on its tree, and the core decides when
-//! the reply may be sent.
+//! Request handling in a simulated node. The node evaluates a request on its tree, and the replication state
+//! machine decides when the reply may be sent.
 
 use kvorum_sync::{Input, KeyState, Moment, OpId, Outcome, Proposal, ReadScope, ShortList, StoreId, Token};
 
@@ -8,15 +8,15 @@ use crate::node::{Node, Payload};
 use crate::plan::Mode;
 use crate::tree::{Key, WriteSet, hash_of};
 
-/// The next step for a request: reply immediately, or pass an input to the core.
+/// The next step for a request: reply immediately, or pass an input to the replication state machine.
 pub(crate) enum Verdict {
     Answer(Reply),
     Feed(Input, Payload),
 }
 
 impl Node {
-    /// Evaluates a request, and registers it under a new token if its reply depends on the core. `wall_ms` is
-    /// the reading of the node's wall clock.
+    /// Evaluates a request, and registers it under a new token if its reply must wait for the replication
+    /// state machine. `wall_ms` is the reading of the node's wall clock.
     pub(crate) fn serve(&mut self, now: u64, wall_ms: u64, mut request: Request) -> Verdict {
         let moment = self.clock(now);
         let refused = Verdict::Answer(Reply::Refused { leader: self.known_leader() });
@@ -50,7 +50,8 @@ impl Node {
         self.process.as_ref().and_then(|process| process.replica.leader())
     }
 
-    /// Assigns a new token to `input`, and registers the request under it.
+    /// Assigns a new token to `input`, and stores the client's request under that token until the replication
+    /// core completes it.
     pub(crate) fn keep(&mut self, mut input: Input, request: Request) -> Verdict {
         let Some(process) = &mut self.process else {
             return Verdict::Answer(Reply::Refused { leader: None });
@@ -84,19 +85,20 @@ impl Node {
 
     fn leader_read(&self, key: Key) -> (Input, Option<Reply>) {
         let (version, value) = self.disk.live.tree.newest(key, OpId::MAX);
-        let rests_on = self.rests(&[version]);
+        let depends_on = self.rests(&[version]);
         let answer = Reply::Saw { value, version: shown(version, value) };
-        (Input::Read { token: Token(0), rests_on }, Some(answer))
+        (Input::Read { token: Token(0), depends_on }, Some(answer))
     }
 
-    /// Returns whether a read needs no quorum round, because a follower has confirmed it.
+    /// Returns whether a read needs no quorum round, because the follower that forwarded it has confirmed
+    /// this node's leadership.
     fn is_confirmed(&self, request: &Request, input: &Input) -> bool {
-        let (Some(process), Some(word), Input::Read { rests_on, .. }) =
+        let (Some(process), Some(word), Input::Read { depends_on, .. }) =
             (&self.process, request.confirmation, input)
         else {
             return false;
         };
-        process.replica.is_confirmed(word, rests_on.as_slice())
+        process.replica.is_confirmed(word, depends_on.as_slice())
     }
 
     fn stale_read(&self, now: Moment, key: Key) -> Verdict {
@@ -123,15 +125,15 @@ impl Node {
         if let Some(id) = request.id {
             let (version, record) = tree.newest(id, OpId::MAX);
             if record.is_some() {
-                let rests_on = self.rests(&[version]);
-                return Some((Input::Read { token: Token(0), rests_on }, Some(Reply::Done { version })));
+                let depends_on = self.rests(&[version]);
+                return Some((Input::Read { token: Token(0), depends_on }, Some(Reply::Done { version })));
             }
         }
         let (version, value) = tree.newest(request.key, OpId::MAX);
         if expected.is_some_and(|expected| expected != shown(version, value)) {
-            let rests_on = self.rests(&[version]);
+            let depends_on = self.rests(&[version]);
             let answer = Reply::Conflict { version: shown(version, value) };
-            return Some((Input::Read { token: Token(0), rests_on }, Some(answer)));
+            return Some((Input::Read { token: Token(0), depends_on }, Some(answer)));
         }
         let reads = if expected.is_some() { self.rests(&[version]) } else { ShortList::empty() };
         let writes = with_record(writes, request.id);
@@ -152,13 +154,14 @@ impl Node {
             let (version, value) = tree.newest(key, at);
             return Some(Reply::Saw { value, version: shown(version, value) });
         }
-        // If two keys share a hash, the item may have written the other key, in which case the versions
-        // differ.
+        // The leader tracks writes by key hash, so the committed item that it reported may have written
+        // another key. The version found then differs, and the read must go to the leader.
         let (version, value) = tree.newest(key, state.committed);
         (version == state.committed.version()).then_some(Reply::Saw { value, version: shown(version, value) })
     }
 
-    /// Removes the request whose item has reached an outcome, and returns it with its reply.
+    /// Removes the request that is waiting for the outcome of the log item `op`, and returns it with its
+    /// reply.
     pub(crate) fn settled(&mut self, op: OpId, outcome: Outcome) -> Option<(Request, Reply)> {
         let process = self.process.as_mut()?;
         let token = process.by_op.remove(&op)?;

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_needed_is_left() {
+    fn shrinking_keeps_only_what_the_failure_needs() {
         let plan = (0..)
             .map(Plan::of)
             .find(|plan| plan.faults.len() > 6 && plan.deeds.len() > 50)

@@ -34,9 +34,9 @@ pub(crate) fn wall_ms(seed: u64, store: StoreId, now_micros: u64, since_ms: u64,
 /// The time at which an item was evaluated, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Evaluated {
-    /// The shard's time.
+    /// The time for key expiry that the leader assigned to the log item, in milliseconds.
     pub(crate) time: u64,
-    /// The leader's wall clock.
+    /// The reading of the leader's wall clock when it evaluated the log item, in milliseconds.
     pub(crate) wall: u64,
 }
 
@@ -78,8 +78,8 @@ impl Times {
     }
 
     fn falls(&self, (first, at): (OpId, Evaluated), (next, then): (OpId, Evaluated)) -> Option<String> {
-        // Skip the check if there is an item with an unknown outcome between the two, because it may have
-        // been evaluated with a wrong clock.
+        // Compare the times of two committed log items only if no item with an unknown outcome lies between
+        // them, because such an item may have been evaluated with a wrong clock.
         let is_next = self.proposed.range(first..next).next().is_none();
         (is_next && at.falls_to(then))
             .then(|| format!("time: {first} was evaluated at {} ms, and {next} at {} ms", at.time, then.time))

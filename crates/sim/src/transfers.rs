@@ -15,7 +15,8 @@ use crate::world::World;
 const PIECE_ITEMS: usize = 3;
 
 impl World {
-    /// Executes a transfer effect. Inputs that the core must receive immediately are appended to `again`.
+    /// Executes an effect that belongs to a data transfer between replicas. Inputs that the replication state
+    /// machine must receive immediately are appended to `again`.
     pub(crate) fn transfer(
         &mut self,
         node: usize,
@@ -24,16 +25,16 @@ impl World {
         again: &mut Vec<Input>,
     ) {
         match effect {
-            Effect::ReadPiece { transfer, number, way, want, cursor, .. } => {
-                again.push(self.read_piece(node, (transfer, number), way, &want, &cursor));
+            Effect::ReadPiece { transfer, number, transfer_kind, want, cursor, .. } => {
+                again.push(self.read_piece(node, (transfer, number), transfer_kind, &want, &cursor));
             }
             Effect::EndServing { transfer } => {
                 if let Some(process) = &mut self.nodes[node].process {
                     process.pins.remove(&transfer);
                 }
             }
-            Effect::Ingest { transfer, number, ceiling, way } => {
-                again.extend(self.ingest(node, (transfer, number), way, ceiling, payload));
+            Effect::Ingest { transfer, number, ceiling, transfer_kind } => {
+                again.extend(self.ingest(node, (transfer, number), transfer_kind, ceiling, payload));
             }
             Effect::DropTransfer { .. } => {
                 if let Some(process) = &mut self.nodes[node].process {
@@ -49,18 +50,18 @@ impl World {
         &mut self,
         node: usize,
         (transfer, number): (TransferId, u64),
-        way: TransferKind,
+        transfer_kind: TransferKind,
         want: &Want,
         cursor: &Arc<[u8]>,
     ) -> Input {
         let at = &mut self.nodes[node];
         let Some(process) = &mut at.process else { return Input::PieceFailed { transfer } };
         let gone = match want {
-            // If the floor is above the target, the versions visible at the target may have been purged in
-            // favour of newer ones.
+            // If the GC watermark is above the transfer's target, the versions visible at the target may have
+            // been purged in favour of newer ones.
             Want::Final { upto, .. } => at.disk.live.floor > *upto,
-            // Items above the local applied index are sent with whatever values remain, because a replica
-            // that adopts them serves no reads before the end of the basis.
+            // Items above the local applied index are sent with whatever values remain, because the receiver
+            // serves no reads until it has applied all the items that its new epoch starts with.
             Want::Items(ops) => {
                 let collected = at.disk.live.floor.min(process.replica.applied().op);
                 ops.iter().any(|op| *op <= collected)
@@ -76,15 +77,16 @@ impl World {
             pieces: BTreeMap::new(),
         });
         let before = number.checked_sub(1).and_then(|last| pin.ends.get(&last)).copied();
-        let begin = before.unwrap_or_else(|| OpId::from_version(version_of(cursor, way)));
-        let Some((items, end)) = pieces_of(pin, way, want, begin) else {
+        let begin = before.unwrap_or_else(|| OpId::from_version(version_of(cursor, transfer_kind)));
+        let Some((items, end)) = pieces_of(pin, transfer_kind, want, begin) else {
             return Input::PieceFailed { transfer };
         };
         let stop = items.keys().next_back().copied().unwrap_or(begin);
         pin.ends.insert(number, stop);
         let ops = items.keys().copied().collect();
         pin.pieces.insert(number, items);
-        let cursor: Arc<[u8]> = [&[way as u8], stop.version().to_le_bytes().as_slice()].concat().into();
+        let cursor: Arc<[u8]> =
+            [&[transfer_kind as u8], stop.version().to_le_bytes().as_slice()].concat().into();
         Input::PieceRead { transfer, number, items: ops, cursor, end }
     }
 
@@ -94,12 +96,13 @@ impl World {
         Payload::Piece { items, last }
     }
 
-    /// Stores a piece. If that raised the GC watermarks, returns the input that reports them to the core.
+    /// Stores a received piece of a transfer. If that raised the GC watermarks, returns the input that
+    /// reports them to the replication core.
     fn ingest(
         &mut self,
         node: usize,
         (transfer, number): (TransferId, u64),
-        way: TransferKind,
+        transfer_kind: TransferKind,
         ceiling: Option<OpId>,
         payload: &Payload,
     ) -> Option<Input> {
@@ -111,7 +114,7 @@ impl World {
             None => process.staged.extend(items.iter().map(|(op, writes)| (*op, writes.clone()))),
             Some(ceiling) => {
                 let below = items.range(..=ceiling).map(|(op, writes)| (*op, writes.clone()));
-                if way == TransferKind::Files {
+                if transfer_kind == TransferKind::Files {
                     if number == 0 {
                         process.shipped.clear();
                     }
@@ -135,9 +138,9 @@ impl World {
 /// A cursor of another kind of transfer is ignored, because the data received that way may not be durable. A
 /// file transfer never resumes: files of two sources must not mix, because one source may have purged the
 /// tombstone of a value that the other still had.
-fn version_of(cursor: &[u8], way: TransferKind) -> u64 {
+fn version_of(cursor: &[u8], transfer_kind: TransferKind) -> u64 {
     match cursor.split_first() {
-        Some((of, version)) if *of == way as u8 && way != TransferKind::Files => {
+        Some((of, version)) if *of == transfer_kind as u8 && transfer_kind != TransferKind::Files => {
             version.try_into().map_or(0, u64::from_le_bytes)
         }
         _ => 0,
@@ -146,26 +149,26 @@ fn version_of(cursor: &[u8], way: TransferKind) -> u64 {
 
 type Pieces = (BTreeMap<OpId, WriteSet>, Option<Vec<OpId>>);
 
-/// Returns the next items of a transfer after `begin` and, for the last piece, the `doubtful` items that the
-/// source confirms. Returns `None` if the source lacks an item.
-fn pieces_of(pin: &Pin, way: TransferKind, want: &Want, begin: OpId) -> Option<Pieces> {
+/// Returns the next items of a transfer after `begin`. For the last piece, also returns the items whose
+/// outcome the receiver asked about and that the source confirms. Returns `None` if the source lacks an item.
+fn pieces_of(pin: &Pin, transfer_kind: TransferKind, want: &Want, begin: OpId) -> Option<Pieces> {
     let mut items = BTreeMap::new();
     match want {
         Want::Items(ops) => {
             let left: Vec<OpId> = ops.iter().copied().filter(|op| *op > begin).collect();
             for op in left.iter().take(PIECE_ITEMS) {
-                // An item that carries only the time has no values.
+                // An item that only advances the shard's time has no values.
                 items.insert(*op, pin.tree.item(*op).unwrap_or_default());
             }
             Some((items, (left.len() <= PIECE_ITEMS).then(Vec::new)))
         }
         Want::Final { since, upto, doubtful } => {
-            // Files are shipped whole, whatever the receiver has.
-            let since = if way == TransferKind::Files { OpId::ZERO } else { *since };
+            // A file transfer sends all data, regardless of what the receiver already has.
+            let since = if transfer_kind == TransferKind::Files { OpId::ZERO } else { *since };
             let left = pin.tree.between(begin.max(since), OpId::MAX);
             let final_left = left.iter().filter(|version| **version <= upto.version()).count();
-            // Like a whole table file, a piece also carries entries above the target, which the ceiling must
-            // drop.
+            // Like a whole table file, a piece also carries entries above the transfer's target, which the
+            // receiver must drop.
             for version in left.iter().take(PIECE_ITEMS) {
                 let op = OpId::from_version(*version);
                 items.insert(op, pin.tree.item(op)?);

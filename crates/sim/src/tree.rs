@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_version_below_a_point_is_seen() {
+    fn a_read_sees_the_newest_version_at_or_below_its_op_id() {
         let mut tree = Tree::default();
         tree.put(op(3), &put(7, Some(30)));
         tree.put(op(5), &put(7, Some(50)));

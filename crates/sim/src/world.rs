@@ -1,14 +1,15 @@
-//! The event loop of the core's simulation: virtual time, the event queue, and the network between the nodes.
+//! The event loop that simulates the replication state machine (`kvorum-sync`): virtual time, the event
+//! queue, and the network between the nodes.
 
 use kvorum_sync::{Config, Epoch, Input, Message, OpId, RecordId, StoreId};
 
-use crate::client::{Clients, Later, Reply, Scene};
+use crate::client::{ClientContext, ClientEvent, Clients, Reply};
 use crate::control::{Control, Report};
 use crate::dice::Dice;
 use crate::ledger::Ledger;
 use crate::node::{Node, Payload};
 use crate::plan::{Fault, Plan};
-use crate::queue::{Cuts, Queue};
+use crate::queue::{CutLinks, Queue};
 use crate::times::{Times, wall_ms};
 use crate::trace::Trace;
 
@@ -51,7 +52,8 @@ pub(crate) enum Event {
     Heal {
         cut: (usize, usize),
     },
-    /// With `written` durability: records up to this one are in the log, though not synced.
+    /// With `written` durability: a node's state changes up to `upto` have been written to its log, though
+    /// not synced.
     Written {
         node: usize,
         boot: u64,
@@ -60,7 +62,7 @@ pub(crate) enum Event {
     Control,
     Hears(Report),
     Collect,
-    Client(Later),
+    Client(ClientEvent),
     Answers {
         client: u32,
         attempt: u64,
@@ -77,7 +79,7 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) clients: Clients,
     pub(crate) control: Control,
-    pub(crate) cuts: Cuts,
+    pub(crate) cuts: CutLinks,
     pub(crate) ledger: Ledger,
     pub(crate) times: Times,
     pub(crate) trace: Trace,
@@ -106,7 +108,7 @@ impl World {
             nodes,
             clients: Clients::new(&plan),
             control: Control::new(&stores),
-            cuts: Cuts::default(),
+            cuts: CutLinks::default(),
             ledger: Ledger::default(),
             times: Times::default(),
             trace: Trace::default(),
@@ -123,7 +125,7 @@ impl World {
             world.at(timed.at, Event::Fault(timed.fault, timed.lasts));
         }
         for client in 0..world.plan.clients {
-            world.at(0, Event::Client(Later::Turn { client }));
+            world.at(0, Event::Client(ClientEvent::Turn { client }));
         }
         world.at(1000, Event::Control);
         if world.plan.collect {
@@ -171,18 +173,18 @@ impl World {
             Event::Control => self.control_turn(),
             Event::Hears(report) => self.control.receive(report),
             Event::Collect => self.collect(),
-            Event::Client(Later::Asks { node, request }) => self.asks(node, request),
-            Event::Client(later) => self.with_clients(|all, scene| all.go_on(&later, scene)),
+            Event::Client(ClientEvent::Asks { node, request }) => self.asks(node, request),
+            Event::Client(later) => self.with_clients(|all, scene| all.handle_event(&later, scene)),
             Event::Answers { client, attempt, reply } => {
                 self.with_clients(|all, scene| all.answers(client, attempt, reply, scene));
             }
         }
     }
 
-    fn with_clients(&mut self, act: impl FnOnce(&mut Clients, &mut Scene<'_>)) {
+    fn with_clients(&mut self, act: impl FnOnce(&mut Clients, &mut ClientContext<'_>)) {
         let ledger = &self.ledger;
         let may_be_absent = |key, since| ledger.may_be_absent(key, since, OpId::MAX);
-        let mut scene = Scene {
+        let mut scene = ClientContext {
             now: self.now,
             dice: &mut self.dice,
             trace: &mut self.trace,
@@ -192,7 +194,7 @@ impl World {
             failure: None,
         };
         act(&mut self.clients, &mut scene);
-        let Scene { later, failure, .. } = scene;
+        let ClientContext { later, failure, .. } = scene;
         for (time, later) in later {
             self.at(time, Event::Client(later));
         }
@@ -277,8 +279,11 @@ impl World {
         self.after(TICK_MICROS, Event::Tick { node, boot });
         self.repeat_lead(node);
         let moment = self.nodes[node].clock(self.now);
-        let asks_age =
-            self.plan.deeds.iter().any(|deed| deed.deed == crate::plan::Deed::Read(crate::plan::Mode::Stale));
+        let asks_age = self
+            .plan
+            .deeds
+            .iter()
+            .any(|deed| deed.deed == crate::plan::OperationKind::Read(crate::plan::Mode::Stale));
         let Some(process) = &mut self.nodes[node].process else { return };
         if asks_age && (self.now / TICK_MICROS).is_multiple_of(8) {
             let mut out = std::mem::take(&mut process.out);
@@ -291,7 +296,8 @@ impl World {
         }
     }
 
-    /// Repeats a leader's report until the control plane has received it, because a report may be lost.
+    /// Repeats a node's report that it has become leader until the control plane has received it, because a
+    /// report may be lost.
     fn repeat_lead(&mut self, node: usize) {
         let Some(epoch) = self.nodes[node].leads() else { return };
         let (store, boot) = (self.nodes[node].store, self.nodes[node].boot);
@@ -321,7 +327,7 @@ impl World {
     }
 
     /// Notifies two nodes, after a detection delay, whether they can reach each other.
-    pub(crate) fn tell_peers(&mut self, one: usize, other: usize) {
+    pub(crate) fn notify_peers(&mut self, one: usize, other: usize) {
         for (node, peer) in [(one, other), (other, one)] {
             let reachable = self.are_linked(node, peer);
             if node != peer && self.nodes[node].process.is_some() && (reachable || self.dice.chance(0.7)) {
@@ -343,14 +349,14 @@ impl World {
         self.trace.line(self.now, || format!("{store} starts (run {boot})"));
         let out = self.nodes[node].process.as_mut().map(|process| std::mem::take(&mut process.out));
         self.execute(node, out.unwrap_or_default(), &Payload::None);
-        // The last transfer may have brought incomplete items, so serve no single items from below the
-        // applied index.
+        // Report a GC watermark of at least the applied index: the last transfer may have brought only some
+        // of the writes of older items, so they must not be served item by item.
         let image = &self.nodes[node].disk.live;
         let floor = image.floor.max(image.durable.applied.op);
         self.step(node, Input::GcWatermarks { floor, gc_floor: image.gc_floor }, &Payload::None);
         self.after(TICK_MICROS, Event::Tick { node, boot });
         for other in 0..self.nodes.len() {
-            self.tell_peers(node, other);
+            self.notify_peers(node, other);
         }
     }
 
@@ -388,22 +394,22 @@ impl World {
             return Some("the leader has pending items".into());
         }
         for node in &self.nodes {
-            let Some(process) = &node.process else { return Some(format!("{} does not run", node.store)) };
+            let Some(process) = &node.process else { return Some(format!("{} is not running", node.store)) };
             let at = process.replica.applied().op;
             if at != end {
-                return Some(format!("{} stands at {at} of {end}", node.store));
+                return Some(format!("{} has applied {at} of {end}", node.store));
             }
             if node.bad {
-                return Some(format!("digests: {} holds what is wrong, and it was not noticed", node.store));
+                return Some(format!("digests: {} holds corrupt data that was not detected", node.store));
             }
             if process.replica.replica_state() != kvorum_sync::ReplicaState::Complete {
                 return Some(format!("{} is being rebuilt", node.store));
             }
         }
         if self.control.next_step().is_some() {
-            return Some("members are still to be changed".into());
+            return Some("a membership change is pending".into());
         }
-        self.clients.busy().map(|client| format!("client {client} waits"))
+        self.clients.busy().map(|client| format!("client {client} is waiting"))
     }
 
     pub(crate) fn is_durable(&self, node: usize, record: RecordId) -> bool {

@@ -3,7 +3,7 @@
 //!
 //! `cargo run --release -p kvorum-sync --example throughput [items]`
 #![expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]
-#![expect(clippy::unwrap_used, reason = "a measurement stops at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "a benchmark may panic on an unexpected error")]
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
-//! Adoption of an epoch by a member: it fetches the committed data, stages the items of the basis, and then
-//! enters the epoch with one atomic record.
+//! Adoption of a new epoch by a member: it fetches the committed data, buffers the recent items that the
+//! epoch starts with (the basis), and then enters the epoch with one atomic record.
 //!
 //! S is the applied index that the epoch starts from, as in `docs/strong.md`.
 
@@ -18,28 +18,30 @@ use crate::types::{Applied, Moment, OpId, ReplicaState, StoreId, TransferId};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct AdoptionProgress {
     pub(crate) adopt: Adopt,
-    /// This replica's items at or below S that a source confirmed as committed.
+    /// This replica's items at or below the epoch's starting applied index (S) that a source confirmed as
+    /// committed.
     confirmed: BTreeSet<OpId>,
-    /// Whether the transfer listed every committed item up to S. If so, an item that it did not list was
-    /// cancelled.
+    /// Whether the transfer listed every committed item up to the epoch's starting applied index (S). If so,
+    /// an item that it did not list was cancelled.
     named_all: bool,
-    /// Whether all committed data up to S is stored locally.
+    /// Whether all committed data up to the epoch's starting applied index (S) is stored locally.
     final_done: bool,
     /// The kind of transfer that brought the committed data, if one was needed.
-    way: Option<TransferKind>,
+    transfer_kind: Option<TransferKind>,
     staged: BTreeSet<OpId>,
     pub(crate) incoming: Vec<Incoming>,
 }
 
 impl AdoptionProgress {
-    /// Starts the transfers that the adoption needs. Nothing is removed from the member's state yet.
+    /// Starts the transfers that fetch the data needed to enter the new epoch. Nothing is removed from the
+    /// member's state yet.
     pub(crate) fn begin(core: &mut Core, now: Moment, adopt: Adopt, out: &mut Effects) -> AdoptionProgress {
         let target = adopt.applied.op;
         let mut adopting = AdoptionProgress {
             confirmed: BTreeSet::new(),
             named_all: true,
             final_done: true,
-            way: None,
+            transfer_kind: None,
             staged: BTreeSet::new(),
             incoming: Vec::new(),
             adopt,
@@ -57,21 +59,23 @@ impl AdoptionProgress {
         adopting
     }
 
-    /// Returns whether this replica's tail up to S is known to be committed by its position alone. That holds
-    /// if the replica is in the epoch of the basis, whose members hold only committed items at or below an
-    /// applied index, and S does not belong to the new epoch.
+    /// Returns whether all of this replica's log items up to the new epoch's starting applied index are known
+    /// to be committed without asking another replica. That holds if this replica is in the highest epoch
+    /// that was reported to the leader-elect, whose members hold only committed items at or below an applied
+    /// index, and the starting index does not belong to the new epoch.
     fn by_position(&self, core: &Core) -> bool {
         core.log.epoch == self.adopt.basis_epoch
             && self.adopt.applied.op.epoch() <= self.adopt.basis_epoch
             && core.replica_state == ReplicaState::Complete
     }
 
-    /// Fetches the values of the basis items that are missing locally. Items with the same holders share one
-    /// transfer, and all transfers run concurrently.
+    /// Fetches the locally missing values of the items that the new epoch starts with. Items stored by the
+    /// same replicas share one transfer, and all transfers run concurrently.
     fn state(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
         let mut groups: Vec<(Vec<StoreId>, Vec<OpId>)> = Vec::new();
         for basis in self.adopt.basis.iter().filter(|basis| !core.log.has(basis.item.op)) {
-            // Try the manager last, because it may still be fetching the items itself.
+            // Use the leader-elect (manager) as the last source, because it may still be fetching the items
+            // itself.
             let mut holders: Vec<StoreId> =
                 basis.holders.as_slice().iter().copied().filter(|store| *store != core.id).collect();
             if core.id != self.adopt.promise.manager && !holders.contains(&self.adopt.promise.manager) {
@@ -114,13 +118,13 @@ impl AdoptionProgress {
             Want::Items(_) => self.staged.extend(done.items),
             Want::Final { upto, .. } => {
                 self.final_done = true;
-                self.way = Some(done.way);
-                if done.way == TransferKind::Files {
-                    // The files have replaced the existing data, so raise the GC watermarks before the
-                    // adoption completes.
-                    core.shipped(done.way, upto);
+                self.transfer_kind = Some(done.transfer_kind);
+                if done.transfer_kind == TransferKind::Files {
+                    // The transferred table files have replaced this replica's data and its history, so raise
+                    // the GC watermarks now instead of when the replica enters the new epoch.
+                    core.shipped(done.transfer_kind, upto);
                 }
-                self.named_all = done.way == TransferKind::Items;
+                self.named_all = done.transfer_kind == TransferKind::Items;
                 self.confirmed.extend(done.confirmed);
                 self.confirmed.extend(done.items);
             }
@@ -145,8 +149,9 @@ impl AdoptionProgress {
         }
     }
 
-    /// Returns whether `newer` should replace this adoption: no source can serve this one any more, and
-    /// `newer` offers a later state and comes from the leader, for which the whole basis is committed.
+    /// Returns whether the request `newer` should replace this attempt to enter the epoch. That is the case
+    /// if no source can serve this attempt any more, and `newer` offers a later state and comes from the
+    /// leader, for which all of the epoch's initial items are committed.
     pub(crate) fn is_outrun_by(&self, newer: &Adopt) -> bool {
         let leads = newer.basis_epoch == newer.promise.epoch;
         leads
@@ -174,9 +179,9 @@ impl AdoptionProgress {
 
     /// Enters the epoch with one atomic record.
     ///
-    /// `held` lists the items whose clients are waiting for an outcome. Outcomes up to S are reported now.
-    /// Those above S are reported once the epoch is known to have a leader, because an epoch that never gets
-    /// one decides nothing.
+    /// `held` lists the items whose clients are waiting for an outcome. Outcomes up to S, the applied index
+    /// that the epoch starts from, are reported now. Those above S are reported once the epoch is known to
+    /// have a leader, because an epoch that never gets one decides nothing.
     pub(crate) fn adopt(self, core: &mut Core, held: &mut Vec<(OpId, Outcome)>, out: &mut Effects) {
         let target = self.adopt.applied;
         let by_position = self.by_position(core);
@@ -259,14 +264,15 @@ impl AdoptionProgress {
         core.log = Log::adopted(applied, promise.epoch, basis_end, items);
         core.announced = applied.op;
         core.stored_applied = applied.op;
-        if let Some(way) = self.way {
-            core.shipped(way, self.adopt.applied.op);
+        if let Some(transfer_kind) = self.transfer_kind {
+            core.shipped(transfer_kind, self.adopt.applied.op);
         }
         out.push(Effect::Visible { applied });
     }
 }
 
-/// Returns the message with which a replica reports its adoption to the manager or leader.
+/// Returns the message with which a replica reports to the leader, or leader-elect, that it has entered the
+/// epoch.
 pub(crate) fn adopted_message(core: &Core) -> Message {
     Message::Adopted {
         epoch: core.log.epoch,

@@ -9,21 +9,22 @@ use crate::mutations::Rule;
 use crate::short_list::ShortList;
 use crate::types::{Applied, Epoch, OpId, StoreId};
 
-/// The frozen basis of an epoch.
+/// The log that a new epoch starts with: an applied index and the items above it. It does not change once
+/// replicas are asked to adopt it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Basis {
-    /// The highest adopted epoch among the gathered replicas.
+    /// The highest adopted epoch among the replicas that reported their logs to the leader-elect.
     pub(crate) epoch: Epoch,
-    /// The highest applied index among the gathered replicas.
+    /// The highest applied index among the replicas that reported their logs to the leader-elect.
     pub(crate) applied: Applied,
-    /// The items above `applied`, sorted by op id.
+    /// The log items that the new epoch inherits above its starting applied index, sorted by op id.
     pub(crate) items: Vec<BasisItem>,
-    /// The replicas that can serve the committed data up to `applied`.
+    /// The replicas that can serve the committed data up to the applied index that the new epoch starts from.
     pub(crate) sources: Vec<StoreId>,
 }
 
 impl Basis {
-    /// Computes the basis from the replies to a gather, which must come from a majority.
+    /// Computes a new epoch's initial log from the log tails in `answers`, which must come from a majority.
     pub(crate) fn of(answers: &BTreeMap<StoreId, Promised>, config: &Config) -> Basis {
         let epoch = answers.values().map(|answer| answer.epoch).max().unwrap_or_default();
         let gives = |answer: &&Promised| answer.epoch == epoch || !config.holds(Rule::HighestEpochOnly);
@@ -47,8 +48,9 @@ impl Basis {
         let mut items: Vec<BasisItem> = union
             .into_values()
             .map(|(item, holders)| {
-                // A member could also have the item below its applied index, but then the item would not be
-                // above the highest applied index.
+                // The reported log tails suffice to find the replicas that hold an item: if a member had the
+                // item at or below its applied index, the item would not be above the highest applied index,
+                // and so not in this list.
                 BasisItem { item, completed: holders.len() == quorum, holders: ShortList::of(&holders) }
             })
             .collect();
@@ -59,14 +61,14 @@ impl Basis {
         Basis { epoch, applied, items, sources: sources.map(|(store, _)| *store).collect() }
     }
 
-    /// Returns the last op id of the basis.
+    /// Returns the last op id of the new epoch's initial log.
     pub(crate) fn end(&self) -> OpId {
         self.items.last().map_or(self.applied.op, |last| last.item.op)
     }
 }
 
-/// Removes every item that depends, directly or transitively, on an item that no gathered replica has. Items
-/// depend only on lower op ids, so one ascending pass finds them all.
+/// Removes every item that depends, directly or transitively, on an item that none of the reporting replicas
+/// has. Items depend only on lower op ids, so one ascending pass finds them all.
 fn skip(union: &mut BTreeMap<OpId, (Item, Vec<StoreId>)>, applied: OpId) {
     let mut kept: BTreeSet<OpId> = BTreeSet::new();
     union.retain(|op, (item, _)| {
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn completed_and_interrupted_items_stay_and_lower_epochs_are_not_asked() {
+    fn the_basis_has_completed_and_interrupted_items_of_the_highest_epoch_only() {
         let basis = of(&[
             answer(2, op(1, 1), &[(op(2, 1), &[]), (op(2, 2), &[])]),
             answer(2, op(1, 1), &[(op(2, 1), &[])]),
@@ -121,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_applied_index_cuts_even_from_a_lower_epoch() {
+    fn the_basis_starts_at_the_highest_applied_index_even_of_a_lower_epoch() {
         let basis = of(&[answer(2, op(1, 1), &[(op(1, 2), &[]), (op(1, 3), &[])]), answer(1, op(1, 2), &[])]);
         assert_eq!((basis.epoch.get(), basis.applied.op), (2, op(1, 2)));
         assert_eq!((ops(&basis), basis.sources), (vec![(op(1, 3), false)], vec![StoreId(2)]));
     }
 
     #[test]
-    fn what_reads_a_skipped_item_is_skipped_transitively() {
+    fn items_that_depend_on_a_skipped_item_are_skipped_transitively() {
         let basis = of(&[answer(
             1,
             OpId::ZERO,

@@ -7,26 +7,27 @@ use crate::types::SERIAL_MAX;
 /// not depend on that.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
-    /// The maximum number of items in flight to one follower. A follower with a full window is demoted to
-    /// catch-up.
+    /// The maximum number of log items in flight to one follower. A follower that reaches this limit is
+    /// switched from normal replication to catch-up.
     pub window_items: usize,
     /// The number of items kept in memory below the commit index, to fill small gaps and to serve follower
     /// reads.
     pub retain_items: usize,
     /// The number of data connections between two nodes. An item may be sent over any of them.
     pub lanes: u8,
-    /// How long a manager that has replies from a majority waits for the remaining replies.
+    /// How long a leader-elect that has the log tails of a majority waits for those of the remaining members.
     pub gather_grace_micros: u64,
     /// How long to wait for a reply before a message is resent.
     pub resend_micros: u64,
     /// The interval between separate commit index messages while items, which also carry the commit index,
     /// are in flight.
     pub commit_index_micros: u64,
-    /// How long no item must be in flight before the leader sends the latest commit index.
+    /// How long the shard must have had no item in flight before the leader sends the latest commit index in
+    /// a separate message.
     pub settled_micros: u64,
     /// The interval at which an advancing applied index is persisted.
     pub applied_micros: u64,
-    /// How long a manager may take to become leader before it notifies the control plane.
+    /// How long a nominated replica may take to become leader before it notifies the control plane.
     pub manage_micros: u64,
     /// How long a leader may have pending items without committing any before it asks to be replaced.
     pub stall_micros: u64,
@@ -36,11 +37,12 @@ pub struct Config {
     pub read_wait_micros: u64,
     /// The maximum number of reads waiting at one replica.
     pub reads_waiting_max: usize,
-    /// A gap of at most this many items is filled item by item.
+    /// A replica that lacks at most this many log items receives them individually, rather than as a delta of
+    /// changed keys.
     pub small_gap_items: u64,
-    /// The maximum number of pieces in flight in one transfer.
+    /// The maximum number of pieces (chunks of data) in flight in one transfer between replicas.
     pub piece_credit: u64,
-    /// The maximum number of transfers that one replica serves concurrently.
+    /// The maximum number of data transfers to other replicas that one replica serves concurrently.
     pub transfers_served_max: usize,
     /// The highest serial that may be assigned in one epoch.
     pub serial_max: u64,
@@ -97,7 +99,7 @@ impl Config {
     /// Returns whether a rule is enabled, which is always the case without the `mutations` feature.
     #[cfg(not(feature = "mutations"))]
     #[inline]
-    #[expect(clippy::unused_self, reason = "this build asks its settings")]
+    #[expect(clippy::unused_self, reason = "the variant with the `mutations` feature uses `self`")]
     pub(crate) const fn holds(&self, _rule: Rule) -> bool {
         true
     }

@@ -22,7 +22,7 @@ pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) promise: Promise,
     pub(crate) promise_record: RecordId,
-    /// The manager that this member followed before its current promise.
+    /// The leader, or leader-elect, that this member followed before it promised to follow the current one.
     pub(crate) former_manager: StoreId,
     pub(crate) adopted_record: RecordId,
     pub(crate) replica_state: ReplicaState,
@@ -43,8 +43,8 @@ pub(crate) struct Core {
     pub(crate) gc_floor: OpId,
     asked: Option<Moment>,
     pub(crate) transfers: u64,
-    /// The number of sources abandoned for not responding since the last complete transfer. Each one doubles
-    /// the timeouts.
+    /// The number of transfer sources abandoned for not responding since the last complete transfer. Each one
+    /// doubles the transfer timeouts.
     pub(crate) transfer_backoff: u32,
 }
 
@@ -78,7 +78,7 @@ impl Core {
 
     /// Returns whether this replica's acknowledgements count towards a majority.
     pub(crate) fn counts(&self) -> bool {
-        self.replica_state == ReplicaState::Complete || !self.config.holds(Rule::RebuildingCountsNot)
+        self.replica_state == ReplicaState::Complete || !self.config.holds(Rule::RebuildingDoesNotCount)
     }
 
     /// Returns whether this replica has both promised and adopted `epoch`.
@@ -99,12 +99,19 @@ impl Core {
     }
 
     /// Sends `message` once `record`, and therefore every earlier record, is durable.
-    pub(crate) fn send_behind(&self, to: StoreId, message: Message, record: RecordId, out: &mut Effects) {
+    pub(crate) fn send_when_durable(
+        &self,
+        to: StoreId,
+        message: Message,
+        record: RecordId,
+        out: &mut Effects,
+    ) {
         let after = if self.records.is_durable(record) { After::Now } else { After::Durable(record) };
         out.push(Effect::Send { to, lane: Lane::Control, message, after });
     }
 
-    /// Persists a promise. The caller must have checked that it is higher than the current one.
+    /// Persists a promise to ignore lower epochs, like a Raft vote. The caller must have checked that it is
+    /// higher than the current promise.
     pub(crate) fn make_promise(&mut self, promise: Promise, out: &mut Effects) {
         self.former_manager = self.promise.manager;
         self.promise = promise;
@@ -126,7 +133,8 @@ impl Core {
     pub(crate) fn receive_commit_index(&mut self, commit_index: OpId, digest: Option<Digest>) {
         self.announced = self.announced.max(commit_index);
         if digest.is_some() && commit_index == self.log.applied.op {
-            // An item delivered this commit index before its digest arrived. Compare the digests anyway.
+            // A `Write` message already delivered this commit index, without a digest, and it has been
+            // applied. Compare the digests anyway.
             self.reached.push_back((commit_index, self.log.applied.digest));
         }
         if let Some(digest) = digest
@@ -218,12 +226,12 @@ impl Core {
     /// Raises the GC watermarks after a complete transfer, to reflect the history that it did not bring. A
     /// delta contains only the source's newest version of each key, and files may also lack tombstones that
     /// the source had purged.
-    pub(crate) fn shipped(&mut self, way: TransferKind, upto: OpId) {
+    pub(crate) fn shipped(&mut self, transfer_kind: TransferKind, upto: OpId) {
         self.transfer_backoff = 0;
-        if way != TransferKind::Items {
+        if transfer_kind != TransferKind::Items {
             self.floor = self.floor.max(upto);
         }
-        if way == TransferKind::Files {
+        if transfer_kind == TransferKind::Files {
             self.gc_floor = self.gc_floor.max(upto);
         }
     }
@@ -239,7 +247,7 @@ impl Core {
         self.reached.pop_front()
     }
 
-    /// Discards all data and starts rebuilding. The promise is kept.
+    /// Discards all data and starts rebuilding. The promise to ignore lower epochs is kept.
     pub(crate) fn rebuild(&mut self, out: &mut Effects) {
         self.persist(Record::Rebuild, Durability::Synced, Pending::Applied(OpId::ZERO), out);
         self.replica_state = ReplicaState::Rebuilding { until: OpId::MAX };

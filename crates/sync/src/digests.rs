@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 
 use crate::types::{Digest, OpId};
 
-/// The maximum number of commit indexes under comparison at a time.
+/// The maximum number of commit indexes at which the replicas' data digests are being compared at a time.
 const COMPARED_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Vote {
     commit_index: OpId,
-    /// The leader's own digest.
+    /// The digest of the leader's own data at the commit index being compared.
     own: Digest,
     /// The index and digest of each member that has reported.
     votes: Vec<(usize, Digest)>,
@@ -19,32 +19,32 @@ struct Vote {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Digests {
-    told: VecDeque<Vote>,
+    announced: VecDeque<Vote>,
 }
 
 /// The result of a digest comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Verdict {
-    /// No action is needed so far.
+    /// The data digests reported so far call for no action.
     Fine,
-    /// The member at this index differs from a majority.
-    Odd(usize),
-    /// The digests differ, and no majority agrees on one.
-    Torn,
+    /// The data digest of the member at this index differs from that of a majority.
+    Divergent(usize),
+    /// The replicas' data digests differ, and no majority agrees on one.
+    NoMajority,
 }
 
 impl Digests {
     /// Records a commit index that the leader announced, with the leader's digest.
-    pub(crate) fn told(&mut self, commit_index: OpId, own: Digest) {
-        if self.told.len() == COMPARED_MAX {
-            self.told.pop_front();
+    pub(crate) fn announced(&mut self, commit_index: OpId, own: Digest) {
+        if self.announced.len() == COMPARED_MAX {
+            self.announced.pop_front();
         }
-        self.told.push_back(Vote { commit_index, own, votes: Vec::new(), alarmed: false });
+        self.announced.push_back(Vote { commit_index, own, votes: Vec::new(), alarmed: false });
     }
 
     /// Returns the leader's digest at a commit index that it announced.
     pub(crate) fn own(&self, commit_index: OpId) -> Option<Digest> {
-        self.told.iter().find(|vote| vote.commit_index == commit_index).map(|vote| vote.own)
+        self.announced.iter().find(|vote| vote.commit_index == commit_index).map(|vote| vote.own)
     }
 
     /// Records a member's digest at `commit_index` and compares it with the others. `voters` is the number of
@@ -57,7 +57,7 @@ impl Digests {
         (voters, need): (usize, usize),
         needs_majority: bool,
     ) -> Verdict {
-        let Some(vote) = self.told.iter_mut().find(|vote| vote.commit_index == commit_index) else {
+        let Some(vote) = self.announced.iter_mut().find(|vote| vote.commit_index == commit_index) else {
             return Verdict::Fine;
         };
         if vote.votes.iter().any(|(voted, _)| *voted == position) {
@@ -70,10 +70,10 @@ impl Digests {
         let Some((odd, best)) = odd.map(|(position, _)| *position).zip(best) else { return Verdict::Fine };
         if count(best) >= need || !needs_majority {
             vote.votes.retain(|(position, _)| *position != odd);
-            Verdict::Odd(odd)
+            Verdict::Divergent(odd)
         } else if vote.votes.len() >= voters && !vote.alarmed {
             vote.alarmed = true;
-            Verdict::Torn
+            Verdict::NoMajority
         } else {
             Verdict::Fine
         }
@@ -85,23 +85,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_odd_one_is_named_only_against_a_majority() {
+    fn a_member_is_divergent_only_if_it_differs_from_a_majority() {
         let commit_index = OpId::from_version(9);
         let mut digests = Digests::default();
-        digests.told(commit_index, Digest(1));
+        digests.announced(commit_index, Digest(1));
         let mut vote = |position, digest| digests.vote(commit_index, position, Digest(digest), (3, 2), true);
         assert_eq!(vote(0, 7), Verdict::Fine);
         assert_eq!(vote(1, 8), Verdict::Fine);
         assert_eq!(vote(1, 7), Verdict::Fine, "one voice each");
-        assert_eq!(vote(2, 7), Verdict::Odd(1));
+        assert_eq!(vote(2, 7), Verdict::Divergent(1));
     }
 
     #[test]
     fn without_a_majority_there_is_an_alarm_and_no_replica_is_rebuilt() {
         let commit_index = OpId::from_version(9);
         let mut digests = Digests::default();
-        digests.told(commit_index, Digest(1));
+        digests.announced(commit_index, Digest(1));
         assert_eq!(digests.vote(commit_index, 0, Digest(1), (2, 2), true), Verdict::Fine);
-        assert_eq!(digests.vote(commit_index, 1, Digest(2), (2, 2), true), Verdict::Torn);
+        assert_eq!(digests.vote(commit_index, 1, Digest(2), (2, 2), true), Verdict::NoMajority);
     }
 }

@@ -10,19 +10,21 @@ use crate::types::{Applied, Epoch, OpId, Promise, ReplicaState};
 /// [`Durable::apply`] defines the exact meaning of each record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Record {
-    /// Stores the item's values at `version = op`, and the item itself as the batch's note under that
-    /// version. If transferred files have raised the tree's floor above the applied index and the item is at
-    /// or below that floor, only the note is stored, because the files brought the values.
+    /// Stores the item's values at `version = op`, and its log entry in the same engine batch. If transferred
+    /// files have raised the tree's GC watermark above the applied index and the item is at or below that
+    /// watermark, only the log entry is stored, because the files brought the values.
     Item(Item),
-    /// Stores the promise to the highest epoch seen.
+    /// Stores the replica's promise to follow the highest epoch that it has seen and to ignore lower ones,
+    /// like a Raft vote.
     Promise(Promise),
-    /// Enters an epoch atomically.
+    /// Enters a new epoch, and atomically replaces the replica's recent items with those that the epoch
+    /// starts with.
     Adopt(Box<Adoption>),
-    /// Stores the applied index. Once this record is durable, notes at or below the index may be released and
-    /// the GC watermarks may be raised.
+    /// Stores the applied index. Once this record is durable, the stored log entries (notes) at or below the
+    /// index may be released and the GC watermarks may be raised.
     Applied(Applied),
-    /// Drops the tree's content, the tail, the applied index and the adopted epoch, but keeps the promise.
-    /// The member then counts in no majority.
+    /// Drops the tree's content, the log, the applied index and the adopted epoch, but keeps the promise to
+    /// ignore lower epochs. The member then counts in no majority.
     Rebuild,
     /// Stores that the member counts in majorities again, or the op id that it must reach before it does.
     ReplicaState(ReplicaState),
@@ -31,30 +33,32 @@ pub enum Record {
 /// The content of [`Record::Adopt`]. Within the one batch, the retracts come before the puts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Adoption {
-    /// The promise for the epoch that is adopted.
+    /// The promise to follow the leader of the epoch that this record enters.
     pub promise: Promise,
-    /// Local items that are not part of the epoch. The driver retracts their keys, which their notes list, at
-    /// their versions.
+    /// Local items that are not part of the new epoch. The driver removes exactly the versions that they
+    /// wrote, using the keys listed in their log entries.
     pub retract: Vec<OpId>,
-    /// Items whose values are in the staging buffer. The driver stores their values and notes.
+    /// The items to add, whose values were fetched into the staging buffer. The driver stores their values
+    /// and log entries.
     pub put: Vec<Item>,
     /// The new applied index, which is never below the old one.
     pub applied: Applied,
-    /// The last op id of the basis.
+    /// The op id of the last item that the new epoch inherits from earlier epochs.
     pub basis_end: OpId,
     /// Whether the member counts in majorities after the adoption.
     pub replica_state: ReplicaState,
 }
 
 /// The durable state of a member, which the driver reads at startup for [`crate::Replica::recover`] from the
-/// state keys and the notes above the applied index. A new store has the default value.
+/// stored hard state and the log entries above the applied index. A new store has the default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Durable {
-    /// The highest promise made (`pre_epoch` in the published algorithm).
+    /// The replica's latest promise to follow an epoch and ignore lower ones, like a Raft vote (`pre_epoch`
+    /// in the published algorithm).
     pub promise: Promise,
     /// The adopted epoch.
     pub epoch: Epoch,
-    /// The last op id of the adopted epoch's basis.
+    /// The op id of the last item that the adopted epoch inherited from earlier epochs.
     pub basis_end: OpId,
     /// The applied index.
     pub applied: Applied,

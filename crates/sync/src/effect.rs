@@ -12,7 +12,7 @@ use crate::types::{Applied, Epoch, OpId, RecordId, StoreId, Token, TransferId};
 /// When an effect may be carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum After {
-    /// Immediately.
+    /// The effect may be carried out immediately, without waiting for a disk write.
     Now,
     /// Once this record, and therefore every earlier record, is durable. If the replica stops before that,
     /// the effect is discarded.
@@ -40,39 +40,42 @@ pub enum Outcome {
     Unknown,
 }
 
-/// The reason for asking the control plane for a new nomination.
+/// The reason why a replica asks the control plane to nominate a leader for a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Ask {
-    /// The epoch is at or below an existing promise, so a higher one is needed.
+    /// A replica has already promised to follow this epoch or a higher one, so the leader needs a higher
+    /// epoch.
     StaleEpoch,
-    /// The manager did not become leader in time.
+    /// The nominated replica did not become leader in time.
     NotLeading,
     /// The leader has pending items but is not committing any.
     NoCommit,
-    /// The serials of the epoch are running out.
+    /// The epoch is running out of serial numbers for its items.
     Serials,
-    /// The leader's digest differs from that of a majority.
-    OddDigest,
+    /// The digest of the leader's data differs from that of a majority of the replicas.
+    DivergentDigest,
     /// The storage engine or an operator asked the leader to step down.
     StepDown(crate::input::StepDown),
-    /// The member is being rebuilt and cannot be a manager.
+    /// The member is being rebuilt and cannot become leader.
     Rebuilding,
 }
 
 /// A condition that must be reported to the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Alarm {
-    /// The digests differ at this commit index, and no majority agrees on one.
+    /// The digests of the replicas' data differ at this commit index, and no majority agrees on one.
     Digests(OpId),
-    /// The member was quarantined at this commit index and will be rebuilt.
+    /// The member's data differed from the majority's at this commit index, so the member is quarantined and
+    /// will be rebuilt.
     Quarantined(StoreId, OpId),
     /// A transfer found no source that can serve it.
     NoSource,
 }
 
-/// A request from the core to its driver. The driver performs effects in order, except that an effect waiting
-/// for its condition does not block later ones.
+/// An I/O request from the replication state machine to its driver, the code that owns the disk and network.
+/// The driver performs effects in order, except that an effect waiting for its condition does not block later
+/// ones.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
     /// Store the record in one engine batch, after all earlier records. See [`Record`] for what must be
@@ -82,8 +85,8 @@ pub enum Effect {
         id: RecordId,
         /// The record to store.
         record: Record,
-        /// The required durability: `Synced`, except for the items of a group of one (the group's durability
-        /// class) and for applied indexes (none).
+        /// The required durability. It is `Synced`, with two exceptions: the items of a single-member group
+        /// use the shard's durability class, and applied indexes need no sync.
         durability: Durability,
     },
     /// Send a message.
@@ -94,30 +97,30 @@ pub enum Effect {
         lane: Lane,
         /// The message to send.
         message: Message,
-        /// The condition for sending it.
+        /// When the message may be sent: immediately, or once a given record is durable.
         after: After,
     },
     /// The proposal was accepted as an item. The effects that store and replicate it follow.
     Accepted {
-        /// The proposal's token.
+        /// The id that the caller gave the write when it proposed it.
         token: Token,
         /// The op id assigned to the item.
         op: OpId,
     },
     /// The proposal or read was refused and has definitely not been executed.
     Refused {
-        /// The request's token.
+        /// The id that the caller gave the refused write or read.
         token: Token,
         /// The reason for the refusal.
         why: Refusal,
     },
-    /// There is capacity again after [`Refusal::Busy`].
+    /// The leader can accept proposals again, after it refused one with [`Refusal::Busy`].
     Capacity,
     /// These items and all their dependencies are committed. Reply to their clients.
     Committed {
-        /// The first committed item.
+        /// The op id of the first log item in the newly committed range.
         first: OpId,
-        /// The last committed item, in the same epoch as `first`.
+        /// The op id of the last log item in the newly committed range, which lies within one epoch.
         last: OpId,
     },
     /// This replica no longer leads. Clients of its uncommitted items wait for [`Effect::Settled`].
@@ -126,7 +129,7 @@ pub enum Effect {
     Settled {
         /// The item's op id.
         op: OpId,
-        /// The item's outcome.
+        /// Whether the deposed leader's log item was committed or cancelled, or its fate is unknown.
         outcome: Outcome,
     },
     /// The applied index has advanced. Followers read at this index, but only while
@@ -138,49 +141,51 @@ pub enum Effect {
     },
     /// The reply to the read may be sent.
     ReadReady {
-        /// The read's token.
+        /// The id that the caller gave the read whose reply may now be sent.
         token: Token,
     },
     /// An item that the read depended on is gone, or this replica is no longer the leader. Evaluate the read
     /// again, here or at the new leader.
     ReadAgain {
-        /// The read's token.
+        /// The id that the caller gave the read that must be evaluated again.
         token: Token,
     },
-    /// Serve the read from the local store. Read each key at version `committed` if that is not zero, and
-    /// otherwise at the applied index. If the entry found at `committed` has another version, two keys share
-    /// a hash: forward the read to the leader.
+    /// Serve the follower read from the local store. Read each key at the version in its
+    /// `KeyState::committed` if that is not zero, and otherwise at the applied index. If the entry found at
+    /// `committed` has another version, two keys share a hash: forward the read to the leader.
     ReadHere {
-        /// The read's token.
+        /// The id that the caller gave the read that this follower can now serve.
         token: Token,
         /// The applied index to read at.
         applied: OpId,
-        /// The leader's state for each key of the read. `pending` provides the label of a labelled read.
+        /// The leader's report of the last writes of each key of the read. A read that also returns the key's
+        /// version (`GETV`) reports the write in flight from `KeyState::pending`.
         keys: ShortList<KeyState>,
     },
     /// Forward the read to the leader.
     ReadAtLeader {
-        /// The read's token.
+        /// The id that the caller gave the read that must be forwarded to the leader.
         token: Token,
         /// The leader, if known.
         leader: Option<StoreId>,
     },
-    /// Read one piece of a transfer, pinning a snapshot for the first piece. Respond with
+    /// Read one piece (chunk of data) of a transfer, pinning a snapshot for the first piece. Respond with
     /// [`crate::Input::PieceRead`], or with [`crate::Input::PieceFailed`] if the history is gone.
     ///
-    /// For committed data, the history is gone if the tree's floor is above the target. For single items, it
-    /// is gone if one of them is at or below both the floor and the local applied index. Items above the
-    /// local applied index are sent with whatever values the tree still has, regardless of the floor, because
-    /// a replica that adopts them serves no reads before the end of the basis.
+    /// The tree's floor is the version below which its history may have been dropped. For committed data, the
+    /// history is gone if the floor is above the transfer's target. For single items, it is gone if one of
+    /// them is at or below both the floor and the local applied index. Items above the local applied index
+    /// are sent with whatever values the tree still has, regardless of the floor, because a replica that
+    /// adopts them serves no reads before it has applied all items that its new epoch inherits.
     ReadPiece {
-        /// The transfer.
+        /// The id of the outgoing data transfer for which a piece is to be read.
         transfer: TransferId,
         /// The receiver of the transfer.
         to: StoreId,
-        /// The number of the piece.
+        /// The number of the piece to read, counted from 0 in each transfer.
         number: u64,
-        /// The kind of transfer.
-        way: TransferKind,
+        /// Whether the transfer sends log items, a delta of changed keys, or whole files.
+        transfer_kind: TransferKind,
         /// The data that the receiver requested.
         want: Want,
         /// The position after which to start reading, or empty to start at the beginning. Set only for the
@@ -189,53 +194,57 @@ pub enum Effect {
     },
     /// The transfer has ended. Release its snapshot.
     EndServing {
-        /// The transfer.
+        /// The id of the outgoing data transfer whose snapshot is to be released.
         transfer: TransferId,
     },
-    /// Store the data that arrived with a piece, and respond with [`crate::Input::Ingested`]. Committed data
-    /// goes into the tree at its original versions, except for entries above `ceiling`, which are dropped.
-    /// Other data stays in the staging buffer until a [`Record::Adopt`] refers to it.
+    /// Store the data that arrived with a piece (one chunk of a transfer), and respond with
+    /// [`crate::Input::Ingested`]. Committed data goes into the tree at its original versions, except for
+    /// entries above `ceiling`, which are dropped. Other data stays in the staging buffer until a
+    /// [`Record::Adopt`] refers to it.
     ///
-    /// *Items and deltas* are added to the tree, except for entries at or below the tree's floor, which it
-    /// already reflects.
+    /// *Items and deltas* are added to the tree, except for entries at or below the tree's floor (the version
+    /// below which its history may have been dropped), which it already reflects.
     ///
     /// *Files* are staged until the last piece arrives. They then atomically replace everything in the tree
     /// at or below the ceiling, so entries absent from them are gone. Local values above the ceiling are
-    /// kept, as are the notes of items above the applied index. The same step sets the tree's floor to the
-    /// ceiling and stores it as the minimum `gc_floor`, because the source may have purged tombstones up to
-    /// there. The floor is therefore above the applied index until the next record is stored, possibly across
-    /// a restart. Until then, [`crate::Replica::is_readable`] is false, and for items at or below the floor
-    /// only the notes are stored and retracted.
+    /// kept, as are the log entries of items above the applied index, which are stored apart from the values
+    /// as engine notes. The same step sets the tree's floor to the ceiling and stores it as the minimum
+    /// `gc_floor`, because the source may have purged tombstones up to there. The floor is therefore above
+    /// the applied index until the next record is stored, possibly across a restart. Until then,
+    /// [`crate::Replica::is_readable`] is false, and for items at or below the floor only the log entries are
+    /// stored and retracted.
     Ingest {
-        /// The transfer.
+        /// The id of the incoming data transfer that the piece to store belongs to.
         transfer: TransferId,
-        /// The number of the piece.
+        /// The number of the piece to store, counted from 0 in each transfer.
         number: u64,
         /// The kind of transfer that the source chose.
-        way: TransferKind,
-        /// The highest version to store if the data is committed, or `None` if the data must be staged.
+        transfer_kind: TransferKind,
+        /// The highest version to store if the data is committed, or `None` if the data must stay in the
+        /// staging buffer until the replica enters the new epoch.
         ceiling: Option<OpId>,
     },
     /// The transfer is cancelled. Drop its staged and partly received data. None of its data may be stored
     /// after this effect, not even by a job that is already running.
     DropTransfer {
-        /// The transfer.
+        /// The id of the cancelled incoming data transfer.
         transfer: TransferId,
     },
     /// This replica is now the leader. Report `led(epoch)` to the control plane, and retry until it is
     /// recorded there.
     Lead {
-        /// The epoch.
+        /// The epoch that this replica now leads.
         epoch: Epoch,
     },
     /// The leader is unreachable. Notify the control plane.
     LeaderMissing {
-        /// The epoch.
+        /// The epoch whose leader this replica cannot reach.
         epoch: Epoch,
     },
-    /// Ask the control plane for a nomination above `above`.
+    /// Ask the control plane to nominate a leader for a new epoch, which must be higher than the epoch in
+    /// `above`.
     Ask {
-        /// The reason for the request.
+        /// The reason why this replica asks the control plane for a new epoch.
         why: Ask,
         /// The highest epoch that this replica knows of.
         above: Epoch,
@@ -247,8 +256,8 @@ pub enum Effect {
 /// The durability that a record needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Durability {
-    /// The record must survive a power failure. Used for promises, adoptions, and the items of a group with
-    /// more than one member.
+    /// The record must survive a power failure. Used for promises to follow an epoch, for the record that
+    /// enters an epoch, and for the log items of a group with more than one member.
     Synced,
     /// The shard's configured durability class. Used for the items of a group of one.
     Class,
@@ -263,7 +272,7 @@ pub struct Effects {
 }
 
 impl Effects {
-    /// Creates an empty list.
+    /// Creates an empty list of effects.
     #[must_use]
     pub fn new() -> Effects {
         Effects::default()

@@ -14,7 +14,7 @@ use crate::transfer::Incoming;
 use crate::types::{Applied, Epoch, Moment, OpId, Promise, ReplicaState, StoreId, TransferId};
 
 impl Replica {
-    /// Handles the control plane's nomination of this store as the manager of `epoch`.
+    /// Handles the control plane's nomination of this store as the manager (leader-elect) of `epoch`.
     pub(crate) fn nominate(&mut self, now: Moment, epoch: Epoch, membership: Membership, out: &mut Effects) {
         let promise = self.own_promise(epoch);
         let acting = match &self.role {
@@ -42,8 +42,9 @@ impl Replica {
         self.role = Role::Manager(Box::new(Manager::begin(&self.core, now, membership, out)));
     }
 
-    /// Ends a rebuild that has no source left, because a recovery has made this replica the only member. The
-    /// replica continues with the log that it has adopted, or with an empty log if it has adopted none.
+    /// Ends a rebuild that has no replica left to copy from, because a recovery has made this replica the
+    /// only member. The replica continues with the log of the last epoch that it entered, or with an empty
+    /// log if there is none.
     fn give_up_rebuilding(&mut self, out: &mut Effects) {
         self.abandon(out);
         if self.core.log.epoch == Epoch::ZERO {
@@ -52,7 +53,7 @@ impl Replica {
         self.core.set_replica_state(ReplicaState::Complete, out);
     }
 
-    /// Promises to follow the manager of a higher epoch, giving up the replica's current role.
+    /// Promises to follow the leader-elect of a higher epoch, giving up the replica's current role.
     fn follow(&mut self, promise: Promise, out: &mut Effects) {
         if self.holds(Rule::PromiseDeposes) {
             self.depose(out);
@@ -63,7 +64,7 @@ impl Replica {
         self.missing = None;
     }
 
-    /// Cancels the adoption and the catch-up transfer that are in progress, if any.
+    /// Cancels any attempt to enter a new epoch and any catch-up transfer that is in progress.
     pub(crate) fn abandon(&mut self, out: &mut Effects) {
         if let Some(adopting) = self.adopting.take() {
             adopting.abandon(out);
@@ -83,7 +84,7 @@ impl Replica {
             PromiseVerdict::New | PromiseVerdict::Again => {}
         }
         if self.core.log.epoch == gather.promise.epoch {
-            self.core.send_behind(from, adopted_message(&self.core), self.core.adopted_record, out);
+            self.core.send_when_durable(from, adopted_message(&self.core), self.core.adopted_record, out);
         } else {
             self.core.answer_gather(from, gather, out);
         }
@@ -102,7 +103,8 @@ impl Replica {
         }
     }
 
-    /// Asks all members, including this replica, to adopt the basis that has just been frozen.
+    /// Asks all members, including this replica, to adopt the new epoch's initial log (the basis), which has
+    /// just been fixed.
     pub(crate) fn frozen(&mut self, now: Moment, out: &mut Effects) {
         let Role::Manager(manager) = &self.role else { return };
         let Some(adopt) = manager.adopt_message() else { return };
@@ -121,11 +123,12 @@ impl Replica {
             PromiseVerdict::Again => {}
         }
         if self.core.log.epoch == adopt.promise.epoch && self.holds(Rule::FrozenBasis) {
-            self.core.send_behind(from, adopted_message(&self.core), self.core.adopted_record, out);
+            self.core.send_when_durable(from, adopted_message(&self.core), self.core.adopted_record, out);
             return;
         }
-        // An adopt message from the leader supersedes one from the manager, because the replicas that could
-        // serve the manager's S may be gone by now.
+        // An adopt message from the established leader supersedes one that it sent as leader-elect, because
+        // the replicas that could serve the data up to the earlier message's applied index may be gone by
+        // now.
         let leads = |adopt: &Adopt| adopt.basis_epoch == adopt.promise.epoch;
         let goes_on = |adopting: &AdoptionProgress| {
             adopting.adopt.promise == adopt.promise
@@ -139,7 +142,7 @@ impl Replica {
         self.try_adopt(out);
     }
 
-    /// Performs the adoption if all the data that it needs has arrived.
+    /// Enters the new epoch if all the data fetched for it has arrived.
     fn try_adopt(&mut self, out: &mut Effects) {
         let ready = self.adopting.as_ref().is_some_and(|adopting| adopting.is_ready(&self.core));
         let Some(adopting) = self.adopting.take_if(|_| ready) else { return };
@@ -154,7 +157,7 @@ impl Replica {
         self.reads.new_epoch();
         let manager = self.core.promise.manager;
         if manager != self.core.id {
-            self.core.send_behind(manager, adopted_message(&self.core), self.core.adopted_record, out);
+            self.core.send_when_durable(manager, adopted_message(&self.core), self.core.adopted_record, out);
         }
     }
 
@@ -182,8 +185,8 @@ impl Replica {
         }
     }
 
-    /// Makes the manager the leader. A majority that includes this replica has adopted the epoch, so every
-    /// item of the basis is committed.
+    /// Makes this leader-elect the leader. A majority that includes this replica has adopted the epoch, so
+    /// every item that the epoch starts with is committed.
     pub(crate) fn lead(&mut self, now: Moment, out: &mut Effects) {
         let Role::Manager(manager) = &self.role else { return };
         let adopted: Vec<StoreId> = manager.adopted.iter().copied().collect();
@@ -218,7 +221,8 @@ impl Replica {
         out: &mut Effects,
     ) {
         self.epoch_leads(epoch, out);
-        // If the sources have garbage-collected the history of the current target, switch to the newer one.
+        // If the source replicas have garbage-collected the history that the running catch-up transfer needs,
+        // restart it with the newer target index.
         let outrun = |(incoming, old): &(Incoming, Applied)| incoming.exhausted && upto.op > old.op;
         if self.filling.as_deref().is_some_and(outrun) {
             self.abandon(out);
@@ -292,9 +296,9 @@ impl Replica {
         if filling.0.id != transfer || !filling.0.ingested(&self.core, now, number, out) {
             return;
         }
-        let (way, upto) = (filling.0.way, filling.1);
+        let (transfer_kind, upto) = (filling.0.transfer_kind, filling.1);
         self.filling = None;
-        self.core.shipped(way, upto.op);
+        self.core.shipped(transfer_kind, upto.op);
         self.core.install(upto, out);
         self.core.advance_applied(out);
         self.core.say_hello(self.core.promise.manager, out);

@@ -11,11 +11,11 @@ pub enum Error {
     /// The member list is not valid for an epoch.
     #[error("member list refused: {0}")]
     Membership(String),
-    /// Epochs or serials have run out.
+    /// Epoch numbers, or the serial numbers for log entries within an epoch, have run out.
     #[error("numbers exhausted: {0}")]
     Exhausted(String),
     /// A protocol invariant is violated, because of a bug or memory corruption. The replica must stop.
-    #[error("invariant broken: {0}")]
+    #[error("invariant violated: {0}")]
     Invariant(String),
 }
 
@@ -29,7 +29,8 @@ pub enum Refusal {
     /// No majority has room in its flow-control window. [`crate::Effect::Capacity`] follows when there is
     /// room again; the driver fails the request if its own deadline passes first.
     Busy,
-    /// The serials of the epoch have run out, and a new epoch has been requested.
+    /// The serial numbers for log entries in the current epoch have run out, and a new epoch has been
+    /// requested.
     SerialsExhausted,
     /// The leader is finishing its pending items before it transfers leadership.
     Draining,

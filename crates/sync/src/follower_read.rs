@@ -27,9 +27,11 @@ pub(crate) struct FollowerReads {
     waiting: VecDeque<PendingRead>,
     /// The number of read requests sent to the leader since startup.
     asked: u64,
-    /// The last confirmed commit index, and the time at which the request for it was sent.
+    /// The last commit index that the leader confirmed with a quorum round, and the time at which the request
+    /// for it was sent.
     confirmed: Option<(Moment, OpId)>,
-    /// The send time of the latest request whose confirmed commit index the applied index has reached.
+    /// The last time at which this follower's data is known to have been current: the send time of the latest
+    /// request for the commit index whose result the applied index has reached.
     fresh: Option<Moment>,
     asked_commit_index: Option<Moment>,
 }
@@ -62,8 +64,8 @@ impl FollowerReads {
             out.push(Effect::Refused { token, why: Refusal::Busy });
             return;
         }
-        // Ids start at the boot nonce, because the reply to a read from before a restart, in the same epoch,
-        // may arrive arbitrarily late.
+        // Read ids start at the random number drawn at startup, because the reply to a read from before a
+        // restart, in the same epoch, may arrive arbitrarily late.
         let id = core.nonce.wrapping_add(self.asked);
         self.asked += 1;
         let epoch = core.log.epoch;

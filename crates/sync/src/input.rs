@@ -1,4 +1,5 @@
-//! Inputs: the events that a driver reports to a replica.
+//! Inputs: the events that the driver, the code that performs a replica's I/O, reports to the replication
+//! state machine.
 
 use std::sync::Arc;
 
@@ -13,9 +14,9 @@ use crate::types::{Epoch, OpId, RecordId, StoreId, Token, TransferId};
 pub enum Input {
     /// A message arrived from the store that was identified in the connection's handshake.
     Message {
-        /// The sender.
+        /// The replica that sent the message.
         from: StoreId,
-        /// The message.
+        /// The message received from another replica.
         message: Message,
     },
     /// Time has passed. Send a tick every few milliseconds while anything is in flight, and whenever
@@ -23,12 +24,12 @@ pub enum Input {
     Tick,
     /// Every record up to this one has reached its required durability, in the order of submission.
     Persisted {
-        /// The last durable record.
+        /// The id of the last submitted record that is now durable.
         upto: RecordId,
     },
     /// Proposes a write. Only the leader accepts it.
     Propose(Proposal),
-    /// The control plane nominated this store as the manager of a new epoch.
+    /// The control plane chose this store as the manager (leader-elect) of a new epoch.
     Nominate {
         /// The new epoch.
         epoch: Epoch,
@@ -40,26 +41,28 @@ pub enum Input {
     Learners(Members),
     /// The connection to another node was established or lost.
     Peer {
-        /// The other store.
+        /// The store id of the node whose connection was established or lost.
         store: StoreId,
-        /// Whether the store is reachable.
+        /// Whether this node now has a connection to the other node.
         reachable: bool,
     },
-    /// A reply without effects is ready (leader only). It was computed from the newest state, may depend on
-    /// pending items, and must wait for confirmation.
+    /// The leader has computed the reply to a command that wrote nothing. The reply reflects the newest
+    /// state, may depend on uncommitted log items, and must wait until a quorum round has confirmed the
+    /// leadership.
     Read {
-        /// The driver's token for the read.
+        /// An id that the caller chooses for the read, and that is returned with the result.
         token: Token,
         /// The pending items that the read observed.
-        rests_on: ShortList<OpId>,
+        depends_on: ShortList<OpId>,
     },
     /// A read arrived at a follower, and the driver asks whether it can be served locally.
     FollowerRead {
-        /// The driver's token for the read.
+        /// An id that the caller chooses for the read, and that is returned with the result.
         token: Token,
         /// The keys that the read accesses.
         what: ReadScope,
-        /// Whether the read is labelled: it reports a write in flight as a label instead of waiting for it.
+        /// Whether this is a labelled read (`GETV`), which reports that a write of the key is in flight
+        /// instead of waiting for that write.
         labelled: bool,
     },
     /// The tree's GC watermarks, which limit what this replica may serve as items or as a delta.
@@ -74,32 +77,34 @@ pub enum Input {
         /// The version of the highest purged tombstone.
         gc_floor: OpId,
     },
-    /// The driver has read a piece that [`crate::Effect::ReadPiece`] requested. It sends the data along with
-    /// the [`Message::Piece`] that follows.
+    /// The driver has read the piece (one chunk of a data transfer to another replica) that
+    /// [`crate::Effect::ReadPiece`] requested. The driver sends the data along with the [`Message::Piece`]
+    /// that follows.
     PieceRead {
-        /// The transfer.
+        /// The id of the outgoing data transfer for which a piece was read.
         transfer: TransferId,
-        /// The number of the piece.
+        /// The number of the piece that was read, counted from 0 in each transfer.
         number: u64,
         /// The items in the piece, if it carries whole items.
         items: Vec<OpId>,
         /// The position at which the piece ends, so that the receiver can resume at another source.
         cursor: Arc<[u8]>,
-        /// Set on the last piece: the receiver's `doubtful` items whose values are in the pinned snapshot.
+        /// Set on the last piece: the items whose outcome the receiver asked about (`doubtful`) and whose
+        /// values are in the pinned snapshot.
         end: Option<Vec<OpId>>,
     },
-    /// The driver could not read the piece because the history is gone or the disk failed. Another source
-    /// must serve the transfer.
+    /// The driver could not read the next piece of an outgoing data transfer, because the old versions were
+    /// purged or the disk failed. Another source must serve the transfer.
     PieceFailed {
-        /// The transfer.
+        /// The id of the outgoing data transfer for which a piece could not be read.
         transfer: TransferId,
     },
-    /// The piece of an [`crate::Effect::Ingest`] is durable or, if it was to be staged, is in the staging
-    /// buffer.
+    /// The piece of an incoming data transfer that [`crate::Effect::Ingest`] asked to store is durable or, if
+    /// it was only to be buffered (staged), is in the staging buffer.
     Ingested {
-        /// The transfer.
+        /// The id of the incoming data transfer whose piece was stored.
         transfer: TransferId,
-        /// The number of the piece.
+        /// The number of the piece that was stored, counted from 0 in each transfer.
         number: u64,
     },
     /// The storage engine or an operator asks this replica to give up leadership.

@@ -19,7 +19,7 @@ pub const INVARIANTS: &[Invariant] = &[
     ("a leader has every item above its commit index in memory", leader_has_pending),
     ("a commit index covers committed items only", commit_index_is_committed),
     ("windows bound what a leader keeps in flight", window_bounds_flight),
-    ("only a replica that counts leads", leader_counts),
+    ("only a replica that counts towards majorities leads", leader_counts),
 ];
 
 fn adopted_at_most_promised(replica: &Replica) -> bool {
@@ -50,7 +50,8 @@ fn leader_has_pending(replica: &Replica) -> bool {
     })
 }
 
-/// Checks only the two ends of the range, because it may span a full window and this runs after every step.
+/// Returns whether `held` is true for the first and the last serial of a range. The others are not checked,
+/// because the range may span all items in flight and this runs after every step.
 fn held_at_ends(first: u64, last: u64, held: impl Fn(u64) -> bool) -> bool {
     first > last || (held(first) && held(last))
 }

@@ -31,8 +31,8 @@ pub struct Item {
     pub digest: Digest,
     /// The keys that the item writes.
     pub keys: Keys,
-    /// The items that were pending when this one was evaluated on top of them. This item commits only if they
-    /// do.
+    /// The uncommitted log items whose writes were visible when this item was evaluated. This item commits
+    /// only if all of them commit.
     pub reads: ShortList<OpId>,
 }
 
@@ -40,11 +40,11 @@ pub struct Item {
 /// ([`crate::Replica::next_op`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Proposal {
-    /// The driver's token for the proposal.
+    /// An id that the caller chooses for the proposed write, and that is returned with the result.
     pub token: crate::types::Token,
     /// The leader's wall clock in milliseconds, from which the item's time is derived.
     pub time: u64,
-    /// The digest of the values, computed with the next op id.
+    /// The digest of the proposed keys and values, computed with the op id that the write will get.
     pub digest: Digest,
     /// The keys that the proposal writes.
     pub keys: Keys,

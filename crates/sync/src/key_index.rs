@@ -9,9 +9,9 @@ use crate::types::{KeyHash, OpId};
 
 /// A minimal hasher, which suffices because the map's keys are already hashes.
 #[derive(Clone, Debug, Default)]
-struct AsIs(u64);
+struct PassThroughHasher(u64);
 
-impl Hasher for AsIs {
+impl Hasher for PassThroughHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -42,7 +42,7 @@ impl Writers {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyIndex {
-    keys: HashMap<KeyHash, Writers, BuildHasherDefault<AsIs>>,
+    keys: HashMap<KeyHash, Writers, BuildHasherDefault<PassThroughHasher>>,
     all: Writers,
 }
 

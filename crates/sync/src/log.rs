@@ -2,7 +2,7 @@
 //! prefix.
 //!
 //! ```text
-//!      … final …   applied index   items of former epochs     basis_end   1   2   ·   4   5   ·   7     serials of `epoch`
+//!      committed   applied index   items of former epochs     basis_end   1   2   ·   4   5   ·   7     serials of `epoch`
 //! ─────────────────────┤  older (all adopted in one step)  ├──────────┼───┼───┼───┼───┼───┼───┤
 //!                                                                      └ base         └ durable = 2, holes at 3 and 6
 //! ```
@@ -17,7 +17,7 @@ pub(crate) const HELD: u8 = 1;
 pub(crate) const DURABLE: u8 = 2;
 pub(crate) const COMMITTED: u8 = 4;
 
-/// The state of one serial of the adopted epoch.
+/// The log's entry for one serial number of the adopted epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Slot {
     pub(crate) item: Item,
@@ -45,7 +45,7 @@ pub(crate) struct Log {
     pub(crate) basis_end: OpId,
     /// The items of earlier epochs above the applied index, sorted by op id.
     older: VecDeque<Item>,
-    /// Whether the adoption record that stored `older` is durable.
+    /// Whether this replica's switch to the current epoch, including the items in `older`, is durable.
     pub(crate) settled: bool,
     ring: VecDeque<Slot>,
     base: u64,
@@ -126,8 +126,8 @@ impl Log {
         self.ring.get_mut(usize::try_from(serial.checked_sub(self.base + 1)?).ok()?)
     }
 
-    /// Puts an item of the adopted epoch into its slot. The caller must limit how far the serial is ahead of
-    /// `base`.
+    /// Puts a log item of the current epoch into its slot in the ring buffer. The ring grows to fit, so the
+    /// caller must limit how far the item's serial is ahead of the ring's start.
     pub(crate) fn hold(&mut self, item: Item) {
         let serial = item.op.serial();
         if serial <= self.base {
@@ -222,7 +222,7 @@ impl Log {
         own.or_else(|| self.older.back().filter(above)).map_or(self.applied.time, |item| item.time)
     }
 
-    /// Returns the digest of all items up to the end of the basis.
+    /// Returns the digest of all items up to the last one that this epoch inherited from earlier epochs.
     pub(crate) fn basis_digest(&self) -> Digest {
         self.older.iter().fold(self.applied.digest, |digest, item| digest.with(item.digest))
     }
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn the_applied_index_folds_the_items_that_it_passes() {
+    fn the_applied_index_accumulates_the_digests_of_its_items() {
         let mut log = log(&[1, 2, 3]);
         let mut seen = Vec::new();
         assert!(log.advance(op(2, 2), |at| seen.push((at.op.serial(), at.digest.0))));

@@ -1,4 +1,5 @@
-//! Member lists, majorities, and the control plane's register of nominations.
+//! Member lists, majorities, and the control plane's record of the epochs and member lists that it has issued
+//! when nominating leaders.
 
 use std::sync::Arc;
 
@@ -75,14 +76,15 @@ impl From<Members> for Vec<StoreId> {
     }
 }
 
-/// The member lists of one epoch. The manager gathers tails from a majority of `old`, and leads with a
-/// majority of `new`.
+/// The member lists of one epoch. The leader-elect collects the log tails of a majority of `old`, and leads
+/// with a majority of `new`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Membership {
-    /// The members whose tails count for the basis.
+    /// The members whose log tails determine the new epoch's initial log.
     pub old: Members,
-    /// The members whose acknowledgements count. Differs from `old` by at most one member.
+    /// The members whose acknowledgements count in the new epoch. They differ from the previous members
+    /// (`old`) by at most one.
     pub new: Members,
 }
 
@@ -94,7 +96,7 @@ impl Membership {
         Membership { old: members.clone(), new: members }
     }
 
-    /// Returns the sorted union of both lists.
+    /// Returns the sorted union of the epoch's old and new member lists.
     #[must_use]
     pub fn everyone(&self) -> Vec<StoreId> {
         Members::of(&[self.old.as_slice(), self.new.as_slice()].concat()).as_slice().to_vec()
@@ -119,7 +121,7 @@ impl Register {
         Register { current: members, last: None, epoch: Epoch::ZERO }
     }
 
-    /// Returns the members from which the next epoch gathers its basis.
+    /// Returns the current members, whose log tails determine the next epoch's initial log.
     #[must_use]
     pub fn current(&self) -> &Members {
         &self.current
@@ -146,19 +148,19 @@ impl Register {
         let difference = self.current.difference(&new);
         if difference > 1 {
             return Err(Error::Membership(format!(
-                "member lists of one change differ by one member, these by {difference}: change them one after the other"
+                "the member lists differ by {difference} members: change one member at a time"
             )));
         }
         let number = self.epoch.max(above).get() + 1;
         let epoch = Epoch::new(number)
-            .ok_or_else(|| Error::Exhausted(format!("epoch {number} is beyond the last one")))?;
+            .ok_or_else(|| Error::Exhausted(format!("epoch {number} exceeds the maximum")))?;
         self.epoch = epoch;
         self.last = Some((epoch, new.clone()));
         Ok((epoch, Membership { old: self.current.clone(), new }))
     }
 
-    /// Records that the manager of `epoch` has become leader, which makes its member list the current one.
-    /// Returns false and changes nothing unless `epoch` is the last nomination.
+    /// Records that the replica nominated for `epoch` has become leader, which makes its member list the
+    /// current one. Returns false and changes nothing unless `epoch` is the last nomination.
     pub fn led(&mut self, epoch: Epoch) -> bool {
         match &self.last {
             Some((last, new)) if *last == epoch => {

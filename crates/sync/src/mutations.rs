@@ -6,41 +6,48 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum Rule {
-    /// A member adopts interrupted items in the same step as the completed ones
-    /// (`outline_loses_interrupted`).
+    /// A member that enters a new epoch stores the items that only some of the reporting replicas had
+    /// (interrupted) in the same step as the items that all had (completed). See `outline_loses_interrupted`.
     AdoptInterrupted,
-    /// Local tail items that are not in the basis are retracted at adoption
-    /// (`floor_passes_pending_then_retract`).
+    /// A member that enters a new epoch rolls back its unapplied items that are not in the epoch's initial
+    /// log (`floor_passes_pending_then_retract`).
     RetractAtAdoption,
-    /// Items that a source confirmed as committed are not retracted (`op_id_reuse_catchup_then_retract`).
+    /// A member that enters a new epoch does not roll back log items that another replica has confirmed as
+    /// committed (`op_id_reuse_catchup_then_retract`).
     KeepConfirmed,
-    /// The basis is frozen before the first adopt message (`basis_remade_in_same_epoch`).
+    /// A new epoch's initial log is fixed before any member is asked to adopt it
+    /// (`basis_remade_in_same_epoch`).
     FrozenBasis,
-    /// A manager never acts in an epoch at or below its own promise (`manager_restart_same_epoch`).
-    FreshEpochAfterRestart,
-    /// A member replies to a repeated gather only if epoch, manager and boot nonce are all the same
+    /// A nominated replica never acts in an epoch at or below one that it has already promised
     /// (`manager_restart_same_epoch`).
+    FreshEpochAfterRestart,
+    /// A member replies to a repeated request for its promise only if the epoch, the leader-elect and its
+    /// boot nonce are all the same (`manager_restart_same_epoch`).
     PromiseTriple,
     /// The applied index stops at the first gap in the local durable prefix (`checkpoint_over_hole`).
     AppliedStopsAtGap,
-    /// A member accepts a commit index only if it has adopted that epoch (`stale_epoch_takes_commit_index`).
+    /// A member accepts a commit index only if it has entered the epoch of the leader that sent it. The test
+    /// `stale_epoch_takes_commit_index` shows what happens otherwise.
     CommitIndexNeedsEpoch,
-    /// Only members in the highest epoch contribute their tails to the basis.
+    /// Only members in the highest epoch contribute their log tails to a new epoch's initial log.
     HighestEpochOnly,
-    /// The basis starts from the highest applied index among the gathered replicas.
+    /// A new epoch's initial log starts from the highest applied index among the replicas that reported their
+    /// logs.
     HighestApplied,
-    /// An item that depends on a skipped item is skipped too.
+    /// An item that depends on a skipped item, which none of the reporting replicas has, is also left out of
+    /// a new epoch's initial log.
     SkipTransitively,
-    /// A member replies to a gather only when its promise and all earlier records are durable
-    /// (`promise_overtakes_queued_write`).
-    PromiseBehindWrites,
+    /// A member reports its log tail to a leader-elect only when its promise and all earlier records are
+    /// durable (`promise_overtakes_queued_write`).
+    PromiseAfterWrites,
     /// A leader that promises a higher epoch immediately stops counting acknowledgements.
     PromiseDeposes,
-    /// A member makes its promise before it reports its tail, not after synchronising.
+    /// A member promises to ignore lower epochs before it reports its log tail, not only after it has
+    /// synchronised its log with the new leader.
     PromiseFirst,
     /// An item is stored only by a member that adopted its epoch (`item_stored_before_adoption`).
     StoreNeedsAdoption,
-    /// An acknowledgement is sent only if the promise is still the highest when the item is
+    /// A follower acknowledges an item only if it has not promised a higher epoch by the time the item is
     /// durable.
     AckNeedsPromise,
     /// An acknowledgement waits for the item to be durable (`ack_before_fsync`).
@@ -49,47 +56,53 @@ pub enum Rule {
     NotStoredBelowApplied,
     /// An item commits only when a majority has it (`commit_on_minority`).
     Majority,
-    /// The leader counts itself only when its own record is durable.
+    /// The leader counts itself towards a log item's majority only when its own copy of the item is durable.
     OwnDurableCounts,
-    /// An item commits only after the items that it depends on (`failed_setnx_rests_on_cancelled_write`).
+    /// An item commits only after the items that it depends on (`failed_setnx_depends_on_cancelled_write`).
     CommitAfterReads,
     /// A read waits for the pending items that it observed to commit
-    /// (`failed_setnx_rests_on_cancelled_write`).
-    ReadAfterRests,
+    /// (`failed_setnx_depends_on_cancelled_write`).
+    ReadAfterDependencies,
     /// A rebuilding or wiped member counts in no majority until it has caught up
     /// (`wiped_disk_same_id_votes`).
-    RebuildingCountsNot,
-    /// A member whose log was truncated is treated like a wiped one (`power_cycle_in_written`).
+    RebuildingDoesNotCount,
+    /// A member whose write-ahead log was truncated by a power failure is rebuilt like one that lost its disk
+    /// (`power_cycle_in_written`).
     CutLogRebuilds,
     /// A read is confirmed only by a quorum round that started after the read arrived
     /// (`late_read_round_answer`).
     RoundAfterArrival,
     /// A follower's confirmation of a read counts only for a leader in the same epoch
-    /// (`word_for_another_epoch`).
+    /// (`confirmation_for_another_epoch`).
     ConfirmationOfEpoch,
     /// A follower serves a read only in the epoch in which it asked the leader.
     ReadSameEpoch,
-    /// Transferred files carry a ceiling (`shipped_table_contains_pending`).
+    /// A replica that receives table files drops their entries above the op id up to which it requested
+    /// committed data (`shipped_table_contains_pending`).
     TransferCeiling,
-    /// A delta is served only from at or above `gc_floor` (`delta_after_tombstone_gc`).
+    /// An incremental (delta) transfer is served only if it starts at or above the tombstone GC watermark
+    /// `gc_floor` (`delta_after_tombstone_gc`).
     DeltaAboveGcFloor,
-    /// A replica serves no reads while transferred files reach above its applied index, because they replaced
-    /// the history at that index.
+    /// A replica that has installed transferred table files serves no reads until its applied index has
+    /// caught up with them, because the files replaced the history that a read at the older index would need.
     ReadableAboveFloor,
-    /// The GC watermarks do not rise above the start of a running transfer of committed data, whose pieces
-    /// could resurrect purged values (`piece_brings_back_collected_value`).
+    /// The GC watermarks do not rise above the op id from which a running transfer brings committed data,
+    /// because the transferred data could resurrect purged values (`piece_brings_back_collected_value`).
     FloorAwaitsTransfer,
-    /// Pieces of another transfer or epoch are dropped.
+    /// A replica that receives a data transfer drops chunks (pieces) that belong to another transfer or
+    /// epoch.
     PieceOfThisTransfer,
-    /// Pieces of a second serving of the same transfer are dropped, because they do not continue the pieces
-    /// already received.
+    /// If the sending replica restarts a data transfer from the beginning, the receiver drops the chunks
+    /// (pieces) of the second attempt, because they do not continue those already received.
     PieceOfThisServing,
-    /// The shard's time does not decrease because of normal clock skew, within or across epochs.
+    /// The shard's time, against which key expiry is checked, is never set back by normal clock skew, within
+    /// or across epochs.
     TimeNeverFalls,
     /// If the shard's time is ahead of the leader's clock by more than normal skew, a clock was wrong, and
     /// the time is set back to the leader's clock.
     TimeFollowsClock,
-    /// An unknown outcome is reported as unknown (`unknown_retried_by_cluster_client`).
+    /// A write whose outcome a deposed leader cannot determine is reported as unknown, not as cancelled,
+    /// which clients would retry (`unknown_retried_by_cluster_client`).
     UnknownIsNoRefusal,
     /// A member is quarantined only if its digest differs from that of a majority.
     QuarantineNeedsMajority,

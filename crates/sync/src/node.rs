@@ -10,14 +10,14 @@ use crate::follower_read::FollowerReads;
 use crate::input::{Input, StepDown};
 use crate::log::COMMITTED;
 use crate::message::{Message, ReadScope};
-use crate::read::Asker;
+use crate::read::ReadOrigin;
 use crate::records::Pending;
 use crate::role::Role;
 use crate::role::leader::Leader;
 use crate::transfer::{Incoming, Servings};
 use crate::types::{Applied, Epoch, Moment, OpId, Promise, RecordId, ReplicaState, StoreId, Token};
 
-/// One member of one shard's group. See the crate documentation for the requirements on its driver.
+/// One member of a replica group. See the crate documentation for the requirements on its driver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
     pub(crate) core: Core,
@@ -30,8 +30,8 @@ pub struct Replica {
     /// The items that were pending when this replica was deposed and whose clients are waiting. Each has the
     /// outcome that applies if the adopted epoch gets a leader.
     pub(crate) held: Vec<(OpId, Outcome)>,
-    /// The serial of a commit index below which items are missing, and the time at which the gap was noticed.
-    /// All those items had been sent by then.
+    /// A gap in this follower's log: the serial of an announced commit index up to which items are missing,
+    /// and the time at which the gap was noticed. The leader had sent all those items by then.
     pub(crate) missing: Option<(u64, Moment)>,
     /// The last serial that the leader has reported.
     pub(crate) head: u64,
@@ -40,11 +40,12 @@ pub struct Replica {
 /// The current role of a replica, for the driver, metrics and invariants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RoleName {
-    /// Follows the manager to which it made its promise.
+    /// Follows the leader, or leader-elect, of the epoch that it has promised.
     Follower,
     /// A follower whose leader is unreachable.
     Candidate,
-    /// Nominated for an epoch: gathers promises and has the members adopt the basis.
+    /// The leader-elect of an epoch, which collects promises and log tails, and has the members adopt the
+    /// resulting log.
     Manager,
     /// Orders and replicates the writes.
     Leader,
@@ -95,8 +96,10 @@ impl Replica {
             }
             Input::Persisted { upto } => self.persisted(now, upto, out),
             Input::Tick => self.tick(now, out),
-            Input::Read { token, rests_on } => match &mut self.role {
-                Role::Leader(leader) => leader.read(&mut self.core, now, Asker::Client(token), rests_on, out),
+            Input::Read { token, depends_on } => match &mut self.role {
+                Role::Leader(leader) => {
+                    leader.read(&mut self.core, now, ReadOrigin::Client(token), depends_on, out);
+                }
                 _ => out.push(Effect::ReadAgain { token }),
             },
             Input::FollowerRead { token, what, labelled } => {
@@ -153,9 +156,9 @@ impl Replica {
         self.after_applied(out);
     }
 
-    /// Handles a run of serials that has become durable locally. A leader counts itself, and a follower sends
-    /// an acknowledgement to its leader, provided that the promise under which the items were stored is still
-    /// the highest.
+    /// Handles a range of consecutive log items that has become durable locally. A leader counts itself, and
+    /// a follower sends an acknowledgement to its leader, provided that it has not promised to follow a
+    /// higher epoch since it stored the items.
     fn acknowledge(&mut self, now: Moment, run: Option<(Epoch, u64, u64)>, out: &mut Effects) {
         use crate::mutations::Rule;
         let Some((epoch, first, last)) = run else { return };
@@ -171,7 +174,8 @@ impl Replica {
         if adopted {
             self.core.ack(self.core.promise.manager, epoch, (first, last), out);
         } else if !self.core.config.holds(Rule::AckNeedsPromise) {
-            // With the rule disabled, acknowledge to the manager of the previous epoch.
+            // With `Rule::AckNeedsPromise` disabled, send the acknowledgement to the leader of the previous
+            // epoch.
             self.core.ack(self.core.former_manager, epoch, (first, last), out);
         }
     }
@@ -303,7 +307,7 @@ impl Replica {
                 leader.read(
                     core,
                     now,
-                    Asker::Follower(from, ask),
+                    ReadOrigin::Follower(from, ask),
                     crate::short_list::ShortList::empty(),
                     out,
                 );
@@ -312,7 +316,7 @@ impl Replica {
                 leader.read(
                     core,
                     now,
-                    Asker::CommitIndex(from, sent),
+                    ReadOrigin::CommitIndex(from, sent),
                     crate::short_list::ShortList::empty(),
                     out,
                 );
@@ -419,7 +423,7 @@ impl Replica {
         let is_whole = self.filling.is_some() || self.core.holes(target).next().is_none();
         self.missing = match self.missing {
             _ if is_whole => None,
-            // Wait before reporting the gap: the items may still arrive on other lanes.
+            // Wait before reporting the gap: the missing items may still arrive on other connections.
             None => Some((target, now)),
             Some((announced, since)) if now.micros_since(since) >= self.core.config.resend_micros => {
                 self.core.report_missing(announced, out);
@@ -431,7 +435,8 @@ impl Replica {
 
     fn peer(&mut self, now: Moment, store: StoreId, reachable: bool, out: &mut Effects) {
         if !reachable {
-            // A lost connection explains why a source was silent, so do not assume that it is slow.
+            // A lost connection explains why the source of a data transfer was silent, so reset the timeouts
+            // that were lengthened for a slow source.
             self.core.transfer_backoff = 0;
         }
         match &mut self.role {
@@ -450,8 +455,8 @@ impl Replica {
         }
     }
 
-    /// Gives up the role of leader or manager. Uncommitted items are kept in `held` until an adoption decides
-    /// their outcome.
+    /// Gives up the role of leader or leader-elect. Uncommitted items are kept in `held` until the log of a
+    /// later epoch, which may or may not contain them, decides their outcome.
     pub(crate) fn depose(&mut self, out: &mut Effects) {
         let role = std::mem::replace(&mut self.role, Role::Follower);
         let Role::Leader(mut leader) = role else { return };
@@ -477,9 +482,9 @@ impl Replica {
         }
     }
 
-    /// Returns whether this replica is the promised manager but no longer acts in its epoch, because it
-    /// restarted or was quarantined. The other members can still reach it, so they keep waiting and do not
-    /// notice.
+    /// Returns whether this replica is itself the leader of the epoch that it has promised, but no longer
+    /// acts in that epoch because it restarted or was quarantined. The other members can still reach it, so
+    /// they keep waiting and do not notice.
     pub(crate) fn has_no_leader(&self) -> bool {
         self.core.promise.manager == self.core.id
             && self.core.promise.epoch != Epoch::ZERO

@@ -8,8 +8,8 @@ use crate::role::Role;
 use crate::types::{Digest, Moment, OpId};
 
 impl Replica {
-    /// Compares a member's digest at an announced commit index with the other digests, and acts on the
-    /// result.
+    /// Compares a member's digest at an announced commit index with the other members' digests. A member that
+    /// differs from the majority is told to rebuild; if no majority agrees, an alarm is raised.
     pub(crate) fn compare(
         &mut self,
         now: Moment,
@@ -30,14 +30,14 @@ impl Replica {
         }
         match verdict {
             Verdict::Fine => {}
-            Verdict::Torn => out.push(Effect::Alarm(Alarm::Digests(commit_index))),
-            Verdict::Odd(odd) if odd == leader.me => {
+            Verdict::NoMajority => out.push(Effect::Alarm(Alarm::Digests(commit_index))),
+            Verdict::Divergent(odd) if odd == leader.me => {
                 let epoch = leader.promise.epoch;
-                self.core.ask(now, Ask::OddDigest, epoch, out);
+                self.core.ask(now, Ask::DivergentDigest, epoch, out);
                 self.depose(out);
                 self.quarantine(commit_index, out);
             }
-            Verdict::Odd(odd) => {
+            Verdict::Divergent(odd) => {
                 let to = leader.peers[odd].id;
                 out.send(to, Message::Quarantine { epoch: leader.promise.epoch, commit_index });
                 out.push(Effect::Alarm(Alarm::Quarantined(to, commit_index)));

@@ -13,7 +13,8 @@ use crate::role::progress::ProgressState;
 use crate::short_list::ShortList;
 use crate::types::{Epoch, Moment, OpId, StoreId, Token};
 
-/// How long a round waits for the members that it pinged first before it also pings the others.
+/// How long a leadership confirmation round waits for the members that it pinged first before it also pings
+/// the others.
 const SECOND_ASK_MICROS: u64 = 5_000;
 
 /// A follower's statement that it still followed an epoch when a read arrived at it.
@@ -23,7 +24,7 @@ const SECOND_ASK_MICROS: u64 = 5_000;
 /// majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Confirmation {
-    /// The follower.
+    /// The follower that confirms that it still follows the leader.
     pub by: StoreId,
     /// The epoch that the follower follows.
     pub epoch: Epoch,
@@ -31,13 +32,13 @@ pub struct Confirmation {
 
 /// The origin of a waiting read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Asker {
-    /// A free slot in the slab.
+pub(crate) enum ReadOrigin {
+    /// No read is waiting: this value marks a free slot in the leader's slab of waiting reads.
     #[default]
     Internal,
     /// A client read on this node.
     Client(Token),
-    /// A follower's request for the state of some keys.
+    /// A follower's request for the last writes of the keys that it wants to read.
     Follower(StoreId, Box<AskRead>),
     /// A request for the commit index, from a follower or from the leader itself.
     CommitIndex(StoreId, Moment),
@@ -45,10 +46,10 @@ pub(crate) enum Asker {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Waiting {
-    asker: Asker,
-    /// The quorum round that must have been confirmed.
+    asker: ReadOrigin,
+    /// The number of the quorum round that must confirm the leadership before the read may complete.
     round: u64,
-    rests_on: ShortList<OpId>,
+    depends_on: ShortList<OpId>,
     /// The next slot, as an index + 1, in the free list or in the list of reads waiting for the same item.
     next: u32,
 }
@@ -59,19 +60,21 @@ pub(crate) struct Reads {
     slab: Vec<Waiting>,
     free: u32,
     count: usize,
-    /// The slots of the reads waiting for a round, ordered by round.
+    /// The slab positions of the reads that wait for a quorum round to confirm the leadership, ordered by
+    /// round.
     by_round: VecDeque<u32>,
     started: u64,
     confirmed: u64,
     answered: u32,
     /// Whether the current round has pinged all members, rather than only as many as a majority needs.
     asked_all: bool,
-    /// The member that replied last. The next round pings it first.
+    /// The index of the member that last replied to a leadership confirmation ping. The next round pings it
+    /// first.
     answers_first: Option<usize>,
-    /// The time at which pings were last sent.
+    /// The time at which the leader last pinged members to confirm its leadership.
     asked: Moment,
-    /// The request time of the last round that confirmed that the leader's applied index covered everything
-    /// committed.
+    /// The last time at which the leader's own data is known to have been current: the time of the latest
+    /// request for which a quorum round confirmed that the applied index covered everything committed.
     own_fresh: Option<Moment>,
 }
 
@@ -113,7 +116,7 @@ impl Reads {
     /// redirects.
     pub(crate) fn drain_clients(&mut self) -> impl Iterator<Item = Token> {
         std::mem::take(self).slab.into_iter().filter_map(|waiting| match waiting.asker {
-            Asker::Client(token) => Some(token),
+            ReadOrigin::Client(token) => Some(token),
             _ => None,
         })
     }
@@ -127,23 +130,23 @@ impl Leader {
     }
 
     /// Registers a read that was or will be computed from the newest state. Its reply waits for a confirmed
-    /// round and for the items in `rests_on` to commit.
+    /// round and for the items in `depends_on` to commit.
     pub(crate) fn read(
         &mut self,
         core: &mut Core,
         now: Moment,
-        asker: Asker,
-        rests_on: ShortList<OpId>,
+        asker: ReadOrigin,
+        depends_on: ShortList<OpId>,
         out: &mut Effects,
     ) {
         if self.reads.count >= core.config.reads_waiting_max {
-            if let Asker::Client(token) = asker {
+            if let ReadOrigin::Client(token) = asker {
                 out.push(Effect::Refused { token, why: Refusal::Busy });
             }
             return;
         }
         if self.need == 1 {
-            let position = self.reads.add(Waiting { asker, round: 0, rests_on, next: 0 });
+            let position = self.reads.add(Waiting { asker, round: 0, depends_on, next: 0 });
             self.rest(core, position, out);
             return;
         }
@@ -155,20 +158,20 @@ impl Leader {
         } else {
             self.reads.started
         };
-        let position = self.reads.add(Waiting { asker, round, rests_on, next: 0 });
+        let position = self.reads.add(Waiting { asker, round, depends_on, next: 0 });
         self.reads.by_round.push_back(position);
     }
 
     /// Returns whether a reply that was just computed may be sent immediately: the confirming follower and
-    /// this replica form a majority, and every item in `rests_on` is committed.
-    pub(crate) fn is_confirmed(&self, core: &Core, confirmation: Confirmation, rests_on: &[OpId]) -> bool {
+    /// this replica form a majority, and every item in `depends_on` is committed.
+    pub(crate) fn is_confirmed(&self, core: &Core, confirmation: Confirmation, depends_on: &[OpId]) -> bool {
         let own = if core.counts() { 1 << self.me } else { 0 };
         let follower = self.position(confirmation.by).map_or(0, |position| 1 << position);
         let is_of_epoch =
             confirmation.epoch == self.promise.epoch || !core.config.holds(Rule::ConfirmationOfEpoch);
         is_of_epoch
             && ((own | follower) & self.voters).count_ones() >= self.need
-            && self.first_unmet(&core.log, rests_on).is_none()
+            && self.first_unmet(&core.log, depends_on).is_none()
     }
 
     fn start_round(&mut self, core: &Core, now: Moment, out: &mut Effects) {
@@ -245,8 +248,8 @@ impl Leader {
     /// completes if there is none.
     fn rest(&mut self, core: &mut Core, position: u32, out: &mut Effects) {
         let unmet = match self.reads.get(position) {
-            Some(waiting) if core.config.holds(Rule::ReadAfterRests) => {
-                self.first_unmet(&core.log, waiting.rests_on.as_slice())
+            Some(waiting) if core.config.holds(Rule::ReadAfterDependencies) => {
+                self.first_unmet(&core.log, waiting.depends_on.as_slice())
             }
             _ => None,
         };
@@ -258,10 +261,10 @@ impl Leader {
             return;
         }
         match self.reads.take(position).asker {
-            Asker::Internal => {}
-            Asker::Client(token) => out.push(Effect::ReadReady { token }),
-            Asker::Follower(to, ask) => self.answer(core, to, &ask, out),
-            Asker::CommitIndex(to, sent) => {
+            ReadOrigin::Internal => {}
+            ReadOrigin::Client(token) => out.push(Effect::ReadReady { token }),
+            ReadOrigin::Follower(to, ask) => self.answer(core, to, &ask, out),
+            ReadOrigin::CommitIndex(to, sent) => {
                 let committed = self.highest_committed(&core.log);
                 if to == core.id {
                     if committed <= core.log.applied.op {
@@ -291,8 +294,8 @@ impl Leader {
 
     fn answer(&self, core: &Core, to: StoreId, ask: &AskRead, out: &mut Effects) {
         let highest = self.highest_committed(&core.log);
-        // The key index reaches back only to the log's base, or to the end of the basis. A follower below
-        // that must first catch up with everything committed.
+        // The key index covers only this epoch's items that are still in memory. A follower whose applied
+        // index is below them must first catch up with everything committed.
         let base = core.log.base();
         let covered = if base == 0 { core.log.basis_end } else { OpId::new(self.promise.epoch, base) };
         let behind = ask.applied < covered;

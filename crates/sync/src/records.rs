@@ -9,7 +9,7 @@ use crate::types::{OpId, RecordId};
 pub(crate) enum Pending {
     Item(OpId),
     Promise,
-    /// An adoption, with the applied index that it sets.
+    /// The record that enters a new epoch, with the applied index that it sets.
     Adoption(OpId),
     Applied(OpId),
     Other,

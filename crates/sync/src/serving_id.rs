@@ -1,4 +1,4 @@
-//! Distinguishes the pieces of different servings of the same transfer.
+//! Distinguishes the pieces of different *servings*: attempts by a source to serve the same transfer.
 //!
 //! A source that has restarted or has abandoned a transfer serves a repeated first fetch from scratch, from
 //! another snapshot and possibly as another kind of transfer. Its piece 1 does not start where piece 0 of the
@@ -17,8 +17,8 @@ use std::sync::Arc;
 /// first byte is the transfer kind.
 const MARK: u8 = 0xff;
 
-/// Identifies one serving of a transfer by the source's boot nonce and a counter that increases within that
-/// run.
+/// Identifies one attempt of a source replica to serve a transfer. It consists of a random number that the
+/// source draws at startup, and a counter that increases within that run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ServingId {
     pub(crate) nonce: u64,
@@ -26,13 +26,14 @@ pub(crate) struct ServingId {
 }
 
 impl ServingId {
-    /// Returns the driver's `cursor` prefixed with this id, as it is sent in a piece.
+    /// Returns `cursor`, the I/O driver's encoded read position, prefixed with this id. The result is sent
+    /// with each chunk of the transfer.
     pub(crate) fn before(self, cursor: &[u8]) -> Arc<[u8]> {
         [&[MARK], &self.nonce.to_le_bytes()[..], &self.number.to_le_bytes(), cursor].concat().into()
     }
 
-    /// Splits a cursor into the serving id and the driver's part. A source that runs an older build sends no
-    /// id.
+    /// Splits a transfer's cursor into the id of the source's attempt to serve it and the I/O driver's read
+    /// position. A source that runs an older build sends no id.
     pub(crate) fn split(cursor: &[u8]) -> (Option<ServingId>, &[u8]) {
         let marked = || {
             let (nonce, rest) = cursor.strip_prefix(&[MARK])?.split_first_chunk()?;
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_gives_back_its_id_and_the_part_of_the_driver() {
+    fn a_cursor_splits_into_the_serving_id_and_the_driver_cursor() {
         let id = ServingId { nonce: u64::MAX, number: 7 };
         for cursor in [&b""[..], b"\x01some key of twenty bytes"] {
             assert_eq!(ServingId::split(&id.before(cursor)), (Some(id), cursor));

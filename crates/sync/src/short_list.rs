@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_reads_back_whatever_its_length() {
+    fn a_list_of_any_length_returns_its_entries() {
         for count in 0..6_u64 {
             let entries: Vec<u64> = (1..=count).collect();
             let names = ShortList::of(&entries);

@@ -1,9 +1,9 @@
-//! The queries that a driver can make on a replica outside of a step.
+//! Queries that the code which drives a replica's state machine can make between two inputs.
 
 use crate::error::Refusal;
 use crate::mutations::Rule;
 use crate::node::{Replica, RoleName};
-use crate::read::{Asker, Confirmation};
+use crate::read::{Confirmation, ReadOrigin};
 use crate::role::Role;
 use crate::role::leader::Holders;
 use crate::role::progress::ProgressState;
@@ -27,13 +27,14 @@ impl Replica {
         }
     }
 
-    /// Returns the highest promise made (`pre_epoch` in the published algorithm).
+    /// Returns the replica's latest promise to follow an epoch and ignore lower ones, like a Raft vote
+    /// (`pre_epoch` in the published algorithm).
     #[must_use]
     pub fn promise(&self) -> Promise {
         self.core.promise
     }
 
-    /// Returns the adopted epoch.
+    /// Returns the epoch (a leader's term of office) whose log this replica has most recently adopted.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.core.log.epoch
@@ -69,8 +70,8 @@ impl Replica {
     /// Checks whether one more proposal would be accepted now. Call this before evaluating a command, to
     /// avoid wasted work.
     ///
-    /// After [`Refusal::Busy`], an [`crate::Effect::Capacity`] follows. Like a proposal, this call demotes
-    /// members whose windows are full.
+    /// After [`Refusal::Busy`], an [`crate::Effect::Capacity`] follows. Like a proposal, this call may stop
+    /// streaming to followers that have `window_items` unacknowledged log items, which must then catch up.
     ///
     /// # Errors
     /// Returns the reason why the proposal would be refused.
@@ -81,9 +82,9 @@ impl Replica {
         }
     }
 
-    /// Returns whether a member or learner has all items except for at most half a window that is in flight
-    /// to it. Always false unless this replica is the leader. A learner that has caught up may become a
-    /// member.
+    /// Returns whether a member or learner has all log items, except for at most `window_items / 2` that are
+    /// in flight to it. Always false unless this replica is the leader. A learner that has caught up may
+    /// become a member.
     #[must_use]
     pub fn caught_up(&self, store: StoreId) -> bool {
         self.leading().is_some_and(|leader| {
@@ -123,7 +124,7 @@ impl Replica {
         self.leading().map_or(self.core.announced, |leader| leader.commit_index(&self.core.log))
     }
 
-    /// Returns the shard's time at the newest local item.
+    /// Returns the shard's clock, in milliseconds, as recorded in the newest local log item.
     #[must_use]
     pub fn shard_time(&self) -> u64 {
         self.leading().map_or_else(|| self.core.log.newest_time(), |leader| leader.time)
@@ -143,9 +144,9 @@ impl Replica {
         self.core.log.tail().iter().map(|item| item.op).collect()
     }
 
-    /// Returns whether reads at the applied index are allowed. They are not during a catch-up transfer within
-    /// the epoch, during a rebuild, or while transferred files reach above the applied index, whose history
-    /// they replaced.
+    /// Returns whether reads at the applied index are allowed. They are not allowed during a catch-up
+    /// transfer within the epoch or during a rebuild. Nor are they while files received from another replica
+    /// hold only a state that is newer than the applied index.
     #[must_use]
     pub fn is_readable(&self) -> bool {
         self.filling.is_none()
@@ -154,11 +155,12 @@ impl Replica {
             && self.core.has_history()
     }
 
-    /// Returns the highest op id to which the tree's GC watermarks may rise: the durable applied index, but
-    /// no higher than the start of a running transfer of committed data.
+    /// Returns the highest op id up to which the tree may garbage-collect old versions and tombstones: the
+    /// durable applied index, but no higher than the op id from which a running transfer brings committed
+    /// data.
     ///
-    /// Pieces do not arrive in version order. A piece with a value whose tombstone was purged locally in the
-    /// meantime would resurrect the value, permanently if the transfer is then aborted.
+    /// The chunks of a transfer do not arrive in version order. A chunk with a value whose tombstone was
+    /// purged locally in the meantime would resurrect the value, permanently if the transfer is then aborted.
     #[must_use]
     pub fn floor_limit(&self) -> OpId {
         let durable = self.core.durable_applied.min(self.core.log.applied.op);
@@ -167,7 +169,12 @@ impl Replica {
         }
         let filling = self.filling.as_ref().and_then(|filling| filling.0.since());
         let adopting = self.adopting.as_ref().and_then(|adopting| adopting.since());
-        filling.into_iter().chain(adopting).fold(durable, OpId::min)
+        // A leader reads the values of resent items from the tree. It keeps at most a window of such items.
+        let resent = match &self.role {
+            Role::Leader(leader) => leader.lowest_target(&self.core),
+            _ => None,
+        };
+        filling.into_iter().chain(adopting).chain(resent).fold(durable, OpId::min)
     }
 
     /// Returns the applied index for a stale read, and how many microseconds it may lag behind the committed
@@ -179,15 +186,15 @@ impl Replica {
         self.is_readable().then_some((self.core.log.applied.op, age))
     }
 
-    /// Keeps the age of stale reads known. A follower asks the leader for its commit index, and a leader asks
-    /// its members whether they still follow it.
+    /// Refreshes the bound on how far stale reads lag behind the committed state. A follower asks the leader
+    /// for its commit index, and a leader asks its members whether they still follow it.
     pub fn refresh_age(&mut self, now: Moment, out: &mut crate::Effects) {
         if let Role::Leader(leader) = &mut self.role {
             let own = self.core.id;
             leader.read(
                 &mut self.core,
                 now,
-                Asker::CommitIndex(own, now),
+                ReadOrigin::CommitIndex(own, now),
                 crate::short_list::ShortList::empty(),
                 out,
             );
@@ -207,8 +214,9 @@ impl Replica {
         tokens
     }
 
-    /// Returns this member's confirmation for a read that it forwards to the leader, or `None` if it would
-    /// not reply to a quorum round now. Must be called after the read has arrived.
+    /// Returns this member's statement that it still follows the leader's epoch, to be attached to a read
+    /// that it forwards to the leader. Returns `None` if this member could not confirm the leader now if it
+    /// were asked to. Must be called after the read has arrived.
     #[must_use]
     pub fn confirmation(&self) -> Option<Confirmation> {
         let epoch = self.core.promise.epoch;
@@ -216,13 +224,13 @@ impl Replica {
         would_answer.then_some(Confirmation { by: self.core.id, epoch })
     }
 
-    /// Returns whether the leader may send a reply without effects immediately. The reply must have been
-    /// computed from the newest state, `rests_on` lists the pending items that it observed, and
+    /// Returns whether the leader may immediately send a reply that wrote nothing. The reply must have been
+    /// computed from the newest state, `depends_on` lists the pending items that it observed, and
     /// `confirmation` comes from the follower that forwarded the read. If this returns false, submit an
     /// [`crate::Input::Read`].
     #[must_use]
-    pub fn is_confirmed(&self, confirmation: Confirmation, rests_on: &[OpId]) -> bool {
-        self.leading().is_some_and(|leader| leader.is_confirmed(&self.core, confirmation, rests_on))
+    pub fn is_confirmed(&self, confirmation: Confirmation, depends_on: &[OpId]) -> bool {
+        self.leading().is_some_and(|leader| leader.is_confirmed(&self.core, confirmation, depends_on))
     }
 
     /// Returns whether this replica is the leader and the only voter, in which case an item is committed once
@@ -240,7 +248,7 @@ impl Replica {
     }
 
     /// Returns the lowest applied index among the members that receive items, or `None` if this replica is
-    /// not the leader. Tombstone floors follow this index.
+    /// not the leader. Tombstones up to this index may be purged, because all these members have them.
     #[must_use]
     pub fn slowest_applied(&self) -> Option<OpId> {
         self.leading().map(|leader| leader.slowest(self.core.log.applied))
@@ -266,7 +274,7 @@ impl Replica {
                 leader.reads.is_empty()
                     // A draining leader needs ticks to repeat its request for a successor, which may be lost.
                     && leader.draining.is_none()
-                    && leader.told_commit == commit_index
+                    && leader.announced_commit == commit_index
                     && leader.committed + 1 == leader.next
                     && leader.peers.iter().enumerate().all(|(position, peer)| {
                         let is_fed = peer.state == ProgressState::Streaming && peer.applied == commit_index;

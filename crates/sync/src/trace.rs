@@ -166,7 +166,11 @@ fn in_epoch(message: &Message, f: &mut Formatter<'_>) -> fmt::Result {
         Message::Piece(piece) => {
             let end = if piece.end.is_some() { " end" } else { "" };
             let items = List(&piece.items);
-            write!(f, "piece t{} #{} {:?} {items}{end}", piece.transfer.number, piece.number, piece.way)
+            write!(
+                f,
+                "piece t{} #{} {:?} {items}{end}",
+                piece.transfer.number, piece.number, piece.transfer_kind
+            )
         }
         Message::Preparing { transfer } => write!(f, "preparing t{}", transfer.number),
         Message::CannotServe { transfer } => write!(f, "cannot-serve t{}", transfer.number),
@@ -217,12 +221,12 @@ impl Display for Effect {
                 write!(f, "read {} here at {applied} {}", token.0, List(keys.as_slice()))
             }
             Effect::ReadAtLeader { token, .. } => write!(f, "read {} at the leader", token.0),
-            Effect::ReadPiece { transfer, to, number, way, want, .. } => {
-                write!(f, "read-piece t{} #{number} for {to} by {way:?}: {want}", transfer.number)
+            Effect::ReadPiece { transfer, to, number, transfer_kind, want, .. } => {
+                write!(f, "read-piece t{} #{number} for {to} by {transfer_kind:?}: {want}", transfer.number)
             }
             Effect::EndServing { transfer } => write!(f, "end-serving t{}", transfer.number),
-            Effect::Ingest { transfer, number, way, ceiling } => {
-                write!(f, "ingest t{} #{number} {way:?}", transfer.number)?;
+            Effect::Ingest { transfer, number, transfer_kind, ceiling } => {
+                write!(f, "ingest t{} #{number} {transfer_kind:?}", transfer.number)?;
                 match ceiling {
                     Some(ceiling) => write!(f, " ceiling {ceiling}"),
                     None => f.write_str(" staged"),

@@ -23,10 +23,11 @@ use crate::types::{Epoch, Moment, OpId, StoreId, TransferId};
 
 /// The number of attempts with one source before the receiver tries the next one.
 const TRIES_MAX: u32 = 3;
-/// The maximum number of `Preparing` replies accepted for one piece, in case the source's disk hangs.
+/// The maximum number of `Preparing` (still reading) replies that a receiver accepts for one piece of a
+/// transfer, in case the source's disk hangs.
 const PREPARING_MAX: u32 = 300;
-/// The maximum number of times that `TRIES_MAX` and `PREPARING_MAX` are doubled. They double for each
-/// abandoned source.
+/// The maximum number of times that a transfer's retry limits (`TRIES_MAX` and `PREPARING_MAX`) are doubled.
+/// They double each time the receiver gives up on an unresponsive source.
 const BACKOFF_MAX: u32 = 6;
 /// The maximum number of times that the pause between retries is doubled, so that it stays below the source's
 /// timeout.
@@ -42,7 +43,8 @@ pub(crate) struct Incoming {
     /// The number of the next piece to accept. `ingested` counts the accepted pieces that are durable.
     next: u64,
     ingested: u64,
-    /// The serving that piece 0 came from.
+    /// The id of the source's attempt to serve this transfer, taken from the first piece. Pieces from any
+    /// other attempt are dropped.
     serving: Option<ServingId>,
     cursor: Arc<[u8]>,
     last: Option<u64>,
@@ -50,12 +52,14 @@ pub(crate) struct Incoming {
     tries: u32,
     /// The number of times that the source has replied that it is still reading the next piece.
     preparing: u32,
-    /// Whether every source was tried without success. The sources may still be able to serve a newer target.
+    /// Whether every source replica was tried for this transfer without success. They may still be able to
+    /// serve a transfer up to a later op id.
     pub(crate) exhausted: bool,
-    /// The items that were received whole. `confirmed` lists the `doubtful` items that the source confirmed.
+    /// The items that were received whole. `confirmed` lists the items whose outcome this replica asked about
+    /// and that the source confirmed as committed.
     pub(crate) items: Vec<OpId>,
     pub(crate) confirmed: Vec<OpId>,
-    pub(crate) way: TransferKind,
+    pub(crate) transfer_kind: TransferKind,
 }
 
 impl Incoming {
@@ -89,7 +93,7 @@ impl Incoming {
             exhausted: false,
             items: Vec::new(),
             confirmed: Vec::new(),
-            way: TransferKind::Items,
+            transfer_kind: TransferKind::Items,
         };
         incoming.fetch(core, out);
         incoming
@@ -133,7 +137,7 @@ impl Incoming {
         self.last_heard = now;
         (self.tries, self.preparing) = (0, 0);
         self.next += 1;
-        self.way = piece.way;
+        self.transfer_kind = piece.transfer_kind;
         (self.serving, self.cursor) = (serving, cursor.into());
         self.items.extend_from_slice(&piece.items);
         if let Some(confirmed) = &piece.end {
@@ -145,7 +149,12 @@ impl Incoming {
             Want::Final { upto, .. } if core.config.holds(Rule::TransferCeiling) => Some(*upto),
             Want::Final { .. } => Some(OpId::MAX),
         };
-        out.push(Effect::Ingest { transfer: self.id, number: piece.number, way: piece.way, ceiling });
+        out.push(Effect::Ingest {
+            transfer: self.id,
+            number: piece.number,
+            transfer_kind: piece.transfer_kind,
+            ceiling,
+        });
     }
 
     /// Records that a piece is durable locally. Returns true if it was the last piece.
@@ -179,8 +188,8 @@ impl Incoming {
             return;
         }
         self.last_heard = now;
-        // While the delay is caused by the local disk, the request is only a keep-alive for the source and
-        // does not count as an attempt.
+        // While the receiver is waiting for its own disk, the repeated request is only a keep-alive for the
+        // source and does not count as an attempt.
         self.tries += u32::from(self.ingested == self.next);
         if self.tries >= TRIES_MAX << core.transfer_backoff {
             core.transfer_backoff = (core.transfer_backoff + 1).min(BACKOFF_MAX);
@@ -216,11 +225,11 @@ struct Serving {
     to: StoreId,
     epoch: Epoch,
     want: Want,
-    way: TransferKind,
+    transfer_kind: TransferKind,
     cursor: Arc<[u8]>,
     next: u64,
     credit: u64,
-    /// The number of pieces that have been read.
+    /// The number of pieces of this outgoing transfer that have been read from the local store.
     read: u64,
     last: Option<u64>,
     last_heard: Moment,
@@ -234,7 +243,7 @@ impl Serving {
                 transfer: self.id,
                 to: self.to,
                 number: self.next,
-                way: self.way,
+                transfer_kind: self.transfer_kind,
                 want: self.want.clone(),
                 cursor,
             });
@@ -247,7 +256,7 @@ impl Serving {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Servings {
     list: Vec<Serving>,
-    /// The number of servings started since startup.
+    /// The number of times that this replica has started to serve a transfer since startup.
     begun: u64,
 }
 
@@ -257,7 +266,7 @@ impl Servings {
     }
 
     /// Returns the kind of transfer with which this replica can serve `want`, or `None` if it cannot.
-    fn way(core: &Core, want: &Want) -> Option<TransferKind> {
+    fn transfer_kind(core: &Core, want: &Want) -> Option<TransferKind> {
         if !core.counts() {
             return None;
         }
@@ -298,7 +307,8 @@ impl Servings {
         }
         self.end_abandoned(from, &fetch, out);
         let full = self.list.len() >= core.config.transfers_served_max;
-        let Some(way) = Self::way(core, &fetch.want).filter(|_| !full && fetch.next == 0) else {
+        let Some(transfer_kind) = Self::transfer_kind(core, &fetch.want).filter(|_| !full && fetch.next == 0)
+        else {
             out.send(from, Message::CannotServe { transfer: fetch.transfer });
             return;
         };
@@ -309,7 +319,7 @@ impl Servings {
             to: from,
             epoch: fetch.epoch,
             want: fetch.want,
-            way,
+            transfer_kind,
             cursor: ServingId::split(&fetch.cursor).1.into(),
             next: 0,
             credit: fetch.credit,
@@ -335,7 +345,8 @@ impl Servings {
             .for_each(|serving| out.push(Effect::EndServing { transfer: serving.id }));
     }
 
-    /// Handles the driver's response to `ReadPiece`.
+    /// Handles the result of reading a piece of an outgoing transfer from the local store: sends the piece,
+    /// or reports to the receiver that the transfer cannot be served.
     pub(crate) fn driver(&mut self, input: Input, out: &mut Effects) {
         match input {
             Input::PieceRead { transfer, number, items, cursor, end } => {
@@ -346,8 +357,9 @@ impl Servings {
                 if end.is_some() {
                     serving.last = Some(number);
                 }
-                let (epoch, way, cursor) = (serving.epoch, serving.way, serving.own_id.before(&cursor));
-                let piece = Piece { transfer, epoch, number, way, items, cursor, end };
+                let (epoch, transfer_kind, cursor) =
+                    (serving.epoch, serving.transfer_kind, serving.own_id.before(&cursor));
+                let piece = Piece { transfer, epoch, number, transfer_kind, items, cursor, end };
                 out.send(serving.to, Message::Piece(Box::new(piece)));
             }
             Input::PieceFailed { transfer } => {
@@ -365,8 +377,10 @@ impl Servings {
     /// again.
     pub(crate) fn tick(&mut self, core: &Core, now: Moment, out: &mut Effects) {
         self.list.retain(|serving| {
-            // An unfinished transfer of files would have to start again, so it survives a longer stall.
-            let is_costly = serving.way == TransferKind::Files && serving.last.is_none();
+            // An unfinished transfer of files would have to start again, so it survives a longer stall. A
+            // finished one keeps the tombstones for the delta that follows, while the receiver installs the
+            // files.
+            let is_costly = serving.transfer_kind == TransferKind::Files;
             let time_limit = core.config.resend_micros.saturating_mul(if is_costly { 100 } else { 10 });
             let alive = now.micros_since(serving.last_heard) < time_limit;
             if !alive {

@@ -18,8 +18,8 @@ pub const EPOCH_MAX: u32 = (1 << (64 - SERIAL_BITS)) - 1;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct StoreId(pub u64);
 
-/// The number of one manager's epoch. The control plane issues unique, increasing epochs. Zero means *no
-/// epoch yet*.
+/// The number of one leader's term of office, like a Raft term. The control plane issues unique, increasing
+/// epochs. Zero means *no epoch yet*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(try_from = "u32", into = "u32"))]
@@ -52,7 +52,7 @@ impl TryFrom<u32> for Epoch {
     type Error = String;
 
     fn try_from(number: u32) -> Result<Epoch, String> {
-        Epoch::new(number).ok_or_else(|| format!("epoch {number} is beyond the last one, {EPOCH_MAX}"))
+        Epoch::new(number).ok_or_else(|| format!("epoch {number} exceeds the maximum, {EPOCH_MAX}"))
     }
 }
 
@@ -63,7 +63,7 @@ impl TryFrom<u32> for Epoch {
 pub struct OpId(u64);
 
 impl OpId {
-    /// An op id below that of every item.
+    /// An op id below that of every log item.
     pub const ZERO: OpId = OpId(0);
     /// The upper bound of all op ids.
     pub const MAX: OpId = OpId(u64::MAX);
@@ -124,7 +124,8 @@ impl Moment {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordId(pub u64);
 
-/// The driver's identifier for a request, which is returned with the result. It is opaque to the core.
+/// The caller's identifier for a request, which is returned with the result. The replication state machine
+/// does not interpret it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
@@ -157,24 +158,26 @@ pub struct Applied {
     pub time: u64,
 }
 
-/// A durable promise to follow one manager and to reject all managers of lower epochs. It includes the
-/// manager's boot nonce, so a manager that has restarted counts as a different one.
+/// A durable promise to follow one manager (leader-elect) and to reject all lower epochs, like a Raft vote.
+/// It includes the manager's boot nonce, so a manager that has restarted counts as a different one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Promise {
-    /// The epoch.
+    /// The epoch that the replica has promised to follow.
     pub epoch: Epoch,
-    /// The epoch's manager.
+    /// The store that was nominated to lead the epoch.
     pub manager: StoreId,
-    /// The manager's boot nonce, which its driver draws at every start.
+    /// The nominated store's boot nonce: a random number that it draws at every start.
     pub nonce: u64,
 }
 
-/// Identifies a transfer between two members by the receiver's boot nonce and a counter.
+/// Identifies a data transfer between two members by a random number that the receiver draws at startup, and
+/// a counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId {
-    /// The receiver's boot nonce.
+    /// The random number that the transfer's receiver drew at startup, which keeps transfer ids unique across
+    /// restarts.
     pub nonce: u64,
-    /// A counter that increases within one run of the receiver.
+    /// The number of the transfer among those that its receiver has started since startup.
     pub number: u64,
 }
 
@@ -236,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn epochs_end_where_their_bits_end() {
+    fn epochs_above_the_maximum_are_rejected() {
         assert_eq!(Epoch::new(EPOCH_MAX).map(Epoch::get), Some(EPOCH_MAX));
         assert_eq!(Epoch::new(EPOCH_MAX + 1), None);
         assert_eq!(OpId::new(Epoch(EPOCH_MAX), SERIAL_MAX), OpId::MAX);

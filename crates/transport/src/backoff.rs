@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_to_a_bound_and_start_anew() {
+    fn delays_double_up_to_a_limit_and_reset_on_success() {
         let ms = Duration::from_millis;
         for seed in 0..50 {
             let mut backoff = Backoff::new(ms(10), ms(100), seed);

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_certificates_have_names_or_none() {
+    fn damaged_certificates_do_not_panic() {
         let whole = made(&["ann"], vec![SanType::URI("x:y".try_into().unwrap())]);
         for seed in 0..3000 {
             let (mut bytes, mut dice) = (whole.to_vec(), fastrand::Rng::with_seed(seed));

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the files are checked for changes.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// The metadata used to detect a changed file: inode number, length and modification time.
-type Stamp = Option<(u64, u64, i64, i64)>;
+type FileStamp = Option<(u64, u64, i64, i64)>;
 
 /// A TLS configuration that is loaded from files.
 pub trait FromFiles: Clone + Send + Sync + 'static {
@@ -45,30 +45,31 @@ pub struct Certificates<T: FromFiles> {
     settings: RwLock<T::Settings>,
     in_use: RwLock<T>,
     /// The metadata of the files at the last load attempt.
-    tried: Mutex<Vec<Stamp>>,
+    tried: Mutex<Vec<FileStamp>>,
     refused: Mutex<Option<String>>,
 }
 
 /// A configuration that has been loaded and validated, and is ready to be installed.
-pub struct Checked<T: FromFiles> {
+pub struct ValidatedCertificates<T: FromFiles> {
     settings: T::Settings,
     loaded: T,
-    tried: Vec<Stamp>,
+    tried: Vec<FileStamp>,
 }
 
-impl<T: FromFiles> Checked<T> {
+impl<T: FromFiles> ValidatedCertificates<T> {
     /// Reads the files. May block on disk I/O.
-    pub fn load(settings: T::Settings) -> Result<Checked<T>, String> {
-        // Taken before the files are read, so that a change in the meantime is noticed.
+    pub fn load(settings: T::Settings) -> Result<ValidatedCertificates<T>, String> {
+        // Record the files' metadata before reading them, so that a change in the meantime is noticed.
         let tried = stamps::<T>(&settings);
-        Ok(Checked { loaded: T::load(&settings)?, settings, tried })
+        Ok(ValidatedCertificates { loaded: T::load(&settings)?, settings, tried })
     }
 }
 
 impl<T: FromFiles> Certificates<T> {
     /// Reads the files.
     pub fn load(settings: &T::Settings) -> Result<Arc<Certificates<T>>, String> {
-        let Checked { settings, loaded, tried } = Checked::load(settings.clone())?;
+        let ValidatedCertificates { settings, loaded, tried } =
+            ValidatedCertificates::load(settings.clone())?;
         Ok(Arc::new(Certificates {
             settings: RwLock::new(settings),
             in_use: RwLock::new(loaded),
@@ -83,14 +84,14 @@ impl<T: FromFiles> Certificates<T> {
     }
 
     /// Switches to a configuration loaded from other files.
-    pub fn replace(&self, by: Checked<T>) {
+    pub fn replace(&self, by: ValidatedCertificates<T>) {
         let mut tried = self.tried.lock();
         (*self.settings.write(), *self.in_use.write()) = (by.settings, by.loaded);
         *tried = by.tried;
         *self.refused.lock() = None;
         tracing::info!(
             event = "certificates_renewed",
-            "the certificates for {} are in other files now",
+            "the certificates for {} are now loaded from different files",
             T::AUDIENCE
         );
     }
@@ -109,7 +110,7 @@ impl<T: FromFiles> Certificates<T> {
     /// Reloads the files whenever they change, until the task is dropped.
     pub async fn follow(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
             let certificates = Arc::clone(&self);
             if tokio::task::spawn_blocking(move || certificates.look()).await.is_err() {
                 return;
@@ -122,19 +123,19 @@ impl<T: FromFiles> Certificates<T> {
         let mut tried = self.tried.lock();
         let now = stamps::<T>(&self.settings());
         if std::mem::replace(&mut *tried, now.clone()) != now {
-            self.read_again();
+            self.reload_locked();
         }
     }
 
     /// Reloads the files unconditionally. May block on disk I/O.
     pub fn reload(&self) {
         let _one = self.tried.lock();
-        self.read_again();
+        self.reload_locked();
     }
 
-    /// Reloads the files. The caller must hold `tried`, so that `replace` cannot switch to other files
-    /// meanwhile.
-    fn read_again(&self) {
+    /// Reloads the certificate files. The caller must hold the mutex `tried`, so that `replace` cannot switch
+    /// to other files meanwhile.
+    fn reload_locked(&self) {
         let refused = match T::load(&self.settings()) {
             Ok(loaded) => {
                 tracing::info!(
@@ -150,7 +151,7 @@ impl<T: FromFiles> Certificates<T> {
                 // change of a file may complete the pair.
                 tracing::warn!(
                     event = "certificates_refused",
-                    "changed certificates for {} are not in use, those before are: {why}",
+                    "cannot use the changed certificates for {}, keeping the previous ones: {why}",
                     T::AUDIENCE
                 );
                 Some(why)
@@ -160,7 +161,7 @@ impl<T: FromFiles> Certificates<T> {
     }
 }
 
-fn stamps<T: FromFiles>(settings: &T::Settings) -> Vec<Stamp> {
+fn stamps<T: FromFiles>(settings: &T::Settings) -> Vec<FileStamp> {
     let stamp = |path: &Path| {
         let found = std::fs::metadata(path).ok()?;
         Some((found.ino(), found.len(), found.mtime(), found.mtime_nsec()))

@@ -2,8 +2,8 @@
 
 use crate::connection::Io;
 use crate::handshake::{
-    Answer, GREETING_BYTES, Greeting, Hello, Purpose, Record, Side, is_proven, judge, judge_clusters,
-    judge_secrets, prove,
+    Answer, GREETING_BYTES, Greeting, Hello, Purpose, Record, Side, check_same_cluster,
+    check_secret_presence, is_proven, judge, prove,
 };
 use crate::tls::{self, Tls};
 use crate::types::{Identity, Secret};
@@ -26,25 +26,25 @@ pub(super) struct SessionRules<'a> {
 pub(super) struct DialRequest {
     pub(super) purpose: Purpose,
     pub(super) session: u64,
-    /// The store that is expected at the address.
+    /// The id of the node that is expected at the dialled address.
     pub(super) expected: Option<StoreId>,
 }
 
 /// A connection that has completed the handshake.
 pub(super) struct Established {
     pub(super) io: Box<dyn Io>,
-    /// The other side's hello.
+    /// The handshake message in which the other node stated its identity and the connection's parameters.
     pub(super) hello: Hello,
 }
 
 /// An incoming connection whose other side has been verified, but not yet accepted or refused.
-pub(super) struct Caller {
+pub(super) struct IncomingConnection {
     pub(super) hello: Hello,
     io: Box<dyn Io>,
     proof: Bytes,
 }
 
-impl Caller {
+impl IncomingConnection {
     /// Accepts the connection by sending the last message of the handshake.
     pub(super) async fn welcome(mut self) -> Result<Box<dyn Io>, String> {
         self.io.write_all(&Record::Proof(self.proof).encode()).await.map_err(ended)?;
@@ -60,7 +60,7 @@ impl Caller {
 
 /// The prefix of the error for an address where nothing is listening, because the other node is down or has
 /// not started yet.
-pub(super) const NOT_THERE: &str = "it can't be reached: ";
+pub(super) const UNREACHABLE: &str = "it cannot be reached: ";
 
 /// Connects to `address` and performs the handshake.
 pub(super) async fn dial(
@@ -68,7 +68,7 @@ pub(super) async fn dial(
     address: &str,
     request: DialRequest,
 ) -> Result<Established, String> {
-    let mut stream = TcpStream::connect(address).await.map_err(|error| format!("{NOT_THERE}{error}"))?;
+    let mut stream = TcpStream::connect(address).await.map_err(|error| format!("{UNREACHABLE}{error}"))?;
     stream.set_nodelay(true).map_err(ended)?;
     let greeting = Greeting::new(request.purpose, rules.tls.is_some());
     let greeting_bytes = greeting.encode();
@@ -114,7 +114,7 @@ pub(super) async fn accept(
     rules: &SessionRules<'_>,
     mut stream: TcpStream,
     (greeting, greeting_bytes): (Greeting, [u8; GREETING_BYTES]),
-) -> Result<Caller, String> {
+) -> Result<IncomingConnection, String> {
     stream.set_nodelay(true).map_err(ended)?;
     let answer = Answer::to(&greeting, rules.tls.is_some());
     let answer_bytes = answer.encode();
@@ -142,21 +142,22 @@ pub(super) async fn accept(
         refuse(&mut *io, reason).await;
         return Err(reason.into());
     }
-    Ok(Caller { io, hello, proof: prove(rules.secret, Side::Acceptor, &said) })
+    Ok(IncomingConnection { io, hello, proof: prove(rules.secret, Side::Acceptor, &said) })
 }
 
 impl SessionRules<'_> {
     fn hello(&self, purpose: Purpose, session: u64) -> Result<Hello, String> {
         let mut nonce = [0; 32];
-        getrandom::fill(&mut nonce).map_err(|error| format!("the system gives no random bytes: {error}"))?;
+        getrandom::fill(&mut nonce)
+            .map_err(|error| format!("cannot get random bytes from the system: {error}"))?;
         let (identity, lanes, secret) = (self.identity.clone(), self.lanes, self.secret.is_some());
         Ok(Hello { identity, purpose, session, lanes, secret, nonce })
     }
 
     fn judge(&self, hello: &Hello, expected: Option<StoreId>) -> Result<(), String> {
-        let judge = if hello.purpose == Purpose::Ask { judge_clusters } else { judge };
+        let judge = if hello.purpose == Purpose::Ask { check_same_cluster } else { judge };
         judge(&self.identity, &hello.identity)?;
-        judge_secrets(self.secret.is_some(), hello.secret)?;
+        check_secret_presence(self.secret.is_some(), hello.secret)?;
         match expected {
             Some(StoreId(expected)) if expected != hello.identity.store.0 => {
                 let Identity { store: StoreId(store), name, .. } = &hello.identity;
@@ -197,12 +198,12 @@ async fn refuse(io: &mut dyn Io, reason: &str) {
 
 #[expect(clippy::needless_pass_by_value, reason = "it maps an error")]
 fn ended(error: io::Error) -> String {
-    if tls::is_cause(&error) {
+    if tls::is_tls_error(&error) {
         return tls::failed(&error);
     }
     format!("the connection ended during the handshake: {error}")
 }
 
 fn out_of_order() -> String {
-    "it says something else than the handshake wants".into()
+    "unexpected message during the handshake".into()
 }

@@ -26,7 +26,7 @@ const CALLS_MAX: usize = 1024;
 
 /// The number of consecutive pings that are skipped while other traffic arrives from the peer. The next ping
 /// is sent anyway, to measure the round-trip time.
-const PINGS_SPARED: u32 = 3;
+const PINGS_SKIPPED_MAX: u32 = 3;
 
 /// The byte stream of a connection, with or without TLS.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -35,7 +35,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// How often a control connection is pinged, and how long it may be silent.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Life {
+pub(super) struct PingSettings {
     pub(super) ping_every: Duration,
     pub(super) silence_max: Duration,
     /// The time at which the transport started.
@@ -59,19 +59,19 @@ pub(super) struct Connection {
 }
 
 /// The liveness state of a peer, updated once per ping interval.
-struct Pulse {
+struct PingState {
     /// How long nothing has been received.
     silent: Duration,
     /// The number of pings skipped since the last one.
     spared: u32,
 }
 
-impl Pulse {
+impl PingState {
     /// Records the end of an interval and returns whether to send a ping. Always returns true if nothing was
     /// received in the interval.
     fn needs_ping(&mut self, is_heard: bool, interval: Duration) -> bool {
         self.silent = if is_heard { Duration::ZERO } else { self.silent + interval };
-        let is_spared = is_heard && self.spared < PINGS_SPARED;
+        let is_spared = is_heard && self.spared < PINGS_SKIPPED_MAX;
         self.spared = if is_spared { self.spared + 1 } else { 0 };
         !is_spared
     }
@@ -90,7 +90,7 @@ impl Connection {
 
     /// Transfers frames in both directions until the connection ends or its link is closed. Returns the
     /// reason.
-    pub(super) async fn run(&self, io: Box<dyn Io>, life: Option<Life>) -> String {
+    pub(super) async fn run(&self, io: Box<dyn Io>, life: Option<PingSettings>) -> String {
         let (reader, writer) = tokio::io::split(io);
         tokio::select! {
             reason = self.read(reader) => reason,
@@ -102,7 +102,7 @@ impl Connection {
 
     /// Sends pings, and returns when nothing has been received for too long. Silence is counted in ticks
     /// rather than elapsed time, so that a process that was paused first reads what arrived meanwhile.
-    async fn live(&self, life: Option<Life>) -> String {
+    async fn live(&self, life: Option<PingSettings>) -> String {
         let Some(life) = life else { return std::future::pending().await };
         // Align the ticks with those of the other sessions, so that the thread wakes up once for all of them.
         let every = life.ping_every.as_micros().max(1);
@@ -110,7 +110,7 @@ impl Connection {
         let first = Instant::now() + Duration::from_micros((every - since) as u64);
         let mut ticks = tokio::time::interval_at(first, life.ping_every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut pulse = Pulse { silent: Duration::ZERO, spared: PINGS_SPARED };
+        let mut pulse = PingState { silent: Duration::ZERO, spared: PINGS_SKIPPED_MAX };
         loop {
             if pulse.needs_ping(self.last_heard.swap(false, Relaxed), life.ping_every) {
                 self.pinged.lock().get_or_insert_with(Instant::now);
@@ -121,7 +121,7 @@ impl Connection {
             }
             ticks.tick().await;
         }
-        format!("nothing came for {} ms", pulse.silent.as_millis())
+        format!("nothing received for {} ms", pulse.silent.as_millis())
     }
 
     async fn write(&self, mut to: impl AsyncWrite + Unpin) -> String {
@@ -130,7 +130,7 @@ impl Connection {
             self.link.take(&mut frames).await;
             let (count, bytes) = (frames.len(), frames.iter().map(Frame::bytes).sum());
             if let Err(error) = write_frames(&mut to, &mut frames, &mut buffer).await {
-                return format!("it can't be written to: {error}");
+                return format!("write failed: {error}");
             }
             self.link.written(count, bytes);
         }
@@ -154,7 +154,8 @@ impl Connection {
                 }
             };
             if is_data && let Some(pause) = self.handler.pause() {
-                // Flush the messages already received, so that they do not wait for the slow store.
+                // Before pausing for backpressure, let the handler flush the messages already received, so
+                // that they do not wait for the pause to end.
                 self.handler.quiet();
                 pause.await;
             }
@@ -168,9 +169,9 @@ impl Connection {
                 }
             };
             match read {
-                Ok(0) => return "the other side ended the connection".into(),
+                Ok(0) => return "the other side closed the connection".into(),
                 Ok(bytes) => add(&self.link.counts.bytes_in, bytes),
-                Err(error) => return format!("it can't be read from: {error}"),
+                Err(error) => return format!("read failed: {error}"),
             }
             self.last_heard.store(true, Relaxed);
         }
@@ -201,7 +202,9 @@ impl Connection {
         let (link, call, running) = (Arc::clone(&self.link), frame.call, Arc::clone(&self.calls));
         let before = running.fetch_add(1, Relaxed);
         if before >= 2 * CALLS_MAX {
-            // Even refusals wait for queue capacity, so calls beyond this limit are dropped without a reply.
+            // Calls beyond `CALLS_MAX` are refused, but each refusal needs a task that waits for room in the
+            // send queue. To bound those tasks too, calls beyond twice `CALLS_MAX` are dropped without a
+            // reply.
             running.fetch_sub(1, Relaxed);
             return;
         }
@@ -210,7 +213,7 @@ impl Connection {
             let handle_frame = async {
                 let result = match answer {
                     Some(answer) => answer.await,
-                    None => Err(format!("{CALLS_MAX} calls are worked on already")),
+                    None => Err(format!("{CALLS_MAX} calls are already in progress")),
                 };
                 link.answer(call, result).await;
             };
@@ -253,8 +256,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_that_speaks_by_itself_is_pinged_seldom_and_a_silent_one_always() {
-        let mut pulse = Pulse { silent: Duration::ZERO, spared: PINGS_SPARED };
+    fn an_active_peer_is_pinged_rarely_and_a_silent_one_every_interval() {
+        let mut pulse = PingState { silent: Duration::ZERO, spared: PINGS_SKIPPED_MAX };
         let every = Duration::from_millis(300);
         let heard = [true, true, true, true, true, true, false, false, true, true];
         let pinged = heard.map(|is_heard| pulse.needs_ping(is_heard, every));

@@ -114,13 +114,13 @@ impl Decoder {
         // Check the length before reading the body or allocating memory for it.
         if length > self.body_bytes_max {
             let most = self.body_bytes_max;
-            return Err(self.bad(format!("its body is said to have {length} bytes, and {most} are the most")));
+            return Err(self.bad(format!("its body length of {length} bytes exceeds the limit of {most}")));
         }
         let kind = KINDS.get(usize::from(kind)).copied();
         let kind = kind.ok_or_else(|| self.bad("its kind is unknown".into()))?;
         let channel = Channel::of(channel).ok_or_else(|| self.bad("its channel is unknown".into()))?;
         if zero != 0 {
-            return Err(self.bad("bytes that must be zero are not".into()));
+            return Err(self.bad("its reserved bytes are not zero".into()));
         }
         let whole = HEADER_BYTES + length;
         if from.len() < whole {
@@ -129,7 +129,7 @@ impl Decoder {
         let expected = rest.get_u64_le();
         let found = checksum(summed, rest.get(..length).unwrap_or_default());
         if expected != found {
-            return Err(self.bad(format!("its checksum says {expected:016x}, its content is {found:016x}")));
+            return Err(self.bad(format!("checksum mismatch: expected {expected:016x}, found {found:016x}")));
         }
         let mut frame = from.split_to(whole);
         frame.advance(HEADER_BYTES);
@@ -223,17 +223,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_come_back_however_they_are_cut(frames in proptest::collection::vec(frame(), 0..6), cuts in proptest::collection::vec(any::<usize>(), 0..8)) {
+        fn frames_round_trip_however_the_input_is_split(frames in proptest::collection::vec(frame(), 0..6), cuts in proptest::collection::vec(any::<usize>(), 0..8)) {
             prop_assert_eq!(decode(&encode(&frames), &cuts, 300), Ok(frames));
         }
 
         #[test]
-        fn a_flipped_bit_is_found_or_waits_for_more(frames in proptest::collection::vec(frame(), 1..4), at in any::<usize>(), bit in 0..8_u8) {
+        fn a_flipped_bit_is_detected_or_leaves_the_frame_incomplete(frames in proptest::collection::vec(frame(), 1..4), at in any::<usize>(), bit in 0..8_u8) {
             let mut bytes = encode(&frames);
             let at = at % bytes.len();
             bytes[at] ^= 1_u8 << bit;
-            // A flip that increases a length makes the decoder wait for more bytes, so it has decoded a
-            // prefix of the frames.
+            // If the flipped bit increases a frame's length, the decoder waits for more bytes instead of
+            // failing. It must then have decoded only a prefix of the frames.
             if let Ok(found) = decode(&bytes, &[], 300) {
                 prop_assert!(found.len() < frames.len() && frames.starts_with(&found));
             }
@@ -246,13 +246,13 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_judged_before_its_body_is_there() {
+    fn an_oversized_frame_is_rejected_before_its_body_arrives() {
         let frame = Frame { kind: Kind::Call, channel: Channel::Forward, call: 7, body: vec![1; 101].into() };
         let bytes = encode(std::slice::from_ref(&frame));
         let bad = decode(&bytes[..HEADER_BYTES], &[], 100).unwrap_err();
         assert_eq!(
             bad.to_string(),
-            "bad frame at byte 0 of the connection: its body is said to have 101 bytes, and 100 are the most"
+            "bad frame at byte 0 of the connection: its body length of 101 bytes exceeds the limit of 100"
         );
         let mut rest = BytesMut::from(&bytes[..HEADER_BYTES + 1]);
         assert_eq!(Decoder::new(101).next(&mut rest), Ok(Next::Wants(100)));

@@ -1,4 +1,5 @@
-//! Batching without a timer: a send or a sync costs as much for one message as for many.
+//! Collects work into batches without a timer, by yielding to other tasks for as long as they add to it. This
+//! pays off because a network send or a disk sync costs as much for one message as for many.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -6,7 +7,7 @@ use tokio::time::Instant;
 /// The maximum number of times that `gather` yields to the thread's other tasks.
 const TURNS_MAX: usize = 4;
 
-/// `gather` stops yielding after this time. Turns that take this long produce large batches anyway.
+/// `gather` stops yielding after this time. If the other tasks run for this long, the batch is large anyway.
 const GATHER_WITHIN: Duration = Duration::from_micros(500);
 
 /// Yields to the thread's I/O and other tasks for as long as that changes the value of `gathered`. It never
@@ -29,7 +30,7 @@ mod tests {
     use std::cell::Cell;
 
     #[tokio::test(start_paused = true)]
-    async fn gathering_ends_with_the_first_turn_that_brings_nothing_and_under_a_flood() {
+    async fn gathering_stops_at_the_first_idle_turn_or_at_the_turn_limit() {
         for (bringing, turns) in [(0, 1), (2, 3), (usize::MAX, TURNS_MAX)] {
             let (looks, begun) = (Cell::new(0), Instant::now());
             gather(|| looks.replace(looks.get() + 1).min(bringing)).await;

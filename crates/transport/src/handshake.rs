@@ -29,9 +29,10 @@ const REASON_BYTES_MAX: usize = 1024;
 /// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The control lane of a session. The session begins and ends with this connection.
+    /// The control connection of a session between two nodes. The session begins and ends with this
+    /// connection.
     Control,
-    /// A data lane of a session.
+    /// One of the numbered data connections (lanes) of a session between two nodes.
     Data(u8),
     /// One call, to a node that need not be a peer.
     Ask,
@@ -51,7 +52,7 @@ impl Purpose {
             (0, 0) => Ok(Purpose::Control),
             (1, lane) => Ok(Purpose::Data(lane)),
             (2, 0) => Ok(Purpose::Ask),
-            _ => Err(format!("it wants a connection for purpose {purpose}.{lane}, which is unknown here")),
+            _ => Err(format!("unknown connection purpose {purpose}.{lane}")),
         }
     }
 }
@@ -90,8 +91,9 @@ pub(super) struct Answer {
 /// Whether the connection is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Accepted. The TLS handshake follows if the greeting asked for it, and then the records.
-    GoOn,
+    /// The connection is accepted. The TLS handshake follows if the dialling node asked for it, and then the
+    /// remaining handshake messages.
+    Accepted,
     /// This node requires TLS.
     WantsTls,
     /// This node has no TLS certificate.
@@ -100,7 +102,7 @@ pub(super) enum Verdict {
     Versions,
 }
 
-const VERDICTS: [Verdict; 4] = [Verdict::GoOn, Verdict::WantsTls, Verdict::HasNoTls, Verdict::Versions];
+const VERDICTS: [Verdict; 4] = [Verdict::Accepted, Verdict::WantsTls, Verdict::HasNoTls, Verdict::Versions];
 
 impl Answer {
     /// Returns the answer to `greeting`. `tls` is whether this node uses TLS.
@@ -109,7 +111,7 @@ impl Answer {
             (None, ..) => Verdict::Versions,
             (_, false, true) => Verdict::WantsTls,
             (_, true, false) => Verdict::HasNoTls,
-            _ => Verdict::GoOn,
+            _ => Verdict::Accepted,
         };
         Answer { versions: (VERSION_MIN, VERSION_MAX), verdict }
     }
@@ -121,7 +123,7 @@ impl Answer {
     pub(super) fn decode(bytes: &[u8; GREETING_BYTES]) -> Result<Answer, String> {
         let (versions, [verdict, ..]) = read_greeting(bytes)?;
         let verdict = VERDICTS.get(usize::from(verdict)).copied();
-        let verdict = verdict.ok_or("its answer to a greeting is unknown here")?;
+        let verdict = verdict.ok_or("unknown reply to the greeting")?;
         Ok(Answer { versions, verdict })
     }
 
@@ -130,11 +132,11 @@ impl Answer {
     pub(super) fn reason(self, theirs: (u16, u16)) -> Result<(), String> {
         let (least, most) = theirs;
         Err(match self.verdict {
-            Verdict::GoOn => return Ok(()),
-            Verdict::WantsTls => "one node speaks over TLS only, the other has no certificate".into(),
-            Verdict::HasNoTls => "one node wants TLS, the other has no certificate".into(),
+            Verdict::Accepted => return Ok(()),
+            Verdict::WantsTls => "one node requires TLS, the other has no certificate".into(),
+            Verdict::HasNoTls => "one node requests TLS, the other has no certificate".into(),
             Verdict::Versions => format!(
-                "no version of the peer protocol is known to both: the other node speaks {least} to {most}, this one {VERSION_MIN} to {VERSION_MAX}. \
+                "no common version of the peer protocol: the other node speaks {least} to {most}, this one {VERSION_MIN} to {VERSION_MAX}. \
                  Upgrade one release at a time"
             ),
         })
@@ -172,7 +174,7 @@ pub(super) struct Hello {
     pub(super) purpose: Purpose,
     /// The number of the connection's session, chosen by the dialling side.
     pub(super) session: u64,
-    /// The number of data lanes that this side proposes.
+    /// The number of data connections (lanes) that this side proposes for the session.
     pub(super) lanes: u8,
     /// Whether this side has a cluster secret.
     pub(super) secret: bool,
@@ -223,7 +225,7 @@ impl Record {
         let body = length.get_u32_le() as usize;
         if body > RECORD_BYTES_MAX {
             return Err(format!(
-                "a record of its handshake has {body} bytes, and {RECORD_BYTES_MAX} are the most"
+                "a handshake record of {body} bytes exceeds the limit of {RECORD_BYTES_MAX}"
             ));
         }
         Ok(Some(RECORD_HEADER_BYTES + body + CHECKSUM_BYTES))
@@ -231,20 +233,20 @@ impl Record {
 
     /// Decodes a complete record.
     pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
-        let torn = || "a record of its handshake is torn".to_owned();
+        let torn = || "truncated handshake record".to_owned();
         if Record::length(bytes)? != Some(bytes.len()) {
             return Err(torn());
         }
         let (summed, mut sum) = bytes.split_at_checked(bytes.len() - CHECKSUM_BYTES).ok_or_else(torn)?;
         if sum.get_u64_le() != xxh3_64(summed) {
-            return Err("a record of its handshake does not have its checksum".into());
+            return Err("checksum mismatch in a handshake record".into());
         }
         let (header, body) = summed.split_at_checked(RECORD_HEADER_BYTES).ok_or_else(torn)?;
         match header.last() {
             Some(0) => Hello::read(body).ok_or_else(torn)?.map(Record::Hello),
             Some(1) => Ok(Record::Proof(Bytes::copy_from_slice(body))),
             Some(2) => Ok(Record::Refusal(printable(body))),
-            _ => Err("a record of its handshake is unknown here".into()),
+            _ => Err("unknown handshake record".into()),
         }
     }
 }
@@ -301,14 +303,17 @@ pub(super) fn read_identity(mut body: &[u8]) -> Option<Identity> {
 /// Checks that two nodes may have a session, and returns the reason if not.
 pub(super) fn judge(me: &Identity, other: &Identity) -> Result<(), String> {
     if me.store == other.store {
-        return Err("it has the same store id: it is this node itself, or a copy of its data folder".into());
+        return Err(
+            "it has the same store id: it is this node itself, or a copy of its data directory".into()
+        );
     }
-    judge_clusters(me, other)
+    check_same_cluster(me, other)
 }
 
-/// Checks that two nodes do not belong to different clusters. This is the only identity check for a single
-/// call: a node with the same store id may call, so that it can learn that the store is in use.
-pub(super) fn judge_clusters(me: &Identity, other: &Identity) -> Result<(), String> {
+/// Checks that two nodes do not belong to different clusters. This is the only identity check for a one-off
+/// call outside a session: a node with the same id as this one may call, so that it can learn that its id is
+/// in use.
+pub(super) fn check_same_cluster(me: &Identity, other: &Identity) -> Result<(), String> {
     match (me.cluster, other.cluster) {
         (Some(mine), Some(theirs)) if mine != theirs => {
             let (one, other) = (&me.name, &other.name);
@@ -319,7 +324,7 @@ pub(super) fn judge_clusters(me: &Identity, other: &Identity) -> Result<(), Stri
 }
 
 /// Checks that either both sides have a cluster secret or neither has.
-pub(super) fn judge_secrets(mine: bool, theirs: bool) -> Result<(), String> {
+pub(super) fn check_secret_presence(mine: bool, theirs: bool) -> Result<(), String> {
     if mine == theirs {
         return Ok(());
     }

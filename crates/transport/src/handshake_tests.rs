@@ -3,7 +3,7 @@ use super::*;
 use proptest::prelude::*;
 
 #[test]
-fn records_come_back() {
+fn handshake_messages_round_trip() {
     for record in records() {
         let bytes = record.encode();
         assert_eq!(Record::length(&bytes[..4]), Ok(Some(bytes.len())));
@@ -52,9 +52,9 @@ proptest! {
 fn versions_overlap_or_the_connection_ends_with_a_reason() {
     let greeting = |versions| Greeting { versions, purpose: Purpose::Ask, tls: false };
     let verdict = |versions| Answer::to(&greeting(versions), false).verdict;
-    assert_eq!(verdict((VERSION_MIN, VERSION_MAX)), Verdict::GoOn);
-    assert_eq!(verdict((VERSION_MAX, VERSION_MAX + 1)), Verdict::GoOn, "the release behind this one");
-    assert_eq!(verdict((0, VERSION_MIN)), Verdict::GoOn, "the release before this one");
+    assert_eq!(verdict((VERSION_MIN, VERSION_MAX)), Verdict::Accepted);
+    assert_eq!(verdict((VERSION_MAX, VERSION_MAX + 1)), Verdict::Accepted, "the release behind this one");
+    assert_eq!(verdict((0, VERSION_MIN)), Verdict::Accepted, "the release before this one");
     assert_eq!(verdict((VERSION_MAX + 1, VERSION_MAX + 2)), Verdict::Versions);
     assert_eq!(verdict((0, 0)), Verdict::Versions);
     assert_eq!(verdict((9, 1)), Verdict::Versions, "a range that is none");
@@ -63,16 +63,16 @@ fn versions_overlap_or_the_connection_ends_with_a_reason() {
 }
 
 #[test]
-fn tls_is_wanted_by_both_or_none() {
+fn both_sides_must_agree_on_tls() {
     let verdict = |theirs, mine| Answer::to(&Greeting::new(Purpose::Ask, theirs), mine).verdict;
-    assert_eq!(verdict(true, true), Verdict::GoOn);
-    assert_eq!(verdict(false, false), Verdict::GoOn);
+    assert_eq!(verdict(true, true), Verdict::Accepted);
+    assert_eq!(verdict(false, false), Verdict::Accepted);
     assert_eq!(verdict(false, true), Verdict::WantsTls);
     assert_eq!(verdict(true, false), Verdict::HasNoTls);
 }
 
 #[test]
-fn two_clusters_do_not_speak() {
+fn nodes_of_different_clusters_reject_each_other() {
     let judge = |mine, theirs| judge(&identity(1, mine), &identity(2, theirs));
     assert_eq!(judge(Some(1), Some(1)), Ok(()));
     assert_eq!(judge(None, Some(1)), Ok(()));
@@ -83,7 +83,7 @@ fn two_clusters_do_not_speak() {
 }
 
 #[test]
-fn a_proof_is_of_one_secret_one_side_and_one_conversation() {
+fn a_proof_is_bound_to_its_secret_side_and_transcript() {
     let (secret, other) = (Secret::of(b"s").unwrap(), Secret::of(b"t").unwrap());
     let said: [&[u8]; 2] = [b"hello", b"you"];
     let found = prove(Some(&secret), Side::Dialer, &said);
@@ -98,7 +98,7 @@ fn a_proof_is_of_one_secret_one_side_and_one_conversation() {
 }
 
 #[test]
-fn text_of_others_is_bounded_and_harmless() {
+fn text_from_peers_is_truncated_and_sanitized() {
     let long = Record::Refusal("é".repeat(RECORD_BYTES_MAX));
     let Ok(Record::Refusal(text)) = Record::decode(&long.encode()) else { panic!("a refusal") };
     assert_eq!(text.len(), REASON_BYTES_MAX);

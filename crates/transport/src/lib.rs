@@ -22,12 +22,14 @@ mod sessions;
 mod stats;
 #[cfg(test)]
 mod tests;
+pub mod text_file;
 mod threads;
 mod tls;
+pub mod tls_advice;
 mod types;
 
 pub use certificate_names::{NameField, names};
-pub use certificates::{CertificateStatus, Certificates, Checked, FromFiles};
+pub use certificates::{CertificateStatus, Certificates, FromFiles, ValidatedCertificates};
 pub use gather::gather;
 pub use stats::{PeerStats, TransportStats};
 pub use threads::own_lane;
@@ -75,7 +77,7 @@ impl Transport {
     ) -> Result<Transport, StartError> {
         let certificates = settings.tls.as_ref().map(Certificates::<Tls>::load).transpose();
         let certificates = certificates.map_err(StartError)?;
-        let io = |error: io::Error| StartError(format!("the peer port can't be served: {error}"));
+        let io = |error: io::Error| StartError(format!("cannot listen on the peer port: {error}"));
         listener.set_nonblocking(true).map_err(io)?;
         let runtimes = Runtimes::new(settings.shared_threads).map_err(io)?;
         let control = runtimes.control().clone();
@@ -115,7 +117,7 @@ impl Transport {
         self.sessions.peers.set_names(names);
     }
 
-    /// Refuses sessions with these stores from now on, because they have left the cluster permanently.
+    /// Refuses sessions with these nodes from now on, because they have left the cluster permanently.
     pub fn set_left(&self, stores: BTreeSet<StoreId>) {
         self.sessions.peers.set_left(stores);
     }
@@ -152,7 +154,7 @@ impl Transport {
         one_shot::ask(Arc::clone(&self.sessions), address.to_owned(), channel, body, deadline)
     }
 
-    /// Whether all lanes to a node are up.
+    /// Whether the control connection and all data connections to a node are up.
     pub fn is_up(&self, store: StoreId) -> bool {
         self.sessions.peers.is_up(store)
     }
@@ -178,14 +180,15 @@ impl Transport {
         TransportStats { peers: self.sessions.peers.stats() }
     }
 
-    /// Returns the runtime of the thread that runs the control lanes. Tasks spawned on it end with the
-    /// transport. They must not block it for long, because peers that get no reply consider the node dead.
+    /// Returns the runtime of the thread that runs the control connections to peers. Tasks spawned on it end
+    /// with the transport. They must not block it for long, because peers that get no reply consider the node
+    /// dead.
     pub fn control_thread(&self) -> &Handle {
         &self.sessions.control
     }
 
-    /// Returns the runtimes of the threads that run the data lanes and also serve clients. Empty if
-    /// [`TransportSettings::shared_threads`] is 0.
+    /// Returns the runtimes of the threads that run the data connections to peers and also serve clients.
+    /// Empty if [`TransportSettings::shared_threads`] is 0.
     pub fn shared_threads(&self) -> &[Handle] {
         let is_shared = self.sessions.settings.shared_threads > 0;
         if is_shared { &self.sessions.data } else { &[] }

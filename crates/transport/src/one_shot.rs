@@ -1,7 +1,7 @@
 //! Single calls between nodes that need not be peers, used for bootstrap and joining. Each call has its own
 //! connection.
 
-use crate::connect::{Caller, DialRequest, Established, dial};
+use crate::connect::{DialRequest, Established, IncomingConnection, dial};
 use crate::connection::{Io, write_frames};
 use crate::frame::{Decoder, Frame, Kind, Next};
 use crate::handshake::Purpose;
@@ -48,7 +48,7 @@ pub(super) async fn ask(
         over => {
             task.abort();
             let sent = std::mem::replace(&mut *progress.lock(), Progress::GivenUp) == Progress::Sent;
-            let reason = if over.is_err() { "the time was over" } else { "this node ends" };
+            let reason = if over.is_err() { "timed out" } else { "this node is shutting down" };
             Err(if sent { CallError::Lost(reason.into()) } else { CallError::NotSent(reason.into()) })
         }
     }
@@ -62,16 +62,16 @@ async fn ask_now(
 ) -> Result<(Identity, Bytes), CallError> {
     let rules = sessions.rules();
     let request = DialRequest { purpose: Purpose::Ask, session: 0, expected: None };
-    let shaken = sessions.in_time(dial(&rules, &address, request)).await;
+    let shaken = sessions.with_connect_timeout(dial(&rules, &address, request)).await;
     let Established { mut io, hello } = shaken.map_err(|reason| {
         sessions.log_warning(&address, &reason);
         CallError::NotSent(format!("{address}: {reason}"))
     })?;
-    sessions.is_content(&address);
+    sessions.clear_warning(&address);
     {
         let mut progress = progress.lock();
         if *progress == Progress::GivenUp {
-            return Err(CallError::NotSent("the time was over".into()));
+            return Err(CallError::NotSent("timed out".into()));
         }
         *progress = Progress::Sent;
     }
@@ -81,32 +81,32 @@ async fn ask_now(
     match answer.kind {
         Kind::Answer => Ok((hello.identity, answer.body)),
         Kind::Refusal => Err(CallError::Refused(String::from_utf8_lossy(&answer.body).into_owned())),
-        _ => Err(lost("it says something else than an answer".into())),
+        _ => Err(lost("it sent a frame that is not a reply".into())),
     }
 }
 
 /// Serves a single call on an incoming connection.
 pub(super) async fn serve(
     sessions: &Sessions,
-    guest: Caller,
+    guest: IncomingConnection,
     permit: OwnedSemaphorePermit,
 ) -> Result<(), String> {
     let identity = guest.hello.identity.clone();
-    let mut io = sessions.in_time(guest.welcome()).await?;
+    let mut io = sessions.with_connect_timeout(guest.welcome()).await?;
     let bytes_max = sessions.settings.frame_bytes_max;
-    let call = sessions.in_time(read(&mut *io, bytes_max)).await?;
+    let call = sessions.with_connect_timeout(read(&mut *io, bytes_max)).await?;
     if call.kind != Kind::Call {
-        return Err("it asks nothing".into());
+        return Err("it sent no call".into());
     }
     let answer = sessions.handler.non_peer_call(&identity, call.channel, call.body);
     let answer = tokio::time::timeout(ANSWER_TIME_MAX, answer).await;
-    let (kind, body) = match answer.unwrap_or_else(|_| Err("no answer was found in time".into())) {
+    let (kind, body) = match answer.unwrap_or_else(|_| Err("timed out while handling the call".into())) {
         Ok(body) if body.len() <= bytes_max => (Kind::Answer, body),
         Ok(_) => (Kind::Refusal, NotSent::TooLarge.to_string().into()),
         Err(text) => (Kind::Refusal, text.into()),
     };
     let frame = Frame { kind, channel: call.channel, call: call.call, body };
-    sessions.in_time(write(&mut *io, frame)).await?;
+    sessions.with_connect_timeout(write(&mut *io, frame)).await?;
     drop(permit);
     Ok(())
 }
@@ -114,7 +114,7 @@ pub(super) async fn serve(
 async fn write(io: &mut dyn Io, frame: Frame) -> Result<(), String> {
     let mut io = io;
     let written = write_frames(&mut io, &mut vec![frame], &mut BytesMut::new()).await;
-    written.map_err(|error| format!("it can't be written to: {error}"))
+    written.map_err(|error| format!("write failed: {error}"))
 }
 
 async fn read(io: &mut dyn Io, bytes_max: usize) -> Result<Frame, String> {
@@ -127,7 +127,7 @@ async fn read(io: &mut dyn Io, bytes_max: usize) -> Result<Frame, String> {
         match io.read_buf(&mut buffer).await {
             Ok(0) => return Err("the connection ended".into()),
             Ok(_) => {}
-            Err(error) => return Err(format!("it can't be read from: {error}")),
+            Err(error) => return Err(format!("read failed: {error}")),
         }
     }
 }

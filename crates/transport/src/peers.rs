@@ -1,7 +1,7 @@
 //! The table of peers and their current sessions.
 
 use crate::send_queue::Link;
-use crate::stats::{Counts, PeerStats, add};
+use crate::stats::{PeerCounters, PeerStats, add};
 use crate::types::{Identity, NotSent};
 use hashbrown::HashMap;
 use kvorum_sync::{Lane, StoreId};
@@ -12,10 +12,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-/// A control connection and the data lanes that belong to it.
+/// A session with one peer: a control connection, and the data connections (lanes) that belong to it.
 pub(super) struct Session {
     pub(super) peer: StoreId,
-    /// The session number, chosen by the dialling side. Data lanes use it to identify their session.
+    /// The session number, chosen by the dialling side. Data connections use it to identify their session.
     pub(super) number: u64,
     /// The node that dialled.
     pub(super) dialler: StoreId,
@@ -76,16 +76,17 @@ impl Session {
 }
 
 /// The reason for refusing a session with a removed node, worded to apply to either side.
-const LEFT: &str = "its store was removed from the cluster, or replaced, for good";
+const STORE_REMOVED: &str = "its store was permanently removed from the cluster, or replaced";
 
 /// The reason for refusing a node whose store id is in use by another process, worded to apply to either
 /// side.
-const TWIN: &str =
-    "another process with the same store has a session: one of them has a copy of its data folder";
+const DUPLICATE_STORE: &str =
+    "another process with the same store has a session: one of them has a copy of its data directory";
 
-/// Returns whether two different processes have the same store id, in which case the existing session is
-/// kept. A restarted node is refused for this reason only until its previous session has ended.
-fn is_twin(before: &Identity, now: &Identity) -> bool {
+/// Returns whether two different processes present the same permanent node id (store id), in which case the
+/// existing session is kept. A restarted node is refused for this reason only until its previous session has
+/// ended.
+fn is_duplicate_store(before: &Identity, now: &Identity) -> bool {
     before.life != now.life && before.life != 0 && now.life != 0
 }
 
@@ -98,13 +99,13 @@ struct Peer {
     session: Option<Arc<Session>>,
     /// The number of connection losses since startup.
     losses: u64,
-    counts: Arc<Counts>,
+    counts: Arc<PeerCounters>,
     keeper: Option<AbortHandle>,
 }
 
-/// The reachability of a peer, as seen by the watcher task.
+/// Whether a peer is connected, and how often a connection to it has been lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Reach {
+pub(super) struct Reachability {
     pub(super) up: bool,
     pub(super) losses: u64,
 }
@@ -112,7 +113,7 @@ pub(super) struct Reach {
 #[derive(Default)]
 pub(super) struct Peers {
     peers: RwLock<HashMap<StoreId, Peer>>,
-    /// The stores that have left the cluster permanently.
+    /// The ids of the nodes that have left the cluster permanently.
     left: RwLock<BTreeSet<StoreId>>,
     /// Notified when the peers or their connections change.
     pub(super) changed: Notify,
@@ -148,7 +149,7 @@ impl Peers {
         }
     }
 
-    pub(super) fn counts(&self, of: StoreId) -> Arc<Counts> {
+    pub(super) fn counts(&self, of: StoreId) -> Arc<PeerCounters> {
         Arc::clone(&self.peers.write().entry(of).or_default().counts)
     }
 
@@ -183,19 +184,20 @@ impl Peers {
         }
         drop(peers);
         for session in gone {
-            session.close("the node is no peer any more");
+            session.close("the node is no longer a peer");
         }
         self.changed.notify_one();
     }
 
-    /// Refuses sessions with these stores from now on, and closes existing ones.
+    /// Refuses sessions with these removed nodes from now on, and closes existing ones.
     pub(super) fn set_left(&self, stores: BTreeSet<StoreId>) {
         let gone: Vec<StoreId> = stores.iter().copied().collect();
-        // Update the set before looking for sessions, so that no new one can begin afterwards.
+        // Update the set of removed nodes before closing their sessions, so that no new session can begin
+        // afterwards.
         *self.left.write() = stores;
         let ended: Vec<_> = gone.into_iter().filter_map(|store| self.session(store)).collect();
         for session in ended {
-            self.end(&session, LEFT);
+            self.end(&session, STORE_REMOVED);
         }
     }
 
@@ -204,42 +206,42 @@ impl Peers {
     pub(super) fn begin(&self, session: &Arc<Session>) -> Result<(), String> {
         let mut peers = self.peers.write();
         if self.left.read().contains(&session.peer) {
-            return Err(LEFT.into());
+            return Err(STORE_REMOVED.into());
         }
         let peer = peers.entry(session.peer).or_default();
         let lives = peer.session.as_ref().filter(|before| !before.control.is_closed());
         if let Some(before) = lives
-            && is_twin(&before.identity.lock(), &session.identity.lock())
+            && is_duplicate_store(&before.identity.lock(), &session.identity.lock())
         {
-            return Err(TWIN.into());
+            return Err(DUPLICATE_STORE.into());
         }
         if let Some(before) = lives
             && before.dialler < session.dialler
         {
-            return Err("there is a session already, which the other side began".into());
+            return Err("there is already a session, which the other side opened".into());
         }
         let before = peer.session.replace(Arc::clone(session));
         peer.losses += u64::from(before.is_some());
         add(&peer.counts.sessions, 1);
         drop(peers);
         if let Some(before) = before {
-            before.close("a newer session took its place");
+            before.close("replaced by a newer session");
         }
         self.changed.notify_one();
         Ok(())
     }
 
-    /// Attaches a data lane to its session.
+    /// Attaches a data connection (lane) to its session with `peer`.
     pub(super) fn attach(&self, peer: StoreId, session: u64, link: &Arc<Link>) -> Result<(), String> {
         let current = self.session(peer).filter(|current| current.number == session);
         let current = current.ok_or("there is no such session")?;
-        let Lane::Data(lane) = link.lane else { return Err("it is no data lane".into()) };
+        let Lane::Data(lane) = link.lane else { return Err("it is not a data lane".into()) };
         let mut data = current.data.lock();
         let index = data.get_mut(usize::from(lane)).ok_or("the session has no such lane")?;
         let before = index.replace(Arc::clone(link));
         drop(data);
         if let Some(before) = before {
-            before.close("a newer connection took its place");
+            before.close("replaced by a newer connection");
             self.count_loss(peer);
         }
         if current.control.is_closed() {
@@ -263,7 +265,7 @@ impl Peers {
         self.changed.notify_one();
     }
 
-    /// Removes a data lane whose connection has ended.
+    /// Removes a data connection (lane) that has ended from its session with `peer`.
     pub(super) fn detach(&self, peer: StoreId, link: &Arc<Link>, reason: &str) {
         link.close(reason);
         let Some(session) = self.session(peer) else { return };
@@ -282,11 +284,11 @@ impl Peers {
         self.peers.read().values().filter_map(|peer| peer.session.clone()).collect()
     }
 
-    pub(super) fn reach(&self) -> Vec<(StoreId, Reach)> {
+    pub(super) fn reach(&self) -> Vec<(StoreId, Reachability)> {
         let peers = self.peers.read();
         let reach = |peer: &Peer| {
             let up = peer.session.as_ref().is_some_and(|session| session.is_whole());
-            Reach { up, losses: peer.losses }
+            Reachability { up, losses: peer.losses }
         };
         peers.iter().map(|(store, peer)| (*store, reach(peer))).collect()
     }
@@ -309,7 +311,7 @@ impl Peers {
     /// Ends all sessions.
     pub(super) fn close(&self) {
         for session in self.sessions() {
-            session.close("this node ends");
+            session.close("this node is shutting down");
         }
     }
 

@@ -75,7 +75,7 @@ mod tests {
 
     /// Short frames reuse the same memory.
     #[test]
-    fn a_buffer_of_short_frames_is_kept() {
+    fn short_frames_reuse_the_buffer() {
         let mut buffer = ReadBuffer::new();
         let begin = buffer.bytes().as_ptr();
         for _ in 0..100 {

@@ -5,7 +5,7 @@
 
 use crate::frame::{Frame, HEADER_BYTES, Kind};
 use crate::gather::gather;
-use crate::stats::{Counts, add};
+use crate::stats::{PeerCounters, add};
 use crate::types::{CallError, Channel, NotSent};
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -19,9 +19,9 @@ use tokio::sync::{Notify, oneshot, watch};
 /// The writer stops taking frames for one write once they reach this size.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// The size limits of a link.
+/// The size limits for one peer connection's send queue and for each of its frames.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Bounds {
+pub(super) struct LinkLimits {
     pub(super) queue_bytes_max: usize,
     pub(super) frame_bytes_max: usize,
 }
@@ -29,8 +29,8 @@ pub(super) struct Bounds {
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) lane: Lane,
-    pub(super) bounds: Bounds,
-    pub(super) counts: Arc<Counts>,
+    pub(super) bounds: LinkLimits,
+    pub(super) counts: Arc<PeerCounters>,
     state: Mutex<State>,
     /// Notified when there are frames for the writer.
     wake: Notify,
@@ -44,14 +44,14 @@ struct State {
     queue: VecDeque<Frame>,
     /// The size of the queued frames plus those being written, in bytes.
     bytes: usize,
-    calls: HashMap<u64, Waiting>,
+    calls: HashMap<u64, PendingCall>,
     calls_begun: u64,
-    /// The reason why the link was closed, if it was.
+    /// The reason why the connection was closed, if it was.
     end: Option<String>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingCall {
     /// Whether the writer has taken the call from the queue.
     sent: bool,
     answer: oneshot::Sender<Result<Bytes, CallError>>,
@@ -66,7 +66,7 @@ pub(super) struct Call {
 }
 
 impl Link {
-    pub(super) fn new(lane: Lane, bounds: Bounds, counts: Arc<Counts>) -> Arc<Link> {
+    pub(super) fn new(lane: Lane, bounds: LinkLimits, counts: Arc<PeerCounters>) -> Arc<Link> {
         Arc::new(Link {
             lane,
             bounds,
@@ -99,7 +99,7 @@ impl Link {
         frame.call = number;
         state.push(frame, &self.bounds).map_err(|(reason, _)| self.refused(reason))?;
         state.calls_begun = number;
-        state.calls.insert(number, Waiting { sent: false, answer: sender });
+        state.calls.insert(number, PendingCall { sent: false, answer: sender });
         drop(state);
         self.wake.notify_one();
         add(&self.counts.calls, 1);
@@ -132,7 +132,7 @@ impl Link {
     pub(super) fn send_own(&self, kind: Kind, body: Bytes) {
         let mut state = self.state.lock();
         let frame = Frame { kind, channel: Channel::Control, call: 0, body };
-        // One frame of each kind is enough; a newer identity replaces a queued one.
+        // Replace a queued frame of the same kind, because only the newest one matters.
         if let Some(waits) = state.queue.iter_mut().find(|waits| waits.kind == kind) {
             let added = frame.bytes();
             let removed = std::mem::replace(waits, frame).bytes();
@@ -197,7 +197,8 @@ impl Link {
         }
     }
 
-    /// Closes the link, and fails each pending call as either not sent or lost.
+    /// Closes the connection's send queue, and fails each pending call: as not sent if it was still queued,
+    /// and otherwise as lost.
     pub(super) fn close(&self, reason: &str) {
         let mut state = self.state.lock();
         if state.end.is_some() {
@@ -223,7 +224,7 @@ impl Link {
         *self.closed.borrow()
     }
 
-    /// Returns the reason why the link was closed, if it was.
+    /// Returns the reason why the connection was closed, if it was.
     pub(super) fn end(&self) -> Option<String> {
         self.state.lock().end.clone()
     }
@@ -265,7 +266,7 @@ fn refusal(call: u64, text: &str) -> Frame {
 }
 
 impl State {
-    fn push(&mut self, frame: Frame, bounds: &Bounds) -> Result<(), (NotSent, Frame)> {
+    fn push(&mut self, frame: Frame, bounds: &LinkLimits) -> Result<(), (NotSent, Frame)> {
         if self.end.is_some() {
             return Err((NotSent::Down, frame));
         }
@@ -285,7 +286,7 @@ impl Call {
         match tokio::time::timeout(deadline, &mut self.answer).await {
             Ok(answer) => answer.unwrap_or_else(|_| Err(lost())),
             Err(_) => match self.link.forget(self.number) {
-                Some(sent) => Err(self.link.unanswered(sent, "the time was over".into())),
+                Some(sent) => Err(self.link.unanswered(sent, "timed out".into())),
                 None => self.answer.try_recv().unwrap_or_else(|_| Err(lost())),
             },
         }

@@ -7,7 +7,7 @@ const BODY: usize = 100;
 const FRAME: usize = BODY + HEADER_BYTES;
 
 fn link(frames: usize) -> Arc<Link> {
-    let bounds = Bounds { queue_bytes_max: frames * FRAME, frame_bytes_max: BODY };
+    let bounds = LinkLimits { queue_bytes_max: frames * FRAME, frame_bytes_max: BODY };
     Link::new(Lane::Data(0), bounds, Arc::default())
 }
 
@@ -28,7 +28,7 @@ fn take(link: &Link) -> Vec<Frame> {
 }
 
 #[test]
-fn a_full_queue_refuses_until_what_it_held_has_left() {
+fn a_full_queue_refuses_messages_until_its_frames_are_written() {
     let link = link(2);
     for _ in 0..2 {
         link.send(Channel::Shard, body()).unwrap();
@@ -46,7 +46,7 @@ fn a_full_queue_refuses_until_what_it_held_has_left() {
 }
 
 #[test]
-fn a_frame_too_large_is_refused_here() {
+fn an_oversized_frame_is_refused_by_the_sender() {
     assert_eq!(link(9).send(Channel::Shard, vec![0; BODY + 1].into()), Err(NotSent::TooLarge));
 }
 
@@ -65,11 +65,11 @@ fn a_call_in_the_queue_was_not_sent_when_the_connection_ends() {
 }
 
 #[test]
-fn a_call_whose_time_is_over_in_the_queue_is_never_sent() {
+fn a_call_that_times_out_in_the_queue_is_never_sent() {
     let link = link(9);
     let call = link.call(Channel::Forward, body()).unwrap();
     link.send(Channel::Forward, body()).unwrap();
-    assert_eq!(wait(call), Err(CallError::NotSent("the time was over".into())));
+    assert_eq!(wait(call), Err(CallError::NotSent("timed out".into())));
     let taken = take(&link);
     assert_eq!(taken.iter().map(|frame| frame.kind).collect::<Vec<_>>(), [Kind::Message]);
     link.written(1, FRAME);
@@ -77,11 +77,11 @@ fn a_call_whose_time_is_over_in_the_queue_is_never_sent() {
 }
 
 #[test]
-fn a_call_whose_time_is_over_after_it_was_taken_is_lost() {
+fn a_call_that_times_out_after_leaving_the_queue_is_lost() {
     let link = link(9);
     let call = link.call(Channel::Forward, body()).unwrap();
     let number = take(&link)[0].call;
-    assert_eq!(wait(call), Err(CallError::Lost("the time was over".into())));
+    assert_eq!(wait(call), Err(CallError::Lost("timed out".into())));
     // A reply that arrives too late has no receiver.
     link.answered(number, Ok(body()));
 }
@@ -125,8 +125,8 @@ fn pings_and_identities_pass_a_full_queue_once_each() {
 }
 
 #[test]
-fn one_write_carries_many_frames_but_not_all() {
-    let bounds = Bounds { queue_bytes_max: 10 * WRITE_BYTES, frame_bytes_max: WRITE_BYTES };
+fn one_write_batches_frames_up_to_a_size_limit() {
+    let bounds = LinkLimits { queue_bytes_max: 10 * WRITE_BYTES, frame_bytes_max: WRITE_BYTES };
     let link = Link::new(Lane::Control, bounds, Arc::default());
     let half: Bytes = vec![0; WRITE_BYTES / 2].into();
     for _ in 0..4 {
@@ -135,7 +135,8 @@ fn one_write_carries_many_frames_but_not_all() {
     assert_eq!((take(&link).len(), take(&link).len(), take(&link).len()), (2, 2, 0));
 }
 
-/// The replaced frame's length stayed in the count, which underflowed once the longer one was written.
+/// Regression test: when a queued identity frame was replaced by a longer one, the queue's byte count kept
+/// the old length, and underflowed once the new frame was written.
 #[test]
 fn replacing_a_queued_identity_keeps_the_count_of_bytes() {
     let link = link(2);

@@ -4,13 +4,13 @@
 use crate::backoff::Backoff;
 use crate::certificates::Certificates;
 use crate::connect::{
-    Caller, DialRequest, Established, NOT_THERE, SessionRules, accept, dial, read_greeting,
+    DialRequest, Established, IncomingConnection, SessionRules, UNREACHABLE, accept, dial, read_greeting,
 };
-use crate::connection::{Connection, Io, Life};
+use crate::connection::{Connection, Io, PingSettings};
 use crate::handshake::{Greeting, Purpose, judge, put_identity, read_identity};
 use crate::one_shot;
-use crate::peers::{Peers, Reach, Session};
-use crate::send_queue::{Bounds, Link};
+use crate::peers::{Peers, Reachability, Session};
+use crate::send_queue::{Link, LinkLimits};
 use crate::tls::Tls;
 use crate::types::{Handler, Identity, TransportSettings};
 use bytes::BytesMut;
@@ -38,7 +38,7 @@ pub(super) struct Sessions {
     pub(super) handler: Arc<dyn Handler>,
     pub(super) peers: Peers,
     pub(super) control: Handle,
-    /// The runtimes of the threads that run the data lanes.
+    /// The runtimes of the threads that run the data connections (lanes) to peers.
     pub(super) data: Vec<Handle>,
     pub(super) unauthenticated: Arc<Semaphore>,
     begun: Instant,
@@ -47,9 +47,9 @@ pub(super) struct Sessions {
 }
 
 /// A guard that reports why a connection ended, even if its task was aborted.
-struct AtEnd<F: FnMut(&str)>(F, String);
+struct ConnectionEndGuard<F: FnMut(&str)>(F, String);
 
-impl<F: FnMut(&str)> Drop for AtEnd<F> {
+impl<F: FnMut(&str)> Drop for ConnectionEndGuard<F> {
     fn drop(&mut self) {
         (self.0)(&self.1);
     }
@@ -81,7 +81,7 @@ impl Sessions {
         self.identity.read().store
     }
 
-    /// Returns the runtime of the thread that runs a data lane.
+    /// Returns the runtime of the thread that runs the data connections numbered `lane`.
     fn thread_of(&self, lane: u8) -> &Handle {
         let thread = usize::from(lane).checked_rem(self.data.len()).and_then(|thread| self.data.get(thread));
         thread.unwrap_or(&self.control)
@@ -96,24 +96,25 @@ impl Sessions {
         }
     }
 
-    pub(super) fn bounds(&self) -> Bounds {
+    pub(super) fn bounds(&self) -> LinkLimits {
         let TransportSettings { queue_bytes_max, frame_bytes_max, .. } = self.settings;
-        Bounds { queue_bytes_max, frame_bytes_max }
+        LinkLimits { queue_bytes_max, frame_bytes_max }
     }
 
     /// Runs a future with the connect timeout.
-    pub(super) async fn in_time<T>(
+    pub(super) async fn with_connect_timeout<T>(
         &self,
         what: impl Future<Output = Result<T, String>>,
     ) -> Result<T, String> {
         let most = self.settings.connect_time_max;
         tokio::time::timeout(most, what)
             .await
-            .unwrap_or_else(|_| Err(format!("{NOT_THERE}it takes longer than {} ms", most.as_millis())))
+            .unwrap_or_else(|_| Err(format!("{UNREACHABLE}timed out after {} ms", most.as_millis())))
     }
 
-    /// Logs a reason once, until it changes or a connection succeeds. An unreachable peer is only logged at
-    /// info level: nodes start at different times, and one that stays down appears in the list of problems.
+    /// Logs why a connection failed, once until the reason changes or a connection succeeds. An unreachable
+    /// peer is only logged at info level: nodes start at different times, and one that stays down is reported
+    /// as a cluster problem.
     pub(super) fn log_warning(&self, about: &str, reason: &str) {
         let mut warnings = self.warnings.lock();
         if warnings.len() >= WARNINGS_MAX {
@@ -122,14 +123,14 @@ impl Sessions {
         if warnings.insert(about.to_owned(), reason.to_owned()).as_deref() == Some(reason) {
             return;
         }
-        if reason.starts_with(NOT_THERE) {
+        if reason.starts_with(UNREACHABLE) {
             tracing::info!(event = "peer_unreachable", peer = about, "no session with {about} yet: {reason}");
         } else {
             tracing::warn!(event = "peer_refused", peer = about, "no session with {about}: {reason}");
         }
     }
 
-    pub(super) fn is_content(&self, about: &str) {
+    pub(super) fn clear_warning(&self, about: &str) {
         self.warnings.lock().remove(about);
     }
 
@@ -146,7 +147,7 @@ impl Sessions {
 
     /// Notifies the handler when peers become reachable or unreachable.
     pub(super) async fn watch(self: Arc<Self>) {
-        let mut told: HashMap<StoreId, Reach> = HashMap::new();
+        let mut told: HashMap<StoreId, Reachability> = HashMap::new();
         loop {
             self.peers.changed.notified().await;
             for (store, now) in self.peers.reach() {
@@ -179,7 +180,7 @@ impl Sessions {
             let about = format!("{} at {address}", self.peers.name(peer));
             match self.dial_session(peer, &address).await {
                 Ok((session, io)) => {
-                    self.is_content(&about);
+                    self.clear_warning(&about);
                     backoff.succeeded();
                     self.run_session(&session, io).await;
                 }
@@ -195,10 +196,10 @@ impl Sessions {
         address: &str,
     ) -> Result<(Arc<Session>, Box<dyn Io>), String> {
         let number =
-            getrandom::u64().map_err(|error| format!("the system gives no random bytes: {error}"))?;
+            getrandom::u64().map_err(|error| format!("cannot get random bytes from the system: {error}"))?;
         let request = DialRequest { purpose: Purpose::Control, session: number, expected: Some(peer) };
         let rules = self.rules();
-        let Established { io, hello } = self.in_time(dial(&rules, address, request)).await?;
+        let Established { io, hello } = self.with_connect_timeout(dial(&rules, address, request)).await?;
         let session = self.session(hello.identity, number, self.me(), hello.lanes);
         self.peers.begin(&session)?;
         for lane in 0..session.lanes() {
@@ -213,7 +214,7 @@ impl Sessions {
         Session::new(identity, number, dialler, lanes.min(self.settings.lanes), control)
     }
 
-    /// Maintains a data lane of a session that this node dialled, reconnecting as needed.
+    /// Maintains one data connection (lane) of a session that this node dialled, reconnecting as needed.
     async fn keep_lane(self: Arc<Self>, session: Arc<Session>, lane: u8, address: String) {
         let mut backoff = self.backoff(session.peer, u64::from(lane) + 1);
         let about = format!("{} at {address}, lane {lane}", self.peers.name(session.peer));
@@ -225,9 +226,9 @@ impl Sessions {
                     expected: Some(session.peer),
                 };
                 let rules = self.rules();
-                match self.in_time(dial(&rules, &address, request)).await {
+                match self.with_connect_timeout(dial(&rules, &address, request)).await {
                     Ok(shaken) => {
-                        self.is_content(&about);
+                        self.clear_warning(&about);
                         backoff.succeeded();
                         self.run_lane(session.peer, session.number, lane, shaken.io).await;
                     }
@@ -245,11 +246,11 @@ impl Sessions {
     /// Runs a session's control connection until it ends.
     async fn run_session(self: &Arc<Self>, session: &Arc<Session>, io: Box<dyn Io>) {
         let ends = |reason: &str| self.peers.end(session, reason);
-        let mut at_end = AtEnd(ends, "this node ends it".to_owned());
+        let mut at_end = ConnectionEndGuard(ends, "closed by this node".to_owned());
         let (sessions, of) = (Arc::clone(self), Arc::clone(session));
         let on_identity = move |body: &[u8]| sessions.receive_identity(&of, body);
         let TransportSettings { ping_every, silence_max, .. } = self.settings;
-        let life = Life { ping_every, silence_max, begun: self.begun };
+        let life = PingSettings { ping_every, silence_max, begun: self.begun };
         let link = Arc::clone(&session.control);
         let connection =
             Connection::new(session.peer, link, Arc::clone(&self.handler), Arc::new(on_identity));
@@ -259,23 +260,23 @@ impl Sessions {
         tracing::info!(event = "peer_lost", peer = name, "session with {name} ended: {}", at_end.1);
     }
 
-    /// Runs a data lane's connection until it ends.
+    /// Runs one data connection (lane) of a session with `peer` until it ends.
     async fn run_lane(&self, peer: StoreId, session: u64, lane: u8, io: Box<dyn Io>) {
         let link = Link::new(Lane::Data(lane), self.bounds(), self.peers.counts(peer));
         if let Err(reason) = self.peers.attach(peer, session, &link) {
             return self.log_warning(&format!("{}, lane {lane}", self.peers.name(peer)), &reason);
         }
         let ends = |reason: &str| self.peers.detach(peer, &link, reason);
-        let mut at_end = AtEnd(ends, "this node ends it".to_owned());
-        let no_identity = Arc::new(|_: &[u8]| Err("an identity came over a data lane".to_owned()));
+        let mut at_end = ConnectionEndGuard(ends, "closed by this node".to_owned());
+        let no_identity = Arc::new(|_: &[u8]| Err("received an identity on a data lane".to_owned()));
         let connection = Connection::new(peer, Arc::clone(&link), Arc::clone(&self.handler), no_identity);
         at_end.1 = connection.run(io, None).await;
     }
 
     fn receive_identity(&self, session: &Session, body: &[u8]) -> Result<(), String> {
-        let identity = read_identity(body).ok_or("the identity that it sent can't be read")?;
+        let identity = read_identity(body).ok_or("it sent a malformed identity")?;
         if identity.store != session.peer {
-            return Err("the identity that it sent has another store".into());
+            return Err("it sent an identity with a different store id".into());
         }
         judge(&self.identity.read(), &identity)?;
         *session.identity.lock() = identity;
@@ -290,10 +291,7 @@ impl Sessions {
                 Ok((stream, from)) => {
                     backoff.succeeded();
                     let Ok(permit) = Arc::clone(&self.unauthenticated).try_acquire_owned() else {
-                        self.log_warning(
-                            &from.ip().to_string(),
-                            "too many connections shake hands at this moment",
-                        );
+                        self.log_warning(&from.ip().to_string(), "too many concurrent handshakes");
                         continue;
                     };
                     let sessions = Arc::clone(&self);
@@ -305,8 +303,9 @@ impl Sessions {
                     });
                 }
                 Err(error) => {
-                    // This usually means that file descriptors have run out. Wait for some to be released.
-                    self.log_warning("those who connect", &error.to_string());
+                    // A failed `accept` usually means that file descriptors have run out. Wait for some to be
+                    // released.
+                    self.log_warning("incoming peers", &error.to_string());
                     tokio::time::sleep(backoff.wait()).await;
                 }
             }
@@ -321,21 +320,21 @@ impl Sessions {
         permit: tokio::sync::OwnedSemaphorePermit,
         about: &str,
     ) -> Result<(), String> {
-        let greeting = self.in_time(read_greeting(&mut stream)).await?;
+        let greeting = self.with_connect_timeout(read_greeting(&mut stream)).await?;
         let rules = self.rules();
         let (Greeting { purpose, .. }, _) = greeting;
         if let Purpose::Data(lane) = purpose {
             let stream = stream.into_std().map_err(|error| error.to_string())?;
             let (sessions, about) = (Arc::clone(&self), about.to_owned());
             self.thread_of(lane).spawn(async move {
-                let took_in = sessions.take_in_lane(stream, greeting, lane, permit).await;
+                let took_in = sessions.accept_lane(stream, greeting, lane, permit).await;
                 if let Err(reason) = took_in {
                     sessions.log_warning(&about, &reason);
                 }
             });
             return Ok(());
         }
-        let guest = self.in_time(accept(&rules, stream, greeting)).await?;
+        let guest = self.with_connect_timeout(accept(&rules, stream, greeting)).await?;
         if purpose == Purpose::Ask {
             return one_shot::serve(&self, guest, permit).await;
         }
@@ -346,15 +345,15 @@ impl Sessions {
             return Err(guest.refuse(reason).await);
         }
         drop(permit);
-        self.is_content(about);
-        match self.in_time(guest.welcome()).await {
+        self.clear_warning(about);
+        match self.with_connect_timeout(guest.welcome()).await {
             Ok(io) => self.run_session(&session, io).await,
             Err(reason) => self.peers.end(&session, &reason),
         }
         Ok(())
     }
 
-    async fn take_in_lane(
+    async fn accept_lane(
         &self,
         stream: std::net::TcpStream,
         greeting: (Greeting, [u8; crate::handshake::GREETING_BYTES]),
@@ -363,13 +362,13 @@ impl Sessions {
     ) -> Result<(), String> {
         let stream = TcpStream::from_std(stream).map_err(|error| error.to_string())?;
         let rules = self.rules();
-        let guest: Caller = self.in_time(accept(&rules, stream, greeting)).await?;
+        let guest: IncomingConnection = self.with_connect_timeout(accept(&rules, stream, greeting)).await?;
         let (peer, session) = (guest.hello.identity.store, guest.hello.session);
         if self.peers.session(peer).is_none_or(|current| current.number != session) {
             return Err(guest.refuse("there is no such session".into()).await);
         }
         drop(permit);
-        let io = self.in_time(guest.welcome()).await?;
+        let io = self.with_connect_timeout(guest.welcome()).await?;
         self.run_lane(peer, session, lane, io).await;
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The counters for one peer. They persist across its sessions.
 #[derive(Debug, Default)]
-pub(super) struct Counts {
+pub(super) struct PeerCounters {
     pub(super) frames_in: AtomicU64,
     pub(super) bytes_in: AtomicU64,
     pub(super) frames_out: AtomicU64,
@@ -33,9 +33,9 @@ pub struct TransportStats {
 /// The traffic with one node since this node started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerStats {
-    /// The node.
+    /// The id of the peer node that these statistics describe.
     pub store: StoreId,
-    /// Whether all lanes are up.
+    /// Whether the control connection and all data connections to the peer are up.
     pub up: bool,
     /// The number of sessions started.
     pub sessions: u64,
@@ -60,7 +60,7 @@ pub struct PeerStats {
 }
 
 impl PeerStats {
-    pub(super) fn of(store: StoreId, up: bool, queued_bytes: usize, counts: &Counts) -> PeerStats {
+    pub(super) fn of(store: StoreId, up: bool, queued_bytes: usize, counts: &PeerCounters) -> PeerStats {
         let count = |counter: &AtomicU64| counter.load(Relaxed);
         PeerStats {
             store,

@@ -18,21 +18,24 @@ use tokio::sync::watch;
 /// The interval between calls of the hook that lets the allocator release memory.
 const TIDY_EVERY: Duration = Duration::from_millis(200);
 
-/// The maximum of that interval, reached while the nodes exchange only liveness traffic.
+/// The longest interval between calls of the hook that lets the allocator release memory. It is reached while
+/// the nodes exchange only liveness traffic.
 const TIDY_EVERY_MAX: Duration = Duration::from_millis(800);
 
-/// Traffic of at most this many bytes per interval, in both directions together, counts as liveness traffic.
+/// If at most this many bytes are sent and received between two calls of the hook that releases allocator
+/// memory, they count as mere liveness traffic, and the calls become less frequent.
 const QUIET_BYTES: u64 = 64 << 10;
 
-/// The maximum number of blocking threads that each shared thread may use for its clients' disk reads.
+/// The maximum number of blocking threads that each thread serving both peers and clients may use for its
+/// clients' disk reads.
 const COLD_READERS_MAX: usize = 16;
 
 thread_local! {
     static OWN_LANE: Cell<Option<u8>> = const { Cell::new(None) };
 }
 
-/// Returns the data lane that the current thread runs, if it is a shared thread. Sending on that lane wakes
-/// no other thread.
+/// Returns the data lane (connection to each peer) that the current thread runs, if the thread also serves
+/// clients. Sending on that lane wakes no other thread.
 pub fn own_lane() -> Option<Lane> {
     OWN_LANE.get().map(Lane::Data)
 }
@@ -41,7 +44,7 @@ pub fn own_lane() -> Option<Lane> {
 pub(super) struct Runtimes {
     control: Runtime,
     data: Vec<Runtime>,
-    /// Whether the data lanes' runtimes also serve clients.
+    /// Whether the runtimes that run the data connections to peers also serve clients.
     is_shared: bool,
 }
 
@@ -63,8 +66,8 @@ fn shared_runtime(number: usize) -> io::Result<Runtime> {
 }
 
 impl Runtimes {
-    /// Creates the runtimes. `shared` is the number of threads that run data lanes and also serve clients;
-    /// with 0, one dedicated thread runs all data lanes.
+    /// Creates the runtimes. `shared` is the number of threads that run the data connections to peers and
+    /// also serve clients; with 0, one dedicated thread runs all data connections.
     pub(super) fn new(shared: usize) -> io::Result<Runtimes> {
         let data = match shared {
             0 => vec![runtime()?],
@@ -77,7 +80,7 @@ impl Runtimes {
         self.control.handle()
     }
 
-    /// Returns a handle for each data lane thread.
+    /// Returns a runtime handle for each thread that runs data connections to peers.
     pub(super) fn data(&self) -> Vec<Handle> {
         self.data.iter().map(|runtime| runtime.handle().clone()).collect()
     }

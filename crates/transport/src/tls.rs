@@ -2,7 +2,8 @@
 
 use crate::certificates::FromFiles;
 use crate::connection::Io;
-use crate::pem::{ends, read_authorities, read_certificates, read_key};
+use crate::pem::{check_leaf, ends, read_authorities, read_certificates, read_key};
+use crate::tls_advice::with_advice;
 use crate::types::TlsSettings;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use tokio_rustls::rustls::{ClientConfig, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// How long a rejected node is given to read the reason.
-const FAREWELL_TIME_MAX: Duration = Duration::from_secs(1);
+const REJECTION_LINGER_MAX: Duration = Duration::from_secs(1);
 
 /// A loaded TLS configuration.
 #[derive(Clone)]
@@ -45,8 +46,9 @@ impl FromFiles for Tls {
         let ends_unix_seconds = first.unwrap_or(i64::MAX);
         let (roots, provider) = (Arc::new(roots), Arc::new(default_provider()));
         let unusable = |error: &dyn std::fmt::Display| {
-            format!("{} and its key can't be used: {error}", settings.certificate_file.display())
+            format!("{} and its key cannot be used: {error}", settings.certificate_file.display())
         };
+        check_leaf(&certificates).map_err(|error| unusable(&error))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
             .map_err(|error| unusable(&error))?;
@@ -90,7 +92,7 @@ impl Tls {
         match self.acceptor.accept(stream).into_fallible().await {
             Ok(stream) => Ok(Box::new(stream)),
             Err((error, stream)) => {
-                let _told = tokio::time::timeout(FAREWELL_TIME_MAX, send_farewell(stream)).await;
+                let _told = tokio::time::timeout(REJECTION_LINGER_MAX, linger_after_rejection(stream)).await;
                 Err(failed(&error))
             }
         }
@@ -99,7 +101,7 @@ impl Tls {
 
 /// Waits for the other side to read why it was rejected. Closing immediately with unread data would reset the
 /// connection and lose the reason.
-async fn send_farewell(mut stream: TcpStream) {
+async fn linger_after_rejection(mut stream: TcpStream) {
     if stream.shutdown().await.is_ok() {
         let mut rest = [0; 1024];
         while stream.read(&mut rest).await.is_ok_and(|read| read > 0) {}
@@ -107,11 +109,11 @@ async fn send_farewell(mut stream: TcpStream) {
 }
 
 pub(super) fn failed(error: &std::io::Error) -> String {
-    format!("TLS failed: {error}")
+    format!("TLS failed: {}", with_advice(error))
 }
 
 /// Returns whether an I/O error was caused by TLS. In TLS 1.3, a client learns that its certificate was
 /// rejected only on its first read.
-pub(super) fn is_cause(error: &std::io::Error) -> bool {
+pub(super) fn is_tls_error(error: &std::io::Error) -> bool {
     error.get_ref().is_some_and(|cause| cause.is::<tokio_rustls::rustls::Error>())
 }

@@ -14,13 +14,13 @@ pub const FRAME_BYTES_MAX: usize = 64 << 20;
 /// The subsystem that a message is addressed to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Channel {
-    /// The Sync protocol between the replicas of a shard.
+    /// Log replication between the replicas of a shard (the Sync protocol).
     Shard,
-    /// The control plane.
+    /// The control plane: the Raft group that manages the cluster's nodes, namespaces and leaders.
     Control,
     /// Commands forwarded to another node for execution.
     Forward,
-    /// Available namespaces.
+    /// Replication of available (leaderless) namespaces.
     Entity,
 }
 
@@ -51,11 +51,11 @@ pub struct Identity {
     /// The cluster id, or `None` until the node belongs to a cluster. Nodes of different clusters refuse to
     /// connect.
     pub cluster: Option<u128>,
-    /// Whether the node's store has never held any data.
+    /// Whether the node's data directory has never held any data.
     pub empty: bool,
     /// The version of the node's cluster map.
     pub map_version: u64,
-    /// A random number drawn at each start of the store; 0 for a node of an earlier release.
+    /// A random number that identifies this run of the node's process; 0 for a node of an earlier release.
     pub life: u64,
 }
 
@@ -65,11 +65,11 @@ pub enum NotSent {
     /// There is no connection to that node now.
     #[error("there is no connection to that node")]
     Down,
-    /// The queue of this lane is full.
-    #[error("too much waits to be sent to that node")]
+    /// The send queue of the chosen connection to that node is full.
+    #[error("the send queue for that node is full")]
     Full,
     /// The message exceeds the maximum frame size.
-    #[error("the message is larger than a frame may be")]
+    #[error("the message exceeds the maximum frame size")]
     TooLarge,
 }
 
@@ -116,16 +116,16 @@ pub trait Handler: Send + Sync + 'static {
         body: Bytes,
     ) -> Pending<Result<Bytes, String>>;
 
-    /// Reports that all lanes to a node are up, or that one of them broke and messages in flight may be lost.
-    /// Every loss is reported, even if the connection has already been restored.
+    /// Reports that all connections to a node are up, or that one of them broke and messages in flight may be
+    /// lost. Every loss is reported, even if the connection has already been restored.
     fn reachable(&self, store: StoreId, up: bool);
 
-    /// Called when a data lane has processed all available input, which is a good time to make its writes
-    /// durable.
+    /// Called when a data connection from a peer has processed all available input, which is a good time to
+    /// make the received writes durable.
     fn quiet(&self) {}
 
-    /// Applies backpressure, for a store whose write buffers are full. Data lanes stop reading until the
-    /// returned future resolves; `None` lets them continue immediately.
+    /// Applies backpressure while this node's write buffers are full. Data connections from peers stop
+    /// reading until the returned future resolves; `None` lets them continue immediately.
     fn pause(&self) -> Option<Pending<()>> {
         None
     }
@@ -172,17 +172,17 @@ pub struct TransportSettings {
     /// The number of data connections for each pair of nodes. If two nodes differ, the smaller number
     /// applies.
     pub lanes: u8,
-    /// The number of threads that run the data lanes and also serve this node's clients; see
+    /// The number of threads that run the data connections to peers and also serve this node's clients; see
     /// [`Transport::shared_threads`](crate::Transport::shared_threads). With 0, one dedicated thread runs all
-    /// data lanes.
+    /// data connections.
     pub shared_threads: usize,
-    /// The capacity of each lane's send queue, in bytes.
+    /// The capacity of each peer connection's send queue, in bytes.
     pub queue_bytes_max: usize,
     /// The largest body of a frame, in bytes.
     pub frame_bytes_max: usize,
     /// The cluster secret: known to all nodes of the cluster, and to no other process.
     pub secret: Option<Secret>,
-    /// Mutual TLS.
+    /// The certificate files for mutual TLS between nodes, or `None` for plain TCP.
     pub tls: Option<TlsSettings>,
     /// The timeout for dialling a connection, including its handshake, and for each step of accepting one.
     pub connect_time_max: Duration,
@@ -193,9 +193,9 @@ pub struct TransportSettings {
     /// The delay before the second connection attempt. It doubles up to `backoff_max`, and half of it is
     /// random.
     pub backoff_first: Duration,
-    /// The longest wait between attempts.
+    /// The longest delay between attempts to connect to a peer.
     pub backoff_max: Duration,
-    /// The seed for the random part of the delays.
+    /// The seed for the random jitter in the delays between connection attempts.
     pub seed: u64,
     /// A hook called on each of the transport's threads several times a second, to release allocator caches.
     /// Often only the owning thread can release its cache.

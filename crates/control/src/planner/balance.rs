@@ -1,18 +1,19 @@
 //! Balances leaders, and then replicas, when no other change is pending.
 
-use super::super::map::{LeaderChange, NodeState, ShardId, ShardRow};
-use super::{Change, Round, SETTLED_MICROS, Watched};
+use super::super::map::{GroupRow, LeaderChange, NodeState, ShardId};
+use super::{Change, Round, SETTLED_MICROS, ShardProgress};
 use kvorum_sync::{Epoch, Members, StoreId};
 use std::collections::BTreeMap;
 
 /// The minimum time between two balancing steps.
 pub(super) const EVERY_MICROS: u64 = 1_000_000;
-/// The most leaders that one step moves. The next step waits until all of them lead.
+/// The maximum number of leaders that one balancing step moves. The next step waits until all the new leaders
+/// have taken over.
 const LEADERS_MOVED_MAX: usize = 256;
 
 impl Round<'_> {
     /// Returns the changes of the next balancing step.
-    pub(super) fn next_balance(&mut self, shards: &BTreeMap<ShardId, Watched>) -> Vec<Change> {
+    pub(super) fn next_balance(&mut self, shards: &BTreeMap<ShardId, ShardProgress>) -> Vec<Change> {
         let (map, now) = (self.map, self.view.now);
         let long = |since: u64| now.saturating_sub(since) >= SETTLED_MICROS;
         let all_here = map.nodes.iter().all(|(store, row)| {
@@ -21,14 +22,17 @@ impl Round<'_> {
         if !all_here {
             return Vec::new();
         }
-        // A shard that is getting a replica is left alone: a new epoch would restart the transfer.
-        let is_settled = |(shard, row): &(&ShardId, &ShardRow)| {
+        // Skip a group that is gaining a replica: a change of leader would restart the data transfer to that
+        // replica.
+        let is_settled = |(shard, row): &(&ShardId, &GroupRow)| {
             shards.get(shard).is_some_and(|watched| watched.led.is_some_and(long))
                 && row.learners.as_slice().is_empty()
+                && !self.wanted_members.contains_key(shard)
                 && self.has_majority(row.members())
         };
-        let settled: Vec<_> = map.shards.iter().filter(is_settled).collect();
-        // The totals come second: while they are far apart, one node would take the odd shard of every namespace.
+        let settled: Vec<_> = map.groups.iter().filter(is_settled).collect();
+        // Balance each namespace first, and the nodes' total leader counts second. While the totals are far
+        // apart, one node would otherwise get the leftover group of every namespace.
         for evens_totals in [false, true] {
             let leaders = self.move_leaders(&settled, evens_totals);
             if !leaders.is_empty() {
@@ -38,28 +42,36 @@ impl Round<'_> {
         settled.into_iter().filter_map(|(shard, row)| self.move_member(*shard, row)).collect()
     }
 
-    fn is_up(&self, store: StoreId) -> bool {
+    pub(super) fn is_up(&self, store: StoreId) -> bool {
         self.map.state(store) == NodeState::Up && !self.unfit.contains_key(&store)
     }
 
-    /// Moves leaders to nodes that lead fewer shards of their namespace. With `evens_totals`, a tie is
-    /// decided by the total number of shards led.
-    fn move_leaders(&mut self, settled: &[(&ShardId, &ShardRow)], evens_totals: bool) -> Vec<Change> {
+    /// Moves leaders to nodes that lead fewer groups of their namespace. With `evens_totals`, a tie is
+    /// decided by the total number of groups led.
+    fn move_leaders(&mut self, settled: &[(&ShardId, &GroupRow)], evens_totals: bool) -> Vec<Change> {
         let mut of_namespace: BTreeMap<(u16, StoreId), usize> = BTreeMap::new();
-        for (shard, row) in &self.map.shards {
+        for (shard, row) in &self.map.groups {
             row.manager()
                 .into_iter()
                 .for_each(|(_, store)| *of_namespace.entry((shard.namespace, store)).or_default() += 1);
         }
         let mut changes = Vec::new();
-        for &(&shard, row) in settled {
+        // Later namespaces move first, because most Sentinel clients use the first one.
+        let mut settled = settled.to_vec();
+        settled.sort_by_key(|(shard, _)| std::cmp::Reverse(shard.namespace));
+        for (&shard, row) in settled {
             let Some((_, manager)) = row.manager() else { continue };
+            // Sentinel clients reconnect, and repeat commands, when the leader of a namespace's first group
+            // changes. The namespace's other groups are enough to balance it.
+            if shard.index == 0 && self.map.groups.contains_key(&ShardId { index: row.shards, ..shard }) {
+                continue;
+            }
             let load = |store: StoreId| {
                 let here = of_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default();
                 (here, self.managed.get(&store).copied().unwrap_or_default())
             };
-            // A node that is still receiving data would lead only when it has it, and the shard
-            // would be unavailable until then.
+            // A node that is still receiving data could lead only once it has all of it, and the group would
+            // be unavailable until then.
             let is_ready = |store: &StoreId| {
                 self.is_up(*store) && !self.view.behind.contains(store) && self.view.is_sound(shard, *store)
             };
@@ -86,9 +98,9 @@ impl Round<'_> {
         changes
     }
 
-    /// Adds a learner where a replica would cost less than one of the present ones. Once the learner
-    /// is a member, the most costly member is removed.
-    fn move_member(&mut self, shard: ShardId, row: &ShardRow) -> Option<Change> {
+    /// Adds a learner on a node where a replica would have a lower placement cost than one of the current
+    /// replicas. Once the learner is a member, the most costly member is removed.
+    fn move_member(&mut self, shard: ShardId, row: &GroupRow) -> Option<Change> {
         let (epoch, manager) = row.manager()?;
         let members = row.members().as_slice();
         let candidates: Vec<StoreId> =

@@ -14,7 +14,7 @@ fn led_by(case: &mut Case, store: StoreId) -> usize {
             case.map.apply(&change).unwrap();
         }
         let named: Vec<(ShardId, Epoch)> =
-            case.map.shards.iter().filter_map(|(shard, row)| Some((*shard, row.manager()?.0))).collect();
+            case.map.groups.iter().filter_map(|(shard, row)| Some((*shard, row.manager()?.0))).collect();
         for (shard, epoch) in named {
             case.map.apply(&Change::Led { shard, epoch }).unwrap();
         }
@@ -25,7 +25,7 @@ fn led_by(case: &mut Case, store: StoreId) -> usize {
 /// Regression test: to balance leaders, a node that was still catching up was nominated ten seconds after its
 /// return. The shard was unavailable until the node had caught up.
 #[test]
-fn a_node_that_came_back_leads_nothing_before_it_has_what_it_missed() {
+fn a_returning_node_leads_nothing_until_it_has_caught_up() {
     let mut case = Case::with_shards(&[A, B, C], 6);
     assert_eq!(led_by(&mut case, C), 2);
     case.kill(C);
@@ -35,6 +35,20 @@ fn a_node_that_came_back_leads_nothing_before_it_has_what_it_missed() {
     assert_eq!(led_by(&mut case, C), 0, "its shards would be unavailable");
     case.view.behind.clear();
     assert_eq!(led_by(&mut case, C), 2);
+}
+
+/// Sentinel clients follow the leader of the first shard, and repeat their commands when it changes.
+#[test]
+fn balancing_does_not_move_the_leader_of_the_first_shard() {
+    let mut case = Case::with_shards(&[A, B, C], 6);
+    let primary = |case: &Case| case.map.groups.values().next().unwrap().manager().unwrap().1;
+    led_by(&mut case, A);
+    let first = primary(&case);
+    case.kill(first);
+    assert_eq!(led_by(&mut case, first), 0);
+    let second = primary(&case);
+    case.hear_all();
+    assert_eq!((led_by(&mut case, first), primary(&case)), (2, second));
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! Decides when a shard gets a new manager, and which member it is. A manager is nominated when:
+//! Decides when a group gets a new manager, and which member it is. A manager is nominated when:
 //!
-//! - The shard has none yet.
+//! - The group has none yet.
 //! - The leader requests it.
 //! - The leader is dead, or a majority of the members has lost contact with it. This **never** applies while
 //!   a majority hears the leader: if this node does not, the fault may be this node's.
@@ -8,85 +8,94 @@
 //! - The leader's node has a much slower disk than the others, a wrong clock or a broken link, or its replica
 //!   is damaged.
 //!
-//! A draining or leaving node requests the change itself, once the shard has nothing in flight, so that no
+//! A draining or leaving node requests the change itself, once the group has nothing in flight, so that no
 //! write ends with an unknown outcome.
 //!
-//! Repeated nominations of a shard that does not settle back off exponentially.
+//! Repeated nominations of a group that does not settle back off exponentially.
 
 use super::super::detector::DEAD_AFTER_MICROS;
-use super::super::map::{LeaderChange, NodeState, Nomination, ShardId, ShardRow};
+use super::super::map::{GroupRow, LeaderChange, NodeState, Nomination, ShardId};
 use super::super::placement;
-use super::{Change, Round, Watched};
+use super::{Change, Round, ShardProgress};
 use kvorum_sync::{Ask, Epoch, Members, StepDown, StoreId};
 
-/// A manager that has not become leader after this long is replaced. Normally it asks for that earlier,
-/// because Sync gives it two seconds.
+/// A nominated replica (the manager) that has not become leader after this long is replaced. Normally it asks
+/// to be replaced earlier, because the Sync protocol gives it two seconds.
 const STUCK_MICROS: u64 = 3_000_000;
 
-/// How long a manager may wait for a member that is receiving a transfer. Doubles with each failed epoch.
+/// How long a nominated leader may wait for a member that is receiving the group's data. Doubles with each
+/// failed epoch.
 const TRANSFER_MICROS: u64 = 30_000_000;
-/// The minimum time between two nominations of a shard. Doubles with each failed epoch.
+/// The minimum time between two nominations of a leader for a group. Doubles with each failed epoch.
 const GAP_MICROS: u64 = 500_000;
 
-/// The maximum number of doublings, which limits the gap to eight seconds.
+/// The maximum number of times that the backoff between two leader nominations of a group doubles, which
+/// limits it to eight seconds.
 const GAP_DOUBLINGS_MAX: u32 = 4;
 
-/// The reason for a nomination.
+/// The reason for nominating a leader for a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Why {
-    /// The shard has had no manager yet.
+enum NominationReason {
+    /// No leader has been nominated for the group yet.
     First,
-    /// The same manager needs an epoch above this one.
+    /// Nominate the current leader again, in an epoch above the given one.
     Higher(Epoch),
-    /// Nominate a different member if possible, above this epoch.
+    /// Nominate a different member as leader if possible, in an epoch above the given one.
     Another(Epoch),
-    /// Nominate a member on a node that stays, above this epoch. If there is none, nominate the same manager
-    /// again, because it accepts nothing until there is a new epoch.
+    /// Nominate a leader on a node that is not draining or leaving, in an epoch above the given one. If there
+    /// is no such node, nominate the current leader again, because it accepts nothing until there is a new
+    /// epoch.
     Drain(Epoch),
-    /// Nominate a different member, but only one with a healthy store and clock.
+    /// The leader has a slow disk, a wrong clock, a broken link or a damaged replica. Nominate a different
+    /// member, but only one with a healthy store and clock.
     Unfit,
 }
 
 impl Round<'_> {
-    /// Returns the shard's next nomination, if one is due. The members do not change.
+    /// Returns the change that nominates the group's next leader, if one is due. The members do not change.
     pub(super) fn next_leader(
         &mut self,
         shard: ShardId,
-        row: &ShardRow,
-        watched: &Watched,
+        row: &GroupRow,
+        watched: &ShardProgress,
     ) -> Option<Change> {
         if !self.has_majority(row.members()) {
             return None;
         }
         let why = match &row.nomination {
-            None if row.members().as_slice().iter().any(|store| self.comes_up(*store, row.members())) => {
+            None if row.members().as_slice().iter().any(|store| self.is_starting(*store, row.members())) => {
                 return None;
             }
-            None => Why::First,
+            None => NominationReason::First,
             Some(last) => self.why(shard, last, watched)?,
         };
-        if self.is_damped(watched) {
+        if self.is_backing_off(watched) {
             return None;
         }
         let before = row.manager().map(|(_, manager)| manager);
         let manager = match why {
-            Why::Higher(_) if before.is_some_and(|before| self.view.off.contains(&before)) => {
+            NominationReason::Higher(_) if before.is_some_and(|before| self.view.off.contains(&before)) => {
                 self.fit_target(shard, row, before).or(before)
             }
-            Why::Higher(_) => before,
-            Why::First => self.best(shard, row, None),
-            Why::Another(_) => self.best(shard, row, before),
-            Why::Drain(_) => self.transfer_target(shard, row, before).or(before),
-            Why::Unfit => self.fit_target(shard, row, before),
+            NominationReason::Higher(_) => before,
+            NominationReason::First => self.best(shard, row, None),
+            NominationReason::Another(_) => self.best(shard, row, before),
+            NominationReason::Drain(_) => self.transfer_target(shard, row, before).or(before),
+            NominationReason::Unfit => self.fit_target(shard, row, before),
         }?;
         let above = match why {
-            Why::Higher(above) | Why::Another(above) | Why::Drain(above) => above,
-            Why::First | Why::Unfit => Epoch::ZERO,
+            NominationReason::Higher(above)
+            | NominationReason::Another(above)
+            | NominationReason::Drain(above) => above,
+            NominationReason::First | NominationReason::Unfit => Epoch::ZERO,
         };
         let reason = match why {
-            Why::Unfit if before.is_some_and(|before| self.slow.contains(&before)) => LeaderChange::SlowDisk,
-            // A leader that requests a change gives its own epoch, so zero means a timeout.
-            Why::Another(Epoch::ZERO) => LeaderChange::Timeout,
+            NominationReason::Unfit if before.is_some_and(|before| self.slow.contains(&before)) => {
+                LeaderChange::SlowDisk
+            }
+            // A leader that asks to be replaced reports its own epoch, so epoch zero means that the planner
+            // replaces it after a timeout.
+            NominationReason::Another(Epoch::ZERO) => LeaderChange::Timeout,
             _ => LeaderChange::Transfer,
         };
         let members = row.members().clone();
@@ -94,8 +103,8 @@ impl Round<'_> {
     }
 
     /// Returns whether a member is still starting: its first heartbeat is expected, or has only just arrived
-    /// and it does not hear a majority yet. Waiting for it lets it lead its share of the shards.
-    fn comes_up(&self, store: StoreId, members: &Members) -> bool {
+    /// and it does not hear a majority yet. Waiting for it lets it lead its share of the groups.
+    fn is_starting(&self, store: StoreId, members: &Members) -> bool {
         let since = self.view.alive.get(&store);
         let is_young = since.is_some_and(|since| self.view.now.saturating_sub(*since) < DEAD_AFTER_MICROS);
         self.is_awaited(store) || is_young && !self.hears_majority(store, members)
@@ -109,16 +118,16 @@ impl Round<'_> {
         !self.view.is_alive(store) && !self.view.is_dead(store)
     }
 
-    fn is_damped(&self, watched: &Watched) -> bool {
+    fn is_backing_off(&self, watched: &ShardProgress) -> bool {
         let Some(doublings) = watched.attempts.checked_sub(1) else { return false };
         let gap = GAP_MICROS << doublings.min(GAP_DOUBLINGS_MAX);
         self.view.now.saturating_sub(watched.since) < gap
     }
 
-    fn why(&self, shard: ShardId, last: &Nomination, watched: &Watched) -> Option<Why> {
+    fn why(&self, shard: ShardId, last: &Nomination, watched: &ShardProgress) -> Option<NominationReason> {
         let manager = last.manager;
         if self.map.state(manager) == NodeState::Left {
-            return Some(Why::Another(Epoch::ZERO));
+            return Some(NominationReason::Another(Epoch::ZERO));
         }
         let wants = self.view.wants.get(&shard).and_then(|wants| wants.get(&manager));
         let waits = self.waits_for_transfer(shard, last, watched);
@@ -126,9 +135,11 @@ impl Round<'_> {
             |(above, why): &&(Epoch, Ask)| *above >= last.epoch && !(waits && *why == Ask::NotLeading);
         if let Some((above, why)) = wants.filter(is_current) {
             return Some(match why {
-                Ask::StaleEpoch | Ask::Serials => Why::Higher(*above),
-                Ask::StepDown(StepDown::Drain) if self.retires(manager) => Why::Drain(*above),
-                _ => Why::Another(*above),
+                Ask::StaleEpoch | Ask::Serials => NominationReason::Higher(*above),
+                Ask::StepDown(StepDown::Drain) if self.should_not_lead(manager) => {
+                    NominationReason::Drain(*above)
+                }
+                _ => NominationReason::Another(*above),
             });
         }
         if self.is_heard(shard, last) {
@@ -138,18 +149,18 @@ impl Round<'_> {
                 || self.view.has_broken_link(manager)
                 || self.view.is_damaged(shard, manager);
             return match (stuck, last.led && unfit) {
-                (true, _) => Some(Why::Another(Epoch::ZERO)),
-                (_, true) => Some(Why::Unfit),
+                (true, _) => Some(NominationReason::Another(Epoch::ZERO)),
+                (_, true) => Some(NominationReason::Unfit),
                 _ => None,
             };
         }
-        let gone = self.view.is_dead(manager) || self.is_missed(shard, last);
-        gone.then_some(Why::Another(Epoch::ZERO))
+        let gone = self.view.is_dead(manager) || self.is_unreachable_for_majority(shard, last);
+        gone.then_some(NominationReason::Another(Epoch::ZERO))
     }
 
-    /// Whether the manager has its data, and lacks a majority until another member has caught up.
-    /// Another nomination would only restart that transfer.
-    fn waits_for_transfer(&self, shard: ShardId, last: &Nomination, watched: &Watched) -> bool {
+    /// Returns whether the nominated leader has the group's data, but lacks a majority until another member
+    /// has received it. Another nomination would only restart that transfer.
+    fn waits_for_transfer(&self, shard: ShardId, last: &Nomination, watched: &ShardProgress) -> bool {
         let is_receiving = |store: &StoreId| self.view.is_receiving(shard, *store);
         let timeout = TRANSFER_MICROS << watched.attempts.min(16);
         !is_receiving(&last.manager)
@@ -157,8 +168,8 @@ impl Round<'_> {
             && self.view.now.saturating_sub(watched.since) < timeout
     }
 
-    /// Returns whether a majority of the acting members hears the leader. Members whose state is not known
-    /// yet are assumed to hear it.
+    /// Returns whether a majority of the members named in the nomination `last` are in contact with the
+    /// leader that it nominated. Members whose state is not known yet are assumed to be in contact.
     fn is_heard(&self, shard: ShardId, last: &Nomination) -> bool {
         let members = &last.membership.new;
         let hearing = members.as_slice().iter().copied().filter(|member| {
@@ -174,8 +185,9 @@ impl Round<'_> {
         members.is_majority(hearing)
     }
 
-    /// Whether a majority of the acting members is known not to hear the leader.
-    fn is_missed(&self, shard: ShardId, last: &Nomination) -> bool {
+    /// Returns whether a majority of the members named in the nomination `last` are known to have lost
+    /// contact with the leader that it nominated.
+    fn is_unreachable_for_majority(&self, shard: ShardId, last: &Nomination) -> bool {
         let members = &last.membership.new;
         let missing = members.as_slice().iter().copied().filter(|member| {
             *member != last.manager
@@ -189,36 +201,38 @@ impl Round<'_> {
         listener != speaker && self.view.is_alive(listener) && self.view.hears(listener, speaker)
     }
 
-    /// Returns whether a member reports having lost contact with the leader of exactly this epoch.
+    /// Returns whether `member` reports having lost contact with the leader in exactly the epoch of the
+    /// nomination `last`.
     fn misses(&self, shard: ShardId, last: &Nomination, member: StoreId) -> bool {
         let said = self.view.missing.get(&shard).and_then(|by| by.get(&member));
         said.is_some_and(|(epoch, _)| *epoch == last.epoch)
     }
 
     /// Whether an operator wants the node to lead nothing.
-    fn retires(&self, store: StoreId) -> bool {
+    fn should_not_lead(&self, store: StoreId) -> bool {
         matches!(self.map.state(store), NodeState::Draining | NodeState::Leaving)
     }
 
-    /// Returns a manager other than `before`, on a node that is up or whose state is better suited to
-    /// leading.
-    fn transfer_target(&self, shard: ShardId, row: &ShardRow, before: Option<StoreId>) -> Option<StoreId> {
-        let rank = |store: StoreId| self.map.state(store).reluctance();
+    /// Returns the best member to take over the group's leadership from `before`, provided that its node is
+    /// up, or at least in a state that is better suited to leading than that of `before`.
+    fn transfer_target(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
+        let rank = |store: StoreId| self.map.state(store).leader_rank();
         let best = self.best(shard, row, before)?;
         let is_better = before.is_none_or(|before| rank(best) < rank(before).max(1));
         (Some(best) != before && is_better).then_some(best)
     }
 
     /// Like [`Round::transfer_target`], but returns only a member with a healthy store and clock.
-    fn fit_target(&self, shard: ShardId, row: &ShardRow, before: Option<StoreId>) -> Option<StoreId> {
+    fn fit_target(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
         self.transfer_target(shard, row, before)
             .filter(|best| !self.unfit.contains_key(best) && self.view.is_sound(shard, *best))
     }
 
-    /// Returns the best manager among the reachable members. Prefers one on a node that stays, with a correct
-    /// clock and a sound store, that reaches a majority itself; then the most up-to-date one, then the one
-    /// that manages the fewest shards. The previous manager is chosen only if there is no other.
-    fn best(&self, shard: ShardId, row: &ShardRow, before: Option<StoreId>) -> Option<StoreId> {
+    /// Returns the best candidate for leader among the reachable members. Prefers one on a node that stays,
+    /// with a correct clock and a sound store, that reaches a majority itself; then the most up-to-date one,
+    /// then the one that is nominated for the fewest groups. The previous nominee is chosen only if there is
+    /// no other.
+    fn best(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
         let members = row.members();
         let acting = row.acting();
         let ahead = |store: StoreId| {
@@ -230,7 +244,7 @@ impl Round<'_> {
             (
                 Some(store) == before,
                 !self.view.is_sound(shard, store),
-                self.map.state(store).reluctance(),
+                self.map.state(store).leader_rank(),
                 self.view.is_receiving(shard, store),
                 self.view.off.contains(&store),
                 self.unfit.contains_key(&store),

@@ -1,9 +1,9 @@
-//! Plans the membership changes of a shard. Members change one at a time, only in an epoch that has a leader,
+//! Plans the membership changes of a group. Members change one at a time, only in an epoch that has a leader,
 //! and only if the reachable members remain a majority.
 
-use super::super::map::{LeaderChange, NodeState, ShardId, ShardRow};
+use super::super::map::{GroupRow, LeaderChange, NodeState, ShardId};
 use super::super::placement;
-use super::{Change, Round, SUCCESS_MICROS, Watched};
+use super::{Change, Round, SUCCESS_MICROS, ShardProgress};
 use kvorum_catalog::settings::REPLICATION_MAX;
 use kvorum_sync::{Epoch, Members, StoreId};
 
@@ -17,16 +17,20 @@ const LEARNING_MAX: usize = 32;
 const LEARNER_TIMEOUT_MICROS: u64 = 30_000_000;
 
 impl Round<'_> {
-    /// The next step towards the members that the shard should have.
+    /// Returns the next change to a replica group's members or learners, if one is needed and can be made
+    /// now.
     pub(super) fn next_member(
         &mut self,
         shard: ShardId,
-        row: &ShardRow,
-        watched: &Watched,
+        row: &GroupRow,
+        watched: &ShardProgress,
     ) -> Option<Change> {
         let led = watched.led.is_some_and(|led| self.view.now.saturating_sub(led) >= SUCCESS_MICROS);
         let (epoch, manager) = row.manager()?;
         if !row.is_led() || !led || !self.is_here(manager) || !self.has_majority(row.members()) {
+            return None;
+        }
+        if row.sealed_in.is_some() {
             return None;
         }
         let change = self
@@ -37,25 +41,28 @@ impl Round<'_> {
         if let Some(members) = change {
             return Some(self.nominate(shard, row, Epoch::ZERO, manager, members, LeaderChange::Transfer));
         }
+        if let Some(nomination) = self.leader_for_merge(shard, row, manager) {
+            return Some(nomination);
+        }
         let learners = self.learners(shard, row)?;
         Some(Change::Learners { shard, last: epoch, learners })
     }
 
     /// Returns the member list without a member that has left the cluster, which contributes nothing and
     /// makes every majority harder to reach.
-    fn without_left(&self, row: &ShardRow, manager: StoreId) -> Option<Members> {
+    fn without_left(&self, row: &GroupRow, manager: StoreId) -> Option<Members> {
         let left = |store: &StoreId| self.map.state(*store) == NodeState::Left && *store != manager;
         let members = row.members();
         let gone = members.as_slice().iter().copied().find(left)?;
         self.without(members, gone)
     }
 
-    /// The list without a member that has a damaged file. Its node then deletes the replica, and
-    /// the shard gets a new one like any shard that lacks one.
+    /// Returns the member list without a member that has a damaged file. That member's node then deletes the
+    /// replica, and the group gets a new one like any group that lacks one.
     ///
-    /// The epoch change makes sure that the remaining members hold everything. Only one member
-    /// goes at a time, and only while the leader, which will be the source, is undamaged.
-    fn without_damaged(&self, shard: ShardId, row: &ShardRow, manager: StoreId) -> Option<Members> {
+    /// The epoch change makes sure that the remaining members hold everything. Only one member is removed at
+    /// a time, and only while the leader, which will be the source of the new replica, is undamaged.
+    fn without_damaged(&self, shard: ShardId, row: &GroupRow, manager: StoreId) -> Option<Members> {
         let members = row.members().as_slice();
         let damaged = members.iter().copied().find(|store| self.view.is_damaged(shard, *store))?;
         let is_complete = |store: &StoreId| !self.view.is_rebuilding(shard, *store);
@@ -64,7 +71,7 @@ impl Round<'_> {
     }
 
     /// Returns the member list extended by a learner that has caught up.
-    fn with_ready(&self, shard: ShardId, row: &ShardRow, epoch: Epoch) -> Option<Members> {
+    fn with_ready(&self, shard: ShardId, row: &GroupRow, epoch: Epoch) -> Option<Members> {
         let ready = self.view.ready.get(&shard)?;
         let members = row.members();
         let room = members.as_slice().len() <= usize::from(REPLICATION_MAX);
@@ -74,12 +81,12 @@ impl Round<'_> {
         learner.filter(|_| room).map(|store| Members::of(&[members.as_slice(), &[store]].concat()))
     }
 
-    /// Decides which replica each shard with one too many will lose, learners included, so that
-    /// further moves are planned for the result.
+    /// Decides which replica to remove from each group that has one too many, counting learners, so that
+    /// further moves are planned as if it were gone.
     pub(super) fn find_surplus(&mut self) {
-        for (&shard, row) in &self.map.shards {
+        for (&shard, row) in &self.map.groups {
             let goes =
-                row.manager().and_then(|(_, manager)| self.least_needed(shard, &row.planned(), manager));
+                row.manager().and_then(|(_, manager)| self.member_to_remove(shard, &row.planned(), manager));
             if let Some(goes) = goes {
                 self.spread.remove(shard, goes);
                 self.surplus.insert(shard, goes);
@@ -87,24 +94,31 @@ impl Round<'_> {
         }
     }
 
-    /// Returns the store to remove if `stores` has too many: first one that is due to be replaced, then an
-    /// unreachable one, then the most costly.
-    fn least_needed(&self, shard: ShardId, stores: &[StoreId], manager: StoreId) -> Option<StoreId> {
-        // A manager that is itself the surplus transfers its leadership first.
-        if stores.len() - usize::from(self.is_doomed(manager)) <= self.map.wanted(shard.namespace) {
+    /// Returns the store to remove if `stores` has too many replicas: first one that is due to be replaced,
+    /// then an unreachable one, then the one that is worst for an even spread of replicas.
+    fn member_to_remove(&self, shard: ShardId, stores: &[StoreId], manager: StoreId) -> Option<StoreId> {
+        // The leader is never removed here. If it is the surplus member, it transfers its leadership first.
+        if stores.len() - usize::from(self.needs_replacement(manager)) <= self.map.wanted(shard.namespace) {
             return None;
         }
         let rank = |store: &StoreId| {
             let cost = self.spread.cost(shard, *store, stores);
-            (self.is_doomed(*store), !self.view.is_alive(*store), cost, placement::weight(shard, *store))
+            (
+                self.needs_replacement(*store),
+                !self.view.is_alive(*store),
+                cost,
+                placement::weight(shard, *store),
+            )
         };
-        stores.iter().copied().filter(|store| *store != manager).max_by_key(rank)
+        let is_wanted =
+            |store: &StoreId| self.wanted_members.get(&shard).is_some_and(|wanted| wanted.contains(*store));
+        stores.iter().copied().filter(|store| *store != manager && !is_wanted(store)).max_by_key(rank)
     }
 
-    /// The list without one surplus member.
-    fn without_surplus(&self, shard: ShardId, row: &ShardRow, manager: StoreId) -> Option<Members> {
+    /// Returns the member list with one surplus member removed.
+    fn without_surplus(&self, shard: ShardId, row: &GroupRow, manager: StoreId) -> Option<Members> {
         let members = row.members();
-        let otherwise = self.least_needed(shard, members.as_slice(), manager)?;
+        let otherwise = self.member_to_remove(shard, members.as_slice(), manager)?;
         let planned = self.surplus.get(&shard).copied().filter(|store| members.contains(*store));
         self.without(members, planned.unwrap_or(otherwise))
     }
@@ -117,7 +131,7 @@ impl Round<'_> {
 
     /// Returns a changed list of learners: without those that can no longer become members, or with a new
     /// one.
-    fn learners(&mut self, shard: ShardId, row: &ShardRow) -> Option<Members> {
+    fn learners(&mut self, shard: ShardId, row: &GroupRow) -> Option<Members> {
         let (members, learners) = (row.members(), &row.learners);
         let lost = |store: &StoreId| {
             let silent = self.view.dead.get(store).map_or(0, |since| self.view.now.saturating_sub(*since));
@@ -127,19 +141,36 @@ impl Round<'_> {
         if kept.len() < learners.as_slice().len() {
             return Some(kept.into());
         }
-        let sound = members.as_slice().iter().filter(|store| !self.is_doomed(**store)).count();
+        let sound = members.as_slice().iter().filter(|store| !self.needs_replacement(**store)).count();
         let needed = sound < self.map.wanted(shard.namespace);
-        if !learners.as_slice().is_empty() || !needed {
+        if !learners.as_slice().is_empty()
+            || !needed && members.as_slice().len() > self.map.wanted(shard.namespace)
+        {
             return None;
         }
-        let next = self.spare(shard, row)?;
+        let wanted = self.wanted_members.get(&shard);
+        let for_merge =
+            wanted.and_then(|wanted| self.free_nodes(shard, row).find(|store| wanted.contains(*store)));
+        let next = match for_merge {
+            Some(store) => {
+                self.add_learner(shard, store);
+                store
+            }
+            None if needed => self.spare(shard, row)?,
+            None => return None,
+        };
         Some(Members::of(&[next]))
     }
 
     /// The best node for a new replica. A draining node is chosen only if there is no other.
-    fn spare(&mut self, shard: ShardId, row: &ShardRow) -> Option<StoreId> {
-        let staying: Vec<StoreId> =
-            row.members().as_slice().iter().copied().filter(|store| !self.is_doomed(*store)).collect();
+    fn spare(&mut self, shard: ShardId, row: &GroupRow) -> Option<StoreId> {
+        let staying: Vec<StoreId> = row
+            .members()
+            .as_slice()
+            .iter()
+            .copied()
+            .filter(|store| !self.needs_replacement(*store))
+            .collect();
         let of = |drains: bool| {
             let fits = |store: &StoreId| (self.map.state(*store) == NodeState::Draining) == drains;
             self.spread.cheapest(shard, self.free_nodes(shard, row).filter(fits), &staying)
@@ -149,16 +180,18 @@ impl Round<'_> {
         Some(chosen)
     }
 
-    /// The nodes that can begin to receive a replica of the shard now.
-    pub(super) fn free_nodes(&self, shard: ShardId, row: &ShardRow) -> impl Iterator<Item = StoreId> {
-        let (everyone, has_room) = (row.everyone(), self.learning.values().sum::<usize>() < LEARNING_MAX);
+    /// The nodes that can begin to receive a replica of the group now.
+    pub(super) fn free_nodes(&self, shard: ShardId, row: &GroupRow) -> impl Iterator<Item = StoreId> {
+        let (all_replicas, has_room) =
+            (row.all_replicas(), self.learning.values().sum::<usize>() < LEARNING_MAX);
         self.map.nodes.keys().copied().filter(move |store| {
             has_room
                 && self.learning.get(store).is_none_or(|count| *count < LEARNING_PER_NODE_MAX)
-                && !everyone.contains(store)
+                && !all_replicas.contains(store)
                 && self.view.is_alive(*store)
                 && self.can_take(*store)
-                // A node reports its damaged replica until it has deleted it.
+                // Skip a node that reports a damaged replica of this group, because it has not deleted that
+                // replica yet.
                 && !self.view.is_damaged(shard, *store)
         })
     }
@@ -174,7 +207,7 @@ impl Round<'_> {
 
     /// Returns whether a member must be replaced, because its node is being removed or has been silent for
     /// too long.
-    fn is_doomed(&self, store: StoreId) -> bool {
+    fn needs_replacement(&self, store: StoreId) -> bool {
         match self.map.state(store) {
             NodeState::Leaving | NodeState::Left => true,
             NodeState::Up | NodeState::Down | NodeState::Draining => {

@@ -8,6 +8,9 @@ mod balance_tests;
 mod leaders;
 mod members;
 mod nodes;
+mod regroup;
+#[cfg(test)]
+mod regroup_tests;
 #[cfg(test)]
 mod simulation;
 mod slow_disks;
@@ -19,7 +22,7 @@ mod tests;
 
 use super::change::Change;
 use super::detector::View;
-use super::map::{LeaderChange, Map, NodeState, ShardId, ShardRow};
+use super::map::{GroupRow, LeaderChange, Map, NodeState, ShardId};
 use kvorum_sync::{Ask, Epoch, Members, StepDown, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +33,8 @@ pub(crate) const PROPOSAL_CHANGES_MAX: usize = 1024;
 /// may change.
 const SUCCESS_MICROS: u64 = 1_000_000;
 
-/// A shard may be rebalanced once it has been led in one epoch, and all nodes have been alive, for this long.
+/// A group may be rebalanced once it has kept the same leader and epoch for this long, and all nodes have
+/// been alive for as long.
 const SETTLED_MICROS: u64 = 10_000_000;
 
 /// An unfit member (with a poisoned, full or damaged store, a slow disk or a wrong clock) is nominated again
@@ -60,27 +64,36 @@ impl Default for PlannerConfig {
     }
 }
 
-/// The planner.
+/// Derives changes to the cluster map (node states, and the leaders and members of groups) from the map and
+/// the nodes' heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct Planner {
     config: PlannerConfig,
-    shards: BTreeMap<ShardId, Watched>,
+    shards: BTreeMap<ShardId, ShardProgress>,
     /// The nodes whose store or clock was unfit for leading, and when that was last observed.
     unfit: BTreeMap<StoreId, u64>,
     slow_disks: slow_disks::SlowDisks,
     balanced: u64,
 }
 
-/// The planner's state for one shard.
+/// The planner's state for one group.
 #[derive(Debug, Default, Clone)]
-struct Watched {
+struct ShardProgress {
     epoch: Epoch,
-    /// When this epoch was first seen.
+    /// The time at which the planner first saw the group's current epoch, in microseconds.
     since: u64,
-    /// When its manager was first seen to lead.
+    /// The time at which the planner first saw that the replica nominated for the group's current epoch had
+    /// become its leader.
     led: Option<u64>,
-    /// The number of nominations since the last successful epoch.
+    /// The number of leader nominations since the group's last successful epoch.
     attempts: u32,
+    /// The time at which the planner first saw that the group was sealed (closed to commands for a split or
+    /// merge); `None` if it is not sealed.
+    sealed: Option<u64>,
+    /// The split or merge that created the group.
+    origin: Option<crate::map::Origin>,
+    /// When a split or merge of the group was last given up.
+    unsealed: Option<u64>,
 }
 
 /// The working state of one planning round.
@@ -91,14 +104,16 @@ struct Round<'a> {
     unfit: &'a BTreeMap<StoreId, u64>,
     /// The nodes whose disks are much slower than the others'.
     slow: BTreeSet<StoreId>,
-    /// Where the replicas are, this round's changes included.
+    /// The distribution of replicas over the nodes, including the changes of this planning round.
     spread: spread::Spread<'a>,
-    /// The replica that each shard with one too many is going to lose.
+    /// For each group that has one replica too many, the replica that will be removed.
     surplus: BTreeMap<ShardId, StoreId>,
-    /// The number of shards per manager, this round's changes included.
+    /// The number of groups that each node is nominated to lead, this round's changes included.
     managed: BTreeMap<StoreId, usize>,
     /// The number of learners per node.
     learning: BTreeMap<StoreId, usize>,
+    /// The members that each group needs for a split or merge that is due.
+    wanted_members: BTreeMap<ShardId, Members>,
     changes: Vec<Change>,
 }
 
@@ -111,7 +126,7 @@ impl Planner {
     pub(crate) fn plan(&mut self, map: &Map, view: &View) -> Vec<Change> {
         self.observe(map, view);
         let mut learning = BTreeMap::new();
-        for learner in map.shards.values().flat_map(|row| row.learners.as_slice()) {
+        for learner in map.groups.values().flat_map(|row| row.learners.as_slice()) {
             *learning.entry(*learner).or_insert(0) += 1;
         }
         let mut round = Round {
@@ -124,12 +139,15 @@ impl Planner {
             surplus: BTreeMap::new(),
             managed: map.managed(),
             learning,
+            wanted_members: BTreeMap::new(),
             changes: Vec::new(),
         };
         round.node_states();
+        round.changes.extend(crate::upgrade::completion(map, view));
+        round.plan_regroupings(&self.shards);
         round.find_surplus();
-        let mut quiet = true;
-        for (shard, row) in &map.shards {
+        let mut quiet = map.groups.values().all(|row| row.sealed_in.is_none());
+        for (shard, row) in &map.groups {
             if round.changes.len() >= PROPOSAL_CHANGES_MAX {
                 return round.changes;
             }
@@ -153,27 +171,38 @@ impl Planner {
 
     fn observe(&mut self, map: &Map, view: &View) {
         let now = view.now;
-        self.shards.retain(|shard, _| map.shards.contains_key(shard));
-        for (shard, row) in &map.shards {
+        self.shards.retain(|shard, _| map.groups.contains_key(shard));
+        for (shard, row) in &map.groups {
             let epoch = row.register.epoch();
-            let watched = self.shards.entry(*shard).or_insert_with(|| Watched {
+            let watched = self.shards.entry(*shard).or_insert_with(|| ShardProgress {
                 epoch,
                 since: now,
-                ..Watched::default()
+                ..ShardProgress::default()
             });
             if watched.epoch != epoch {
                 let success = watched.led.is_some_and(|led| now.saturating_sub(led) >= SUCCESS_MICROS);
                 let attempts = if success { 0 } else { watched.attempts };
-                *watched = Watched { epoch, since: now, led: None, attempts: attempts + 1 };
+                *watched = ShardProgress { epoch, since: now, led: None, attempts: attempts + 1, ..*watched };
+            }
+            if row.sealed_in.is_some() {
+                watched.sealed.get_or_insert(now);
+            } else if watched.sealed.take().is_some() && watched.origin == row.origin {
+                watched.unsealed = Some(now);
+            }
+            if std::mem::replace(&mut watched.origin, row.origin) != row.origin {
+                // A split or merge has created a new group with the same first shard. Reset the count of
+                // failed leader nominations, so that the old group's last epoch does not count as a failure.
+                watched.attempts = 0;
             }
             if row.is_led() {
                 watched.led.get_or_insert(now);
             }
         }
-        let retires = |store: StoreId| matches!(map.state(store), NodeState::Draining | NodeState::Leaving);
+        let should_not_lead =
+            |store: StoreId| matches!(map.state(store), NodeState::Draining | NodeState::Leaving);
         for (store, (_, why)) in view.wants.values().flatten() {
-            let by_order = *why == Ask::StepDown(StepDown::Drain) && retires(*store);
-            if !by_order && matches!(why, Ask::StepDown(_) | Ask::OddDigest | Ask::Rebuilding) {
+            let by_order = *why == Ask::StepDown(StepDown::Drain) && should_not_lead(*store);
+            if !by_order && matches!(why, Ask::StepDown(_) | Ask::DivergentDigest | Ask::Rebuilding) {
                 self.unfit.insert(*store, now);
             }
         }
@@ -188,9 +217,9 @@ impl Planner {
 }
 
 impl Round<'_> {
-    /// Returns whether the latest nominated manager reports that it leads, and the map does not reflect that
-    /// yet.
-    fn reports_led(&self, shard: ShardId, row: &ShardRow) -> bool {
+    /// Returns whether the replica that was last nominated to lead the group reports that it leads, and the
+    /// map does not reflect that yet.
+    fn reports_led(&self, shard: ShardId, row: &GroupRow) -> bool {
         let Some((epoch, manager)) = row.manager() else { return false };
         let said = self.view.led.get(&shard).and_then(|by| by.get(&manager));
         !row.is_led() && said == Some(&epoch)
@@ -209,7 +238,7 @@ impl Round<'_> {
     fn nominate(
         &mut self,
         shard: ShardId,
-        row: &ShardRow,
+        row: &GroupRow,
         above: Epoch,
         manager: StoreId,
         members: Members,

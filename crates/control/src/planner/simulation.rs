@@ -30,13 +30,16 @@ struct Node {
     sync_micros: u64,
     /// Whether the node's clock is wrong.
     off: bool,
-    /// The slots of available namespaces that the node would have to hand off.
+    /// The number of hash slots of available (leaderless) namespaces whose data the node must hand off before
+    /// it can leave the cluster.
     slots: u64,
     reports: Reports,
-    /// The epochs as manager that a restart made unusable, and the epochs in which the node leads.
+    /// `stale` holds the epochs for which the node was nominated before it restarted, and which it can no
+    /// longer use. `leads` holds the epochs in which it leads.
     stale: BTreeMap<ShardId, Epoch>,
     leads: BTreeMap<ShardId, Epoch>,
-    /// The nominations in progress, and when each started.
+    /// For each shard, the last epoch in which this node was nominated to lead it, and when it started to
+    /// take over.
     works: BTreeMap<ShardId, (Epoch, u64)>,
 }
 
@@ -49,7 +52,8 @@ struct World {
     nodes: BTreeMap<StoreId, Node>,
     entries: u64,
     next_store: u64,
-    /// The true time at which a member of each shard was last out of the leader's reach.
+    /// For each shard, the last simulated time at which its nominated leader, or a majority of its members,
+    /// was down.
     unheard: BTreeMap<ShardId, u64>,
     changed: u64,
 }
@@ -113,8 +117,8 @@ impl World {
         let answers = self.state.apply(&proposal);
         let again = self.state.clone().apply(&proposal);
         assert_eq!(answers, again, "a repetition changes nothing");
-        for (shard, row) in &before.shards {
-            let Some(after) = self.state.map.shards.get(shard) else { continue };
+        for (shard, row) in &before.groups {
+            let Some(after) = self.state.map.groups.get(shard) else { continue };
             assert!(after.register.epoch() >= row.register.epoch(), "{shard:?}: epochs rise");
             assert!(row.members().difference(after.members()) <= 1, "{shard:?}: one member at a time");
             if after.register.epoch() == row.register.epoch() {
@@ -137,7 +141,7 @@ impl World {
     /// Simulates the replicas, which act on the current map after a short delay.
     fn work(&mut self) {
         let map = self.state.map.clone();
-        for (shard, row) in &map.shards {
+        for (shard, row) in &map.groups {
             let Some(last) = &row.nomination else { continue };
             let majorities = self.majority(&last.membership.old) && self.majority(&last.membership.new);
             let learners: Vec<StoreId> =
@@ -168,10 +172,11 @@ impl World {
                     node.reports.add(&Report::Led { shard: *shard, epoch }, self.now);
                     // Behave like a node that sees in the map that it should lead nothing, and that another
                     // node could lead.
-                    let retires = matches!(map.state(*store), NodeState::Draining | NodeState::Leaving);
-                    let reluctance = |of: &StoreId| map.state(*of).reluctance();
-                    let transfer_target = |other: &StoreId| reluctance(other) < reluctance(store);
-                    if retires && last.membership.new.as_slice().iter().any(transfer_target) {
+                    let should_not_lead =
+                        matches!(map.state(*store), NodeState::Draining | NodeState::Leaving);
+                    let leader_rank = |of: &StoreId| map.state(*of).leader_rank();
+                    let transfer_target = |other: &StoreId| leader_rank(other) < leader_rank(store);
+                    if should_not_lead && last.membership.new.as_slice().iter().any(transfer_target) {
                         let why = Ask::StepDown(StepDown::Drain);
                         node.reports.add(&Report::Wants { shard: *shard, above: epoch, why }, self.now);
                     }
@@ -181,7 +186,8 @@ impl World {
                     }
                 }
             }
-            // Members of a shard with traffic notice a silent leader.
+            // Members notice an unresponsive leader only if the shard has traffic, so report it only some of
+            // the time.
             if !self.is_alive(last.manager) && self.random.bool() {
                 let at = OpId::new(last.epoch, self.random.u64(0..3));
                 let report = Report::LeaderMissing { shard: *shard, epoch: last.epoch, at };
@@ -232,7 +238,7 @@ impl World {
     }
 
     fn plan(&mut self) {
-        self.detector.look(&self.state.map, self.now);
+        self.detector.check_clock(&self.state.map, self.now);
         let mut view = self.detector.view(self.now);
         view.off = self.off();
         let changes = self.planner.plan(&self.state.map, &view);
@@ -248,7 +254,7 @@ impl World {
     /// asked for that. The exceptions are membership changes, drains and rebalancing.
     fn judge(&self, change: &Change) {
         let Change::Nominate { shard, manager, members, .. } = change else { return };
-        let row = &self.state.map.shards[shard];
+        let row = &self.state.map.groups[shard];
         for list in [row.members(), members] {
             let heard =
                 list.as_slice().iter().copied().filter(|store| self.detector.is_alive(*store, self.now));
@@ -257,13 +263,14 @@ impl World {
         let Some((epoch, before)) = row.manager() else { return };
         let Some(node) = self.nodes.get(&before) else { return };
         let heard = self.unheard.get(shard).is_none_or(|at| self.now - at > 2 * SECOND);
-        // Use only what the nodes can know: a manager that took too long may become leader while it is being
-        // replaced.
+        // Judge only by what the heartbeats have reported: a nominated replica that took too long may become
+        // leader while it is being replaced.
         let view = self.detector.view(self.now);
         let told = view.led.get(shard).is_some_and(|by| by.get(&before) == Some(&epoch));
         let leads = node.leads.get(shard) == Some(&epoch) && (told || row.is_led());
         let stays = self.state.map.state(before) == NodeState::Up;
-        // The node was draining a moment ago, and has begun to transfer its leadership.
+        // A leader may be replaced at its own request, as when its node was draining a moment ago and has
+        // begun to transfer its leadership.
         let asks =
             view.wants.get(shard).is_some_and(|by| by.get(&before).is_some_and(|(above, _)| *above == epoch));
         if node.alive && leads && heard && stays && !asks {
@@ -283,7 +290,7 @@ impl World {
     fn restart(&mut self, store: StoreId) {
         let map = &self.state.map;
         let managed: Vec<(ShardId, Epoch)> = map
-            .shards
+            .groups
             .iter()
             .filter_map(|(shard, row)| {
                 row.manager().filter(|(_, by)| *by == store).map(|(epoch, _)| (*shard, epoch))
@@ -299,7 +306,7 @@ impl World {
     /// Whether every shard would have a majority of living or returning members without this store.
     fn can_lose(&self, store: StoreId) -> bool {
         let lost = |other: &StoreId| *other == store || self.state.map.state(*other) == NodeState::Left;
-        self.state.map.shards.values().all(|row| {
+        self.state.map.groups.values().all(|row| {
             [row.members(), row.acting()].iter().all(|list| {
                 let rest = list.as_slice().iter().copied().filter(|other| !lost(other));
                 list.is_majority(rest)
@@ -380,7 +387,7 @@ impl World {
                 }
                 // One disk may stay slow. Its node then leads nothing that another node can lead.
                 let slow = self.random.choice(self.nodes.keys().copied()).filter(|_| self.random.bool());
-                // One clock may stay wrong, too.
+                // One node's clock may stay wrong after the other faults have ended.
                 let off = self.random.choice(self.nodes.keys().copied()).filter(|_| self.random.bool());
                 for (store, node) in &mut self.nodes {
                     node.off = Some(*store) == off;
@@ -402,7 +409,7 @@ impl World {
     fn converged(&self) {
         let map = &self.state.map;
         let wanted = map.wanted(0);
-        for (shard, row) in &map.shards {
+        for (shard, row) in &map.groups {
             let (epoch, manager) = row.manager().expect("every shard has a manager");
             assert!(row.is_led() && self.is_alive(manager), "{shard:?} is led by a living node");
             assert_eq!(self.nodes[&manager].leads.get(shard), Some(&epoch));
@@ -450,7 +457,7 @@ impl World {
 }
 
 #[test]
-fn whatever_happens_every_shard_is_led_in_the_end() {
+fn every_shard_eventually_has_a_leader_after_random_faults() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seeds = match number("SEED") {
         Some(seed) => seed..seed + 1,

@@ -32,7 +32,7 @@ impl SlowDisks {
         }
     }
 
-    /// Returns the nodes whose disks have been slow for long enough.
+    /// Returns the nodes whose disks have been slow for at least `SLOW_FOR_MICROS`.
     pub(super) fn slow(&self, now: u64) -> impl Iterator<Item = StoreId> {
         let long = move |(_, since): &(&StoreId, &u64)| now.saturating_sub(**since) >= SLOW_FOR_MICROS;
         self.slow.iter().filter(long).map(|(store, _)| *store)

@@ -1,8 +1,8 @@
 //! How evenly replicas are spread, and where one more or one less would be best.
 //!
-//! Three goals count, in this order: the replicas of a shard lie in different zones, each namespace
+//! Three goals count, in this order: the replicas of a group lie in different zones, each namespace
 //! is spread evenly over the nodes, and all nodes hold about the same number of bytes. Nothing here
-//! depends on what a shard contains or how it is numbered, beyond the namespace that it belongs to.
+//! depends on what a group contains or how it is numbered, beyond the namespace that it belongs to.
 
 use super::super::detector::View;
 use super::super::map::{Map, ShardId};
@@ -14,42 +14,47 @@ use std::collections::BTreeMap;
 /// The cost of a replica on a node; less is better. Costs are compared field by field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Cost {
-    /// Other replicas of the shard in the same zone.
+    /// The number of the group's other replicas in the same zone as the candidate node.
     same_zone: usize,
-    /// Replicas of the namespace on the node, with this one.
+    /// The number of replicas of the same namespace on the candidate node, including the replica to be
+    /// placed.
     of_namespace: u64,
-    /// The weight of all replicas on the node, with this one.
+    /// The approximate total size of the replicas on the candidate node, including the replica to be placed,
+    /// in multiples of `SMALL_SHARD_BYTES`.
     weight: u64,
 }
 
 /// The replicas on each node, once the moves that have begun are finished.
 pub(super) struct Spread<'a> {
+    map: &'a Map,
     view: &'a View,
-    /// The weight of a shard, by namespace, in multiples of a small shard.
+    /// The approximate size of one shard of each namespace, in multiples of `SMALL_SHARD_BYTES`.
     shard_weights: BTreeMap<u16, u64>,
     of_namespace: BTreeMap<(u16, StoreId), u64>,
     weights: BTreeMap<StoreId, u64>,
 }
 
 impl<'a> Spread<'a> {
-    pub(super) fn of(map: &Map, view: &'a View) -> Spread<'a> {
+    pub(super) fn of(map: &'a Map, view: &'a View) -> Spread<'a> {
         let mut shard_weights = BTreeMap::new();
         for (namespace, bytes) in view.replicas.values().flat_map(|report| &report.shard_bytes) {
-            // Rounded, so that replicas do not move whenever a compaction changes their size a little.
+            // Round the shard size to a power of two, so that replicas do not move whenever a compaction
+            // changes their size a little.
             let weight = (bytes / ReplicaReport::SMALL_SHARD_BYTES).next_power_of_two();
             let known: &mut u64 = shard_weights.entry(*namespace).or_default();
             *known = weight.max(*known);
         }
         let mut spread =
-            Spread { view, shard_weights, of_namespace: BTreeMap::new(), weights: BTreeMap::new() };
-        for (shard, row) in &map.shards {
+            Spread { map, view, shard_weights, of_namespace: BTreeMap::new(), weights: BTreeMap::new() };
+        for (shard, row) in &map.groups {
             row.planned().into_iter().for_each(|store| spread.add(*shard, store));
         }
         spread
     }
 
     fn weight_of(&self, shard: ShardId) -> u64 {
-        self.shard_weights.get(&shard.namespace).copied().unwrap_or(1)
+        let shards = self.map.groups.get(&shard).map_or(1, |row| u64::from(row.shards));
+        self.shard_weights.get(&shard.namespace).map_or(1, |weight| weight * shards)
     }
 
     pub(super) fn add(&mut self, shard: ShardId, store: StoreId) {
@@ -65,7 +70,7 @@ impl<'a> Spread<'a> {
         self.weights.entry(store).and_modify(|total| *total = total.saturating_sub(weight));
     }
 
-    /// The cost of the replica that `store` has, beside those of `members`.
+    /// Returns the placement cost of the group's replica on `store`, given that `members` store the group.
     pub(super) fn cost(&self, shard: ShardId, store: StoreId, members: &[StoreId]) -> Cost {
         Cost {
             same_zone: self.view.in_same_zone(store, members),
@@ -74,7 +79,8 @@ impl<'a> Spread<'a> {
         }
     }
 
-    /// The best node for one more replica beside those of `members`, and its cost there.
+    /// Returns the best candidate for an additional replica of a group that `members` store, and the
+    /// replica's cost there.
     pub(super) fn cheapest(
         &self,
         shard: ShardId,

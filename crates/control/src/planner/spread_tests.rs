@@ -16,14 +16,14 @@ fn stores(count: u64) -> Vec<StoreId> {
     (1..=count).map(StoreId).collect()
 }
 
-/// Runs the planner once a second, with managers that lead and learners that catch up at once.
+/// Runs the planner once a second, with nominated replicas that lead and learners that catch up at once.
 /// Returns the number of changes.
 fn run(case: &mut Case, seconds: u64) -> usize {
     let mut count = 0;
     for _ in 0..seconds {
         case.wait(SECOND);
         case.view.ready.clear();
-        for (shard, row) in &case.map.shards {
+        for (shard, row) in &case.map.groups {
             let ready = row.learners.as_slice().iter().map(|store| (*store, row.register.epoch()));
             case.view.ready.insert(*shard, ready.collect());
         }
@@ -31,7 +31,7 @@ fn run(case: &mut Case, seconds: u64) -> usize {
             count += 1;
             case.map.apply(&change).unwrap();
             if let Change::Nominate { shard, .. } = change {
-                let epoch = case.map.shards[&shard].register.epoch();
+                let epoch = case.map.groups[&shard].register.epoch();
                 case.map.apply(&Change::Led { shard, epoch }).unwrap();
             }
         }
@@ -56,7 +56,7 @@ fn grow(case: &mut Case, nodes: u64) {
 
 /// The number of replicas of these namespaces on each node.
 fn replicas(case: &Case, namespaces: &[u16]) -> Vec<usize> {
-    let rows = || case.map.shards.iter().filter(|(shard, _)| namespaces.contains(&shard.namespace));
+    let rows = || case.map.groups.iter().filter(|(shard, _)| namespaces.contains(&shard.namespace));
     case.map
         .nodes
         .keys()
@@ -69,10 +69,11 @@ fn difference(counts: &[usize]) -> usize {
 }
 
 fn manager(case: &Case) -> StoreId {
-    case.map.shards[&SHARD].manager().unwrap().1
+    case.map.groups[&SHARD].manager().unwrap().1
 }
 
-/// Regression test: only the total on each node was balanced, so new nodes received whole namespaces.
+/// Regression test: only each node's total number of replicas was balanced, so new nodes received whole
+/// namespaces.
 #[test]
 fn each_namespace_is_spread_over_all_nodes_as_the_cluster_grows() {
     let mut case = Case::with_shards(&stores(3), 16);
@@ -145,10 +146,10 @@ fn a_damaged_leader_steps_down_and_is_added_again_only_after_it_has_deleted_its_
     let damaged = manager(&case);
     case.view.replicas.insert(damaged, ReplicaReport { damaged: [SHARD].into(), ..ReplicaReport::default() });
     run(&mut case, 30);
-    assert!(!case.map.shards[&SHARD].everyone().contains(&damaged));
+    assert!(!case.map.groups[&SHARD].all_replicas().contains(&damaged));
     case.view.replicas.clear();
     run(&mut case, 30);
-    assert_eq!(case.map.shards[&SHARD].members().as_slice(), [A, B, C]);
+    assert_eq!(case.map.groups[&SHARD].members().as_slice(), [A, B, C]);
 }
 
 #[test]
@@ -160,7 +161,7 @@ fn damaged_replicas_are_kept_while_the_shard_cannot_spare_them() {
         case.view.replicas = damaged.iter().map(|store| (*store, report.clone())).collect();
         dead.into_iter().for_each(|store| case.kill(store));
         run(&mut case, 60);
-        assert_eq!(case.map.shards[&SHARD].members().as_slice().len(), members, "{damaged:?}, {dead:?}");
+        assert_eq!(case.map.groups[&SHARD].members().as_slice().len(), members, "{damaged:?}, {dead:?}");
     }
 }
 
@@ -173,15 +174,15 @@ fn leaders_move_to_the_node_that_all_others_reach() {
     assert_eq!(case.map.managed()[&B], 6);
 }
 
-/// Regression test: each nomination restarted the transfer, so one that took over eight seconds never
-/// finished.
+/// Regression test: the planner kept nominating new leaders for a shard that was waiting for a data transfer.
+/// Each nomination restarted the transfer, so one that took over eight seconds never finished.
 #[test]
 fn a_manager_is_not_replaced_while_the_member_that_it_needs_receives_a_transfer() {
     let mut case = Case::with_shards(&[A, B, C], 1);
     for change in case.plan() {
         case.map.apply(&change).unwrap();
     }
-    let (epoch, manager) = case.map.shards[&SHARD].manager().unwrap();
+    let (epoch, manager) = case.map.groups[&SHARD].manager().unwrap();
     let receiver = if manager == A { B } else { A };
     case.view
         .replicas
@@ -191,8 +192,8 @@ fn a_manager_is_not_replaced_while_the_member_that_it_needs_receives_a_transfer(
     assert!(run(&mut case, 60) > 0, "a transfer that never ends does not block the shard for ever");
 }
 
-/// Regression test: the other nodes were idle while they waited, so there was nothing to compare the hung
-/// disk with.
+/// Regression test: a leader with a hung disk was not replaced. The other nodes were idle while they waited
+/// for it, so there were no sync latencies to compare its disk with.
 #[test]
 fn a_leader_whose_sync_hangs_is_replaced_although_the_others_are_idle() {
     let mut case = Case::with_shards(&[A, B, C], 1);
@@ -221,8 +222,8 @@ fn a_node_may_stop_only_while_the_others_are_a_current_majority() {
     case.map.voters = [A, C, new].into();
     assert_eq!(safety::missing_replicas(&case.map, &case.view, new), 4);
     assert!(!may_stop(&case, A));
-    // Regression test: a node that missed some heartbeats considered its shards lost, and became ready
-    // without them.
+    // Regression test: a leader that has missed some heartbeats, but is not considered dead yet, may still
+    // report that the new node lags behind. The new node must therefore not count as caught up.
     case.kill(C);
     assert!(!safety::has_caught_up(&case.map, &case.view, new));
     case.hear_all();

@@ -77,7 +77,7 @@ impl Case {
 
     /// Makes a draining leader report that it has nothing in flight any more.
     fn settled(&mut self, leader: StoreId) {
-        let epoch = self.map.shards[&SHARD].register.epoch();
+        let epoch = self.map.groups[&SHARD].register.epoch();
         let wants = (epoch, Ask::StepDown(StepDown::Drain));
         self.view.wants = BTreeMap::from([(SHARD, BTreeMap::from([(leader, wants)]))]);
     }
@@ -93,9 +93,9 @@ impl Case {
         next
     }
 
-    /// Records that the nominated manager leads.
+    /// Records that the nominated replica has become the shard's leader.
     fn epochs(&mut self) {
-        let epoch = self.map.shards[&SHARD].register.epoch();
+        let epoch = self.map.groups[&SHARD].register.epoch();
         self.map.apply(&Change::Led { shard: SHARD, epoch }).unwrap();
     }
 
@@ -103,11 +103,11 @@ impl Case {
         self.view.now += micros;
     }
 
-    /// Plans and applies, as if the nominated manager led at once.
+    /// Runs the planner and applies its changes, as if the nominated replica became leader at once.
     fn lead(&mut self) -> StoreId {
         let changes = self.plan();
         self.apply(&changes);
-        let (epoch, manager) = self.map.shards[&SHARD].manager().expect("a nomination");
+        let (epoch, manager) = self.map.groups[&SHARD].manager().expect("a nomination");
         self.map.apply(&Change::Led { shard: SHARD, epoch }).unwrap();
         self.plan();
         self.wait(20 * SECOND);
@@ -137,7 +137,8 @@ impl Case {
     }
 }
 
-/// Returns a cluster of three nodes, the leader, and the two other nodes.
+/// Creates a cluster of three nodes with one shard. Returns it with the shard's leader and the two other
+/// nodes.
 fn led() -> (Case, StoreId, [StoreId; 2]) {
     let mut case = Case::new(&[A, B, C]);
     let leader = case.lead();
@@ -146,7 +147,7 @@ fn led() -> (Case, StoreId, [StoreId; 2]) {
 }
 
 #[test]
-fn a_shard_without_a_manager_gets_one_as_soon_as_a_majority_is_heard() {
+fn a_shard_gets_its_first_manager_as_soon_as_a_majority_is_alive() {
     let mut case = Case::new(&[A, B, C]);
     case.kill(A);
     case.kill(B);
@@ -167,7 +168,7 @@ fn a_healthy_cluster_is_not_changed() {
 }
 
 #[test]
-fn a_dead_leader_is_replaced_by_who_is_furthest_ahead() {
+fn a_dead_leader_is_replaced_by_the_most_up_to_date_member() {
     let (mut case, leader, [one, other]) = led();
     case.kill(leader);
     let at = |serial| OpId::new(epoch(1), serial);
@@ -192,7 +193,7 @@ fn a_leader_that_a_majority_reaches_stays_though_the_planner_does_not_reach_it()
 }
 
 #[test]
-fn a_living_leader_is_replaced_when_a_majority_of_members_misses_it() {
+fn a_live_leader_is_replaced_if_a_majority_of_members_cannot_reach_it() {
     let (mut case, leader, [one, other]) = led();
     let missed_in = |number, members: &[StoreId]| {
         BTreeMap::from([(SHARD, members.iter().map(|store| (*store, (epoch(number), OpId::ZERO))).collect())])
@@ -212,13 +213,13 @@ fn a_leader_gets_the_higher_epoch_it_asks_for() {
     let request = (epoch(40), Ask::StaleEpoch);
     case.view.wants.insert(SHARD, BTreeMap::from([(leader, request)]));
     assert_eq!(case.nominated().unwrap().0, leader);
-    assert_eq!(case.map.shards[&SHARD].register.epoch(), epoch(41));
+    assert_eq!(case.map.groups[&SHARD].register.epoch(), epoch(41));
     case.wait(20 * SECOND);
     assert_eq!(case.nominated(), None, "the request is fulfilled");
 }
 
 #[test]
-fn first_leaders_wait_a_moment_for_members_that_come_up() {
+fn the_first_nomination_briefly_waits_for_starting_members() {
     let mut case = Case::new(&[A, B, C]);
     for store in [A, B, C] {
         case.view.alive.insert(store, case.view.now);
@@ -265,7 +266,7 @@ fn a_leader_whose_store_is_unfit_transfers_leadership_and_is_not_nominated_again
 }
 
 #[test]
-fn a_leader_whose_disk_stays_far_slower_than_the_others_gives_way() {
+fn a_leader_whose_disk_stays_much_slower_than_the_others_is_replaced() {
     let (mut case, leader, [one, other]) = led();
     case.view.sync_micros = BTreeMap::from([(leader, 400_000), (one, 2_000), (other, 40_000)]);
     assert_eq!(case.nominated(), None, "any disk is slow for a moment");
@@ -287,7 +288,7 @@ fn a_leader_whose_disk_stays_far_slower_than_the_others_gives_way() {
 }
 
 #[test]
-fn a_slow_disk_is_no_reason_where_none_is_better() {
+fn a_leader_with_a_slow_disk_stays_if_no_member_is_better() {
     let (mut case, leader, [one, other]) = led();
     for others in [[400_000, 2_000], [60_000, 60_000], [0, 0]] {
         case.view.sync_micros = BTreeMap::from([(leader, 400_000), (one, others[0]), (other, others[1])]);
@@ -305,14 +306,14 @@ fn a_slow_disk_is_no_reason_where_none_is_better() {
 }
 
 #[test]
-fn a_request_of_a_former_leader_is_not_followed() {
+fn a_nomination_request_from_a_former_leader_is_ignored() {
     let (mut case, _, [one, _]) = led();
     case.view.wants.insert(SHARD, BTreeMap::from([(one, (epoch(1), Ask::NotLeading))]));
     assert_eq!(case.nominated(), None);
 }
 
 #[test]
-fn a_manager_that_does_not_get_to_lead_is_replaced_ever_more_slowly() {
+fn managers_that_fail_to_lead_are_replaced_with_exponential_backoff() {
     let mut case = Case::new(&[A, B, C]);
     let (mut manager, _) = case.nominated().unwrap();
     let begun = case.view.now;
@@ -331,7 +332,7 @@ fn a_manager_that_does_not_get_to_lead_is_replaced_ever_more_slowly() {
 }
 
 #[test]
-fn a_manager_that_says_so_leads_in_the_map() {
+fn only_the_managers_own_report_marks_a_shard_as_led() {
     let mut case = Case::new(&[A, B, C]);
     let (manager, _) = case.nominated().unwrap();
     let others: Vec<_> = [A, B, C].into_iter().filter(|store| *store != manager).collect();
@@ -342,7 +343,7 @@ fn a_manager_that_says_so_leads_in_the_map() {
 }
 
 #[test]
-fn members_are_added_by_a_learner_and_one_at_a_time() {
+fn members_are_added_one_at_a_time_and_start_as_learners() {
     let mut case = Case::new(&[A]);
     assert_eq!(case.lead(), A);
     for store in [B, C, D] {
@@ -353,7 +354,7 @@ fn members_are_added_by_a_learner_and_one_at_a_time() {
     for _ in 0..6 {
         let changes = case.plan();
         case.apply(&changes);
-        let row = &case.map.shards[&SHARD];
+        let row = &case.map.groups[&SHARD];
         let (at, leader) = row.manager().unwrap();
         assert_eq!(leader, A);
         if row.is_led() {
@@ -364,21 +365,21 @@ fn members_are_added_by_a_learner_and_one_at_a_time() {
             case.map.apply(&Change::Led { shard: SHARD, epoch: at }).unwrap();
             case.plan();
         }
-        sizes.push(case.map.shards[&SHARD].members().as_slice().len());
+        sizes.push(case.map.groups[&SHARD].members().as_slice().len());
         case.wait(2 * SECOND);
     }
     assert_eq!(sizes, [1, 2, 2, 3, 3, 3]);
 }
 
 #[test]
-fn a_learner_that_is_not_ready_becomes_no_member() {
+fn a_learner_is_not_promoted_before_it_has_caught_up() {
     let mut case = Case::new(&[A]);
     case.lead();
     case.apply(&[Change::Join { store: B, info: info(B), replaces: None }]);
     case.hear_all();
     let changes = case.plan();
     case.apply(&changes);
-    assert_eq!(case.map.shards[&SHARD].learners.as_slice(), [B]);
+    assert_eq!(case.map.groups[&SHARD].learners.as_slice(), [B]);
     case.view.ready = BTreeMap::from([(SHARD, BTreeMap::from([(B, epoch(9))]))]);
     case.wait(60 * SECOND);
     assert_eq!(case.plan(), [], "ready in the epoch of another leader");
@@ -389,7 +390,7 @@ fn a_learner_that_is_not_ready_becomes_no_member() {
 }
 
 #[test]
-fn a_wiped_member_is_taken_off_the_list_at_once() {
+fn a_wiped_member_is_removed_immediately() {
     let (mut case, leader, [one, other]) = led();
     case.map.nodes.get_mut(&one).unwrap().state = NodeState::Left;
     let (manager, members) = case.nominated().unwrap();
@@ -400,7 +401,7 @@ fn a_wiped_member_is_taken_off_the_list_at_once() {
 }
 
 #[test]
-fn a_member_is_not_taken_off_when_the_rest_has_no_majority() {
+fn a_member_is_not_removed_if_the_rest_has_no_majority() {
     let (mut case, _, [one, other]) = led();
     case.map.nodes.get_mut(&one).unwrap().state = NodeState::Left;
     case.kill(other);
@@ -408,7 +409,7 @@ fn a_member_is_not_taken_off_when_the_rest_has_no_majority() {
 }
 
 #[test]
-fn a_dead_member_is_replaced_after_the_grace_and_by_adding_first() {
+fn a_dead_member_is_replaced_after_the_grace_period_by_adding_before_removing() {
     let mut case = Case::new(&[A, B, C]);
     let leader = case.lead();
     case.apply(&[Change::Join { store: D, info: info(D), replaces: None }]);
@@ -424,7 +425,7 @@ fn a_dead_member_is_replaced_after_the_grace_and_by_adding_first() {
     case.wait(2 * SECOND);
     let changes = case.plan();
     case.apply(&changes);
-    assert_eq!(case.map.shards[&SHARD].learners.as_slice(), [D]);
+    assert_eq!(case.map.groups[&SHARD].learners.as_slice(), [D]);
     case.view.ready = BTreeMap::from([(SHARD, BTreeMap::from([(D, epoch(1))]))]);
     assert_eq!(case.nominated().unwrap().1.len(), 4);
     case.map.apply(&Change::Led { shard: SHARD, epoch: epoch(2) }).unwrap();
@@ -435,7 +436,7 @@ fn a_dead_member_is_replaced_after_the_grace_and_by_adding_first() {
 }
 
 #[test]
-fn a_node_that_drains_leads_nothing_once_it_asks_and_keeps_its_copies() {
+fn a_draining_node_transfers_leadership_on_request_and_keeps_its_replicas() {
     let (mut case, leader, others) = led();
     let set = |from, to| Change::SetNode { store: leader, from, to };
     case.apply(&[set(NodeState::Up, NodeState::Draining)]);
@@ -443,7 +444,8 @@ fn a_node_that_drains_leads_nothing_once_it_asks_and_keeps_its_copies() {
     let next = case.transfers_leadership(leader);
     case.wait(60 * SECOND);
     assert_eq!(case.plan(), [], "it is a member still");
-    // When the leader dies, the other node takes over, even though the draining node leads nothing.
+    // When the new leader dies, the third node must take over, not the draining node, although that one leads
+    // no shard.
     case.kill(next);
     case.wait(2 * SECOND);
     let other = others.into_iter().find(|store| *store != next).unwrap();
@@ -483,7 +485,7 @@ fn a_node_that_is_removed_transfers_its_leadership_and_then_its_replicas() {
 }
 
 #[test]
-fn fewer_copies_are_reached_by_taking_members_off() {
+fn lowering_the_replication_factor_removes_members() {
     let (mut case, leader, _) = led();
     let copies = kvorum_catalog::settings::NamespaceChange::Replication(Some(1));
     case.apply(&[Change::SetNamespace { id: 0, changes: vec![copies] }]);

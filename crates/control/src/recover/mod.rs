@@ -18,7 +18,8 @@ use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The map may change while a recovery is proposed, for example by the first plan of a new leader.
+/// The maximum number of proposals in one recovery. The map may change while a recovery is proposed, for
+/// example by the first plan of a new leader.
 const ROUNDS_MAX: usize = 64;
 /// How long this node may take to see a change that it has proposed.
 const SEEN_WITHIN: Duration = Duration::from_secs(10);
@@ -27,7 +28,7 @@ impl Control {
     /// Describes what [`Control::recover`] would do, and changes nothing.
     ///
     /// # Errors
-    /// [`ControlError::Refused`] if a named node is running, or a node that is not named is not.
+    /// [`ControlError::Refused`] if a node in `lost` is running, or any other node is not running.
     pub fn plan_recovery(&self, lost: &[String]) -> Result<Recovery, ControlError> {
         let (map, view) = (self.map(), self.view());
         let survivors = self.survivors(lost)?;
@@ -35,19 +36,21 @@ impl Control {
     }
 
     /// Removes the lost nodes, and makes the surviving replicas the members of the control plane
-    /// and of each shard that has no majority without them.
+    /// and of each group that has no majority without them.
     ///
     /// # Errors
     /// As [`Control::plan_recovery`]; [`ControlError::Unknown`] if it was not finished.
     pub async fn recover(&self, lost: &[String]) -> Result<Recovery, ControlError> {
         let survivors = self.survivors(lost)?;
         let recovery = self.plan_recovery(lost)?;
+        // Resolve the names now. Once the control plane works again, empty replacement nodes can take them.
+        let lost: Vec<StoreId> = lost.iter().filter_map(|name| self.map().named(name)).collect();
         if recovery.control_plane {
             self.0.take_over_by_best(&survivors).await.map_err(ControlError::Unknown)?;
         }
         for _ in 0..ROUNDS_MAX {
             let version = self.map().version;
-            let changes = self.next_recovery_changes(&survivors, lost);
+            let changes = self.next_recovery_changes(&survivors, &lost);
             if changes.is_empty() {
                 return Ok(recovery);
             }
@@ -56,7 +59,8 @@ impl Control {
                 return Err(ControlError::Unknown(refused.0));
             }
             let mut maps = self.changes();
-            // After a timeout the same changes are proposed again, and are found to be outdated.
+            // Wait until the local map has the changes. A timeout is harmless: the same changes are proposed
+            // again, and are found to be outdated.
             let _ = tokio::time::timeout(SEEN_WITHIN, maps.wait_for(|map| map.version > version)).await;
         }
         Err(ControlError::Unknown("the cluster map keeps changing; run the recovery again".to_owned()))
@@ -65,26 +69,30 @@ impl Control {
     fn survivors(&self, lost: &[String]) -> Result<BTreeSet<StoreId>, ControlError> {
         let survivors = plan::survivors(&self.map(), &self.view(), lost).map_err(ControlError::Refused)?;
         if self.is_diverged() && survivors.len() > 1 {
-            let text = "this node has diverged from the others, so it can only be recovered alone: stop all other nodes and name them";
+            let text = "this node has diverged from the others, so it can only be recovered as the sole survivor: stop all other nodes and name them";
             return Err(ControlError::Refused(text.to_owned()));
         }
         Ok(survivors)
     }
 
-    /// The lost nodes are removed first, so that they cannot return to a cluster that has gone on without their data.
-    fn next_recovery_changes(&self, survivors: &BTreeSet<StoreId>, lost: &[String]) -> Vec<Change> {
+    /// Returns the next changes of a recovery. The lost nodes are removed first, so that they cannot return
+    /// to a cluster that has gone on without their data.
+    fn next_recovery_changes(&self, survivors: &BTreeSet<StoreId>, lost: &[StoreId]) -> Vec<Change> {
         let (map, view) = (self.map(), self.view());
-        let gone = lost.iter().filter_map(|name| map.named(name)).filter(|store| !survivors.contains(store));
+        let gone = lost.iter().copied().filter(|store| !map.has_left(*store));
         let remove = |store| Change::SetNode { store, from: map.state(store), to: NodeState::Left };
         let mut changes: Vec<Change> = gone.map(remove).collect();
         if !changes.is_empty() {
             return changes;
         }
-        for (shard, row) in &map.shards {
+        // A node that has joined meanwhile may already be a member of a recovered group.
+        let running = map.nodes.keys().filter(|store| !map.has_left(**store) && view.is_alive(**store));
+        let survivors: BTreeSet<StoreId> = survivors.iter().chain(running).copied().collect();
+        for (shard, row) in &map.groups {
             if changes.len() >= PROPOSAL_CHANGES_MAX {
                 break;
             }
-            if let Some(members) = plan::surviving_members(&view, survivors, *shard, row) {
+            if let Some(members) = plan::surviving_members(&view, &survivors, *shard, row) {
                 changes.extend(plan::force_members(&map, *shard, row, &members));
             }
         }

@@ -1,9 +1,9 @@
-//! What a recovery does, as functions of the map and of the heartbeats.
+//! Plans a disaster recovery, as functions of the map and of the heartbeats.
 
 use crate::change::Change;
 use crate::decommission::{name_of, names};
 use crate::detector::View;
-use crate::map::{LeaderChange, Map, NodeState, ShardId, ShardRow};
+use crate::map::{GroupRow, LeaderChange, Map, NodeState, ShardId};
 use crate::placement;
 use crate::safety::count_of_shards;
 use kvorum_catalog::namespace::Mode;
@@ -17,7 +17,7 @@ const SILENT_MICROS_MIN: u64 = 5_000_000;
 /// The lost majority may have given out epochs that no survivor has heard of. Recovery skips this many.
 const EPOCHS_SKIPPED: u32 = 1024;
 
-/// What a recovery does and what it may cost.
+/// The actions of a disaster recovery, and the data that it may lose.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Recovery {
     /// The names of the nodes that are removed.
@@ -28,7 +28,7 @@ pub struct Recovery {
     pub shards_recovered: usize,
     /// The number of shards of which no complete replica survives.
     pub shards_lost: usize,
-    /// What may be lost, in sentences.
+    /// Descriptions of the data that may be lost, for the operator.
     pub notes: Vec<String>,
 }
 
@@ -43,11 +43,11 @@ impl Recovery {
             recovery.notes.push(text.to_owned());
         }
         let mut counts: BTreeMap<(u16, bool), usize> = BTreeMap::new();
-        for (shard, row) in &map.shards {
+        for (shard, row) in &map.groups {
             if surviving_members(view, survivors, *shard, row).is_some() {
                 let has_copy =
                     row.acting().as_slice().iter().any(|store| counts_in(view, survivors, *shard, *store));
-                *counts.entry((shard.namespace, has_copy)).or_default() += 1;
+                *counts.entry((shard.namespace, has_copy)).or_default() += usize::from(row.shards);
             }
         }
         for ((namespace, has_copy), count) in counts {
@@ -89,7 +89,7 @@ pub(super) fn survivors(map: &Map, view: &View, lost: &[String]) -> Result<BTree
     let running =
         names(map, named.iter().copied().filter(|store| view.silent_micros(*store) < SILENT_MICROS_MIN));
     if !running.is_empty() {
-        return Err(format!("named as lost, but running or heard in the last 5 seconds: {running}"));
+        return Err(format!("named as lost, but running or seen in the last 5 seconds: {running}"));
     }
     let silent = names(map, survivors.iter().copied().filter(|store| !view.is_alive(*store)));
     if !silent.is_empty() {
@@ -104,41 +104,44 @@ fn counts_in(view: &View, survivors: &BTreeSet<StoreId>, shard: ShardId, store: 
     survivors.contains(&store) && !view.is_rebuilding(shard, store)
 }
 
-/// The new members of a shard, complete replicas first; `None` if it has kept its majority.
+/// The new members of a group, complete replicas first; `None` if it has kept its majority.
 pub(super) fn surviving_members(
     view: &View,
     survivors: &BTreeSet<StoreId>,
     shard: ShardId,
-    row: &ShardRow,
+    row: &GroupRow,
 ) -> Option<Vec<StoreId>> {
     let counts = |store: &StoreId| counts_in(view, survivors, shard, *store);
     let has_majority =
         |members: &Members| members.is_majority(members.as_slice().iter().copied().filter(counts));
-    // The only member of a shard counts even if it is being rebuilt: there is nothing to wait for.
-    let is_sole_survivor = matches!(row.everyone().as_slice(), [only] if survivors.contains(only));
+    // A group whose only replica survives needs no recovery, even if that replica is being rebuilt: there is
+    // no other replica to wait for.
+    let is_sole_survivor = matches!(row.all_replicas().as_slice(), [only] if survivors.contains(only));
     if is_sole_survivor || has_majority(row.members()) && has_majority(row.acting()) {
         return None;
     }
     // A learner may hold writes that the surviving members lack.
-    let mut members: Vec<StoreId> = row.everyone().into_iter().filter(counts).collect();
+    let mut members: Vec<StoreId> = row.all_replicas().into_iter().filter(counts).collect();
     members.sort_by_key(|store| row.learners.contains(*store));
     members.truncate(usize::from(REPLICATION_MAX));
     if members.is_empty() {
-        let rank = |store: &StoreId| (!row.everyone().contains(store), placement::weight(shard, *store));
+        let rank = |store: &StoreId| (!row.all_replicas().contains(store), placement::weight(shard, *store));
         members.extend(survivors.iter().copied().min_by_key(rank));
     }
     Some(members)
 }
 
-/// The changes that give a shard these members, and nominate the first of them.
+/// Returns the changes that make `target` the members of a group, and nominate the first of them as its
+/// leader.
 ///
-/// The map accepts only lists that differ by one member from a list that has had a leader. So this
-/// goes there one member at a time, and claims a leader for each step. The changes belong into one
-/// log entry, so that no replica sees the steps between.
-pub(super) fn force_members(map: &Map, shard: ShardId, row: &ShardRow, target: &[StoreId]) -> Vec<Change> {
+/// The map accepts only member lists that differ by one member from a list that has had a leader. So the
+/// changes add or remove one member at a time, and claim a leader for each step. They must be in one log
+/// entry, so that no replica sees the intermediate steps.
+pub(super) fn force_members(map: &Map, shard: ShardId, row: &GroupRow, target: &[StoreId]) -> Vec<Change> {
     let mut list = row.members().as_slice().to_vec();
     let (Some(&leader), Some(&first)) = (target.first(), list.first()) else { return Vec::new() };
-    // A manager must be on the list before and after each step.
+    // The nominated replica must be a member before and after each step, so one member, the anchor, is kept
+    // throughout.
     let anchor = list.iter().copied().find(|store| target.contains(store)).unwrap_or(first);
     let mut steps = Vec::new();
     while let Some(at) = list.iter().position(|store| *store != anchor && !target.contains(store)) {
@@ -149,7 +152,8 @@ pub(super) fn force_members(map: &Map, shard: ShardId, row: &ShardRow, target: &
         list.push(added);
         steps.push((anchor, Members::of(&list)));
     }
-    // The first of these drops an anchor that is lost; the second is the real nomination.
+    // Nominate the leader twice with the target members. The first step removes the member that was kept
+    // through all earlier steps, if its node is lost; the second is the real nomination.
     steps.extend([(leader, Members::of(target)), (leader, Members::of(target))]);
 
     let known = map.nodes.values().map(|node| node.info.epoch).chain([row.register.epoch()]).max();

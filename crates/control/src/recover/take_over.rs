@@ -16,8 +16,9 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// Survivors without a leader keep raising their terms. The forced entry stays ahead by this many.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Survivors without a leader keep raising their terms. The term of the forced membership entry is this much
+/// higher, so that it stays ahead.
 const TERMS_SKIPPED: u64 = 100;
 /// The leader that the forced entry claims to come from. No store has this id.
 const NO_NODE: u64 = 0;
@@ -52,7 +53,7 @@ impl Inner {
     }
 
     async fn call<T: DeserializeOwned>(&self, store: StoreId, call: &Call) -> Result<T, String> {
-        let answer = self.links.call(store, encode(call)?, ANSWER_WITHIN).await.map_err(|error| {
+        let answer = self.links.call(store, encode(call)?, REPLY_TIMEOUT).await.map_err(|error| {
             let name = name_of(&self.map(), store);
             format!("{name} cannot take part in the recovery; it may run an earlier release: {error}")
         })?;
@@ -64,7 +65,7 @@ impl Inner {
         (self.raft.metrics().borrow().current_term, self.log.last_id())
     }
 
-    /// Makes this node the only voter, by an entry of `term`.
+    /// Makes this node the only voter, by appending a membership entry with `term`.
     pub(crate) async fn take_over(&self, term: u64) -> Result<(), String> {
         let membership = self.raft.metrics().borrow().membership_config.clone();
         let mut nodes: BTreeMap<u64, NodeInfo> =

@@ -30,7 +30,7 @@ async fn lose_and_recover(machines: &mut [Machine], first_lost: usize) -> Recove
     assert_eq!(control.recover(&lost).await.map(|again| again.notes), Ok(Vec::new()));
     let survivors: Vec<_> = machines[..first_lost].iter().map(|machine| machine.store_id).collect();
     let is_whole = |map: &Map| {
-        let members = map.shards.values().flat_map(|row| row.everyone());
+        let members = map.groups.values().flat_map(|row| row.all_replicas());
         all_led(first_lost.min(3))(map)
             && members.chain(map.voters.iter().copied()).all(|store| survivors.contains(&store))
     };
@@ -46,10 +46,10 @@ async fn the_survivors_continue_after_any_number_of_nodes_was_lost() {
         let mut machines = cluster(&network, nodes).await;
         let before = machines[0].control().map();
         let copies = |count| {
-            let surviving = |row: &&crate::ShardRow| {
+            let surviving = |row: &&crate::GroupRow| {
                 row.members().as_slice().iter().filter(|store| store.0 <= survivors as u64).count() == count
             };
-            before.shards.values().filter(surviving).count()
+            before.groups.values().filter(surviving).count()
         };
         let recovery = lose_and_recover(&mut machines, survivors).await;
         assert_eq!(recovery.control_plane, survivors <= nodes / 2);

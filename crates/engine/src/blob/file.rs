@@ -16,7 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Acquire, Ordering::Relaxed, Orderi
 /// The maximum size of a cached value. A larger one would evict too much for a single read.
 const CACHED_VALUE_BYTES_MAX: u64 = 64 << 10;
 
-/// A blob file of the file set. It is removed once it has left the set and the last reader is done.
+/// A blob file, which stores large values. It is deleted once the manifest no longer lists it and the last
+/// reader is done.
 pub(crate) struct BlobStore {
     pub(crate) meta: BlobFile,
     files: Arc<Files>,
@@ -75,8 +76,7 @@ impl BlobStore {
         match read.map_err(|e| Error::io("read", &path, e))? {
             Some(len) if len == record.len() => {}
             Some(len) if access == Access::Wait => {
-                let (expected, found) =
-                    (format!("{} bytes", record.len()), format!("{len} before the file's end"));
+                let (expected, found) = (format!("{} bytes", record.len()), format!("only {len} before EOF"));
                 return Err(Error::damaged(&path, pointer.offset, expected, found));
             }
             _ => return Ok(None),
@@ -105,7 +105,8 @@ impl BlobStore {
         Ok(Some(file))
     }
 
-    /// Marks the file as durably removed from the set. It is deleted after the last reference is dropped.
+    /// Records that the blob file was durably removed from the manifest. It is deleted after the last
+    /// reference is dropped.
     pub(crate) fn remove_when_unused(&self) {
         self.removed.store(true, Relaxed);
     }
@@ -155,13 +156,10 @@ impl BlobSet {
     ) -> Result<Option<Bytes>> {
         let pointer = BlobPointer::decode(payload);
         let pointer =
-            pointer.ok_or_else(|| Error::Invalid(format!("a blob pointer that is none: {payload:02x?}")))?;
+            pointer.ok_or_else(|| Error::Invalid(format!("invalid blob pointer: {payload:02x?}")))?;
         let file = self.files.get(&pointer.file);
         let file = file.ok_or_else(|| {
-            Error::Invalid(format!(
-                "a table points into blob file {}, which its tree does not have",
-                pointer.file
-            ))
+            Error::Invalid(format!("a table refers to blob file {}, which is not in its tree", pointer.file))
         })?;
         file.files.cache.damaged.watch(file.read(&pointer, key, version, access))
     }

@@ -43,10 +43,10 @@ pub(crate) fn check_head(path: &Path, bytes: &[u8]) -> Result<()> {
         Some((magic, format, block_checksum(file_id, 0, covered), reader.u64()?))
     };
     match parts() {
-        None => damaged("the head of a blob file", format!("{} bytes", bytes.len())),
-        Some((magic, ..)) if magic != MAGIC => damaged("the head of a blob file", format!("{magic:02x?}")),
+        None => damaged("a blob file header", format!("{} bytes", bytes.len())),
+        Some((magic, ..)) if magic != MAGIC => damaged("a blob file header", format!("{magic:02x?}")),
         Some((_, _, computed, stored)) if computed != stored => {
-            damaged("a head with a fitting checksum", format!("{stored:016x} for {computed:016x}"))
+            damaged("a header with a valid checksum", format!("{stored:016x} instead of {computed:016x}"))
         }
         Some((_, FORMAT_VERSION, ..)) => Ok(()),
         Some((_, format, ..)) => {
@@ -142,7 +142,7 @@ pub(crate) fn open_record(
     let computed = checksum(key, version, offset, value_bytes, record.get(8..).unwrap_or_default());
     if computed != stored_checksum {
         let expected = format!("the value of version {version} with checksum {stored_checksum:016x}");
-        return Err(damaged(expected, format!("bytes with {computed:016x}")));
+        return Err(damaged(expected, format!("checksum {computed:016x}")));
     }
     let len = usize::try_from(value_bytes).unwrap_or(usize::MAX);
     match codec {
@@ -154,9 +154,9 @@ pub(crate) fn open_record(
             let mut value = vec![0; len];
             match decompress_into(record.get(RECORD_HEAD_BYTES..).unwrap_or_default(), &mut value) {
                 Ok(written) if written == len => Ok(Bytes::from(value)),
-                other => Err(damaged(format!("LZ4 of {len} bytes"), format!("{other:?}"))),
+                other => Err(damaged(format!("LZ4 data that expands to {len} bytes"), format!("{other:?}"))),
             }
         }
-        _ => Err(damaged("a known codec and a fitting length".into(), format!("codec {codec}, {len} bytes"))),
+        _ => Err(damaged("a known codec and a valid length".into(), format!("codec {codec}, {len} bytes"))),
     }
 }

@@ -4,10 +4,10 @@ use super::BlobSet;
 use crate::sst::TableMeta;
 use std::collections::HashMap;
 
-/// A file is emptied when its dead bytes reach its size divided by this number.
+/// A blob file is garbage collected when its dead bytes reach its size divided by this number.
 const DEAD_PART: u64 = 2;
-/// The file with the most dead bytes is emptied, whatever its own ratio, when the total dead bytes reach the
-/// total size divided by this number.
+/// The blob file with the most dead bytes is garbage collected, whatever its own ratio, when the dead bytes
+/// of all blob files reach their total size divided by this number.
 const DEAD_PART_OF_ALL: u64 = 4;
 
 /// Returns the bytes that tables refer to in each blob file. Unreferenced files are omitted.
@@ -19,7 +19,8 @@ pub(crate) fn live_bytes<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> Has
     live
 }
 
-/// Returns the files to empty. Only a few are chosen at a time, because they are emptied table by table.
+/// Returns the blob files to garbage collect. Only a few are chosen at a time, because their live values are
+/// moved out table by table.
 pub(crate) fn victims(blobs: &BlobSet, live: &HashMap<u64, u64>) -> Vec<u64> {
     let mut files: Vec<(u64, u64, u64)> = blobs
         .iter()

@@ -64,7 +64,7 @@ fn noise(len: usize, seed: u64) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn records_come_back_and_no_flip_passes(
+    fn records_round_trip_and_bit_flips_are_detected(
         key: Vec<u8>, version: u64, value in proptest::collection::vec(0u8..3, 0..400), offset in 28u64..1000,
         at: prop::sample::Index, bit in 0..8,
     ) {
@@ -92,7 +92,7 @@ proptest! {
 }
 
 #[test]
-fn a_head_of_another_format_is_named() {
+fn every_corrupted_byte_of_a_blob_header_is_detected() {
     let head = encode_head(7);
     assert_eq!(head.len(), HEAD_BYTES);
     check_head(Path::new("b"), &head).unwrap();
@@ -104,7 +104,7 @@ fn a_head_of_another_format_is_named() {
 }
 
 #[test]
-fn every_threshold_works() {
+fn values_are_readable_with_any_blob_threshold() {
     for threshold in [0, 1, 100, u64::MAX] {
         let dir = TempDir::new().unwrap();
         let store = open(dir.path(), threshold);
@@ -147,7 +147,7 @@ fn the_version_is_returned_without_reading_the_value() {
 }
 
 #[test]
-fn every_flipped_byte_of_a_blob_file_is_found() {
+fn every_corrupted_byte_of_a_blob_file_is_detected() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path(), 10);
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
@@ -175,7 +175,7 @@ fn every_flipped_byte_of_a_blob_file_is_found() {
 }
 
 #[test]
-fn dead_values_give_their_space_back_and_snapshots_keep_theirs() {
+fn dead_values_are_reclaimed_unless_a_snapshot_needs_them() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path(), 1000);
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
@@ -216,7 +216,7 @@ fn dead_values_give_their_space_back_and_snapshots_keep_theirs() {
 }
 
 #[test]
-fn a_value_being_read_outlives_its_file_s_removal() {
+fn a_blob_file_is_kept_while_a_scan_reads_it() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path(), 1000);
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
@@ -237,7 +237,7 @@ fn a_value_being_read_outlives_its_file_s_removal() {
 }
 
 #[test]
-fn a_separated_value_is_answered_from_memory_once_it_was_read() {
+fn a_blob_value_is_cached_after_the_first_read() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path(), 1000);
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();

@@ -47,7 +47,7 @@ impl BlobWriter {
         let BlobWriter { path, id, output, value_bytes, .. } = self;
         let (file_bytes, hash) = output.finish(&path)?;
         if value_bytes == 0 {
-            return Err(Error::Invalid("a blob file without a value".into()));
+            return Err(Error::Invalid("a blob file must contain a value".into()));
         }
         Ok(BlobFile { id, file_bytes, hash, value_bytes })
     }

@@ -7,7 +7,7 @@
 
 mod rows;
 
-pub(crate) use rows::{Answer, Begin, Era, Known, RowKey, Rows, Writing};
+pub(crate) use rows::{Answer, AppendHeader, Generation, RowKey, RowLookup, RowWriteGuard, Rows};
 
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
@@ -21,8 +21,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The overhead of a cached block in bytes: its key, reference counts, and the cache's own tables.
 const BLOCK_OVERHEAD_BYTES: u64 = 120;
-/// Blocks get at least the budget divided by this number, however much is pinned, so that read performance
-/// does not collapse.
+/// The block cache gets at least the cache budget divided by this number, however much memory indexes,
+/// filters and the row cache take, so that read performance does not collapse.
 const BLOCKS_PART_MIN: u64 = 8;
 /// The block size, in bytes, that is assumed when sizing the cache's tables.
 const BLOCK_BYTES_TYPICAL: u64 = 4096;
@@ -41,7 +41,7 @@ fn allocated_bytes(bytes: usize) -> u64 {
 /// Limits of a [`Cache`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CacheSettings {
-    /// Blocks and pinned memory together, in bytes.
+    /// The memory budget of cached blocks, table indexes, filters and the row cache together, in bytes.
     pub(crate) bytes_max: u64,
     /// Files that may be open at once for reading.
     pub(crate) open_files_max: usize,
@@ -79,7 +79,8 @@ struct Hits(AtomicU64);
 
 /// The caches of a store, shared by all its trees and threads.
 pub(crate) struct Cache {
-    /// Kept here because every reader of a file has the cache.
+    /// The files in which reads have found damage. They are tracked here because every reader of a file has
+    /// access to the cache.
     pub(crate) damaged: crate::damage::DamagedFiles,
     settings: CacheSettings,
     blocks: QuickCache<(u64, u64), Cached, ByBytes>,
@@ -88,7 +89,8 @@ pub(crate) struct Cache {
     pinned_bytes: AtomicU64,
     /// The part of the memory budget that the store's owner uses for other purposes.
     lent_bytes: AtomicU64,
-    /// The pinned and lent bytes when the block cache was last resized.
+    /// The bytes that were taken from the block cache's budget at its last resize: pinned memory, plus the
+    /// memory that the store's owner uses.
     settled_bytes: AtomicU64,
     misses: AtomicU64,
     hits: [Hits; HIT_COUNTERS],
@@ -99,7 +101,7 @@ pub(crate) struct Cache {
 pub(crate) struct CacheStats {
     /// Bytes of cached blocks, overhead included.
     pub(crate) block_bytes: u64,
-    /// Bytes of indexes, filters and hot rows.
+    /// The bytes of indexes, filters and the row cache.
     pub(crate) pinned_bytes: u64,
     /// Files open for reading.
     pub(crate) open_files: u64,
@@ -189,16 +191,17 @@ impl Cache {
         self.handles.get(&file.0)
     }
 
-    /// Counts `bytes` as pinned until the returned guard is dropped. The block cache shrinks accordingly.
+    /// Charges `bytes` of memory that cannot be evicted, such as a table's index, to the cache budget until
+    /// the returned guard is dropped. The block cache shrinks accordingly.
     pub(crate) fn pin(self: &Arc<Self>, bytes: u64) -> Pinned {
         self.pinned_bytes.fetch_add(bytes, Relaxed);
         self.settle();
         Pinned { cache: Arc::clone(self), bytes }
     }
 
-    /// Shrinks the block cache for the `bytes` that the store's owner currently uses. Returns the memory that
-    /// is left for hot rows when the block cache is at its minimum. `rows_bytes` is their current share of
-    /// the pinned bytes.
+    /// Shrinks the block cache by the `bytes` that the application currently uses for other purposes. Returns
+    /// the memory that is left for the row cache when the block cache is at its minimum. `rows_bytes` is the
+    /// row cache's current size.
     pub(crate) fn lend(&self, bytes: u64, rows_bytes: u64) -> u64 {
         self.lent_bytes.store(bytes, Relaxed);
         self.settle();
@@ -228,7 +231,8 @@ impl Cache {
     }
 }
 
-/// Pinned memory, counted until this is dropped.
+/// A guard that charges memory outside the block cache, such as a table's index, to the cache budget until it
+/// is dropped.
 pub(crate) struct Pinned {
     cache: Arc<Cache>,
     bytes: u64,
@@ -260,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_is_what_an_allocator_takes() {
+    fn allocation_sizes_are_rounded_up_to_size_classes() {
         let counted = [1, 16, 100, 400, 4096, 4097, 5120, 5121, 6145, 7169, 8193].map(allocated_bytes);
         assert_eq!(counted, [8, 16, 112, 448, 4096, 5120, 5120, 6144, 7168, 8192, 10240]);
     }

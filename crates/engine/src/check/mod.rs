@@ -34,7 +34,7 @@ const SPACES: [Space; 3] = [Space::Clears, Space::Data, Space::Notes];
 pub struct Checked {
     /// Tables and blob files read.
     pub files: u64,
-    /// The total size of those files, in bytes.
+    /// The total size of the tables and blob files that were read, in bytes.
     pub bytes: u64,
     /// Records read in the log.
     pub log_records: u64,
@@ -45,7 +45,8 @@ pub struct Checked {
     pub torn_operations: u64,
     /// The first 100 errors that indicate damage.
     pub damages: Vec<Error>,
-    /// The total number of such errors.
+    /// The total number of errors that indicate damage, including those beyond the first 100, which are not
+    /// listed.
     pub damage_count: u64,
     /// Trees whose tables an earlier build left in the wrong order. They are not counted as damage: the files
     /// are intact, and the store opens.
@@ -71,7 +72,7 @@ impl Checked {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(Error::Io { source, path, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
-                self.damaged(Error::damaged(&path, 0, "a file that the manifest names", "no file"));
+                self.damaged(Error::damaged(&path, 0, "a file listed in the manifest", "no file"));
                 Ok(None)
             }
             Err(damage @ (Error::Damaged { .. } | Error::Invalid(_) | Error::Io { .. })) => {
@@ -238,7 +239,7 @@ impl Source {
                     replayed = replay(first, record);
                 }
             };
-            let damages = wal::read_whole_records(fs, dir, (log.needed_from, log.reaches), &mut each)?;
+            let damages = wal::read_intact_records(fs, dir, (log.needed_from, log.reaches), &mut each)?;
             damages.into_iter().for_each(|damage| checked.damaged(damage));
         }
         replayed?;

@@ -19,12 +19,14 @@ pub struct Misordered {
     /// The number of entries that lookups missed because an older version of their key came first. Opening
     /// the store repairs these.
     pub hidden_entries: u64,
-    /// Retracted entries that may be visible again. The store does not record whether they were written before
-    /// or after their retraction, so the tree must be replaced with a correct copy.
+    /// The number of undone ("retracted") entries that may be visible again because the tables are in the
+    /// wrong order. The store does not record whether they were written before or after their retraction, so
+    /// the tree must be replaced with a correct copy.
     pub revived_entries: u64,
 }
 
-/// Compares each unverified table of a tree with the older tables whose versions it may hide.
+/// Finds the entries of a tree that a misplaced table hides. Each table that an earlier build may have
+/// misplaced in level 0 is compared with the older tables whose versions it may hide.
 pub(super) fn check(record: &TreeRecord, files: &Arc<Files>) -> Result<Option<Misordered>> {
     let levels = Levels::of(record, files);
     let tables: Vec<_> = levels.tables().collect();
@@ -53,8 +55,9 @@ fn compare(table: &TableFile, older: &TableFile, found: &mut Misordered) -> Resu
     };
     let mut front = TableCursor::new(table, Space::Data, &common, false, Reading::Bulk)?;
     let mut behind = TableCursor::new(older, Space::Data, &common, false, Reading::Bulk)?;
-    // Both are sorted by key, then by falling version. `front` stops at the first entry that is not before
-    // that of `behind`: for the same key, that is where a lookup at the older table's version arrives first.
+    // Both tables are sorted by key, then by descending version. `front` stops at its first entry that is not
+    // before the current entry of `behind`. If the keys are equal, that is the first entry that a lookup at
+    // the version of `behind` finds.
     while let (Some(&first), Some(&second)) = (front.head(), behind.head()) {
         if (front.key(), Reverse(first.version)) < (behind.key(), Reverse(second.version)) {
             front.advance()?;

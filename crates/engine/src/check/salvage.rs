@@ -52,8 +52,8 @@ pub fn salvage(
 
 /// Builds a new store in the empty directory `into` from only a fully retained log
 /// ([`WalRetention::All`](crate::WalRetention::All)), for when the data directory is lost. Does not modify
-/// `log`. The floors are those of the last flush before the loss. Ingested files are not in the log and
-/// cannot be recovered.
+/// `log`. The trees get the GC watermarks of the last flush before the loss. Ingested files are not in the
+/// log and cannot be recovered.
 ///
 /// # Errors
 /// `Damaged` if the catalog of tree names in the log directory is damaged; otherwise as [`salvage`].
@@ -101,8 +101,8 @@ struct Saver<'a> {
     store: &'a Store,
     batch: Batch,
     salvaged: Salvaged,
-    /// Whether the new store contains purge markers or keys that they cover, so that earlier releases must
-    /// refuse to open it.
+    /// Whether the new store contains purge markers (range deletions that only compaction applies) or keys
+    /// that they cover, so that earlier releases must refuse to open it.
     has_purges: bool,
 }
 
@@ -147,8 +147,8 @@ impl Saver<'_> {
         self.write()
     }
 
-    /// Copies the log. It goes last, because it is newer than any table, and entries that are in both are
-    /// identical.
+    /// Copies the intact records of the damaged store's write-ahead log into the new store. The log is copied
+    /// last, because it is newer than any table, and entries that are in both are identical.
     fn log(&mut self, source: &Source, trees: &BTreeMap<TreeId, Tree>) -> Result<()> {
         let mut checked = std::mem::take(&mut self.salvaged.checked);
         let missing = source.read_log(&mut checked, &mut |_, record| self.record(record, trees, source));

@@ -1,7 +1,7 @@
 //! Tests of the compaction strategy without files: its choices, and that it converges to a tree that needs no
 //! compaction.
 
-use super::garbage::Forgettable;
+use super::garbage::GcLimits;
 use super::purge::Purges;
 use super::rules::MemorySpan;
 use super::strategy::{Choice, LEVELS, Shape, Sizes, choose};
@@ -16,8 +16,8 @@ const SIZES: Sizes = Sizes { level_0_bytes: 1000, table_bytes: 400, idle: false 
 static NO_PURGES: LazyLock<Purges> = LazyLock::new(Purges::default);
 static NO_BASELINE: LazyLock<HashMap<u64, u64>> = LazyLock::new(HashMap::new);
 
-fn keep_all() -> Forgettable<'static> {
-    Forgettable {
+fn keep_all() -> GcLimits<'static> {
+    GcLimits {
         floor: Some(0),
         tombstone_floor: 0,
         expiry_floor: 0,
@@ -53,20 +53,20 @@ fn levels(filled: Vec<(usize, TableMeta)>) -> Levels {
     levels
 }
 
-fn chosen(levels: &Levels, forgettable: &Forgettable<'_>) -> Option<Choice> {
+fn chosen(levels: &Levels, gc_limits: &GcLimits<'_>) -> Option<Choice> {
     let shape = Shape { levels: std::array::from_fn(|level| levels[level].iter().collect()) };
-    choose(&shape, &SIZES, forgettable, &[])
+    choose(&shape, &SIZES, gc_limits, &[])
 }
 
 #[test]
-fn a_tree_in_order_is_not_compacted() {
+fn a_tree_within_its_size_targets_is_not_compacted() {
     assert_eq!(chosen(&Levels::default(), &keep_all()), None);
     let small = levels(vec![(0, table(3, 0, 9, 300)), (6, table(1, 0, 9, 5000))]);
     assert_eq!(chosen(&small, &keep_all()), None);
 }
 
 #[test]
-fn level_0_goes_down_by_bytes_with_all_that_it_meets() {
+fn a_full_level_0_is_merged_with_all_overlapping_tables() {
     let full = levels(vec![
         (0, table(9, 0, 50, 600)),
         (0, table(8, 20, 90, 600)),
@@ -78,14 +78,14 @@ fn level_0_goes_down_by_bytes_with_all_that_it_meets() {
 }
 
 #[test]
-fn what_meets_nothing_moves_unread() {
+fn a_table_without_overlap_is_moved_instead_of_rewritten() {
     let rising =
         levels(vec![(0, table(9, 60, 90, 600)), (0, table(8, 40, 50, 600)), (6, table(1, 0, 30, 3000))]);
     assert_eq!(chosen(&rising, &keep_all()), Some(Choice::Move { table: 8, to: 6 }));
 }
 
 #[test]
-fn many_small_tables_are_merged_within_level_0_while_they_would_meet_far_more() {
+fn small_tables_are_merged_within_level_0_if_they_overlap_much_more_data() {
     let mut tables: Vec<_> = (0..8).map(|i| (0, table(20 - i, 0, 90, 10))).collect();
     tables.push((6, table(1, 0, 90, 9000)));
     assert_eq!(
@@ -95,7 +95,7 @@ fn many_small_tables_are_merged_within_level_0_while_they_would_meet_far_more() 
 }
 
 #[test]
-fn quiet_times_bring_down_what_does_not_press() {
+fn an_idle_store_compacts_level_0_if_that_is_cheap() {
     let shape = |bytes| levels(vec![(0, table(9, 0, 50, 100)), (6, table(1, 0, 30, bytes))]);
     let quiet = |levels: &Levels| {
         let shape = Shape { levels: std::array::from_fn(|level| levels[level].iter().collect()) };
@@ -128,20 +128,20 @@ fn garbage_is_rewritten_though_no_level_is_too_large() {
     let deleted = |p: &mut Properties| (p.tombstones, p.largest_tombstone) = (30, Some(80));
     let tree = levels(vec![(6, with(table(1, 0, 9, 500), deleted)), (6, table(2, 10, 19, 500))]);
     assert_eq!(chosen(&tree, &keep_all()), None);
-    let may = Forgettable { floor: Some(90), tombstone_floor: 80, ..keep_all() };
+    let may = GcLimits { floor: Some(90), tombstone_floor: 80, ..keep_all() };
     assert_eq!(chosen(&tree, &may), Some(Choice::Merge { inputs: vec![1], to: 6 }));
-    let looked_at = Forgettable { oldest_view: 0, ..may };
+    let looked_at = GcLimits { oldest_view: 0, ..may };
     assert_eq!(chosen(&tree, &looked_at), None, "a snapshot may still need it");
     let tried = HashMap::from([(1, 30)]);
-    assert_eq!(chosen(&tree, &Forgettable { baseline: &tried, ..may }), None, "it was tried");
+    assert_eq!(chosen(&tree, &GcLimits { baseline: &tried, ..may }), None, "it was tried");
     let shadowed = levels(vec![(6, with(table(1, 0, 9, 500), |p| p.shadowed = 40))]);
     assert_eq!(chosen(&shadowed, &may), Some(Choice::Merge { inputs: vec![1], to: 6 }));
 }
 
 #[test]
-fn tombstones_go_down_to_what_they_hide() {
+fn tombstones_are_compacted_towards_the_entries_that_they_shadow() {
     let deleted = |p: &mut Properties| (p.tombstones, p.largest_tombstone) = (90, Some(80));
-    let may = Forgettable { floor: Some(90), tombstone_floor: 80, ..keep_all() };
+    let may = GcLimits { floor: Some(90), tombstone_floor: 80, ..keep_all() };
     let far = levels(vec![(4, with(table(1, 0, 9, 50), deleted)), (6, table(2, 0, 19, 5000))]);
     assert_eq!(chosen(&far, &may), Some(Choice::Move { table: 1, to: 5 }));
     let near = levels(vec![(5, with(table(1, 0, 9, 50), deleted)), (6, table(2, 0, 19, 5000))]);
@@ -149,9 +149,9 @@ fn tombstones_go_down_to_what_they_hide() {
 }
 
 #[test]
-fn wholly_expired_tables_go_unread_unless_something_shows_behind_them() {
+fn fully_expired_tables_are_dropped_unless_older_entries_would_reappear() {
     let expired = |p: &mut Properties| (p.expiring, p.expiry) = (100, Some((5, 8)));
-    let may = Forgettable { floor: Some(100), tombstone_floor: 100, expiry_floor: 8, ..keep_all() };
+    let may = GcLimits { floor: Some(100), tombstone_floor: 100, expiry_floor: 8, ..keep_all() };
     let drop = Some(Choice::Drop { tables: vec![1], collects: 100 });
     let tree = |others: Vec<(usize, TableMeta)>| {
         levels([vec![(5, with(table(1, 0, 9, 50), expired))], others].concat())
@@ -166,36 +166,36 @@ fn wholly_expired_tables_go_unread_unless_something_shows_behind_them() {
         "a late entry would show"
     );
     for blocked in [
-        Forgettable { expiry_floor: 7, ..may },
-        Forgettable { tombstone_floor: 99, ..may },
-        Forgettable { oldest_view: 0, ..may },
-        Forgettable { memory: MemorySpan { smallest_version: 100, has_retracts: false }, ..may },
+        GcLimits { expiry_floor: 7, ..may },
+        GcLimits { tombstone_floor: 99, ..may },
+        GcLimits { oldest_view: 0, ..may },
+        GcLimits { memory: MemorySpan { smallest_version: 100, has_retracts: false }, ..may },
     ] {
         assert_ne!(chosen(&tree(vec![]), &blocked), drop);
     }
 }
 
 #[test]
-fn wholly_cleared_tables_and_released_notes_go_unread() {
+fn cleared_tables_and_released_notes_are_dropped_unread() {
     let tree = levels(vec![(6, table(1, 0, 9, 50)), (6, table(2, 10, 19, 50))]);
-    let cleared = Forgettable { settled_clear: Some(101), ..keep_all() };
+    let cleared = GcLimits { settled_clear: Some(101), ..keep_all() };
     assert_eq!(chosen(&tree, &cleared), Some(Choice::Drop { tables: vec![1, 2], collects: 101 }));
     assert_ne!(
-        chosen(&tree, &Forgettable { settled_clear: Some(100), ..keep_all() }),
+        chosen(&tree, &GcLimits { settled_clear: Some(100), ..keep_all() }),
         Some(Choice::Drop { tables: vec![1, 2], collects: 100 }),
         "what was written with the clear lives"
     );
     let noted = |p: &mut Properties| (p.entries, p.notes, p.note_versions) = (0, 5, Some((3, 7)));
     let notes = levels(vec![(0, with(table(1, 0, 0, 50), noted))]);
-    assert_eq!(chosen(&notes, &Forgettable { notes_floor: 3, ..keep_all() }), None);
-    let most = chosen(&notes, &Forgettable { notes_floor: 7, ..keep_all() });
+    assert_eq!(chosen(&notes, &GcLimits { notes_floor: 3, ..keep_all() }), None);
+    let most = chosen(&notes, &GcLimits { notes_floor: 7, ..keep_all() });
     assert_eq!(most, Some(Choice::Merge { inputs: vec![1], to: 6 }), "most are released");
-    let released = Forgettable { notes_floor: 8, ..keep_all() };
+    let released = GcLimits { notes_floor: 8, ..keep_all() };
     assert_eq!(chosen(&notes, &released), Some(Choice::Drop { tables: vec![1], collects: 0 }));
 }
 
 #[test]
-fn tables_that_point_into_a_victim_are_rewritten() {
+fn tables_that_refer_to_a_collected_blob_file_are_rewritten() {
     let points = |p: &mut Properties| p.blobs.push(BlobUse { file: 70, bytes: 10, values: 1 });
     let tree = levels(vec![(6, table(1, 0, 9, 50)), (6, with(table(2, 10, 19, 50), points))]);
     let shape = Shape { levels: std::array::from_fn(|level| tree[level].iter().collect()) };
@@ -254,7 +254,7 @@ fn insert(levels: &mut Levels, level: usize, table: TableMeta) {
 
 proptest! {
     #[test]
-    fn choosing_ends_with_a_tree_in_order(flushes in proptest::collection::vec((0u32..1000, 1u32..1000, 20u64..900), 1..60)) {
+    fn compaction_terminates_with_bounded_write_amplification(flushes in proptest::collection::vec((0u32..1000, 1u32..1000, 20u64..900), 1..60)) {
         let mut levels = Levels::default();
         let mut next_id = 1000;
         let mut written = 0;

@@ -1,9 +1,9 @@
 //! Captures the state of a tree that determines what its compactions and flushes may drop.
 
-use super::garbage::{Forgettable, spans};
-use super::purge::{Gathering, Purges};
+use super::garbage::{GcLimits, spans};
+use super::purge::{PurgeCollector, Purges};
 use super::rules::{MemorySpan, Rules, Span};
-use super::state::Stand;
+use super::state::ChoiceInputs;
 use super::strategy::{Choice, Shape, Sizes, choose};
 use crate::blob::{live_bytes, victims};
 use crate::error::Result;
@@ -18,10 +18,10 @@ use crate::version::{FloorKind, LEVELS, TableFile};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-impl Stand {
-    pub(super) fn of(shared: &Shared, tree: &TreeState, idle: bool) -> Stand {
+impl ChoiceInputs {
+    pub(super) fn of(shared: &Shared, tree: &TreeState, idle: bool) -> ChoiceInputs {
         let sources = tree.sources.load();
-        Stand {
+        ChoiceInputs {
             tables: sources.levels.tables().count(),
             newest_table: sources.levels.tables().map(|file| file.id()).max().unwrap_or(0),
             level_0: sources.levels.level(0).len(),
@@ -45,8 +45,8 @@ impl CompactionContext {
     /// Captures the state for a compaction of tables, or for a flush of the memtables in `flushed`, newest
     /// first.
     pub(super) fn of(shared: &Shared, tree: &TreeState, flushed: &[Arc<dyn Memtable>]) -> CompactionContext {
-        // Read the floors first, so that any write that was admitted before they rose is in the memtables
-        // that are read afterwards.
+        // Read the garbage collection limits ("floors") first, so that any write that was admitted before
+        // they rose is in the memtables that are read afterwards.
         let floor = (!tree.settings.newest_only).then(|| tree.floor(FloorKind::History));
         let tombstone_floor = tree.floor(FloorKind::Tombstone);
         let (expiry_floor, notes_floor) = (tree.floor(FloorKind::Expiry), tree.floor(FloorKind::Notes));
@@ -78,14 +78,18 @@ impl CompactionContext {
         if let Some(keys) = shared.settings.purge.filter(|keys| tree.name.read().starts_with(keys.trees)) {
             match gather(keys, &sources, flushed, &rules) {
                 Ok((purges, known_upto)) => {
-                    // Versions at or below the floor can no longer be written.
+                    // Record purge markers (range deletions) as applied only up to the floor, the version at
+                    // or below which writes are rejected. Above it, further markers can still be written.
                     rules.purged_upto = known_upto.min(floor.unwrap_or(collected));
                     let all = spans(sources.levels.tables().map(|file| &file.meta));
                     let to_come = Rules { drop_upto: tombstone_floor, ..rules.clone() };
                     rules.purges = Arc::new(purges.judged(&to_come, &all));
                 }
-                // A flush must not fail because of this. A compaction of the damaged tables fails anyway.
-                Err(error) => tracing::warn!(%error, "purge markers can't be read: garbage stays for now"),
+                // Unreadable purge markers must not fail a flush. A compaction of the damaged tables fails
+                // anyway.
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read the purge markers: their garbage is kept for now");
+                }
             }
         }
         CompactionContext { sources, rules, tombstone_floor }
@@ -102,8 +106,8 @@ impl CompactionContext {
         tombstone_floor: Version,
         baseline: &HashMap<u64, u64>,
     ) -> Option<Choice> {
-        let forgettable = self.rules.forgettable(tombstone_floor, baseline);
-        choose(&self.shape(), sizes, &forgettable, &self.victims())
+        let gc_limits = self.rules.gc_limits(tombstone_floor, baseline);
+        choose(&self.shape(), sizes, &gc_limits, &self.victims())
     }
 
     /// Returns the blob files whose live values should be moved out.
@@ -112,15 +116,15 @@ impl CompactionContext {
         victims(&self.sources.blobs, &live_bytes(tables))
     }
 
-    /// Returns an upper bound on the versions of the deletions that the choice would drop.
+    /// Returns an upper bound on the versions of the deletions that the compaction `choice` would drop.
     pub(super) fn collects(&self, choice: &Choice, baseline: &HashMap<u64, u64>) -> Version {
         let inputs = match choice {
             Choice::Drop { collects, .. } => return *collects,
             Choice::Move { .. } => return 0,
             Choice::Merge { inputs, .. } => inputs,
         };
-        let Forgettable { settled_clear, expiry_floor, .. } =
-            self.rules.forgettable(self.tombstone_floor, baseline);
+        let GcLimits { settled_clear, expiry_floor, .. } =
+            self.rules.gc_limits(self.tombstone_floor, baseline);
         let to_come = Rules { drop_upto: self.tombstone_floor, ..self.rules.clone() };
         let purges = purges_for(&self.sources, &to_come, &inputs.iter().copied().collect());
         let tables = self.sources.levels.tables().filter(|file| inputs.contains(&file.id()));
@@ -137,8 +141,8 @@ impl CompactionContext {
     }
 }
 
-/// Finds the active purge markers. Only tables and the memtables being flushed are searched, so that all of
-/// the markers are durable.
+/// Finds the purge markers (range deletions) that compaction may apply. Only tables and the memtables being
+/// flushed are searched, so that all of the markers are durable.
 fn gather(
     keys: PurgeKeys,
     sources: &Sources,
@@ -158,7 +162,7 @@ fn gather(
         }
     }
     let mut merge = Merge::new(cursors, Space::Data, false);
-    let mut gathering = Gathering::new(keys, rules);
+    let mut gathering = PurgeCollector::new(keys, rules);
     while let Some(head) = merge.head().copied() {
         let key = merge.key_bytes();
         let value = || match head.kind {
@@ -213,7 +217,8 @@ pub(super) fn rules_for(context: &CompactionContext, inputs: &[u64], to: usize) 
             newer.extend(spans(tables[..first].iter().map(|file| &file.meta)));
             older.extend(spans(tables[first..].iter().filter(other).map(|file| &file.meta)));
         } else {
-            // Their keys do not overlap with the inputs, but clears apply regardless of keys.
+            // The other tables of the output level share no keys with the inputs, but still count as older,
+            // because a tombstone for the whole tree (a "clear") applies to all keys.
             let apart = spans(tables.iter().filter(other).map(|file| &file.meta));
             older.extend(apart.into_iter().map(|span| Span { has_data: false, ..span }));
         }

@@ -9,11 +9,12 @@ use bytes::Bytes;
 use std::sync::Arc;
 
 /// The number of keys that are sampled from a table that is dropped unread.
-const NAMED_OF_TABLE: u64 = 64;
+const REPORTED_KEYS_PER_TABLE: u64 = 64;
 
 impl Shared {
-    /// Reports the expired entries that a stream has found, and empties the list.
-    pub(crate) fn tell_expired(&self, tree: &TreeState, found: &mut Vec<(Bytes, Version)>) {
+    /// Reports the expired entries that a flush or compaction has found to the expiry listener, and empties
+    /// `found`.
+    pub(crate) fn report_expired(&self, tree: &TreeState, found: &mut Vec<(Bytes, Version)>) {
         if let Some(listener) = self.parts.expiry_listener.as_ref().filter(|_| !found.is_empty()) {
             let name = Arc::clone(&tree.name.read());
             listener.expired(&name, found.len() as u64, found);
@@ -21,8 +22,9 @@ impl Shared {
         found.clear();
     }
 
-    /// Reports those of `tables` that are dropped unread because all their entries have expired.
-    pub(crate) fn tell_expired_tables(
+    /// Notifies the expiry listener of each table in `tables` whose entries have all expired. Such tables are
+    /// dropped unread, so only a sample of their keys is reported.
+    pub(crate) fn report_expired_tables(
         &self,
         tree: &TreeState,
         tables: &[Arc<TableFile>],
@@ -35,9 +37,9 @@ impl Shared {
             if p.expiring < p.entries || p.expiry.is_none_or(|(_, latest)| latest > expiry_floor) {
                 continue;
             }
-            // Add the first key, which the properties provide.
+            // Start the sample with the table's smallest key, which is known from its properties.
             let mut keys = vec![p.smallest_key.clone()];
-            file.table()?.sample(NAMED_OF_TABLE, &mut keys);
+            file.table()?.sample(REPORTED_KEYS_PER_TABLE, &mut keys);
             let some: Vec<_> = keys.into_iter().map(|key| (key, p.largest_version)).collect();
             listener.expired(&name, p.entries.saturating_sub(p.shadowed), &some);
         }

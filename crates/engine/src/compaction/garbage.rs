@@ -11,51 +11,53 @@ use std::collections::HashMap;
 /// A table is rewritten when at least one entry in this many is garbage.
 const GARBAGE_PART: u64 = 5;
 
-/// The limits that a tree's floors and snapshots put on garbage collection.
+/// The limits that a tree's GC watermarks (floors) and snapshots put on garbage collection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Forgettable<'a> {
+pub(crate) struct GcLimits<'a> {
     /// The version below which history may be dropped, or `None` for a tree without history.
     pub(crate) floor: Option<Version>,
     /// Tombstones up to this version may be purged.
     pub(crate) tombstone_floor: Version,
     /// Entries that expired by this time are deleted.
     pub(crate) expiry_floor: u64,
-    /// Notes below this version are released.
+    /// Notes (the caller's opaque records, stored by version) below this version may be dropped.
     pub(crate) notes_floor: Version,
-    /// The highest clear that every view sees and that can no longer be retracted.
+    /// The version of the highest clear (a tombstone for the whole tree) that every reader sees and that can
+    /// no longer be undone.
     pub(crate) settled_clear: Option<Version>,
     /// The oldest sequence that a reader may use, or `u64::MAX` if there is no snapshot.
     pub(crate) oldest_view: Sequence,
-    /// The active purge markers.
+    /// The purge markers (range deletions that only compaction applies) that are in effect.
     pub(crate) purges: &'a Purges,
     /// A summary of the memtables.
     pub(crate) memory: MemorySpan,
-    /// The estimated garbage of each table right after it was written. That amount is either not garbage or
-    /// cannot be dropped.
+    /// The estimated number of garbage entries in each table right after it was written, by table id. These
+    /// entries were either misestimated or cannot be dropped, so they do not justify a rewrite.
     pub(crate) baseline: &'a HashMap<u64, u64>,
 }
 
 /// Tables that can be dropped unread.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Disposal {
+pub(crate) struct DroppableTables {
     pub(crate) tables: Vec<u64>,
     /// The highest version of a tombstone that is dropped with the tables, counting expired entries as
     /// tombstones.
     pub(crate) collects: Version,
 }
 
-impl Forgettable<'_> {
-    /// Returns the version up to which deletions may be purged.
+impl GcLimits<'_> {
+    /// Returns the version up to which compaction may drop tombstones. In a tree that keeps history, this is
+    /// at most the oldest readable version.
     fn forget_upto(&self) -> Version {
         self.floor.map_or(self.tombstone_floor, |floor| floor.min(self.tombstone_floor))
     }
 
     /// Returns all tables that contain only garbage.
-    pub(crate) fn unread(&self, shape: &Shape<'_>) -> Option<Disposal> {
-        let mut disposal = Disposal { tables: Vec::new(), collects: 0 };
+    pub(crate) fn unread(&self, shape: &Shape<'_>) -> Option<DroppableTables> {
+        let mut disposal = DroppableTables { tables: Vec::new(), collects: 0 };
         for (level, tables) in shape.levels.iter().enumerate() {
             for (index, table) in tables.iter().enumerate() {
-                if let Some(collects) = self.goes_unread(shape, (level, index), table) {
+                if let Some(collects) = self.can_drop_unread(shape, (level, index), table) {
                     disposal.tables.push(table.id);
                     disposal.collects = disposal.collects.max(collects);
                 }
@@ -64,8 +66,14 @@ impl Forgettable<'_> {
         (!disposal.tables.is_empty()).then_some(disposal)
     }
 
-    /// If the table can be dropped unread, returns the version up to which that drops deletions.
-    fn goes_unread(&self, shape: &Shape<'_>, index: (usize, usize), table: &TableMeta) -> Option<Version> {
+    /// Returns `None` if the table cannot be dropped unread. Otherwise returns an upper bound on the versions
+    /// of the deletions that are lost with it.
+    fn can_drop_unread(
+        &self,
+        shape: &Shape<'_>,
+        index: (usize, usize),
+        table: &TableMeta,
+    ) -> Option<Version> {
         let p = &table.properties;
         if p.note_versions.is_some_and(|(_, largest)| largest >= self.notes_floor) {
             return None;
@@ -77,14 +85,16 @@ impl Forgettable<'_> {
             return Some(clear);
         }
         if p.clears == 0 && self.purges.cover_all(p) {
-            // A replica that lacks a deletion in this table also lacks the marker, or has no data below it.
+            // A purge marker (a range deletion) covers the whole table. Dropping it need not raise the
+            // watermark of dropped tombstones: a replica that lacks a deletion in this table also lacks that
+            // marker, or has no data below it.
             return Some(0);
         }
-        self.wholly_expired(shape, index, table).then_some(p.largest_version)
+        self.is_fully_expired(shape, index, table).then_some(p.largest_version)
     }
 
     /// Returns whether all entries have expired, and the tombstones that they would become shadow nothing.
-    fn wholly_expired(&self, shape: &Shape<'_>, index: (usize, usize), table: &TableMeta) -> bool {
+    fn is_fully_expired(&self, shape: &Shape<'_>, index: (usize, usize), table: &TableMeta) -> bool {
         let p = &table.properties;
         let expired = p.expiry.is_some_and(|(_, latest)| latest <= self.expiry_floor)
             && p.expiring == p.entries
@@ -108,8 +118,9 @@ impl Forgettable<'_> {
         let garbage = |level: usize, table: &'t TableMeta| {
             let p = &table.properties;
             let all = (p.entries + p.notes + p.clears).max(1);
-            // Searching all deeper tables costs more than reading the properties, so do it only if it could
-            // change the result.
+            // Checking whether any deeper table overlaps this one costs more than estimating garbage from its
+            // properties. So compute the best-case estimate first, and check only if that would justify a
+            // rewrite.
             let most = self.estimate(p, true);
             let bottom =
                 || (level + 1..LEVELS).all(|below| !shape.levels[below].iter().any(|t| overlap(t, table)));
@@ -130,21 +141,23 @@ impl Forgettable<'_> {
         worst.filter(|(part, _, _)| *part >= 1000 / GARBAGE_PART).map(|(_, level, table)| (level, table))
     }
 
-    /// Estimates the number of a table's entries that purge markers cover, plus its markers that have nothing
-    /// left to cover.
+    /// Estimates the number of a table's entries that purge markers (range deletions that only compaction
+    /// applies) cover, plus the table's own markers that have nothing left to cover.
     pub(crate) fn purged(&self, p: &Properties) -> u64 {
         self.purges.garbage_in(p) + self.purges.idle_in(p)
     }
 
-    /// Returns whether purge markers cover enough of a table to justify a rewrite, which needs no other
-    /// table.
+    /// Returns whether purge markers (range deletions that only compaction applies) cover at least `1 /
+    /// GARBAGE_PART` of a table's entries. That justifies rewriting the table on its own, without merging it
+    /// with others.
     pub(crate) fn is_purged(&self, table: &TableMeta) -> bool {
         let baseline = self.baseline.get(&table.id).copied().unwrap_or(0);
         let purged = self.purged(&table.properties).saturating_sub(baseline);
         purged > 0 && purged >= table.properties.entries / GARBAGE_PART
     }
 
-    /// Returns the number of a table's clears that can be purged because they no longer cover any data.
+    /// Returns the number of a table's clears (tombstones for the whole tree) that can be dropped because
+    /// they no longer cover any data.
     fn idle_clears(&self, shape: &Shape<'_>, table: &TableMeta) -> u64 {
         let p = &table.properties;
         let Some(highest) =
@@ -186,8 +199,8 @@ impl Forgettable<'_> {
     }
 }
 
-/// Returns whether the entries of `other` can neither reappear when a deletion in `this` is purged, nor
-/// retract that deletion.
+/// Returns whether the entries of table `other` can neither reappear when a tombstone in table `this` is
+/// dropped, nor undo that tombstone. `older` means that `other` is the older table.
 fn apart(other: &Properties, this: &Properties, older: bool) -> bool {
     if older {
         other.smallest_version > this.largest_version
@@ -196,7 +209,7 @@ fn apart(other: &Properties, this: &Properties, older: bool) -> bool {
     }
 }
 
-/// Returns the fraction of the range that is at or below `upto`, in thousandths.
+/// Returns the fraction of the range from `low` to `high` that is at or below `upto`, in thousandths.
 fn part_of(low: u64, high: u64, upto: u64) -> u64 {
     if upto < low {
         return 0;
@@ -211,19 +224,20 @@ fn scale(count: u64, thousandths: u64) -> u64 {
     (u128::from(count) * u128::from(thousandths) / 1000) as u64
 }
 
-/// Returns the `Span` of each table.
+/// Returns a summary of each table's key and version ranges.
 pub(crate) fn spans<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> Vec<Span> {
     tables.map(|table| Span::of(&table.properties)).collect()
 }
 
 impl Rules {
-    /// Converts the rules to the form that the compaction strategy uses.
-    pub(crate) fn forgettable<'a>(
+    /// Returns the garbage collection limits of these rules, which the compaction strategy uses to estimate
+    /// garbage.
+    pub(crate) fn gc_limits<'a>(
         &'a self,
         tombstone_floor: Version,
         baseline: &'a HashMap<u64, u64>,
-    ) -> Forgettable<'a> {
-        Forgettable {
+    ) -> GcLimits<'a> {
+        GcLimits {
             floor: self.floor,
             tombstone_floor,
             expiry_floor: self.expiry_floor,

@@ -5,11 +5,11 @@
 //! tables and their directory entries are durable before the edit, and the inputs are removed after it.
 
 use super::context::{CompactionContext, rules_for};
-use super::output::{Apart, Outputs, Written, sync_dirs};
+use super::output::{BlobOptions, OutputFiles, Outputs, sync_dirs};
 use super::rules::Rules;
-use super::state::{Stand, State};
+use super::state::{ChoiceInputs, State};
 use super::strategy::{Choice, Shape, Sizes, debt};
-use super::stream::{Dropped, Stream};
+use super::stream::{DropSummary, Stream};
 use super::throttle::{Progress, Throttle};
 use crate::blob::{BlobSet, BlobStore, live_bytes};
 use crate::error::{Error, Result};
@@ -40,8 +40,9 @@ const RESERVE_PART: u64 = 4;
 /// The number of entries after which a job checks whether the store is being closed.
 const ENTRIES_PER_LOOK: u64 = 1024;
 
-/// The maximum number of tables whose garbage baseline is remembered. Forgetting one costs a compaction that
-/// drops nothing.
+/// The maximum number of tables for which a garbage baseline is remembered: the estimated garbage that the
+/// compaction which wrote the table could not drop. Forgetting a baseline costs a compaction that drops
+/// nothing.
 const BASELINES_MAX: usize = 4096;
 
 impl Shared {
@@ -52,7 +53,7 @@ impl Shared {
 
     /// Like [`Shared::compact_some`], but also runs compactions that are not urgent.
     pub(crate) fn settle_some(&self) -> Result<bool> {
-        let _hurry = self.compactions.hurry.hurried();
+        let _hurry = self.compactions.hurry.register_waiter();
         self.compact_next(true)
     }
 
@@ -75,7 +76,8 @@ impl Shared {
                     state.turn = index + 1;
                     return Ok(true);
                 }
-                // Another tree may need less space, and free some.
+                // The disk is too full to compact this tree. Try the others, whose compactions may need less
+                // space and free some.
                 Err(error) if error.is_full() => {
                     self.ballast.want_after(&error);
                     full = Some(error);
@@ -113,14 +115,14 @@ impl Shared {
         for tree in self.tree_states() {
             for file in tree.sources.load().levels.level(0) {
                 if let Err(error) = file.table().map(drop) {
-                    tracing::warn!(%error, "a new table can't be opened; its readers get the error");
+                    tracing::warn!(%error, "cannot open a new table; reads that need it will fail");
                 }
             }
         }
     }
 
     fn compact_tree(&self, state: &mut State, tree: &Arc<TreeState>, idle: bool) -> Result<bool> {
-        let stand = Stand::of(self, tree, idle);
+        let stand = ChoiceInputs::of(self, tree, idle);
         if stand.tables == 0 || tree.dropped.load(Acquire) || state.in_order.get(&tree.id) == Some(&stand) {
             return Ok(false);
         }
@@ -133,12 +135,14 @@ impl Shared {
         check_order(&context.sources.levels, &choice)?;
         let collects = context.collects(&choice, &state.baseline);
         if collects > tree.floor(FloorKind::Gc) {
-            // From now on, writes that such a deletion would shadow are rejected, and replicas that lack the
-            // deletion need a full copy.
+            // Durably raise the watermark of dropped tombstones (the GC floor) to `collects`, the highest
+            // version of a deletion that this compaction may drop. From now on, writes that such a deletion
+            // would shadow are rejected, and replicas that lack the deletion need a full copy.
             tree.raise_floor(FloorKind::Gc, collects);
             self.edit(vec![Change::Floor { tree: tree.id, floor: FloorKind::Gc, value: collects }], || ())?;
         }
-        // Capture the state again, now that nothing can be written below the GC floor.
+        // Read the tree's memtables, tables and limits again, now that writes older than the deletions to be
+        // dropped are rejected.
         let context = CompactionContext::of(self, tree, &[]);
         match choice {
             Choice::Drop { .. } => {
@@ -146,8 +150,8 @@ impl Shared {
                 let Some(Choice::Drop { tables, .. }) = choice else { return Ok(false) };
                 state.baseline.retain(|table, _| !tables.contains(table));
                 let inputs = files(&context.sources.levels, &tables);
-                self.tell_expired_tables(tree, &inputs, context.rules.expiry_floor)?;
-                self.replace(tree, &inputs, None, 0, &Dropped::default())?;
+                self.report_expired_tables(tree, &inputs, context.rules.expiry_floor)?;
+                self.replace(tree, &inputs, None, 0, &DropSummary::default())?;
                 self.compactions.counters.moves.fetch_add(inputs.len() as u64, Relaxed);
             }
             Choice::Move { table, to } => self.shift(tree, table, to)?,
@@ -196,7 +200,7 @@ impl Shared {
         let table_bytes = self.sizes().table_bytes;
         let age = largest_sequence.unwrap_or(0);
         let mut outputs = Outputs::new(&self.files, &new_id, options, apart, table_bytes, age);
-        let mut dropped = Dropped::default();
+        let mut dropped = DropSummary::default();
         for space in ALL_SPACES {
             let merge = Merge::new(cursors(levels, inputs, space)?, space, false);
             let mut progress = |entries, written| throttle.progress(entries, written);
@@ -224,8 +228,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Checks that a compaction leaves the space that a flush needs. It may use a part of the reserve, so
-    /// that deleting data on a full disk frees space.
+    /// Checks that a compaction of `needed` bytes leaves the disk reserve free, which flushes need. A small
+    /// compaction may use a part of the reserve, so that deleting data on a full disk frees space.
     fn check_room(&self, needed: u64) -> Result<()> {
         let available_bytes = self.parts.fs.free_bytes(&self.path).unwrap_or(u64::MAX);
         let needed_bytes = needed + self.settings.disk_reserve_bytes;
@@ -245,7 +249,7 @@ impl Shared {
         mut merge: Merge,
         outputs: &mut Outputs<'_, '_>,
         progress: Progress<'_>,
-    ) -> Result<Dropped> {
+    ) -> Result<DropSummary> {
         let mut stream = Stream::new(rules, space);
         let mut kept = Vec::new();
         let mut seen = 0_u64;
@@ -265,21 +269,21 @@ impl Shared {
                 if self.closed.load(Acquire) {
                     return Err(Error::Closed);
                 }
-                self.tell_expired(tree, stream.expired());
+                self.report_expired(tree, stream.expired());
                 progress(ENTRIES_PER_LOOK, outputs.bytes())?;
             }
         }
         progress(seen % ENTRIES_PER_LOOK, outputs.bytes())?;
         let mut dropped = stream.finish(&mut kept);
-        self.tell_expired(tree, &mut dropped.expired);
+        self.report_expired(tree, &mut dropped.expired);
         kept.into_iter().try_for_each(|entry| outputs.add(space, entry))?;
         Ok(dropped)
     }
 
     /// Returns the settings for storing the output's values in blob files.
-    pub(super) fn apart<'a>(&self, victims: &'a [u64], blobs: &'a BlobSet) -> Apart<'a> {
+    pub(super) fn apart<'a>(&self, victims: &'a [u64], blobs: &'a BlobSet) -> BlobOptions<'a> {
         let Settings { blob_threshold_bytes: threshold_bytes, compression: compress, .. } = self.settings;
-        Apart { threshold_bytes, compress, victims, blobs }
+        BlobOptions { threshold_bytes, compress, victims, blobs }
     }
 
     /// Commits and publishes the manifest edit that replaces the inputs with the outputs. The edit also
@@ -288,16 +292,16 @@ impl Shared {
         &self,
         tree: &TreeState,
         inputs: &[Arc<TableFile>],
-        outputs: Option<&Written<'_>>,
+        outputs: Option<&OutputFiles<'_>>,
         to: usize,
-        dropped: &Dropped,
+        dropped: &DropSummary,
     ) -> Result<()> {
         if is_mutated(Mutation::InputsRemovedEarly) {
             inputs.iter().for_each(|file| drop(self.parts.fs.remove(&self.files.table_path(file.id()))));
         }
         let id = tree.id;
         let (tables, blobs) = outputs.map_or((&[][..], &[][..]), |written| (&written.tables, &written.blobs));
-        let unpointed = unpointed(&tree.sources.load(), inputs, tables);
+        let unreferenced_blobs = unreferenced_blobs(&tree.sources.load(), inputs, tables);
         let mut changes: Vec<Change> =
             inputs.iter().map(|file| Change::TableRemoved { tree: id, table: file.id() }).collect();
         changes.extend(tables.iter().map(|meta| Change::TableAdded {
@@ -307,17 +311,20 @@ impl Shared {
             foreign: None,
         }));
         changes.extend(blobs.iter().map(|blob| Change::BlobAdded { tree: id, blob: *blob }));
-        changes.extend(unpointed.iter().map(|blob| Change::BlobRemoved { tree: id, blob: blob.meta.id }));
+        changes.extend(
+            unreferenced_blobs.iter().map(|blob| Change::BlobRemoved { tree: id, blob: blob.meta.id }),
+        );
         // Open the tables here, so that non-blocking readers find them open, and so that an unreadable table
         // never replaces its inputs.
         let added: Vec<_> =
             tables.iter().map(|meta| TableFile::new(&self.files, meta.clone(), None)).collect();
         added.iter().try_for_each(|file| file.table().map(drop))?;
         let added_blobs: Vec<_> = blobs.iter().map(|blob| BlobStore::new(&self.files, *blob)).collect();
-        let removed_blobs: Vec<u64> = unpointed.iter().map(|blob| blob.meta.id).collect();
+        let removed_blobs: Vec<u64> = unreferenced_blobs.iter().map(|blob| blob.meta.id).collect();
         let input_ids: Vec<u64> = inputs.iter().map(|file| file.id()).collect();
         let in_place = to == 0 && !added.is_empty() && !is_mutated(Mutation::OutputBecomesNewest);
-        // Computed under the manifest's lock, because a flush or an ingest may add tables until then.
+        // The moves that preserve the order of level 0 are computed under the manifest's lock, because a
+        // flush or an ingest may add tables until then.
         let moves =
             |state: &StoreState| if in_place { state.moves_after(id, &input_ids) } else { Vec::new() };
         self.edit_with(changes, moves, || {
@@ -329,9 +336,9 @@ impl Shared {
                 Sources { levels: Arc::new(levels), clears, blobs, ..Sources::clone(sources) }
             });
         })?;
-        debug_assert!(self.manifest_agrees(tree), "level 0 has another order in the manifest");
+        debug_assert!(self.manifest_agrees(tree), "the order of level 0 differs from the manifest");
         inputs.iter().for_each(|file| file.remove_when_unused());
-        unpointed.iter().for_each(|blob| blob.remove_when_unused());
+        unreferenced_blobs.iter().for_each(|blob| blob.remove_when_unused());
         Ok(())
     }
 
@@ -358,7 +365,11 @@ fn check_order(levels: &Levels, choice: &Choice) -> Result<()> {
 }
 
 /// Returns the blob files that no table refers to once the outputs have replaced the inputs.
-fn unpointed(sources: &Sources, inputs: &[Arc<TableFile>], outputs: &[TableMeta]) -> Vec<Arc<BlobStore>> {
+fn unreferenced_blobs(
+    sources: &Sources,
+    inputs: &[Arc<TableFile>],
+    outputs: &[TableMeta],
+) -> Vec<Arc<BlobStore>> {
     let stays = |file: &&Arc<TableFile>| inputs.iter().all(|input| input.id() != file.id());
     let tables = sources.levels.tables().filter(stays).map(|file| &file.meta).chain(outputs);
     let live = live_bytes(tables);
@@ -401,17 +412,17 @@ fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn 
     Ok(cursors)
 }
 
-/// Records the estimated garbage of new tables as their baseline. It could not be dropped, so it must not
-/// trigger another compaction.
+/// Records the estimated garbage in a compaction's output tables as their baseline. The compaction could not
+/// drop this garbage, so it must not trigger another compaction.
 fn remember(state: &mut State, context: &CompactionContext, tables: &[TableMeta], inputs: &[u64]) {
     state.baseline.retain(|table, _| !inputs.contains(table));
     if state.baseline.len() > BASELINES_MAX {
         state.baseline.clear();
     }
     let none = HashMap::new();
-    let forgettable = context.rules.forgettable(context.tombstone_floor, &none);
+    let gc_limits = context.rules.gc_limits(context.tombstone_floor, &none);
     for table in tables {
-        let seeming = forgettable.estimate(&table.properties, true) + forgettable.purged(&table.properties);
+        let seeming = gc_limits.estimate(&table.properties, true) + gc_limits.purged(&table.properties);
         if seeming > 0 {
             state.baseline.insert(table.id, seeming);
         }

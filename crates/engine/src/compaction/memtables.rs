@@ -3,7 +3,7 @@
 
 use super::context::{CompactionContext, memory_of, purges_for};
 use super::garbage::spans;
-use super::output::{Outputs, Written};
+use super::output::{OutputFiles, Outputs};
 use super::rules::Rules;
 use crate::error::Result;
 use crate::iter::{Bounds, Cursor, MemoryCursor, Merge};
@@ -24,7 +24,7 @@ impl Shared {
         tree: &TreeState,
         memtables: &[Arc<dyn Memtable>],
         upto: Sequence,
-    ) -> Result<Written<'_>> {
+    ) -> Result<OutputFiles<'_>> {
         let context = CompactionContext::of(self, tree, memtables);
         let sources = &context.sources;
         let rules = Rules {
@@ -44,8 +44,8 @@ impl Shared {
     }
 }
 
-/// Merges the entries of a space, skipping most of those that would be dropped anyway because a later write
-/// shadows them.
+/// Merges the memtables' entries of one key space, skipping most of those that would be dropped anyway
+/// because a later write shadows them.
 fn merged(memtables: &[Arc<dyn Memtable>], space: Space, rules: &Rules) -> Result<Merge> {
     let may_be_retracted = rules.memory.has_retracts || memory_of(memtables.iter()).has_retracts;
     let hides =
@@ -65,7 +65,7 @@ mod tests {
     use crate::{Attributes, Batch, Durability, Parts, Settings, Store, TreeSettings, View};
 
     #[test]
-    fn a_flush_keeps_what_a_snapshot_sees_of_a_key_that_was_written_again() {
+    fn a_flush_keeps_overwritten_versions_that_a_snapshot_sees() {
         let dir = tempfile::tempdir().unwrap();
         let settings = Settings { background_threads: false, ..Settings::of_server() };
         let store = Store::open(dir.path().join("store"), settings, Parts::real()).unwrap();

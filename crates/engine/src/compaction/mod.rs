@@ -21,7 +21,7 @@ mod view_tests;
 #[cfg(test)]
 mod view_world;
 
-pub(crate) use output::{Written, sync_dirs};
+pub(crate) use output::{OutputFiles, sync_dirs};
 pub use purge::PurgeRange;
 pub use state::CompactionStats;
 pub(crate) use state::Compactions;

@@ -1,6 +1,6 @@
 //! The new tables and blob files of a flush or a compaction.
 
-use super::stream::Kept;
+use super::stream::KeptEntry;
 use crate::blob::{BlobSet, BlobWriter};
 use crate::error::{Error, Result};
 use crate::sst::{Access, BlobPointer, TableMeta, TableOptions, TableWriter};
@@ -15,7 +15,7 @@ const BLOB_FILE_BYTES: u64 = 64 << 20;
 
 /// The settings for storing values in blob files.
 #[derive(Clone, Copy)]
-pub(crate) struct Apart<'a> {
+pub(crate) struct BlobOptions<'a> {
     /// Values of at least this size are stored in blob files.
     pub(crate) threshold_bytes: u64,
     pub(crate) compress: bool,
@@ -31,14 +31,15 @@ pub(crate) struct Outputs<'f, 'a> {
     files: &'f Files,
     new_id: &'a dyn Fn() -> Result<u64>,
     options: TableOptions,
-    apart: Apart<'a>,
+    apart: BlobOptions<'a>,
     table_bytes: u64,
-    /// The largest sequence of the inputs. The outputs keep it, although their entries lose their own.
+    /// The largest sequence number in the input tables. The output tables record it, although their entries
+    /// no longer store their own sequence numbers.
     largest_sequence: Sequence,
     writer: Option<TableWriter>,
     values: Option<BlobWriter>,
     last_key: Bytes,
-    done: Written<'f>,
+    done: OutputFiles<'f>,
 }
 
 impl<'f, 'a> Outputs<'f, 'a> {
@@ -46,11 +47,11 @@ impl<'f, 'a> Outputs<'f, 'a> {
         files: &'f Files,
         new_id: &'a dyn Fn() -> Result<u64>,
         options: TableOptions,
-        apart: Apart<'a>,
+        apart: BlobOptions<'a>,
         table_bytes: u64,
         largest_sequence: Sequence,
     ) -> Outputs<'f, 'a> {
-        let done = Written { files, tables: Vec::new(), blobs: Vec::new(), installed: false };
+        let done = OutputFiles { files, tables: Vec::new(), blobs: Vec::new(), installed: false };
         let (writer, values, last_key) = (None, None, Bytes::new());
         Outputs {
             files,
@@ -77,9 +78,9 @@ impl<'f, 'a> Outputs<'f, 'a> {
 
     /// Adds an entry. A table is closed only between keys, because below level 0 all entries of a key must be
     /// in one table.
-    pub(crate) fn add(&mut self, space: Space, kept: Kept) -> Result<()> {
-        let Kept { mut entry, keep_sequence } = kept;
-        self.set_apart(&mut entry)?;
+    pub(crate) fn add(&mut self, space: Space, kept: KeptEntry) -> Result<()> {
+        let KeptEntry { mut entry, keep_sequence } = kept;
+        self.separate_value(&mut entry)?;
         if let Some(writer) = &self.writer
             && writer.estimated_bytes() >= self.table_bytes
             && space == Space::Data
@@ -104,7 +105,7 @@ impl<'f, 'a> Outputs<'f, 'a> {
 
     /// Writes the value to a blob file and replaces the payload with a pointer, if the value is large or its
     /// blob file is being emptied.
-    fn set_apart(&mut self, entry: &mut InternalEntry) -> Result<()> {
+    fn separate_value(&mut self, entry: &mut InternalEntry) -> Result<()> {
         let value = match entry.kind {
             Kind::Value if entry.payload.len() as u64 >= self.apart.threshold_bytes => entry.payload.clone(),
             Kind::BlobPointer if self.in_victim(&entry.payload) => {
@@ -150,7 +151,7 @@ impl<'f, 'a> Outputs<'f, 'a> {
 
     /// Closes the last files. The directories are synced later by [`sync_dirs`], because there may be more
     /// files.
-    pub(crate) fn finish(mut self) -> Result<Written<'f>> {
+    pub(crate) fn finish(mut self) -> Result<OutputFiles<'f>> {
         self.close_values()?;
         self.close()?;
         Ok(self.done)
@@ -158,7 +159,7 @@ impl<'f, 'a> Outputs<'f, 'a> {
 }
 
 /// Syncs the directories that contain new files.
-pub(crate) fn sync_dirs<'a>(files: &Files, written: impl Iterator<Item = &'a Written<'a>>) -> Result<()> {
+pub(crate) fn sync_dirs<'a>(files: &Files, written: impl Iterator<Item = &'a OutputFiles<'a>>) -> Result<()> {
     let (tables, blobs) = written.fold((false, false), |(tables, blobs), written| {
         (tables || !written.tables.is_empty(), blobs || !written.blobs.is_empty())
     });
@@ -170,14 +171,14 @@ pub(crate) fn sync_dirs<'a>(files: &Files, written: impl Iterator<Item = &'a Wri
 }
 
 /// Complete and durable files. They are removed on drop unless they were installed.
-pub(crate) struct Written<'a> {
+pub(crate) struct OutputFiles<'a> {
     files: &'a Files,
     pub(crate) tables: Vec<TableMeta>,
     pub(crate) blobs: Vec<BlobFile>,
     installed: bool,
 }
 
-impl Written<'_> {
+impl OutputFiles<'_> {
     /// Keeps the files, because the manifest refers to them or may do so: a failed edit may still have
     /// reached the disk.
     pub(crate) fn keep(&mut self) {
@@ -185,7 +186,7 @@ impl Written<'_> {
     }
 }
 
-impl Drop for Written<'_> {
+impl Drop for OutputFiles<'_> {
     fn drop(&mut self) {
         if self.installed {
             return;
@@ -195,7 +196,7 @@ impl Drop for Written<'_> {
             tables.chain(self.blobs.iter().map(|blob| self.files.blob_path(blob.id))).collect();
         for path in paths {
             if let Err(error) = self.files.fs.remove(&path) {
-                tracing::warn!(path = %path.display(), %error, "a file that was not needed could not be removed; the next start will");
+                tracing::warn!(path = %path.display(), %error, "cannot remove an unused file; it will be removed at the next start");
             }
         }
     }

@@ -22,8 +22,9 @@ use crate::types::{Kind, Version};
 use bytes::Bytes;
 use std::ops::Bound;
 
-/// The maximum number of active markers in one compaction. Further markers wait for the next one.
-const ACTING_MAX: usize = 16 << 10;
+/// The maximum number of purge markers (range deletions) that one compaction applies. Further markers wait
+/// for the next compaction.
+const ACTIVE_MARKERS_MAX: usize = 16 << 10;
 
 impl PurgeKeys {
     /// Encodes the value of a marker. `entries` estimates how many entries it covers, so that enough garbage
@@ -70,7 +71,8 @@ pub struct PurgeRange {
     pub entries: u64,
 }
 
-/// An active purge marker.
+/// A purge marker (range deletion) that compaction may apply, because no reader can still need the entries
+/// that it covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Purge {
     /// The marker's key.
@@ -80,7 +82,7 @@ pub(crate) struct Purge {
     start: Bytes,
     /// The exclusive end of the range, or `None` if it is unbounded.
     end: Option<Bytes>,
-    /// The largest end of this marker and all preceding ones.
+    /// The largest `end` among this marker and all markers whose ranges start before it.
     reach: Option<Bytes>,
     /// The estimated number of covered entries.
     entries: u64,
@@ -99,7 +101,8 @@ impl Purge {
         *self.start <= *key && is_before(key, self.end.as_ref())
     }
 
-    /// Returns whether the marker may be dropped and may be in this table.
+    /// Returns whether this purge marker (range deletion) is no longer needed, and lies within the key range
+    /// and the version range of the table that `p` describes. Compacting that table may then remove it.
     fn goes_with(&self, p: &Properties) -> bool {
         let is_within = p.smallest_version <= self.version && self.version <= p.largest_version;
         self.may_go && is_within && p.covers(&self.marker)
@@ -114,29 +117,31 @@ fn is_before(key: &[u8], end: Option<&Bytes>) -> bool {
     end.is_none_or(|end| *key < **end)
 }
 
-/// The active markers of a tree, sorted by the start of their range.
+/// The purge markers (range deletions) of a tree that compaction may apply, sorted by the start of their
+/// range.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Purges {
     acting: Vec<Purge>,
 }
 
-/// Collects the active markers into [`Purges`], given all entries that have a marker key.
-pub(crate) struct Gathering<'r> {
+/// Collects the purge markers (range deletions) that a compaction may apply into [`Purges`], given all of the
+/// tree's marker entries.
+pub(crate) struct PurgeCollector<'r> {
     keys: PurgeKeys,
     rules: &'r Rules,
     last: Option<(Bytes, Version)>,
     found: Purges,
-    /// Every marker up to this version is active or retracted.
+    /// Every purge marker (range deletion) up to this version has either been collected or was undone.
     complete_upto: Version,
 }
 
-impl<'r> Gathering<'r> {
-    pub(crate) fn new(keys: PurgeKeys, rules: &'r Rules) -> Gathering<'r> {
-        Gathering { keys, rules, last: None, found: Purges::default(), complete_upto: Version::MAX }
+impl<'r> PurgeCollector<'r> {
+    pub(crate) fn new(keys: PurgeKeys, rules: &'r Rules) -> PurgeCollector<'r> {
+        PurgeCollector { keys, rules, last: None, found: Purges::default(), complete_upto: Version::MAX }
     }
 
-    /// Processes the next entry. Entries must be in internal order, with the newest first for each key and
-    /// version.
+    /// Processes the next purge marker entry, and collects the marker if compaction may apply it. Entries
+    /// must be sorted by key and then by descending version, with the newest first for each key and version.
     pub(crate) fn offer(
         &mut self,
         key: &Bytes,
@@ -153,13 +158,13 @@ impl<'r> Gathering<'r> {
             return Ok(());
         }
         let rules = self.rules;
-        // A memtable may retract a marker, until the history at the marker's version is gone and any
-        // retractions are flushed.
+        // A purge marker is applied only when it can no longer be undone: the history at its version must be
+        // gone, and the memtables must hold no retractions.
         let is_settled = rules.shadows(head.version) && !rules.memory.has_retracts;
         let is_seen = rules.stripe(head.sequence) == 0;
         let acts = (is_settled || is_mutated(Mutation::PurgeAboveFloor))
             && (is_seen || is_mutated(Mutation::PurgeUnseen));
-        if !acts || self.found.acting.len() >= ACTING_MAX {
+        if !acts || self.found.acting.len() >= ACTIVE_MARKERS_MAX {
             self.complete_upto = self.complete_upto.min(head.version.saturating_sub(1));
             return Ok(());
         }
@@ -167,7 +172,8 @@ impl<'r> Gathering<'r> {
         Ok(())
     }
 
-    /// Returns the active markers, and the version up to which no other marker exists in tables or memtables.
+    /// Returns the purge markers (range deletions) that compaction may apply, and the version up to which no
+    /// other marker exists in tables or memtables.
     pub(crate) fn finish(mut self) -> (Purges, Version) {
         let mut reach: Option<Option<Bytes>> = None;
         for purge in &mut self.found.acting {
@@ -200,8 +206,8 @@ impl Purges {
         before.take_while(|purge| is_before(smallest, purge.reach.as_ref()))
     }
 
-    /// Determines for each marker whether it may be dropped, given that the tables in `others` remain
-    /// unchanged.
+    /// Determines for each purge marker (range deletion) whether the marker itself may be dropped, given that
+    /// the tables in `others` are not rewritten.
     pub(crate) fn judged(mut self, rules: &Rules, others: &[Span]) -> Purges {
         let all = &mut self.acting;
         for purge in all.iter_mut() {
@@ -227,19 +233,21 @@ impl Purges {
         self
     }
 
-    /// Returns whether the marker with this key and version may be dropped.
+    /// Returns whether the purge marker (range deletion) with this key and version may itself be dropped.
     pub(crate) fn marker_may_go(&self, key: &[u8], version: Version) -> bool {
         let before = |purge: &Purge| (&purge.marker[..], !purge.version) < (key, !version);
         let at = self.acting.partition_point(before);
         self.acting.get(at).is_some_and(|p| *p.marker == *key && p.version == version && p.may_go)
     }
 
-    /// Returns the highest version of a droppable marker that may be in the table.
+    /// Returns the highest version of a purge marker (range deletion) that is no longer needed and may be
+    /// stored in the table with the properties `p`.
     pub(crate) fn highest_in(&self, p: &Properties) -> Option<Version> {
         self.acting.iter().filter(|purge| purge.goes_with(p)).map(|purge| purge.version).max()
     }
 
-    /// Returns whether a marker covers the entire table.
+    /// Returns whether a single purge marker (range deletion) covers every entry of the table with the
+    /// properties `p`.
     pub(crate) fn cover_all(&self, p: &Properties) -> bool {
         let covers_all = |purge: &Purge| {
             (purge.covers(&p.smallest_key) || is_mutated(Mutation::PurgeTableInPart))
@@ -249,9 +257,9 @@ impl Purges {
         p.entries > 0 && self.over(p).any(covers_all)
     }
 
-    /// Estimates how many of a table's entries are covered and can be dropped in place. A marker's entries
-    /// may be in any table that overlaps its range, so they count for each such table until it has been
-    /// rewritten once.
+    /// Estimates how many of a table's entries purge markers (range deletions) cover, so that rewriting the
+    /// table would drop them. A marker's entries may be in any table that overlaps its range, so they count
+    /// for each such table until it has been rewritten once.
     pub(crate) fn garbage_in(&self, p: &Properties) -> u64 {
         if self.is_empty() || p.entries == 0 {
             return 0;
@@ -260,13 +268,15 @@ impl Purges {
         self.over(p).filter(acts).map(|purge| purge.entries).fold(0, u64::saturating_add).min(p.entries)
     }
 
-    /// Returns the number of droppable markers that may be in the table.
+    /// Returns the number of purge markers (range deletions) that are no longer needed and may be stored in
+    /// the table with the properties `p`.
     pub(crate) fn idle_in(&self, p: &Properties) -> u64 {
         self.acting.iter().filter(|purge| purge.goes_with(p)).count() as u64
     }
 }
 
-/// Tracks the markers that cover the current key. Keys must be visited in ascending order.
+/// Tracks the purge markers (range deletions) that cover the current key. Keys must be visited in ascending
+/// order.
 pub(crate) struct Sweep<'r> {
     purges: &'r Purges,
     next: usize,

@@ -14,14 +14,15 @@ use std::sync::Arc;
 pub(crate) struct Span {
     pub(crate) smallest_key: Bytes,
     pub(crate) largest_key: Bytes,
-    /// Whether the table has data entries. If not, the keys are meaningless.
+    /// Whether the table has entries with keys. If not, its smallest and largest key are meaningless.
     pub(crate) has_data: bool,
     pub(crate) smallest_version: Version,
     pub(crate) largest_version: Version,
     pub(crate) smallest_late: Option<Version>,
     pub(crate) has_retracts: bool,
     pub(crate) note_versions: Option<(Version, Version)>,
-    /// See the table property of the same name.
+    /// All purge markers (range deletions that only compaction applies) up to this version were applied when
+    /// the table was written.
     pub(crate) purged_upto: Version,
 }
 
@@ -50,7 +51,7 @@ impl Span {
 pub(crate) struct MemorySpan {
     /// The smallest version of a data entry, or `u64::MAX` if there is none.
     pub(crate) smallest_version: Version,
-    /// Whether there are retract markers.
+    /// Whether the memtables hold retract markers, each of which undoes the write of one key and version.
     pub(crate) has_retracts: bool,
 }
 
@@ -69,17 +70,18 @@ pub(crate) struct Rules {
     pub(crate) views: Vec<Sequence>,
     /// The version below which history may be dropped, or `None` for a tree without history.
     pub(crate) floor: Option<Version>,
-    /// Tombstones and clears up to this version may be dropped. The durable GC floor is at least this high.
+    /// Tombstones, including clears (tombstones for the whole tree), may be dropped up to this version. The
+    /// durable `FloorKind::Gc` limit, which records that they may be gone, is at least this high.
     pub(crate) drop_upto: Version,
     /// Entries that expired by this time are deleted.
     pub(crate) expiry_floor: u64,
-    /// Notes below this version are released.
+    /// Notes (the caller's opaque records, stored by version) below this version may be dropped.
     pub(crate) notes_floor: Version,
-    /// All clears of the tree, from all of its sources.
+    /// The tree's clears (tombstones for the whole tree), collected from all of its memtables and tables.
     pub(crate) clears: Arc<Clears>,
-    /// The active purge markers.
+    /// The purge markers (range deletions that only compaction applies) that are in effect.
     pub(crate) purges: Arc<Purges>,
-    /// Every purge marker up to this version is in `purges` or covers no existing entry.
+    /// Every purge marker (range deletion) up to this version is in `purges` or covers no existing entry.
     pub(crate) purged_upto: Version,
     /// Tables that are older than the inputs where keys overlap.
     pub(crate) older: Vec<Span>,
@@ -90,9 +92,9 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// Returns the rules for a flush during log replay, which ignore all floors. The remaining records were
-    /// written before the floors reached their current values, so a late write or a retract may still follow
-    /// for any entry.
+    /// Returns the rules for a flush during log replay, which ignore all garbage collection limits. The
+    /// remaining log records were written before the limits reached their current values, so any entry may
+    /// still be undone, or followed by a write with a lower version.
     pub(crate) fn of_replay(sources: &Sources, views: Vec<Sequence>) -> Rules {
         Rules {
             views,
@@ -109,26 +111,27 @@ impl Rules {
         }
     }
 
-    /// Returns the index of the first view that sees the sequence, or the number of views if only the newest
-    /// state does.
+    /// Returns the index of the oldest snapshot in `views` that sees the sequence, or the number of snapshots
+    /// if only reads of the newest state see it.
     #[inline]
     pub(crate) fn stripe(&self, sequence: Sequence) -> usize {
         self.views.partition_point(|&view| view < sequence)
     }
 
-    /// Returns whether an entry at `version` permanently shadows lower versions. Nothing below the floor can
-    /// be read or retracted.
+    /// Returns whether an entry at `version` permanently shadows the lower versions of its key. It does if
+    /// the tree keeps no history at that version, so that nothing below it can be read and the entry cannot
+    /// be undone.
     pub(crate) fn shadows(&self, version: Version) -> bool {
         self.floor.is_none_or(|floor| version <= floor)
     }
 
-    /// Returns the version up to which deletions that every view sees may be purged.
+    /// Returns the version up to which compaction may drop tombstones that every snapshot sees.
     pub(super) fn forget_upto(&self) -> Version {
         self.floor.map_or(self.drop_upto, |floor| floor.min(self.drop_upto))
     }
 
-    /// Returns the version and batch of the highest clear that every view sees and that can no longer be
-    /// retracted.
+    /// Returns the highest clear (a tombstone for the whole tree) that every reader sees and that can no
+    /// longer be undone, as its version and the first sequence of its batch.
     pub(crate) fn settled_clear(&self) -> Option<(Version, Sequence)> {
         let settled = |mark: &&ClearMark| {
             mark.retracted.is_none()
@@ -138,7 +141,8 @@ impl Rules {
         self.clears.marks.iter().rev().find(settled).map(|mark| (mark.cleared.version, mark.cleared.batch))
     }
 
-    /// Returns whether the entry must keep its sequence, to order it relative to a clear of the same version.
+    /// Returns whether the entry must keep its sequence number, which shows that it survives a clear (a
+    /// tombstone for the whole tree) of the same version.
     pub(crate) fn stands_with_clear(&self, entry: &InternalEntry) -> bool {
         self.clears.marks.iter().any(|mark| {
             mark.cleared.version == entry.version
@@ -147,14 +151,16 @@ impl Rules {
         })
     }
 
-    /// Returns whether a clear may be purged, because it covers nothing outside the inputs.
+    /// Returns whether the clear (a tombstone for the whole tree) at `version` may be dropped, because it
+    /// covers nothing outside the compaction's inputs.
     pub(crate) fn clear_may_go(&self, version: Version) -> bool {
         version <= self.forget_upto()
             && self.older.iter().chain(&self.newer).all(|span| span.smallest_version > version)
             && self.memory.smallest_version > version
     }
 
-    /// Returns whether a table outside the inputs may hold a note of this version.
+    /// Returns whether an older table outside the compaction's inputs may hold a note (an opaque record of
+    /// the caller) of this version.
     pub(crate) fn note_elsewhere(&self, version: Version) -> bool {
         let holds =
             |span: &Span| span.note_versions.is_some_and(|(low, high)| low <= version && version <= high);
@@ -164,15 +170,15 @@ impl Rules {
 
 /// Evaluates the rules for the current key. Keys must be visited in ascending order, because the overlapping
 /// tables are tracked incrementally.
-pub(crate) struct AtKey<'r> {
+pub(crate) struct KeyRules<'r> {
     rules: &'r Rules,
     older: Sweep<'r>,
     newer: Sweep<'r>,
 }
 
-impl<'r> AtKey<'r> {
-    pub(crate) fn new(rules: &'r Rules) -> AtKey<'r> {
-        AtKey { rules, older: Sweep::new(&rules.older), newer: Sweep::new(&rules.newer) }
+impl<'r> KeyRules<'r> {
+    pub(crate) fn new(rules: &'r Rules) -> KeyRules<'r> {
+        KeyRules { rules, older: Sweep::new(&rules.older), newer: Sweep::new(&rules.newer) }
     }
 
     pub(crate) fn enter(&mut self, key: &[u8]) {
@@ -180,23 +186,26 @@ impl<'r> AtKey<'r> {
         self.newer.enter(key);
     }
 
-    /// Returns whether an older source may hold the key at this version.
+    /// Returns whether an older table outside the compaction's inputs may hold the current key at this
+    /// version.
     pub(crate) fn older_may_hold(&self, version: Version) -> bool {
         self.older.any(|span| span.holds(version))
     }
 
-    /// Returns whether an older source may hold the key at a higher version.
+    /// Returns whether an older table outside the compaction's inputs may hold the current key at a higher
+    /// version.
     pub(crate) fn older_may_surpass(&self, version: Version) -> bool {
         self.older.any(|span| span.largest_version > version)
     }
 
-    /// Returns whether a newer source may retract an entry of the key.
+    /// Returns whether a memtable or a newer table may hold a retract marker that undoes an entry of the
+    /// current key.
     pub(crate) fn newer_may_retract(&self) -> bool {
         self.rules.memory.has_retracts || self.newer.any(|span| span.has_retracts)
     }
 
-    /// Returns whether a tombstone may be purged, given that every view sees it and that it shadows all lower
-    /// entries of the inputs.
+    /// Returns whether a tombstone of the current key may be dropped, given that every snapshot sees it and
+    /// that it shadows all lower versions in the compaction's inputs.
     pub(crate) fn tombstone_may_go(&self, version: Version) -> bool {
         version <= self.rules.forget_upto()
             && self.rules.memory.smallest_version > version

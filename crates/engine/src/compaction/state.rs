@@ -16,17 +16,19 @@ const QUIET_AFTER: Duration = Duration::from_secs(5);
 pub(crate) struct Compactions {
     pub(super) state: Mutex<State>,
     pub(super) counters: Counters,
-    pub(super) hurry: Hurry,
+    pub(super) hurry: WaitingCallers,
 }
 
 #[derive(Default)]
 pub(super) struct State {
-    /// The index of the tree to check first next time.
+    /// The index of the tree that is checked first for the next compaction.
     pub(super) turn: usize,
-    /// See `Forgettable::baseline`.
+    /// The estimated number of garbage entries in each table right after it was written, by table id. That
+    /// garbage does not justify another rewrite.
     pub(super) baseline: HashMap<u64, u64>,
-    /// The trees that needed no compaction, and their state at that time.
-    pub(super) in_order: HashMap<TreeId, Stand>,
+    /// The trees that needed no compaction at their last check, each with its state at that check. A tree is
+    /// not checked again until its state changes.
+    pub(super) in_order: HashMap<TreeId, ChoiceInputs>,
     /// The last observed sequence, and the time when it was first observed.
     pub(super) last_write: (Sequence, Duration),
 }
@@ -82,7 +84,7 @@ impl Compactions {
 /// A summary of the inputs to a tree's compaction choice. While it is unchanged, the choice need not be
 /// repeated.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Stand {
+pub(super) struct ChoiceInputs {
     pub(super) tables: usize,
     pub(super) newest_table: u64,
     pub(super) level_0: usize,
@@ -95,19 +97,19 @@ pub(super) struct Stand {
 
 /// The number of callers that are waiting for a compaction that they requested.
 #[derive(Default)]
-pub(super) struct Hurry(pub(super) AtomicU64);
+pub(super) struct WaitingCallers(pub(super) AtomicU64);
 
 /// A guard that counts one waiting caller until it is dropped.
-pub(super) struct Hurried<'a>(&'a Hurry);
+pub(super) struct WaitingCallerGuard<'a>(&'a WaitingCallers);
 
-impl Hurry {
-    pub(super) fn hurried(&self) -> Hurried<'_> {
+impl WaitingCallers {
+    pub(super) fn register_waiter(&self) -> WaitingCallerGuard<'_> {
         self.0.fetch_add(1, AcqRel);
-        Hurried(self)
+        WaitingCallerGuard(self)
     }
 }
 
-impl Drop for Hurried<'_> {
+impl Drop for WaitingCallerGuard<'_> {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, AcqRel);
     }

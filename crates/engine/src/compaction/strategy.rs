@@ -4,7 +4,7 @@
 //! disjoint tables as in LevelDB. Level targets are derived from the largest level, so that space usage stays
 //! close to the size of the live data at any tree size.
 
-use super::garbage::{Disposal, Forgettable};
+use super::garbage::{DroppableTables, GcLimits};
 use crate::sst::TableMeta;
 
 /// The number of levels, including level 0.
@@ -45,7 +45,8 @@ pub(crate) struct Shape<'a> {
 /// A compaction to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Choice {
-    /// Drop tables that contain only garbage, without reading them. The GC floor must be at least `collects`.
+    /// Drop tables that contain only garbage, without reading them. Deletions up to version `collects` are
+    /// lost with them, so the tree's watermark of dropped tombstones must be at least that high.
     Drop { tables: Vec<u64>, collects: u64 },
     /// Move a table to another level unchanged.
     Move { table: u64, to: usize },
@@ -58,21 +59,21 @@ pub(crate) enum Choice {
 pub(crate) fn choose(
     shape: &Shape<'_>,
     sizes: &Sizes,
-    forgettable: &Forgettable<'_>,
+    gc_limits: &GcLimits<'_>,
     victims: &[u64],
 ) -> Option<Choice> {
-    if let Some(Disposal { tables, collects }) = forgettable.unread(shape) {
+    if let Some(DroppableTables { tables, collects }) = gc_limits.unread(shape) {
         return Some(Choice::Drop { tables, collects });
     }
     let targets = Targets::of(shape, sizes);
-    let pressing = targets.most_pressing(shape);
+    let pressing = targets.most_oversized(shape);
     match pressing {
         Some(0) => Some(from_level_0(shape, sizes, targets.base)),
         Some(level) => Some(down(shape, level, cheapest(shape, level)?)),
         None => {
-            let wasteful = forgettable.worst(shape).or_else(|| points_into(shape, victims));
+            let wasteful = gc_limits.worst(shape).or_else(|| points_into(shape, victims));
             if let Some((level, table)) = wasteful {
-                if forgettable.is_purged(table) {
+                if gc_limits.is_purged(table) {
                     return Some(Choice::Merge { inputs: vec![table.id], to: level });
                 }
                 return Some(rewrite(shape, level, table, targets.base));
@@ -114,7 +115,7 @@ impl Targets {
     }
 
     /// Returns the level that most exceeds its target. For level 0, the number of tables counts too.
-    fn most_pressing(&self, shape: &Shape<'_>) -> Option<usize> {
+    fn most_oversized(&self, shape: &Shape<'_>) -> Option<usize> {
         let score = |level: usize| {
             let tables = &shape.levels[level];
             // Scores are in thousandths, to avoid floating point.
@@ -219,7 +220,7 @@ fn rewrite(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> C
     let next = (level + 1..LEVELS).find(|&below| !overlapping(&shape.levels[below], &[table]).is_empty());
     match next {
         Some(below) if below == level + 1 => down(shape, level, table),
-        // Move it through the levels in between, which have no overlapping tables.
+        // Move the table down to just above the first level that overlaps it.
         Some(below) => Choice::Move { table: table.id, to: below - 1 },
         None => Choice::Merge { inputs: vec![table.id], to: level },
     }

@@ -6,7 +6,7 @@
 //! next newer entry of its pair.
 
 use super::purge::Sweep;
-use super::rules::{AtKey, Rules};
+use super::rules::{KeyRules, Rules};
 use crate::iter::Cleared;
 use crate::mutations::{Mutation, is_mutated};
 use crate::types::{InternalEntry, Kind, Sequence, Space, Version};
@@ -14,48 +14,54 @@ use bytes::Bytes;
 
 /// An entry that is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct KeptEntry {
     pub(crate) entry: InternalEntry,
-    /// Whether the entry's sequence is still needed.
+    /// Whether the output table must store the entry's sequence number, for example because a live snapshot
+    /// must not see the entry.
     pub(crate) keep_sequence: bool,
 }
 
 /// A summary of the dropped entries, for the caller.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Dropped {
+pub(crate) struct DropSummary {
     /// The number of dropped entries of all kinds.
     pub(crate) entries: u64,
-    /// The highest version of a tombstone, clear or purge marker that was purged.
+    /// The highest version of any dropped deletion: a tombstone for a key, for the whole tree (clear) or for
+    /// a range (purge marker).
     pub(crate) tombstone: Option<Version>,
-    /// The version and sequence of each dropped clear.
+    /// The version and sequence of each dropped clear (a tombstone for the whole tree).
     pub(crate) clears: Vec<(Version, Sequence)>,
     /// The keys whose newest entry has expired, with its version, until the caller takes them.
     pub(crate) expired: Vec<(Bytes, Version)>,
 }
 
-/// The filter for one key space.
+/// Decides which entries a flush or compaction keeps, within one key space: user data, the caller's opaque
+/// records (notes), or tombstones for the whole tree (clears).
 pub(crate) struct Stream<'r> {
     rules: &'r Rules,
     space: Space,
-    at: AtKey<'r>,
+    at: KeyRules<'r>,
     clear: Option<(Version, Sequence)>,
     purges: Sweep<'r>,
     key: Option<Bytes>,
-    /// Versions of the current key below this are covered by a purge marker.
+    /// Versions of the current key below this are garbage, because a purge marker (a range deletion that only
+    /// compaction applies) covers them.
     garbage_below: Version,
-    /// For each view, and finally for the newest state, whether it sees an entry of the key that shadows all
-    /// lower versions.
+    /// For each snapshot, and finally for reads of the newest state, whether it sees an entry of the current
+    /// key that shadows all lower versions.
     covered: Vec<bool>,
-    /// The value of `covered` after the current pair is processed.
+    /// For each snapshot, and finally for the newest state, whether lower versions of the current key are
+    /// shadowed once the current version is included. This replaces `covered` after that version is
+    /// processed.
     covered_next: Vec<bool>,
-    /// The entries of the current pair that some view distinguishes, newest first, each with the first view
-    /// of its stripe.
+    /// The entries of the current key and version that at least one snapshot or the newest state sees, newest
+    /// first. Each comes with the index of the oldest snapshot that sees it.
     pair: Vec<(usize, InternalEntry)>,
     clears: Vec<InternalEntry>,
-    dropped: Dropped,
-    /// Whether the current pair is the newest of its key that was not retracted.
+    dropped: DropSummary,
+    /// Whether the current version is the highest version of its key that was not retracted.
     is_newest: bool,
-    /// Whether an entry of the pair has expired.
+    /// Whether an entry of the current key and version has expired.
     has_expired: bool,
 }
 
@@ -64,7 +70,7 @@ impl<'r> Stream<'r> {
         Stream {
             rules,
             space,
-            at: AtKey::new(rules),
+            at: KeyRules::new(rules),
             clear: rules.settled_clear(),
             purges: Sweep::new(&rules.purges),
             key: None,
@@ -73,14 +79,14 @@ impl<'r> Stream<'r> {
             covered_next: Vec::new(),
             pair: Vec::new(),
             clears: Vec::new(),
-            dropped: Dropped::default(),
+            dropped: DropSummary::default(),
             is_newest: true,
             has_expired: false,
         }
     }
 
     /// Processes the next entry, and appends the entries that are now known to be kept to `out`.
-    pub(crate) fn offer(&mut self, entry: InternalEntry, out: &mut Vec<Kept>) {
+    pub(crate) fn offer(&mut self, entry: InternalEntry, out: &mut Vec<KeptEntry>) {
         if self.space == Space::Clears {
             self.clears.push(entry);
             return;
@@ -105,14 +111,14 @@ impl<'r> Stream<'r> {
     }
 
     /// Processes the remaining entries.
-    pub(crate) fn finish(mut self, out: &mut Vec<Kept>) -> Dropped {
+    pub(crate) fn finish(mut self, out: &mut Vec<KeptEntry>) -> DropSummary {
         self.close_pair(out);
         self.decide_clears(out);
         self.dropped
     }
 
-    /// Adds an entry to its pair, unless it is garbage or a newer entry supersedes it in every view that sees
-    /// it.
+    /// Buffers an entry of the current key and version, unless it is garbage or a newer entry supersedes it
+    /// for every reader that sees it.
     fn take(&mut self, mut entry: InternalEntry) {
         let under_clear = self.clear.is_some_and(|(version, batch)| {
             entry.version < version || entry.version == version && entry.sequence < batch
@@ -127,7 +133,8 @@ impl<'r> Stream<'r> {
         }
         let expired = entry.expires_at.is_some_and(|at| at <= self.rules.expiry_floor);
         if expired && matches!(entry.kind, Kind::Value | Kind::BlobPointer) {
-            // Keep the version, so that the result is the same on every replica, whenever it compacts.
+            // The expired value becomes a tombstone with the same version, so that the result is the same on
+            // every replica, whenever it compacts.
             entry.kind = Kind::Tombstone;
             entry.expires_at = None;
             entry.payload = Bytes::new();
@@ -136,7 +143,7 @@ impl<'r> Stream<'r> {
         self.pair.push((stripe, entry));
     }
 
-    fn close_pair(&mut self, out: &mut Vec<Kept>) {
+    fn close_pair(&mut self, out: &mut Vec<KeptEntry>) {
         let Some(version) = self.pair.first().map(|(_, entry)| entry.version) else { return };
         let before = self.pair.len();
         self.note_expired(version);
@@ -155,13 +162,14 @@ impl<'r> Stream<'r> {
         for (stripe, mut entry) in self.pair.drain(..) {
             entry.late &= surpassed && !is_mutated(Mutation::LateBitCleared);
             let keep_sequence =
-                // Notes keep their sequence, because a note's position does not indicate its age.
+                // Notes (the caller's opaque records) keep their sequence, because the table that a note is
+                // in does not indicate its age.
                 stripe > 0 || self.space == Space::Notes || self.rules.stands_with_clear(&entry);
-            out.push(Kept { entry, keep_sequence });
+            out.push(KeptEntry { entry, keep_sequence });
         }
     }
 
-    /// Records the pair if it is the newest of its key and has expired.
+    /// Records the current key and version as expired, if the entry has expired and is the newest of its key.
     fn note_expired(&mut self, version: Version) {
         let has_expired = std::mem::take(&mut self.has_expired);
         if has_expired && self.is_newest {
@@ -170,7 +178,8 @@ impl<'r> Stream<'r> {
         self.is_newest &= self.pair.iter().all(|(_, entry)| entry.kind == Kind::Retract);
     }
 
-    /// Computes `covered_next`: the views for which lower versions are shadowed once this pair is included.
+    /// Computes `covered_next`: the read views in which lower versions of the key are shadowed once the
+    /// entries at `version` are included.
     fn cover(&mut self, version: Version) {
         let covered = &mut self.covered_next;
         covered.clone_from(&self.covered);
@@ -185,7 +194,8 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Drops entries that a higher version shadows in every view. Retract markers are handled separately.
+    /// Drops the entries of the current key and version that a higher version shadows for every reader.
+    /// Retract markers, which undo a write, are handled separately.
     fn drop_covered(&mut self) {
         let mut end = self.covered.len();
         let covered = &self.covered;
@@ -196,8 +206,8 @@ impl<'r> Stream<'r> {
         });
     }
 
-    /// Drops retract markers that have no target: the pair has no older entry here, and no older source can
-    /// hold one.
+    /// Drops retract markers, which undo the write of one key and version, if they have nothing to undo: no
+    /// older entry of that key and version is in the compaction's inputs, and no older table can hold one.
     fn drop_markers(&mut self) {
         let Some(version) = self.pair.first().map(|(_, entry)| entry.version) else { return };
         let older = match self.space {
@@ -210,7 +220,7 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Drops a tombstone that shadows nothing in any view.
+    /// Drops the current key's tombstone at `version` if it no longer hides anything from any reader.
     fn drop_tombstone(&mut self, version: Version) {
         if let [(0, entry)] = &self.pair[..]
             && entry.kind == Kind::Tombstone
@@ -222,7 +232,8 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Drops a purge marker that no longer covers anything in any view.
+    /// Drops the current entry, a purge marker (a range deletion that only compaction applies), if it no
+    /// longer covers anything for any reader.
     fn drop_purge_marker(&mut self, version: Version) {
         if let [(0, entry)] = &self.pair[..]
             && entry.kind != Kind::Retract
@@ -237,9 +248,9 @@ impl<'r> Stream<'r> {
         self.dropped.tombstone = self.dropped.tombstone.max(Some(version));
     }
 
-    /// Decides which clears to keep. There are few, so they are processed together, using the list of all
-    /// clears of the tree.
-    fn decide_clears(&mut self, out: &mut Vec<Kept>) {
+    /// Decides which clears (tombstones for the whole tree) to keep. There are few, so they are processed
+    /// together, using the list of all clears of the tree.
+    fn decide_clears(&mut self, out: &mut Vec<KeptEntry>) {
         let entries = std::mem::take(&mut self.clears);
         let (clears, markers): (Vec<_>, Vec<_>) = entries.into_iter().partition(|e| e.kind == Kind::Clear);
         let mut kept = Vec::new();
@@ -251,7 +262,8 @@ impl<'r> Stream<'r> {
                 kept.push(clear);
             }
         }
-        // A retract marker is dropped with the last clear that it retracts.
+        // A marker that undoes clears (tombstones for the whole tree) is kept only while one of those clears
+        // still exists.
         let rules = self.rules;
         let stands = |marker: &InternalEntry| {
             let target = |cleared: &Cleared| {
@@ -265,7 +277,7 @@ impl<'r> Stream<'r> {
         kept.sort_by_key(|entry| (!entry.version, !entry.sequence));
         self.dropped.entries += gone.len() as u64;
         self.dropped.clears.append(&mut gone);
-        out.extend(kept.into_iter().map(|entry| Kept { entry, keep_sequence: true }));
+        out.extend(kept.into_iter().map(|entry| KeptEntry { entry, keep_sequence: true }));
     }
 
     fn clear_goes(&mut self, clear: &InternalEntry) -> bool {
@@ -277,7 +289,7 @@ impl<'r> Stream<'r> {
             return true;
         }
         if let Some(retracted) = retracted {
-            // Drop the clear if it was retracted before any view could see it.
+            // Drop the clear (a tombstone for the whole tree) if it was undone before any snapshot saw it.
             return self.rules.stripe(retracted) == stripe;
         }
         let Some((settled, _)) = self.clear else { return false };

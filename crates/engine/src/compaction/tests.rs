@@ -71,7 +71,7 @@ fn fill(store: &Store, tree: &Tree, rounds: u64) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 #[test]
-fn a_compacted_tree_answers_as_before_and_after_a_restart() {
+fn reads_are_unchanged_after_a_compaction_and_a_restart() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
     let tree = store.tree("t", TreeSettings::with_history()).unwrap();
@@ -94,7 +94,7 @@ fn a_compacted_tree_answers_as_before_and_after_a_restart() {
 }
 
 #[test]
-fn a_snapshot_and_the_history_above_the_floor_stay() {
+fn compaction_preserves_snapshots_and_the_history_above_the_floor() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
     let tree = store.tree("t", TreeSettings::with_history()).unwrap();
@@ -121,7 +121,7 @@ fn a_snapshot_and_the_history_above_the_floor_stay() {
 /// Regression test: results that were cached before a clear were returned again once compaction had purged
 /// the clear, so deleted data reappeared.
 #[test]
-fn what_was_known_before_a_clear_does_not_come_back_with_compaction() {
+fn rows_cached_before_a_clear_do_not_reappear_after_compaction() {
     let dir = TempDir::new().unwrap();
     // Use enough memory to enable the row cache.
     let settings = Settings { memory_bytes: 64 << 20, background_threads: false, ..Settings::of_server() };
@@ -166,7 +166,7 @@ fn a_cleared_tree_is_dropped_unread() {
 /// Regression test: entries that move to another replica can be older than tombstones that were purged there.
 /// They were rejected but reported as stored, and the old owner dropped the only copy.
 #[test]
-fn a_batch_below_what_was_collected_is_refused() {
+fn a_batch_below_purged_tombstones_is_refused_unless_it_is_a_takeover() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
@@ -179,7 +179,8 @@ fn a_batch_below_what_was_collected_is_refused() {
     batch.put(&tree, b"k", 70, b"back from the dead", Attributes::default());
     assert!(matches!(store.write(batch, Durability::Buffered), Err(crate::Error::BelowFloor { .. })));
     write(&store, |batch| batch.put(&tree, b"k", 71, b"new", Attributes::default()));
-    // Data that is taken over from another replica is accepted below the floor.
+    // Data that is copied from another replica is accepted even if it is older than tombstones that were
+    // already dropped.
     write(&store, |batch| {
         batch.take_over();
         batch.put(&tree, b"never deleted", 5, b"old", Attributes::default());
@@ -206,7 +207,7 @@ fn flushes_wait_for_a_level_0_that_has_grown_too_large() {
     assert!(version > 20, "it takes more than a few");
     let stats = store.stats();
     assert_eq!((stats.levels[0].tables, stats.compaction_debt_bytes), (version, stats.levels[0].bytes));
-    // The next flush waits until a compaction has run.
+    // Level 0 is now too large, so the next flush must wait until a compaction has run.
     write(&store, |batch| batch.put(&tree, b"k", 1000, &vec![7; 300 << 10], Attributes::default()));
     write(&store, |batch| batch.put(&tree, b"l", 1001, &vec![7; 300 << 10], Attributes::default()));
     assert!(!store.shared.flush_some().unwrap());
@@ -224,7 +225,7 @@ fn fill_expiring(store: &Store, tree: &Tree, at: u64) {
 }
 
 #[test]
-fn what_expired_becomes_a_tombstone_of_its_version() {
+fn an_expired_entry_becomes_a_tombstone_with_the_same_version() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
@@ -245,9 +246,9 @@ fn what_expired_becomes_a_tombstone_of_its_version() {
 
 /// Records the number of reported entries and the listed keys.
 #[derive(Default)]
-struct Told(Mutex<(u64, BTreeMap<Vec<u8>, Version>)>);
+struct ExpiryRecorder(Mutex<(u64, BTreeMap<Vec<u8>, Version>)>);
 
-impl ExpiryListener for Told {
+impl ExpiryListener for ExpiryRecorder {
     fn expired(&self, tree: &str, entries: u64, some: &[(Bytes, Version)]) {
         assert_eq!(tree, "t");
         let mut told = self.0.lock();
@@ -257,8 +258,8 @@ impl ExpiryListener for Told {
 }
 
 #[test]
-fn the_owner_is_told_once_of_each_key_that_has_expired() {
-    let (dir, told) = (TempDir::new().unwrap(), Arc::new(Told::default()));
+fn the_listener_is_notified_once_of_each_expired_key() {
+    let (dir, told) = (TempDir::new().unwrap(), Arc::new(ExpiryRecorder::default()));
     let store = open_with(dir.path(), Parts { expiry_listener: Some(told.clone()), ..Parts::real() });
     let tree = store.tree("t", TreeSettings::with_history()).unwrap();
     // This key has a newer entry that does not expire, so neither of its entries is reported.
@@ -274,7 +275,7 @@ fn the_owner_is_told_once_of_each_key_that_has_expired() {
 /// Regression test: a clock that was ahead raised the expiry floor, which persisted after the clock was
 /// corrected, so unexpired entries were deleted.
 #[test]
-fn the_time_of_a_wrong_clock_is_dropped() {
+fn the_expiry_floor_can_be_lowered_and_does_not_survive_a_restart() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
@@ -283,7 +284,8 @@ fn the_time_of_a_wrong_clock_is_dropped() {
     fill_expiring(&store, &tree, 1000);
     store.compact().unwrap();
     assert_eq!(rows(&tree).len(), 200, "the clock was set right");
-    // Store the floor in the manifest, as earlier releases did.
+    // Store the expiry floor (the time up to which compaction treats entries as expired) in the manifest, as
+    // earlier releases did.
     let floor = Change::Floor { tree: tree.id(), floor: FloorKind::Expiry, value: 5000 };
     store.shared.edit(vec![floor], || ()).unwrap();
     store.close().unwrap();
@@ -295,8 +297,8 @@ fn the_time_of_a_wrong_clock_is_dropped() {
 }
 
 #[test]
-fn a_table_that_expired_whole_goes_unread() {
-    let (dir, told) = (TempDir::new().unwrap(), Arc::new(Told::default()));
+fn a_fully_expired_table_is_dropped_unread() {
+    let (dir, told) = (TempDir::new().unwrap(), Arc::new(ExpiryRecorder::default()));
     let store = open_with(dir.path(), Parts { expiry_listener: Some(told.clone()), ..Parts::real() });
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
     fill_expiring(&store, &tree, 1000);
@@ -317,7 +319,7 @@ fn a_table_that_expired_whole_goes_unread() {
 /// Runs writers, a reader, flushes and compactions on separate threads. The version that the reader sees for
 /// a key must never decrease, and the final state must be exact.
 #[test]
-fn compactions_in_the_background_change_no_answer() {
+fn background_compactions_do_not_change_read_results() {
     const KEYS: u64 = 300;
     const ROUNDS: u64 = 40;
     let dir = TempDir::new().unwrap();

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
-/// Shorter waits are deferred to the next check.
+/// The shortest time that a rate-limited compaction sleeps. A shorter delay is carried over to the next
+/// check.
 const WAIT_MIN: Duration = Duration::from_millis(2);
 /// The interval at which a waiting compaction checks whether it still has to wait.
 const WAIT_MAX: Duration = Duration::from_millis(50);
@@ -59,7 +60,7 @@ impl Shared {
     /// Returns the time to wait, which is zero if a caller is waiting for compaction or soon would be.
     fn owed(&self) -> Duration {
         let now = self.parts.clock.monotonic();
-        if self.stall.presses() || self.compactions.hurry.0.load(Acquire) > 0 {
+        if self.stall.is_backlog_urgent() || self.compactions.hurry.0.load(Acquire) > 0 {
             self.rate_limiter.forgive(now);
         }
         let owed = self.rate_limiter.owed(now);

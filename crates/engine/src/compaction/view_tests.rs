@@ -1,4 +1,5 @@
-//! Randomized tests of compaction against the model of views.
+//! Randomized tests that compaction does not change what any reader sees, at any version or snapshot. Results
+//! are compared with a reference model.
 
 use super::view_world::{Action, KEYS, PURGE, VERSIONS, World, action, key_of};
 use crate::types::Kind;
@@ -29,8 +30,8 @@ fn settle(newest_only: bool, actions: &[Action]) {
     ] {
         world.act(&last);
     }
-    // Several passes are needed: first the entries under a clear are dropped, then the clear itself, and then
-    // the entries written with it lose their sequence.
+    // Several compactions are needed: first the entries under a clear (a tombstone for the whole tree) are
+    // dropped, then the clear itself, and then the entries of the clear's batch lose their sequence numbers.
     world.act(&Action::Compact { from: 0, count: 99 });
     world.act(&Action::Compact { from: 0, count: 99 });
     world.check();
@@ -49,7 +50,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn every_view_sees_the_same_before_and_after(newest_only: bool, actions in proptest::collection::vec(action(), 1..60)) {
+    fn compaction_does_not_change_what_any_view_sees(newest_only: bool, actions in proptest::collection::vec(action(), 1..60)) {
         play(newest_only, &actions);
     }
 
@@ -59,7 +60,8 @@ proptest! {
     }
 }
 
-/// Checks that the model of views detects bugs that are injected into the stream.
+/// Checks that the randomized comparison with the reference model detects bugs that are injected into the
+/// compaction filter.
 #[cfg(feature = "mutations")]
 #[test]
 fn mutations_are_caught() {

@@ -1,10 +1,10 @@
-//! A model for testing compaction against views. After any order of writes, seals and compactions, every
-//! valid view must see what the plain list of all operations implies. Entries that purge markers cover may be
-//! missing, and must all be gone in the end.
+//! A model for testing compaction against views. After any order of writes, flushes and compactions, every
+//! valid view must see what the plain list of all operations implies. Entries that purge markers (range
+//! deletions) cover may be missing, and must all be gone in the end.
 
-use super::purge::{Gathering, Purges};
+use super::purge::{PurgeCollector, Purges};
 use super::rules::{MemorySpan, Rules, Span};
-use super::stream::{Kept, Stream};
+use super::stream::{KeptEntry, Stream};
 use crate::iter::{Cleared, Clears, Lookup, Step, Visibility};
 use crate::options::PurgeKeys;
 use crate::sst::{Compression, Head, Properties};
@@ -20,13 +20,15 @@ fn head_of(entry: &InternalEntry) -> Head {
 
 pub(super) const KEYS: u8 = 3;
 pub(super) const PURGE: PurgeKeys = PurgeKeys { marker: 0x22, covered: 0x20, trees: "" };
-/// The purge markers: the key suffix of each, and the end of its range if that is not a prefix range.
+/// The purge markers (range deletions) that the test writes: the key suffix of each, and the end of its range
+/// if that is not a prefix range.
 const MARKERS: [(&[u8], Option<&[u8]>); 3] = [(b"", None), (&[1], None), (&[0], Some(&[2]))];
 pub(super) const VERSIONS: u64 = 16;
 /// The expected result for a key: the version and payload of an unexpired value.
 type Answer = Option<(Version, Bytes)>;
 
-/// Returns the bytes of a key. Markers cannot cover the first key, but can cover the others.
+/// Returns the bytes of the test key with this number. Purge markers (range deletions) can cover every key
+/// except number 0.
 pub(super) fn key_of(key: u8) -> Bytes {
     if key == 0 { Bytes::from_static(&[0x10]) } else { Bytes::copy_from_slice(&[PURGE.covered, key]) }
 }
@@ -35,7 +37,8 @@ fn marker_key(marker: usize) -> Bytes {
     [&[PURGE.marker], MARKERS[marker].0].concat().into()
 }
 
-/// Returns whether a marker covers a key, according to `MARKERS`.
+/// Returns whether the purge marker (range deletion) with this index in `MARKERS` covers the test key with
+/// this number.
 fn covers(marker: usize, key: u8) -> bool {
     key > 0 && [true, key == 1, key < 2][marker]
 }
@@ -66,7 +69,7 @@ pub(super) enum Action {
         marker: usize,
         version: Version,
     },
-    /// Retracts the `nth` of the written markers.
+    /// Undoes the `nth` of the purge markers (range deletions) that were written.
     RetractPurge {
         nth: usize,
     },
@@ -152,7 +155,7 @@ pub(super) struct World {
     /// All operations ever written, in order, with their real sequences.
     truth: Vec<(Space, InternalEntry)>,
     memory: Source,
-    /// The sealed sources, newest first.
+    /// The simulated tables, newest first.
     pub(super) sources: Vec<Source>,
     sequence: Sequence,
     sealed_largest: Version,
@@ -161,8 +164,8 @@ pub(super) struct World {
     tombstone_floor: Version,
     collected: Version,
     expiry_floor: u64,
-    /// The purge markers that have become active, each with the version below which it covers keys. This is
-    /// irreversible.
+    /// The purge markers (range deletions) that compaction may apply, each with the version below which it
+    /// covers keys. A marker never leaves this list.
     pub(super) acting: Vec<(usize, Version)>,
 }
 
@@ -233,7 +236,8 @@ impl World {
             | Action::RetractClear { version }
             | Action::Purge { version, .. }
                 if self.refuses(version) => {}
-            // A tree without history cannot restore what a retracted entry shadowed.
+            // Skip actions that undo a write in a tree without history, which cannot restore what the write
+            // shadowed.
             Action::Retract { .. } | Action::RetractPurge { .. } if self.newest_only => {}
             Action::Put { key, version, expires_at } => {
                 self.write(Space::Data, Some(key), version, Kind::Value, expires_at);
@@ -305,7 +309,7 @@ impl World {
                 has_retracts: memory.iter().any(|e| e.kind == Kind::Retract),
             },
         };
-        let mut gathering = Gathering::new(PURGE, &rules);
+        let mut gathering = PurgeCollector::new(PURGE, &rules);
         let mut markers: Vec<_> = self.sources.iter().flat_map(|s| &s.data).collect();
         markers.retain(|e| e.key.starts_with(&[PURGE.marker]));
         markers.sort_by_key(|e| (e.key.clone(), !e.version));
@@ -361,8 +365,8 @@ impl World {
         self.answer(lookup.into_best(), self.clears().seen(view))
     }
 
-    /// Records the markers that have become active: their history is gone, every view sees them, and they
-    /// were not retracted.
+    /// Records the purge markers (range deletions) that compaction may now apply: the history at their
+    /// version is gone, every snapshot sees them, and they were not undone.
     fn note_acting(&mut self) {
         let oldest = self.snapshots.iter().copied().min().unwrap_or(Sequence::MAX);
         for (marker, version) in (0..MARKERS.len()).flat_map(|marker| (1..VERSIONS).map(move |v| (marker, v)))
@@ -385,8 +389,8 @@ impl World {
         covering.map(|(_, version)| *version).max().unwrap_or(0)
     }
 
-    /// Checks that markers above the GC floor still exist. A replica that is up to date as far as that floor
-    /// gets the rest from this tree, and needs them.
+    /// Checks that purge markers above the GC floor still exist. A replica that is up to date as far as that
+    /// floor gets all later changes from this tree, and needs these markers among them.
     fn check_markers(&self) {
         let all = || self.sources.iter().chain([&self.memory]);
         for &(marker, version) in &self.acting {
@@ -400,7 +404,8 @@ impl World {
         }
     }
 
-    /// Returns the result according to the plain list of operations, and the winning version.
+    /// Returns the expected result of reading `key`, computed from the plain list of all operations, and the
+    /// version of the entry that determines it.
     fn true_answer(&self, key: u8, view: &Visibility<&[Version]>) -> (Answer, Version) {
         let mut seen: Vec<_> = self
             .truth
@@ -466,7 +471,8 @@ fn run<'a>(
     inputs: impl Iterator<Item = &'a [InternalEntry]>,
 ) -> Vec<InternalEntry> {
     let mut entries: Vec<_> = inputs.flatten().cloned().collect();
-    // The sort is stable, so for equal pairs the newer source's entries come first, in their original order.
+    // The sort is stable, so for the same key and version the newer input's entries come first, in their
+    // original order.
     entries.sort_by_key(|e| (e.key.clone(), !e.version));
     let (mut stream, mut out) = (Stream::new(rules, space), Vec::new());
     let count = entries.len();
@@ -475,7 +481,7 @@ fn run<'a>(
     if space == Space::Data {
         assert_eq!(count, out.len() + dropped.entries as usize);
     }
-    let strip = |Kept { entry, keep_sequence }: Kept| InternalEntry {
+    let strip = |KeptEntry { entry, keep_sequence }: KeptEntry| InternalEntry {
         sequence: if keep_sequence { entry.sequence } else { 0 },
         ..entry
     };

@@ -1,5 +1,6 @@
 //! The engine's file system abstraction. It lets the real engine run on a simulated disk that loses power.
 
+mod optional_calls;
 pub mod sim;
 mod std;
 

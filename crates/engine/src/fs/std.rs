@@ -1,10 +1,11 @@
 //! The operating system's file system, accessed through safe system-call wrappers.
 
+use super::optional_calls::OptionalCalls;
 use super::{DirEntry, File, Fs};
-use rustix::fs::{FallocateFlags, FlockOperation, StatVfsMountFlags};
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::fs::{FlockOperation, StatVfsMountFlags};
+use rustix::io::Errno;
 use std::fs::{OpenOptions, Permissions};
-use std::io::{self, IoSliceMut};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -15,11 +16,12 @@ const ZERO_FILL_BYTES: usize = 256 * 1024;
 
 /// Files and directories are accessible only to the user that runs the store, regardless of the umask.
 const FILE_MODE: u32 = 0o600;
-const FOLDER_MODE: u32 = 0o700;
+const DIRECTORY_MODE: u32 = 0o700;
 /// The permissions of all other users.
 const OTHERS: u32 = 0o077;
 
-/// The real file system. Durability is what `fdatasync` and `fsync` of the system promise.
+/// The real file system. Durability is what `fdatasync` and `fsync` of the system promise. On macOS, the
+/// standard library uses `F_FULLFSYNC` for both, which also flushes the cache of the drive.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StdFs;
 
@@ -52,7 +54,7 @@ impl Fs for StdFs {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        std::fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
+        std::fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -94,7 +96,7 @@ impl Fs for StdFs {
     }
 
     fn close_to_others(&self, dir: &Path) -> io::Result<()> {
-        std::fs::set_permissions(dir, Permissions::from_mode(FOLDER_MODE))
+        std::fs::set_permissions(dir, Permissions::from_mode(DIRECTORY_MODE))
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -122,13 +124,14 @@ fn hold(file: std::fs::File) -> io::Result<Box<dyn Send + Sync>> {
 #[derive(Debug)]
 struct StdFile {
     file: std::fs::File,
+    calls: OptionalCalls,
     /// Whether the file system supports non-blocking reads. Cleared when the first one is rejected.
     reads_without_waiting: AtomicBool,
 }
 
 impl StdFile {
     fn new(file: std::fs::File) -> StdFile {
-        StdFile { file, reads_without_waiting: AtomicBool::new(true) }
+        StdFile { file, calls: OptionalCalls::NATIVE, reads_without_waiting: AtomicBool::new(true) }
     }
 
     /// Fills the file with zeros from its end up to `len`, to reserve space where `fallocate` is unavailable.
@@ -163,11 +166,9 @@ impl File for StdFile {
             return Ok(None);
         }
         let wanted = buffer.len();
-        let read =
-            rustix::io::preadv2(&self.file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT);
-        match read {
+        match (self.calls.read_cached)(&self.file, buffer, offset) {
             Ok(read) if read == wanted => Ok(Some(read)),
-            // Short: either the file ends here, or the rest is not in the page cache.
+            // A short read means that the file ends here, or that the rest is not in the page cache.
             Ok(read) if offset.saturating_add(read as u64) >= self.len()? => Ok(Some(read)),
             Ok(_) | Err(Errno::AGAIN | Errno::INTR) => Ok(None),
             Err(Errno::NOSYS | Errno::OPNOTSUPP | Errno::INVAL) => {
@@ -195,7 +196,7 @@ impl File for StdFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
+        match (self.calls.allocate)(&self.file, len) {
             Ok(()) => Ok(()),
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => self.zero_fill(len),
             Err(error) => Err(error.into()),
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_of_fresh_bytes_needs_no_device_or_says_so() {
+    fn a_non_blocking_read_returns_correct_data_or_nothing() {
         let dir = folder();
         let file = StdFs.create(&dir.path().join("a")).unwrap();
         file.write_at(b"0123456789", 0).unwrap();
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn allocation_gives_zeros_and_keeps_what_is_there() {
+    fn allocation_appends_zeros_and_keeps_existing_data() {
         let dir = folder();
         let file = StdFs.create(&dir.path().join("a")).unwrap();
         file.write_at(b"kept", 0).unwrap();
@@ -268,14 +269,18 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_written_where_space_cannot_be_reserved() {
+    fn files_work_without_the_system_calls_of_linux() {
         let dir = folder();
         let path = dir.path().join("a");
         let file =
             StdFile::new(OpenOptions::new().read(true).write(true).create_new(true).open(&path).unwrap());
+        let file = StdFile { calls: OptionalCalls::UNSUPPORTED, ..file };
         file.write_at(b"kept", 0).unwrap();
         let len = ZERO_FILL_BYTES as u64 * 2 + 5;
-        file.zero_fill(len).unwrap();
+        file.allocate(len).unwrap();
+        // A smaller reservation must not truncate the file.
+        file.allocate(2).unwrap();
+        assert_eq!(file.read_cached_at(&mut [0; 4], 0).unwrap(), None);
         let bytes = std::fs::read(&path).unwrap();
         assert_eq!(bytes.len() as u64, len);
         assert_eq!(&bytes[..4], b"kept");
@@ -283,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lock_has_one_holder_and_goes_with_it() {
+    fn the_lock_is_exclusive_and_is_released_on_drop() {
         let dir = folder();
         let path = dir.path().join("LOCK");
         let held = StdFs.lock(&path).unwrap();

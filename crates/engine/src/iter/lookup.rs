@@ -7,14 +7,14 @@ use crate::sst::Head;
 use crate::types::{Kind, Version};
 use bytes::Bytes;
 
-/// The next action after an entry was offered.
+/// The next action of a point lookup after it has examined an entry of the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Offer the source's next entry of the key.
+    /// Examine the key's next entry in the same memtable or table.
     Next,
-    /// This source has no better entry; continue with the next older source.
+    /// This memtable or table has no higher visible version of the key; continue with the next older one.
     NextSource,
-    /// No older source can have a better entry.
+    /// The lookup is complete: no older memtable or table can have a higher version of the key.
     Done,
 }
 
@@ -23,7 +23,8 @@ pub(crate) enum Step {
 pub(crate) struct Lookup<'v> {
     view: Visibility<&'v [Version]>,
     best: Option<(Head, Bytes)>,
-    /// The versions of the key that are retracted for this source and all older ones. Nearly always empty.
+    /// The versions of the key whose writes were undone, and which are ignored in the current memtable or
+    /// table and all older ones. Nearly always empty.
     retracted: Vec<Version>,
 }
 
@@ -36,11 +37,12 @@ impl<'v> Lookup<'v> {
         self.best
     }
 
-    /// Processes an entry of the key. Entries of one source must be in internal order, and sources must go
-    /// from newest to oldest.
+    /// Processes an entry of the key. Memtables and tables must be searched from newest to oldest, and the
+    /// entries of each by descending version and then sequence.
     ///
-    /// An entry that is not late was written with a version above everything in older sources, so it ends the
-    /// search if the view sees it. A late entry may be superseded by an older source.
+    /// An entry normally has a version above everything in older memtables and tables, so it ends the search
+    /// if the reader sees it. An entry that is marked `late` was written out of version order, and an older
+    /// memtable or table may supersede it.
     pub(crate) fn offer(&mut self, head: &Head, payload: impl FnOnce() -> Result<Bytes>) -> Result<Step> {
         if !self.view.admits(head.version, head.sequence) || self.retracted.contains(&head.version) {
             return Ok(Step::Next);
@@ -88,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retract_reaches_its_own_and_older_sources_only() {
+    fn a_retract_applies_only_to_its_own_and_older_sources() {
         let newest = [entry(7, 12, Kind::Value, true)];
         let middle = [entry(7, 9, Kind::Retract, false)];
         let oldest = [entry(7, 3, Kind::Value, false), entry(4, 2, Kind::Value, false)];
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn hidden_versions_are_passed_over() {
+    fn hidden_versions_are_skipped() {
         let source = [entry(7, 3, Kind::Value, false), entry(4, 2, Kind::Tombstone, false)];
         assert_eq!(run(100, 100, &[7], &[&source]), Some(4));
     }

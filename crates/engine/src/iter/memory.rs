@@ -3,25 +3,26 @@
 use super::Cursor;
 use super::visible::Bounds;
 use crate::error::{Error, Result};
-use crate::memtable::{Each, Hides, Memtable, MemtableEntry, Stretch};
+use crate::memtable::{Memtable, MemtableEntry, RangeCursor, ShadowPredicate, VisitWithKey};
 use crate::sst::{Access, Head};
 use crate::types::Space;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::vec;
 
-/// The number of notes or clears that are fetched at a time, because there may be many.
+/// The number of notes (the caller's opaque records) or clears (tombstones for the whole tree) that are
+/// fetched at a time, because there may be many.
 const PORTION_ENTRIES: usize = 256;
 
 pub(crate) struct MemoryCursor {
     memtable: Arc<dyn Memtable>,
-    ahead: Ahead,
+    ahead: RemainingEntries,
     current: Option<MemtableEntry>,
 }
 
-/// The remaining entries.
-enum Ahead {
-    Data(Stretch),
+/// The entries that a memtable cursor has yet to return.
+enum RemainingEntries {
+    Data(RangeCursor),
     Side { space: Space, backward: bool, portion: vec::IntoIter<MemtableEntry> },
 }
 
@@ -39,20 +40,21 @@ impl MemoryCursor {
             let keys = (bounds.low.clone(), bounds.high.clone());
             let mut stretch = memtable.stretch(keys, backward, access).ok_or(Error::WouldRead)?;
             let first = memtable.next(&mut stretch);
-            (Ahead::Data(stretch), first)
+            (RemainingEntries::Data(stretch), first)
         } else {
             let mut portion = memtable.side_entries(space, None, backward, PORTION_ENTRIES).into_iter();
             let first = portion.next();
-            (Ahead::Side { space, backward, portion }, first)
+            (RemainingEntries::Side { space, backward, portion }, first)
         };
         Ok(MemoryCursor { memtable, ahead, current })
     }
 
-    /// Creates a cursor over the [survivors](Memtable::survivors) of a sealed memtable.
-    pub(crate) fn survivors(memtable: Arc<dyn Memtable>, hides: Hides<'_>) -> MemoryCursor {
+    /// Creates a cursor over a sealed memtable for a flush. It skips most of the entries that a higher
+    /// version shadows (see [`Memtable::survivors`]).
+    pub(crate) fn survivors(memtable: Arc<dyn Memtable>, hides: ShadowPredicate<'_>) -> MemoryCursor {
         let mut stretch = memtable.survivors(hides);
         let current = memtable.next(&mut stretch);
-        MemoryCursor { memtable, ahead: Ahead::Data(stretch), current }
+        MemoryCursor { memtable, ahead: RemainingEntries::Data(stretch), current }
     }
 }
 
@@ -76,8 +78,8 @@ impl Cursor for MemoryCursor {
     fn advance(&mut self) -> Result<()> {
         let last = self.current.take();
         self.current = match &mut self.ahead {
-            Ahead::Data(stretch) => self.memtable.next(stretch),
-            Ahead::Side { space, backward, portion } => portion.next().or_else(|| {
+            RemainingEntries::Data(stretch) => self.memtable.next(stretch),
+            RemainingEntries::Side { space, backward, portion } => portion.next().or_else(|| {
                 let behind = last.map(|last| (last.head.version, last.head.sequence))?;
                 let next = self.memtable.side_entries(*space, Some(behind), *backward, PORTION_ENTRIES);
                 *portion = next.into_iter();
@@ -87,9 +89,10 @@ impl Cursor for MemoryCursor {
         Ok(())
     }
 
-    /// Avoids cloning the entries after the first one.
-    fn run(&mut self, each: Each<'_>) -> Result<()> {
-        let Ahead::Data(stretch) = &mut self.ahead else {
+    /// Passes the remaining entries to `each` until it breaks. Data entries after the current one are visited
+    /// in place, which avoids cloning them.
+    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
+        let RemainingEntries::Data(stretch) = &mut self.ahead else {
             while let Some(entry) = &self.current
                 && each(&entry.head, entry.key(), &|| Ok(entry.payload())).is_continue()
             {

@@ -1,8 +1,9 @@
 //! Merges several sources in internal order.
 //!
-//! For entries with the same key and version, the newer source comes first; sequences cannot decide, because
-//! tables drop them. For notes and clears the sequence decides instead: they can be in any table of a level,
-//! so their position is meaningless, but tables keep their sequences.
+//! For entries with the same key and version, the newer source comes first. Sequence numbers cannot decide,
+//! because tables drop them. For notes (the caller's opaque records) and clears (tombstones for the whole
+//! tree) the sequence decides instead: they can be in any table of a level, so their position is meaningless,
+//! but tables keep their sequences.
 
 use super::Cursor;
 use crate::error::Result;
@@ -14,11 +15,11 @@ use std::cmp::Ordering;
 pub(crate) struct Merge {
     /// The sources, sorted by their current entry. Exhausted ones are removed.
     sources: Vec<Source>,
-    way: Way,
+    way: MergeOrder,
 }
 
 #[derive(Clone, Copy)]
-struct Way {
+struct MergeOrder {
     backward: bool,
     by_sequence: bool,
 }
@@ -32,7 +33,7 @@ struct Source {
 impl Merge {
     /// Merges sources given from the newest to the oldest.
     pub(crate) fn new(cursors: Vec<Box<dyn Cursor>>, space: Space, backward: bool) -> Merge {
-        let way = Way { backward, by_sequence: space != Space::Data };
+        let way = MergeOrder { backward, by_sequence: space != Space::Data };
         let mut sources: Vec<Source> =
             cursors.into_iter().enumerate().map(|(rank, cursor)| Source { cursor, rank }).collect();
         sources.retain(|source| source.cursor.head().is_some());
@@ -86,7 +87,7 @@ impl Cursor for Merge {
     }
 }
 
-fn order(a: &Source, b: &Source, way: Way) -> Ordering {
+fn order(a: &Source, b: &Source, way: MergeOrder) -> Ordering {
     let (Some(left), Some(right)) = (a.cursor.head(), b.cursor.head()) else { return Ordering::Equal };
     let keys = a.cursor.key().cmp(b.cursor.key());
     let sequences = if way.by_sequence { right.sequence.cmp(&left.sequence) } else { Ordering::Equal };

@@ -19,11 +19,11 @@ pub(crate) use table::{LevelCursor, TableCursor};
 pub(crate) use visible::{Bounds, ClearMark, Cleared, Clears, Visibility};
 
 use crate::error::Result;
-use crate::memtable::Each;
+use crate::memtable::VisitWithKey;
 use crate::sst::Head;
 use bytes::Bytes;
 
-/// A cursor that moves in one direction over a part of one space.
+/// A cursor that moves in one direction over sorted entries of a memtable or of tables.
 pub(crate) trait Cursor: Send {
     /// Returns the current entry without key and payload, or `None` at the end.
     fn head(&self) -> Option<&Head>;
@@ -39,7 +39,7 @@ pub(crate) trait Cursor: Send {
     fn advance(&mut self) -> Result<()>;
     /// Passes the current and following entries to `each` until it breaks. The cursor stays at the entry at
     /// which it broke.
-    fn run(&mut self, each: Each<'_>) -> Result<()> {
+    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
         while let Some(head) = self.head() {
             if each(head, self.key(), &|| self.payload()).is_break() {
                 break;

@@ -18,7 +18,7 @@ impl Range {
         Range { scan }
     }
 
-    /// Includes the tombstones of keys, but not deletions by a clear.
+    /// Includes the tombstones of individual keys, but not deletions by a clear of the whole tree.
     #[must_use]
     pub fn with_tombstones(mut self) -> Range {
         self.scan.tombstones = true;

@@ -13,8 +13,9 @@ use std::sync::Arc;
 
 /// The number of entries that a scan may examine per returned key without any counting as wasted work.
 const ENTRIES_FOR_KEY: i64 = 4;
-/// The minimum number of wasted entries that is reported to the memtable.
-const CROSSED_MIN: i64 = 64;
+/// The minimum number of entries that a scan must have skipped before it reports them to the active memtable,
+/// where they count towards an early flush.
+const SKIPPED_MIN: i64 = 64;
 
 /// After this many older entries of one key, the scan seeks to the next key. A seek takes about as long as
 /// skipping them.
@@ -70,11 +71,11 @@ pub enum Scanned {
 pub enum Visited {
     /// The visitor stopped. The scan can continue after the last visited key.
     Enough,
-    /// As [`Scanned::End`].
+    /// There are no more keys.
     End,
-    /// As [`Scanned::LimitReached`].
+    /// The scan's work limit is used up. [`Scan::renew`] lets it continue.
     LimitReached,
-    /// As [`Scanned::WouldRead`].
+    /// The memory-only scan needs disk I/O and has ended. Start a blocking scan on a thread that may wait.
     WouldRead,
 }
 
@@ -85,11 +86,11 @@ pub struct Scan {
     parts: ScanParts,
     limit: ScanLimit,
     pub(super) tombstones: bool,
-    apart: Apart,
+    apart: BlobHandling,
     /// The current key of a forward scan.
-    ahead: Ahead,
+    ahead: ForwardState,
     /// The current key of a backward scan.
-    behind: Option<Behind>,
+    behind: Option<BackwardState>,
     /// Whether the merge's current entry has been processed. Advancing may need I/O, so it is deferred until
     /// the next step.
     taken: bool,
@@ -109,24 +110,25 @@ pub(crate) struct ScanParts {
     /// The upper bound of the keys. It is needed, with `reading`, to create new cursors.
     pub(crate) high: Bound<Bytes>,
     pub(crate) reading: Reading,
-    /// The number of examined entries, minus the allowance for the returned keys.
+    /// The scan's wasted work, such as skipping tombstones: the number of examined entries, minus an
+    /// allowance of `ENTRIES_FOR_KEY` for each returned key.
     pub(crate) crossed: i64,
 }
 
 impl Drop for ScanParts {
     fn drop(&mut self) {
-        if let Some(active) = self.pin.active.as_ref().filter(|_| self.crossed >= CROSSED_MIN) {
-            active.note_crossed(self.crossed.unsigned_abs());
+        if let Some(active) = self.pin.active.as_ref().filter(|_| self.crossed >= SKIPPED_MIN) {
+            active.record_skipped(self.crossed.unsigned_abs());
         }
     }
 }
 
-/// The winning entry of a key, and its unresolved payload.
-type Decided = (Head, Bytes);
+/// The newest visible entry of a key, and its payload, which may still be a pointer into a blob file.
+type WinningEntry = (Head, Bytes);
 
 /// The treatment of keys whose values are in blob files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Apart {
+enum BlobHandling {
     Read,
     Empty,
     LeftOut,
@@ -141,19 +143,19 @@ enum Next<E> {
 
 /// The state of the current key in a forward scan. Versions descend, so the first visible entry wins.
 #[derive(Default)]
-struct Ahead {
+struct ForwardState {
     /// The current key. The buffer is reused.
     key: Vec<u8>,
-    /// False before the first key.
+    /// Whether the scan has reached its first key, so that `key` is valid.
     is_at_key: bool,
     is_decided: bool,
-    /// The number of entries after the winning one.
+    /// The number of older entries of the current key that were skipped after its visible entry.
     hidden: u32,
     /// The most recently retracted version.
     retracted: Option<Version>,
 }
 
-impl Ahead {
+impl ForwardState {
     /// Records that the merge is at an entry of this key.
     fn go_to(&mut self, key: &[u8]) {
         if self.is_at_key && self.key == key {
@@ -165,7 +167,8 @@ impl Ahead {
         (self.is_at_key, self.is_decided, self.hidden, self.retracted) = (true, false, 0, None);
     }
 
-    /// Returns whether this entry wins. The view must admit it.
+    /// Returns whether this entry determines the result for the current key, as its first entry that was not
+    /// undone. The caller must pass only entries that the reader sees.
     fn decides(&mut self, head: &Head) -> bool {
         if self.is_decided || self.retracted == Some(head.version) {
             return false;
@@ -181,14 +184,15 @@ impl Ahead {
 
 /// The state of the current key in a backward scan. Versions ascend, with the oldest entry of each version
 /// first, so the last visible entry wins.
-struct Behind {
+struct BackwardState {
     key: Bytes,
-    decided: Option<Decided>,
-    /// The best entry with a version below that of `decided`, in case that one is retracted.
-    lower: Option<Decided>,
+    decided: Option<WinningEntry>,
+    /// The newest visible entry of the key with a version below that of `decided`. It is the fallback if
+    /// `decided` turns out to be retracted.
+    lower: Option<WinningEntry>,
 }
 
-impl Behind {
+impl BackwardState {
     fn take(&mut self, head: Head, payload: impl FnOnce() -> Result<Bytes>) -> Result<()> {
         if self.decided.as_ref().is_some_and(|(seen, _)| seen.version != head.version) {
             self.lower = self.decided.take();
@@ -200,8 +204,17 @@ impl Behind {
 
 impl Scan {
     pub(crate) fn new(parts: ScanParts, limit: ScanLimit) -> Scan {
-        let (ahead, behind) = (Ahead::default(), None);
-        Scan { parts, limit, tombstones: false, apart: Apart::Read, ahead, behind, taken: false, ended: None }
+        let (ahead, behind) = (ForwardState::default(), None);
+        Scan {
+            parts,
+            limit,
+            tombstones: false,
+            apart: BlobHandling::Read,
+            ahead,
+            behind,
+            taken: false,
+            ended: None,
+        }
     }
 
     /// Marks the scan as unable to start without disk I/O.
@@ -212,19 +225,20 @@ impl Scan {
     /// Skips reading values from blob files. Such values are returned empty.
     #[must_use]
     pub fn keys_only(self) -> Scan {
-        Scan { apart: Apart::Empty, ..self }
+        Scan { apart: BlobHandling::Empty, ..self }
     }
 
     /// Skips keys whose values are in blob files.
     pub(crate) fn without_blobs(self) -> Scan {
-        Scan { apart: Apart::LeftOut, ..self }
+        Scan { apart: BlobHandling::LeftOut, ..self }
     }
 
     /// Adds up the sizes of the remaining entries of a forward scan, for [`Tree::live_bytes`](crate::Tree::live_bytes).
     pub(crate) fn sum_bytes(mut self, expiry_floor: u64, budget: &mut CountBudget) -> Result<Option<u64>> {
         /// The approximate size of an entry's version, lengths and flags in a table.
         const ENTRY_OVERHEAD_BYTES: u64 = 16;
-        (self.apart, self.limit) = (Apart::Empty, ScanLimit { entries: budget.entries, bytes: u64::MAX });
+        (self.apart, self.limit) =
+            (BlobHandling::Empty, ScanLimit { entries: budget.entries, bytes: u64::MAX });
         let mut sum = 0;
         loop {
             let next = self.found_ahead()?;
@@ -320,7 +334,7 @@ impl Scan {
         let ScanParts { merge, view, cleared, access, pin, crossed, .. } = &mut self.parts;
         let Some(source) = merge.only() else { return Ok(Some(Visited::End)) };
         let (cleared, access, tombstones, apart) = (*cleared, *access, self.tombstones, self.apart);
-        let sight = Sight { cleared, tombstones, apart, access, pin };
+        let sight = EntryFilter { cleared, tombstones, apart, access, pin };
         let mut visited = Ok(Visited::End);
         let begun = if std::mem::take(taken) { source.advance() } else { Ok(()) };
         let run = begun.and_then(|()| {
@@ -405,7 +419,8 @@ impl Scan {
         Ok(found.map(|found| (self.parts.merge.key_bytes(), found)))
     }
 
-    /// Returns the entry of the next visible key, and leaves `ahead` and the merge at that key.
+    /// Returns the entry of the next visible key of a forward scan. The scan stays positioned at that key, so
+    /// that the caller can read it.
     fn found_ahead(&mut self) -> Result<Next<Found>> {
         loop {
             if std::mem::take(&mut self.taken) {
@@ -459,7 +474,7 @@ impl Scan {
             self.limit.entries -= 1;
             self.parts.crossed += 1;
             self.taken = true;
-            let new = || Behind { key: merge.key_bytes(), decided: None, lower: None };
+            let new = || BackwardState { key: merge.key_bytes(), decided: None, lower: None };
             let at = self.behind.get_or_insert_with(new);
             if self.parts.view.admits(head.version, head.sequence) {
                 at.take(head, || merge.payload())?;
@@ -468,39 +483,39 @@ impl Scan {
     }
 
     fn is_there(&self, head: &Head) -> bool {
-        Sight::of(&self.parts, self.tombstones, self.apart).has(head)
+        EntryFilter::of(&self.parts, self.tombstones, self.apart).has(head)
     }
 
-    fn found(&self, key: &[u8], decided: Decided) -> Result<Found> {
-        Sight::of(&self.parts, self.tombstones, self.apart).found(key, decided)
+    fn found(&self, key: &[u8], decided: WinningEntry) -> Result<Found> {
+        EntryFilter::of(&self.parts, self.tombstones, self.apart).found(key, decided)
     }
 }
 
-/// Filters winning entries and converts them to results.
-struct Sight<'s> {
+/// Decides whether a scan returns a key, given its newest visible entry, and converts that entry to a result.
+struct EntryFilter<'s> {
     cleared: Option<Cleared>,
     tombstones: bool,
-    apart: Apart,
+    apart: BlobHandling,
     access: Access,
     pin: &'s Sources,
 }
 
-impl Sight<'_> {
-    fn of(parts: &ScanParts, tombstones: bool, apart: Apart) -> Sight<'_> {
-        Sight { cleared: parts.cleared, tombstones, apart, access: parts.access, pin: &parts.pin }
+impl EntryFilter<'_> {
+    fn of(parts: &ScanParts, tombstones: bool, apart: BlobHandling) -> EntryFilter<'_> {
+        EntryFilter { cleared: parts.cleared, tombstones, apart, access: parts.access, pin: &parts.pin }
     }
 
     /// Returns whether the scan includes a key with this winning entry.
     fn has(&self, head: &Head) -> bool {
         let is_cleared = self.cleared.is_some_and(|cleared| cleared.deletes(head));
-        let is_left_out = head.kind == Kind::BlobPointer && self.apart == Apart::LeftOut;
+        let is_left_out = head.kind == Kind::BlobPointer && self.apart == BlobHandling::LeftOut;
         !is_cleared && !is_left_out && (self.tombstones || FoundKind::of(head.kind) == FoundKind::Value)
     }
 
-    fn found(&self, key: &[u8], (head, payload): Decided) -> Result<Found> {
+    fn found(&self, key: &[u8], (head, payload): WinningEntry) -> Result<Found> {
         let Head { version, sequence, expires_at, tag, kind, .. } = head;
         let value = match kind {
-            Kind::BlobPointer if self.apart != Apart::Read => Bytes::new(),
+            Kind::BlobPointer if self.apart != BlobHandling::Read => Bytes::new(),
             Kind::BlobPointer => {
                 let blobs = &self.pin.blobs;
                 blobs.read(&payload, key, version, self.access)?.ok_or(Error::WouldRead)?

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-/// A cursor over a key range of a table. For an ingested table, it skips entries above the ceiling and marks
-/// all others as late.
+/// A cursor over a key range of a table. For an ingested table, it skips entries above the version ceiling of
+/// the ingestion, and marks all others as late, which means that older tables may have higher versions.
 pub(crate) struct TableCursor {
     iter: TableIter,
     bounds: Bounds,
@@ -81,7 +81,8 @@ impl TableCursor {
         if self.backward { self.iter.prev() } else { self.iter.next() }
     }
 
-    /// Sets `head` to the iterator's current entry, skipping entries above the ceiling.
+    /// Sets `head` to the iterator's current entry. In an ingested table, skips entries above the highest
+    /// version that the ingestion admitted.
     fn settle(&mut self) -> Result<()> {
         loop {
             self.head = self.iter.head().copied().filter(|_| self.within());
@@ -89,7 +90,8 @@ impl TableCursor {
             head.late = true;
             let Some(ceiling) = self.ceiling else { return Ok(()) };
             if head.version <= ceiling {
-                // The stored sequence belongs to the source store.
+                // The table was ingested, so its sequence numbers are those of another store and mean nothing
+                // here.
                 head.sequence = 0;
                 return Ok(());
             }
@@ -126,8 +128,9 @@ impl Cursor for TableCursor {
 
     fn payload(&self) -> Result<Bytes> {
         if self.ceiling.is_some() && self.head.is_some_and(|head| head.kind == Kind::Clear) {
-            // The payload is the first sequence of the clear's batch in the source store. Use 0, so that all
-            // entries at the clear's version count as written with it.
+            // The payload of an ingested clear (a tombstone for the whole tree) is a sequence number of the
+            // source store, which is meaningless here. Use 0, so that all entries at the clear's version
+            // survive it.
             return Ok(Bytes::from_static(&[0; size_of::<Sequence>()]));
         }
         self.iter.payload()
@@ -139,7 +142,7 @@ impl Cursor for TableCursor {
     }
 }
 
-/// A cursor over the data space of non-overlapping tables. It opens one table at a time.
+/// A cursor over the keys of one level's non-overlapping tables. It opens one table at a time.
 pub(crate) struct LevelCursor {
     /// All tables of the level. The list is shared, because there may be thousands.
     tables: Arc<Vec<Arc<TableFile>>>,

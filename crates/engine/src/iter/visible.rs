@@ -1,4 +1,5 @@
-//! Determines which entries a view admits, and which of them a clear of the tree deletes.
+//! Determines which entries are visible to a reader, and which of them are deleted by a clear (a tombstone
+//! for the whole tree).
 
 use crate::sst::Head;
 use crate::types::{Sequence, Version};
@@ -11,7 +12,7 @@ pub(crate) struct Visibility<H = Vec<Version>> {
     pub(crate) at: Version,
     /// The highest visible sequence.
     pub(crate) upto: Sequence,
-    /// The hidden versions.
+    /// The individual versions that the reader must not see, even if they are at or below `at`.
     pub(crate) hidden: H,
 }
 
@@ -21,7 +22,7 @@ impl<H: AsRef<[Version]>> Visibility<H> {
     }
 }
 
-/// A clear of a tree.
+/// A clear: a tombstone that deletes all keys of a tree up to a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cleared {
     pub(crate) version: Version,
@@ -37,8 +38,8 @@ impl Cleared {
     }
 }
 
-/// All clears of a tree in ascending order, each with its retraction. The list is never modified, only
-/// replaced.
+/// All clears (tombstones for the whole tree) of a tree in ascending order, each with the sequence at which
+/// it was undone, if it was. The list is never modified, only replaced.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Clears {
     pub(crate) marks: Vec<ClearMark>,
@@ -47,12 +48,13 @@ pub(crate) struct Clears {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ClearMark {
     pub(crate) cleared: Cleared,
-    /// The sequence at which the clear was retracted.
+    /// The sequence at which this clear (a tombstone for the whole tree) was undone, if it was.
     pub(crate) retracted: Option<Sequence>,
 }
 
 impl ClearMark {
-    /// Returns whether the view sees the clear and does not see its retraction.
+    /// Returns whether this clear (a tombstone for the whole tree) is in effect for a reader: the reader sees
+    /// it, and does not see an operation that undoes it.
     pub(crate) fn stands<H: AsRef<[Version]>>(&self, view: &Visibility<H>) -> bool {
         view.admits(self.cleared.version, self.cleared.sequence)
             && self.retracted.is_none_or(|retract| retract > view.upto)
@@ -80,7 +82,7 @@ impl Clears {
         Clears { marks }
     }
 
-    /// Returns the highest clear that a view sees.
+    /// Returns the highest clear (a tombstone for the whole tree) that is in effect for a reader.
     pub(crate) fn seen<H: AsRef<[Version]>>(&self, view: &Visibility<H>) -> Option<Cleared> {
         self.marks.iter().rev().find(|mark| mark.stands(view)).map(|mark| mark.cleared)
     }

@@ -13,16 +13,17 @@ use std::sync::atomic::{
     Ordering::{Acquire, Relaxed, Release},
 };
 
-/// The number of entries in the first piece. Each further small piece is twice as large as the previous one.
+/// The number of entries in the first chunk of the entry list. Each further small chunk is twice as large as
+/// the previous one.
 const FIRST_PIECE_ENTRIES: usize = 16;
-/// The number of pieces that double in size.
+/// The number of initial chunks of the entry list, which double in size.
 const SMALL_PIECES: usize = 8;
 const SMALL_ENTRIES: usize = FIRST_PIECE_ENTRIES * ((1 << SMALL_PIECES) - 1);
 const LARGE_PIECE_ENTRIES: usize = 4096;
-/// The number of arrays ("shelves") of large pieces. Each is twice as large as the previous one, which is
-/// enough for 2^32 entries.
+/// The number of arrays ("shelves") that hold the fixed-size chunks of the entry list. Each array is twice as
+/// large as the previous one, so this many suffice for 2^32 entries.
 const SHELVES: usize = 21;
-/// The value of `next` for the last entry of a list.
+/// The entry index that marks the end of the linked list of a key's entries.
 const NONE: u32 = u32::MAX;
 
 /// An entry that a reader can keep independently of the memtable.
@@ -120,20 +121,20 @@ pub(super) struct Entries {
 
 /// The location of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum EntryLocation {
     Small { piece: usize, at: usize },
     Large { shelf: usize, piece: usize, at: usize },
 }
 
-fn position(index: u32) -> Place {
+fn position(index: u32) -> EntryLocation {
     let index = index as usize;
     let Some(large) = index.checked_sub(SMALL_ENTRIES) else {
         let piece = (index / FIRST_PIECE_ENTRIES + 1).ilog2() as usize;
-        return Place::Small { piece, at: index - FIRST_PIECE_ENTRIES * ((1 << piece) - 1) };
+        return EntryLocation::Small { piece, at: index - FIRST_PIECE_ENTRIES * ((1 << piece) - 1) };
     };
     let number = large / LARGE_PIECE_ENTRIES + 1;
     let shelf = number.ilog2() as usize;
-    Place::Large { shelf, piece: number - (1 << shelf), at: large % LARGE_PIECE_ENTRIES }
+    EntryLocation::Large { shelf, piece: number - (1 << shelf), at: large % LARGE_PIECE_ENTRIES }
 }
 
 fn fresh_piece(entries: usize, taken: &mut u64) -> Piece {
@@ -167,12 +168,14 @@ impl Entries {
         self.slots_from(index)?.first()?.get()
     }
 
-    /// Returns the slot of an entry and the following slots of its piece.
+    /// Returns the slot of an entry and the following slots in the same chunk of the list.
     #[inline]
     fn slots_from(&self, index: u32) -> Option<&[OnceLock<Entry>]> {
         match position(index) {
-            Place::Small { piece, at } => self.small.get(piece)?.get()?.get(at..),
-            Place::Large { shelf, piece, at } => self.shelves.get(shelf)?.get()?.get(piece)?.get()?.get(at..),
+            EntryLocation::Small { piece, at } => self.small.get(piece)?.get()?.get(at..),
+            EntryLocation::Large { shelf, piece, at } => {
+                self.shelves.get(shelf)?.get()?.get(piece)?.get()?.get(at..)
+            }
         }
     }
 
@@ -190,15 +193,15 @@ impl Entries {
         (index, taken)
     }
 
-    /// Returns the slot for a new entry, allocating its piece if necessary.
+    /// Returns the slot for a new entry, allocating its chunk if necessary.
     fn slot(&self, index: u32, taken: &mut u64) -> Option<&OnceLock<Entry>> {
         match position(index) {
-            Place::Small { piece, at } => {
+            EntryLocation::Small { piece, at } => {
                 let slots =
                     self.small.get(piece)?.get_or_init(|| fresh_piece(FIRST_PIECE_ENTRIES << piece, taken));
                 slots.get(at)
             }
-            Place::Large { shelf, piece, at } => {
+            EntryLocation::Large { shelf, piece, at } => {
                 let pieces = self
                     .shelves
                     .get(shelf)?
@@ -215,7 +218,7 @@ mod tests {
     use crate::sst::Head;
 
     #[test]
-    fn what_was_pushed_stays_in_its_place() {
+    fn entries_keep_their_index_as_the_array_grows() {
         let entries = Entries::default();
         let count = 20_000;
         for index in 0..count {
@@ -232,7 +235,7 @@ mod tests {
         assert!((0..count).all(|index| entries.get(index).is_some_and(|e| e.version() == u64::from(index))));
         assert!(entries.get(count).is_none());
         assert!(
-            matches!(position(u32::MAX), Place::Large { shelf, .. } if shelf < SHELVES),
+            matches!(position(u32::MAX), EntryLocation::Large { shelf, .. } if shelf < SHELVES),
             "there is room for all"
         );
     }

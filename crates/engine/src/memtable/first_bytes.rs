@@ -2,15 +2,16 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// The maximum number of distinct first bytes. The limit is that of a table, but here the bytes are unsorted.
-const TOLD_APART_MAX: usize = 16;
+/// The maximum number of distinct first bytes that are counted. Tables have the same limit, but a memtable
+/// receives its keys unsorted.
+const DISTINCT_BYTES_MAX: usize = 16;
 /// The width of the count. The bits above it hold the first byte plus one.
 const COUNT_BITS: u32 = 48;
 
 #[derive(Default)]
 pub(super) struct FirstBytes {
     /// The first bytes with their counts. 0 is an unused slot.
-    counts: [AtomicU64; TOLD_APART_MAX],
+    counts: [AtomicU64; DISTINCT_BYTES_MAX],
     /// Whether there are more distinct first bytes than slots.
     overflows: AtomicBool,
 }

@@ -7,7 +7,7 @@ use super::first_bytes::FirstBytes;
 use super::index::{Index, Slot};
 use super::order::Order;
 use super::survivors::survivors;
-use super::{Each, Hides, Keys, Memtable, MemtableEntry, Stretch, Summary, Visit};
+use super::{Keys, Memtable, MemtableEntry, RangeCursor, ShadowPredicate, Summary, Visit, VisitWithKey};
 use crate::error::Result;
 use crate::options::KeySections;
 use crate::prefetch::prefetch_all;
@@ -23,19 +23,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 /// these bounds.
 const ARENA_BYTES_MIN: usize = 1 << 10;
 const ARENA_BYTES_MAX: usize = 256 << 10;
-/// Larger values get their own allocation.
+/// The maximum size of a value that is copied into the memtable's arena. Larger values get their own
+/// allocation.
 const ARENA_VALUE_BYTES_MAX: usize = 32 << 10;
-/// The memory of a note or clear, excluding its payload.
+/// The memory, excluding the payload, of an entry without a key: a note (an opaque record of the caller) or a
+/// clear (a tombstone for the whole tree).
 const SIDE_ENTRY_BYTES: u64 = 96;
 
 #[derive(Default)]
-pub(crate) struct Hashed {
+pub(crate) struct HashMemtable {
     entries: Entries,
     index: Index,
     order: Order,
     first_bytes: FirstBytes,
     arena: Mutex<Arena>,
-    /// Notes and clears are in maps of their own.
+    /// Notes (the caller's opaque records) and clears (tombstones for the whole tree) have no key, so they
+    /// are stored in maps of their own.
     notes: RwLock<SideMap>,
     clears: RwLock<SideMap>,
     bytes: AtomicU64,
@@ -44,7 +47,7 @@ pub(crate) struct Hashed {
     last_sequence: AtomicU64,
     largest_version: AtomicU64,
     smallest_version: AtomicU64,
-    /// The highest version of the data space, retract markers included.
+    /// The highest version of any entry with a key, including the markers that undo a write.
     highest_version: AtomicU64,
     has_retracts: AtomicBool,
     has_tombstones: AtomicBool,
@@ -95,17 +98,17 @@ impl Arena {
         }
         self.piece.extend_from_slice(key);
         self.piece.extend_from_slice(payload);
-        // Prefetch for the next write, assuming the same length. It would otherwise stall on this memory at
-        // its first lock.
+        // Prefetch the arena memory for the next write, assuming the same length. That write would otherwise
+        // stall on a CPU cache miss when it takes its first lock.
         let next = self.piece.spare_capacity_mut();
         prefetch_all(next.get(..len).unwrap_or(next));
         (self.piece.split().freeze(), taken)
     }
 }
 
-impl Hashed {
-    pub(crate) fn new(sections: Option<KeySections>) -> Hashed {
-        Hashed { order: Order::new(sections), ..Hashed::default() }
+impl HashMemtable {
+    pub(crate) fn new(sections: Option<KeySections>) -> HashMemtable {
+        HashMemtable { order: Order::new(sections), ..HashMemtable::default() }
     }
 
     fn insert_data(&self, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64 {
@@ -146,7 +149,7 @@ impl Hashed {
                 }
                 raise(&self.largest_version, head.version);
             }
-            // Stored inverted, so that 0 means none.
+            // The smallest version is stored inverted, so that the initial 0 means that there is none.
             raise(&self.smallest_version, !head.version);
         } else {
             add(&self.side_entries, 1);
@@ -158,7 +161,7 @@ impl Hashed {
     }
 }
 
-impl Memtable for Hashed {
+impl Memtable for HashMemtable {
     fn insert(&self, space: Space, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64 {
         let side = |map: &RwLock<SideMap>| {
             let content = (*head, Bytes::copy_from_slice(payload));
@@ -197,7 +200,7 @@ impl Memtable for Hashed {
     fn lookup(&self, key: &[u8], hash: u64, at: Version, visit: &mut Visit<'_>) -> Result<()> {
         let mut next = self.index.first(hash);
         while let Some(entry) = next.and_then(|index| self.entries.get(index)) {
-            // Other keys may be in the same list.
+            // Keys whose hashes collide share a list, so compare the key.
             let is_shown = entry.version() <= at && entry.key() == key;
             if is_shown && visit(&entry.head(), &|| entry.payload())?.is_break() {
                 break;
@@ -207,19 +210,19 @@ impl Memtable for Hashed {
         Ok(())
     }
 
-    fn stretch(&self, keys: Keys, backward: bool, access: Access) -> Option<Stretch> {
-        Stretch::new((&self.entries, &self.order), keys, backward, access)
+    fn stretch(&self, keys: Keys, backward: bool, access: Access) -> Option<RangeCursor> {
+        RangeCursor::new((&self.entries, &self.order), keys, backward, access)
     }
 
-    fn survivors(&self, hides: Hides<'_>) -> Stretch {
-        Stretch::of(survivors(&self.entries, self.order.rule, hides))
+    fn survivors(&self, hides: ShadowPredicate<'_>) -> RangeCursor {
+        RangeCursor::of(survivors(&self.entries, self.order.rule, hides))
     }
 
-    fn next(&self, stretch: &mut Stretch) -> Option<MemtableEntry> {
+    fn next(&self, stretch: &mut RangeCursor) -> Option<MemtableEntry> {
         Some(self.entries.get(stretch.next(&self.entries, &self.order)?)?.share())
     }
 
-    fn run(&self, stretch: &mut Stretch, each: Each<'_>) -> Option<MemtableEntry> {
+    fn run(&self, stretch: &mut RangeCursor, each: VisitWithKey<'_>) -> Option<MemtableEntry> {
         while let Some(entry) =
             stretch.next(&self.entries, &self.order).and_then(|index| self.entries.get(index))
         {
@@ -270,8 +273,9 @@ impl Memtable for Hashed {
         self.first_bytes.of(first)
     }
 
-    fn note_crossed(&self, entries: u64) {
-        // Any entries beyond the size of the memtable were in tables, where a flush would not help.
+    fn record_skipped(&self, entries: u64) {
+        // A scan cannot have skipped more entries here than the memtable holds. Any excess was in tables,
+        // where a flush would not help.
         self.crossed.fetch_add(entries.min(self.entries.len().into()), Relaxed);
     }
 

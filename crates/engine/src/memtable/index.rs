@@ -12,19 +12,21 @@ use std::sync::atomic::{
 };
 
 const PARTS: usize = 64;
-/// The number of slots in a partition's first table. Each later table has twice as many.
+/// The number of slots in the first hash table of an index partition. Each later table has twice as many.
 const FIRST_SLOTS: usize = 8;
-/// The maximum number of tables per partition, which suffices even if all entries are in one partition.
+/// The maximum number of successively larger hash tables per index partition, which suffices even if all
+/// entries are in one partition.
 const TABLES: usize = 31;
 
 /// Open addressing over slots of `hash bits (32) · entry + 1 (32)`; 0 is empty. Nothing is ever removed.
 type Table = Box<[AtomicU64]>;
 
 pub(super) struct Index {
-    /// The tables, indexed by size and then by partition. Old tables are kept, because readers may still use
-    /// them.
+    /// The hash tables, indexed by size and then by partition. Outgrown tables are kept, because readers may
+    /// still use them.
     tables: [OnceLock<Box<[OnceLock<Table>; PARTS]>>; TABLES],
-    /// The number of tables that each partition has had. The last one is current.
+    /// The number of successively larger hash tables that each partition of the index has had. The last one
+    /// is current.
     sizes: [AtomicU8; PARTS],
     /// The number of used slots in each partition. Only the writer accesses this.
     used: [AtomicU32; PARTS],
@@ -40,7 +42,7 @@ impl Default for Index {
     }
 }
 
-/// The slot that refers to the first entry of a list.
+/// A hash index slot, which refers to the first entry in the linked list of a key's entries.
 pub(super) struct Slot<'i> {
     slot: &'i AtomicU64,
     bits: u32,
@@ -100,8 +102,8 @@ impl Index {
         self.table(part).and_then(|table| table.get(bits as usize & table.len().wrapping_sub(1)))
     }
 
-    /// Returns the slot for the key's list, which the caller must fill, and the newly allocated bytes. Only
-    /// one thread may call this at a time.
+    /// Returns the hash index slot for the linked list of the key's entries, which the caller must fill, and
+    /// the newly allocated bytes. Only one thread may call this at a time.
     pub(super) fn slot(&self, hash: u64) -> (Option<Slot<'_>>, u64) {
         let (part, bits) = part_and_bits(hash);
         let Some(used) = self.used.get(part) else { return (None, 0) };
@@ -129,7 +131,7 @@ impl Index {
         let grown: Table = (0..FIRST_SLOTS << next).map(|_| AtomicU64::new(0)).collect();
         for slot in self.table(part).into_iter().flatten() {
             let content = slot.load(Relaxed);
-            // No two slots have the same bits.
+            // No two slots have the same hash bits, so the probe always finds an empty slot.
             if content != 0
                 && let Some((slot, _)) = probe(&grown, (content >> 32) as u32)
             {
@@ -148,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_put_is_found_however_it_grew() {
+    fn all_entries_are_found_after_the_index_grows() {
         let index = Index::default();
         let hash = |key: u32| u64::from(key).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let put = |hash, entry| {

@@ -14,10 +14,10 @@ mod survivors;
 mod unplaced;
 
 pub(crate) use entries::MemtableEntry;
-pub(crate) use hashed::Hashed;
+pub(crate) use hashed::HashMemtable;
 pub(crate) use order::Keys;
-pub(crate) use stretch::Stretch;
-pub(crate) use survivors::Hides;
+pub(crate) use stretch::RangeCursor;
+pub(crate) use survivors::ShadowPredicate;
 
 use crate::error::Result;
 use crate::sst::{Access, Head};
@@ -34,7 +34,8 @@ const FLUSH_COST_EACH: u64 = 4;
 pub(crate) type Visit<'a> = dyn FnMut(&Head, &dyn Fn() -> Bytes) -> Result<ControlFlow<()>> + 'a;
 
 /// Like [`Visit`], but also receives the key.
-pub(crate) type Each<'e> = &'e mut dyn FnMut(&Head, &[u8], &dyn Fn() -> Result<Bytes>) -> ControlFlow<()>;
+pub(crate) type VisitWithKey<'e> =
+    &'e mut dyn FnMut(&Head, &[u8], &dyn Fn() -> Result<Bytes>) -> ControlFlow<()>;
 
 /// The interface of a memtable. Entries are never changed or removed, and each `(key, version, sequence)` is
 /// unique.
@@ -49,7 +50,7 @@ pub(crate) trait Memtable: Send + Sync {
     /// Reads the index slot and prefetches the newest entry of the key. Returns whether there may be one.
     fn prefetch_entry(&self, hash: u64) -> bool;
 
-    /// Reads the entry and prefetches its key and payload.
+    /// Reads the newest entry for this key hash, and prefetches its key and payload.
     fn prefetch_content(&self, hash: u64);
 
     /// Passes the entries of `key` with a version at or below `at` to `visit`, in internal order, until it
@@ -59,21 +60,22 @@ pub(crate) trait Memtable: Send + Sync {
     /// Returns a cursor over the current data entries in a key range, in internal order or backwards.
     /// [`Memtable::next`] advances it. Entries added since the last scan are sorted first. With
     /// [`Access::Cached`], returns `None` if that would take long.
-    fn stretch(&self, keys: Keys, backward: bool, access: Access) -> Option<Stretch>;
+    fn stretch(&self, keys: Keys, backward: bool, access: Access) -> Option<RangeCursor>;
 
     /// Returns all data entries in internal order, except most of those that are shadowed. The memtable must
     /// be sealed.
-    fn survivors(&self, hides: Hides<'_>) -> Stretch;
+    fn survivors(&self, hides: ShadowPredicate<'_>) -> RangeCursor;
 
-    /// Returns the next entry of a stretch of this memtable.
-    fn next(&self, stretch: &mut Stretch) -> Option<MemtableEntry>;
+    /// Advances a cursor that this memtable created, and returns its next entry.
+    fn next(&self, stretch: &mut RangeCursor) -> Option<MemtableEntry>;
 
-    /// Passes the next entries of a stretch of this memtable to `each`, until it breaks. Returns the entry at
-    /// which it broke; the stretch continues after that entry.
-    fn run(&self, stretch: &mut Stretch, each: Each<'_>) -> Option<MemtableEntry>;
+    /// Advances a cursor that this memtable created, passing its entries to `each` until that breaks. Returns
+    /// the entry at which it broke; the cursor continues after that entry.
+    fn run(&self, stretch: &mut RangeCursor, each: VisitWithKey<'_>) -> Option<MemtableEntry>;
 
-    /// Returns up to `limit` notes or clears, in internal order or backwards. Starts after the version and
-    /// sequence in `behind`, or at the beginning.
+    /// Returns up to `limit` notes (the caller's opaque records) or clears (tombstones for the whole tree),
+    /// by descending version or backwards. Starts after the version and sequence in `behind`, or at the
+    /// beginning.
     fn side_entries(
         &self,
         space: Space,
@@ -89,7 +91,7 @@ pub(crate) trait Memtable: Send + Sync {
     fn entries_with(&self, first: u8) -> Option<u64>;
 
     /// Records that a scan has skipped this many deleted entries or old versions.
-    fn note_crossed(&self, entries: u64);
+    fn record_skipped(&self, entries: u64);
 
     /// Returns the memtable's statistics.
     fn summary(&self) -> Summary;
@@ -100,18 +102,18 @@ pub(crate) trait Memtable: Send + Sync {
 pub(crate) struct Summary {
     /// The approximate memory usage in bytes.
     pub(crate) bytes: u64,
-    /// Entries in all spaces.
+    /// The number of entries of all kinds in the memtable.
     pub(crate) entries: u64,
     /// The first and the last sequence in the memtable, or 0 if it is empty.
     pub(crate) first_sequence: Sequence,
     pub(crate) last_sequence: Sequence,
-    /// The highest version of a value or tombstone of the data space.
+    /// The highest version of a key's value or tombstone in the memtable.
     pub(crate) largest_version: Version,
-    /// The lowest version of the data space; `u64::MAX` when there is none.
+    /// The lowest version of an entry with a key in the memtable; `u64::MAX` when there is none.
     pub(crate) smallest_version: Version,
-    /// Whether the data space holds retract markers.
+    /// Whether the memtable holds retract markers, each of which undoes the write of one key and version.
     pub(crate) has_retracts: bool,
-    /// Whether the data space holds tombstones.
+    /// Whether the memtable holds tombstones of keys.
     pub(crate) has_tombstones: bool,
     /// The number of dead entries that scans have skipped.
     pub(crate) crossed: u64,
@@ -120,7 +122,7 @@ pub(crate) struct Summary {
 impl Summary {
     /// Returns whether scans have spent more time skipping garbage than a flush would take. A flush drops old
     /// versions and lets compaction remove the tombstones.
-    pub(crate) fn is_cluttered(&self) -> bool {
+    pub(crate) fn has_costly_garbage(&self) -> bool {
         self.crossed >= FLUSH_COST_ENTRIES + self.entries * FLUSH_COST_EACH
     }
 }

@@ -1,10 +1,10 @@
-//! Sorts a memtable on demand. A scan inserts the new entries of the sections that it touches into the sorted
-//! order.
+//! Sorts a memtable on demand. A scan inserts into the sorted order only the new entries of the key prefixes
+//! ("sections") that it touches.
 
 use super::entries::Entries;
 use super::pieces::Pieces;
 use super::sort::sort;
-use super::unplaced::{Section, Taken, Unplaced, section};
+use super::unplaced::{Section, SectionEntries, UnsortedEntries, section};
 use crate::options::KeySections;
 use crate::sst::Access;
 use bytes::Bytes;
@@ -18,13 +18,15 @@ use std::time::Duration;
 
 /// The maximum number of entries that a non-blocking scan sorts. This takes at most about two milliseconds.
 const BRIEF_ENTRIES: usize = 2048;
-/// The maximum number of entries that a non-blocking scan assigns to sections, which takes about as long.
+/// The maximum number of new entries that a non-blocking scan groups by key prefix ("section"). This takes
+/// about as long as sorting `BRIEF_ENTRIES` entries.
 const BRIEF_SEEN_ENTRIES: u32 = 32_768;
 /// How long a non-blocking scan waits for a lock that another scan holds.
 const BRIEF_WAIT: Duration = Duration::from_millis(1);
 /// The number of entries inserted per acquisition of the write lock, so that other scans can read in between.
 const AT_ONCE_ENTRIES: usize = 64;
-/// The order is rebuilt from scratch if the new entries exceed the sorted ones divided by this number.
+/// The sorted order is rebuilt from scratch if the number of new entries exceeds the number of sorted entries
+/// divided by this number.
 const MANY: usize = 16;
 
 /// A range of keys.
@@ -34,10 +36,11 @@ pub(crate) type Keys = (Bound<Bytes>, Bound<Bytes>);
 pub(super) struct Order {
     pub(super) rule: Option<KeySections>,
     pieces: RwLock<Pieces>,
-    unplaced: Mutex<Unplaced>,
-    /// All entries below this index are sorted, in every section.
+    unplaced: Mutex<UnsortedEntries>,
+    /// All memtable entries below this index are sorted, whatever their key prefix.
     covered: AtomicU32,
-    /// The number of changes to `pieces`. Positions in it stay valid while this is unchanged.
+    /// The number of changes to the sorted order in `pieces`. A cursor's position in that order stays valid
+    /// while this number is unchanged.
     changes: AtomicU64,
     /// Held while entries are being sorted. Contains the number of sorted entries.
     growing: Mutex<usize>,
@@ -74,8 +77,8 @@ impl Order {
         if is_brief && self.unplaced.lock().exceeds(&sections, BRIEF_ENTRIES) {
             return None;
         }
-        // Frequently scanned sections have few unsorted entries. Sort them first, so that their scans do not
-        // wait while a long scan sorts the rest.
+        // Frequently scanned key prefixes have few unsorted entries. Sort those entries first, so that scans
+        // of these prefixes do not wait while a long scan sorts the rest.
         let rounds: &[usize] = if is_brief { &[usize::MAX] } else { &[BRIEF_ENTRIES, usize::MAX] };
         for &most in rounds {
             let taken = self.unplaced.lock().of(&sections, most);
@@ -98,9 +101,9 @@ impl Order {
         low..=of(high, Section::MAX).max(low)
     }
 
-    /// Inserts entries into the order, which already has `others` entries. Returns the number of inserted
-    /// entries.
-    fn place(&self, entries: &Entries, taken: &Taken, others: usize) -> usize {
+    /// Inserts the entries in `taken` into the memtable's sorted order, which already has `others` entries.
+    /// Returns the number of inserted entries.
+    fn place(&self, entries: &Entries, taken: &SectionEntries, others: usize) -> usize {
         let fresh = sort(entries, taken.iter().map(|(_, section)| &section[..]));
         if fresh.len() > others / MANY {
             let all = self.pieces.read().with(entries, &fresh);
@@ -120,7 +123,8 @@ impl Order {
         pieces
     }
 
-    /// Returns the sorted entries and their change count. Hold the guard only briefly.
+    /// Returns the memtable's sorted entries, and the number of changes to their order so far, which shows
+    /// whether a saved position is still valid. Hold the guard only briefly.
     pub(super) fn read(&self) -> (RwLockReadGuard<'_, Pieces>, u64) {
         let pieces = self.pieces.read();
         (pieces, self.changes.load(Relaxed))
@@ -148,7 +152,7 @@ mod tests {
     // Regression test: each pop from a sorted set used to sort everything else that was written to its shard,
     // and waited for another thread if that was a lot.
     #[test]
-    fn a_scan_has_no_other_sections_brought_into_order() {
+    fn a_scan_sorts_only_the_sections_that_it_reads() {
         let (entries, order) = (Entries::default(), Order::new(Some(KeySections { first: b'e', bytes: 2 })));
         for number in 0..BRIEF_ENTRIES as u16 + 1 {
             for prefix in [&b"a"[..], b"eA", b"eC"] {

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 
 /// An element of a sorted run.
 #[derive(Clone, Copy)]
-pub(super) struct Placed {
+pub(super) struct SortedEntry {
     pub(super) index: u32,
     /// The four key bytes after the common prefix, which decide most comparisons.
     digest: u32,
@@ -17,7 +17,7 @@ pub(super) struct Placed {
 pub(super) struct Piece {
     /// The length of the prefix that all keys share. `None` until an entry is inserted.
     shared: Option<usize>,
-    placed: Vec<Placed>,
+    placed: Vec<SortedEntry>,
 }
 
 fn digest(key: &[u8], shared: usize) -> u32 {
@@ -31,12 +31,12 @@ fn digest(key: &[u8], shared: usize) -> u32 {
 }
 
 impl Piece {
-    /// Creates a piece from sorted entries.
+    /// Creates a sorted run from entry indexes that are already in order.
     pub(super) fn of(sorted: impl Iterator<Item = u32>) -> Piece {
-        Piece { shared: None, placed: sorted.map(|index| Placed { index, digest: 0 }).collect() }
+        Piece { shared: None, placed: sorted.map(|index| SortedEntry { index, digest: 0 }).collect() }
     }
 
-    pub(super) fn placed(&self) -> &[Placed] {
+    pub(super) fn placed(&self) -> &[SortedEntry] {
         &self.placed
     }
 
@@ -54,11 +54,12 @@ impl Piece {
             self.share(entries, shared);
         }
         let at = self.place(entries, new.key(), |other| other.internal_order(new).is_lt());
-        self.placed.insert(at, Placed { index, digest: digest(new.key(), shared) });
+        self.placed.insert(at, SortedEntry { index, digest: digest(new.key(), shared) });
         at
     }
 
-    /// Computes the common prefix and the digests, which make searches fast.
+    /// Computes the common key prefix of this sorted run and each entry's next four key bytes, which let
+    /// searches avoid most comparisons of full keys.
     pub(super) fn prepare(&mut self, entries: &Entries) {
         if self.shared.is_none() {
             self.share(entries, self.common(entries));
@@ -67,7 +68,7 @@ impl Piece {
 
     /// Returns the length of the prefix that all keys share.
     fn common(&self, entries: &Entries) -> usize {
-        let key = |placed: Option<&Placed>| {
+        let key = |placed: Option<&SortedEntry>| {
             placed.and_then(|placed| entries.get(placed.index)).map_or(&[][..], Entry::key)
         };
         common_prefix(key(self.placed.first()), key(self.placed.last()))
@@ -89,8 +90,9 @@ impl Piece {
     pub(super) fn split_off(&mut self, entries: &Entries, at: usize) -> Piece {
         let mut behind = Piece { shared: self.shared, placed: self.placed.split_off(at) };
         for piece in [self, &mut behind] {
-            // Fewer entries may share a longer prefix. Recompute only if it grew by more than two bytes,
-            // because two bytes distinguish the keys about as well as four.
+            // Each half may have a longer common key prefix. Recompute its digests (the four key bytes after
+            // the prefix) only if the prefix grew by more than two bytes, because two bytes distinguish the
+            // keys about as well as four.
             let common = piece.common(entries);
             if piece.shared.is_some_and(|shared| common > shared + 2) {
                 piece.share(entries, common);
@@ -102,7 +104,7 @@ impl Piece {
     /// Returns the number of entries for which `is_before` holds. It must hold for all keys below `key`, and
     /// for none above.
     pub(super) fn place(&self, entries: &Entries, key: &[u8], is_before: impl Fn(&Entry) -> bool) -> usize {
-        let is_before = |placed: &Placed| entries.get(placed.index).is_some_and(&is_before);
+        let is_before = |placed: &SortedEntry| entries.get(placed.index).is_some_and(&is_before);
         let Some(shared) = self.shared else { return self.placed.partition_point(is_before) };
         let first = self.first().and_then(|first| entries.get(first)).map_or(&[][..], Entry::key);
         match key.get(..shared).unwrap_or(key).cmp(first.get(..shared).unwrap_or_default()) {

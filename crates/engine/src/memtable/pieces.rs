@@ -1,28 +1,29 @@
-//! All sorted entries, as a tree with three levels. An insertion moves only the entries of one piece.
+//! The sorted entries of a memtable, as a tree with three levels: groups, pieces (short sorted runs) and
+//! entries. An insertion moves only the entries of one piece.
 
 use super::entries::{Entries, Entry};
-use super::piece::{Piece, Placed};
+use super::piece::{Piece, SortedEntry};
 use super::sort::internal_order;
 
-/// The size above which a piece is split. Tests use small pieces.
+/// The number of entries above which a piece (a short sorted run) is split. Tests use small pieces.
 const PIECE_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 128 };
-/// The number of pieces above which a group is split.
+/// The number of pieces (short sorted runs) above which a group of them is split.
 const GROUP_PIECES_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
-/// The groups in order. No group is empty.
+/// The sorted entries of a memtable, as ordered groups of short sorted runs. No group is empty.
 #[derive(Default)]
 pub(super) struct Pieces(Vec<Group>);
 
-/// Consecutive pieces. No piece is empty.
+/// A group of consecutive pieces (short sorted runs). No piece is empty.
 struct Group {
-    /// The first entry of each piece.
+    /// The first entry of each sorted run in the group.
     firsts: Piece,
     pieces: Vec<Piece>,
 }
 
 /// A position between two entries, or at either end.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Place {
+pub(super) struct SortedPosition {
     group: usize,
     piece: usize,
     at: usize,
@@ -33,7 +34,8 @@ impl Group {
         Group { firsts: Piece::of(pieces.iter().filter_map(Piece::first)), pieces }
     }
 
-    /// Returns the index of the last piece whose first entry satisfies `is_before`, or 0 if there is none.
+    /// Returns the index of the last sorted run whose first entry satisfies `is_before`, or 0 if there is
+    /// none.
     fn piece(&self, entries: &Entries, key: &[u8], is_before: impl Fn(&Entry) -> bool) -> usize {
         self.firsts.place(entries, key, is_before).saturating_sub(1)
     }
@@ -48,7 +50,7 @@ impl Group {
             self.firsts.insert(entries, index, new);
         }
         if piece.placed().len() > PIECE_ENTRIES_MAX {
-            // Split at the end for an append, so that sequential writes produce full pieces.
+            // For an append, split at the end, so that sequential writes leave full sorted runs.
             let kept = if at == PIECE_ENTRIES_MAX { at } else { PIECE_ENTRIES_MAX / 2 };
             let behind = piece.split_off(entries, kept);
             if let Some((first, entry)) = behind.first().and_then(|first| Some((first, entries.get(first)?)))
@@ -61,10 +63,10 @@ impl Group {
 }
 
 impl Pieces {
-    /// Builds the tree from sorted entries.
+    /// Builds a memtable's sorted order from entry indexes that are already sorted.
     fn of(mut sorted: impl Iterator<Item = u32>) -> Pieces {
         let mut piece = || {
-            // Leave room for insertions.
+            // Fill each sorted run to three quarters, to leave room for insertions.
             let piece = Piece::of(sorted.by_ref().take(PIECE_ENTRIES_MAX * 3 / 4));
             Some(piece).filter(|piece| piece.first().is_some())
         };
@@ -80,7 +82,7 @@ impl Pieces {
         self.0.iter().flat_map(|group| &group.pieces).flat_map(Piece::placed).map(|placed| placed.index)
     }
 
-    /// Returns a new tree that also contains `others`, which must be sorted.
+    /// Returns a copy of this sorted order, merged with the entry indexes in `others`, which must be sorted.
     pub(super) fn with(&self, entries: &Entries, others: &[u32]) -> Pieces {
         let (mut ours, mut others) = (self.all().peekable(), others.iter().copied().peekable());
         Pieces::of(std::iter::from_fn(|| match (ours.peek(), others.peek()) {
@@ -104,46 +106,52 @@ impl Pieces {
         }
     }
 
-    /// Returns the index of the last group whose first entry satisfies `is_before`, or 0 if there is none.
+    /// Returns the index of the last group of sorted runs whose first entry satisfies `is_before`, or 0 if
+    /// there is none.
     fn group(&self, entries: &Entries, is_before: impl Fn(&Entry) -> bool) -> usize {
         let first = |group: &Group| group.firsts.first().and_then(|first| entries.get(first));
         self.0.partition_point(|group| first(group).is_some_and(&is_before)).saturating_sub(1)
     }
 
-    fn piece(&self, place: Place) -> &[Placed] {
+    fn piece(&self, place: SortedPosition) -> &[SortedEntry] {
         let piece = self.0.get(place.group).and_then(|group| group.pieces.get(place.piece));
         piece.map_or(&[], Piece::placed)
     }
 
     /// Returns the position after the entries for which `is_before` holds. It must hold for all keys below
     /// `key`, and for none above.
-    pub(super) fn place(&self, entries: &Entries, key: &[u8], is_before: impl Fn(&Entry) -> bool) -> Place {
+    pub(super) fn place(
+        &self,
+        entries: &Entries,
+        key: &[u8],
+        is_before: impl Fn(&Entry) -> bool,
+    ) -> SortedPosition {
         let number = self.group(entries, &is_before);
-        let Some(group) = self.0.get(number) else { return Place::default() };
+        let Some(group) = self.0.get(number) else { return SortedPosition::default() };
         let piece = group.piece(entries, key, &is_before);
         let at = group.pieces.get(piece).map_or(0, |piece| piece.place(entries, key, is_before));
-        Place { group: number, piece, at }
+        SortedPosition { group: number, piece, at }
     }
 
     /// Returns the position after all entries.
-    pub(super) fn end(&self) -> Place {
+    pub(super) fn end(&self) -> SortedPosition {
         self.end_of(self.0.len().saturating_sub(1))
     }
 
-    fn end_of(&self, group: usize) -> Place {
+    fn end_of(&self, group: usize) -> SortedPosition {
         let piece = self.0.get(group).map_or(0, |group| group.pieces.len().saturating_sub(1));
-        let place = Place { group, piece, at: 0 };
-        Place { at: self.piece(place).len(), ..place }
+        let place = SortedPosition { group, piece, at: 0 };
+        SortedPosition { at: self.piece(place).len(), ..place }
     }
 
     /// Returns up to `limit` entries after `place` and advances it past them. The result is empty only at the
     /// end.
-    pub(super) fn ahead(&self, place: &mut Place, limit: usize) -> &[Placed] {
+    pub(super) fn ahead(&self, place: &mut SortedPosition, limit: usize) -> &[SortedEntry] {
         if place.at == self.piece(*place).len() {
             let is_last = self.0.get(place.group).is_some_and(|group| place.piece + 1 >= group.pieces.len());
             *place = match is_last {
-                true => Place { group: place.group + 1, piece: 0, at: 0 },
-                false => Place { piece: place.piece + 1, at: 0, ..*place },
+                true => SortedPosition { group: place.group + 1, piece: 0, at: 0 },
+                false => SortedPosition { piece: place.piece + 1, at: 0, ..*place },
             };
         }
         let behind = self.piece(*place).get(place.at..).unwrap_or_default();
@@ -153,10 +161,10 @@ impl Pieces {
     }
 
     /// Like [`Pieces::ahead`], but for the entries before `place`.
-    pub(super) fn back(&self, place: &mut Place, limit: usize) -> &[Placed] {
+    pub(super) fn back(&self, place: &mut SortedPosition, limit: usize) -> &[SortedEntry] {
         if place.at == 0 && place.piece > 0 {
-            let before = Place { piece: place.piece - 1, ..*place };
-            *place = Place { at: self.piece(before).len(), ..before };
+            let before = SortedPosition { piece: place.piece - 1, ..*place };
+            *place = SortedPosition { at: self.piece(before).len(), ..before };
         } else if place.at == 0 && place.group > 0 {
             *place = self.end_of(place.group - 1);
         }

@@ -22,8 +22,8 @@ fn first_bytes(key: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// Returns the entries of consecutive sections in internal order. The entries of each section must be in
-/// insertion order.
+/// Sorts memtable entries by ascending key, then newest first. `sections` holds their indexes, grouped by
+/// ascending key prefix; each group must be in insertion order.
 pub(super) fn sort<'s>(entries: &Entries, sections: impl Iterator<Item = &'s [u32]>) -> Vec<u32> {
     let (mut sorted, mut part) = (Vec::new(), Vec::new());
     for section in sections {
@@ -49,7 +49,8 @@ fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known: usize, depth: us
         last = version;
     }
     let shared = known + shared;
-    // Unless a key has ended, the common prefix is at least eight bytes longer than at the previous level.
+    // Each recursion level should extend the keys' common prefix by at least eight bytes. If it did not grow,
+    // a key has ended, and further recursion would make no progress.
     let is_stuck = depth > 0 && shared == known;
     let is_decided = is_alike && length - shared <= 8;
     if !is_decided && (part.len() <= FEW_ENTRIES || is_stuck || depth == SORTED_BY_BYTES_MAX) {
@@ -57,7 +58,8 @@ fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known: usize, depth: us
     }
     part.iter_mut().for_each(|(first, index)| *first = first_bytes(behind(*index, shared)));
     if is_decided {
-        // Entries with equal bytes have the same key, and the one that was inserted last is the newest.
+        // Here the eight compared bytes determine the whole key, and among the entries of a key the one that
+        // was inserted last is the newest.
         return part.sort_unstable_by_key(|&(first, index)| (first, !index));
     }
     part.sort_unstable();
@@ -76,7 +78,7 @@ mod tests {
     /// Covers repeatedly written keys of equal or different lengths, with increasing or random versions. Some
     /// keys are prefixes of others.
     #[test]
-    fn entries_come_in_internal_order_however_they_are_sorted() {
+    fn sorting_yields_internal_order_for_any_input() {
         let mut dice = 1_u64;
         let mut roll = |sides: u64| {
             dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

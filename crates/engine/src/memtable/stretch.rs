@@ -2,20 +2,21 @@
 
 use super::entries::{Entries, Entry};
 use super::order::{Keys, Order};
-use super::piece::Placed;
-use super::pieces::{Pieces, Place};
+use super::piece::SortedEntry;
+use super::pieces::{Pieces, SortedPosition};
 use crate::sst::Access;
 use std::cmp::Ordering;
 use std::ops::Bound;
 
-/// The size of the first portion. Most scans need only a few entries; longer scans fetch larger portions.
+/// The number of entries in a cursor's first fetch. Most scans need only a few entries; longer scans fetch
+/// more at a time.
 const FIRST_PORTION_ENTRIES: usize = 16;
 const PORTION_ENTRIES_MAX: usize = 512;
 /// The number of entries that are prefetched together. They stay in the L1 cache until they are consumed.
 const LISTED_PORTION_ENTRIES: usize = 64;
 
 /// The remaining entries of a scan.
-pub(crate) struct Stretch {
+pub(crate) struct RangeCursor {
     keys: Keys,
     backward: bool,
     /// Entries from this index on were added after the scan began.
@@ -23,26 +24,28 @@ pub(crate) struct Stretch {
     /// The fetched entries, in reverse order.
     portion: Vec<u32>,
     portion_entries: usize,
-    /// The position after the last fetched entry, and the change count of the order for which it is valid.
-    place: Option<(Place, u64)>,
+    /// The position after the last fetched entry, and the change count of the memtable's sorted order at that
+    /// time. The position is valid while the count is unchanged.
+    place: Option<(SortedPosition, u64)>,
     last: Option<u32>,
-    /// Whether all entries have been fetched from the order.
+    /// Whether all entries in the key range have been fetched from the memtable's sorted order.
     is_over: bool,
-    /// Entries that were sorted separately from the order, in reverse order.
+    /// The remaining entries of a cursor that was created from an already sorted list, in reverse order.
     listed: Vec<u32>,
 }
 
-impl Stretch {
-    /// Creates a stretch. Returns `None` if sorting its entries would take longer than `access` allows.
+impl RangeCursor {
+    /// Creates a cursor over a key range. Returns `None` if sorting its entries would take longer than
+    /// `access` allows.
     pub(super) fn new(
         (entries, order): (&Entries, &Order),
         keys: Keys,
         backward: bool,
         access: Access,
-    ) -> Option<Stretch> {
+    ) -> Option<RangeCursor> {
         let (portion, portion_entries) = (Vec::new(), FIRST_PORTION_ENTRIES);
         let end = order.cover(entries, &keys, access)?;
-        Some(Stretch {
+        Some(RangeCursor {
             keys,
             backward,
             end,
@@ -55,10 +58,10 @@ impl Stretch {
         })
     }
 
-    /// Creates a stretch that yields the given entries.
-    pub(super) fn of(mut listed: Vec<u32>) -> Stretch {
+    /// Creates a cursor that yields the entries with the given indexes.
+    pub(super) fn of(mut listed: Vec<u32>) -> RangeCursor {
         listed.reverse();
-        Stretch {
+        RangeCursor {
             keys: (Bound::Unbounded, Bound::Unbounded),
             backward: false,
             end: 0,
@@ -101,14 +104,14 @@ impl Stretch {
         if span as usize > 2 * taken.len() {
             entries.load_early(taken.iter().map(|placed| placed.index));
         }
-        // Usually all entries are in range, which takes one comparison to check.
+        // Usually all fetched entries are within the scan's key range, which takes one comparison to check.
         let inside = if self.backward {
-            let is_outside = |placed: &Placed| self.is_below(entries, placed.index);
+            let is_outside = |placed: &SortedEntry| self.is_below(entries, placed.index);
             let outside =
                 taken.first().filter(|first| is_outside(first)).map(|_| taken.partition_point(is_outside));
             taken.get(outside.unwrap_or(0)..).unwrap_or_default()
         } else {
-            let is_inside = |placed: &Placed| !self.is_above(entries, placed.index);
+            let is_inside = |placed: &SortedEntry| !self.is_above(entries, placed.index);
             let inside =
                 taken.last().filter(|last| !is_inside(last)).map(|_| taken.partition_point(is_inside));
             taken.get(..inside.unwrap_or(taken.len())).unwrap_or_default()
@@ -123,15 +126,16 @@ impl Stretch {
         }
     }
 
-    /// Finds the position at which to continue.
-    fn find(&self, entries: &Entries, pieces: &Pieces) -> Place {
+    /// Finds the position in the memtable's sorted order at which the cursor continues.
+    fn find(&self, entries: &Entries, pieces: &Pieces) -> SortedPosition {
         if let Some(last) = self.last.and_then(|last| entries.get(last)) {
-            // The last entry itself has already been fetched.
+            // Resume just past the last fetched entry in the scan's direction, so that it is not returned
+            // twice.
             let taken = if self.backward { Ordering::Less } else { Ordering::Equal };
             return pieces.place(entries, last.key(), |entry| entry.internal_order(last) <= taken);
         }
         match (self.backward, &self.keys.0, &self.keys.1) {
-            (false, Bound::Unbounded, _) => Place::default(),
+            (false, Bound::Unbounded, _) => SortedPosition::default(),
             (false, Bound::Included(low), _) => pieces.place(entries, low, |entry| entry.key() < &low[..]),
             (false, Bound::Excluded(low), _) => pieces.place(entries, low, |entry| entry.key() <= &low[..]),
             (true, _, Bound::Unbounded) => pieces.end(),
@@ -182,10 +186,10 @@ mod tests {
     }
 
     proptest! {
-        /// Adds entries between repeated scans of the memtable, both before a stretch begins and while it is
-        /// read.
+        /// Adds entries between repeated scans of the memtable, both before a cursor is created and while it
+        /// is read.
         #[test]
-        fn a_stretch_has_the_entries_between_its_keys(
+        fn a_range_cursor_returns_the_entries_between_its_bounds(
             keys in prop::collection::vec((0..40u8, any::<bool>()), 0..1200),
             later in prop::collection::vec((0..40u8, any::<bool>()), 0..600),
             (low, high, ends, backward) in (0..42u8, 0..42u8, 0..9usize, any::<bool>()),
@@ -212,7 +216,7 @@ mod tests {
             if backward {
                 expected.reverse();
             }
-            let mut stretch = Stretch::new((&entries, &order), range, backward, Access::Wait).unwrap();
+            let mut stretch = RangeCursor::new((&entries, &order), range, backward, Access::Wait).unwrap();
             let mut later = later.into_iter();
             let found = std::iter::from_fn(|| {
                 if let Some((key, is_read)) = later.next() {

@@ -10,18 +10,22 @@ use std::collections::BTreeMap;
 
 /// A predicate for whether an entry permanently shadows, in every view, the entries of its key that follow it
 /// in internal order.
-pub(crate) type Hides<'h> = &'h dyn Fn(&Head) -> bool;
+pub(crate) type ShadowPredicate<'h> = &'h dyn Fn(&Head) -> bool;
 
 /// Returns the entries in internal order, omitting most but not necessarily all shadowed ones. There must be
 /// no concurrent writes.
-pub(super) fn survivors(entries: &Entries, rule: Option<KeySections>, hides: Hides<'_>) -> Vec<u32> {
+pub(super) fn survivors(
+    entries: &Entries,
+    rule: Option<KeySections>,
+    hides: ShadowPredicate<'_>,
+) -> Vec<u32> {
     let mut sections = BTreeMap::<Section, Vec<u32>>::new();
-    // For each entry, an earlier entry of its list that shadows it. Iterating from the last entry to the
-    // first reads memory sequentially.
+    // For each entry, the entry that shadows it, if any, from earlier in the same hash chain. Iterating from
+    // the last entry to the first reads memory sequentially.
     let mut hiders = vec![None; entries.len() as usize];
     for (index, entry) in (0..entries.len()).rev().filter_map(|index| Some((index, entries.get(index)?))) {
         let before: Option<u32> = hiders.get(index as usize).copied().flatten();
-        // Other keys may be in the same list.
+        // A hash chain may hold several keys, and an entry shadows only those of its own key.
         let hider =
             before.filter(|&before| entries.get(before).is_some_and(|hider| hider.key() == entry.key()));
         if hider.is_none() {
@@ -38,7 +42,7 @@ pub(super) fn survivors(entries: &Entries, rule: Option<KeySections>, hides: Hid
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Hashed, Memtable};
+    use super::super::{HashMemtable, Memtable};
     use crate::sst::Head;
     use crate::types::{Kind, Space};
     use proptest::prelude::*;
@@ -46,7 +50,7 @@ mod tests {
     /// Returns the key, version and sequence of each entry that a flush reads after these writes. `hash`
     /// assigns keys to lists.
     fn read(writes: &[(u8, u64)], hash: fn(u8) -> u64, floor: u64) -> Vec<(u8, u64, u64)> {
-        let memtable = Hashed::new(None);
+        let memtable = HashMemtable::new(None);
         for (&(key, version), sequence) in writes.iter().zip(1..) {
             let head = Head { version, sequence, kind: Kind::Value, late: false, expires_at: None, tag: 0 };
             memtable.insert(Space::Data, &head, hash(key), &[key], b"");
@@ -57,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_key_that_was_written_often_one_entry_below_the_floor_is_left() {
+    fn only_one_version_of_a_key_survives_below_the_floor() {
         let writes: Vec<_> = (1..=3000).map(|version| ((version % 2) as u8, version)).collect();
         let left: Vec<_> =
             read(&writes, u64::from, 2997).iter().map(|&(key, version, _)| (key, version)).collect();
@@ -65,9 +69,10 @@ mod tests {
     }
 
     proptest! {
-        /// Versions come in any order, and three keys share each list.
+        /// Checks that a flush skips only shadowed entries, when versions arrive in any order and three keys
+        /// share each hash chain.
         #[test]
-        fn only_hidden_entries_are_left_out(
+        fn only_shadowed_entries_are_omitted(
             writes in prop::collection::vec((0..12u8, 1..40u64), 0..1500),
             floor in 0..41u64,
         ) {

@@ -1,5 +1,5 @@
-//! The entries that are not sorted yet, grouped by section, so that a scan sorts only the sections that it
-//! touches.
+//! The memtable entries that are not sorted yet, grouped by key prefix ("section"), so that a scan sorts only
+//! the sections that it touches.
 
 use super::entries::Entries;
 use crate::options::KeySections;
@@ -11,7 +11,8 @@ pub(super) type Section = u128;
 
 const SECTION_BYTES_MAX: usize = size_of::<Section>();
 
-/// Returns the section of a key. Keys with different first bytes are always in different sections.
+/// Returns the section of a key: the prefix by which a memtable groups keys to sort them independently. Keys
+/// with different first bytes are always in different sections.
 pub(super) fn section(rule: Option<KeySections>, key: &[u8]) -> Section {
     let rule = rule.filter(|rule| key.first() == Some(&rule.first));
     let length = rule.map_or(1, |rule| usize::from(rule.bytes).clamp(1, SECTION_BYTES_MAX)).min(key.len());
@@ -20,19 +21,19 @@ pub(super) fn section(rule: Option<KeySections>, key: &[u8]) -> Section {
     Section::from_be_bytes(bytes)
 }
 
-/// Sections in key order, each with its entries in insertion order.
-pub(super) type Taken = Vec<(Section, Vec<u32>)>;
+/// Key prefixes ("sections") in ascending order, each with the indexes of its entries in insertion order.
+pub(super) type SectionEntries = Vec<(Section, Vec<u32>)>;
 
 #[derive(Default)]
-pub(super) struct Unplaced {
+pub(super) struct UnsortedEntries {
     /// Entries below this index are either in `sections` or already sorted.
     pub(super) seen: u32,
-    /// The unsorted entries of each section. No list is empty.
+    /// The indexes of the unsorted entries, by key prefix ("section"). No list is empty.
     sections: BTreeMap<Section, Vec<u32>>,
 }
 
-impl Unplaced {
-    /// Assigns the entries before index `end` to their sections.
+impl UnsortedEntries {
+    /// Groups the new entries before index `end` by their key prefix ("section").
     pub(super) fn see(&mut self, entries: &Entries, rule: Option<KeySections>, end: u32) {
         let of = |index: u32| section(rule, entries.get(index).map_or(&[], |entry| entry.key()));
         let mut fresh = (self.seen..end).map(|index| (index, of(index))).peekable();
@@ -47,21 +48,22 @@ impl Unplaced {
         self.sections.is_empty()
     }
 
-    /// Returns whether these sections have more than `most` entries in total.
+    /// Returns whether the key prefixes in `sections` have more than `most` unsorted entries in total.
     pub(super) fn exceeds(&self, sections: &RangeInclusive<Section>, most: usize) -> bool {
         let counts = self.sections.range(sections.clone()).map(|(_, entries)| entries.len());
         counts.into_iter().try_fold(most, usize::checked_sub).is_none()
     }
 
-    /// Returns the entries of those sections that have at most `most` entries. They stay here until they are
-    /// [`placed`](Unplaced::placed), so that a concurrent scan does not miss them.
-    pub(super) fn of(&self, sections: &RangeInclusive<Section>, most: usize) -> Taken {
+    /// Returns the unsorted entries of each key prefix in `sections` that has at most `most` of them. The
+    /// entries stay listed until they are [`placed`](UnsortedEntries::placed), so that a concurrent scan does
+    /// not miss them.
+    pub(super) fn of(&self, sections: &RangeInclusive<Section>, most: usize) -> SectionEntries {
         let found = self.sections.range(sections.clone()).filter(|(_, entries)| entries.len() <= most);
         found.map(|(section, entries)| (*section, entries.clone())).collect()
     }
 
     /// Removes entries that have been sorted.
-    pub(super) fn placed(&mut self, taken: &Taken) {
+    pub(super) fn placed(&mut self, taken: &SectionEntries) {
         for (section, placed) in taken {
             match self.sections.get_mut(section) {
                 Some(entries) if entries.len() > placed.len() => drop(entries.drain(..placed.len())),

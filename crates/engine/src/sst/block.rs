@@ -83,7 +83,7 @@ impl Block {
         self.entries_end
     }
 
-    /// Returns the offset at which `group` begins.
+    /// Returns the offset of the restart point with index `group`.
     pub(super) fn restart(&self, group: usize) -> Result<usize, Malformed> {
         let at = self.entries_end + 4 * group;
         let start = Reader::at(&self.bytes, at).u32().map(|start| start as usize);
@@ -127,8 +127,8 @@ impl Block {
         self.bytes.get(range.clone()).unwrap_or_default()
     }
 
-    /// Returns the group from which to search for the first entry of `key`, or `None` if the in-block hash
-    /// index shows that the key is absent.
+    /// Returns the index of the restart point from which to search for the first entry of `key`, or `None` if
+    /// the in-block hash index shows that the key is absent.
     fn group_of(&self, key: &[u8], hash: u64, at: Version) -> Result<Option<usize>, Malformed> {
         if self.buckets > 0 {
             let position = self.entries_end + 4 * self.groups + bucket_of(hash, self.buckets);
@@ -141,7 +141,7 @@ impl Block {
         self.group_before(key, at).map(Some)
     }
 
-    /// Returns the last group whose first entry is before `(key, at)`, or the first group.
+    /// Returns the index of the last restart point whose entry is before `(key, at)`, or 0 if there is none.
     fn group_before(&self, key: &[u8], at: Version) -> Result<usize, Malformed> {
         let (mut low, mut high) = (0, self.groups);
         while high - low > 1 {
@@ -178,8 +178,8 @@ impl Block {
             if raw.shared > matched {
                 continue;
             }
-            // A key without a shared prefix may be a restart point, which has its key complete:
-            // compare that.
+            // An entry that shares no prefix may be a restart point, which stores its full key whatever the
+            // previous key was, so it must be compared.
             if raw.shared != 0 && raw.shared < matched {
                 return Ok(false);
             }
@@ -275,7 +275,7 @@ impl BlockCursor {
         if raw.shared > self.key.len() {
             return Err(Malformed {
                 at: self.next,
-                expected: "a key that shares no more than the one before has",
+                expected: "a shared prefix no longer than the previous key",
             });
         }
         self.key.truncate(raw.shared);
@@ -389,7 +389,7 @@ mod tests {
         }
 
         #[test]
-        fn a_key_shows_its_versions_newest_first(rows in rows(), hashed: bool, at in 0u64..20) {
+        fn the_versions_of_a_key_are_visited_newest_first(rows in rows(), hashed: bool, at in 0u64..20) {
             let at = at.wrapping_sub(5);
             let block = build(&rows, hashed);
             let absent = vec![9; 3];

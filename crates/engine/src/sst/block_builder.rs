@@ -5,13 +5,14 @@ use crate::types::{Kind, Sequence, Version};
 
 /// The number of entries between restart points. Keys are prefix-compressed within such a group.
 pub(crate) const GROUP_ENTRIES: usize = 16;
-/// The maximum number of groups that the in-block hash index can distinguish.
+/// The maximum number of restart intervals that the in-block hash index can distinguish.
 pub(crate) const HASHED_GROUPS_MAX: usize = 253;
-/// A bucket that no key of the block falls into.
+/// The value of an in-block hash bucket that no key of the block falls into.
 pub(crate) const BUCKET_EMPTY: u8 = 255;
-/// A bucket that keys of several groups fall into.
+/// The value of an in-block hash bucket that keys of several restart intervals fall into.
 pub(crate) const BUCKET_SHARED: u8 = 254;
-/// The size of a block's tail, which holds the base version and the numbers of groups and buckets.
+/// The size of a block's tail, which holds the base version and the numbers of restart points and hash
+/// buckets.
 pub(crate) const TAIL_BYTES: usize = 14;
 
 pub(crate) const FLAG_KIND: u8 = 0b0000_0111;
@@ -40,12 +41,14 @@ pub(crate) struct BlockBuilder {
     in_group: usize,
     base_version: Version,
     last_key: Vec<u8>,
-    /// The hash of each distinct key and the group of its first entry. Empty for blocks without a hash index.
+    /// The hash of each distinct key and the restart interval of its first entry. Empty for blocks without a
+    /// hash index.
     keys: Vec<(u64, usize)>,
 }
 
 impl BlockBuilder {
-    /// Adds an entry. `hash` is the hash of its key, or `None` in spaces that are not looked up by key.
+    /// Adds an entry to the block. `hash` is the hash of its key, or `None` for kinds of entries that are not
+    /// looked up by key.
     pub(crate) fn add(&mut self, key: &[u8], hash: Option<u64>, head: &Head, payload: &[u8]) {
         let first = self.restarts.is_empty();
         if first {

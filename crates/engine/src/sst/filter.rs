@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_is_missed_and_few_others_pass() {
+    fn the_filter_has_no_false_negatives_and_few_false_positives() {
         for (bits, most) in [(10, 0.013), (14, 0.004)] {
             let filter = Filter::build(&hashes(0..50_000), bits);
             assert!(hashes(0..50_000).into_iter().all(|hash| filter.may_contain(hash)));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_come_back_and_odd_lengths_do_not() {
+    fn filters_round_trip_and_invalid_lengths_are_rejected() {
         let filter = Filter::build(&hashes(0..100), 10);
         let bytes = filter.encode();
         assert_eq!(bytes.len(), filter.memory_bytes());

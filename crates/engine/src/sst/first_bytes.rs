@@ -5,7 +5,7 @@ use crate::codec::{Reader, put_varint};
 
 /// The maximum number of distinct first bytes. More indicate that the keys have no type byte, so the counts
 /// are not needed.
-const TOLD_APART_MAX: usize = 16;
+const DISTINCT_BYTES_MAX: usize = 16;
 
 /// The counts in order of first appearance. `None` if there are too many distinct bytes, or the table is from
 /// a release that did not count them.
@@ -22,7 +22,7 @@ impl FirstBytes {
         // Keys arrive sorted, so the byte is either the last one or a new one.
         if let Some((_, count)) = counts.last_mut().filter(|(byte, _)| *byte == first) {
             *count += 1;
-        } else if counts.len() < TOLD_APART_MAX {
+        } else if counts.len() < DISTINCT_BYTES_MAX {
             counts.push((first, 1));
         } else {
             self.0 = None;

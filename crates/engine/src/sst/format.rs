@@ -113,7 +113,7 @@ pub(crate) fn open_block(path: &Path, file_id: u64, offset: u64, mut stored: Vec
     if computed != checksum {
         return Err(damaged(
             format!("a block with checksum {checksum:016x}"),
-            format!("bytes with {computed:016x}"),
+            format!("checksum {computed:016x}"),
         ));
     }
     let body = stored.len() - TRAILER_BYTES;
@@ -126,13 +126,14 @@ pub(crate) fn open_block(path: &Path, file_id: u64, offset: u64, mut stored: Vec
             let mut raw = vec![0; raw_len];
             match decompress_into(stored.get(..body).unwrap_or_default(), &mut raw) {
                 Ok(len) if len == raw_len => Ok(Bytes::from(raw)),
-                other => Err(damaged(format!("LZ4 of {raw_len} bytes"), format!("{other:?}"))),
+                other => {
+                    Err(damaged(format!("LZ4 data that expands to {raw_len} bytes"), format!("{other:?}")))
+                }
             }
         }
-        _ => Err(damaged(
-            "a known codec and a fitting length".into(),
-            format!("codec {codec}, {raw_len} bytes"),
-        )),
+        _ => {
+            Err(damaged("a known codec and a valid length".into(), format!("codec {codec}, {raw_len} bytes")))
+        }
     }
 }
 
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn compression_is_kept_only_where_it_pays() {
+    fn compression_is_used_only_if_it_saves_space() {
         assert!(sealed(&[b'a'; 4096], Compression::Lz4).len() < 200);
         let noise: Vec<u8> = (0..4096u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
         assert!(sealed(&noise, Compression::Lz4).len() <= noise.len() + TRAILER_BYTES);
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_footer_of_another_format_is_named() {
+    fn a_footer_in_an_unknown_format_is_reported_as_such() {
         let footer = Footer { file_id: 9, properties: BlockHandle { offset: 10, stored_bytes: 90 } };
         let path = Path::new("t.sst");
         assert_eq!(Footer::decode(path, 100, &footer.encode(100)).unwrap(), footer);
@@ -247,7 +248,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn blocks_come_back_and_no_flip_passes(raw in proptest::collection::vec(0u8..4, 0..600), at: prop::sample::Index, bit in 0..8) {
+        fn blocks_round_trip_and_bit_flips_are_detected(raw in proptest::collection::vec(0u8..4, 0..600), at: prop::sample::Index, bit in 0..8) {
             let path = Path::new("t.sst");
             for compression in [Compression::None, Compression::Lz4] {
                 let stored = sealed(&raw, compression);

@@ -1,5 +1,6 @@
-//! The index of one space of a table. For each block it has a separator key: no entry of the block sorts
-//! after it, and every entry of the next block does.
+//! The block index of a table. Each key space (user keys, the caller's opaque notes, and tree-wide
+//! tombstones) has its own. For each block it has a separator key: no entry of the block sorts after it, and
+//! every entry of the next block does.
 //!
 //! In memory, the first eight bytes after the separators' common prefix form a flat array. A lookup is thus a
 //! search over contiguous `u64`s, and full keys are compared only on ties.
@@ -65,12 +66,13 @@ fn separator<'a>(key: &'a [u8], next: &'a [u8]) -> &'a [u8] {
     if common < key.len() && short.len() < next.len() && short.len() < key.len() { short } else { key }
 }
 
-/// The index of one space in memory.
+/// The decoded block index of one of a table's key spaces.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     /// The common prefix of all separators.
     common: Box<[u8]>,
-    /// The eight bytes after the common prefix, big-endian and padded with zeros.
+    /// For each block, the eight bytes of its separator key after the common prefix, big-endian and padded
+    /// with zeros.
     prefixes: Box<[u64]>,
     /// The concatenated separators without the common prefix. `key_ends` holds the end offset of each.
     keys: Box<[u8]>,

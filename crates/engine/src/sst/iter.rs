@@ -1,4 +1,5 @@
-//! A seekable, bidirectional cursor over one space of a table. Scans read ahead, bypassing the cache.
+//! A seekable, bidirectional cursor over one key space of a table. Scans read ahead, bypassing the block
+//! cache.
 
 #![warn(clippy::indexing_slicing)]
 
@@ -24,7 +25,7 @@ const MISSES_BEFORE_READ_AHEAD: u32 = 2;
 pub(crate) enum Reading {
     /// From memory only. Fails with [`Error::WouldRead`] if disk I/O is needed.
     Memory,
-    /// Through the cache, reading ahead after consecutive misses.
+    /// Blocks are read through the block cache, with read-ahead after consecutive misses.
     Cache,
     /// For reading a whole table: reads ahead from the start and bypasses the cache.
     Bulk,
@@ -77,8 +78,8 @@ impl TableIter {
     pub(crate) fn seek(&mut self, key: &[u8], version: Version) -> Result<()> {
         let block = self.table.index(self.space).find(key, version);
         self.enter(block, |cursor| cursor.seek(key, version))?;
-        // The separator may be above all entries of its block. The sought entry is then the first of the next
-        // block.
+        // A block's separator key in the index may be above all of its entries. The sought entry is then the
+        // first of the next block.
         self.skip_forward()
     }
 

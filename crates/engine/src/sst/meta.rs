@@ -39,11 +39,13 @@ impl TableMeta {
     }
 
     /// Adapts the metadata of an ingested table, whose sequences are meaningless in this store. The table
-    /// counts as written at `sequence`, and all its entries as late.
+    /// counts as written at `sequence`, and lookups that find a key in it still search older tables for a
+    /// higher version.
     pub(crate) fn arrived(mut self, sequence: Sequence) -> TableMeta {
         self.properties.largest_sequence = sequence;
         self.properties.ignore_late_bits();
-        // Only the source store's purge markers have been applied to the table.
+        // The table has been filtered only by the range deletions (purge markers) of the store that it came
+        // from, so record that none of this store's have been applied.
         self.properties.purged_upto = 0;
         self
     }
@@ -59,9 +61,9 @@ impl TableMeta {
 pub(crate) struct BlobPointer {
     /// The blob file's id or, inside a table, its index in the table's list of blob files.
     pub(crate) file: u64,
-    /// The offset of the record.
+    /// The offset of the value's record in the blob file.
     pub(crate) offset: u64,
-    /// Length of the record.
+    /// The length of the value's record in the blob file, in bytes.
     pub(crate) stored_bytes: u64,
     /// Length of the value.
     pub(crate) value_bytes: u64,
@@ -98,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_s_row_in_the_manifest_comes_back() {
+    fn table_metadata_round_trips() {
         let mut properties = Properties::empty(4, 1, 9, Compression::Lz4);
         properties.blobs.push(BlobUse { file: 3, bytes: 70, values: 2 });
         let meta = TableMeta { id: 11, file_bytes: 1 << 33, hash: 1 << 100 | 5, properties };
@@ -111,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn blob_pointers_come_back_and_odd_ones_do_not() {
+    fn blob_pointers_round_trip_and_invalid_ones_are_rejected() {
         let pointer = BlobPointer { file: 300, offset: u64::MAX, stored_bytes: 5, value_bytes: 900 };
         let bytes = pointer.encode();
         assert_eq!(BlobPointer::decode(&bytes), Some(pointer));

@@ -25,13 +25,14 @@ pub(crate) use meta::{BlobPointer, TableMeta};
 #[cfg(test)]
 pub(crate) use properties::BlobUse;
 pub(crate) use properties::{LateBits, Properties};
-pub(crate) use table::{Access, Looked, Lookup, Table, hash_file, hash_file_paced};
+pub(crate) use table::{Access, Lookup, LookupOutcome, Table, hash_file, hash_file_paced};
 pub(crate) use writer::{TableOptions, TableWriter};
 
-/// The number of spaces. Each has its own blocks and index.
+/// The number of key spaces in a table: data, notes (opaque records that the caller stores by version) and
+/// clears (tombstones for the whole tree). Each has its own blocks and index.
 pub(crate) const SPACES: usize = 3;
 
-/// The spaces in the order in which they are in a table.
+/// The key spaces in the order in which a table stores them.
 pub(crate) const ALL_SPACES: [Space; SPACES] = [Space::Data, Space::Notes, Space::Clears];
 #[cfg(test)]
 pub(crate) use format::open_block;

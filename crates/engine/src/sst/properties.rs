@@ -17,18 +17,21 @@ pub(crate) struct BlobUse {
     pub(crate) file: u64,
     /// The stored size of the values that the table refers to, in bytes.
     pub(crate) bytes: u64,
-    /// The number of those values.
+    /// The number of values in the blob file that the table refers to.
     pub(crate) values: u64,
 }
 
-/// Whether the late bits of a table's entries can be relied on.
+/// Whether the late bits of a table's entries can be relied on. An entry's late bit means that an older table
+/// may have a higher version of its key, so a lookup must not stop at the entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LateBits {
-    /// The table was written by a build that could misplace it in level 0, and has not been examined since.
+    /// The table was written by a Kvorum build that could put the tables of level 0 in the wrong order, and
+    /// has not been checked since.
     Unverified,
-    /// The bits are correct for the table's position.
+    /// Each entry's late bit correctly indicates whether an older table may have a higher version of its key.
     Correct,
-    /// The table may be misplaced, so readers treat all of its entries as late.
+    /// The table may be misplaced in level 0, so a lookup never stops at its entries but also searches older
+    /// tables.
     Ignored,
 }
 
@@ -48,31 +51,35 @@ pub(crate) struct Properties {
     pub(crate) retracts: u64,
     /// The number of entries that follow a higher version of their key.
     pub(crate) shadowed: u64,
-    /// Entries of the data space by the first byte of their keys.
+    /// The number of entries for each first key byte.
     pub(crate) first_bytes: FirstBytes,
-    /// All purge markers up to this version were applied when the table was written.
+    /// The version up to which all purge markers (range deletions that only compaction applies) had been
+    /// applied when the table was written.
     pub(crate) purged_upto: Version,
-    /// Entries of the data space that expire.
+    /// The number of entries that have an expiry time.
     pub(crate) expiring: u64,
-    /// The number of entries in the space of clears.
+    /// The number of entries in the key space of clears, which are tombstones for the whole tree.
     pub(crate) clears: u64,
-    /// The number of entries in the space of notes.
+    /// The number of entries in the key space of notes, which are the caller's opaque records.
     pub(crate) notes: u64,
     /// The smallest data key, or empty if there is no data.
     pub(crate) smallest_key: Bytes,
     /// The largest data key, or empty if there is no data.
     pub(crate) largest_key: Bytes,
-    /// Smallest version of data and clears; `u64::MAX` if there are none.
+    /// The smallest version of an entry with a key or of a tombstone for the whole tree; `u64::MAX` if there
+    /// are none.
     pub(crate) smallest_version: Version,
-    /// Largest version of data and clears; 0 if there are none.
+    /// The largest version of an entry with a key or of a tombstone for the whole tree; 0 if there are none.
     pub(crate) largest_version: Version,
     /// Largest version of a tombstone or clear.
     pub(crate) largest_tombstone: Option<Version>,
-    /// Smallest version with the late bit.
+    /// The smallest version of a late entry, which is one whose key may have a higher version in an older
+    /// table.
     pub(crate) smallest_late: Option<Version>,
-    /// Whether the stored late bits can be relied on.
+    /// Whether the stored late bits, which mark entries whose key may have a higher version in an older
+    /// table, can be relied on.
     pub(crate) late_bits: LateBits,
-    /// Smallest and largest version of a note.
+    /// The smallest and largest version of a note, which is an opaque record of the caller.
     pub(crate) note_versions: Option<(Version, Version)>,
     /// Earliest and latest expiry.
     pub(crate) expiry: Option<(u64, u64)>,
@@ -82,7 +89,7 @@ pub(crate) struct Properties {
     pub(crate) created_at_ms: u64,
     /// Bytes of keys and payloads.
     pub(crate) raw_bytes: u64,
-    /// The stored size of the blocks of all spaces, in bytes.
+    /// The total size of the table's entry blocks as stored in the file, in bytes.
     pub(crate) stored_bytes: u64,
     /// The codec for blocks that compress well.
     pub(crate) compression: Compression,
@@ -96,7 +103,7 @@ pub(crate) struct Properties {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Layout {
     pub(crate) filter: Option<BlockHandle>,
-    /// The index of each space; `None` where the space is empty.
+    /// The location of the block index of each key space; `None` where the key space has no entries.
     pub(crate) indexes: [Option<BlockHandle>; SPACES],
 }
 
@@ -162,7 +169,7 @@ impl Properties {
         }
     }
 
-    /// Returns the number of entries in a space.
+    /// Returns the number of entries in one of the table's key spaces.
     pub(crate) fn entries_of(&self, space: Space) -> u64 {
         match space {
             Space::Data => self.entries,
@@ -184,7 +191,8 @@ impl Properties {
             && other.smallest_key <= self.largest_key
     }
 
-    /// Makes readers and compactions treat every entry as late, so that they also look at older tables.
+    /// Stops trusting the entries' late bits, which show whether an older table may have a higher version of
+    /// the key. Readers and compactions then always look at older tables too.
     pub(crate) fn ignore_late_bits(&mut self) {
         self.late_bits = LateBits::Ignored;
         self.smallest_late = (self.entries > 0).then_some(self.smallest_version);
@@ -370,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn properties_and_layout_come_back() {
+    fn properties_and_layout_round_trip() {
         let (properties, layout) = some();
         let mut out = Vec::new();
         properties.encode(Some(&layout), &mut out);

@@ -35,7 +35,7 @@ pub(crate) enum Access {
 
 /// The outcome of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Looked {
+pub(crate) enum LookupOutcome {
     /// All matching entries were visited, or the visitor stopped.
     Done,
     /// The lookup needs disk I/O. The entries visited so far are incomplete; start again with
@@ -55,7 +55,7 @@ pub(crate) struct Lookup<'a> {
 }
 
 impl<'a> Lookup<'a> {
-    /// Hashes the key once for all tables.
+    /// Creates the parameters of a lookup, hashing the key once for all tables that it will search.
     pub(crate) fn new(key: &'a [u8], at: Version, max_sequence: Sequence) -> Lookup<'a> {
         Lookup { key, hash: key_hash(key), at, max_sequence }
     }
@@ -77,7 +77,7 @@ impl Candidate<'_> {
     }
 }
 
-/// An open table. Immutable; shared by versions and readers.
+/// An open table. It is immutable, and shared by the tree's file sets and by readers.
 pub(crate) struct Table {
     fs: Arc<dyn Fs>,
     path: PathBuf,
@@ -145,15 +145,15 @@ impl Table {
         lookup: &Lookup<'_>,
         access: Access,
         visit: &mut dyn FnMut(&Candidate<'_>) -> ControlFlow<()>,
-    ) -> Result<Looked> {
+    ) -> Result<LookupOutcome> {
         if !self.may_contain(lookup) {
-            return Ok(Looked::Done);
+            return Ok(LookupOutcome::Done);
         }
         let [index, ..] = &self.indexes;
         let mut at = index.find(lookup.key, lookup.at);
         loop {
-            let Some(handle) = index.handle(at) else { return Ok(Looked::Done) };
-            let Some(block) = self.cached_block(handle, access)? else { return Ok(Looked::WouldRead) };
+            let Some(handle) = index.handle(at) else { return Ok(LookupOutcome::Done) };
+            let Some(block) = self.cached_block(handle, access)? else { return Ok(LookupOutcome::WouldRead) };
             let mut show = |head: &Head, range: Range<usize>| {
                 if head.sequence > lookup.max_sequence {
                     return ControlFlow::Continue(());
@@ -162,7 +162,7 @@ impl Table {
             };
             let ran_out = block.visit_key(lookup.key, lookup.hash, lookup.at, &mut show);
             if !ran_out.map_err(|e| self.malformed(handle.offset, e))? || index.continues(at).is_none() {
-                return Ok(Looked::Done);
+                return Ok(LookupOutcome::Done);
             }
             at += 1;
         }
@@ -237,7 +237,7 @@ impl Table {
     }
 
     pub(super) fn malformed(&self, block: u64, what: Malformed) -> Error {
-        let found = format!("other bytes at {} of the unpacked block", what.at);
+        let found = format!("invalid data at offset {} of the uncompressed block", what.at);
         self.cache.damaged.note(Error::damaged(&self.path, block, what.expected, found))
     }
 
@@ -305,7 +305,7 @@ impl Parts {
         let block = |handle: BlockHandle| {
             let end = handle.offset.checked_add(handle.stored_bytes).filter(|&end| end <= footer_at);
             end.ok_or_else(|| {
-                Error::damaged(path, footer_at, "parts within the file", format!("{handle:?}"))
+                Error::damaged(path, footer_at, "a block within the file", format!("{handle:?}"))
             })?;
             let mut stored = vec![0; handle.stored_bytes as usize];
             read_exact(file, path, &mut stored, handle.offset)?;
@@ -355,12 +355,7 @@ fn read_exact(file: &dyn File, path: &Path, buffer: &mut [u8], offset: u64) -> R
     if read == buffer.len() {
         return Ok(());
     }
-    Err(Error::damaged(
-        path,
-        offset,
-        format!("{} bytes", buffer.len()),
-        format!("{read} before the file's end"),
-    ))
+    Err(Error::damaged(path, offset, format!("{} bytes", buffer.len()), format!("only {read} before EOF")))
 }
 
 /// Returns the length and hash of a whole file.

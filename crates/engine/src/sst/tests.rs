@@ -122,14 +122,14 @@ fn versions_of(
         seen.push((candidate.head.version, candidate.head.sequence, candidate.payload().unwrap()));
         ControlFlow::Continue(())
     });
-    (looked.unwrap() == Looked::Done).then_some(seen)
+    (looked.unwrap() == LookupOutcome::Done).then_some(seen)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn a_table_holds_what_was_added(rows in rows(), key in proptest::collection::vec(0u8..3, 0..5), at in 0u64..13, max_sequence in 0u64..1000) {
+    fn a_table_returns_the_entries_that_were_added(rows in rows(), key in proptest::collection::vec(0u8..3, 0..5), at in 0u64..13, max_sequence in 0u64..1000) {
         let bench = Bench::new();
         let table = bench.open(&bench.write(5, &rows, small_blocks())).unwrap();
         table.verify_hash().unwrap();
@@ -163,7 +163,7 @@ proptest! {
     }
 
     #[test]
-    fn properties_tell_what_is_inside(rows in rows()) {
+    fn properties_describe_the_entries_of_the_table(rows in rows()) {
         let bench = Bench::new();
         let meta = bench.write(5, &rows, small_blocks());
         let p = &meta.properties;
@@ -232,7 +232,7 @@ fn read_all(bench: &Bench, meta: &TableMeta, keys: &[Row]) -> Result<Vec<Interna
 }
 
 #[test]
-fn every_flipped_byte_is_found() {
+fn every_corrupted_byte_of_a_table_is_detected() {
     let bench = Bench::new();
     let mut rows = many(12);
     let marker = |kind, version| InternalEntry { key: Bytes::new(), kind, ..value("", version, "note").1 };
@@ -261,7 +261,7 @@ fn every_flipped_byte_is_found() {
 }
 
 #[test]
-fn another_table_under_the_name_is_found() {
+fn a_table_with_the_wrong_id_is_detected() {
     let bench = Bench::new();
     let meta = bench.write(5, &many(10), small_blocks());
     bench.write(6, &many(10), small_blocks());
@@ -298,7 +298,7 @@ fn entries_out_of_order_are_refused() {
 }
 
 #[test]
-fn sequences_are_stored_only_where_asked_for() {
+fn sequences_are_stored_only_if_requested() {
     let bench = Bench::new();
     let mut writer = TableWriter::new(Arc::clone(&bench.fs), &bench.path(5), 5, small_blocks()).unwrap();
     writer.add(Space::Data, &value("a", 40, "").1, true).unwrap();
@@ -311,7 +311,7 @@ fn sequences_are_stored_only_where_asked_for() {
 }
 
 #[test]
-fn values_larger_than_any_block_come_back() {
+fn values_larger_than_a_block_round_trip() {
     let bench = Bench::new();
     let noise: Vec<u8> = (0..3_000_000u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 11) as u8).collect();
     let rows = [value("a", 1, noise), value("b", 2, vec![b'x'; 3_000_000]), value("c", 3, "small")];
@@ -353,7 +353,7 @@ fn pinned_memory_is_counted_while_tables_are_open() {
 }
 
 #[test]
-fn a_table_from_an_earlier_run_of_this_format_is_read() {
+fn the_table_fixture_of_this_format_is_readable() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/table-1");
     let fs: Arc<dyn Fs> = Arc::new(StdFs);
     let path = folder.join("000001.sst");

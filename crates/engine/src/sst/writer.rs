@@ -30,7 +30,8 @@ pub(crate) struct TableOptions {
     pub(crate) filter_bits_per_key: u32,
     /// The creation time in Unix milliseconds, by the store's clock.
     pub(crate) created_at_ms: u64,
-    /// All purge markers up to this version have been applied to the entries.
+    /// The version up to which all purge markers (range deletions that only compaction applies) have already
+    /// been applied to the table's entries.
     pub(crate) purged_upto: Version,
 }
 
@@ -84,9 +85,9 @@ impl TableWriter {
         })
     }
 
-    /// Adds an entry. Entries must be ordered by space, then in internal order. The sequence is stored only
-    /// if `keep_sequence` is set, which means that a live snapshot needs it. A blob pointer must contain its
-    /// file's id.
+    /// Adds an entry. Entries must be ordered by key space (`Space`), then by key, descending version and
+    /// descending sequence. The sequence is stored only if `keep_sequence` is set, which means that a live
+    /// snapshot needs it. A blob pointer must contain its file's id.
     ///
     /// # Errors
     /// `Invalid` if the entry is out of order or the key is too long; `Io` if the file cannot be written.
@@ -126,7 +127,10 @@ impl TableWriter {
     /// Returns whether the entry starts a new key, or an error if it is out of order or its key is too long.
     fn check_order(&self, space: Space, entry: &InternalEntry) -> Result<bool> {
         if entry.key.len() > KEY_BYTES_MAX {
-            return Err(Error::Invalid(format!("a key of {} bytes can't stand in a table", entry.key.len())));
+            return Err(Error::Invalid(format!(
+                "a key of {} bytes is too long for a table",
+                entry.key.len()
+            )));
         }
         let Some((key, version, sequence)) = &self.last else { return Ok(true) };
         let position = |key: &[u8], version: Version, sequence: Sequence| (key.to_vec(), !version, !sequence);
@@ -149,7 +153,7 @@ impl TableWriter {
     /// Replaces the file id in a blob pointer with its index in the table's list of blob files.
     fn localise(&mut self, payload: &[u8]) -> Result<Bytes> {
         let pointer = BlobPointer::decode(payload);
-        let mut pointer = pointer.ok_or_else(|| Error::Invalid("a blob pointer that is none".into()))?;
+        let mut pointer = pointer.ok_or_else(|| Error::Invalid("invalid blob pointer".into()))?;
         let blobs = &mut self.properties.blobs;
         let position = blobs.iter().position(|blob| blob.file == pointer.file).unwrap_or_else(|| {
             blobs.push(BlobUse { file: pointer.file, bytes: 0, values: 0 });
@@ -219,7 +223,8 @@ impl TableWriter {
         self.last.is_none()
     }
 
-    /// Closes the current block; `next` is the key that follows in the same space.
+    /// Writes out the current block and adds it to the index. `next` is the first key of the next block, if
+    /// that block belongs to the same key space (`Space`).
     fn close_block(&mut self, next: Option<&[u8]>) -> Result<()> {
         let Some((key, version, _)) = self.last.as_ref().filter(|_| !self.block.is_empty()) else {
             return Ok(());

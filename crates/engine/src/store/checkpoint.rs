@@ -4,7 +4,7 @@
 use super::Store;
 use crate::error::{Error, Result};
 use crate::recovery::write_format;
-use crate::tree::{link, new_folder};
+use crate::tree::{create_empty_directory, link};
 use crate::types::Sequence;
 use crate::types::TreeId;
 use crate::version::Manifest;
@@ -44,7 +44,7 @@ impl Store {
         let shared = &self.shared;
         shared.check_open()?;
         let fs = &*shared.parts.fs;
-        new_folder(fs, dir)?;
+        create_empty_directory(fs, dir)?;
         // Flush all trees to the same sequence, and pin them before another flush advances any of them.
         let (sequence, mut state, _pins) = shared.flush_all_then(|sequence| {
             let sources =
@@ -74,7 +74,7 @@ impl Store {
         }
         let state = state.without_log(sequence);
         drop(Manifest::create(fs, dir, 1, &state.to_changes())?);
-        // Write this last: without it, the directory is not recognized as a store.
+        // Write the `FORMAT` file last: without it, an incomplete checkpoint is not recognized as a store.
         write_format(fs, dir, self.format())?;
         Ok(checkpoint)
     }

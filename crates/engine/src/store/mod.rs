@@ -15,7 +15,7 @@ pub use verify::Verified;
 pub use write::Room;
 
 use crate::background::{self, Workers};
-use crate::ballast::hold_back_what_is_free;
+use crate::ballast::allocate_ballast_from_free_space;
 use crate::closed::write_mark;
 use crate::error::Result;
 use crate::options::{Parts, Settings};
@@ -66,8 +66,8 @@ impl Store {
             return;
         };
         let left_bytes = shared.files.cache.lend(bytes, rows.bytes());
-        // A writer that holds the lock may be waiting for the disk. Do not block: the caller will call again
-        // soon.
+        // Resizing the row cache needs the writer lock, whose holder may be waiting for the disk. Do not
+        // block: the caller will call again soon.
         if let Some(parts) = rows.parts_for(left_bytes)
             && let Some(_writer) = shared.writer.try_lock()
         {
@@ -93,7 +93,8 @@ impl Store {
         let mut hashes: Vec<_> = keys.iter().map(|(_, hash)| *hash).collect();
         self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&hashes));
         let mut memtables = keys.iter().map(|(memtable, _)| memtable.as_ref());
-        // Rows are consulted only for keys that are not in the memtables.
+        // Prefetch from the row cache only for keys that are not in the memtables, because a writer's lookup
+        // searches the memtables first.
         hashes.retain(|hash| !memtables.next().flatten().is_some_and(|active| active.prefetch_entry(*hash)));
         self.load_early(&hashes);
         in_memory().for_each(|(memtable, hash)| memtable.prefetch_content(hash));
@@ -144,7 +145,7 @@ impl Store {
         self.shared.snapshots.take(|| self.shared.visible(), self.shared.parts.clock.monotonic())
     }
 
-    /// Flushes all earlier writes to tables and persists the floors.
+    /// Flushes all earlier writes to tables, and persists the GC watermarks of all trees in the manifest.
     ///
     /// # Errors
     /// `Io` and `DiskFull` from writing files; `Poisoned`, `Closed`.
@@ -188,7 +189,7 @@ impl Store {
     /// `Io` and `DiskFull` from writing files; `Poisoned`, `Closed`.
     pub fn run_background(&self) -> Result<bool> {
         self.shared.check_open()?;
-        background::look_at_space(&self.shared);
+        background::check_disk_space(&self.shared);
         self.shared.log.maintain();
         self.shared.fit_rows();
         if background::turn(&self.shared)? {
@@ -230,12 +231,12 @@ impl Closer {
                 write_mark(&*shared.parts.fs, &shared.path, shared.log.synced(), &state)
             }
         {
-            // No data is lost. Without the marker, damage to the end of the log just cannot be distinguished
-            // from a crash.
-            tracing::warn!(path = %shared.path.display(), %error, "the mark of a clean shutdown could not be left");
+            // The failure loses no data. Without the clean-shutdown marker, damage to the end of the log just
+            // cannot be distinguished from a crash.
+            tracing::warn!(path = %shared.path.display(), %error, "cannot write the clean-shutdown marker");
         }
         shared.files.graveyard.sweep(&*shared.parts.fs);
-        hold_back_what_is_free(&*shared.parts.fs, &shared.path, shared.settings.disk_reserve_bytes);
+        allocate_ballast_from_free_space(&*shared.parts.fs, &shared.path, shared.settings.disk_reserve_bytes);
         *shared.lock.lock() = None;
         closed
     }
@@ -246,7 +247,7 @@ impl Drop for Closer {
         if !self.shared.closed.load(Acquire)
             && let Err(error) = self.close()
         {
-            tracing::warn!(path = %self.shared.path.display(), %error, "the store was not closed in order; it recovers when it is opened");
+            tracing::warn!(path = %self.shared.path.display(), %error, "the store was not closed cleanly; it will recover when it is next opened");
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::mutations::{Mutation, is_mutated};
 use crate::record::Operations;
 use crate::recovery::{bad_record, log_without_manifest};
 use crate::types::{Sequence, Space};
-use crate::wal::{Recovered, Stored};
+use crate::wal::{Recovered, UnreplayedLog};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 impl Shared {
@@ -17,7 +17,7 @@ impl Shared {
     ///
     /// A log that was written with larger settings may exceed the write buffers; memtables are then flushed
     /// during the replay. `fresh` means that there is no manifest, so the log must have no records.
-    pub(crate) fn replay(&self, stored: &Stored, fresh: bool) -> Result<(Recovered, u64)> {
+    pub(crate) fn replay(&self, stored: &UnreplayedLog, fresh: bool) -> Result<(Recovered, u64)> {
         let log_dir = self.settings.log_dir(&self.path);
         self.replaying.store(true, Release);
         let (mut flush_from, mut operations) = (0, 0);
@@ -84,7 +84,7 @@ impl Shared {
         }
         match self.flush_trees(&chosen) {
             Err(error) if error.is_full() && !self.versions.has_failed() => {
-                tracing::warn!(%error, "the log holds more than the memory setting allows, and can't be brought into tables on the full device");
+                tracing::warn!(%error, "the log holds more than the memory setting allows, and cannot be flushed because the disk is full");
                 Ok(())
             }
             flushed => flushed,

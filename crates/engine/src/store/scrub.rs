@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
 /// A table or blob file as the manifest describes it.
-struct Described {
+struct ManifestFile {
     path: PathBuf,
     bytes: u64,
     hash: u128,
@@ -68,7 +68,7 @@ impl Shared {
         }
     }
 
-    fn files_of(&self, tree: &TreeState) -> Vec<Described> {
+    fn files_of(&self, tree: &TreeState) -> Vec<ManifestFile> {
         let sources = tree.sources.load_full();
         let tables =
             sources.levels.tables().map(|table| (table.path(), table.meta.file_bytes, table.meta.hash));
@@ -76,15 +76,15 @@ impl Shared {
             .blobs
             .iter()
             .map(|blob| (self.files.blob_path(blob.meta.id), blob.meta.file_bytes, blob.meta.hash));
-        tables.chain(blobs).map(|(path, bytes, hash)| Described { path, bytes, hash }).collect()
+        tables.chain(blobs).map(|(path, bytes, hash)| ManifestFile { path, bytes, hash }).collect()
     }
 
     fn check_file(
         &self,
-        file: &Described,
+        file: &ManifestFile,
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>> {
-        let Described { path, bytes, hash } = file;
+        let ManifestFile { path, bytes, hash } = file;
         let open = self.parts.fs.open(path, false).map_err(|error| Error::io("open", path, error))?;
         match hash_file_paced(&*open, path, pace)? {
             None => Ok(ControlFlow::Break(())),

@@ -5,7 +5,7 @@ use crate::cache::Rows;
 use crate::compaction::Compactions;
 use crate::counters::Counters;
 use crate::error::{Error, Result};
-use crate::idle_trees::Resting;
+use crate::idle_trees::IdleTracker;
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::{Parts, Settings, WalRetention};
 use crate::rate_limiter::RateLimiter;
@@ -55,12 +55,12 @@ pub(crate) struct Shared {
     /// Whether the log holds records that are not in memory yet.
     pub(super) replaying: AtomicBool,
     pub(crate) compactions: Compactions,
-    pub(crate) resting: Resting,
+    pub(crate) resting: IdleTracker,
     pub(crate) ballast: Ballast,
     floors_dirty: AtomicBool,
     /// The format version of the directory.
     pub(crate) format: AtomicU32,
-    /// Keeps other processes out, until the store is closed.
+    /// The lock on the store's directory, which keeps other processes out until the store is closed.
     pub(crate) lock: Mutex<Option<Box<dyn Send + Sync>>>,
 }
 
@@ -122,7 +122,7 @@ impl Shared {
             closed: AtomicBool::new(false),
             replaying: AtomicBool::new(false),
             compactions: Compactions::default(),
-            resting: Resting::default(),
+            resting: IdleTracker::default(),
             ballast: Ballast::default(),
             floors_dirty: AtomicBool::new(false),
             format: AtomicU32::new(format),
@@ -176,10 +176,12 @@ impl Shared {
                 Change::TreeCreated { .. } | Change::TreeDropped { .. } | Change::TreeNamed { .. }
             )
         };
-        // Raised floors do not cause a rewrite of the catalog by themselves, because they rise constantly.
+        // Raised garbage collection floors alone do not cause a rewrite of the tree catalog next to the log,
+        // because they rise constantly.
         let catalog_changes = changes.iter().any(renamed) || (!trees.is_empty() && !changes.is_empty());
         let changes = |state: &StoreState| {
-            // Floors go first, because one of the changes may drop a tree whose floor was raised.
+            // Raised garbage collection limits ("floors") go first in the manifest edit, because one of the
+            // other changes may drop their tree.
             let mut all = risen_floors(state, &trees);
             all.extend(changes);
             all.extend(further(state));
@@ -198,8 +200,9 @@ impl Shared {
             let dir = self.settings.log_dir(&self.path);
             let written = self.versions.read(|state| write_catalog(&*self.parts.fs, &dir, state));
             if let Err(error) = written {
-                // A fully retained log is useless without the names of its trees.
-                tracing::error!(event = "tree_names_not_durable", folder = %dir.display(), %error, "the names of the trees beside the log could not be made durable; the store takes no more writes until it is opened again");
+                // A log that is retained in full to rebuild the store is useless without the names of its
+                // trees, so stop accepting writes.
+                tracing::error!(event = "tree_names_not_durable", folder = %dir.display(), %error, "cannot persist the tree catalog in the log directory; the store rejects writes until it is reopened");
                 self.log.poison(&error.to_string());
             }
         }
@@ -218,12 +221,13 @@ impl Shared {
         }
     }
 
-    /// Records that a floor was raised, so that the next manifest edit includes it.
+    /// Records that a tree's garbage collection limit ("floor") was raised, so that the next manifest edit
+    /// includes it.
     pub(crate) fn floors_rose(&self) {
         self.floors_dirty.store(true, Release);
     }
 
-    /// Makes any raised floors durable.
+    /// Writes any raised garbage collection limits ("floors") durably to the manifest.
     pub(crate) fn persist_floors(&self) -> Result<()> {
         if self.floors_dirty.load(Relaxed) { self.edit(Vec::new(), || ()) } else { Ok(()) }
     }

@@ -23,7 +23,7 @@ impl Store {
     /// cannot be made durable.
     pub fn tree(&self, name: &str, settings: TreeSettings) -> Result<Tree> {
         let mut trees = self.trees(&[name], settings)?;
-        trees.pop().ok_or_else(|| Error::Invalid(format!("the tree {name} was dropped as it was made")))
+        trees.pop().ok_or_else(|| Error::Invalid(format!("the tree {name} was dropped during its creation")))
     }
 
     /// Returns the trees with these names, in order. Missing trees are created atomically, by one durable
@@ -151,7 +151,7 @@ impl Shared {
         trees.by_id.remove(&state.id);
         state.dropped.store(true, Release);
         self.stall.sub(state.memory().bytes);
-        let voiding = (!is_mutated(Mutation::RowOutlivesTree)).then(|| state.era.void());
+        let voiding = (!is_mutated(Mutation::RowOutlivesTree)).then(|| state.era.invalidate());
         let sources = state.sources.swap(Arc::new(Sources::default()));
         drop(voiding);
         sources.levels.tables().for_each(|table| table.remove_when_unused());

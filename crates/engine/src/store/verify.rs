@@ -24,12 +24,14 @@ pub struct Verified {
     pub entries: u64,
     /// The first 100 errors that indicate damage.
     pub damages: Vec<Error>,
-    /// The total number of such errors.
+    /// The total number of errors that indicate damage, including those beyond the first 100, which are not
+    /// listed.
     pub damage_count: u64,
     /// The first 100 versions that were used for two different values of a key. This is an error of the
     /// caller, which is reported but not repaired.
     pub reused_versions: Vec<(Bytes, Version)>,
-    /// The total number of reused versions.
+    /// The total number of versions that were used for two different values of a key, including those that
+    /// are not listed.
     pub reused_count: u64,
 }
 

@@ -3,7 +3,7 @@
 
 use super::{Shared, Store};
 use crate::batch::{Batch, BatchTree};
-use crate::cache::Writing;
+use crate::cache::RowWriteGuard;
 use crate::error::{Error, Result};
 use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::task::{Context, Poll};
 
-/// The maximum size of a batch that is already admitted, which is the limit of the file formats.
+/// The maximum size of a batch that may no longer be rejected (see `Store::write_admitted`). Only the file
+/// formats limit such a batch.
 const ADMITTED_BYTES_MAX: u64 = u32::MAX as u64 - (1 << 20);
 
 /// The maximum number of keys of a batch to prefetch. More would evict each other from the CPU cache.
@@ -30,15 +31,16 @@ const PREFETCHED_KEYS_MAX: usize = 4096;
 enum Admission {
     Asked,
     Granted,
-    /// Admitted, and allowed to use the reserve of a full disk.
+    /// The batch is already admitted, and may also use the reserved space of a full disk.
     Reserved,
 }
 
 /// A future that waits for space in the write buffers. See [`Store::room`].
-#[must_use = "nothing waits before it is awaited"]
+#[must_use = "futures do nothing unless they are awaited"]
 pub struct Room {
     shared: Arc<Shared>,
-    /// The value of `Stall::easings` when this future was created.
+    /// The number of times that write buffer memory had been freed or compaction had caught up
+    /// (`Stall::easings`) when this future was created.
     seen: u64,
 }
 
@@ -51,7 +53,11 @@ impl Future for Room {
         if !busy(stall.admission(parts, path)) && !busy(log.admission()) {
             return Poll::Ready(());
         }
-        if stall.await_easing(self.seen, context.waker()) { Poll::Pending } else { Poll::Ready(()) }
+        if stall.register_capacity_waker(self.seen, context.waker()) {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
     }
 }
 
@@ -154,7 +160,8 @@ impl Store {
         shared.check_open()?;
         let bytes = batch.record.len() as u64;
         let (stall, parts, path) = (&shared.stall, &shared.parts, &*shared.path);
-        // Check before admission, so that a rejected batch does not delay other writers.
+        // Validate the batch's trees and versions before admission control, so that an invalid batch does not
+        // delay other writers.
         batch.trees.iter().try_for_each(|tree| check_tree(tree, batch.takes_over))?;
         let frees = batch.frees();
         if frees && stall.is_out_of_space() {
@@ -183,15 +190,15 @@ impl Store {
         let mut rows = shared.rows.as_ref().map(|rows| rows.write(&batch.hashes));
         let cleared =
             batch.trees.iter().filter(|tree| tree.clears && !is_mutated(Mutation::RowOutlivesClear));
-        let voiding: Vec<_> = cleared.map(|tree| tree.state.era.void()).collect();
+        let voiding: Vec<_> = cleared.map(|tree| tree.state.era.invalidate()).collect();
         if is_mutated(Mutation::RowKeptTooEarly) {
-            rows.take().into_iter().for_each(Writing::published);
+            rows.take().into_iter().for_each(RowWriteGuard::published);
         }
         shared.insert(batch, first)?;
         let last = first + batch.operations - 1;
         shared.published.store(last, Release);
-        // Allow caching again only after publication, when lookups find the new entries.
-        rows.into_iter().for_each(Writing::published);
+        // Let the batch's keys into the row cache again only now that lookups find the new entries.
+        rows.into_iter().for_each(RowWriteGuard::published);
         drop(voiding);
         drop(writer);
         let counters = &shared.counters;
@@ -264,12 +271,14 @@ impl Shared {
             let operation =
                 operation.map_err(|expected| Error::Invalid(format!("a batch's record lacks {expected}")))?;
             let is_its = |(state, _): &(&Arc<TreeState>, _)| state.id == operation.tree;
-            // This is nearly always the tree of the previous operation.
+            // An operation nearly always has the same tree as the previous one, so try that tree first.
             if !trees.get(at).is_some_and(is_its) {
                 at = trees.iter().position(is_its).unwrap_or(trees.len());
             }
             let Some((state, memtable)) = trees.get(at) else {
-                return Err(Error::Invalid("a batch's record names a tree that the batch does not".into()));
+                return Err(Error::Invalid(
+                    "a batch's record refers to a tree that is not in the batch".into(),
+                ));
             };
             let hash = if operation.space == Space::Data { hashes.next() } else { None };
             let hash = hash.copied().unwrap_or(0);
@@ -281,14 +290,15 @@ impl Shared {
         Ok(())
     }
 
-    /// Seals memtables that have become large or cluttered, and wakes the flush thread.
+    /// Seals memtables that have become large or whose garbage slows down scans, and wakes the flush thread.
     fn after_insert(&self, trees: &[(&Arc<TreeState>, Arc<dyn Memtable>)], added: u64) {
         let limit = self.settings.memtable_limit_bytes();
         let mut wanted = self.stall.add(added);
         for (state, memtable) in trees {
             let summary = memtable.summary();
-            let wants_tidying = summary.is_cluttered() && state.sources.load().wants_tidying();
-            wanted |= (summary.bytes >= limit || wants_tidying) && state.seal();
+            let wants_garbage_flush =
+                summary.has_costly_garbage() && state.sources.load().wants_garbage_flush();
+            wanted |= (summary.bytes >= limit || wants_garbage_flush) && state.seal();
         }
         if wanted {
             self.signals.flush_wanted();
@@ -296,7 +306,8 @@ impl Shared {
     }
 }
 
-/// Inserts one operation into its tree's memtable. Returns the memory used and whether the write was late.
+/// Inserts one operation into its tree's memtable. Returns the memory used, and whether the write was late:
+/// its version was not above all versions in the tree's sealed memtables and tables.
 pub(super) fn insert_operation(
     state: &TreeState,
     memtable: &dyn Memtable,
@@ -308,7 +319,9 @@ pub(super) fn insert_operation(
     let &Operation { space, kind, version, expires_at, tag, key, payload, .. } = operation;
     let head = Head { version, sequence, kind, late, expires_at, tag };
     if space == Space::Clears {
-        // No write has a sequence below zero, so such a clear deletes nothing at its own version.
+        // A clear (a tombstone for the whole tree) also deletes the writes at its own version that precede
+        // `batch`, the first sequence of its batch. With 0, as for `Batch::clear_below`, it deletes none of
+        // them.
         let batch = if tag == CLEAR_BELOW_TAG { 0 } else { batch };
         let payload = if kind == Kind::Clear { &clear_payload(batch)[..] } else { &[] };
         let added = memtable.insert(space, &head, 0, key, payload);

@@ -23,7 +23,7 @@ pub struct DeltaEntry {
     pub value: Bytes,
     /// The expiry time.
     pub expires_at: Option<u64>,
-    /// The caller's tag.
+    /// A byte that the caller stored with the entry, and that the store does not interpret.
     pub tag: u8,
 }
 
@@ -72,7 +72,7 @@ impl Tree {
 }
 
 impl Delta {
-    /// Returns the versions of the clears in the delta, in ascending order.
+    /// Returns the versions of the clears (tombstones for the whole tree) in the delta, in ascending order.
     pub fn clears(&self) -> &[Version] {
         &self.clears
     }

@@ -5,12 +5,12 @@ use super::origin::{ORIGIN, Origin};
 use super::state::with_operation;
 use crate::blob::BlobStore;
 use crate::error::{Error, Result};
-use crate::flush::Arrived;
+use crate::flush::IngestedFiles;
 use crate::fs::Fs;
 use crate::iter::{Cleared, Clears};
 use crate::sst::{TableIter, TableMeta};
 use crate::types::{Space, Version};
-use crate::version::{BlobFile, Change, Files, Foreign, TableFile};
+use crate::version::{BlobFile, Change, Files, IngestedMeta, TableFile};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,14 +38,15 @@ impl Tree {
         let (dir, shared) = (dir.as_ref(), &self.shared);
         shared.check_open()?;
         self.state.check_exists()?;
-        new_folder(&*shared.parts.fs, dir)?;
+        create_empty_directory(&*shared.parts.fs, dir)?;
         shared.flush_trees(&[Arc::clone(&self.state)])?;
         // Pin under the manifest lock, so that the tables and blob files are consistent.
         let (pin, record) = shared
             .versions
             .read(|state| (self.state.sources.load_full(), state.trees.get(&self.state.id).cloned()));
         let record = record.ok_or_else(|| Error::Invalid(format!("tree {} was dropped", self.state.id)))?;
-        // The receiver computes new checksums, so damage that is passed on would never be found.
+        // Verify the files first: the receiver computes new checksums, so damage that is passed on would
+        // never be found.
         for table in pin.levels.tables() {
             table.table()?.verify_hash()?;
         }
@@ -74,9 +75,9 @@ impl Tree {
     }
 
     /// Atomically ingests the files of another store's tree, which must be in the order that [`Tree::export`]
-    /// returned. Entries above the ceiling are invisible and are eventually dropped. Floors are not checked.
-    /// The ingested data is visible to every snapshot, so the tree should not be read in the meantime; see
-    /// `docs/decisions/015`.
+    /// returned. Entries with a version above `ceiling` are invisible and are eventually dropped. Unlike
+    /// ordinary writes, the entries are not checked against the tree's GC watermarks. The ingested data is
+    /// visible to every snapshot, so the tree should not be read in the meantime; see `docs/decisions/015`.
     ///
     /// The source files are not moved. They are linked, or copied if that is not possible.
     ///
@@ -88,19 +89,25 @@ impl Tree {
         shared.check_open()?;
         self.state.check_exists()?;
         let fs = &*shared.parts.fs;
-        let mut taken = Taken::default();
+        let mut taken = IngestProgress::default();
         let result = self.take_in(files, ceiling, &mut taken);
-        // A failed edit may still have reached the manifest, in which case the files must be kept.
+        // A manifest update that reported a failure may still have reached the disk. The manifest would then
+        // refer to the ingested files, so they are kept in that case.
         if result.is_err() && !shared.versions.has_failed() {
             for path in &taken.paths {
-                // The next start removes any leftovers.
+                // If the removal fails, the file is removed as an orphan when the store is next opened.
                 let _ = fs.remove(path);
             }
         }
         result
     }
 
-    fn take_in(&self, files: &[impl AsRef<Path>], ceiling: Version, taken: &mut Taken) -> Result<()> {
+    fn take_in(
+        &self,
+        files: &[impl AsRef<Path>],
+        ceiling: Version,
+        taken: &mut IngestProgress,
+    ) -> Result<()> {
         let shared = &self.shared;
         let named = |extension: &str| {
             files
@@ -125,24 +132,31 @@ impl Tree {
     }
 
     /// Prepares the ingested files for installation. The first table that was given is the newest.
-    fn arrived(&self, taken: &mut Taken) -> Result<Arrived> {
+    fn arrived(&self, taken: &mut IngestProgress) -> Result<IngestedFiles> {
         let (files, tree) = (&self.shared.files, self.state.id);
         let added = |&blob: &BlobFile| Change::BlobAdded { tree, blob };
         let blobs_added = taken.blobs_added.iter().map(added).collect();
         let blobs = taken.blobs_added.iter().map(|&blob| BlobStore::new(files, blob)).collect();
-        let tables: Vec<(TableMeta, Foreign)> = taken.tables.drain(..).rev().collect();
-        let seen =
-            |(meta, foreign): &(TableMeta, Foreign)| meta.properties.largest_version.min(foreign.ceiling);
+        let tables: Vec<(TableMeta, IngestedMeta)> = taken.tables.drain(..).rev().collect();
+        let seen = |(meta, foreign): &(TableMeta, IngestedMeta)| {
+            meta.properties.largest_version.min(foreign.ceiling)
+        };
         let largest_version = tables.iter().map(seen).max();
         let clears = foreign_clears(files, &tables)?;
-        Ok(Arrived { tables, blobs, clears, largest_version: largest_version.unwrap_or(0), blobs_added })
+        Ok(IngestedFiles {
+            tables,
+            blobs,
+            clears,
+            largest_version: largest_version.unwrap_or(0),
+            blobs_added,
+        })
     }
 
-    fn take_blob(&self, from: &Path, taken: &mut Taken) -> Result<()> {
+    fn take_blob(&self, from: &Path, taken: &mut IngestProgress) -> Result<()> {
         let shared = &self.shared;
         let stem = from.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse::<u64>().ok());
         let theirs =
-            stem.ok_or_else(|| Error::Invalid(format!("{} is not named as a blob file is", from.display())))?;
+            stem.ok_or_else(|| Error::Invalid(format!("{} is not a valid blob file name", from.display())))?;
         let id = shared.versions.new_file_id()?;
         let to = shared.files.blob_path(id);
         taken.paths.push(to.clone());
@@ -153,7 +167,7 @@ impl Tree {
         Ok(())
     }
 
-    fn take_table(&self, from: &Path, ceiling: Version, taken: &mut Taken) -> Result<()> {
+    fn take_table(&self, from: &Path, ceiling: Version, taken: &mut IngestProgress) -> Result<()> {
         let shared = &self.shared;
         let id = shared.versions.new_file_id()?;
         let to = shared.files.table_path(id);
@@ -167,7 +181,7 @@ impl Tree {
             Some(ids) if ids.len() == blobs.len() => ids,
             Some(ids) => {
                 return Err(Error::Invalid(format!(
-                    "{} points into {} blob files, and {} names were given for them",
+                    "{} refers to {} blob files, but {} names were given for them",
                     from.display(),
                     blobs.len(),
                     ids.len()
@@ -178,31 +192,33 @@ impl Tree {
         for (blob, theirs) in blobs.iter_mut().zip(theirs) {
             let missing = || {
                 Error::Invalid(format!(
-                    "{} points into blob file {theirs}, which was not given",
+                    "{} refers to blob file {theirs}, which was not given",
                     from.display()
                 ))
             };
             blob.file = *taken.blobs.get(&theirs).ok_or_else(missing)?;
         }
-        taken.tables.push((meta, Foreign { ceiling }));
+        taken.tables.push((meta, IngestedMeta { ceiling }));
         Ok(())
     }
 }
 
 /// The progress of an ingestion.
 #[derive(Default)]
-struct Taken {
-    /// The origins of tables that the source store had itself ingested.
+struct IngestProgress {
+    /// The metadata of earlier ingestions, for tables that the source store had itself ingested. It is read
+    /// from the origin files that accompany such tables.
     origins: HashMap<PathBuf, Origin>,
     /// Maps the source's blob file ids to this store's.
     blobs: HashMap<u64, u64>,
     blobs_added: Vec<BlobFile>,
-    tables: Vec<(TableMeta, Foreign)>,
+    tables: Vec<(TableMeta, IngestedMeta)>,
     paths: Vec<PathBuf>,
 }
 
-/// Returns the clears in the ingested tables, with sequence 0 so that they precede all writes of this store.
-fn foreign_clears(files: &Arc<Files>, tables: &[(TableMeta, Foreign)]) -> Result<Vec<Cleared>> {
+/// Returns the clears (tombstones for the whole tree) in the ingested tables, with sequence 0 so that they
+/// precede all writes of this store.
+fn foreign_clears(files: &Arc<Files>, tables: &[(TableMeta, IngestedMeta)]) -> Result<Vec<Cleared>> {
     let mut clears = Clears::default();
     let mut operations = Vec::new();
     for (meta, foreign) in tables.iter().filter(|(meta, _)| meta.properties.clears > 0) {
@@ -221,10 +237,10 @@ fn foreign_clears(files: &Arc<Files>, tables: &[(TableMeta, Foreign)]) -> Result
         clears = with_operation(&clears, head, &[]);
     }
     match clears.marks.iter().find(|mark| mark.retracted.is_some()) {
-        // A retraction depends on the source's sequences, which are meaningless here. A compaction at the
-        // source removes both the clear and its retraction.
+        // Reject a clear (a tombstone for the whole tree) that was undone: the undoing depends on the source
+        // store's sequences, which are meaningless here. A compaction at the source removes both entries.
         Some(mark) => Err(Error::Invalid(format!(
-            "a clear at version {} that was taken back is still in the files: compact the source first",
+            "the files still contain a retracted clear at version {}: compact the source first",
             mark.cleared.version
         ))),
         None => Ok(clears
@@ -236,7 +252,7 @@ fn foreign_clears(files: &Arc<Files>, tables: &[(TableMeta, Foreign)]) -> Result
 }
 
 /// Creates a directory, and fails if it exists and is not empty.
-pub(crate) fn new_folder(fs: &dyn Fs, dir: &Path) -> Result<()> {
+pub(crate) fn create_empty_directory(fs: &dyn Fs, dir: &Path) -> Result<()> {
     fs.create_dir_all(dir).map_err(|e| Error::io("create", dir, e))?;
     match fs.list(dir).map_err(|e| Error::io("list", dir, e))?.first() {
         Some(entry) => {

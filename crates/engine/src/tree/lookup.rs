@@ -1,13 +1,13 @@
-//! Point lookups, which search the hot rows, the memtables and the tables.
+//! Point lookups, which search the row cache, the memtables and the tables.
 
 use super::{Sources, Tree};
-use crate::cache::{Answer, Begin, Known, RowKey, Rows};
+use crate::cache::{Answer, AppendHeader, RowKey, RowLookup, Rows};
 use crate::checksum::key_hash;
 use crate::error::Result;
 use crate::iter::{Lookup, Step, Visibility};
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::PurgeKeys;
-use crate::sst::{Access, Head, Looked, Lookup as TableLookup};
+use crate::sst::{Access, Head, Lookup as TableLookup, LookupOutcome};
 use crate::types::{Kind, Sequence, Version};
 use crate::version::{LEVELS, TableFile};
 use crate::view::{Cached, Found, FoundKind, FoundVersion, View};
@@ -15,15 +15,16 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 
 /// The key and options of a lookup.
-struct Sought<'t, 'k> {
+struct LookupRequest<'t, 'k> {
     key: &'k [u8],
     hash: u64,
-    /// The row cache, row key and stamp under which to cache the result.
+    /// Where to cache the result: the row cache, the row's key, and the key's write counter before the
+    /// lookup.
     keeps: Option<(&'t Rows, RowKey<'k>, u64)>,
     /// Whether only the memtables are searched.
     in_memtables: bool,
-    /// Whether a miss counts towards warming the store. A writer's lookup does not, because the key is about
-    /// to change.
+    /// Whether a row cache miss counts towards triggering a cache warm-up. A writer's lookup does not,
+    /// because the key is about to change.
     warms: bool,
 }
 
@@ -36,12 +37,12 @@ impl Tree {
         self.get_from_sources(&sought, view, access)
     }
 
-    /// Prepares a lookup in the memtables only, and prefetches the row index line that the following write
-    /// will change.
-    fn sought_by_writer<'k>(&self, key: &'k [u8]) -> Sought<'_, 'k> {
+    /// Prepares a lookup in the memtables only, and prefetches the row cache's index bucket that the
+    /// following write will change.
+    fn sought_by_writer<'k>(&self, key: &'k [u8]) -> LookupRequest<'_, 'k> {
         let hash = key_hash(key);
         self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&[hash]));
-        Sought { key, hash, keeps: None, in_memtables: true, warms: false }
+        LookupRequest { key, hash, keeps: None, in_memtables: true, warms: false }
     }
 
     /// Looks up the newest entry for a caller that is about to write the key.
@@ -52,7 +53,9 @@ impl Tree {
         }
         match self.look_in_rows(key, &view, Rows::get) {
             Ok(answer) => Ok(Cached::Ready(answer.map(|(head, value)| found(&head, value.into())))),
-            Err(sought) => self.get_from_sources(&Sought { warms: false, ..sought }, &view, Access::Cached),
+            Err(sought) => {
+                self.get_from_sources(&LookupRequest { warms: false, ..sought }, &view, Access::Cached)
+            }
         }
     }
 
@@ -66,7 +69,7 @@ impl Tree {
         match self.look_in_rows(key, &view, Rows::get_head) {
             Ok(answer) => Ok(Cached::Ready(answer.map(|(head, ())| found_version(&head)))),
             Err(sought) => {
-                self.version_from_sources(&Sought { keeps: None, ..sought }, &view, Access::Cached)
+                self.version_from_sources(&LookupRequest { keeps: None, ..sought }, &view, Access::Cached)
             }
         }
     }
@@ -75,7 +78,7 @@ impl Tree {
         &self,
         key: &[u8],
         out: &mut Vec<u8>,
-        begin: &Begin<'_>,
+        begin: &AppendHeader<'_>,
     ) -> Result<Cached<Option<FoundVersion>>> {
         let view = View::newest();
         let sought = match self.look_in_rows(key, &view, |rows, key| rows.append(key, out, begin)) {
@@ -94,9 +97,15 @@ impl Tree {
         })))
     }
 
-    /// Looks up a key that missed the hot rows.
-    fn get_from_sources(&self, sought: &Sought<'_, '_>, view: &View<'_>, access: Access) -> Result<Cached> {
-        // Holding the sources keeps the blob file that the entry may refer to from being removed.
+    /// Looks up a key in the memtables and tables, after a miss in the row cache.
+    fn get_from_sources(
+        &self,
+        sought: &LookupRequest<'_, '_>,
+        view: &View<'_>,
+        access: Access,
+    ) -> Result<Cached> {
+        // Hold a reference to the tree's current memtables and files, so that a blob file that the found
+        // entry refers to is not removed before it is read.
         let sources = self.state.sources.load();
         let Cached::Ready(answer) = self.find(&sources, sought, view, access)? else {
             return Ok(Cached::WouldRead);
@@ -124,7 +133,7 @@ impl Tree {
 
     fn version_from_sources(
         &self,
-        sought: &Sought<'_, '_>,
+        sought: &LookupRequest<'_, '_>,
         view: &View<'_>,
         access: Access,
     ) -> Result<Cached<Option<FoundVersion>>> {
@@ -135,14 +144,14 @@ impl Tree {
         })
     }
 
-    /// Returns the result from the hot rows or, on a miss, the lookup to run on the sources. The sources must
-    /// be loaded after this call.
+    /// Returns the result from the row cache or, on a miss, the lookup to run on the memtables and tables.
+    /// The tree's list of memtables and tables must be loaded after this call.
     fn look_in_rows<'t, 'k, T>(
         &'t self,
         key: &'k [u8],
         view: &View<'_>,
-        look: impl FnOnce(&Rows, &RowKey<'_>) -> Known<T>,
-    ) -> std::result::Result<Answer<T>, Sought<'t, 'k>> {
+        look: impl FnOnce(&Rows, &RowKey<'_>) -> RowLookup<T>,
+    ) -> std::result::Result<Answer<T>, LookupRequest<'t, 'k>> {
         let hash = key_hash(key);
         let newest = view.at == Version::MAX && view.hidden.is_empty() && view.snapshot.is_none();
         let newest = newest || is_mutated(Mutation::RowForAnyView);
@@ -154,23 +163,27 @@ impl Tree {
             (rows, key, look(rows, &key))
         });
         match known {
-            Some((_, _, Known::Answer(answer))) => {
+            Some((_, _, RowLookup::Answer(answer))) => {
                 self.state.misses.note(hash, false);
                 Ok(answer)
             }
-            Some((rows, row, Known::Unknown(Some(stamp)))) => {
-                Err(Sought { key, hash, keeps: Some((rows, row, stamp)), in_memtables: false, warms: true })
-            }
-            _ => Err(Sought { key, hash, keeps: None, in_memtables: false, warms: true }),
+            Some((rows, row, RowLookup::Unknown(Some(stamp)))) => Err(LookupRequest {
+                key,
+                hash,
+                keeps: Some((rows, row, stamp)),
+                in_memtables: false,
+                warms: true,
+            }),
+            _ => Err(LookupRequest { key, hash, keeps: None, in_memtables: false, warms: true }),
         }
     }
 
-    /// Searches the sources. They were loaded before the read sequence is taken here, so any writes that they
-    /// lack are the most recent ones, never older ones.
+    /// Searches the memtables and tables in `sources`. These were loaded before the read sequence is taken
+    /// here, so any writes that they lack are the most recent ones, never older ones.
     fn find(
         &self,
         sources: &Sources,
-        sought: &Sought<'_, '_>,
+        sought: &LookupRequest<'_, '_>,
         view: &View<'_>,
         access: Access,
     ) -> Result<Cached<Answer<Bytes>>> {
@@ -183,7 +196,7 @@ impl Tree {
         let key = TableLookup::new(sought.key, view.at, upto);
         if in_memory != Some(Step::Done)
             && (sought.in_memtables
-                || find_in_tables(sources, &key, access, &mut lookup)? == Looked::WouldRead)
+                || find_in_tables(sources, &key, access, &mut lookup)? == LookupOutcome::WouldRead)
         {
             return Ok(Cached::WouldRead);
         }
@@ -191,8 +204,8 @@ impl Tree {
         if let Some(cleared) = cleared
             && answer.as_ref().is_none_or(|(head, _)| cleared.deletes(head))
         {
-            // A clear is returned as a tombstone for every key, so that the result does not depend on what
-            // existed before or what compaction has removed.
+            // A clear, which deletes the whole tree, is returned as a tombstone for every key, so that the
+            // result does not depend on what existed before or what compaction has removed.
             let (version, sequence) = (cleared.version, cleared.sequence);
             let head =
                 Head { version, sequence, kind: Kind::Tombstone, late: false, expires_at: None, tag: 0 };
@@ -230,7 +243,7 @@ fn found_version(head: &Head) -> FoundVersion {
 /// the key.
 fn find_in_memory(
     sources: &Sources,
-    sought: &Sought<'_, '_>,
+    sought: &LookupRequest<'_, '_>,
     at: Version,
     lookup: &mut Lookup<'_>,
 ) -> Result<Option<Step>> {
@@ -253,7 +266,7 @@ fn find_in_tables(
     key: &TableLookup<'_>,
     access: Access,
     lookup: &mut Lookup<'_>,
-) -> Result<Looked> {
+) -> Result<LookupOutcome> {
     for level in 0..LEVELS {
         let candidates = match level {
             0 => sources.levels.level(0),
@@ -261,13 +274,13 @@ fn find_in_tables(
         };
         for file in candidates {
             match find_in_table(file, key, access, lookup)? {
-                None => return Ok(Looked::WouldRead),
-                Some(Step::Done) => return Ok(Looked::Done),
+                None => return Ok(LookupOutcome::WouldRead),
+                Some(Step::Done) => return Ok(LookupOutcome::Done),
                 Some(Step::Next | Step::NextSource) => {}
             }
         }
     }
-    Ok(Looked::Done)
+    Ok(LookupOutcome::Done)
 }
 
 /// Offers a table's entries to the lookup and returns its last step, or `None` if that needs disk I/O that is
@@ -305,7 +318,7 @@ fn find_in_table(
         if matches!(outcome, Ok(Step::Next)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     match looked {
-        Looked::Done => outcome.map(Some),
-        Looked::WouldRead => Ok(None),
+        LookupOutcome::Done => outcome.map(Some),
+        LookupOutcome::WouldRead => Ok(None),
     }
 }

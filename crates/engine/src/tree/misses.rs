@@ -1,11 +1,12 @@
-//! Detects streaks of lookups that find nothing in a tree. Such lookups are faster if they skip the hot rows
+//! Detects streaks of lookups that find nothing in a tree. Such lookups are faster if they skip the row cache
 //! and go straight to the table filters.
 
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 /// One in this many lookups is counted, so that readers rarely write to shared memory.
 const SAMPLED: u64 = 16;
-/// After this many counted misses in a row, the hot rows are skipped until a key is found.
+/// After this many sampled lookups in a row have found nothing, the row cache is skipped until a key is
+/// found.
 const STREAK: u8 = 32;
 
 #[derive(Default)]
@@ -18,8 +19,8 @@ impl Misses {
         self.0.load(Relaxed) >= STREAK
     }
 
-    /// Records a lookup of the key with this hash. `is_miss` means that neither the rows nor the sources had
-    /// the key.
+    /// Records a lookup of the key with this hash. `is_miss` means that the key was not in the row cache, the
+    /// memtables or the tables.
     #[inline]
     pub(super) fn note(&self, hash: u64, is_miss: bool) {
         let (before, is_sampled) = (self.0.load(Relaxed), (hash >> 16).is_multiple_of(SAMPLED));
@@ -41,7 +42,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn rows_are_left_out_while_nothing_is_found_and_no_longer() {
+    fn hot_rows_are_bypassed_only_while_lookups_keep_missing() {
         let settings = Settings { memory_bytes: 8 << 20, background_threads: false, ..Settings::of_server() };
         let parts = Parts::new(Arc::new(SimFs::new(1)), Arc::new(SystemClock::new()));
         let store = Store::open("/store", settings, parts).unwrap();

@@ -12,7 +12,7 @@ mod state;
 
 pub use delta::{Delta, DeltaEntry};
 pub use ingest::Exported;
-pub(crate) use ingest::{link, new_folder};
+pub(crate) use ingest::{create_empty_directory, link};
 pub(crate) use state::{Sources, TreeState, clear_payload};
 
 use crate::error::{Error, Result};
@@ -67,11 +67,12 @@ impl Tree {
     /// Returns the entry that the view sees for a key, which may be a tombstone. May wait for the disk.
     ///
     /// # Errors
-    /// `HistoryGone` below the floor; `Io` and `Damaged` from reading files.
+    /// `HistoryGone` if the view reads at a version below the tree's GC watermark (see `set_floor`); `Io` and
+    /// `Damaged` from reading files.
     pub fn get(&self, key: &[u8], view: &View<'_>) -> Result<Option<Found>> {
         match self.get_by(key, view, Access::Wait)? {
             Cached::Ready(found) => Ok(found),
-            Cached::WouldRead => unreachable!("a lookup that may wait never answers that it would have to"),
+            Cached::WouldRead => unreachable!("a blocking lookup never returns WouldRead"),
         }
     }
 
@@ -130,7 +131,7 @@ impl Tree {
     pub fn version_of(&self, key: &[u8], view: &View<'_>) -> Result<Option<FoundVersion>> {
         match self.version_by(key, view, Access::Wait)? {
             Cached::Ready(found) => Ok(found),
-            Cached::WouldRead => unreachable!("a lookup that may wait never answers that it would have to"),
+            Cached::WouldRead => unreachable!("a blocking lookup never returns WouldRead"),
         }
     }
 
@@ -146,8 +147,8 @@ impl Tree {
     /// Deleted keys are skipped unless [`Range::with_tombstones`] is used.
     ///
     /// # Errors
-    /// `HistoryGone` below the floor. `Io` and `Damaged` from reading files; the iterator can also return
-    /// these, and then ends.
+    /// `HistoryGone` if the view reads at a version below the tree's GC watermark (see `set_floor`). `Io` and
+    /// `Damaged` from reading files; the iterator can also return these, and then ends.
     pub fn range<'k>(
         &self,
         keys: impl RangeBounds<&'k [u8]>,
@@ -170,7 +171,7 @@ impl Tree {
         self.state.pin(|| view.snapshot.map_or_else(|| self.shared.visible(), |s| s.sequence()))
     }
 
-    /// Returns the note of exactly this version.
+    /// Returns the note (an opaque record that the caller stored with `Batch::note`) of exactly this version.
     ///
     /// # Errors
     /// `Io` and `Damaged` from reading files.
@@ -178,7 +179,9 @@ impl Tree {
         Ok(self.notes(version..=version)?.pop().map(|(_, note)| note))
     }
 
-    /// Returns the notes in a range of versions, highest version first. Released notes may still be included.
+    /// Returns the notes (opaque records that the caller stored with `Batch::note`) in a range of versions,
+    /// highest version first. Notes that `retain_notes_from` has allowed compaction to drop may still be
+    /// included.
     ///
     /// # Errors
     /// `Io` and `Damaged` from reading files.
@@ -189,7 +192,8 @@ impl Tree {
         let mut notes = Vec::new();
         let mut decided = None;
         while let Some(head) = merge.head().copied() {
-            // For each version the newest operation wins, whether it is a note or a retract.
+            // For each version, only the newest operation counts: it either stored a note or undid
+            // (retracted) it.
             if head.sequence <= upto && decided != Some(head.version) && versions.contains(&head.version) {
                 decided = Some(head.version);
                 if head.kind == Kind::Note {
@@ -201,7 +205,8 @@ impl Tree {
         Ok(notes)
     }
 
-    /// Releases the notes below a version. A crash soon after may bring some back.
+    /// Allows compaction to drop the notes (opaque records stored with `Batch::note`) below a version. A
+    /// crash soon after may bring some back.
     pub fn retain_notes_from(&self, version: Version) {
         self.state.raise_floor(FloorKind::Notes, version);
         self.shared.floors_rose();
@@ -221,7 +226,8 @@ impl Tree {
         self.raise(FloorKind::History, floor)
     }
 
-    /// Raises the floor up to which compaction may drop tombstones and clears.
+    /// Raises the version up to which compaction may drop tombstones and clears (tombstones for the whole
+    /// tree).
     ///
     /// # Errors
     /// `Invalid` for a dropped tree.
@@ -230,15 +236,15 @@ impl Tree {
         self.raise(FloorKind::Tombstone, floor)
     }
 
-    /// Returns the floor up to which compaction may drop tombstones and clears. This is the highest value
-    /// ever set, also before a restart, unless a crash occurred before it was durable. In that case nothing
-    /// was dropped because of it.
+    /// Returns the version up to which compaction may drop tombstones and clears (tombstones for the whole
+    /// tree). This is the highest value ever set, also before a restart, unless a crash occurred before it
+    /// was durable. In that case nothing was dropped because of it.
     pub fn tombstone_floor(&self) -> Version {
         self.state.floor(FloorKind::Tombstone)
     }
 
-    /// Returns the version up to which compaction may have dropped tombstones and clears. Those with higher
-    /// versions still exist. The value is raised before anything is dropped.
+    /// Returns the version up to which compaction may have dropped tombstones and clears (tombstones for the
+    /// whole tree). Those with higher versions still exist. The value is raised before anything is dropped.
     pub fn dropped_tombstones(&self) -> Version {
         self.state.floor(FloorKind::Gc)
     }

@@ -2,7 +2,8 @@
 //! is stored in the manifest but not in the table itself.
 //!
 //! ```text
-//! ceiling u64 · names of the blob files it points into, u64 each, in the order of the table's own list · CRC-32C u32 over all before it
+//! ceiling u64 · ids of the table's blob files, u64 each, in the order of its own list
+//! · CRC-32C u32 of the preceding bytes
 //! ```
 
 use crate::error::{Error, Result};
@@ -11,14 +12,15 @@ use crate::types::Version;
 use crate::version::TableFile;
 use std::path::{Path, PathBuf};
 
-/// The extension of an origin file. Its stem is that of the table.
+/// The extension of an origin file, which accompanies a re-exported table with the metadata of its earlier
+/// ingestion. The file's stem is that of the table.
 pub(super) const ORIGIN: &str = "origin";
 
 /// The maximum size of an origin file, which fits more blob file ids than a table can have.
 const BYTES_MAX: usize = 16 << 20;
 
 pub(super) struct Origin {
-    /// Versions above the ceiling are invisible.
+    /// The highest version that the table's ingestion admitted. Entries above it are invisible.
     pub(super) ceiling: Version,
     /// The ids of the blob files in the export directory.
     pub(super) blobs: Vec<u64>,
@@ -42,8 +44,7 @@ impl Origin {
         let io = |e| Error::io("read", path, e);
         let file = fs.open(path, false).map_err(io)?;
         let length = usize::try_from(file.len().map_err(io)?).unwrap_or(usize::MAX);
-        let damaged =
-            |found: String| Error::damaged(path, 0, "where a table came from, with a checksum", found);
+        let damaged = |found: String| Error::damaged(path, 0, "an origin file with a valid checksum", found);
         if length > BYTES_MAX {
             return Err(damaged(format!("{length} bytes")));
         }

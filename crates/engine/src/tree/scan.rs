@@ -16,7 +16,7 @@ impl Tree {
     /// ```
     /// # use kvorum_engine::{Attributes, Batch, Direction, Durability, Parts, ScanLimit, Scanned, Settings, Store, TreeSettings, View};
     /// # fn main() -> kvorum_engine::Result<()> {
-    /// # let dir = tempfile::tempdir().expect("a folder");
+    /// # let dir = tempfile::tempdir().expect("a temporary directory");
     /// # let store = Store::open(dir.path().join("store"), Settings::default(), Parts::real())?;
     /// # let tree = store.tree("t", TreeSettings::default())?;
     /// let mut batch = Batch::new();

@@ -1,11 +1,12 @@
-//! The state shared by all handles of a tree: its memtables and files, and its floors.
+//! The state shared by all handles of a tree: its memtables and files, and its garbage collection limits
+//! (floors).
 
 use super::misses::Misses;
 use crate::blob::BlobSet;
-use crate::cache::Era;
+use crate::cache::Generation;
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cleared, Clears, Cursor, LevelCursor, MemoryCursor, TableCursor};
-use crate::memtable::{Hashed, Memtable, Summary};
+use crate::memtable::{HashMemtable, Memtable, Summary};
 use crate::options::{KeySections, TreeSettings};
 use crate::sst::{Access, Head, Reading};
 use crate::types::TreeId;
@@ -20,8 +21,9 @@ use std::sync::atomic::{
     Ordering::{Acquire, Relaxed, Release},
 };
 
-/// Once level 0 has this many tables, cluttered memtables are no longer flushed early.
-const TIDYING_TABLES_MAX: usize = 8;
+/// Once level 0 has this many tables, memtables are no longer flushed early to remove garbage that slows down
+/// scans.
+const GARBAGE_FLUSH_TABLES_MAX: usize = 8;
 
 pub(crate) struct TreeState {
     pub(crate) id: TreeId,
@@ -29,13 +31,14 @@ pub(crate) struct TreeState {
     pub(crate) name: RwLock<Arc<str>>,
     pub(crate) sources: ArcSwap<Sources>,
     floors: [AtomicU64; FloorKind::ALL.len()],
-    /// The largest version in sealed sources: a write that is not above it is late.
+    /// The largest version in the sealed memtables and the tables. A write at or below it is marked as late,
+    /// so that lookups do not stop at it but also search the older memtables and tables.
     pub(crate) sealed_largest: AtomicU64,
     /// The sequence up to which all writes are in tables.
     pub(crate) flushed: AtomicU64,
     pub(crate) dropped: AtomicBool,
-    /// The generation in which the tree's hot rows are valid.
-    pub(crate) era: Era,
+    /// The generation in which the tree's row cache entries are valid.
+    pub(crate) era: Generation,
     pub(crate) misses: Misses,
 }
 
@@ -57,13 +60,13 @@ impl Sources {
 
     /// Returns whether the active memtable should be flushed to remove its garbage. Returns `false` while
     /// flushes or compactions are lagging, because more sources would not make scans faster.
-    pub(crate) fn wants_tidying(&self) -> bool {
-        self.active.as_ref().is_some_and(|active| active.summary().is_cluttered())
+    pub(crate) fn wants_garbage_flush(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| active.summary().has_costly_garbage())
             && self.sealed.is_empty()
-            && self.levels.level(0).len() < TIDYING_TABLES_MAX
+            && self.levels.level(0).len() < GARBAGE_FLUSH_TABLES_MAX
     }
 
-    /// Returns one cursor for each source, the newest first.
+    /// Returns cursors over the tree's memtables and tables, the newest first.
     pub(crate) fn cursors(
         &self,
         space: Space,
@@ -141,13 +144,13 @@ impl TreeState {
             sealed_largest: AtomicU64::new(largest),
             flushed: AtomicU64::new(record.flushed),
             dropped: AtomicBool::new(false),
-            era: Era::default(),
+            era: Generation::default(),
             misses: Misses::default(),
         })
     }
 
-    /// Returns the sources together with a consistent sequence: the sources include every clear up to that
-    /// sequence.
+    /// Returns the tree's current memtables and files together with a consistent read sequence: they include
+    /// every clear (a tombstone for the whole tree) up to that sequence.
     pub(crate) fn pin(&self, upto: impl Fn() -> Sequence) -> (Arc<Sources>, Sequence) {
         loop {
             let (sources, upto) = (self.sources.load_full(), upto());
@@ -165,7 +168,8 @@ impl TreeState {
         self.floors[floor as usize - 1].fetch_max(value, Release);
     }
 
-    /// Sets the expiry floor, the only floor that may be lowered.
+    /// Sets the expiry floor: entries that expired by this time may become tombstones. It is the only garbage
+    /// collection limit that may be lowered.
     pub(crate) fn set_expiry_floor(&self, time: u64) {
         self.floors[FloorKind::Expiry as usize - 1].store(time, Release);
     }
@@ -180,7 +184,7 @@ impl TreeState {
         if let Some(active) = &self.sources.load().active {
             return Arc::clone(active);
         }
-        let fresh: Arc<dyn Memtable> = Arc::new(Hashed::new(sections));
+        let fresh: Arc<dyn Memtable> = Arc::new(HashMemtable::new(sections));
         self.sources.rcu(|sources| Sources { active: Some(Arc::clone(&fresh)), ..Sources::clone(sources) });
         fresh
     }
@@ -189,7 +193,8 @@ impl TreeState {
     /// batches.
     pub(crate) fn seal(&self) -> bool {
         let Some(active) = self.sources.load().active.clone() else { return false };
-        // From now on a write is late unless its version is above all sealed versions.
+        // Raise the highest version outside the active memtable. Later writes at or below it are marked as
+        // late, so that lookups do not stop at them but also search older data.
         self.sealed_largest.fetch_max(active.summary().largest_version, Relaxed);
         self.sources.rcu(|sources| {
             let mut sealed = Vec::with_capacity(sources.sealed.len() + 1);
@@ -210,7 +215,7 @@ impl TreeState {
         total
     }
 
-    /// Nothing at or below this may be written.
+    /// Returns the version at or below which writes are rejected.
     pub(crate) fn write_floor(&self) -> Version {
         self.floor(if self.settings.newest_only { FloorKind::Gc } else { FloorKind::History })
     }
@@ -227,7 +232,8 @@ impl TreeState {
         Ok(())
     }
 
-    /// Applies a clear or its retraction to the list of clears that readers use.
+    /// Applies a clear (a tombstone for the whole tree), or the operation that undoes one, to the list of
+    /// clears that readers use.
     pub(crate) fn note_clear(&self, head: &Head, payload: &[u8]) {
         self.sources.rcu(|sources| {
             let clears = sources.clears.as_deref().cloned().unwrap_or_default();
@@ -261,7 +267,8 @@ fn batch_of(payload: &[u8], sequence: Sequence) -> Sequence {
     payload.try_into().map_or(sequence, Sequence::from_le_bytes)
 }
 
-/// Reads the clears and their retractions from the tables, and applies them in sequence order.
+/// Reads the clears (tombstones for the whole tree) and the operations that undo them from the tables, and
+/// applies them in sequence order.
 fn read_clears(levels: &Levels) -> Result<Option<Arc<Clears>>> {
     let mut operations: Vec<(Head, Bytes)> = Vec::new();
     for table in levels.tables().filter(|t| t.meta.properties.clears > 0) {
@@ -287,16 +294,16 @@ mod tests {
     use crate::types::Kind;
 
     #[test]
-    fn no_memtable_is_tidied_while_another_waits_for_its_flush() {
-        let active: Arc<dyn Memtable> = Arc::new(Hashed::default());
+    fn a_memtable_is_not_flushed_for_garbage_while_another_awaits_its_flush() {
+        let active: Arc<dyn Memtable> = Arc::new(HashMemtable::default());
         let head =
             Head { version: 1, sequence: 1, kind: Kind::Tombstone, late: false, expires_at: None, tag: 0 };
         active.insert(Space::Data, &head, 0, b"key", b"");
         let mut sources = Sources { active: Some(Arc::clone(&active)), ..Sources::default() };
-        while !sources.wants_tidying() {
-            active.note_crossed(1);
+        while !sources.wants_garbage_flush() {
+            active.record_skipped(1);
         }
-        sources.sealed.push(Arc::new(Hashed::default()));
-        assert!(!sources.wants_tidying());
+        sources.sealed.push(Arc::new(HashMemtable::default()));
+        assert!(!sources.wants_garbage_flush());
     }
 }

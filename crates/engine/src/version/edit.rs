@@ -26,7 +26,7 @@ pub(crate) enum Change {
     /// A tree is renamed.
     TreeNamed { tree: TreeId, name: String },
     /// A table is added to a level. In level 0, a table that is added later is newer.
-    TableAdded { tree: TreeId, level: u8, meta: Box<TableMeta>, foreign: Option<Foreign> },
+    TableAdded { tree: TreeId, level: u8, meta: Box<TableMeta>, foreign: Option<IngestedMeta> },
     /// A table is removed.
     TableRemoved { tree: TreeId, table: u64 },
     /// A table moves to a level unchanged. In level 0 it becomes the newest table.
@@ -37,7 +37,7 @@ pub(crate) enum Change {
     BlobRemoved { tree: TreeId, blob: u64 },
     /// All writes to the tree up to this sequence are in tables.
     Flushed { tree: TreeId, upto: Sequence },
-    /// A floor has risen.
+    /// One of a tree's garbage collection limits ("floors") has risen.
     Floor { tree: TreeId, floor: FloorKind, value: u64 },
     /// The log must keep the records from this sequence on.
     NeededFrom { sequence: Sequence },
@@ -51,7 +51,7 @@ pub(crate) enum Change {
 
 /// The additional metadata of a table that was ingested from another store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Foreign {
+pub(crate) struct IngestedMeta {
     /// Entries above this version are invisible, and are dropped when the table is rewritten.
     pub(crate) ceiling: Version,
 }
@@ -88,7 +88,7 @@ impl BlobFile {
     }
 }
 
-/// The kinds of floors that a tree has.
+/// The kinds of floors, which are the limits up to which a tree's old data may be garbage collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum FloorKind {
@@ -98,9 +98,10 @@ pub(crate) enum FloorKind {
     Tombstone = 2,
     /// Entries that expired by this time may become tombstones.
     Expiry = 3,
-    /// The highest version of a dropped tombstone or clear.
+    /// The version up to which compaction may already have dropped tombstones, whether of single keys or of
+    /// the whole tree.
     Gc = 4,
-    /// Notes below this version are released.
+    /// Notes (the caller's opaque records, stored by version) below this version may be dropped.
     Notes = 5,
 }
 
@@ -260,7 +261,7 @@ impl Change {
             tag::TREE_NAMED => Change::TreeNamed { tree: tree_id(body)?, name: name(body)? },
             tag::TABLE_ADDED => {
                 let (tree, level) = (tree_id(body)?, u8::try_from(body.varint()?).ok()?);
-                let foreign = if flag(body)? { Some(Foreign { ceiling: body.varint()? }) } else { None };
+                let foreign = if flag(body)? { Some(IngestedMeta { ceiling: body.varint()? }) } else { None };
                 Change::TableAdded { tree, level, foreign, meta: Box::new(TableMeta::decode(body)?) }
             }
             tag::TABLE_REMOVED => Change::TableRemoved { tree: tree_id(body)?, table: body.varint()? },
@@ -328,7 +329,7 @@ mod tests {
                 tree: 3,
                 level: 2,
                 meta: Box::new(meta.clone()),
-                foreign: Some(Foreign { ceiling: 12 }),
+                foreign: Some(IngestedMeta { ceiling: 12 }),
             },
             Change::TableAdded { tree: 3, level: 0, meta: Box::new(meta), foreign: None },
             Change::TableRemoved { tree: 3, table: 300 },
@@ -348,14 +349,14 @@ mod tests {
     }
 
     #[test]
-    fn every_change_comes_back() {
+    fn every_change_round_trips() {
         let mut bytes = Vec::new();
         encode(&one_of_each(), &mut bytes);
         assert_eq!(decode(&bytes), Ok(one_of_each()));
     }
 
     #[test]
-    fn a_cut_or_unknown_change_is_refused() {
+    fn a_truncated_or_unknown_change_is_rejected() {
         for change in one_of_each() {
             let mut bytes = Vec::new();
             encode(&[change], &mut bytes);

@@ -1,15 +1,17 @@
 //! Upgrades manifests of earlier builds, which ordered level 0 by each table's largest sequence number.
 //!
-//! Ingested tables share one sequence number. When such a build rewrote one of them, it put the output in
-//! front of the others and cleared its late bits, so lookups stopped at old versions. The original position
-//! is not stored anywhere. The repair does not need it: a table whose entries all count as late hides nothing,
-//! and the next compaction of the table computes correct bits.
+//! An entry's *late bit* means that an older table may have a higher version of its key, so that a lookup
+//! must not stop at the entry. Ingested tables share one sequence number. When such a build rewrote one of
+//! them, it put the output in front of the others and cleared its late bits, so lookups stopped at old
+//! versions. The original position is not stored anywhere. The repair does not need it: a table whose entries
+//! all count as late hides nothing, and the next compaction of the table computes correct bits.
 
 use super::state::{StoreState, TreeRecord};
 use crate::sst::{LateBits, Properties};
 
-/// Puts level 0 into the order that the earlier build used. Its manifest lists the tables in the order in
-/// which they were finished, which differs if a flush overtook a compaction.
+/// Sorts the level 0 tables of a store from an earlier build by their largest sequence, as that build did.
+/// Its manifest lists the tables in the order in which they were finished, which differs if a flush overtook
+/// a compaction.
 pub(crate) fn sort_legacy_level_0(state: &mut StoreState) {
     for level_0 in state.trees.values_mut().map(|record| &mut record.levels[0]) {
         if level_0.iter().any(|(meta, _)| meta.properties.late_bits == LateBits::Unverified) {
@@ -23,8 +25,9 @@ pub(crate) fn may_hide_newer(table: &Properties, older: &Properties) -> bool {
     older.largest_version >= table.smallest_version && table.overlaps(older)
 }
 
-/// Stops relying on the late bits of every unverified table that may be misplaced. This reads no table, so it
-/// also affects some that are in order; that costs their lookups a probe of the older tables.
+/// Makes lookups continue to older tables after a hit in any table that an earlier build may have misplaced
+/// in level 0. This reads no table, so it also affects some that are in order; that costs their lookups a
+/// probe of the older tables.
 pub(crate) fn repair_legacy_order(state: &mut StoreState) {
     for record in state.trees.values_mut() {
         if is_visibly_misordered(record) {

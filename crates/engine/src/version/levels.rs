@@ -4,7 +4,7 @@
 //! of a compaction take the position of its inputs. The order is never derived from table properties: tables
 //! that were ingested together have the same sequence number.
 
-use super::edit::Foreign;
+use super::edit::IngestedMeta;
 use super::state::{LEVELS, TreeRecord};
 use crate::cache::Cache;
 use crate::error::Result;
@@ -53,7 +53,7 @@ impl Graveyard {
         let dead = std::mem::take(&mut *self.dead.lock());
         for path in dead {
             if let Err(error) = fs.remove(&path) {
-                tracing::warn!(path = %path.display(), %error, "a file that is no longer needed could not be removed");
+                tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete file");
             }
         }
     }
@@ -63,14 +63,14 @@ impl Graveyard {
 /// and the last reader is done.
 pub(crate) struct TableFile {
     pub(crate) meta: TableMeta,
-    pub(crate) foreign: Option<Foreign>,
+    pub(crate) foreign: Option<IngestedMeta>,
     files: Arc<Files>,
     open: OnceLock<Arc<Table>>,
     removed: AtomicBool,
 }
 
 impl TableFile {
-    pub(crate) fn new(files: &Arc<Files>, meta: TableMeta, foreign: Option<Foreign>) -> Arc<TableFile> {
+    pub(crate) fn new(files: &Arc<Files>, meta: TableMeta, foreign: Option<IngestedMeta>) -> Arc<TableFile> {
         Arc::new(TableFile {
             meta,
             foreign,
@@ -88,7 +88,8 @@ impl TableFile {
         self.files.table_path(self.meta.id)
     }
 
-    /// Returns whether readers must treat every entry as late, regardless of its stored bit.
+    /// Returns whether a lookup that finds its key in this table must always search older tables for a higher
+    /// version. Otherwise a flag in each entry (the late bit) says whether that is necessary.
     pub(crate) fn is_all_late(&self) -> bool {
         self.foreign.is_some() || self.meta.properties.late_bits == LateBits::Ignored
     }
@@ -109,7 +110,8 @@ impl TableFile {
         self.open.get()
     }
 
-    /// Marks the file as durably removed from the set. It is deleted after the last reference is dropped.
+    /// Records that the table was durably removed from the manifest. Its file is deleted after the last
+    /// reference is dropped.
     pub(crate) fn remove_when_unused(&self) {
         self.removed.store(true, Relaxed);
     }
@@ -191,7 +193,8 @@ impl Levels {
         let newest_input = self.level(0).iter().position(|table| inputs.contains(&table.id()));
         inputs.iter().for_each(|&id| drop(self.remove(id)));
         match newest_input.filter(|_| to == 0 && !is_mutated(Mutation::OutputBecomesNewest)) {
-            // The last output comes first, as in the manifest. Their key ranges do not overlap.
+            // Within level 0, the outputs take the position of the newest input. The last output comes first,
+            // as in the manifest; the key ranges of the outputs do not overlap.
             Some(at) => {
                 drop(Arc::make_mut(&mut self.levels[0]).splice(at..at, outputs.iter().rev().cloned()));
             }

@@ -2,7 +2,7 @@
 //! a new one that begins with the whole state, and points `CURRENT` at it.
 //!
 //! ```text
-//! MANIFEST-NNNNNN = head · edit · edit · edit · …     every edit twice in a row
+//! MANIFEST-NNNNNN = head · edit · edit · edit · …     every edit is written twice in a row
 //! head   = "KVMF" · format: u32 · number: u64 · crc32c of these: u32
 //! edit   = "EDIT" · length: u32 · serial: u64 · crc32c over number, length, serial and body: u32 · body (edit.rs)
 //! CURRENT = "MANIFEST-NNNNNN" · space · crc32c of the name in hex · line feed
@@ -12,6 +12,9 @@
 //! otherwise a tail torn by a crash, on which nothing depends. The first edit is never torn, because it was
 //! durable before `CURRENT` named the file. Earlier releases wrote only one copy of the first edit, or of all
 //! edits; their manifests can still be read.
+//!
+//! The space for an edit is durable before the edit is written, so a file that ends within an edit has been
+//! truncated.
 #![warn(clippy::indexing_slicing)]
 
 use super::edit::{self, Change};
@@ -44,12 +47,14 @@ pub(crate) struct Manifest {
     end: u64,
     /// The end of the preallocated space.
     reserved: u64,
+    /// Whether space has been preallocated since the last sync.
+    has_grown: bool,
     serial: u64,
 }
 
 /// The contents of the manifest that `CURRENT` names.
 #[derive(Debug, Default)]
-pub(crate) struct Stored {
+pub(crate) struct StoredManifest {
     pub(crate) number: u64,
     pub(crate) changes: Vec<Change>,
 }
@@ -73,7 +78,8 @@ impl Manifest {
         }
         let file = fs.create(&path).map_err(|e| Error::io("create", &path, e))?;
         file.write_at(&head(number), 0).map_err(|e| Error::io("write", &path, e))?;
-        let mut manifest = Manifest { file, path, number, end: HEAD_BYTES as u64, reserved: 0, serial: 1 };
+        let mut manifest =
+            Manifest { file, path, number, end: HEAD_BYTES as u64, reserved: 0, has_grown: false, serial: 1 };
         let edit = manifest.prepare(state)?;
         manifest.append(&edit)?;
         fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))?;
@@ -94,6 +100,7 @@ impl Manifest {
             let reserve = |bytes| self.file.allocate(bytes).map(|()| bytes);
             let reserved = reserve(end + ROOM_BYTES).or_else(|_| reserve(end));
             self.reserved = reserved.map_err(|e| Error::io("reserve space for", &self.path, e))?;
+            self.has_grown = true;
         }
         Ok(frame)
     }
@@ -101,6 +108,11 @@ impl Manifest {
     /// Appends a prepared edit and makes it durable. After an error it is unknown whether the edit is on
     /// disk, so nothing more may be appended.
     pub(crate) fn append(&mut self, edit: &[u8]) -> Result<()> {
+        // Otherwise a crash could leave a file that ends within this edit. Nothing reads a file whose first
+        // edit is incomplete.
+        if std::mem::take(&mut self.has_grown) && self.serial > 1 {
+            self.file.sync().map_err(|e| Error::io("sync", &self.path, e))?;
+        }
         self.file.write_at(edit, self.end).map_err(|e| Error::io("write", &self.path, e))?;
         if !is_mutated(Mutation::EditNotSynced) {
             self.file.sync().map_err(|e| Error::io("sync", &self.path, e))?;
@@ -129,7 +141,7 @@ impl Manifest {
         });
         let removed = others.and_then(|others| others.iter().try_for_each(|entry| remove(&entry.name)));
         if let Err(error) = removed {
-            tracing::warn!(folder = %dir.display(), %error, "an old manifest could not be removed; the next one will");
+            tracing::warn!(folder = %dir.display(), %error, "cannot remove an old manifest; it will be removed when the next one is written");
         }
     }
 }
@@ -148,7 +160,7 @@ fn framed(number: u64, serial: u64, changes: &[Change]) -> Result<Vec<u8>> {
     let mut body = Vec::new();
     edit::encode(changes, &mut body);
     let length =
-        u32::try_from(body.len()).map_err(|_| Error::Invalid("an edit of the file set over 4 GiB".into()))?;
+        u32::try_from(body.len()).map_err(|_| Error::Invalid("a manifest edit exceeds 4 GiB".into()))?;
     let mut frame = Vec::with_capacity((EDIT_HEAD_BYTES + body.len()) * 2);
     frame.extend_from_slice(&EDIT_MAGIC);
     frame.extend_from_slice(&length.to_le_bytes());
@@ -209,7 +221,7 @@ fn point_current(fs: &dyn Fs, dir: &Path, number: u64) -> Result<()> {
 }
 
 /// Reads the manifest that `CURRENT` names. Returns `None` if there is no `CURRENT`.
-pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Stored>> {
+pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<StoredManifest>> {
     let current = dir.join(CURRENT);
     if !fs.exists(&current).map_err(|e| Error::io("look for", &current, e))? {
         return Ok(None);
@@ -221,6 +233,9 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Stored>> {
         Error::damaged(&current, 0, "a manifest's name and its checksum", format!("{line:?}"))
     })?;
     let path = manifest_path(dir, number);
+    if !fs.exists(&path).map_err(|e| Error::io("look for", &path, e))? {
+        return Err(Error::damaged(&path, 0, "the manifest that CURRENT names", "no file"));
+    }
     let bytes = read_whole(fs, &path, MANIFEST_BYTES_MAX)?;
     // Read twice, so that a transient misread is not taken for a torn tail. That would remove the files that
     // the lost edits refer to.
@@ -228,17 +243,22 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Stored>> {
         return Err(Error::damaged(&path, 0, "the same bytes when read again", "others"));
     }
     let changes = parse(&path, number, &bytes)?;
-    Ok(Some(Stored { number, changes }))
+    Ok(Some(StoredManifest { number, changes }))
 }
 
 fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
     check_head(path, number, bytes)?;
     let mut changes = Vec::new();
     let (mut at, mut serial) = (HEAD_BYTES, 1);
+    let (mut previous, mut is_preallocated) = (&[][..], false);
     // The last edit is followed by preallocated zeros.
     while !is_zero(bytes.get(at..).unwrap_or_default()) {
         let Some((frame_at, body)) = next_edit(path, number, bytes, at, serial)? else {
-            tracing::warn!(path = %path.display(), offset = at, "the manifest's last edit was torn by a crash; nothing rests on it");
+            if is_preallocated && is_cut_short(bytes.get(at..).unwrap_or_default(), previous, serial) {
+                let found = "the end of the file: it was truncated";
+                return Err(Error::damaged(path, bytes.len() as u64, "the rest of an edit", found));
+            }
+            tracing::warn!(path = %path.display(), offset = at, "the manifest's last edit was torn by a crash; nothing depends on it");
             break;
         };
         let body_at = frame_at + EDIT_HEAD_BYTES;
@@ -247,6 +267,9 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
             Error::damaged(path, (body_at + offset) as u64, what, "other bytes")
         })?);
         at = body_at + body.len();
+        previous = bytes.get(frame_at..at).unwrap_or_default();
+        // The releases that did not preallocate space wrote no copy of the first edit either.
+        is_preallocated |= serial == 1 && bytes.get(at..at + EDIT_HEAD_BYTES) == bytes.get(frame_at..body_at);
         if edit_at(bytes, at, number, Some(serial)).is_some() {
             at += EDIT_HEAD_BYTES + body.len();
         }
@@ -256,6 +279,17 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
         return Err(Error::damaged(path, at as u64, "the state of the file set", "the end of the file"));
     }
     Ok(changes)
+}
+
+/// Returns whether `tail`, the bytes after the last intact edit `previous`, are only the beginning of its copy
+/// or of the edit with the next `serial`.
+fn is_cut_short(tail: &[u8], previous: &[u8], serial: u64) -> bool {
+    let mut reader = Reader::new(tail);
+    let mut head = || Some((reader.slice(4)?, reader.u32()?, reader.u64()?));
+    previous.starts_with(tail)
+        || head().map_or(tail.starts_with(&EDIT_MAGIC), |(magic, length, found)| {
+            magic == EDIT_MAGIC && found == serial && tail.len() < EDIT_HEAD_BYTES + length as usize
+        })
 }
 
 /// Returns the edit with this serial from its expected offset or, if that is damaged, from its copy, which
@@ -275,14 +309,14 @@ fn next_edit<'b>(
     if let Some((copy_at, _)) = follower
         && edit_at(bytes, copy_at, number, Some(serial)).is_some()
     {
-        tracing::warn!(path = %path.display(), offset = at, "an edit of the manifest is damaged; its copy is whole and is used");
+        tracing::warn!(path = %path.display(), offset = at, "a manifest edit is damaged; using its intact copy");
         return Ok(follower);
     }
     // The first edit is the whole state and was durable before `CURRENT` named this file, so it is never a
     // torn tail.
     if follower.is_some() || serial == 1 {
         let found =
-            follower.map_or("none".to_owned(), |(later, _)| format!("none, but a whole one at {later}"));
+            follower.map_or("none".to_owned(), |(later, _)| format!("none, but an intact edit at {later}"));
         return Err(Error::damaged(path, at as u64, format!("edit {serial}"), found));
     }
     Ok(None)
@@ -306,7 +340,7 @@ fn check_head(path: &Path, number: u64, bytes: &[u8]) -> Result<()> {
             }
             Ok(())
         }
-        _ => Err(Error::damaged(path, 0, "a manifest's head", "other bytes")),
+        _ => Err(Error::damaged(path, 0, "a manifest header", "other bytes")),
     }
 }
 
@@ -348,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_appended_is_read() {
+    fn appended_edits_are_read_back() {
         let dir = tempfile::tempdir().unwrap();
         assert!(read(&StdFs, dir.path()).unwrap().is_none());
         sample(dir.path());
@@ -366,15 +400,17 @@ mod tests {
     /// Regression test: a flipped bit in the last edit was taken for a torn tail, which lost the most
     /// recently created tree. This is why edits are written twice.
     #[test]
-    fn a_torn_end_is_dropped_and_everything_else_is_damage() {
+    fn a_torn_tail_is_dropped_and_a_corrupted_edit_is_read_from_its_copy() {
         let dir = tempfile::tempdir().unwrap();
         let path = sample(dir.path());
         let whole = std::fs::read(&path).unwrap();
         let starts: Vec<_> = (0..whole.len()).filter(|&at| edit_at(&whole, at, 3, None).is_some()).collect();
         let &[_, _, _, _, last, copy] = &starts[..] else { panic!("three edits in two copies: {starts:?}") };
         for cut in last + 1..whole.len() {
-            let expected = if cut < copy { 3 } else { 4 };
-            assert_eq!(parse(&path, 3, &whole[..cut]).unwrap().len(), expected, "cut at {cut}");
+            let mut torn = whole.clone();
+            torn[cut..].fill(0);
+            let expected = if torn[..copy] == whole[..copy] { 4 } else { 3 };
+            assert_eq!(parse(&path, 3, &torn).unwrap().len(), expected, "torn at {cut}");
         }
         for at in 0..whole.len() {
             let mut bytes = whole.clone();
@@ -384,6 +420,19 @@ mod tests {
                 Ok(changes) => assert!(at >= HEAD_BYTES && changes.len() == 4, "flipped at {at}"),
                 Err(_) => assert!(at < HEAD_BYTES, "flipped at {at}"),
             }
+        }
+    }
+
+    /// Regression test: a truncated manifest was taken for one with a torn tail. The files that the lost edits
+    /// had added were removed, including those of a replica that no log record could restore.
+    #[test]
+    fn a_manifest_that_ends_within_an_edit_is_damaged() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = sample(dir.path());
+        let whole = std::fs::read(&path).unwrap();
+        let starts: Vec<_> = (0..whole.len()).filter(|&at| edit_at(&whole, at, 3, None).is_some()).collect();
+        for cut in (starts[1] + EDIT_HEAD_BYTES..whole.len()).filter(|cut| !starts.contains(cut)) {
+            assert!(matches!(parse(&path, 3, &whole[..cut]), Err(Error::Damaged { .. })), "cut at {cut}");
         }
     }
 
@@ -397,13 +446,15 @@ mod tests {
         let all = parse(&path, 3, &whole).unwrap();
         let single = [&whole[..starts[1]], once(1), once(2)].concat();
         assert_eq!(parse(&path, 3, &single).unwrap(), all);
-        // The first edit once, the others twice.
+        // A manifest with one copy of the first edit and two copies of the others.
         let mixed = [&whole[..starts[1]], &whole[starts[2]..]].concat();
         assert_eq!(parse(&path, 3, &mixed).unwrap(), all);
+        // These releases extended the file with each edit, so a crash could leave it ending within one.
+        assert_eq!(parse(&path, 3, &single[..single.len() - 1]).unwrap(), all[..3]);
     }
 
     #[test]
-    fn a_flipped_byte_in_current_is_found() {
+    fn a_corrupted_byte_in_the_current_file_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         sample(dir.path());
         let current = dir.path().join(CURRENT);

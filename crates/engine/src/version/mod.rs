@@ -11,7 +11,7 @@ mod state;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use edit::decode as decode_edit;
-pub(crate) use edit::{BlobFile, Change, FloorKind, Foreign};
+pub(crate) use edit::{BlobFile, Change, FloorKind, IngestedMeta};
 pub(crate) use legacy_order::{may_hide_newer, repair_legacy_order, sort_legacy_level_0};
 pub(crate) use levels::{Files, Graveyard, Levels, TableFile};
 pub(crate) use manifest::{

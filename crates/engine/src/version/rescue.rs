@@ -55,7 +55,7 @@ fn rescued(bytes: &[u8], number: u64) -> StoreState {
         let begin = HEAD_BYTES + EDIT_HEAD_BYTES;
         let end = (begin..bytes.len()).find(|&at| any_edit_at(bytes, at, number).is_some());
         let body = bytes.get(begin..end.unwrap_or(bytes.len())).unwrap_or_default();
-        for change in whole_changes(body) {
+        for change in intact_changes(body) {
             take(&mut state, change);
         }
     }
@@ -68,7 +68,7 @@ fn rescued(bytes: &[u8], number: u64) -> StoreState {
 
 /// Extracts the changes from a damaged first edit. That edit describes the whole state and only adds things,
 /// so a change that removes something must be a misparse.
-fn whole_changes(body: &[u8]) -> Vec<Change> {
+fn intact_changes(body: &[u8]) -> Vec<Change> {
     let adds = |change: &Change| {
         matches!(
             change,

@@ -15,10 +15,11 @@ use std::sync::atomic::{
     Ordering::{Acquire, Relaxed, Release},
 };
 
-/// The number of file ids that are durably reserved at a time, before any of them is used. An orphan
-/// therefore always has an id below the stored one.
+/// The number of file ids that are durably reserved at a time, before any of them is used. A file that a
+/// crash left unreferenced therefore always has an id below the manifest's next file id.
 const FILE_IDS_AHEAD: u64 = 64;
-/// A manifest is rewritten when it is larger than this and several times the state.
+/// The minimum size at which a manifest is rewritten. It must also have grown to `REWRITE_FACTOR` times its
+/// initial size.
 const REWRITE_BYTES_MIN: u64 = 1 << 20;
 const REWRITE_FACTOR: u64 = 4;
 
@@ -118,7 +119,7 @@ impl VersionSet {
         // The state can be updated in place before the edit is durable, because it is not used again after a
         // failure.
         let applied = changes.iter().cloned().try_for_each(|change| inner.state.apply(change));
-        let applied = applied.map_err(|what| Error::Invalid(format!("an edit that can't be: {what}")));
+        let applied = applied.map_err(|what| Error::Invalid(format!("invalid manifest edit: {what}")));
         let written =
             applied.and_then(|()| inner.manifest.append(&edit)).and_then(|()| self.rewrite_if_long(inner));
         if written.is_err() {
@@ -133,7 +134,8 @@ impl VersionSet {
         }
         let needed = inner.begun_bytes.saturating_mul(REWRITE_FACTOR).max(REWRITE_BYTES_MIN);
         if self.fs.free_bytes(&self.dir).is_ok_and(|free| free < needed) {
-            // A long manifest is harmless, but running out of space during the rewrite is not.
+            // Skip the rewrite for lack of free space. A long manifest is harmless, but running out of space
+            // during the rewrite is not.
             return Ok(());
         }
         inner.manifest =

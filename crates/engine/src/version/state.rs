@@ -1,7 +1,7 @@
 //! The state of the file set as plain data, which is the result of applying all edits. Recovery builds it,
 //! and a new manifest begins with it.
 
-use super::edit::{BlobFile, Change, FloorKind, Foreign};
+use super::edit::{BlobFile, Change, FloorKind, IngestedMeta};
 use crate::sst::TableMeta;
 use crate::types::Sequence;
 use crate::types::TreeId;
@@ -16,7 +16,8 @@ pub(crate) struct StoreState {
     pub(crate) trees: BTreeMap<TreeId, TreeRecord>,
     /// The first sequence that the log must keep.
     pub(crate) needed_from: Sequence,
-    /// The first sequence of an empty log. Reset by the first flush.
+    /// The sequence at which the log begins if the files were copied without their log, as for a checkpoint.
+    /// Reset to `None` by the first flush.
     pub(crate) log_begins: Option<Sequence>,
     pub(crate) next_file: u64,
     pub(crate) next_tree: TreeId,
@@ -31,7 +32,7 @@ pub(crate) struct TreeRecord {
     pub(crate) flushed: Sequence,
     pub(crate) floors: [u64; FloorKind::ALL.len()],
     /// The tables of each level. Level 0 is ordered from oldest to newest.
-    pub(crate) levels: [Vec<(TableMeta, Option<Foreign>)>; LEVELS],
+    pub(crate) levels: [Vec<(TableMeta, Option<IngestedMeta>)>; LEVELS],
     pub(crate) blobs: BTreeMap<u64, BlobFile>,
 }
 
@@ -50,9 +51,7 @@ impl StoreState {
                 self.next_tree = self.next_tree.max(tree + 1);
             }
             Change::TreeDropped { tree } => {
-                self.trees
-                    .remove(&tree)
-                    .ok_or_else(|| format!("tree {tree}, which does not exist, dropped"))?;
+                self.trees.remove(&tree).ok_or_else(|| format!("drop of nonexistent tree {tree}"))?;
             }
             Change::TreeNamed { tree, name } => self.tree(tree)?.name = name,
             Change::TableAdded { tree, level, meta, foreign } => {
@@ -67,8 +66,7 @@ impl StoreState {
             Change::BlobAdded { tree, blob } => drop(self.tree(tree)?.blobs.insert(blob.id, blob)),
             Change::BlobRemoved { tree, blob } => {
                 let removed = self.tree(tree)?.blobs.remove(&blob);
-                removed
-                    .ok_or_else(|| format!("blob file {blob}, which tree {tree} does not have, removed"))?;
+                removed.ok_or_else(|| format!("removal of blob file {blob}, which is not in tree {tree}"))?;
             }
             Change::Flushed { tree, upto } => {
                 let record = self.tree(tree)?;
@@ -98,7 +96,7 @@ impl StoreState {
     }
 
     fn tree(&mut self, tree: TreeId) -> Result<&mut TreeRecord, String> {
-        self.trees.get_mut(&tree).ok_or_else(|| format!("a change of tree {tree}, which does not exist"))
+        self.trees.get_mut(&tree).ok_or_else(|| format!("change of nonexistent tree {tree}"))
     }
 
     /// Returns the changes that must follow a compaction within level 0. The manifest appends its outputs to
@@ -135,7 +133,7 @@ impl StoreState {
             changes.push(Change::Flushed { tree, upto: record.flushed });
             changes.extend(record.risen_floors().map(|(floor, value)| Change::Floor { tree, floor, value }));
             for (level, tables) in (0_u8..).zip(&record.levels) {
-                let added = |(meta, foreign): &(TableMeta, Option<Foreign>)| Change::TableAdded {
+                let added = |(meta, foreign): &(TableMeta, Option<IngestedMeta>)| Change::TableAdded {
                     tree,
                     level,
                     meta: Box::new(meta.clone()),
@@ -150,7 +148,7 @@ impl StoreState {
 }
 
 impl TreeRecord {
-    /// Iterates over the floors that are above 0.
+    /// Iterates over the tree's garbage collection limits ("floors") that are above 0.
     pub(crate) fn risen_floors(&self) -> impl Iterator<Item = (FloorKind, u64)> {
         FloorKind::ALL.into_iter().map(|floor| (floor, self.floor(floor))).filter(|(_, value)| *value > 0)
     }
@@ -159,23 +157,23 @@ impl TreeRecord {
         self.floors[floor as usize - 1]
     }
 
-    /// Returns the value of a floor after a restart. Earlier releases stored the expiry floor, but it is
-    /// ignored, because it comes from a clock that may have been wrong.
+    /// Returns the value of a garbage collection limit (floor) after a restart. Earlier releases stored the
+    /// limit for expired entries, but it is ignored, because it comes from a clock that may have been wrong.
     pub(crate) fn lasting_floor(&self, floor: FloorKind) -> u64 {
         if floor == FloorKind::Expiry { 0 } else { self.floor(floor) }
     }
 
-    fn level(&mut self, level: u8) -> Result<&mut Vec<(TableMeta, Option<Foreign>)>, String> {
+    fn level(&mut self, level: u8) -> Result<&mut Vec<(TableMeta, Option<IngestedMeta>)>, String> {
         self.levels.get_mut(usize::from(level)).ok_or_else(|| format!("level {level} of {LEVELS}"))
     }
 
-    fn take_table(&mut self, id: u64) -> Result<(TableMeta, Option<Foreign>), String> {
+    fn take_table(&mut self, id: u64) -> Result<(TableMeta, Option<IngestedMeta>), String> {
         for tables in &mut self.levels {
             if let Some(index) = tables.iter().position(|(meta, _)| meta.id == id) {
                 return Ok(tables.remove(index));
             }
         }
-        Err(format!("table {id}, which is not in the file set, removed or moved"))
+        Err(format!("removal or move of table {id}, which is not in the file set"))
     }
 }
 
@@ -184,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_survives_its_own_changes() {
+    fn a_state_round_trips_through_its_list_of_changes() {
         let mut state = StoreState::default();
         let created = |tree| Change::TreeCreated { tree, name: format!("t{tree}"), newest_only: tree == 2 };
         let floor = Change::Floor { tree: 2, floor: FloorKind::Expiry, value: 44 };
@@ -208,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_make_no_sense_are_refused() {
+    fn inconsistent_changes_are_rejected() {
         let mut state = StoreState::default();
         assert!(state.apply(Change::TreeDropped { tree: 1 }).is_err());
         assert!(state.apply(Change::TableRemoved { tree: 1, table: 1 }).is_err());

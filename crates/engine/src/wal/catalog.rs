@@ -1,5 +1,5 @@
-//! The catalog of tree names and floors that is stored next to a fully retained log. Log records identify
-//! trees only by id, and the data directory that has the other information may be lost.
+//! The catalog of tree names and GC watermarks ("floors") that is stored next to a fully retained log. Log
+//! records identify trees only by id, and the data directory that has the other information may be lost.
 //!
 //! The file is a manifest that contains only trees. Its floors are those of the last manifest edit that
 //! included one; outdated floors only retain more data.
@@ -29,11 +29,11 @@ pub(crate) fn read_catalog(fs: &dyn Fs, dir: &Path) -> Result<StoreState> {
     let current = dir.join("CURRENT");
     let stored = read_manifest(fs, dir)?;
     let stored =
-        stored.ok_or_else(|| Error::damaged(&current, 0, "the trees of a log that is kept", "no file"))?;
+        stored.ok_or_else(|| Error::damaged(&current, 0, "the tree catalog of a retained log", "no file"))?;
     let mut state = StoreState::default();
     for change in stored.changes {
         let applied = state.apply(change);
-        applied.map_err(|what| Error::damaged(&current, 0, "a manifest whose edits fit together", what))?;
+        applied.map_err(|what| Error::damaged(&current, 0, "a manifest with consistent edits", what))?;
     }
     Ok(state)
 }

@@ -1,6 +1,6 @@
 //! Waiting for a write to reach its requested durability.
 
-use super::core::Look;
+use super::core::PollOutcome;
 use super::log::Log;
 use super::waiters::Ticket;
 use crate::error::Result;
@@ -17,13 +17,14 @@ use std::thread::{self, Thread};
 /// A waiting caller may itself write and sync the group for all waiters, because a hand-off to another thread
 /// would cost more. An awaiting task first yields to its executor once, so that the writes of other tasks
 /// join the same group. Dropping a commit cancels the wait, not the write.
-#[must_use = "the write is not yet as safe as it was asked to be"]
+#[must_use = "the write has not yet reached the requested durability"]
 pub struct Commit {
     log: Arc<Log>,
     sequence: Sequence,
     durability: Durability,
     ticket: Option<Ticket>,
-    /// Whether this task has yielded since it found the group without a leader.
+    /// Whether this task has yielded to its executor since it found that no thread is leading the group
+    /// commit.
     gave_way: bool,
 }
 
@@ -58,14 +59,14 @@ impl Commit {
                 .log
                 .look(self.sequence, self.durability, &mut self.ticket, || UNPARK.with(Waker::clone))
             {
-                Look::Done(result) => {
-                    self.log.relieve(self.durability);
+                PollOutcome::Done(result) => {
+                    self.log.write_if_half_full(self.durability);
                     return result;
                 }
-                Look::Lead => {
+                PollOutcome::Lead => {
                     self.log.lead();
                 }
-                Look::Wait => thread::park(),
+                PollOutcome::Wait => thread::park(),
             }
         }
     }
@@ -79,19 +80,19 @@ impl Future for Commit {
         loop {
             match this.log.look(this.sequence, this.durability, &mut this.ticket, || context.waker().clone())
             {
-                Look::Done(result) => {
-                    this.log.relieve(this.durability);
+                PollOutcome::Done(result) => {
+                    this.log.write_if_half_full(this.durability);
                     return Poll::Ready(result);
                 }
-                Look::Wait => {
+                PollOutcome::Wait => {
                     this.gave_way = false;
                     return Poll::Pending;
                 }
-                Look::Lead if this.gave_way => {
+                PollOutcome::Lead if this.gave_way => {
                     this.gave_way = false;
                     this.log.lead();
                 }
-                Look::Lead => {
+                PollOutcome::Lead => {
                     this.gave_way = true;
                     context.waker().wake_by_ref();
                     return Poll::Pending;

@@ -57,9 +57,11 @@ pub(super) struct Core {
     preparing: bool,
     /// The reason why the last attempt to prepare a full-size segment failed.
     unavailable: Option<Error>,
-    /// Whether a group was written after the last marker, so that its durability is not yet recorded on disk.
+    /// Whether a group was written after the last marker, which is an empty group that records on disk that
+    /// all earlier groups are durable.
     marker_due: bool,
-    /// The value of `next` at the last idle check.
+    /// The log's next sequence at the last idle check. If it is unchanged at the following check, the log is
+    /// idle.
     seen_next: Sequence,
     poisoned: Option<Arc<str>>,
     closed: bool,
@@ -71,11 +73,12 @@ pub(super) struct Core {
 pub(super) struct Limits {
     /// The size of a segment, in bytes.
     pub(super) segment_bytes: u64,
-    /// The maximum size of a group, and thus of a record, unless the record is already admitted.
+    /// The maximum size of a commit group, and thus of a record. A record whose writer cannot retry is exempt
+    /// from this limit.
     pub(super) buffer_bytes_max: usize,
 }
 
-/// The I/O that a leader must perform.
+/// The log I/O that the leader of a group commit must perform.
 #[derive(Debug)]
 pub(super) struct Work {
     /// The group, with its header still to be filled in. Empty if only a sync is needed.
@@ -95,12 +98,12 @@ pub(super) struct Work {
 }
 
 /// The result of polling the log for a commit.
-pub(super) enum Look {
+pub(super) enum PollOutcome {
     /// The wait is over.
     Done(Result<()>),
-    /// There is no leader, so the caller must lead.
+    /// No thread is writing a commit group, so the caller must write the next one.
     Lead,
-    /// There is a leader; the waker is registered.
+    /// Another thread is writing a commit group; the caller's waker is registered.
     Wait,
 }
 
@@ -177,8 +180,8 @@ impl Core {
     }
 
     /// Checks that a record of this size fits into the buffer and on disk, where space is reserved before a
-    /// sequence is assigned. An admitted record may be larger than the buffer. It joins the forming group if
-    /// that is within its limit.
+    /// sequence is assigned. If `admitted` is set, the writer cannot retry, and the record may be larger than
+    /// the buffer. Such a record joins the forming commit group if that group is within its limit.
     fn check_room(&mut self, record_bytes: usize, admitted: bool) -> Result<()> {
         let limit = self.limits.buffer_bytes_max;
         let with_header = RECORD_HEADER_BYTES + record_bytes;
@@ -197,7 +200,8 @@ impl Core {
         if is_full {
             return Err(Error::Busy { retry_after: RETRY_AFTER });
         }
-        // Allow for the group growing to its limit before the requested segment is ready.
+        // For an oversized record, request a segment that also fits a full buffer of other records, which may
+        // join the commit group before the segment is ready.
         let largest = if is_large { limit + with_header } else { 0 };
         self.check_segment(needed, HEADER_BYTES as u64 + format::aligned(largest as u64))
     }
@@ -211,8 +215,8 @@ impl Core {
             return Ok(());
         }
         self.wanted_bytes = self.wanted_bytes.max(wanted_bytes);
-        // If the group fits a segment of the last prepared size, report `Busy`: another such segment will be
-        // ready soon.
+        // If the commit group fits a log segment of the last prepared size, report `Busy` even after a failed
+        // allocation: another such segment will be ready soon.
         let full = self.unavailable.as_ref().filter(|_| with_header > self.made_bytes);
         Err(full.cloned().unwrap_or(Error::Busy { retry_after: RETRY_AFTER }))
     }
@@ -236,7 +240,7 @@ impl Core {
 
     /// Records that a caller is waiting for `sequence` to reach `durability`.
     pub(super) fn want(&mut self, sequence: Sequence, durability: Durability) {
-        debug_assert!(sequence < self.next, "sequence {sequence} was not given yet");
+        debug_assert!(sequence < self.next, "sequence {sequence} has not been assigned yet");
         if durability >= Durability::Written {
             self.write_wanted = self.write_wanted.max(sequence);
         }
@@ -245,7 +249,8 @@ impl Core {
         }
     }
 
-    /// Returns whether the buffer is more than half full, and if so requests that it be written.
+    /// Returns whether the log buffer is more than half full, and if so requests that it be written to the
+    /// file.
     pub(super) fn half_full(&mut self) -> bool {
         let half_full = self.forming.len() > self.limits.buffer_bytes_max / 2;
         if half_full {
@@ -282,31 +287,33 @@ impl Core {
         durability: Durability,
         ticket: &mut Option<Ticket>,
         waker: impl FnOnce() -> Waker,
-    ) -> Look {
+    ) -> PollOutcome {
         if let Some(result) = self.outcome(sequence, durability) {
             if let Some(ticket) = ticket.take() {
                 self.waiters.remove(ticket);
             }
-            return Look::Done(result);
+            return PollOutcome::Done(result);
         }
         self.want(sequence, durability);
         if self.leader_missing() {
-            return Look::Lead;
+            return PollOutcome::Lead;
         }
         match *ticket {
             Some(ticket) => self.waiters.update(ticket, &waker()),
             None => *ticket = Some(self.waiters.insert(sequence, durability, &waker())),
         }
-        Look::Wait
+        PollOutcome::Wait
     }
 
-    /// Removes a dropped commit. If it had been woken to lead, another waiter is woken instead.
+    /// Removes the waiter of a commit that was dropped. If that waiter had been woken to lead the next group
+    /// commit, another one is woken instead.
     pub(super) fn forget(&mut self, ticket: Ticket, wakers: &mut Vec<Waker>) {
         self.waiters.remove(ticket);
         self.nominate(wakers);
     }
 
-    /// Returns whether a caller is waiting for a group that has no leader.
+    /// Returns whether a caller is waiting for a write or sync of the log, but no thread is leading a group
+    /// commit.
     fn leader_missing(&self) -> bool {
         !self.leading && self.poisoned.is_none() && self.wanted()
     }
@@ -315,7 +322,8 @@ impl Core {
         self.write_wanted > self.written || self.sync_wanted > self.synced
     }
 
-    /// Makes the caller the leader if there is something to do and no leader.
+    /// Makes the calling thread the leader of the next group commit and returns its I/O, if a write or sync
+    /// is needed and no other thread leads.
     pub(super) fn begin(&mut self) -> Option<Work> {
         if !self.leader_missing() {
             return None;
@@ -370,14 +378,16 @@ impl Core {
         self.room_bytes -= bytes;
     }
 
-    /// Completes the leader's work. Fills `wakers` with all callers that are done, and with the next leader.
+    /// Records the result of a group commit's I/O. Fills `wakers` with all callers whose wait is over, and
+    /// with the caller that must lead the next group commit.
     pub(super) fn finish(&mut self, work: Work, result: Result<()>, wakers: &mut Vec<Waker>) {
         self.leading = false;
         if let Err(error) = result {
             self.poison(&error.to_string(), wakers);
         }
         if self.poisoned.is_some() {
-            // All waiters have received the error. The watermarks must not advance.
+            // The log has failed, and all waiters have received the error. The written and synced sequences
+            // must not advance.
             return;
         }
         self.written = work.last;
@@ -409,7 +419,8 @@ impl Core {
         self.nominate(wakers);
     }
 
-    /// Wakes one waiter to lead if there is work and no leader.
+    /// Wakes one waiting caller to lead the next group commit, if a write or sync is needed and no thread
+    /// leads.
     fn nominate(&self, wakers: &mut Vec<Waker>) {
         if self.leader_missing() && !is_mutated(Mutation::NoLeaderNominated) {
             wakers.extend(self.waiters.any_waiting().cloned());
@@ -432,13 +443,13 @@ impl Core {
         self.closed = true;
     }
 
-    /// Returns the current watermarks.
+    /// Returns the sequences up to which the log is written, synced and acknowledged.
     pub(super) fn watermarks(&self) -> Watermarks {
         Watermarks { written: self.written, synced: self.synced, acknowledged: self.acknowledged }
     }
 
     /// Returns whether nothing was pushed since the previous call.
-    pub(super) fn stood_still(&mut self) -> bool {
+    pub(super) fn was_idle(&mut self) -> bool {
         std::mem::replace(&mut self.seen_next, self.next) == self.next
     }
 

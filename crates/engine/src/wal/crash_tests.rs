@@ -19,7 +19,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     }
 }
 
-struct Given {
+struct PushedRecord {
     first: Sequence,
     last: Sequence,
     record: Vec<u8>,
@@ -28,7 +28,7 @@ struct Given {
 /// The records that were pushed, and the durability that the log promised.
 #[derive(Default)]
 struct World {
-    given: Vec<Given>,
+    given: Vec<PushedRecord>,
     /// The sequences that are promised to survive a kill and a power failure, respectively.
     written: Sequence,
     synced: Sequence,
@@ -105,7 +105,7 @@ impl World {
                     first,
                     self.given.last().map_or(self.synced.max(self.written), |given| given.last) + 1
                 );
-                self.given.push(Given { first, last, record });
+                self.given.push(PushedRecord { first, last, record });
                 if dice.coin() && log.commit(last, durability).wait().is_ok() {
                     match durability {
                         Durability::Buffered => {}
@@ -194,7 +194,7 @@ fn mutations_are_caught() {
 }
 
 #[test]
-fn every_promise_holds_through_crashes() {
+fn durability_guarantees_hold_across_crashes() {
     for seed in seeds(1000) {
         let result = std::panic::catch_unwind(|| run(seed));
         assert!(result.is_ok(), "failed at SEED={seed}");

@@ -17,8 +17,8 @@ const MAGIC: &[u8; 8] = b"KVRMWAL\0";
 /// The format written, and the only one read so far.
 pub(crate) const FORMAT: u32 = 1;
 const HEADER_USED_BYTES: usize = 56;
-/// The reserved length and its checksum follow. They have a checksum of their own so that earlier builds, which
-/// wrote zeros there, still read the header.
+/// The end offset of the header's `reserved_bytes` field and its checksum, which follow the other fields. The
+/// field has a checksum of its own so that earlier builds, which wrote zeros there, still read the header.
 const RESERVED_END: usize = HEADER_USED_BYTES + 12;
 
 /// The header of a segment, which also describes the previous segment.
@@ -116,7 +116,7 @@ fn header_checksum(used: &[u8]) -> u32 {
 pub(crate) struct GroupHeader {
     /// The size of this header and the records, excluding alignment padding.
     pub(crate) length: u32,
-    /// See [`group_checksum`].
+    /// The CRC-32C of the commit group, its file offset and the segment's salt. See [`group_checksum`].
     pub(crate) checksum: u32,
     /// The sequence of the group's first operation. In a group without records, the next sequence to be
     /// assigned.
@@ -210,7 +210,7 @@ mod tests {
     };
 
     #[test]
-    fn a_header_comes_back() {
+    fn a_segment_header_round_trips() {
         let page = HEADER.encode();
         assert_eq!(page.len(), HEADER_BYTES);
         assert_eq!(SegmentHeader::decode(&page), HeaderPage::Valid(HEADER));
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_a_header_is_found() {
+    fn every_flipped_bit_of_a_header_is_detected() {
         for bit in 0..HEADER_USED_BYTES * 8 {
             let mut page = HEADER.encode();
             page[bit / 8] ^= 1 << (bit % 8);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_named_not_guessed_at() {
+    fn a_newer_format_is_reported_as_unknown() {
         let mut page = HEADER.encode();
         page[8] = 2;
         let checksum = header_checksum(&page);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_holds_for_its_own_place_and_segment_only() {
+    fn a_group_checksum_is_valid_only_for_its_offset_and_segment() {
         let mut group = vec![0; GROUP_HEADER_BYTES];
         append_record(&mut group, b"hello", 3);
         append_record(&mut group, b"", 1);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_longer_than_its_group_is_none() {
+    fn a_truncated_record_is_rejected() {
         let mut group = Vec::new();
         append_record(&mut group, b"hello", 3);
         for len in 0..group.len() {

@@ -10,7 +10,7 @@ use std::path::Path;
 /// Passes every intact record of every segment in `dir` to `replay`, in order. Returns the damage that was
 /// found: missing segments from `needed_from` on, bad headers and bad groups. The log is known to have been
 /// durable up to `reaches`.
-pub(crate) fn read_whole_records(
+pub(crate) fn read_intact_records(
     fs: &dyn Fs,
     dir: &Path,
     (needed_from, reaches): (Sequence, Sequence),

@@ -1,9 +1,9 @@
 //! The log, which combines the [`Core`] state machine, under a briefly held lock, with the segment writer.
 
 use super::commit::Commit;
-use super::core::{Core, GROUP_BYTES_MAX, Limits, Look, Work};
+use super::core::{Core, GROUP_BYTES_MAX, Limits, PollOutcome, Work};
 use super::format::{self, HEADER_BYTES};
-use super::recovery::Stored;
+use super::recovery::UnreplayedLog;
 use super::segments::{self, Prepared};
 use super::waiters::Ticket;
 use super::writer::{SealedSegment, Writer};
@@ -31,8 +31,8 @@ const SMALL_BYTES_MIN: u64 = 16 << 10;
 pub(crate) struct LogSettings {
     /// The size of a segment in bytes. It is raised if necessary to hold the largest group.
     pub(crate) segment_bytes: u64,
-    /// The maximum size of the forming group, and thus of a record. A second group of this size may be in the
-    /// process of being written.
+    /// The maximum size of the records that are buffered for the next group commit, and thus of a single
+    /// record. A second buffer of this size may be in the process of being written.
     pub(crate) buffer_bytes_max: usize,
     /// The retention policy for segments that are no longer needed.
     pub(crate) retention: WalRetention,
@@ -61,7 +61,7 @@ impl LogSettings {
 pub(crate) struct LogUsage {
     /// Segments with records, the current one included.
     pub(crate) segments: u64,
-    /// The total size of these segments, in bytes.
+    /// The total size of the log segments that hold records, in bytes.
     pub(crate) bytes: u64,
     /// The first sequence of the oldest segment.
     pub(crate) oldest: Sequence,
@@ -80,13 +80,13 @@ pub(crate) struct Log {
     reserve_bytes: u64,
     core: Mutex<Core>,
     writer: Mutex<Writer>,
-    /// The prepared segments, which are added here before the core learns of them: one that the core has
-    /// assigned to a leader, and the next.
+    /// The preallocated segments, which are added here before `core` learns of them. There may be one that is
+    /// assigned to the current commit leader, and the next one.
     ready: Mutex<VecDeque<Prepared>>,
     /// Held while a segment is being prepared.
     preparing: Mutex<()>,
     segments: Mutex<Segments>,
-    /// Copies of the core's watermarks, which can be read without its lock.
+    /// Copies of the written, synced and acknowledged sequences, which can be read without locking `core`.
     written: AtomicU64,
     synced: AtomicU64,
     acknowledged: AtomicU64,
@@ -110,11 +110,15 @@ impl Log {
     ///
     /// # Errors
     /// `Damaged` with file and offset, `Locked`, or an error of the file system.
-    pub(crate) fn open(fs: Arc<dyn Fs>, dir: &Path, settings: &LogSettings) -> Result<(Arc<Log>, Stored)> {
-        let lock = open_folder(&*fs, dir)?;
+    pub(crate) fn open(
+        fs: Arc<dyn Fs>,
+        dir: &Path,
+        settings: &LogSettings,
+    ) -> Result<(Arc<Log>, UnreplayedLog)> {
+        let lock = open_directory(&*fs, dir)?;
         let limits = limits(settings);
         let chain = segments::resolve(&*fs, dir, settings.needed_from)?;
-        let stored = Stored::settle(&*fs, dir, settings, &chain, true)?;
+        let stored = UnreplayedLog::settle(&*fs, dir, settings, &chain, true)?;
         for path in &chain.void {
             fs.remove(path).map_err(|error| Error::io("remove", path, error))?;
         }
@@ -208,7 +212,8 @@ impl Log {
             core.want(last, Durability::Written);
         }
         if !self.lead() {
-            // Another thread is the leader. Wait until it has written its group and returned its work.
+            // Another thread is leading a group commit. Wait until it has written its group and freed the log
+            // buffer.
             drop(self.writer.lock());
             std::thread::yield_now();
         }
@@ -216,7 +221,8 @@ impl Log {
         drop(self.preparing.lock());
     }
 
-    /// Checks that the forming group has space to spare. If it does not, the next [`Log::lead`] writes it.
+    /// Checks that the buffer for the next group commit has space to spare. If it does not, the next
+    /// [`Log::lead`] writes the buffer out.
     ///
     /// # Errors
     /// `Busy` when half of the buffer is used or no segment is ready for it; `DiskFull` or `Io` if preparing
@@ -231,8 +237,8 @@ impl Log {
         Commit::new(self.clone(), last, durability)
     }
 
-    /// If a caller is waiting for a group without a leader, writes the group on this thread, and syncs it if
-    /// requested. Returns whether there was such a group.
+    /// Runs a group commit on this thread if a caller is waiting for one and no other thread is running it:
+    /// writes the buffered records, and syncs them if requested. Returns whether it ran one.
     pub(crate) fn lead(&self) -> bool {
         let Some(work) = self.core.lock().begin() else { return false };
         self.carry_out(work);
@@ -248,7 +254,7 @@ impl Log {
             let mut core = self.core.lock();
             let last = core.last();
             core.want(last, Durability::Synced);
-            core.stood_still()
+            core.was_idle()
         };
         self.lead();
         self.prepare(true);
@@ -294,7 +300,8 @@ impl Log {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// See [`Core::out_of_space`].
+    /// Returns the error if the log is nearly out of space: the disk has no space for the next segment, and
+    /// the current one is nearly full.
     pub(crate) fn out_of_space(&self) -> Option<Error> {
         self.core.lock().out_of_space()
     }
@@ -320,8 +327,9 @@ impl Log {
             let count = needed.unwrap_or(freeable).min(freeable);
             segments.sealed.drain(..count).collect::<Vec<_>>().into_iter()
         };
-        // Remove files outside the lock, which the leader needs. It is harmless if a power failure undoes a
-        // removal, because recovery starts at the segment that it needs.
+        // Remove the files outside the lock, because the thread that runs a group commit needs that lock. It
+        // is harmless if a power failure undoes a removal, because recovery starts at the segment that it
+        // needs.
         while let Some(segment) = freed.next() {
             if let Err(error) = self.fs.remove(&segment.path) {
                 let error = Error::io("remove", &segment.path, error);
@@ -394,7 +402,7 @@ impl Log {
         if work.switch {
             let prepared = self.ready.lock().pop_front();
             let prepared =
-                prepared.ok_or_else(|| Error::Invalid("no log segment stands ready".to_owned()))?;
+                prepared.ok_or_else(|| Error::Invalid("no log segment has been prepared".to_owned()))?;
             let left = writer.switch(prepared, work.first)?;
             work.durable_seq = work.first - 1;
             let mut segments = self.segments.lock();
@@ -438,7 +446,7 @@ impl Log {
             }
         };
         if let (0, Some(error)) = (ready_bytes, &unavailable) {
-            tracing::warn!(%error, "no log segment could be prepared: writes are refused when the current one is full");
+            tracing::warn!(%error, "cannot prepare the next log segment: writes will be rejected when the current one is full");
         }
         self.core.lock().finish_segment(ready_bytes, unavailable);
     }
@@ -454,7 +462,8 @@ impl Log {
         Ok(())
     }
 
-    /// Copies the watermarks. The core's lock must be held, so that the copies never decrease.
+    /// Copies the written, synced and acknowledged sequences into their atomics. The lock of `core` must be
+    /// held, so that the copies never decrease.
     fn publish(&self, core: &Core) {
         let marks = core.watermarks();
         self.written.store(marks.written, Ordering::Release);
@@ -475,33 +484,34 @@ impl Log {
 
     /// Makes a `Buffered` writer, which never has to wait, write the buffer when it is half full. Otherwise
     /// later writers would find no space.
-    pub(super) fn relieve(&self, durability: Durability) {
+    pub(super) fn write_if_half_full(&self, durability: Durability) {
         if durability == Durability::Buffered && self.core.lock().half_full() {
             self.lead();
         }
     }
 
-    /// See [`Core::look`].
+    /// Polls for `sequence` to reach `durability`. The caller is either done, must lead the next group
+    /// commit, or is registered to be woken. See [`Core::look`].
     pub(super) fn look(
         &self,
         sequence: Sequence,
         durability: Durability,
         ticket: &mut Option<Ticket>,
         waker: impl FnOnce() -> Waker,
-    ) -> Look {
+    ) -> PollOutcome {
         if ticket.is_none() && sequence <= self.synced() {
-            return Look::Done(Ok(()));
+            return PollOutcome::Done(Ok(()));
         }
         let mut core = self.core.lock();
         let look = core.look(sequence, durability, ticket, waker);
-        if matches!(look, Look::Done(_)) {
+        if matches!(look, PollOutcome::Done(_)) {
             self.publish(&core);
         }
         look
     }
 
-    /// Removes a commit that was dropped before it resolved. If it had been woken to lead, another waiter is
-    /// woken instead.
+    /// Removes the waiter of a `Commit` that was dropped before it resolved. If that waiter had been woken to
+    /// run the next group commit, another waiter is woken instead.
     pub(super) fn forget(&self, ticket: Ticket) {
         let mut wakers = Vec::new();
         let mut core = self.core.lock();
@@ -518,7 +528,7 @@ fn limits(settings: &LogSettings) -> Limits {
 }
 
 /// Durably creates the directory if necessary, and locks it.
-fn open_folder(fs: &dyn Fs, dir: &Path) -> Result<Box<dyn Send + Sync>> {
+fn open_directory(fs: &dyn Fs, dir: &Path) -> Result<Box<dyn Send + Sync>> {
     make_dir(fs, dir)?;
     let path = dir.join(LOCK_NAME);
     fs.lock(&path).map_err(|error| match error.kind() {

@@ -48,6 +48,6 @@ mod writer;
 
 pub(crate) use catalog::{read_catalog, write_catalog};
 pub use commit::Commit;
-pub(crate) use lenient::read_whole_records;
+pub(crate) use lenient::read_intact_records;
 pub(crate) use log::{Log, LogSettings, LogUsage};
-pub(crate) use recovery::{Recovered, Stored, Torn, inspect};
+pub(crate) use recovery::{Recovered, Torn, UnreplayedLog, inspect};

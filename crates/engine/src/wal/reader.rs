@@ -1,4 +1,5 @@
-//! Reads a segment group by group, and searches for valid groups after a bad one.
+//! Reads a log segment one group at a time, and searches for valid groups after a damaged one. A group
+//! consists of the records that one group commit wrote.
 
 use super::format::{self, ALIGNMENT, GROUP_HEADER_BYTES, GroupHeader, HEADER_BYTES, group_checksum};
 use super::segments::{Segment, read_some};
@@ -8,12 +9,13 @@ use crate::fs::{File, Fs};
 use crate::types::Sequence;
 use std::sync::Arc;
 
-/// The size of a read, unless a group is larger.
+/// The number of bytes read from a segment file at a time. More are read if one group of records is larger.
 const WINDOW_BYTES: usize = 1 << 20;
 /// The search for later groups skips zeros in chunks of this size.
 const ZERO_PIECE_BYTES: u64 = 4096;
 
-/// A group whose checksum is valid for its offset.
+/// A group of log records, written by one group commit, whose checksum is valid for its offset in the
+/// segment.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Group {
     pub(super) header: GroupHeader,
@@ -36,7 +38,7 @@ pub(super) struct BadGroup {
     pub(super) blank: bool,
 }
 
-/// Reads one segment through a sliding window.
+/// Reads one log segment through a buffer that holds a part of the file at a time.
 pub(super) struct SegmentReader {
     pub(super) segment: Segment,
     file: Arc<dyn File>,
@@ -73,7 +75,7 @@ impl SegmentReader {
         Ok(self.window.get(start..end).unwrap_or_default())
     }
 
-    /// Discards the window, so that the data is read from the file again.
+    /// Discards the read buffer, so that the data is read from the file again.
     pub(super) fn forget(&mut self) {
         self.window.clear();
     }
@@ -154,12 +156,13 @@ impl SegmentReader {
     /// Counts the operations that are lost with the bad group at `bad`, which began at sequence `first`. Uses
     /// the complete groups after it or, if there are none, the records of the bad group whose framing is
     /// intact.
-    pub(super) fn operations_behind(&mut self, bad: u64, first: Sequence) -> Result<u64> {
+    pub(super) fn operations_lost_with(&mut self, bad: u64, first: Sequence) -> Result<u64> {
         let (mut at, mut next) = (bad, first);
         while let Some(later) = self.next_group(at, next)? {
             let Ok(group) = self.group_at(later)? else { break };
             next = self.records(group, &mut |_, _| Ok(()))?;
-            // The search starts after the given offset.
+            // `next_group` searches after the offset that it is given, so step back from the end of this
+            // group.
             at = group.end() - ALIGNMENT as u64;
         }
         if next > first {
@@ -237,9 +240,9 @@ impl SegmentReader {
         while at < to {
             // Rewrite only groups that were just verified, so that a misread does not become permanent
             // damage.
-            let group = self.group_at(at)?.map_err(|bad| {
-                Error::damaged(&path, at, "the group that was there a moment ago", bad.found)
-            })?;
+            let group = self
+                .group_at(at)?
+                .map_err(|bad| Error::damaged(&path, at, "the same group when read again", bad.found))?;
             write(self.bytes(at, group.header.length as usize)?, at)?;
             at = group.end();
         }

@@ -38,14 +38,14 @@ pub(crate) struct Torn {
 }
 
 /// A log whose end is known and whose records have not been replayed yet.
-pub(crate) struct Stored {
-    segments: Vec<Settled>,
+pub(crate) struct UnreplayedLog {
+    segments: Vec<SegmentEnd>,
     next_sequence: Sequence,
     torn: Option<Torn>,
 }
 
 /// A segment and the offset at which its groups end.
-struct Settled {
+struct SegmentEnd {
     segment: Segment,
     end: u64,
     last: Sequence,
@@ -59,10 +59,10 @@ pub(crate) fn inspect(
     replay: &mut dyn FnMut(Sequence, &[u8]) -> Result<()>,
 ) -> Result<Recovered> {
     let chain = segments::resolve(fs, dir, settings.needed_from)?;
-    Stored::settle(fs, dir, settings, &chain, false)?.replay(fs, replay)
+    UnreplayedLog::settle(fs, dir, settings, &chain, false)?.replay(fs, replay)
 }
 
-impl Stored {
+impl UnreplayedLog {
     /// Finds the end of the log. The headers record where all segments but the newest end. If `writable` is
     /// set, the contents of the newest segment are made durable before anything depends on them.
     ///
@@ -74,9 +74,10 @@ impl Stored {
         settings: &LogSettings,
         chain: &Chain,
         writable: bool,
-    ) -> Result<Stored> {
+    ) -> Result<UnreplayedLog> {
         refuse_foreign(dir, settings.begins_at, chain)?;
-        let mut stored = Stored { segments: Vec::new(), next_sequence: settings.begins_at, torn: None };
+        let mut stored =
+            UnreplayedLog { segments: Vec::new(), next_sequence: settings.begins_at, torn: None };
         for (index, segment) in chain.live.iter().enumerate() {
             let segment = segment.clone();
             let (end, last) = match chain.live.get(index + 1) {
@@ -87,10 +88,10 @@ impl Stored {
                     (end, next_sequence - 1)
                 }
             };
-            stored.segments.push(Settled { segment, end, last });
+            stored.segments.push(SegmentEnd { segment, end, last });
         }
-        // This also catches a flipped bit that looks like a torn tail. Without the rest of a batch, the part
-        // that is already in tables would break atomicity.
+        // The log must reach the last sequence that is known to be durable. This check also catches a flipped
+        // bit that looks like a torn tail. Dropping a batch that is partly in tables would break atomicity.
         let reaches = settings.reaches.max(settings.needed_from.saturating_sub(1));
         if stored.next_sequence <= reaches {
             let found = format!("a log that ends before sequence {}", stored.next_sequence);
@@ -132,7 +133,7 @@ impl Stored {
 
     /// Returns the segments as `SealedSegment`s, oldest first.
     pub(super) fn sealed(&self) -> impl Iterator<Item = SealedSegment> {
-        self.segments.iter().map(|Settled { segment, end, last }| SealedSegment {
+        self.segments.iter().map(|SegmentEnd { segment, end, last }| SealedSegment {
             id: segment.header.id,
             path: segment.path.clone(),
             first: segment.header.first_sequence,
@@ -165,10 +166,8 @@ impl Stored {
                 })
             })?;
             if let Some(bad) = bad {
-                let expected = format!(
-                    "a group that begins at sequence {next} (the segment goes on to {})",
-                    settled.end
-                );
+                let expected =
+                    format!("a group that begins at sequence {next} (the segment ends at {})", settled.end);
                 return Err(Error::damaged(&settled.segment.path, at, expected, bad.found));
             }
         }
@@ -177,7 +176,7 @@ impl Stored {
 
     /// Checks that a segment begins where the previous one ended.
     fn check_link(&self, index: usize, expected: Sequence) -> Result<()> {
-        let Some(Settled { segment, .. }) = self.segments.get(index) else { return Ok(()) };
+        let Some(SegmentEnd { segment, .. }) = self.segments.get(index) else { return Ok(()) };
         let header = &segment.header;
         let damaged = |expected, found| Err(Error::damaged(&segment.path, 0, expected, found));
         if header.first_sequence != expected {
@@ -213,7 +212,7 @@ fn read_groups(
                 blank: false,
             },
             Ok(group) if end.is_some_and(|end| group.end() > end) => {
-                BadGroup { found: format!("one that reaches to {}", group.end()), blank: false }
+                BadGroup { found: format!("one that ends at {}", group.end()), blank: false }
             }
             Ok(group) => {
                 *next = each(reader, group)?;
@@ -239,14 +238,14 @@ fn judge_end(reader: &mut SegmentReader, at: u64, first: Sequence, bad: BadGroup
     let path = reader.segment.path.clone();
     if let Some(proof) = reader.proof_of_durability(at, first)? {
         let expected =
-            format!("a group that begins at sequence {first} (synced, as the group at {proof} says)");
+            format!("a group that begins at sequence {first} (synced, according to the group at {proof})");
         return Err(Error::damaged(&path, at, expected, bad.found));
     }
     let bytes = reader.used_bytes(at)?;
     if bad.blank && bytes == 0 {
         return Ok(None);
     }
-    Ok(Some(Torn { path, offset: at, bytes, operations: reader.operations_behind(at, first)? }))
+    Ok(Some(Torn { path, offset: at, bytes, operations: reader.operations_lost_with(at, first)? }))
 }
 
 /// Rejects a log with records before `begins_at`. Tables that were copied without their log start a new one,
@@ -259,7 +258,7 @@ fn refuse_foreign(dir: &Path, begins_at: Sequence, chain: &Chain) -> Result<()> 
     };
     Err(Error::Invalid(format!(
         "{} holds the log of another store: it has records from sequence {foreign} on, this store's log begins at {begins_at}. \
-         Name an empty folder for the log",
+         Use an empty directory for the log",
         dir.display()
     )))
 }

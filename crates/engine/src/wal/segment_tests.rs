@@ -29,7 +29,7 @@ fn write(core: &mut Core) -> bool {
 // Regression test: after the disk had been nearly full, the small segment was replaced by a larger one while
 // a group had space reserved in it, which left the group without a segment.
 #[test]
-fn a_group_keeps_the_segment_that_it_was_promised() {
+fn a_segment_reserved_for_a_group_is_not_replaced() {
     let mut core = core();
     assert_eq!(core.begin_segment(true), Some((USUAL_BYTES, 0)));
     core.finish_segment(USUAL_BYTES / 16, Some(full()));
@@ -43,7 +43,7 @@ fn a_group_keeps_the_segment_that_it_was_promised() {
 }
 
 #[test]
-fn a_large_record_gets_a_segment_in_place_of_the_usual_one() {
+fn a_large_record_gets_a_larger_segment() {
     let mut core = core();
     let bytes = 3 * USUAL_BYTES as usize;
     assert!(matches!(push(&mut core, bytes, false), Err(Error::TooLarge { .. })), "its writer can turn back");

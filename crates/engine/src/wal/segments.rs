@@ -27,7 +27,7 @@ pub(super) struct Segment {
 pub(super) struct Chain {
     /// The segments with needed records, oldest first. Each links to the previous one.
     pub(super) live: Vec<Segment>,
-    /// Older segments, oldest first.
+    /// The segments that precede the first needed record, oldest first.
     pub(super) older: Vec<Segment>,
     /// Segments that were preallocated and never used, or that a crash cut off before they had any records.
     pub(super) void: Vec<PathBuf>,
@@ -68,8 +68,8 @@ pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<
     let newest = valid.keys().next_back().copied().unwrap_or(0);
     for (id, path, unusable) in unusable {
         // A header is synced before the first group is written, so an unusable header that is followed by
-        // data was once valid. If a newer valid segment exists, this one was either already unused when that
-        // was started, or `link` reports it as missing.
+        // data was once valid. If a newer valid segment exists, either this segment was already unused when
+        // the newer one was started, or `link` reports it as missing.
         if id > newest && unusable.body_used {
             return Err(Error::damaged(&path, 0, "the header of a log segment", unusable.found));
         }
@@ -165,7 +165,7 @@ fn read_header(
         }
         HeaderPage::UnknownFormat(format) => {
             let (path, found) = (path.to_owned(), format!("log format {format}"));
-            debug_assert_eq!(FORMAT, 1, "the text below names what can be read");
+            debug_assert_eq!(FORMAT, 1, "the error below lists the supported formats");
             return Err(Error::UnknownFormat { path, found, supported: "log format 1" });
         }
         HeaderPage::Blank => "zeros".to_owned(),

@@ -54,7 +54,7 @@ fn flip(path: &Path, offset: u64) {
 }
 
 #[test]
-fn records_come_back_in_order_over_many_segments_and_lives() {
+fn records_are_replayed_in_order_across_segments_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let mut expected = Records::new();
     for life in 0..4_u8 {
@@ -121,7 +121,7 @@ fn a_synced_record_makes_everything_before_it_durable() {
 }
 
 #[test]
-fn a_full_buffer_says_busy_and_an_endless_record_too_large() {
+fn a_full_buffer_returns_busy_and_an_oversized_record_too_large() {
     let dir = tempfile::tempdir().unwrap();
     let (log, ..) = open(dir.path());
     let record = [7; 6000];
@@ -136,7 +136,7 @@ fn a_full_buffer_says_busy_and_an_endless_record_too_large() {
 }
 
 #[test]
-fn segments_below_the_watermark_are_freed_and_only_they() {
+fn only_segments_below_the_watermark_are_freed() {
     let dir = tempfile::tempdir().unwrap();
     let (log, ..) = open(dir.path());
     for _ in 0..40 {
@@ -177,7 +177,7 @@ fn with_retention_nothing_is_freed() {
 }
 
 #[test]
-fn a_torn_log_end_is_cut_off_and_everything_behind_it_stays_void() {
+fn a_torn_tail_is_discarded_permanently() {
     let dir = tempfile::tempdir().unwrap();
     let (log, ..) = open(dir.path());
     put(&log, b"first", 1, Durability::Synced);
@@ -189,7 +189,7 @@ fn a_torn_log_end_is_cut_off_and_everything_behind_it_stays_void() {
 
     let (log, recovered, records) = open(dir.path());
     assert_eq!(records, [(1, b"first".to_vec())]);
-    // The tail includes both groups after the first, and their alignment padding.
+    // The torn tail consists of the second and third commit groups, with the alignment padding between them.
     let bytes = 2 * GROUP_HEADER_BYTES as u64 + 16 + 13;
     let path = segment_path(dir.path(), 1);
     assert_eq!(recovered.torn, Some(Torn { path, offset: second, bytes, operations: 2 }));
@@ -219,7 +219,7 @@ fn any_flipped_byte_of_a_synced_log_is_damage_or_harmless() {
     assert_eq!(all.len(), expected.len() + 1);
 
     let mut found = 0;
-    // The segments of the first two runs.
+    // Corrupt the two segments that hold records, one from each of the first two opens of the log.
     for id in [1, 2] {
         let path = segment_path(dir.path(), id);
         for offset in (0..60).step_by(3).chain((4090..4300).step_by(2)) {
@@ -274,7 +274,7 @@ fn the_log_must_reach_as_far_as_the_tables() {
 /// Regression test: a flipped bit in the last group was taken for a torn tail, which dropped batches. If a
 /// table already held one tree's part of such a batch, half of the batch was visible.
 #[test]
-fn a_torn_log_end_below_the_entries_of_tables_is_damage() {
+fn a_torn_tail_below_flushed_entries_is_reported_as_damage() {
     let dir = tempfile::tempdir().unwrap();
     let (log, ..) = open(dir.path());
     put(&log, b"first", 1, Durability::Synced);
@@ -282,21 +282,22 @@ fn a_torn_log_end_below_the_entries_of_tables_is_damage() {
     drop(log);
     let second = (HEADER_BYTES + GROUP_HEADER_BYTES + 16) as u64;
     flip(&segment_path(dir.path(), 1), second + 26);
-    // No later group proves that the second is durable, but one of its trees was flushed.
+    // No later commit group proves that the corrupted second one was durable. `reaches` does: it stands for a
+    // flush that wrote some of the group's operations to a table.
     let error = try_open(dir.path(), &LogSettings { reaches: 3, ..settings() }).err().unwrap();
     assert!(matches!(error, Error::Damaged { .. }), "{error}");
     assert!(try_open(dir.path(), &LogSettings { reaches: 1, ..settings() }).is_ok());
 }
 
 #[test]
-fn two_logs_do_not_share_a_folder() {
+fn two_logs_cannot_share_a_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (_log, ..) = open(dir.path());
     assert!(matches!(try_open(dir.path(), &settings()), Err(Error::Locked { .. })));
 }
 
 #[test]
-fn an_idle_log_says_that_its_last_group_is_durable() {
+fn an_idle_log_records_that_its_last_group_is_durable() {
     let dir = tempfile::tempdir().unwrap();
     let (log, ..) = open(dir.path());
     put(&log, b"first", 1, Durability::Synced);
@@ -310,7 +311,7 @@ fn an_idle_log_says_that_its_last_group_is_durable() {
 }
 
 #[test]
-fn a_rotated_log_frees_all_that_is_in_tables() {
+fn rotation_lets_the_log_free_all_flushed_records() {
     let dir = tempfile::tempdir().unwrap();
     let (log, ..) = open(dir.path());
     put(&log, b"first", 1, Durability::Synced);
@@ -322,7 +323,7 @@ fn a_rotated_log_frees_all_that_is_in_tables() {
 }
 
 #[test]
-fn poison_reaches_every_caller_and_is_final() {
+fn poisoning_fails_every_caller_and_is_permanent() {
     let dir = tempfile::tempdir().unwrap();
     let (log, ..) = open(dir.path());
     put(&log, b"safe", 1, Durability::Synced);
@@ -342,7 +343,7 @@ fn poison_reaches_every_caller_and_is_final() {
 /// Regression test: a store that was reopened and flushed before its first write freed every segment, and so
 /// lost the next sequence.
 #[test]
-fn a_log_whose_content_is_all_in_tables_still_knows_its_next_sequence() {
+fn a_fully_flushed_log_keeps_its_next_sequence() {
     let dir = tempfile::tempdir().unwrap();
     let (log, ..) = open(dir.path());
     put(&log, b"first", 1, Durability::Synced);
@@ -358,7 +359,7 @@ fn a_log_whose_content_is_all_in_tables_still_knows_its_next_sequence() {
 }
 
 #[test]
-fn an_awaited_commit_lets_the_others_write_first_and_then_leads() {
+fn an_awaited_commit_yields_once_and_then_leads_the_group() {
     let dir = tempfile::tempdir().unwrap();
     let (log, ..) = open(dir.path());
     let mut context = Context::from_waker(Waker::noop());

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn finished_waiters_are_woken_once_and_keep_their_slot_until_they_leave() {
+    fn finished_waiters_are_woken_once_and_keep_their_slot_until_removed() {
         let count = Arc::new(Count::default());
         let waker = Waker::from(count.clone());
         let mut waiters = Waiters::default();

@@ -4,7 +4,7 @@
 //! explored. A seeded generator chooses which thread pushes, polls, leads, yields or is dropped, and when a
 //! leader's write ends.
 
-use super::core::{Core, Limits, Look, Work};
+use super::core::{Core, Limits, PollOutcome, Work};
 use super::waiters::Ticket;
 use super::*;
 use crate::error::Error;
@@ -30,7 +30,7 @@ struct Actor {
     woken: Arc<Flag>,
     waits_for: Option<(Sequence, Durability)>,
     ticket: Option<Ticket>,
-    /// Whether the caller yields before it leads, as an async task does.
+    /// Whether the caller yields once before it leads a group commit, as an async task does.
     gives_way: bool,
     gave_way: bool,
     left: u32,
@@ -68,7 +68,8 @@ impl World {
         }
     }
 
-    /// Lets one woken caller act, or ends the leader's write. Returns `false` when nothing more can happen.
+    /// Lets one woken caller act, or completes the group commit that is in flight. Returns `false` when
+    /// nothing more can happen.
     fn step(&mut self, dice: &mut Dice) -> bool {
         self.steps += 1;
         let woken: Vec<usize> = (0..self.actors.len())
@@ -105,7 +106,8 @@ impl World {
             return;
         };
         if dice.one_in(12) {
-            // The caller drops its commit, perhaps just after it was woken to lead.
+            // The caller stops waiting for its write, perhaps just after it was woken to lead the next group
+            // commit.
             actor.waits_for = None;
             actor.left -= 1;
             if let Some(ticket) = actor.ticket.take() {
@@ -118,7 +120,7 @@ impl World {
         actor.woken.0.store(false, Ordering::SeqCst);
         let waker = || Waker::from(actor.woken.clone());
         match self.core.look(sequence, durability, &mut actor.ticket, waker) {
-            Look::Done(result) => {
+            PollOutcome::Done(result) => {
                 let marks = self.core.watermarks();
                 let safe = if durability == Durability::Synced { marks.synced } else { marks.written };
                 assert!(result.is_err() || (sequence <= safe && sequence <= marks.acknowledged));
@@ -126,12 +128,12 @@ impl World {
                 actor.left -= 1;
                 actor.woken.0.store(true, Ordering::SeqCst);
             }
-            Look::Wait => actor.gave_way = false,
-            Look::Lead if actor.gives_way && !actor.gave_way => {
+            PollOutcome::Wait => actor.gave_way = false,
+            PollOutcome::Lead if actor.gives_way && !actor.gave_way => {
                 actor.gave_way = true;
                 actor.woken.0.store(true, Ordering::SeqCst);
             }
-            Look::Lead => {
+            PollOutcome::Lead => {
                 assert!(self.work.is_none(), "two leaders");
                 actor.gave_way = false;
                 self.work = self.core.begin();
@@ -151,7 +153,7 @@ fn forgotten(seed: u64) -> usize {
 }
 
 #[test]
-fn no_waiter_is_lost() {
+fn no_wakeup_is_lost() {
     for seed in 0..3000 {
         assert_eq!(forgotten(seed), 0, "wait for ever with seed {seed}");
     }
@@ -159,13 +161,13 @@ fn no_waiter_is_lost() {
 
 #[cfg(feature = "mutations")]
 #[test]
-fn a_planner_that_nominates_no_leader_is_caught() {
+fn a_failure_to_wake_the_next_commit_leader_is_caught() {
     crate::mutations::mutate(Some(crate::mutations::Mutation::NoLeaderNominated));
     assert!((0..300).any(|seed| forgotten(seed) > 0));
 }
 
 #[test]
-fn threads_share_groups_and_all_come_back() {
+fn concurrent_writers_all_finish_and_acknowledged_records_survive() {
     for seed in 0..20 {
         let fs = SimFs::new(seed);
         let settings = LogSettings {

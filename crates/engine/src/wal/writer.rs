@@ -11,10 +11,11 @@ use crate::types::Sequence;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The number of zeros that are written ahead of small groups.
+/// The number of zero bytes that are written ahead of the log's end during a series of small syncs, so that
+/// those syncs need not update file system metadata.
 const ZEROED_BYTES: u64 = 256 << 10;
-/// The maximum size of a small sync. For larger syncs, writing the bytes twice costs more than the zeros
-/// save.
+/// The maximum number of bytes in a sync that counts as small. Zeros are written ahead only of small syncs;
+/// for larger ones, writing each block twice costs more than the metadata updates that it saves.
 const SMALL_SYNC_BYTES_MAX: u64 = 32 << 10;
 /// After this many small syncs in a row, more are expected.
 const SMALL_SYNCS_MIN: u32 = 16;
@@ -34,7 +35,8 @@ pub(super) struct SealedSegment {
 }
 
 impl SealedSegment {
-    /// Describes a segment that precedes the needed ones. Its records were not read, and it may be freed.
+    /// Describes a log segment that is older than all segments needed for recovery. Its records were not
+    /// read, and it may be freed.
     pub(super) fn unneeded(segment: &Segment) -> SealedSegment {
         SealedSegment {
             id: segment.header.id,
@@ -47,7 +49,7 @@ impl SealedSegment {
     }
 }
 
-/// Writes to the current segment. Only the leader uses it.
+/// Writes to the current log segment. Only the thread that leads a group commit uses it.
 pub(super) struct Writer {
     fs: Arc<dyn Fs>,
     current: Option<Current>,
@@ -176,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_go_behind_a_run_of_small_syncs_and_touch_no_group() {
+    fn zeros_are_written_after_many_small_syncs_without_overwriting_groups() {
         let zeros = |bytes: Vec<u8>| {
             (bytes.iter().position(|byte| *byte == 0), bytes.iter().filter(|byte| **byte == 0).count() as u64)
         };

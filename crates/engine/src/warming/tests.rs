@@ -1,4 +1,5 @@
-//! Tests that warming caches keys, and never caches a stale value.
+//! Tests that warming, which loads the store into the row cache in the background, caches keys and never
+//! caches a stale value.
 
 use super::*;
 use crate::batch::{Attributes, Batch};
@@ -35,7 +36,7 @@ fn version(tree: &Tree, key: u32) -> Option<u64> {
     })
 }
 
-/// Returns the number of block cache lookups. A hit in the hot rows needs none.
+/// Returns the number of block cache lookups. A hit in the row cache needs none.
 fn lookups(store: &Store) -> u64 {
     let stats = store.stats();
     stats.cache_hits + stats.cache_misses
@@ -61,16 +62,17 @@ fn lookups_of_the_rest(memory_bytes: u64) -> u64 {
 }
 
 #[test]
-fn a_store_that_fits_is_read_ahead() {
-    // Some lookups remain, because more keys may map to an index line than it has slots.
+fn a_store_is_warmed_only_if_it_fits_in_memory() {
+    // Some block cache lookups remain after warming, because more keys may map to a bucket of the row cache's
+    // index than the bucket has slots.
     let (warmed, too_large) = (lookups_of_the_rest(16 << 20), lookups_of_the_rest(1 << 20));
     assert!(warmed < u64::from(KEYS) / 50, "{warmed} lookups");
     assert!(too_large > u64::from(KEYS) / 2, "{too_large} lookups of what has no place");
 }
 
-/// Returns whether a write is visible that occurred between warming's read of the key and its insertion.
-/// `begin` runs before the insertion.
-fn a_write_meanwhile_is_seen(begin: impl FnOnce()) -> bool {
+/// Returns whether a write is visible if it occurs after background warming has read the key, but before
+/// warming inserts the key into the row cache. `begin` runs before the insertion.
+fn a_concurrent_write_is_seen(begin: impl FnOnce()) -> bool {
     let (_dir, store, tree) = store(16 << 20);
     put(&store, &tree, 0..10, 1);
     store.flush().unwrap();
@@ -87,20 +89,21 @@ fn a_write_meanwhile_is_seen(begin: impl FnOnce()) -> bool {
     let before = lookups(&store);
     assert_eq!(version(&tree, 4), Some(1));
     assert_eq!(lookups(&store), before, "what was not written is a row");
-    // A flush replaces the sources of the scan.
+    // A flush replaces the memtables and tables that the warming scan read, so the scan must cache nothing
+    // more.
     store.flush().unwrap();
     assert!(!walk.keep(&portion));
     [version(&tree, 3), version(&tree, 13)] == [Some(2); 2]
 }
 
 #[test]
-fn what_was_written_meanwhile_is_not_kept() {
-    assert!(a_write_meanwhile_is_seen(|| {}));
+fn warming_does_not_cache_a_key_that_was_overwritten_concurrently() {
+    assert!(a_concurrent_write_is_seen(|| {}));
 }
 
 /// Races a writer against warming, in arbitrary interleavings.
 #[test]
-fn a_writer_sees_its_writes_while_their_keys_are_read_ahead() {
+fn a_writer_sees_its_own_writes_during_warming() {
     let (_dir, store, tree) = store(16 << 20);
     put(&store, &tree, 0..21, 1);
     let done = AtomicBool::new(false);
@@ -129,14 +132,15 @@ fn a_writer_sees_its_writes_while_their_keys_are_read_ahead() {
 #[test]
 fn broken_rules_are_caught() {
     use crate::mutations::mutate;
-    assert!(!a_write_meanwhile_is_seen(|| mutate(Some(Mutation::WarmedOverWrite))));
+    assert!(!a_concurrent_write_is_seen(|| mutate(Some(Mutation::WarmedOverWrite))));
     mutate(None);
 }
 
-/// Regression test: each pop looked up the version of its collection as a reader does, so a store that only
-/// popped was warmed repeatedly.
+/// Regression test: each pop from a queue looked up the version of its collection as a reader does, which
+/// counted as a miss in the row cache. A store that served only pops was therefore loaded into that cache
+/// repeatedly.
 #[test]
-fn versions_that_writers_look_up_are_no_reason_to_warm() {
+fn version_lookups_by_writers_do_not_trigger_warming() {
     let (_dir, store, tree) = store(16 << 20);
     put(&store, &tree, 0..KEYS, 1);
     store.flush().unwrap();
@@ -152,10 +156,10 @@ fn versions_that_writers_look_up_are_no_reason_to_warm() {
     assert!(lookups(&store) - before > u64::from(KEYS) / 2);
 }
 
-// Regression test: draining a queue warmed the whole store repeatedly, because each pop counted as a row
-// miss.
+// Regression test: draining a queue repeatedly loaded the whole store into the row cache, because each pop
+// counted as a miss in that cache.
 #[test]
-fn what_writers_ask_for_is_no_reason_to_read_ahead() {
+fn value_lookups_by_writers_do_not_trigger_warming() {
     let (_dir, store, tree) = store(16 << 20);
     put(&store, &tree, 0..KEYS, 1);
     store.flush().unwrap();

@@ -14,9 +14,9 @@ const MEMORY_BYTES: u64 = 4 << 20;
 const WRITE_BUFFERS_BYTES: u64 = MEMORY_BYTES / 4;
 
 #[derive(Default)]
-struct Hand(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Hand {
+impl Clock for ManualClock {
     fn monotonic(&self) -> Duration {
         Duration::from_nanos(self.0.load(Relaxed))
     }
@@ -26,7 +26,7 @@ impl Clock for Hand {
     }
 }
 
-fn open(fs: &SimFs, clock: &Arc<Hand>) -> (Store, Tree) {
+fn open(fs: &SimFs, clock: &Arc<ManualClock>) -> (Store, Tree) {
     let mut settings = server_settings();
     settings.memory_bytes = MEMORY_BYTES;
     settings.wal_segment_bytes = 1 << 20;
@@ -49,7 +49,7 @@ fn is_busy<T>(answer: &Result<T, Error>) -> bool {
 }
 
 /// Writes until the write buffers are full. Returns the next version.
-fn fill(store: &Store, tree: &Tree, clock: &Hand) -> u64 {
+fn fill(store: &Store, tree: &Tree, clock: &ManualClock) -> u64 {
     let mut version = 1;
     while store.stats().memtable_bytes < WRITE_BUFFERS_BYTES {
         let asked = store.admission();
@@ -70,7 +70,7 @@ fn fill(store: &Store, tree: &Tree, clock: &Hand) -> u64 {
 }
 
 #[test]
-fn an_admitted_write_is_taken_when_the_buffers_are_full() {
+fn an_admitted_write_is_accepted_when_the_buffers_are_full() {
     let (fs, clock) = (SimFs::new(1), Arc::default());
     let (store, tree) = open(&fs, &clock);
     let full = fill(&store, &tree, &clock);
@@ -101,8 +101,8 @@ fn an_admitted_write_is_taken_when_the_buffers_are_full() {
 fn the_log_accepts_writers_that_cannot_retry() {
     let (fs, clock) = (SimFs::new(2), Arc::default());
     let (store, tree) = open(&fs, &clock);
-    // No caller waits for the commits: all of it stays in the log's buffer, of about half the write
-    // buffers.
+    // No caller waits for the commits, so the batches accumulate in the log's buffer, which is about half the
+    // size of the write buffers.
     let mut refused = 0;
     for version in 1..150 {
         refused += u32::from(is_busy(&store.admission()));
@@ -148,7 +148,7 @@ fn an_admitted_write_may_be_larger_than_all_of_the_memory() {
 }
 
 #[test]
-fn an_admitted_write_meets_all_other_refusals() {
+fn an_admitted_write_still_fails_with_errors_other_than_busy() {
     let (fs, clock) = (SimFs::new(3), Arc::default());
     let (store, tree) = open(&fs, &clock);
     store.write_admitted(batch(&tree, 10), Durability::Synced).expect("taken").wait().expect("synced");
@@ -175,9 +175,9 @@ fn an_admitted_write_meets_all_other_refusals() {
 }
 
 #[derive(Default)]
-struct Bell(AtomicUsize);
+struct CountingWaker(AtomicUsize);
 
-impl Wake for Bell {
+impl Wake for CountingWaker {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Relaxed);
     }
@@ -187,7 +187,7 @@ impl Wake for Bell {
 fn a_writer_that_waits_for_capacity_is_woken_when_memory_was_freed() {
     let (fs, clock) = (SimFs::new(4), Arc::default());
     let (store, tree) = open(&fs, &clock);
-    let bell = Arc::new(Bell::default());
+    let bell = Arc::new(CountingWaker::default());
     let waker = Waker::from(Arc::clone(&bell));
     let mut context = Context::from_waker(&waker);
     assert_eq!(pin!(store.room()).poll(&mut context), Poll::Ready(()), "nothing to wait for");

@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The outcome for a damaged store.
-struct Judged {
+struct DamageOutcome {
     /// Whether opening and reading the whole store found no damage.
     serves: bool,
     salvaged: Option<Salvaged>,
-    /// The number of expected lines that were salvaged.
+    /// The number of lines of the undamaged store's text dump that the salvaged store still has.
     kept: usize,
 }
 
@@ -23,7 +23,7 @@ fn check(fs: &SimFs) -> Result<Checked> {
 }
 
 /// Opens, checks and salvages copies of a damaged store, and verifies that the three results are consistent.
-fn judge(fs: &SimFs, expected: &[String], what: &str) -> Judged {
+fn judge(fs: &SimFs, expected: &[String], what: &str) -> DamageOutcome {
     let read = read_all(&fs.copy());
     let serves = read.is_ok();
     if let Ok(lines) = &read {
@@ -37,7 +37,7 @@ fn judge(fs: &SimFs, expected: &[String], what: &str) -> Judged {
         Ok(salvaged) => salvaged,
         Err(error) => {
             assert!(!serves, "{what}: {error}");
-            return Judged { serves, salvaged: None, kept: 0 };
+            return DamageOutcome { serves, salvaged: None, kept: 0 };
         }
     };
     assert_eq!(salvaged.checked.is_clean(), serves, "{what}: {:?}", salvaged.checked.damages);
@@ -45,7 +45,7 @@ fn judge(fs: &SimFs, expected: &[String], what: &str) -> Judged {
     let lines = lines.expect("and can be read");
     let kept = expected.iter().filter(|line| lines.contains(line)).count();
     assert!(!serves || (kept == expected.len() && salvaged.lost == 0), "{what}: {kept}, {salvaged:?}");
-    Judged { serves, salvaged: Some(salvaged), kept }
+    DamageOutcome { serves, salvaged: Some(salvaged), kept }
 }
 
 fn named(path: &Path, part: &str) -> bool {
@@ -55,7 +55,7 @@ fn named(path: &Path, part: &str) -> bool {
 /// Regression test: `check` found nothing wrong with stores that the server refused to open (no log, no
 /// `CURRENT`), and salvage then produced an empty store. Salvage also failed on a missing blob file.
 #[test]
-fn each_missing_file_is_judged_alike_and_the_rest_is_saved() {
+fn check_and_open_agree_on_each_missing_file_and_salvage_saves_the_rest() {
     let fs = small_store();
     let expected = read_all(&fs.copy()).expect("the store is whole");
     let mut missed = Vec::new();
@@ -63,7 +63,7 @@ fn each_missing_file_is_judged_alike_and_the_rest_is_saved() {
         let cut = fs.copy();
         cut.remove(&path).expect("it is there");
         let what = format!("without {}", path.display());
-        let Judged { serves, salvaged, kept } = judge(&cut, &expected, &what);
+        let DamageOutcome { serves, salvaged, kept } = judge(&cut, &expected, &what);
         if serves {
             continue;
         }
@@ -80,7 +80,7 @@ fn each_missing_file_is_judged_alike_and_the_rest_is_saved() {
 }
 
 #[test]
-fn each_file_cut_short_is_judged_alike() {
+fn check_and_open_agree_on_each_truncated_file() {
     let fs = small_store();
     let expected = read_all(&fs.copy()).expect("the store is whole");
     for (path, len) in fs.files().into_iter().filter(|(path, _)| !named(path, "LOCK")) {
@@ -112,7 +112,7 @@ fn with_single_state(fs: &SimFs) -> PathBuf {
 /// One wrong byte in the manifest is harmless if edits have copies. In a manifest of an earlier release it
 /// keeps the store from opening, but salvage must still work.
 #[test]
-fn a_wrong_byte_in_the_manifest_costs_nothing_or_little() {
+fn a_corrupted_manifest_byte_is_harmless_or_salvageable() {
     let fs = small_store();
     let expected = read_all(&fs.copy()).expect("the store is whole");
     let flip = |fs: &SimFs, path: &Path, at: u64| {
@@ -128,19 +128,20 @@ fn a_wrong_byte_in_the_manifest_costs_nothing_or_little() {
     assert!(read_all(&fs.copy()).is_ok(), "an earlier program's is read");
     let (mut refused, mut whole) = (0, 0);
     for at in places(&fs.bytes(&path).expect("it is listed")).step_by(5) {
-        let Judged { serves, kept, .. } = flip(&fs, &path, at);
+        let DamageOutcome { serves, kept, .. } = flip(&fs, &path, at);
         refused += usize::from(!serves);
         whole += usize::from(!serves && kept == expected.len());
     }
     assert!(refused > 50 && whole * 3 > refused, "{refused} refused, of {whole} everything was saved");
 }
 
-/// Destroys the end of the log, including the marker, as when a device loses a sector. The log by itself
-/// cannot distinguish this from a crash.
+/// Destroys the end of the log, including the empty group that marks it as durable, as when a device loses a
+/// sector. The log by itself cannot distinguish this from a crash.
 ///
-/// Regression test: after a clean shutdown, acknowledged writes were dropped silently.
+/// Regression test: such a loss was taken for a torn tail even after a clean shutdown, so acknowledged writes
+/// were dropped silently.
 #[test]
-fn a_lost_end_of_the_log_is_damage_after_a_clean_shutdown_and_told_after_a_crash() {
+fn a_lost_log_tail_is_damage_after_a_clean_shutdown_and_torn_after_a_crash() {
     for closed in [true, false] {
         let fs = SimFs::new(9);
         let store = open(&fs).expect("a new store");
@@ -232,7 +233,8 @@ impl Fs for ReadOnly {
     }
 }
 
-/// Regression test: check and salvage took the store's lock by opening its file for writing.
+/// Regression test: check and salvage failed on a read-only device, because they opened the store's lock file
+/// for writing.
 #[test]
 fn a_store_on_a_read_only_device_is_checked_and_salvaged() {
     let fs = small_store();

@@ -6,7 +6,8 @@ use kvorum_engine::{Attributes, Batch, Durability, Error, Parts, Store, SystemCl
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The number of operations between the two that the readers compare, which widens the window for a race.
+/// The number of filler operations in a batch between the two writes that the reader compares. They widen the
+/// window for a race.
 const BETWEEN: u64 = 50;
 
 /// Writes `batches` batches while another thread reads. Returns whether a partial batch was seen. `begin`
@@ -44,7 +45,8 @@ pub(crate) fn half_a_batch_is_seen(batches: u64, begin: impl FnOnce() + Send) ->
         while !done.load(Ordering::SeqCst) {
             let snapshot = store.snapshot();
             let view = View { snapshot: Some(&snapshot), ..View::default() };
-            // The tree that is written last is read first.
+            // Read the trees in the opposite order to the batch's writes. Different versions mean that a
+            // partial batch was seen.
             let [last, first] = [&last, &first]
                 .map(|tree| tree.version_of(b"key", &view).expect("a read").map(|found| found.version));
             if first != last {
@@ -63,7 +65,7 @@ fn no_reader_sees_half_a_batch() {
 /// The version that a reader sees for a key never decreases, regardless of flushes, compactions and cached
 /// rows.
 #[test]
-fn no_reader_sees_a_version_go_back() {
+fn the_version_that_a_reader_sees_never_decreases() {
     use kvorum_engine::{Attributes, Batch, Durability, Parts, Store, TreeSettings, View};
     use std::sync::atomic::{AtomicBool, Ordering};
 

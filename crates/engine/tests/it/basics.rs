@@ -22,7 +22,7 @@ fn value(found: Option<Found>) -> Option<String> {
 }
 
 #[test]
-fn the_highest_version_wins_in_whatever_order_writes_come() {
+fn the_highest_version_wins_regardless_of_write_order() {
     let (_dir, store) = store();
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
     put(&store, &tree, "k", 5, "five");
@@ -73,7 +73,7 @@ fn a_clear_deletes_everything_but_its_own_batch() {
 }
 
 #[test]
-fn ranges_run_both_ways() {
+fn ranges_iterate_in_both_directions() {
     let (_dir, store) = store();
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
     for (i, key) in ["a", "ab", "abc", "b", "c"].iter().enumerate() {
@@ -97,7 +97,7 @@ fn ranges_run_both_ways() {
 }
 
 #[test]
-fn notes_stand_apart_from_keys() {
+fn notes_are_stored_separately_from_keys() {
     let (_dir, store) = store();
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
     let mut batch = Batch::new();
@@ -157,7 +157,7 @@ fn trees_are_dropped_and_swap_names() {
 }
 
 #[test]
-fn trees_made_together_are_all_there_and_keep_their_ids() {
+fn trees_are_created_atomically_and_keep_their_ids() {
     let folder = tempfile::tempdir().unwrap();
     let open = || Store::open(folder.path(), server_settings(), Parts::real()).unwrap();
     let store = open();
@@ -178,7 +178,7 @@ fn trees_made_together_are_all_there_and_keep_their_ids() {
 }
 
 #[test]
-fn a_batch_is_used_again() {
+fn a_batch_can_be_reused() {
     let (_dir, store) = store();
     let (one, two) = (
         store.tree("one", TreeSettings::default()).unwrap(),

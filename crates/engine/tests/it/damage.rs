@@ -142,7 +142,7 @@ fn any_flipped_byte_is_found_or_harmless() {
 }
 
 #[test]
-fn a_missing_file_is_found() {
+fn a_missing_file_is_detected() {
     let fs = small_store();
     let expected = read_all(&fs.copy()).expect("the store is whole");
     for (path, _) in fs.files() {
@@ -158,7 +158,7 @@ fn a_missing_file_is_found() {
 }
 
 #[test]
-fn a_file_cut_short_is_found() {
+fn a_truncated_file_is_detected() {
     let fs = small_store();
     let expected = read_all(&fs.copy()).expect("the store is whole");
     for (path, len) in fs.files().into_iter().filter(|(path, _)| path != Path::new("/store/LOCK")) {
@@ -201,7 +201,7 @@ fn a_log_that_was_truncated_after_a_crash_is_damage() {
 }
 
 #[test]
-fn a_whole_store_checks_clean_and_nothing_in_it_changes() {
+fn checking_an_intact_store_finds_nothing_and_modifies_nothing() {
     let fs = small_store();
     let before: Vec<_> = fs.files().into_iter().map(|(path, _)| (fs.bytes(&path), path)).collect();
     let mut shown = Vec::new();
@@ -217,7 +217,7 @@ fn a_whole_store_checks_clean_and_nothing_in_it_changes() {
 }
 
 #[test]
-fn check_finds_what_reading_everything_finds_and_salvage_saves_the_rest() {
+fn check_finds_the_same_damage_as_a_full_read_and_salvage_saves_the_rest() {
     let fs = small_store();
     let expected = read_all(&fs.copy()).expect("the store is whole");
     let (mut found, mut saved) = (0, 0);
@@ -270,7 +270,7 @@ fn with_a_flipped_bit(folder: &str) -> Store {
 
 /// Regression test: damage was found only by a client's read, and was then forgotten.
 #[test]
-fn a_scrub_finds_damage_that_no_read_has_met() {
+fn a_scrub_finds_damage_in_data_that_was_never_read() {
     let sound = open(&small_store()).expect("it opens");
     sound.scrub(&mut |_| ControlFlow::Continue(()));
     assert!(sound.damage().is_empty());

@@ -37,7 +37,7 @@ fn put(store: &Store, tree: &Tree, version: u64) -> Result<()> {
     store.write(&batch, Durability::Synced)?.wait()
 }
 
-/// Returns the version found at the key of each version up to `last`.
+/// Reads the keys `k1` to `k{last}` of a tree, and returns the versions of the values that exist.
 fn versions(store: &Store, name: &str, last: u64) -> Vec<u64> {
     let Some(tree) = store.find_tree(name) else { return Vec::new() };
     let read = |key: String| tree.get(key.as_bytes(), &View::newest()).expect("readable");
@@ -67,21 +67,21 @@ fn prepared(retention: WalRetention, seed: u64) -> (SimFs, Vec<PathBuf>) {
 
 /// Whether all operations that edit the file set succeeded, and whether the ingestion did.
 #[derive(Debug)]
-struct Told {
+struct EditOutcome {
     all: bool,
     arrived: bool,
 }
 
-fn change(store: &Store, shipped: &[PathBuf]) -> Told {
+fn change(store: &Store, shipped: &[PathBuf]) -> EditOutcome {
     let tree = store.find_tree("t").expect("it was made durable");
     let early = [tree.set_floor(2).is_ok(), store.flush().is_ok(), store.compact().is_ok()];
     let new = store.tree("new", TreeSettings::with_history()).ok();
     let arrived = new.is_some_and(|new| new.ingest(shipped, 100).is_ok() && put(store, &new, 5).is_ok());
     let late = [store.swap_trees("t", "new").is_ok(), store.drop_tree("other").is_ok()];
-    Told { all: early.iter().chain(&late).all(|&well| well) && arrived, arrived }
+    EditOutcome { all: early.iter().chain(&late).all(|&well| well) && arrived, arrived }
 }
 
-fn check(store: &Store, told: &Told, case: &str) {
+fn check(store: &Store, told: &EditOutcome, case: &str) {
     let (mut old, mut new) = ("t", "new");
     if versions(store, old, 9).len() < 9 {
         (old, new) = (new, old);
@@ -123,14 +123,14 @@ fn fails_once_at_each_operation(retention: WalRetention) {
 /// Regression test: ingested files were removed when the manifest edit failed. The edit could still be in the
 /// manifest, and then the store did not open.
 #[test]
-fn what_an_edit_names_outlives_its_failure() {
+fn the_files_of_a_failed_manifest_edit_are_kept() {
     fails_once_at_each_operation(WalRetention::Freed);
 }
 
 /// Regression test: some edits also rewrite the tree names next to the log. If that failed, the edit was
 /// treated as failed too, and a flush or compaction removed tables that were already durable and visible.
 #[test]
-fn what_an_edit_names_outlives_its_failure_beside_a_log_that_is_kept() {
+fn the_files_of_a_failed_manifest_edit_are_kept_with_log_retention() {
     fails_once_at_each_operation(WalRetention::All);
 }
 
@@ -145,7 +145,7 @@ fn files_stay_until_the_edit_that_removes_them_is_durable() {
         let store = open(&fs).expect("a closed store");
         let tree = store.find_tree("t").expect("it was made durable");
         let mut batch = Batch::new();
-        // The resulting table overlaps all others.
+        // Write keys at both ends of the key range, so that the flushed table overlaps all other tables.
         for key in ["k1", "k9"] {
             batch.put(&tree, key.as_bytes(), 10, b"newer", Attributes::default());
         }
@@ -160,7 +160,7 @@ fn files_stay_until_the_edit_that_removes_them_is_durable() {
         let fs = fs.after_kill();
         fs.inject(Fault::once(Operation::Create, "MANIFEST"));
         assert!(open(&fs).is_err(), "it comes as far as the new manifest");
-        // The operating system eventually does this by itself.
+        // Make any removals of tables durable, as the operating system eventually would by itself.
         fs.sync_dir(Path::new("/store/tables")).expect("durable names");
         let store = open(&fs.after_power_loss()).expect("nothing is missing");
         assert_eq!(versions(&store, "t", 9), [10, 2, 3, 4, 5, 6, 7, 8, 10]);

@@ -41,7 +41,7 @@ fn version(store: &Store) -> Option<u64> {
 /// were not durable. The next process found them and did not sync their parents, so a power failure lost the
 /// whole store.
 #[test]
-fn a_killed_life_leaves_nothing_that_the_next_one_takes_for_durable() {
+fn writes_are_durable_after_the_previous_process_was_killed_at_any_point() {
     let operations = {
         let fs = SimFs::new(0);
         put(&open(&fs, "/store").expect("a new store"), 1).expect("written");
@@ -67,7 +67,7 @@ fn a_killed_life_leaves_nothing_that_the_next_one_takes_for_durable() {
 /// Regression test: only the entry of the store's own directory was synced. If its parent was new as well, a
 /// power failure lost everything.
 #[test]
-fn folders_made_on_the_way_are_durable() {
+fn new_parent_directories_are_durable() {
     for luck in 0..LUCK {
         let fs = SimFs::new(luck);
         put(&open(&fs, "/some/where/store").expect("a new store"), 1).expect("written");
@@ -76,12 +76,12 @@ fn folders_made_on_the_way_are_durable() {
     }
 }
 
-/// A sync fails and the process is killed, so its writes are in the page cache but not durable.
+/// Fails a sync of the log and kills the process, so that its writes are in the page cache but not durable.
 ///
-/// Regression test: the next segment linked to such a header without making it durable, so a power failure
-/// broke the chain of log segments.
+/// Regression test: the next process linked a new segment to one whose header was not durable, without
+/// syncing that header, so a power failure broke the chain of log segments.
 #[test]
-fn what_a_failed_sync_left_is_made_durable_before_anything_rests_on_it() {
+fn data_left_by_a_failed_sync_is_made_durable_before_it_is_relied_on() {
     for skip in 0..12 {
         for luck in 0..LUCK {
             let fs = SimFs::new(luck);
@@ -108,7 +108,7 @@ fn what_a_failed_sync_left_is_made_durable_before_anything_rests_on_it() {
 /// removed as orphans. Recovery also rewrote the unconfirmed end of the log as it had read it, which made the
 /// misread permanent.
 #[test]
-fn one_misread_is_no_damage_for_good() {
+fn a_single_misdirected_read_causes_no_permanent_damage() {
     let fs = SimFs::new(3);
     let store = open(&fs, "/store").expect("a new store");
     for at in 1..=6 {
@@ -138,7 +138,7 @@ fn one_misread_is_no_damage_for_good() {
 /// Regression test: a failure to remove an old manifest made the edit count as failed, although it was
 /// durable.
 #[test]
-fn an_old_manifest_that_stays_is_no_failure() {
+fn a_failure_to_remove_an_old_manifest_is_not_an_error() {
     let fs = SimFs::new(4);
     put(&open(&fs, "/store").expect("a new store"), 1).expect("written");
     fs.inject(Fault { times: 100, ..Fault::once(Operation::Name, "/store/MANIFEST-") });

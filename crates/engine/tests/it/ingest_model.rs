@@ -1,6 +1,7 @@
-//! A replica's tree compared with the list of all its writes. Ingests, purge markers, retracts, floors and
-//! restarts are mixed with single turns of background work, and lookups and scans are compared after each
-//! step. `SEED=n` replays one seed, `SEEDS=n` runs more.
+//! Compares a replica's tree with the list of all its writes. Ingests, purge markers (range deletions),
+//! retractions of single writes, raised garbage collection limits and restarts are mixed with single turns of
+//! background work, and lookups and scans are compared after each step. `SEED=n` replays one seed, `SEEDS=n`
+//! runs more.
 
 use crate::crash::seeds;
 use crate::settings::{PURGE, server_settings};
@@ -38,7 +39,8 @@ fn open(fs: &SimFs) -> Store {
     let mut settings = server_settings();
     (settings.background_threads, settings.memory_bytes) = (false, 8 << 20);
     (settings.wal_segment_bytes, settings.disk_reserve_bytes) = (1 << 16, 1 << 12);
-    // Level 0 holds a few tables before it is compacted for its size.
+    // Choose the write buffer size so that level 0 accumulates a few tables before its size triggers a
+    // compaction.
     settings.write_buffer_bytes = Some(16 << 10);
     settings.blob_threshold_bytes = 500;
     Store::open("/store", settings, Parts::new(Arc::new(fs.clone()), fs.clock())).expect("the store opens")
@@ -152,8 +154,8 @@ impl Run {
         self.set_floors();
     }
 
-    /// Returns the version below which entries of the key may have been purged. A marker may remove itself,
-    /// too.
+    /// Returns the version below which a purge marker (a range deletion) may have removed entries of the key.
+    /// If the key is that of a marker, the marker itself may be gone too.
     fn purged_below(&self, key: &[u8]) -> u64 {
         let markers = self.entries.get(&[PURGE.marker, key[1]][..]);
         let acting = markers.and_then(|versions| versions.range(..=self.floor).next_back());

@@ -43,7 +43,7 @@ fn value(tree: &Tree, key: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_failed_sync_poisons_until_the_store_is_reopened() {
+fn a_failed_sync_poisons_the_store_until_it_is_reopened() {
     let fs = SimFs::new(1);
     let store = open(&fs, settings());
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
@@ -74,7 +74,7 @@ fn a_failed_sync_poisons_until_the_store_is_reopened() {
 }
 
 #[test]
-fn a_failed_manifest_edit_poisons() {
+fn a_failed_manifest_edit_poisons_the_store() {
     let fs = SimFs::new(2);
     let store = open(&fs, settings());
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
@@ -90,7 +90,7 @@ fn a_failed_manifest_edit_poisons() {
 }
 
 #[test]
-fn a_failed_table_is_written_again() {
+fn a_failed_flush_is_retried() {
     let fs = SimFs::new(3);
     let store = open(&fs, settings());
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
@@ -110,7 +110,7 @@ fn a_failed_table_is_written_again() {
 }
 
 #[test]
-fn a_full_device_refuses_before_a_sequence_is_given_and_recovers() {
+fn a_full_disk_rejects_writes_before_assigning_a_sequence_and_recovers() {
     let fs = SimFs::new(4);
     let store = open(&fs, settings());
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
@@ -135,7 +135,7 @@ fn a_full_device_refuses_before_a_sequence_is_given_and_recovers() {
 }
 
 #[test]
-fn what_is_too_large_names_its_setting() {
+fn a_size_limit_error_names_its_setting() {
     let fs = SimFs::new(5);
     let store = open(&fs, settings());
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
@@ -152,7 +152,7 @@ fn what_is_too_large_names_its_setting() {
 }
 
 #[test]
-fn many_trees_written_once_cost_little() {
+fn many_rarely_written_trees_need_few_flushes_and_a_bounded_log() {
     let fs = SimFs::new(6);
     let mut settings = settings();
     settings.memory_bytes = 16 << 20;
@@ -187,7 +187,7 @@ fn many_trees_written_once_cost_little() {
 }
 
 #[test]
-fn a_waiting_writer_gets_through() {
+fn a_blocking_writer_eventually_succeeds() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut settings = settings();
     settings.memory_bytes = 1 << 20;

@@ -194,7 +194,7 @@ impl Run {
         settings.background_threads = false;
         settings.wal_segment_bytes = 1 << 16;
         settings.block_bytes = 256;
-        // This is small enough that a few tables in level 0 trigger a compaction.
+        // Make the write buffers so small that a few tables in level 0 trigger a compaction.
         settings.write_buffer_bytes = Some(8 << 10);
         let parts = Parts::new(Arc::new(self.fs.clone()), Arc::new(SystemClock::new()));
         self.store = Some(Store::open("/store", settings, parts).expect("the store opens"));
@@ -277,7 +277,8 @@ impl Run {
         for index in 0..NAMES.len() {
             let (at, hidden) = if index == NEWEST { (u64::MAX, &[][..]) } else { (at, hidden) };
             let (tree, floor) = (self.tree(index), self.model.floors[index]);
-            // Versions at or below the floor can no longer be pending.
+            // A reader may hide only versions above the tree's GC watermark (`floor`), because older writes
+            // can no longer be uncommitted.
             let hidden: Vec<u64> = hidden.iter().copied().filter(|v| *v > floor).collect();
             let views = std::iter::once(None).chain(self.snapshots.iter().map(Some));
             for snapshot in views {
@@ -418,10 +419,13 @@ fn cases() -> u32 {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(cases()))]
 
-    /// Also a regression test: with two notes of one version in two tables of one level, the older one could
-    /// be returned. Neither the tables' sequences nor their positions show which is newer.
+    /// Checks that every read agrees with the reference model after random steps.
+    ///
+    /// Regression test: with two notes (opaque records of the caller) of one version in two tables of one
+    /// level, the older one could be returned. Neither the tables' sequences nor their positions show which
+    /// is newer.
     #[test]
-    fn every_view_answers_as_the_list_of_all_writes_does(steps in prop::collection::vec(a_step(), 1..100)) {
+    fn every_view_answers_as_the_reference_model_does(steps in prop::collection::vec(a_step(), 1..100)) {
         let mut run = Run::new();
         for step in &steps {
             run.step(step);

@@ -88,10 +88,10 @@ fn hot_rows_that_break_a_rule_are_caught() {
     let rules: [(Mutation, fn() -> bool); 6] = [
         (Mutation::RowOutlivesWrite, rows::a_write_is_seen),
         (Mutation::RowOutlivesClear, rows::a_clear_is_seen),
-        (Mutation::RowOutlivesArrival, rows::files_that_come_in_are_seen),
+        (Mutation::RowOutlivesArrival, rows::ingested_files_are_seen),
         (Mutation::RowOutlivesTree, rows::a_dropped_tree_is_empty),
-        (Mutation::RowAfterPoison, rows::a_poisoned_log_takes_back_what_it_did_not_acknowledge),
-        (Mutation::RowForAnyView, rows::earlier_states_are_as_they_were),
+        (Mutation::RowAfterPoison, rows::a_poisoned_log_hides_unacknowledged_writes),
+        (Mutation::RowForAnyView, rows::older_views_are_unchanged),
     ];
     for (bug, holds) in rules {
         mutate(Some(bug));
@@ -100,6 +100,6 @@ fn hot_rows_that_break_a_rule_are_caught() {
         assert!(!held, "{bug:?} was not caught");
     }
     let bug = Mutation::RowKeptTooEarly;
-    assert!(!rows::nothing_is_kept_of_a_batch_in_hand(|| mutate(Some(bug))), "{bug:?} was not caught");
+    assert!(!rows::an_unpublished_batch_is_not_cached(|| mutate(Some(bug))), "{bug:?} was not caught");
     mutate(None);
 }

@@ -42,8 +42,8 @@ fn read(tree: &Tree, key: &[u8]) -> Option<Vec<u8>> {
     found.map(|found| found.value.to_vec())
 }
 
-/// Ingests two tables into the tree `copy`. The older one holds `key` at version 2, and an element that a
-/// marker in the newer one purges: so compaction rewrites the older table by itself.
+/// Ingests two tables into the tree `copy`. The older one holds `key` at version 2, and an entry that a range
+/// deletion (purge marker) in the newer one covers. That makes compaction rewrite the older table on its own.
 fn ingest_and_purge(store: &Store, newer: impl FnOnce(&mut Batch, &Tree)) -> Tree {
     let (source, copy, plain) = (tree(store, "source"), tree(store, "copy"), Attributes::default());
     flush(store, |batch| {
@@ -63,8 +63,9 @@ fn ingest_and_purge(store: &Store, newer: impl FnOnce(&mut Batch, &Tree)) -> Tre
     copy
 }
 
-/// Level 0 was sorted by sequence number, which ingested tables share. A table that was rewritten for its
-/// purged entries moved in front of the others, so its old versions hid their newer ones.
+/// Regression test: level 0 was sorted by sequence number, which ingested tables share. A table that was
+/// rewritten to drop its purged entries moved in front of the others, so its old versions hid their newer
+/// ones.
 #[test]
 fn a_rewritten_table_keeps_its_position_among_ingested_ones() {
     type Change = fn(&mut Batch, &Tree);
@@ -86,8 +87,8 @@ fn a_rewritten_table_keeps_its_position_among_ingested_ones() {
     }
 }
 
-/// An ingest is stamped with the last published sequence number, which a power failure can take back. A table
-/// that was flushed afterwards then had a lower number, and counted as older.
+/// Regression test: ingested tables get the last published sequence number, but a power failure can lose the
+/// log up to that number. A table that was flushed afterwards then had a lower number, and counted as older.
 #[test]
 fn a_table_flushed_after_a_power_failure_is_newer_than_ingested_ones() {
     let fs = SimFs::new(1);

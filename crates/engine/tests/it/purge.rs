@@ -1,5 +1,5 @@
-//! Tests of purge markers through the public API: covered entries are removed, whatever else happens to the
-//! store, and no others are.
+//! Tests of purge markers (range deletions that only compaction applies) through the public API: covered
+//! entries are removed, whatever else happens to the store, and no others are.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::SimFs;
@@ -71,8 +71,8 @@ fn collection(tree: &Tree, collection: u8) -> usize {
     count(tree, &[PURGE.covered, collection])
 }
 
-/// Raises both floors to `version` and compacts. No reader is below it, and no other replica needs deletions
-/// up to it.
+/// Allows compaction to drop history and tombstones up to `version`, and compacts. This declares that no
+/// reader is below it, and that no other replica needs deletions up to it.
 fn forget(store: &Store, tree: &Tree, version: u64) {
     tree.set_floor(version).expect("raised");
     tree.set_tombstone_floor(version).expect("raised");
@@ -80,7 +80,7 @@ fn forget(store: &Store, tree: &Tree, version: u64) {
 }
 
 #[test]
-fn a_purged_collection_goes_with_its_marker_and_others_stay() {
+fn compaction_drops_a_purged_collection_and_its_marker_but_no_others() {
     let fs = SimFs::new(1);
     let store = open(&fs, "/store");
     let tree = tree(&store);
@@ -92,11 +92,12 @@ fn a_purged_collection_goes_with_its_marker_and_others_stay() {
     store.compact().expect("compacted");
     assert_eq!([1, 2, 3].map(|at| collection(&tree, at)), [2000, 0, 2000]);
     assert_eq!(count(&tree, &[PURGE.marker]), 1, "another copy of the tree may need it");
-    // The marker is dropped when its table is next rewritten.
+    // The purge marker (a range deletion) is itself dropped when its table is next rewritten.
     fill(&store, &tree, 3, 11);
     forget(&store, &tree, 11);
     assert_eq!(count(&tree, &[PURGE.marker]), 0);
-    // A replica that lacks the marker would keep the elements, so it needs a full copy.
+    // A replica that lacks the dropped range deletion would keep the deleted elements, so it needs a full
+    // copy instead of a delta.
     assert!(matches!(tree.delta(9, &View::newest()), Err(Error::HistoryGone { .. })));
     drop((store, tree));
     let store = open(&fs, "/store");
@@ -106,7 +107,7 @@ fn a_purged_collection_goes_with_its_marker_and_others_stay() {
 
 /// A `DEL` of a large collection frees its space without reading it.
 #[test]
-fn tables_that_hold_nothing_else_go_unread() {
+fn fully_purged_tables_are_dropped_unread() {
     let store = open(&SimFs::new(1), "/store");
     let tree = tree(&store);
     fill(&store, &tree, 1, 1);
@@ -123,7 +124,7 @@ fn tables_that_hold_nothing_else_go_unread() {
 }
 
 #[test]
-fn what_came_with_the_marker_or_later_stays() {
+fn entries_at_or_above_the_version_of_a_marker_are_kept() {
     let store = open(&SimFs::new(1), "/store");
     let tree = tree(&store);
     fill(&store, &tree, 1, 1);
@@ -156,7 +157,7 @@ fn a_marker_covers_no_more_than_its_range() {
 }
 
 #[test]
-fn a_snapshot_holds_up_a_marker() {
+fn a_snapshot_delays_a_purge() {
     let store = open(&SimFs::new(1), "/store");
     let tree = tree(&store);
     fill(&store, &tree, 1, 1);
@@ -171,10 +172,10 @@ fn a_snapshot_holds_up_a_marker() {
     assert_eq!(tree.stats().entries, 0);
 }
 
-/// With the setting off, deleted collections just keep taking space. Trees with other names may use the same
-/// bytes for other purposes.
+/// Checks that purge markers delete nothing if `Settings::purge` is unset, or if the tree's name lacks the
+/// configured prefix. Such trees may use the markers' first byte for other purposes.
 #[test]
-fn without_the_setting_or_in_other_trees_markers_are_entries_like_others() {
+fn markers_are_ordinary_entries_if_purging_is_not_configured_for_the_tree() {
     for (purge_keys, name) in [(None, "n0/s0"), (Some(PURGE), "hints")] {
         let mut settings = settings();
         settings.purge = purge_keys;
@@ -188,14 +189,14 @@ fn without_the_setting_or_in_other_trees_markers_are_entries_like_others() {
 }
 
 #[test]
-fn hot_rows_show_no_marker_that_went_and_every_element_that_lives() {
+fn hot_rows_return_live_elements_but_no_dropped_markers() {
     let store = open(&SimFs::new(1), "/store");
     let tree = tree(&store);
     fill(&store, &tree, 1, 1);
     purge(&store, &tree, 1, 10);
     let ask = |key: &[u8]| {
         let ask = || tree.get(key, &View::newest()).expect("readable").map(|found| found.version);
-        // Repeated reads cache the result.
+        // Read the key repeatedly, so that the result enters the row cache.
         assert_eq!((ask(), ask()), (ask(), ask()));
         ask()
     };
@@ -206,10 +207,10 @@ fn hot_rows_show_no_marker_that_went_and_every_element_that_lives() {
     assert_eq!((ask(&[PURGE.marker, 1]), ask(&element(1, 7)), ask(&element(1, 8))), (None, Some(12), None));
 }
 
-/// An ingested marker applies to the data that was ingested with it. Which markers the source store had
-/// already applied is irrelevant here.
+/// An ingested purge marker (range deletion) applies to the data that was ingested with it. Which markers the
+/// source store had already applied is irrelevant here.
 #[test]
-fn shipped_files_bring_their_markers() {
+fn purge_markers_in_ingested_files_take_effect() {
     let fs = SimFs::new(1);
     let (store, other) = (open(&fs, "/store"), open(&fs, "/other"));
     let (source, target) = (tree(&store), tree(&other));
@@ -227,7 +228,7 @@ fn shipped_files_bring_their_markers() {
 }
 
 #[test]
-fn a_salvaged_store_purges_the_same() {
+fn purge_markers_take_effect_in_a_salvaged_store() {
     let fs = SimFs::new(1);
     let store = open(&fs, "/store");
     let of = tree(&store);

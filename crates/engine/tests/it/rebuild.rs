@@ -48,7 +48,7 @@ fn live(fs: &SimFs) -> Vec<String> {
 /// Regression test: `kvorum check --rebuild` and `--salvage` reported no files and no log records, regardless
 /// of what they had read.
 #[test]
-fn a_lost_data_folder_is_rebuilt_from_the_log() {
+fn a_lost_data_directory_is_rebuilt_from_the_log() {
     let fs = SimFs::new(3);
     let expected = live(&fs);
     assert!(expected.len() > 25);
@@ -68,7 +68,7 @@ fn a_lost_data_folder_is_rebuilt_from_the_log() {
 }
 
 #[test]
-fn an_empty_data_folder_beside_a_log_is_not_taken_for_a_new_store() {
+fn an_empty_data_directory_with_an_existing_log_is_refused() {
     let fs = SimFs::new(3);
     live(&fs);
     for (path, _) in fs.files().into_iter().filter(|(path, _)| path.starts_with("/store")) {

@@ -32,7 +32,7 @@ fn all(tree: &Tree, direction: Direction) -> Vec<(String, String)> {
 }
 
 #[test]
-fn from_the_log_and_from_tables() {
+fn data_is_recovered_from_the_log_and_from_tables() {
     let dir = tempfile::tempdir().expect("a folder");
     for round in 0..4_u64 {
         let store = open(dir.path());
@@ -95,7 +95,7 @@ fn clear_below_keeps_earlier_writes_at_its_version() {
 }
 
 #[test]
-fn clears_notes_floors_and_names_come_back() {
+fn clears_notes_floors_and_tree_names_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a folder");
     for flush in [false, true] {
         let store = open(dir.path());
@@ -138,7 +138,7 @@ fn clears_notes_floors_and_names_come_back() {
 }
 
 #[test]
-fn a_second_opener_is_kept_out() {
+fn a_store_cannot_be_opened_twice() {
     let dir = tempfile::tempdir().expect("a folder");
     let store = open(dir.path());
     assert!(matches!(Store::open(dir.path(), server_settings(), Parts::real()), Err(Error::Locked { .. })));
@@ -231,4 +231,15 @@ fn memory_stays_within_its_budget_under_load() {
 fn all_keys(tree: &Tree) -> usize {
     let range = tree.range(.., &View::newest(), Direction::Forward).expect("a range");
     range.fold(0, |count, pair| count + usize::from(pair.expect("readable").1.is_value()))
+}
+
+/// Regression test: a corrupted `FORMAT` file was taken for that of another release, so a cluster did not
+/// repair the node.
+#[test]
+fn a_corrupted_format_file_is_damage() {
+    let dir = tempfile::tempdir().expect("a folder");
+    drop(open(dir.path()));
+    std::fs::write(dir.path().join("FORMAT"), "kvorum st???\nformat 1\n").expect("writable");
+    let refused = Store::open(dir.path(), server_settings(), Parts::real());
+    assert!(matches!(refused, Err(Error::Damaged { .. })), "{refused:?}");
 }

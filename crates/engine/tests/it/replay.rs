@@ -14,8 +14,8 @@ fn open(fs: &SimFs, write_buffer_bytes: u64) -> Store {
     Store::open("/store", settings, parts(fs)).expect("the store opens")
 }
 
-/// Returns whether a retract that is far after its write in the log still restores the previous value after a
-/// restart with less memory.
+/// Returns whether undoing a write (`Batch::retract`) still restores the previous value after a restart with
+/// less memory, when the undo record is far after the write in the log.
 pub(crate) fn a_late_retract_counts() -> bool {
     let fs = SimFs::new(3);
     let store = open(&fs, 4 << 20);
@@ -41,6 +41,6 @@ pub(crate) fn a_late_retract_counts() -> bool {
 }
 
 #[test]
-fn a_flush_in_the_middle_of_a_recovery_keeps_what_the_rest_of_the_log_may_need() {
+fn a_flush_during_replay_keeps_what_later_records_may_need() {
     assert!(a_late_retract_counts());
 }

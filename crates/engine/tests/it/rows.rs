@@ -1,5 +1,5 @@
-//! Tests that a store never returns a stale hot row. Each rule is a function that returns whether it holds,
-//! so that the mutation tests can show that it fails when its mechanism is disabled.
+//! Tests that a store never returns a stale result from its row cache. Each rule is a function that returns
+//! whether it holds, so that the mutation tests can show that it fails when its mechanism is disabled.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
@@ -65,7 +65,7 @@ pub(crate) fn a_clear_is_seen() -> bool {
     cleared && newest(&tree) == Some(1)
 }
 
-pub(crate) fn files_that_come_in_are_seen() -> bool {
+pub(crate) fn ingested_files_are_seen() -> bool {
     let fs = SimFs::new(1);
     let (store, other) = (open(&fs, "/store"), open(&fs, "/other"));
     let [tree, source] =
@@ -87,7 +87,7 @@ pub(crate) fn a_dropped_tree_is_empty() -> bool {
     newest(&tree).is_none()
 }
 
-pub(crate) fn a_poisoned_log_takes_back_what_it_did_not_acknowledge() -> bool {
+pub(crate) fn a_poisoned_log_hides_unacknowledged_writes() -> bool {
     let fs = SimFs::new(1);
     let store = open(&fs, "/store");
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
@@ -101,7 +101,7 @@ pub(crate) fn a_poisoned_log_takes_back_what_it_did_not_acknowledge() -> bool {
     newest(&tree) == Some(1)
 }
 
-pub(crate) fn earlier_states_are_as_they_were() -> bool {
+pub(crate) fn older_views_are_unchanged() -> bool {
     let (store, tree) = store();
     put(&store, &tree, 1);
     let snapshot = store.snapshot();
@@ -113,7 +113,7 @@ pub(crate) fn earlier_states_are_as_they_were() -> bool {
 
 /// Returns whether the writer always sees its own writes while another thread reads the same key. `begin`
 /// runs on the writing thread.
-pub(crate) fn nothing_is_kept_of_a_batch_in_hand(begin: impl FnOnce()) -> bool {
+pub(crate) fn an_unpublished_batch_is_not_cached(begin: impl FnOnce()) -> bool {
     let (store, tree) = store();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -141,19 +141,20 @@ pub(crate) fn nothing_is_kept_of_a_batch_in_hand(begin: impl FnOnce()) -> bool {
 }
 
 #[test]
-fn kept_answers_end_with_what_replaces_them() {
+fn cached_rows_are_invalidated_by_every_kind_of_change() {
     assert!(a_write_is_seen());
     assert!(a_clear_is_seen());
-    assert!(files_that_come_in_are_seen());
+    assert!(ingested_files_are_seen());
     assert!(a_dropped_tree_is_empty());
-    assert!(a_poisoned_log_takes_back_what_it_did_not_acknowledge());
-    assert!(earlier_states_are_as_they_were());
-    assert!(nothing_is_kept_of_a_batch_in_hand(|| {}));
+    assert!(a_poisoned_log_hides_unacknowledged_writes());
+    assert!(older_views_are_unchanged());
+    assert!(an_unpublished_batch_is_not_cached(|| {}));
 }
 
-/// A late write and a retract remove the row. The next read caches the result from the sources.
+/// An out-of-order write of a key, or the retraction of a write, removes the key from the row cache. The next
+/// read caches the result from the memtables and tables.
 #[test]
-fn late_writes_and_retracts_put_nothing() {
+fn late_writes_and_retracts_invalidate_the_cached_row() {
     let (store, tree) = store();
     put(&store, &tree, 5);
     assert_eq!(newest(&tree), Some(5));
@@ -171,7 +172,7 @@ fn late_writes_and_retracts_put_nothing() {
 /// Regression test: tombstones were cached as rows too, and were still returned after compaction had purged
 /// them.
 #[test]
-fn a_purged_tombstone_is_seen_no_more() {
+fn a_purged_tombstone_is_not_served_from_the_cache() {
     let (store, tree) = store();
     put(&store, &tree, 1);
     write(&store, |batch| batch.delete(&tree, b"k", 2, Attributes::default()));
@@ -184,10 +185,10 @@ fn a_purged_tombstone_is_seen_no_more() {
     assert_eq!(ask(), None);
 }
 
-/// A row must include the sequence, which replies wait for, and the expiry, which the caller compares with
-/// its own time.
+/// A cached row must include the sequence of its write, because replies wait until that sequence is durable.
+/// It must also include the expiry time, which the caller compares with its own clock.
 #[test]
-fn a_kept_answer_is_the_whole_answer() {
+fn a_cached_row_includes_sequence_expiry_and_tag() {
     let (store, tree) = store();
     write(&store, |batch| {
         batch.put(&tree, b"before", 1, b"", Attributes::default());
@@ -204,7 +205,7 @@ fn a_kept_answer_is_the_whole_answer() {
 
 /// Values that are too large for a row, and those in blob files, are not cached as rows.
 #[test]
-fn long_values_are_read_as_short_ones() {
+fn values_too_large_for_a_row_are_read_correctly() {
     let (store, tree) = store();
     for (version, length) in (1..).zip([0, 1, 500, 1 << 10, 5 << 10, 100]) {
         let value = vec![7; length];

@@ -85,7 +85,8 @@ impl Model {
     }
 }
 
-/// Generates the steps and the states. The first state precedes all steps.
+/// Generates the writer's steps, and the expected versions of all keys after each. The first state precedes
+/// all steps.
 fn plan(dice: &mut Dice) -> (Vec<Step>, Vec<State>) {
     let (mut model, mut steps, mut states) = (Model::default(), Vec::new(), vec![State::default()]);
     for at in 1..STEPS as u64 {
@@ -204,7 +205,8 @@ fn run(seed: u64) {
             scope.spawn(|| read(&tree, &states, &begun, &done, dice));
         }
         for (at, step) in (1..).zip(&steps) {
-            // The last step may produce two states.
+            // The last step may produce two states: a write becomes visible, and is then lost when its sync
+            // fails.
             let state = if at == steps.len() { states.len() - 1 } else { at };
             begun.store(state, Release);
             carry_out(step, (&fs, &store, &tree), &mut files);
@@ -217,6 +219,6 @@ fn run(seed: u64) {
 }
 
 #[test]
-fn readers_see_one_state_after_the_other() {
+fn concurrent_readers_see_states_in_order() {
     (0..SEEDS).for_each(run);
 }

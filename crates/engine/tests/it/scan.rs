@@ -68,7 +68,7 @@ fn visited(scan: &mut Scan) -> (Vec<u32>, Visited) {
 /// Deleted elements at the head of a queue take as long to scan as live ones, so they count towards the
 /// limit.
 #[test]
-fn what_was_deleted_counts_towards_the_limit() {
+fn deleted_entries_count_towards_the_scan_limit() {
     let store = open(&SimFs::new(1));
     let tree = filled(&store, 50);
     write(&store, |batch| {
@@ -87,7 +87,7 @@ fn what_was_deleted_counts_towards_the_limit() {
 }
 
 #[test]
-fn bytes_are_limited_too() {
+fn a_scan_pauses_at_its_byte_limit() {
     let store = open(&SimFs::new(1));
     let tree = filled(&store, 50);
     let limit = ScanLimit { bytes: 25, ..ScanLimit::NONE };
@@ -102,13 +102,14 @@ fn bytes_are_limited_too() {
 /// The limit bounds the deleted entries that a visit skips between two live keys. Beyond it, the visit
 /// pauses.
 #[test]
-fn a_visit_may_look_at_so_many_entries_behind_each_key() {
+fn a_visit_limits_the_entries_skipped_between_two_keys() {
     let store = open(&SimFs::new(1));
     let tree = filled(&store, 50);
     write(&store, |batch| {
         (10..20).for_each(|i| batch.delete(&tree, &key(i), 100, Attributes::default()));
     });
-    // Each deleted key has two entries.
+    // The scan must skip 20 entries, a tombstone and a value for each of the ten deleted keys, so a limit of
+    // 20 pauses it and a limit of 21 does not.
     for (entries, ends) in [(20, vec![Visited::LimitReached, Visited::End]), (21, vec![Visited::End])] {
         let limit = ScanLimit { entries, ..ScanLimit::NONE };
         let mut scan = tree.scan(.., &View::newest(), Direction::Forward, limit).expect("a scan");
@@ -126,7 +127,7 @@ fn a_visit_may_look_at_so_many_entries_behind_each_key() {
 }
 
 #[test]
-fn a_scan_of_memory_never_waits_for_the_disk() {
+fn a_cached_scan_never_waits_for_the_disk() {
     let fs = SimFs::new(1);
     let store = open(&fs);
     let tree = filled(&store, 500);
@@ -163,13 +164,13 @@ fn a_scan_of_memory_never_waits_for_the_disk() {
 
 /// The first scan of a large memtable sorts all of it. On a network thread, that would stall its clients.
 #[test]
-fn a_scan_of_memory_does_not_sort_a_large_memtable() {
+fn a_cached_scan_does_not_sort_a_large_memtable() {
     let store = open(&SimFs::new(1));
     let tree = filled(&store, 20_000);
     assert_eq!(rest(&mut cached(&tree, Direction::Forward)), (vec![], Scanned::WouldRead));
     let mut scan = tree.scan(.., &View::newest(), Direction::Forward, ENTRIES).expect("a scan");
     assert_eq!(scan.step().map(|step| matches!(step, Scanned::Entry(..))).ok(), Some(true));
-    // From here on, each scan sorts only the new entries.
+    // The blocking scan has sorted the memtable, so each memory-only scan now sorts only the new entries.
     for i in 0..200 {
         write(&store, |batch| batch.delete(&tree, &key(i), 1 << 20, Attributes::default()));
         let mut scan = cached(&tree, Direction::Forward);
@@ -180,7 +181,7 @@ fn a_scan_of_memory_does_not_sort_a_large_memtable() {
 // Regression test: a memtable was flushed only when it was full. Until then every scan had to skip its
 // tombstones, and no compaction could drop them.
 #[test]
-fn a_memtable_is_flushed_when_scans_have_crossed_much_of_it_in_vain() {
+fn a_memtable_is_flushed_when_scans_skip_too_many_deleted_entries() {
     for direction in [Direction::Forward, Direction::Backward] {
         let store = open(&SimFs::new(1));
         let tree = filled(&store, 1_000);
@@ -201,7 +202,7 @@ fn a_memtable_is_flushed_when_scans_have_crossed_much_of_it_in_vain() {
 }
 
 #[test]
-fn many_fresh_entries_are_scanned_from_memory_once_they_were_brought_into_order() {
+fn a_cached_scan_reads_a_large_memtable_once_it_is_sorted() {
     let store = open(&SimFs::new(1));
     let tree = filled(&store, 50_000);
     assert_eq!(rest(&mut cached(&tree, Direction::Forward)).1, Scanned::WouldRead);
@@ -211,7 +212,7 @@ fn many_fresh_entries_are_scanned_from_memory_once_they_were_brought_into_order(
 
 // Regression test: each scan stepped through all remaining versions of a counter, in memtables and in tables.
 #[test]
-fn the_older_versions_of_a_key_are_left_out() {
+fn a_scan_skips_the_older_versions_of_a_key() {
     let store = open(&SimFs::new(1));
     let tree = store.tree("t", TreeSettings::with_history()).expect("a tree");
     let mut version = 0;

@@ -2,7 +2,8 @@
 
 use kvorum_engine::{KeySections, PurgeKeys, Settings};
 
-/// The server's purge markers, enabled for trees of any name.
+/// The server's key prefixes for purge markers (range deletions that only compaction applies), enabled for
+/// trees of any name.
 pub(crate) const PURGE: PurgeKeys = PurgeKeys { marker: 0x22, covered: 0x20, trees: "" };
 
 /// Returns the defaults with the features that the server turns on. A bug that needs one of them is invisible

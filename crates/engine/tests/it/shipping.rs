@@ -89,7 +89,7 @@ fn a_delta_brings_a_copy_up_to_date() {
 }
 
 #[test]
-fn files_are_taken_in_up_to_a_ceiling() {
+fn files_are_ingested_up_to_a_ceiling() {
     let (from, to) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
     let (source, target) = (open(from.path()), open(to.path()));
     let tree = fill(&source);
@@ -177,7 +177,7 @@ fn a_checkpoint_opens_as_a_store() {
 /// Regression test: a checkpoint was opened with the log directory of the original store, and replayed that
 /// store's later records.
 #[test]
-fn a_checkpoint_takes_no_log_of_another_store() {
+fn a_checkpoint_refuses_the_log_of_another_store() {
     let dir = tempfile::tempdir().expect("a folder");
     let store = open(&dir.path().join("store"));
     let tree = fill(&store);
@@ -197,7 +197,7 @@ fn a_checkpoint_takes_no_log_of_another_store() {
 }
 
 #[test]
-fn verify_tells_of_flipped_bytes_and_reused_versions() {
+fn verify_reports_corrupted_bytes_and_reused_versions() {
     let dir = tempfile::tempdir().expect("a folder");
     let store = open(dir.path());
     let tree = fill(&store);
@@ -221,7 +221,7 @@ fn verify_tells_of_flipped_bytes_and_reused_versions() {
 /// Regression test: the entries of an ingested table were compared by the source store's sequences, so they
 /// could be invisible here, or have the wrong age in level 0.
 #[test]
-fn ingested_entries_rank_between_older_and_newer_ones_also_after_compactions_and_a_restart() {
+fn ingested_entries_keep_their_order_after_compactions_and_a_restart() {
     let (theirs, ours) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
     let (source, target) = (open(theirs.path()), open(ours.path()));
     // The source's sequences are far higher than the target's.
@@ -272,7 +272,7 @@ fn ingested_entries_rank_between_older_and_newer_ones_also_after_compactions_and
 /// Regression test: ingested tables still used the blob file ids of the first source, so the tree could not
 /// be exported again. Entries that the ceiling had hidden became visible in the third store.
 #[test]
-fn what_came_as_files_goes_on_as_files() {
+fn ingested_files_can_be_exported_again() {
     let dirs: Vec<_> = (0..5).map(|_| tempfile::tempdir().expect("a folder")).collect();
     let first = open(dirs[0].path());
     let tree = fill(&first);
@@ -280,7 +280,7 @@ fn what_came_as_files_goes_on_as_files() {
     let files: Vec<_> =
         tree.export(&out).expect("exported").files.into_iter().map(|(path, _)| path).collect();
 
-    // The second store's own files have ids that belong to different files in the first.
+    // Give the second store files of its own, whose ids also belong to different files in the first store.
     let second = open(dirs[1].path());
     let copy = second.tree("copy", TreeSettings::default()).expect("a tree");
     for version in 50..53 {

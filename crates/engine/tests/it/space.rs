@@ -53,8 +53,8 @@ fn delete(store: &Store, tree: &Tree, number: u64, version: u64) -> Result<(), E
     write(store, &batch)
 }
 
-/// Raises the floors to `version` and runs background work without writes until `done`. Returns the simulated
-/// time that this took.
+/// Raises the tree's garbage collection limits to `version`, and runs background work without writes until
+/// `done` returns true. Returns the simulated time that this took.
 fn rest(fs: &SimFs, store: &Store, tree: &Tree, version: u64, done: impl Fn() -> bool) -> Duration {
     tree.set_floor(version).expect("it rises");
     tree.set_tombstone_floor(version).expect("it rises");
@@ -80,7 +80,7 @@ fn used(fs: &SimFs) -> u64 {
 /// Regression test: the memtable with the deletions never grew large enough to be flushed, so no compaction
 /// saw them.
 #[test]
-fn the_space_of_deleted_values_returns_while_nothing_is_written() {
+fn the_space_of_deleted_values_is_reclaimed_while_the_store_is_idle() {
     let fs = SimFs::new(1);
     let store = open(&fs, settings()).expect("a new store");
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
@@ -113,7 +113,7 @@ fn full_store(fs: &SimFs, kept: TreeSettings) -> (Store, Tree, u64) {
 
 /// Regression test: a full store rejected deletions, and could not be opened again.
 #[test]
-fn a_full_device_takes_deletes_and_clears_and_writes_again_once_there_is_space() {
+fn a_full_disk_accepts_deletes_and_clears_and_then_writes_again() {
     for (restarted, clears) in [(false, false), (false, true), (true, false), (true, true)] {
         let fs = SimFs::new(2);
         let (mut store, mut tree, count) = full_store(&fs, TreeSettings::default());
@@ -134,11 +134,12 @@ fn a_full_device_takes_deletes_and_clears_and_writes_again_once_there_is_space()
     }
 }
 
-/// Regression test: opening needs space before it may remove anything. The ballast was created only half a
-/// second after the first open, when other programs may already have filled the disk. Once used, it was not
-/// restored until there was plenty of space, so the store could not be opened again.
+/// Regression test: opening needs space before it may remove anything. The ballast file, which holds disk
+/// space for this, was created only half a second after the first open, when other programs may already have
+/// filled the disk. Once used, it was not restored until there was plenty of space, so the store could not be
+/// opened again.
 #[test]
-fn a_store_opens_again_and_again_on_a_device_without_a_free_byte() {
+fn a_store_reopens_repeatedly_on_a_completely_full_disk() {
     for killed in [false, true] {
         let mut fs = SimFs::new(4);
         let store = open(&fs, settings()).expect("a new store");
@@ -161,8 +162,8 @@ fn a_store_opens_again_and_again_on_a_device_without_a_free_byte() {
                 .write_reserved(&note, Durability::Synced)
                 .and_then(|commit| commit.wait())
                 .expect("the store can't do without it");
-            // A process that is killed immediately has not restored the ballast yet, so wait longer before a
-            // kill.
+            // A process that is killed immediately has not restored the ballast file (its emergency disk
+            // space) yet, so wait longer before a kill.
             for _ in 0..if killed { 70 } else { 4 } {
                 fs.pass(Duration::from_secs(1));
                 let _ = store.run_background();
@@ -179,8 +180,9 @@ fn a_store_opens_again_and_again_on_a_device_without_a_free_byte() {
     }
 }
 
-/// Regression test: the space that was reserved again a minute after the deletions was missing when the
-/// floors let them take effect, so compaction failed forever.
+/// Regression test: the ballast file, which holds disk space for emergencies, took back the free space a
+/// minute after the deletions. When the garbage collection limits rose later and allowed compaction to drop
+/// the deleted data, it had no space and failed forever.
 #[test]
 fn deletions_free_a_full_device_also_when_floors_rise_late() {
     let fs = SimFs::new(5);
@@ -189,7 +191,8 @@ fn deletions_free_a_full_device_also_when_floors_rise_late() {
     (0..count).for_each(|number| delete(&store, &tree, number, count + number + 1).expect("deleted"));
     for second in 0..90 {
         if second == 5 {
-            // Other programs take most of the released space.
+            // Other programs take most of the space that the store freed by removing its emergency reserve
+            // file.
             fs.set_capacity(used(&fs) + (100 << 10));
         }
         fs.pass(Duration::from_secs(1));
@@ -253,7 +256,7 @@ fn a_store_opens_with_less_memory_than_it_was_written_with() {
 
 /// Regression test: every local user could read the data.
 #[test]
-fn what_is_stored_is_for_its_user_alone() {
+fn files_are_accessible_only_to_their_owner() {
     fn modes(dir: &Path, out: &mut Vec<(String, u32)>) {
         let mode = |path: &Path| path.metadata().expect("it is there").permissions().mode() & 0o777;
         out.push((dir.display().to_string(), mode(dir)));

@@ -44,7 +44,7 @@ fn compactions(store: &Store) -> u64 {
 }
 
 #[test]
-fn a_compaction_begins_when_the_flushes_before_it_are_paid_for() {
+fn a_compaction_waits_until_the_rate_limit_has_covered_earlier_flushes() {
     let fs = SimFs::new(1);
     let (store, tree) = open(&fs, 10_000);
     (0..4).for_each(|round| fill(&store, &tree, round));
@@ -60,7 +60,7 @@ fn a_compaction_begins_when_the_flushes_before_it_are_paid_for() {
 }
 
 #[test]
-fn without_a_rate_nothing_waits() {
+fn compaction_does_not_wait_without_a_rate_limit() {
     let fs = SimFs::new(1);
     let (store, tree) = open(&fs, 0);
     (0..4).for_each(|round| fill(&store, &tree, round));
@@ -68,7 +68,7 @@ fn without_a_rate_nothing_waits() {
 }
 
 #[test]
-fn a_requested_compaction_runs_in_the_background() {
+fn a_requested_compaction_ignores_the_rate_limit() {
     let fs = SimFs::new(1);
     let (store, tree) = open(&fs, 1);
     (0..4).for_each(|round| fill(&store, &tree, round));
@@ -77,7 +77,7 @@ fn a_requested_compaction_runs_in_the_background() {
 }
 
 #[test]
-fn what_piles_up_is_brought_down_whatever_the_rate() {
+fn a_large_backlog_is_compacted_regardless_of_the_rate_limit() {
     let fs = SimFs::new(1);
     let (store, tree) = open(&fs, 1);
     let mut rounds = 0;
@@ -90,7 +90,7 @@ fn what_piles_up_is_brought_down_whatever_the_rate() {
 }
 
 #[test]
-fn a_store_that_waits_closes_at_once() {
+fn closing_does_not_wait_for_the_rate_limit() {
     let fs = SimFs::new(1);
     let (store, tree) = open_with(&fs, 1, true);
     (0..4).for_each(|round| fill(&store, &tree, round));

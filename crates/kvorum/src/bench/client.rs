@@ -17,7 +17,7 @@ pub(crate) enum Answer {
     Done,
     /// The key does not exist.
     Missing,
-    /// The error's code.
+    /// The server replied with an error that has this code.
     Error(String),
 }
 
@@ -60,8 +60,10 @@ pub(super) async fn open(options: &Options, address: &str) -> Result<Box<dyn Dup
     let secured = TlsConnector::from(Arc::clone(tls)).connect(name, stream).await;
     let secured =
         secured.map_err(|error| match error.get_ref().is_some_and(|cause| cause.is::<Error>()) {
-            // A new connection would get the same certificate.
-            true => Problem::Refused(format!("TLS failed: {error}")),
+            // A TLS error is permanent, because a new connection would get the same certificate.
+            true => {
+                Problem::Refused(format!("TLS failed: {}", kvorum_node::certificates::with_advice(&error)))
+            }
             false => Problem::from(error),
         })?;
     Ok(Box::new(secured))

@@ -21,9 +21,9 @@ pub(crate) struct HttpClient {
 
 /// How the URL of a key is built.
 enum Paths {
-    /// `/v0/entity`, with the query parameters that follow the key.
+    /// Requests go to `/v0/entity`. The string holds the query parameters that follow the key.
     Entity(String),
-    /// `/v1/ns/{namespace}/keys/`.
+    /// Requests go to `/v1/ns/{namespace}/keys/{key}`. The string holds the path up to the key.
     Keys(String),
 }
 
@@ -88,7 +88,7 @@ impl HttpClient {
             StatusCode::NOT_FOUND if operation.is_read => Answer::Missing,
             status if status.is_success() => Answer::Done,
             StatusCode::UNAUTHORIZED => {
-                return Err(Problem::Refused(String::from("401: say --requirepass SECRET")));
+                return Err(Problem::Refused(String::from("401: pass --requirepass SECRET")));
             }
             status => Answer::Error(status.as_u16().to_string()),
         })

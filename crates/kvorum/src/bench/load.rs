@@ -3,7 +3,7 @@
 
 use super::client::{Client, Problem};
 use super::options::Options;
-use super::tally::Tally;
+use super::tally::BenchStats;
 use super::workload::{Operation, Workload};
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 const RECONNECT_AFTER: Duration = Duration::from_millis(50);
 
 /// Signals that a run should end early.
-pub(crate) type Ended = watch::Receiver<bool>;
+pub(crate) type StopSignal = watch::Receiver<bool>;
 
 /// The state shared by all clients of a run.
 pub(crate) struct Run {
@@ -24,7 +24,7 @@ pub(crate) struct Run {
     rate: Option<u64>,
     /// The number of operations that may still be started.
     left: AtomicI64,
-    ended: Ended,
+    ended: StopSignal,
     /// Clients wait here until all are connected, so that connecting is not measured.
     connected: Barrier,
     /// The time at which all clients were connected.
@@ -33,12 +33,12 @@ pub(crate) struct Run {
 
 /// The result of a run.
 pub(crate) struct Outcome {
-    pub(crate) tally: Tally,
+    pub(crate) tally: BenchStats,
     pub(crate) took: Duration,
 }
 
 impl Run {
-    pub(crate) fn new(options: &Options, rate: Option<u64>, ended: &Ended) -> Arc<Run> {
+    pub(crate) fn new(options: &Options, rate: Option<u64>, ended: &StopSignal) -> Arc<Run> {
         let left = options.requests.map_or(i64::MAX, |requests| i64::try_from(requests).unwrap_or(i64::MAX));
         Arc::new(Run {
             options: options.clone(),
@@ -59,7 +59,7 @@ impl Run {
         };
         let handles: Vec<_> =
             (0..threads).map(spawn).collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-        let mut tally = Tally::new();
+        let mut tally = BenchStats::new();
         for handle in handles {
             let counted =
                 handle.join().map_err(|_| String::from("a thread of the load generator panicked"))??;
@@ -69,7 +69,7 @@ impl Run {
     }
 
     /// Runs the clients of one thread.
-    fn thread(self: &Arc<Run>, thread: u64) -> Result<Tally, String> {
+    fn thread(self: &Arc<Run>, thread: u64) -> Result<BenchStats, String> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -80,7 +80,7 @@ impl Run {
                 .step_by(usize::try_from(threads).unwrap_or(1))
                 .map(|client| tokio::spawn(Arc::clone(self).client(client)))
                 .collect();
-            let mut tally = Tally::new();
+            let mut tally = BenchStats::new();
             for task in tasks {
                 let counted = task.await.map_err(|error| error.to_string())?;
                 tally.add(&counted?)?;
@@ -89,16 +89,17 @@ impl Run {
         })
     }
 
-    async fn client(self: Arc<Run>, number: u64) -> Result<Tally, String> {
+    async fn client(self: Arc<Run>, number: u64) -> Result<BenchStats, String> {
         let options = &self.options;
         let mut workload = Workload::new(options, number);
-        let mut tally = Tally::new();
+        let mut tally = BenchStats::new();
         let mut ended = self.ended.clone();
         let address = self.address(number);
         let connected = Client::connect(options, address).await;
         // Wait even if connecting failed, because the barrier needs all clients.
         self.connected.wait().await;
-        let mut connection = Some(connected.map_err(|problem| format!("cannot load {address}: {problem}"))?);
+        let mut connection =
+            Some(connected.map_err(|problem| format!("cannot benchmark {address}: {problem}"))?);
         let start = *self.start.get_or_init(Instant::now);
         let end = start + options.time;
         let mut schedule = Schedule::new(self.rate, options.clients, number, start);
@@ -131,7 +132,7 @@ impl Run {
         &self,
         schedule: &mut Schedule,
         end: Instant,
-        ended: &mut Ended,
+        ended: &mut StopSignal,
         due: &mut Vec<Instant>,
     ) -> bool {
         due.clear();
@@ -186,7 +187,8 @@ impl Run {
 
 /// The times at which a client's operations are due.
 struct Schedule {
-    /// The time of the next operation, and the interval between operations; `None` in a closed loop.
+    /// The time of the next operation, and the interval between operations; `None` if the client sends as
+    /// fast as replies arrive (closed loop).
     next: Option<(Instant, Duration)>,
 }
 
@@ -220,10 +222,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_fall_due_evenly_whatever_the_answers_take() {
+    fn operations_are_scheduled_evenly_regardless_of_latency() {
         let start = Instant::now();
         let at = |micros| start + Duration::from_micros(micros);
-        // Four clients at 1000 operations per second: each sends every 4 ms, the second 1 ms after the first.
+        // Four clients send 1000 operations per second together, so each sends every 4 ms. The second client,
+        // tested here, starts 1 ms after the first.
         let mut schedule = Schedule::new(Some(1000), 4, 1, start);
         assert_eq!(schedule.take(at(999)), None);
         assert_eq!(schedule.take(at(1000)), Some(at(1000)));

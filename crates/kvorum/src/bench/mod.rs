@@ -10,34 +10,35 @@ mod workload;
 
 pub(crate) use options::{Options, command};
 
-use crate::output::{tell, tell_line};
-use load::{Ended, Outcome, Run};
+use crate::output::{print_line, tell};
+use load::{Outcome, Run, StopSignal};
 use options::{Protocol, Ramp};
 use tokio::sync::watch;
 
-/// A step that achieves less than this fraction of the requested rate has passed the breaking point.
-const KEPT_SHARE_MIN: f64 = 0.95;
+/// The fraction of the requested rate that a step of a benchmark with a rising rate must achieve. Below it,
+/// the node counts as overloaded.
+const SUSTAINED_SHARE_MIN: f64 = 0.95;
 
-/// The maximum number of steps in a ramp.
+/// The maximum number of steps in a benchmark with a rising rate.
 const STEPS_MAX: u64 = 1000;
 
 /// Runs the benchmark and prints the results.
 pub(crate) fn bench(options: &Options) -> Result<(), String> {
     let ended = end_on_signals()?;
-    tell_line!("{}", describe(options));
+    print_line!("{}", describe(options));
     if let Some(ramp) = options.ramp {
-        return climb(options, ramp, &ended);
+        return run_ramp(options, ramp, &ended);
     }
     let Outcome { tally, took } = Run::new(options, options.rate, &ended).execute()?;
     tell!("{}", tally.table(took)?);
     if tally.operations() == 0 && tally.failures() > 0 {
-        return Err(String::from("nothing was carried out"));
+        return Err(String::from("no operation succeeded"));
     }
     Ok(())
 }
 
-fn climb(options: &Options, ramp: Ramp, ended: &Ended) -> Result<(), String> {
-    tell_line!("   asked/s   done/s   p50 ms   p99 ms p99.9 ms   errors");
+fn run_ramp(options: &Options, ramp: Ramp, ended: &StopSignal) -> Result<(), String> {
+    print_line!("   asked/s   done/s   p50 ms   p99 ms p99.9 ms   errors");
     let mut kept = None;
     for step in 0..STEPS_MAX {
         let rate = ramp.start.saturating_add(ramp.step.saturating_mul(step));
@@ -48,33 +49,33 @@ fn climb(options: &Options, ramp: Ramp, ended: &Ended) -> Result<(), String> {
         let done = tally.operations() as f64 / took.as_secs_f64().max(f64::EPSILON);
         let millis = |percent| tally.percentile(percent).map(|time| time.as_secs_f64() * 1000.0);
         let (p50, p99, p999) = (millis(50.0)?, millis(99.0)?, millis(99.9)?);
-        tell_line!("{rate:10} {done:8.0} {p50:8.3} {p99:8.3} {p999:8.3} {:8}", tally.failures());
-        let keeps_up = done >= rate as f64 * KEPT_SHARE_MIN;
+        print_line!("{rate:10} {done:8.0} {p50:8.3} {p99:8.3} {p999:8.3} {:8}", tally.failures());
+        let keeps_up = done >= rate as f64 * SUSTAINED_SHARE_MIN;
         if !keeps_up || p99 > ramp.until_p99.as_secs_f64() * 1000.0 || tally.failures() > 0 {
             let why = match (keeps_up, tally.failures()) {
                 (_, 1..) => "errors",
-                (false, _) => "the rate was not kept",
-                (true, _) => "the 99th percentile was passed",
+                (false, _) => "the rate was not sustained",
+                (true, _) => "the 99th percentile exceeded --until-p99",
             };
             tell!("{}", tally.remarks());
             match kept {
-                Some(kept) => tell_line!("breaking point: {kept}/s kept, {rate}/s not ({why})"),
-                None => tell_line!("breaking point: below {rate}/s ({why})"),
+                Some(kept) => print_line!("breaking point: {kept}/s sustained, {rate}/s not ({why})"),
+                None => print_line!("breaking point: below {rate}/s ({why})"),
             }
             return Ok(());
         }
         kept = Some(rate);
     }
     if *ended.borrow() {
-        tell_line!("no breaking point before it was ended");
+        print_line!("interrupted before a breaking point was found");
     } else {
-        tell_line!("no breaking point in {STEPS_MAX} steps: start higher, or take larger steps");
+        print_line!("no breaking point in {STEPS_MAX} steps: start higher, or take larger steps");
     }
     Ok(())
 }
 
 /// Returns a flag that is set when a signal asks the run to end. A second signal exits immediately.
-fn end_on_signals() -> Result<Ended, String> {
+fn end_on_signals() -> Result<StopSignal, String> {
     let (sender, ended) = watch::channel(false);
     crate::serve::on_signals(move || {
         sender.send_replace(true);

@@ -1,7 +1,7 @@
 //! The options of `kvorum bench`.
 
 use crate::address::split;
-use crate::reach::{Trust, authorization, is_secured, login};
+use crate::reach::{ClientCertificates, authorization, is_secured, login};
 use crate::settings::Settings;
 use clap::{Arg, ArgMatches, value_parser};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const VALUE_BYTES_MAX: u64 = 512 << 20;
 /// The protocol to benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {
-    /// `GET` and `SET`.
+    /// The benchmark sends `GET` and `SET` over the Redis protocol.
     Resp,
     /// `GET` and `PUT` on `/v0/entity`, or on `/v1/ns/{namespace}/keys/{key}` if a namespace is given.
     Http,
@@ -30,9 +30,9 @@ pub(crate) enum Protocol {
 /// A rate that rises in steps until the node cannot keep up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ramp {
-    /// Operations per second of the first step.
+    /// The operations per second in the first step of a benchmark with a rising rate.
     pub(crate) start: u64,
-    /// The increase of the rate with each step.
+    /// The operations per second that each step of a benchmark with a rising rate adds.
     pub(crate) step: u64,
     /// The ramp ends with the first step whose 99th percentile latency exceeds this.
     pub(crate) until_p99: Duration,
@@ -59,7 +59,7 @@ pub(crate) struct Options {
     pub(crate) clients: u64,
     pub(crate) threads: u64,
     pub(crate) pipeline: u64,
-    /// How long a run, or a step of a ramp, takes.
+    /// The duration of a benchmark run or, if the rate rises in steps, of each step.
     pub(crate) time: Duration,
     /// The number of operations after which a run ends, unless its time is up first.
     pub(crate) requests: Option<u64>,
@@ -206,7 +206,7 @@ impl Options {
         let addresses = match matches.get_many::<String>("nodes") {
             Some(nodes) => nodes.map(String::as_str).collect(),
             None if is_http => {
-                vec![settings.http.as_deref().ok_or("HTTP is off in the settings: say --http ADDR")?]
+                vec![settings.http.as_deref().ok_or("HTTP is off in the settings: pass --http ADDR")?]
             }
             None => vec![settings.resp.as_str()],
         };
@@ -214,7 +214,7 @@ impl Options {
         let options = Options {
             protocol: if is_http { Protocol::Http } else { Protocol::Resp },
             addresses: addresses.into_iter().map(|address| split(address).1.to_owned()).collect(),
-            tls: is_secured.then(|| Trust::of(settings)?.config()).transpose()?,
+            tls: is_secured.then(|| ClientCertificates::of(settings)?.config()).transpose()?,
             login: login(settings),
             authorization: authorization(settings),
             namespace: matches.get_one::<String>("namespace").cloned(),
@@ -243,13 +243,15 @@ impl Options {
 
     fn check(&self) -> Result<(), String> {
         if self.protocol == Protocol::Http && self.pipeline > 1 {
-            return Err(String::from("HTTP is not pipelined: leave --pipeline out, take more --clients"));
+            return Err(String::from("HTTP is not pipelined: omit --pipeline and use more --clients"));
         }
         if self.quorum.is_some() && (self.protocol == Protocol::Resp || self.namespace.is_some()) {
-            return Err(String::from("--quorum is for /v0/entity: bench http, without --namespace"));
+            return Err(String::from(
+                "--quorum applies only to /v0/entity: use bench http without --namespace",
+            ));
         }
         if self.read.is_some() && self.protocol == Protocol::Http {
-            return Err(String::from("--read is for connections of the Redis protocol: bench resp"));
+            return Err(String::from("--read applies only to the Redis protocol: use bench resp"));
         }
         Ok(())
     }
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_options_are_refused() {
         for words in [
             &["http", "--pipeline", "4"][..],
             &["resp", "--quorum", "2/3"],
@@ -290,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_said_is_taken() {
+    fn options_are_parsed() {
         let options = parse(&["http", "--quorum", "2/3", "--ramp", "100:50", "--until-p99", "20"]).unwrap();
         assert_eq!((options.addresses, options.quorum), (vec![String::from("127.0.0.1:2")], Some((2, 3))));
         let ramp = Ramp { start: 100, step: 50, until_p99: Duration::from_millis(20) };

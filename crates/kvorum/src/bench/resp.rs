@@ -114,13 +114,13 @@ fn reply(bytes: &[u8]) -> Result<Option<(Answer, usize)>, Problem> {
         Some(b'$') if line == b"-1" => Ok(Some((Answer::Missing, end + 2))),
         Some(b'$') => {
             let length: usize =
-                text().parse().map_err(|_| Problem::Broken(format!("a reply of length {}", text())))?;
+                text().parse().map_err(|_| Problem::Broken(format!("invalid reply length {}", text())))?;
             let whole = end + 2 + length + 2;
             Ok((bytes.len() >= whole).then_some((Answer::Done, whole)))
         }
         Some(b'*') => {
             let count: usize =
-                text().parse().map_err(|_| Problem::Broken(format!("an array of {}", text())))?;
+                text().parse().map_err(|_| Problem::Broken(format!("invalid array length {}", text())))?;
             let mut whole = end + 2;
             for _ in 0..count {
                 let Some((_, length)) = reply(bytes.get(whole..).unwrap_or_default())? else {
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_end_where_they_end() {
+    fn the_parser_finds_the_end_of_each_reply() {
         let whole = b"$3\r\nabc\r\n+OK\r\n";
         for cut in 0..9 {
             assert!(reply(&whole[..cut]).unwrap().is_none(), "{cut}");

@@ -15,8 +15,8 @@ const DIGITS: u8 = 3;
 /// The number of error kinds that are counted separately. The rest count as `other`.
 const ERROR_KINDS_MAX: usize = 16;
 
-/// Counts and latencies of some clients.
-pub(crate) struct Tally {
+/// The operation counts and latency histograms of one or more benchmark clients.
+pub(crate) struct BenchStats {
     reads: Histogram<u64>,
     writes: Histogram<u64>,
     missing: u64,
@@ -24,9 +24,9 @@ pub(crate) struct Tally {
     broken: u64,
 }
 
-impl Tally {
-    pub(crate) fn new() -> Tally {
-        Tally { reads: histogram(), writes: histogram(), missing: 0, errors: BTreeMap::new(), broken: 0 }
+impl BenchStats {
+    pub(crate) fn new() -> BenchStats {
+        BenchStats { reads: histogram(), writes: histogram(), missing: 0, errors: BTreeMap::new(), broken: 0 }
     }
 
     /// Records a result that arrived `latency` after its operation was sent or was due.
@@ -51,7 +51,7 @@ impl Tally {
     }
 
     /// Merges the statistics of other clients.
-    pub(crate) fn add(&mut self, other: &Tally) -> Result<(), String> {
+    pub(crate) fn add(&mut self, other: &BenchStats) -> Result<(), String> {
         let failed = |error: hdrhistogram::errors::AdditionError| error.to_string();
         self.reads.add(&other.reads).map_err(failed)?;
         self.writes.add(&other.writes).map_err(failed)?;
@@ -123,7 +123,7 @@ fn row(name: &str, histogram: &Histogram<u64>, took: Duration) -> String {
 fn histogram() -> Histogram<u64> {
     match Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, DIGITS) {
         Ok(histogram) => histogram,
-        // The bounds and digits are constants that the library accepts, as every test shows.
+        // Creating the histogram cannot fail: its bounds and precision are valid constants.
         Err(error) => unreachable!("{error}"),
     }
 }
@@ -133,8 +133,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_counted_adds_up() {
-        let (mut one, mut other) = (Tally::new(), Tally::new());
+    fn merged_statistics_add_up() {
+        let (mut one, mut other) = (BenchStats::new(), BenchStats::new());
         for millis in 1..=100 {
             one.answer(true, Duration::from_millis(millis), &Answer::Done);
             other.answer(false, Duration::from_millis(100 + millis), &Answer::Done);

@@ -34,7 +34,7 @@ impl Workload {
     /// The next operation.
     pub(crate) fn next(&mut self) -> Operation {
         let key = match &self.zipf {
-            // Scatter the ranks over all keys, so that the popular keys are not adjacent.
+            // Scatter the Zipf popularity ranks over all keys, so that the popular keys are not adjacent.
             Some(zipf) => {
                 (zipf.sample(&mut self.random) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) % self.keys
             }
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_gives_the_same_operations_in_the_share_asked_for() {
+    fn the_workload_is_deterministic_and_has_the_requested_read_ratio() {
         assert_eq!(drawn(0.0), drawn(0.0));
         let reads = drawn(0.0).iter().filter(|operation| operation.is_read).count();
         assert!((2_200..2_800).contains(&reads), "{reads}");

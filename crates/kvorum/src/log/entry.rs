@@ -10,8 +10,8 @@ pub(crate) const TEXT_BYTES_MAX: usize = 4 << 10;
 /// Longer structured fields are truncated. They hold only names and ids.
 const FACT_BYTES_MAX: usize = 256;
 
-/// The structured fields, which have their own keys in JSON lines. The message of a named event already
-/// mentions them.
+/// The names of the log fields that get their own keys in JSON lines. If an event has a name, its message
+/// already mentions their values.
 const FACTS: [&str; 4] = ["namespace", "shard", "peer", TRACE];
 
 const TRACE: &str = "trace_id";
@@ -70,7 +70,7 @@ impl Entry {
 pub(crate) struct Fields {
     message: String,
     event: String,
-    /// The remaining fields, each formatted as ` name=value`.
+    /// The log fields that have no JSON key of their own, each formatted as ` name=value`.
     pub(crate) others: String,
     facts: Vec<(&'static str, String)>,
 }

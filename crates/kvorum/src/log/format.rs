@@ -38,13 +38,13 @@ pub(crate) fn name_node(name: &str) {
 
 /// Formats log lines.
 #[derive(Clone, Copy)]
-pub(crate) struct Form {
+pub(crate) struct LineFormatter {
     pub(crate) format: Format,
     /// Whether text lines are coloured.
     pub(crate) colours: bool,
 }
 
-impl Form {
+impl LineFormatter {
     /// Appends a line with the current time.
     pub(crate) fn put(self, out: &mut String, entry: &Entry) {
         let mut time = String::new();
@@ -113,13 +113,13 @@ mod tests {
 
     fn line(format: Format, entry: &Entry) -> String {
         let mut out = String::new();
-        Form { format, colours: false }.put(&mut out, entry);
+        LineFormatter { format, colours: false }.put(&mut out, entry);
         assert_eq!((out.matches('\n').count(), out.pop()), (1, Some('\n')), "one event is one line");
         out
     }
 
     #[test]
-    fn one_event_is_one_line_of_either_form() {
+    fn each_event_is_one_line_in_both_formats() {
         let mut entry =
             Entry::new(Level::INFO, "peer_lost", "session with n2\nERROR forged\x1b[31m \"is\" up");
         entry.facts = vec![("peer", "n2\nERROR".to_owned()), ("trace_id", "4bf9\r".to_owned())];
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_a_word_shows_its_facts() {
+    fn a_line_without_an_event_name_shows_its_structured_fields() {
         let mut entry = Entry::new(Level::WARN, "", "files can't be stored why=\"x\"");
         entry.facts = vec![("namespace", "3".to_owned())];
         assert!(line(Format::Text, &entry).ends_with("  WARN files can't be stored why=\"x\" namespace=3"));

@@ -6,7 +6,7 @@ mod format;
 mod repeats;
 
 use entry::{Entry, Fields};
-use format::Form;
+use format::LineFormatter;
 pub(crate) use format::{Format, name_node};
 use kvorum_server::{LogLevel, LogLine, LogLines};
 use repeats::Repeats;
@@ -27,16 +27,16 @@ use tracing_subscriber::{Layer, Registry, reload};
 const LINES_MAX: usize = 1024;
 
 /// How often an idle logger checks whether summaries of repeated lines are due.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// How long the program waits for the last lines before it exits.
-const LAST_WITHIN: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The exit status after a panic, the same as Rust's default.
 const EXIT_PANICKED: i32 = 101;
 
 static LOG: OnceLock<Log> = OnceLock::new();
-static LEFT_OUT: AtomicU64 = AtomicU64::new(0);
+static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
 struct Log {
     lines: SyncSender<Message>,
@@ -60,7 +60,7 @@ pub(crate) fn start(level: LogLevel, format: Format) {
     let colours =
         std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
     let (sender, messages) = sync_channel(LINES_MAX);
-    let (form, last) = (Form { format, colours }, LogLines::default());
+    let (form, last) = (LineFormatter { format, colours }, LogLines::default());
     let kept = last.clone();
     let spawned = std::thread::Builder::new()
         .name("log-lines".to_owned())
@@ -76,8 +76,8 @@ pub(crate) fn start(level: LogLevel, format: Format) {
         let thread = std::thread::current();
         tracing::error!(
             event = "panicked",
-            "the thread {} panicked, so this program ends: {panic}",
-            thread.name().unwrap_or("without a name")
+            "the thread {} panicked, exiting: {panic}",
+            thread.name().unwrap_or("(unnamed)")
         );
         flush();
         std::process::exit(EXIT_PANICKED);
@@ -88,7 +88,7 @@ pub(crate) fn start(level: LogLevel, format: Format) {
 pub(crate) fn set_level(level: LogLevel) {
     if let Some(log) = LOG.get() {
         log.written.store(level as u8, Relaxed);
-        // This fails only if the subscriber is gone.
+        // Ignore the result: changing the filter fails only if the `tracing` subscriber has been dropped.
         let _ = log.chosen.reload(targets(level));
     }
 }
@@ -125,13 +125,13 @@ pub(crate) fn flush() {
     let Some(log) = LOG.get() else { return };
     let (sender, done) = sync_channel(1);
     if log.lines.try_send(Message::Flush(sender)).is_ok() {
-        let _ = done.recv_timeout(LAST_WITHIN);
+        let _ = done.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
 fn send(place: &'static str, entry: Entry) {
     if LOG.get().is_some_and(|log| log.lines.try_send(Message::Line { place, entry }).is_err()) {
-        LEFT_OUT.fetch_add(1, Relaxed);
+        DROPPED_LINES.fetch_add(1, Relaxed);
     }
 }
 
@@ -162,12 +162,12 @@ impl<S: Subscriber + for<'l> LookupSpan<'l>> Layer<S> for Lines {
         let mut entry = Entry::of(event, &spans);
         let written = LOG.get().map_or(0, |log| log.written.load(Relaxed));
         entry.is_written = level_of(entry.level) as u8 <= written;
-        // The name of an event is "event FILE:LINE".
+        // `tracing` names an event "event FILE:LINE", so the name identifies the call site for rate limiting.
         send(event.metadata().name(), entry);
     }
 }
 
-/// The level at which a line is written.
+/// Converts a `tracing` level to the corresponding Kvorum log level.
 fn level_of(level: Level) -> LogLevel {
     match level {
         Level::ERROR => LogLevel::Error,
@@ -188,12 +188,12 @@ fn keep(entry: &Entry, last: &LogLines) {
     }
 }
 
-fn write_all(messages: &Receiver<Message>, form: Form, last: &LogLines) {
+fn write_all(messages: &Receiver<Message>, form: LineFormatter, last: &LogLines) {
     #[expect(clippy::disallowed_methods, reason = "repeated lines are counted by real time")]
     let began = Instant::now();
     let mut repeats = Repeats::default();
     loop {
-        let message = messages.recv_timeout(LOOK_EVERY);
+        let message = messages.recv_timeout(POLL_EVERY);
         let now = began.elapsed();
         let (mut out, mut flushed) = (String::new(), None);
         let mut put = |entry: &Entry| {
@@ -203,9 +203,9 @@ fn write_all(messages: &Receiver<Message>, form: Form, last: &LogLines) {
             }
         };
         repeats.over(now).iter().for_each(&mut put);
-        let left_out = LEFT_OUT.swap(0, Relaxed);
+        let left_out = DROPPED_LINES.swap(0, Relaxed);
         if left_out > 0 {
-            let text = format!("{left_out} lines are missing here: standard error took them too slowly");
+            let text = format!("{left_out} log lines were dropped: writing to standard error is too slow");
             put(&Entry::new(Level::WARN, "lines_missing", text));
         }
         match message {

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 pub(super) const WINDOW: Duration = Duration::from_secs(10);
 
-/// The maximum number of different texts per call site and window.
+/// The maximum number of different texts that one call site may log within one rate-limiting `WINDOW`.
 const TEXTS_MAX: usize = 20;
 
 /// The recently written lines, by call site. The number of call sites bounds its size.
 #[derive(Default)]
-pub(crate) struct Repeats(BTreeMap<&'static str, Place>);
+pub(crate) struct Repeats(BTreeMap<&'static str, CallSite>);
 
-struct Place {
+struct CallSite {
     began: Duration,
-    /// The hashes of the lines written in this window.
+    /// The hashes of the lines that this call site has logged in the current rate-limiting window.
     texts: BTreeSet<u64>,
     left_out: u64,
     last: Option<Entry>,
@@ -28,7 +28,7 @@ impl Repeats {
     /// Returns whether a line should be written now; otherwise it is counted. `now` is the time since any
     /// fixed moment.
     pub(crate) fn is_new(&mut self, place: &'static str, entry: &Entry, now: Duration) -> bool {
-        let new = || Place { began: now, texts: BTreeSet::new(), left_out: 0, last: None };
+        let new = || CallSite { began: now, texts: BTreeSet::new(), left_out: 0, last: None };
         let place = self.0.entry(place).or_insert_with(new);
         if place.texts.len() < TEXTS_MAX && place.texts.insert(hash(entry)) {
             return true;
@@ -38,7 +38,8 @@ impl Repeats {
         false
     }
 
-    /// Returns the summary lines of the call sites whose window has ended.
+    /// Returns a line with the number of suppressed messages for each call site whose rate-limiting window
+    /// has ended.
     pub(crate) fn over(&mut self, now: Duration) -> Vec<Entry> {
         let mut lines = Vec::new();
         self.0.retain(|_, place| {
@@ -46,10 +47,11 @@ impl Repeats {
                 return true;
             }
             let Some(last) = place.last.take() else { return false };
-            // The summary counts as written in the new window.
+            // The summary repeats the last suppressed line, so that line counts as already logged in the next
+            // rate-limiting window.
             let texts = [hash(&last)].into();
             lines.push(Entry { more: place.left_out, ..last });
-            *place = Place { began: now, texts, left_out: 0, last: None };
+            *place = CallSite { began: now, texts, left_out: 0, last: None };
             true
         });
         lines
@@ -89,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_not_held_back_by_it_and_texts_that_never_repeat_are_bounded() {
+    fn distinct_texts_are_limited_per_call_site() {
         let mut repeats = Repeats::default();
         let mut count = |place, texts: usize| {
             (0..texts)

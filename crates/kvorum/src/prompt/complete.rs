@@ -16,24 +16,24 @@ const NAMES_WITHIN: Duration = Duration::from_millis(50);
 const KEYS_MAX: usize = 100;
 
 /// Completion for one server, user and namespace.
-pub(super) struct Complete {
+pub(super) struct Completions {
     docs: Rc<Docs>,
     target: Target,
     connection: RefCell<Option<Connection>>,
 }
 
 /// A line up to the cursor.
-struct Typed {
+struct PartialLine {
     words: Vec<String>,
     /// The offset of the word that is being typed.
     start: usize,
-    /// That word, without its opening quote.
+    /// The word that is being typed, without its opening quote.
     part: String,
 }
 
-impl Typed {
+impl PartialLine {
     /// Parses a line. Returns `None` if a quote ends within a word.
-    fn of(line: &str) -> Option<Typed> {
+    fn of(line: &str) -> Option<PartialLine> {
         let (mut start, mut quote, mut is_escaped) = (0, None, false);
         for (at, letter) in line.char_indices() {
             match quote {
@@ -49,13 +49,13 @@ impl Typed {
         let (before, part) = line.split_at(start);
         let words = words::split(before.as_bytes())?;
         let words = words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
-        Some(Typed { words, start, part: part.trim_start_matches(['"', '\'']).to_owned() })
+        Some(PartialLine { words, start, part: part.trim_start_matches(['"', '\'']).to_owned() })
     }
 }
 
-impl Complete {
-    pub(super) fn new(docs: Rc<Docs>, target: Target) -> Complete {
-        Complete { docs, target, connection: RefCell::default() }
+impl Completions {
+    pub(super) fn new(docs: Rc<Docs>, target: Target) -> Completions {
+        Completions { docs, target, connection: RefCell::default() }
     }
 
     pub(super) fn is_for(&self, docs: &Rc<Docs>, target: &Target) -> bool {
@@ -64,11 +64,14 @@ impl Complete {
 
     /// Returns the offset of the last word and its possible completions.
     pub(super) fn words(&self, line: &str) -> (usize, Vec<String>) {
-        let Some(Typed { words, start, part }) = Typed::of(line) else { return (line.len(), Vec::new()) };
+        let Some(PartialLine { words, start, part }) = PartialLine::of(line) else {
+            return (line.len(), Vec::new());
+        };
         let is = |at: usize, name: &str| words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name));
         let named = |before: &str| {
             let docs = self.docs.starting_with(&format!("{before}{part}"));
-            docs.map(|doc| alike(doc.name.rsplit(' ').next().unwrap_or(&doc.name), &part)).collect::<Vec<_>>()
+            docs.map(|doc| match_case(doc.name.rsplit(' ').next().unwrap_or(&doc.name), &part))
+                .collect::<Vec<_>>()
         };
         let found = match words.as_slice() {
             [] => named(""),
@@ -90,7 +93,7 @@ impl Complete {
             return self.keys(part);
         }
         let tokens = doc.tokens().filter(|token| !part.is_empty() && starts(token, part));
-        let mut found: Vec<String> = tokens.map(|token| alike(token, part)).collect();
+        let mut found: Vec<String> = tokens.map(|token| match_case(token, part)).collect();
         found.sort_unstable();
         found.dedup();
         found
@@ -98,7 +101,7 @@ impl Complete {
 
     /// Returns the syntax of the arguments that may still follow.
     pub(super) fn syntax(&self, line: &str) -> Option<String> {
-        let Typed { mut words, part, .. } = Typed::of(line)?;
+        let PartialLine { mut words, part, .. } = PartialLine::of(line)?;
         let is_word_open = !part.is_empty();
         if is_word_open {
             words.push(part);
@@ -141,7 +144,7 @@ impl Complete {
                 break;
             }
         }
-        let mut keys: Vec<String> = keys.into_iter().filter_map(written).collect();
+        let mut keys: Vec<String> = keys.into_iter().filter_map(quote_key).collect();
         keys.sort_unstable();
         keys.dedup();
         keys.truncate(KEYS_MAX);
@@ -152,7 +155,7 @@ impl Complete {
     fn ask(&self, words: &[&[u8]], until: Instant) -> Option<Reply> {
         let left = || Some(until.saturating_duration_since(now())).filter(|left| !left.is_zero());
         let mut kept = self.connection.borrow_mut();
-        let open = kept.take().filter(|connection| !connection.is_closed());
+        let open = kept.take().and_then(|mut connection| (!connection.is_closed()).then_some(connection));
         let mut connection = match open {
             Some(open) => open,
             None => Connection::open(&self.target, Some(left()?)).ok()?,
@@ -165,13 +168,13 @@ impl Complete {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long a person has waited, which decides nothing else")]
+#[expect(clippy::disallowed_methods, reason = "measures only how long the user has waited")]
 fn now() -> Instant {
     Instant::now()
 }
 
 /// Formats a key as it must be typed, with quotes if necessary.
-fn written(key: Reply) -> Option<String> {
+fn quote_key(key: Reply) -> Option<String> {
     let Reply::Bulk(key) = key else { return None };
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\');
     if !key.is_empty() && key.iter().all(is_plain) {
@@ -187,7 +190,7 @@ fn starts(word: &str, part: &str) -> bool {
 }
 
 /// Converts a keyword to the case in which the user is typing, and appends a space.
-fn alike(word: &str, part: &str) -> String {
+fn match_case(word: &str, part: &str) -> String {
     let is_lower = part.bytes().any(|byte| byte.is_ascii_lowercase());
     (if is_lower { word.to_ascii_lowercase() } else { word.to_owned() }) + " "
 }
@@ -231,14 +234,14 @@ mod tests {
     use super::super::docs::tests::example;
     use super::*;
 
-    fn complete() -> Complete {
+    fn complete() -> Completions {
         // No server: nothing listens on port 0.
         let target = Target { address: "127.0.0.1:0".into(), ..Target::default() };
-        Complete::new(Rc::new(example()), target)
+        Completions::new(Rc::new(example()), target)
     }
 
     #[test]
-    fn names_and_words_follow_the_documentation() {
+    fn commands_and_keywords_are_completed_from_the_documentation() {
         let complete = complete();
         let words = |line: &str| complete.words(line);
         assert_eq!(words("s"), (0, vec!["set ".to_owned()]));
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hint_is_what_may_still_follow() {
+    fn the_hint_shows_the_remaining_arguments() {
         let complete = complete();
         let hint = |line: &str| complete.syntax(line).unwrap_or_default();
         assert_eq!(hint("set"), " key [key ...] [EX seconds | KEEPTTL]");
@@ -262,8 +265,8 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_written_so_that_they_are_read_back() {
-        let key = |bytes: &[u8]| written(Reply::Bulk(bytes.to_vec())).unwrap();
+    fn completed_keys_are_quoted_when_necessary() {
+        let key = |bytes: &[u8]| quote_key(Reply::Bulk(bytes.to_vec())).unwrap();
         assert_eq!(
             [key(b"user:1"), key(b"a b"), key(b"\xff"), key(b"")],
             ["user:1", "\"a b\"", "\"\\xff\"", "\"\""]

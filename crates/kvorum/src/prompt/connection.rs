@@ -1,15 +1,21 @@
 //! A connection of the Redis protocol, one command at a time.
 
+use super::interrupt;
 use super::reply::Reply;
-use std::io::{self, BufReader, Write as _};
+use super::tls::Tls;
+use kvorum_node::certificates::with_advice;
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 /// The connect timeout.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often Ctrl-C is checked while a reply is awaited.
+const INTERRUPT_CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// The address of the server, and the state that each new connection must set up.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Target {
     /// `host:port`.
     pub(crate) address: String,
@@ -19,22 +25,55 @@ pub(crate) struct Target {
     pub(crate) namespace: Option<String>,
     /// Whether to use RESP3.
     pub(crate) is_version_3: bool,
+    pub(crate) tls: Option<Tls>,
+    /// Whether `MOVED` and `ASK` errors are followed to another server.
+    pub(crate) follows_redirects: bool,
 }
 
+/// A plain or encrypted stream.
+trait Stream: Read + Write {}
+
+impl<S: Read + Write> Stream for S {}
+
 pub(crate) struct Connection {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn Stream>>,
+    /// The socket under `stream`, for setting its options.
+    socket: TcpStream,
+    /// Whether Ctrl-C ends the wait for a reply.
+    is_interruptible: bool,
+}
+
+/// Appends a command in the Redis protocol.
+pub(super) fn encode(words: &[impl AsRef<[u8]>], bytes: &mut Vec<u8>) {
+    bytes.extend(format!("*{}\r\n", words.len()).bytes());
+    for word in words {
+        let word = word.as_ref();
+        bytes.extend(format!("${}\r\n", word.len()).bytes());
+        bytes.extend_from_slice(word);
+        bytes.extend(b"\r\n");
+    }
+}
+
+/// Joins a host and a port. An IPv6 address gets brackets.
+pub(super) fn join_address(host: &str, port: &str) -> String {
+    if host.contains(':') && !host.starts_with('[') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }
 
 impl Connection {
     /// Connects and sets up the state in `target`. `within` is the timeout for each reply.
     pub(crate) fn open(target: &Target, within: Option<Duration>) -> Result<Connection, String> {
         let address = &target.address;
-        let failed = |error: &dyn std::fmt::Display| format!("could not connect to {address}: {error}");
+        let failed =
+            |error: &dyn std::fmt::Display| format!("could not connect to {address}: {}", with_advice(error));
         let resolved = address.to_socket_addrs().map_err(|error| failed(&error))?;
         let mut refused = "the name has no address".to_owned();
         let mut connected = None;
         for one in resolved {
-            match TcpStream::connect_timeout(&one, within.unwrap_or(CONNECT_WITHIN)) {
+            match TcpStream::connect_timeout(&one, within.unwrap_or(CONNECT_TIMEOUT)) {
                 Ok(stream) => {
                     connected = Some(stream);
                     break;
@@ -42,10 +81,8 @@ impl Connection {
                 Err(error) => refused = error.to_string(),
             }
         }
-        let stream = connected.ok_or_else(|| failed(&refused))?;
-        let prepared = stream.set_nodelay(true).and_then(|()| stream.set_read_timeout(within));
-        prepared.map_err(|error| failed(&error))?;
-        let mut connection = Connection { stream: BufReader::new(stream) };
+        let socket = connected.ok_or_else(|| failed(&refused))?;
+        let mut connection = Connection::over(socket, target, within).map_err(|error| failed(&error))?;
         for words in target.greeting() {
             let reply = connection.call(&words).map_err(|error| failed(&error))?;
             if let Reply::Error(error) = reply {
@@ -57,42 +94,68 @@ impl Connection {
         Ok(connection)
     }
 
+    fn over(socket: TcpStream, target: &Target, within: Option<Duration>) -> io::Result<Connection> {
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(within.or(Some(CONNECT_TIMEOUT)))?;
+        let stream: Box<dyn Stream> = match &target.tls {
+            Some(tls) => Box::new(tls.connect(&target.address, socket.try_clone()?)?),
+            None => Box::new(socket.try_clone()?),
+        };
+        socket.set_read_timeout(within)?;
+        let is_interruptible = within.is_none() && interrupt::is_caught();
+        Ok(Connection { stream: BufReader::new(stream), socket, is_interruptible })
+    }
+
     /// Sets the timeout for later replies.
     pub(crate) fn answer_within(&self, time: Duration) -> io::Result<()> {
-        self.stream.get_ref().set_read_timeout(Some(time))
+        self.socket.set_read_timeout(Some(time))
     }
 
     /// Sends a command and reads its reply.
     pub(crate) fn call(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
-        let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            let word = word.as_ref();
-            bytes.extend(format!("${}\r\n", word.len()).bytes());
-            bytes.extend_from_slice(word);
-            bytes.extend(b"\r\n");
-        }
-        self.stream.get_mut().write_all(&bytes)?;
+        let mut bytes = Vec::new();
+        encode(words, &mut bytes);
+        self.send(&bytes)?;
         self.read()
     }
 
-    /// Waits for a reply or message.
+    /// Sends encoded commands.
+    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.stream.get_mut().write_all(bytes)?;
+        self.stream.get_mut().flush()
+    }
+
+    /// Waits for a reply or message. Fails with `Interrupted` if Ctrl-C is caught.
     pub(crate) fn read(&mut self) -> io::Result<Reply> {
+        if self.is_interruptible {
+            self.wait_for_input()?;
+        }
         Reply::read(&mut self.stream)
+    }
+
+    fn wait_for_input(&mut self) -> io::Result<()> {
+        self.socket.set_read_timeout(Some(INTERRUPT_CHECK_EVERY))?;
+        while !interrupt::is_pending() {
+            match self.stream.fill_buf() {
+                Ok(_) => return self.socket.set_read_timeout(None),
+                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(ErrorKind::Interrupted.into())
     }
 
     /// Returns whether the server has closed the connection since the last reply, in which case nothing sent
     /// would be executed.
-    pub(crate) fn is_closed(&self) -> bool {
-        let stream = self.stream.get_ref();
-        if stream.set_nonblocking(true).is_err() {
+    pub(crate) fn is_closed(&mut self) -> bool {
+        if self.socket.set_nonblocking(true).is_err() {
             return true;
         }
-        let seen = stream.peek(&mut [0]);
-        let is_open = match seen {
-            Ok(bytes) => bytes > 0,
-            Err(error) => error.kind() == io::ErrorKind::WouldBlock,
+        let is_open = match self.stream.fill_buf() {
+            Ok(bytes) => !bytes.is_empty(),
+            Err(error) => error.kind() == ErrorKind::WouldBlock,
         };
-        stream.set_nonblocking(false).is_err() || !is_open
+        self.socket.set_nonblocking(false).is_err() || !is_open
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::reply::Reply;
 
-/// A command or subcommand.
+/// The documentation of a command or subcommand, from `COMMAND DOCS`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Doc {
     /// The name in upper case, including the container command: `CLIENT SETNAME`.
@@ -115,7 +115,7 @@ fn argument(reply: Reply) -> (String, bool) {
         (String::new(), String::new(), String::new(), Vec::new(), Vec::new());
     for (field, value) in fields(reply) {
         match field.as_str() {
-            // `display_text` takes precedence over the name.
+            // Use the argument's name only if `COMMAND DOCS` gives no `display_text` for it.
             "name" if name.is_empty() => name = value.text(),
             "display_text" => name = value.text(),
             "type" => kind = value.text(),
@@ -176,7 +176,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_syntax_is_made_of_the_arguments() {
+    fn the_syntax_is_built_from_the_argument_docs() {
         let docs = example();
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let (set, _) = docs.find(&words("set a")).unwrap();

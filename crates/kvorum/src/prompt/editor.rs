@@ -1,6 +1,6 @@
 //! The line editor: editing, history and completion with `rustyline`.
 
-use super::complete::Complete;
+use super::complete::Completions;
 use super::connection::Target;
 use super::docs::Docs;
 use super::words;
@@ -27,7 +27,7 @@ pub(super) enum Typed {
     Line(String),
     /// Ctrl-C: the line is discarded.
     Nothing,
-    /// Ctrl-D.
+    /// The user ended the input with Ctrl-D.
     End,
 }
 
@@ -64,7 +64,7 @@ impl Editor {
     pub(super) fn read(&mut self, prompt: &str, docs: &Rc<Docs>, target: &Target) -> Result<Typed, String> {
         let former = self.editor.helper_mut().and_then(|help| help.0.take());
         let complete = former.filter(|former| former.is_for(docs, target));
-        let complete = complete.unwrap_or_else(|| Complete::new(Rc::clone(docs), target.clone()));
+        let complete = complete.unwrap_or_else(|| Completions::new(Rc::clone(docs), target.clone()));
         self.editor.set_helper(Some(Help(Some(complete))));
         self.line(prompt)
     }
@@ -137,7 +137,7 @@ fn has_password(line: &str) -> bool {
 }
 
 /// The source of completions and hints; `None` disables them.
-struct Help(Option<Complete>);
+struct Help(Option<Completions>);
 
 /// A hint with the syntax of the remaining arguments. It is displayed, never inserted.
 struct Syntax(String);

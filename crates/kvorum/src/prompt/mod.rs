@@ -4,21 +4,29 @@ mod complete;
 mod connection;
 mod docs;
 mod editor;
+mod flags;
+mod input;
+mod interrupt;
 mod options;
+mod pipe;
 mod reply;
 mod safety;
 mod session;
 mod show;
+mod tls;
+mod url;
 mod words;
 
-pub(crate) use options::{Options, command};
+pub(crate) use flags::command;
+pub(crate) use options::Options;
 
-use crate::output::{tell, tell_line, write_bytes};
+use crate::output::{print_line, tell, write_bytes};
 use docs::{Doc, Docs};
 use editor::{Editor, Typed};
+use options::Mode;
 use reply::Reply;
 use session::Session;
-use show::{Form, show};
+use show::{OutputFormat, show};
 use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
 use std::process::ExitCode;
 use std::rc::Rc;
@@ -38,9 +46,11 @@ enum Outcome {
 
 struct Prompt {
     session: Session,
-    form: Form,
+    form: OutputFormat,
     /// Whether a user at a terminal is asked to confirm destructive commands.
-    is_watched: bool,
+    asks_confirmation: bool,
+    /// The pause between repetitions of a command, and between the steps of a scan.
+    interval: Duration,
     docs: Rc<Docs>,
     /// The line editor, in interactive mode.
     editor: Option<Editor>,
@@ -49,27 +59,30 @@ struct Prompt {
 /// Executes one command, the commands on standard input, or an interactive session. The exit status is 1 if a
 /// non-interactive command failed.
 pub(crate) fn run(options: Options) -> ExitCode {
-    let Options { target, form, asks, words } = options;
-    let is_typing = stdin().is_terminal() && words.is_empty();
+    let Options { target, form, asks, interval, mode } = options;
     let mut prompt = Prompt {
         session: Session::new(target),
         form,
-        is_watched: asks && stdin().is_terminal(),
+        asks_confirmation: asks && stdin().is_terminal(),
+        interval,
         docs: Rc::default(),
         editor: None,
     };
-    if is_typing {
-        return prompt.interact();
-    }
-    let is_fine = match words.as_slice() {
-        [] => prompt.read_lines(),
-        [only] if only == b"-" => prompt.read_lines(),
-        _ => prompt.execute(&words) != Outcome::Failed,
+    let outcome = match mode {
+        Mode::Interactive => return prompt.interact(),
+        Mode::Lines => prompt.read_lines().map_err(|error| input::unreadable(&error)),
+        Mode::Pipe => pipe::run(&prompt.session.target),
+        Mode::Command { words, times } => Ok(prompt.repeat(&words, times) != Outcome::Failed),
+        Mode::Scan { pattern, count } => prompt.scan(&pattern, count).map(|()| true),
     };
+    let is_fine = outcome.unwrap_or_else(|problem| {
+        complain(&format!("kvorum: {problem}"));
+        false
+    });
     if is_fine { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long a person has waited, which decides nothing else")]
+#[expect(clippy::disallowed_methods, reason = "measures only how long the user has waited")]
 fn now() -> Instant {
     Instant::now()
 }
@@ -82,30 +95,60 @@ fn complain(problem: &str) -> Outcome {
 
 impl Prompt {
     /// Executes the lines of standard input. Returns whether all succeeded.
-    fn read_lines(&mut self) -> bool {
-        let mut is_fine = true;
-        loop {
-            let mut line = Vec::new();
-            // Release the lock here, because a confirmation may need to read the next line.
-            let read = stdin().lock().read_until(b'\n', &mut line);
-            match read {
-                Ok(0) => return is_fine,
-                Ok(_) => {}
-                Err(error) => {
-                    complain(&format!("kvorum: can't read standard input: {error}"));
-                    return false;
-                }
-            }
+    fn read_lines(&mut self) -> std::io::Result<bool> {
+        let (mut commands, mut is_fine) = (input::commands()?, true);
+        while let Some(line) = input::line(&mut commands)? {
             match self.input(&line) {
                 Outcome::Done => {}
                 Outcome::Failed => is_fine = false,
-                Outcome::Quit => return is_fine,
+                Outcome::Quit => break,
             }
         }
+        Ok(is_fine)
+    }
+
+    /// Prints all keys that match a pattern, one per line.
+    fn scan(&mut self, pattern: &[u8], count: u32) -> Result<(), String> {
+        let (mut cursor, count) = (b"0".to_vec(), count.to_string());
+        loop {
+            let words: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", count.as_bytes()];
+            let reply = self.session.call(&words.map(<[u8]>::to_vec))?;
+            let error = reply.text();
+            let Ok([Reply::Bulk(next), Reply::Array(keys)]) = <[Reply; 2]>::try_from(reply.into_items())
+            else {
+                return Err(format!("SCAN failed: {error:?}"));
+            };
+            write_bytes(&keys.iter().flat_map(|key| show(key, &[], self.form)).collect::<Vec<_>>());
+            if next == b"0" {
+                return Ok(());
+            }
+            cursor = next;
+            self.pause();
+        }
+    }
+
+    /// Executes a command several times, up to its first failure.
+    fn repeat(&mut self, words: &[Vec<u8>], times: u64) -> Outcome {
+        for done in 0..times {
+            if done > 0 {
+                self.pause();
+            }
+            let outcome = if interrupt::is_pending() { complain("interrupted") } else { self.execute(words) };
+            if outcome != Outcome::Done {
+                return outcome;
+            }
+        }
+        Outcome::Done
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the user asked for this pause")]
+    fn pause(&self) {
+        std::thread::sleep(self.interval);
     }
 
     /// Runs an interactive session until the end of the input.
     fn interact(&mut self) -> ExitCode {
+        interrupt::catch_next();
         match self.session.connect() {
             Ok(()) => self.docs = self.ask_docs(),
             Err(problem) => _ = complain(&problem),
@@ -113,6 +156,7 @@ impl Prompt {
         loop {
             match self.type_line() {
                 Ok(Typed::Line(line)) => {
+                    interrupt::catch_next();
                     if self.input(line.as_bytes()) == Outcome::Quit {
                         return ExitCode::SUCCESS;
                     }
@@ -120,7 +164,7 @@ impl Prompt {
                 Ok(Typed::Nothing) => {}
                 Ok(Typed::End) => return ExitCode::SUCCESS,
                 Err(error) => {
-                    complain(&format!("kvorum: can't read from the terminal: {error}"));
+                    complain(&format!("kvorum: cannot read from the terminal: {error}"));
                     return ExitCode::FAILURE;
                 }
             }
@@ -150,8 +194,9 @@ impl Prompt {
         reply.map(|reply| Rc::new(Docs::of(reply))).unwrap_or_default()
     }
 
-    /// Executes each line of the input as a command of its own: pasted text arrives in one piece. A failure ends
-    /// it, because the lines after a failed `SELECT` or `MULTI` would do something else than was meant.
+    /// Executes each line of the input as a command of its own, because pasted text arrives in one piece.
+    /// Stops at the first failure, because the lines after a failed `SELECT` or `MULTI` would not do what was
+    /// meant.
     fn input(&mut self, input: &[u8]) -> Outcome {
         let mut lines = words::commands(input).into_iter();
         while let Some(line) = lines.next() {
@@ -172,7 +217,7 @@ impl Prompt {
     /// Executes a line; a number in front repeats the command.
     fn line(&mut self, line: &[u8]) -> Outcome {
         let Some(mut words) = words::split(line) else {
-            tell_line!("Invalid argument(s)");
+            print_line!("Invalid argument(s)");
             return Outcome::Failed;
         };
         let first =
@@ -181,7 +226,10 @@ impl Prompt {
             "" => return Outcome::Done,
             "quit" | "exit" if words.len() == 1 => return Outcome::Quit,
             "help" | "?" => return self.help(words.get(1..).unwrap_or_default()),
-            _ if words.len() > 1 && words.last().is_some_and(|word| word == b"?") && self.is_watched => {
+            _ if words.len() > 1
+                && words.last().is_some_and(|word| word == b"?")
+                && self.asks_confirmation =>
+            {
                 return self.help(words.get(..words.len() - 1).unwrap_or_default());
             }
             _ => {}
@@ -189,21 +237,18 @@ impl Prompt {
         let mut times = 1;
         if let Some(number) = first.parse::<i64>().ok().filter(|_| words.len() > 1) {
             let Some(number) = u64::try_from(number).ok().filter(|number| *number > 0) else {
-                tell_line!("A command can't be repeated {number} times.");
+                print_line!("A command cannot be repeated {number} times.");
                 return Outcome::Failed;
             };
             times = number;
             words.remove(0);
         }
-        (0..times)
-            .map(|_| self.execute(&words))
-            .find(|outcome| *outcome != Outcome::Done)
-            .unwrap_or(Outcome::Done)
+        self.repeat(&words, times)
     }
 
     fn execute(&mut self, words: &[Vec<u8>]) -> Outcome {
-        if self.is_watched && !self.confirm(words) {
-            tell_line!("Not sent.");
+        if self.asks_confirmation && !self.confirm(words) {
+            print_line!("Not sent.");
             return Outcome::Failed;
         }
         let begun = now();
@@ -212,8 +257,8 @@ impl Prompt {
             Err(problem) => return complain(&problem),
         };
         self.print(&reply, words);
-        if begun.elapsed() >= SLOW && self.form == Form::Typed {
-            tell_line!("({:.2}s)", begun.elapsed().as_secs_f64());
+        if begun.elapsed() >= SLOW && self.form == OutputFormat::Typed {
+            print_line!("({:.2}s)", begun.elapsed().as_secs_f64());
         }
         if matches!(reply, Reply::Error(_)) {
             return Outcome::Failed;
@@ -227,7 +272,7 @@ impl Prompt {
         Outcome::Done
     }
 
-    /// Prints incoming messages until the connection or the program ends.
+    /// Prints incoming messages until the connection ends or Ctrl-C is pressed.
     fn listen(&mut self, words: &[Vec<u8>]) -> Outcome {
         loop {
             match self.session.next() {
@@ -247,7 +292,7 @@ impl Prompt {
         let Some((wanted, what)) = safety::question(words, self.session.target.namespace.as_deref()) else {
             return true;
         };
-        let question = format!("This {what}. Type {wanted} to go on: ");
+        let question = format!("This {what}. Type {wanted} to continue: ");
         let typed = match &mut self.editor {
             Some(editor) => editor.ask(&question).unwrap_or_default(),
             None => {
@@ -260,7 +305,7 @@ impl Prompt {
         typed.trim().eq_ignore_ascii_case(&wanted)
     }
 
-    /// `help`, `help SET`, `SET ?`.
+    /// Prints help on the prompt or on a command, for input such as `help`, `help SET` or `SET ?`.
     fn help(&mut self, words: &[Vec<u8>]) -> Outcome {
         if self.docs.0.is_empty() {
             self.docs = self.ask_docs();
@@ -272,7 +317,7 @@ impl Prompt {
             return Outcome::Done;
         }
         let Some((doc, name_words)) = self.docs.find(&words) else {
-            tell_line!("The server tells of no command {}.", words.join(" "));
+            print_line!("The server has no documentation for {}.", words.join(" "));
             return Outcome::Failed;
         };
         let Doc { name, summary, since, group, .. } = doc;

@@ -1,85 +1,154 @@
-//! The flags of `kvorum cli`; the short ones are those of redis-cli.
+//! Combines the flags of `kvorum cli` with its URL and the settings.
 
-use super::connection::Target;
-use super::show::Form;
-use clap::{Arg, ArgAction, ArgMatches, value_parser};
+use super::connection::{Target, join_address};
+use super::input;
+use super::show::OutputFormat;
+use super::tls::Tls;
+use super::url::Url;
+use crate::address::split;
+use crate::reach::{ClientCertificates, is_secured};
+use crate::settings::Settings;
+use clap::ArgMatches;
+use clap::parser::ValueSource;
 use std::ffi::OsString;
-use std::io::{IsTerminal as _, stdout};
+use std::fs::File;
+use std::io::{IsTerminal as _, stdin, stdout};
 use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The parsed options of `kvorum cli`.
 pub(crate) struct Options {
-    pub(crate) target: Target,
-    pub(crate) form: Form,
+    pub(super) target: Target,
+    pub(super) form: OutputFormat,
     /// Whether destructive commands need confirmation.
-    pub(crate) asks: bool,
-    /// The command to execute. If it is empty, commands are read from the terminal or standard input.
-    pub(crate) words: Vec<Vec<u8>>,
+    pub(super) asks: bool,
+    /// The pause between repetitions of a command, and between the steps of a scan.
+    pub(super) interval: Duration,
+    pub(super) mode: Mode,
 }
 
-/// Returns the definition of the subcommand.
-pub(crate) fn command() -> clap::Command {
-    let value = |name: &'static str, short: char, value: &'static str| {
-        Arg::new(name).short(short).long(name).value_name(value)
-    };
-    let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
-    clap::Command::new("cli")
-        .about("Command-line client for Kvorum or any other Redis protocol server")
-        .after_help("If no command is given, commands are read from the terminal or standard input, one per line. Type help COMMAND for a description of a command.")
-        .disable_help_flag(true)
-        .arg(flag("help").action(ArgAction::Help).help("Print help"))
-        .arg(value("host", 'h', "HOST").help("Server host [default: the host in --resp]"))
-        .arg(value("port", 'p', "PORT").value_parser(value_parser!(u16)).help("Server port [default: the port in --resp]"))
-        .arg(value("user", 'u', "NAME").help("User name for AUTH"))
-        .arg(value("password", 'a', "SECRET").help("Password for AUTH. Other users of the machine can see it, so prefer REDISCLI_AUTH or KVORUM_REQUIREPASS"))
-        .arg(value("namespace", 'n', "NAMESPACE").help("Namespace or database number"))
-        .arg(flag("resp3").short('3').help("Use version 3 of the protocol (RESP3)"))
-        .arg(flag("json").conflicts_with_all(["raw", "no-raw"]).help("Print replies as JSON, one per line"))
-        .arg(flag("raw").conflicts_with("no-raw").help("Print replies as raw bytes, even on a terminal"))
-        .arg(flag("no-raw").help("Print replies with types and quotes, even to a pipe"))
-        .arg(flag("yes").help("Do not ask for confirmation before FLUSHALL, FLUSHDB, SHUTDOWN and NAMESPACE DROP"))
-        .arg(
-            Arg::new("words")
-                .value_name("COMMAND")
-                .num_args(0..)
-                .trailing_var_arg(true)
-                .allow_hyphen_values(true)
-                .value_parser(value_parser!(OsString))
-                .help("Command to run, with its arguments; - reads commands from standard input"),
-        )
+/// The source of the commands.
+pub(super) enum Mode {
+    /// A prompt on the terminal.
+    Interactive,
+    /// Standard input, one command at a time.
+    Lines,
+    /// Standard input, in batches.
+    Pipe,
+    /// The command line.
+    Command { words: Vec<Vec<u8>>, times: u64 },
+    /// A complete iteration of `SCAN`.
+    Scan { pattern: Vec<u8>, count: u32 },
 }
 
 impl Options {
-    /// `resp` and `secret` are the settings' address and password.
-    pub(crate) fn of(matches: &ArgMatches, resp: &str, secret: Option<String>) -> Options {
-        let text = |name: &str| matches.get_one::<String>(name).cloned();
-        let (host, port) = resp.rsplit_once(':').unwrap_or((resp, "6379"));
-        let host = text("host").unwrap_or_else(|| host.to_owned());
-        let port = matches.get_one::<u16>("port").map_or_else(|| port.to_owned(), u16::to_string);
-        // An IPv6 address needs brackets before a port.
-        let host = if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host };
+    /// Builds the options, and reads the files and the input that the flags refer to.
+    pub(crate) fn of(matches: &ArgMatches, settings: &Settings) -> Result<Options, String> {
         let form = match () {
-            () if matches.get_flag("json") => Form::Json,
-            () if matches.get_flag("raw") => Form::Raw,
-            () if matches.get_flag("no-raw") || stdout().is_terminal() => Form::Typed,
-            () => Form::Raw,
+            () if matches.get_flag("json") => OutputFormat::Json,
+            () if matches.get_flag("csv") => OutputFormat::Csv,
+            () if matches.get_flag("raw") => OutputFormat::Raw,
+            () if matches.get_flag("no-raw") || stdout().is_terminal() => OutputFormat::Typed,
+            () => OutputFormat::Raw,
         };
-        Options {
-            target: Target {
-                address: format!("{host}:{port}"),
-                user: text("user"),
-                password: text("password").or_else(|| std::env::var("REDISCLI_AUTH").ok()).or(secret),
-                namespace: text("namespace").filter(|name| name != "0"),
-                is_version_3: matches.get_flag("resp3"),
-            },
+        Ok(Options {
+            target: target(matches, settings)?,
             form,
             asks: !matches.get_flag("yes"),
-            words: matches
-                .get_many::<OsString>("words")
-                .into_iter()
-                .flatten()
-                .map(|word| word.clone().into_vec())
-                .collect(),
-        }
+            interval: matches.get_one("interval").copied().unwrap_or_default(),
+            mode: mode(matches)?,
+        })
     }
+}
+
+/// Flags take precedence over the URL, and the URL over the settings.
+fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
+    let text = |name: &str| matches.get_one::<String>(name).cloned();
+    let (mut urls, mut names): (Vec<_>, Vec<_>) = matches
+        .get_many::<String>("url")
+        .into_iter()
+        .flatten()
+        .cloned()
+        .partition(|text| text.contains("://"));
+    let url = match urls.pop() {
+        Some(url) => Url::parse(&url)?,
+        None => configured_url(matches, settings)?,
+    };
+    let password = text("password").or(url.password).or_else(|| std::env::var("REDISCLI_AUTH").ok());
+    let password = password.or_else(|| settings.requirepass.clone());
+    // Without a password the name is not sent, so an address in its place would go unnoticed.
+    if password.is_none() && names.iter().any(|name| name.contains([':', '/'])) {
+        return Err(
+            "a URL after -u must start with redis:// or rediss://; for a user name, use --user".into()
+        );
+    }
+    let port = matches.get_one::<u16>("port").unwrap_or(&url.port).to_string();
+    Ok(Target {
+        address: join_address(&text("host").unwrap_or(url.host), &port),
+        user: text("user").or(names.pop()).or(url.user).or_else(|| settings.user.clone()),
+        password,
+        namespace: text("namespace").or(url.namespace).filter(|name| name != "0"),
+        is_version_3: matches.get_flag("resp3"),
+        tls: tls(matches, settings, url.is_secured)?,
+        follows_redirects: matches.get_flag("follow"),
+    })
+}
+
+/// Returns the node of the settings. Their certificates imply TLS only for that node, and only if it requires TLS.
+fn configured_url(matches: &ArgMatches, settings: &Settings) -> Result<Url, String> {
+    let (scheme, address) = split(&settings.resp);
+    let is_other_server = matches.contains_id("host") || matches.contains_id("port");
+    let is_implied =
+        !is_other_server && settings.tls_required != Some(false) && is_secured(address, settings);
+    Ok(Url { is_secured: scheme.unwrap_or(is_implied), ..Url::parse(&format!("redis://{address}"))? })
+}
+
+fn tls(matches: &ArgMatches, settings: &Settings, is_implied: bool) -> Result<Option<Tls>, String> {
+    let flags = ["use-tls", "tls_authority", "tls_certificate", "tls_key", "sni", "insecure"];
+    if !is_implied && !flags.iter().any(|flag| matches.value_source(flag) == Some(ValueSource::CommandLine)) {
+        return Ok(None);
+    }
+    let config = match matches.get_flag("insecure") {
+        true => ClientCertificates::unverified_config(settings)?,
+        false => ClientCertificates::of(settings)?.config()?,
+    };
+    Ok(Some(Tls { config, server_name: matches.get_one::<String>("sni").cloned() }))
+}
+
+fn mode(matches: &ArgMatches) -> Result<Mode, String> {
+    let bytes =
+        |name| matches.get_many::<OsString>(name).into_iter().flatten().map(|word| word.clone().into_vec());
+    let mut words: Vec<_> = bytes("words").collect();
+    if let Some(file) = matches.get_one::<PathBuf>("eval") {
+        words = eval_command(file, words)?;
+    }
+    if matches.get_flag("stdin") {
+        words.push(input::value().map_err(|error| input::unreadable(&error))?);
+    }
+    Ok(match words.as_slice() {
+        [] if matches.get_flag("scan") => Mode::Scan {
+            pattern: bytes("pattern").next().unwrap_or_else(|| b"*".to_vec()),
+            count: matches.get_one("count").copied().unwrap_or(1000),
+        },
+        [] if matches.get_flag("pipe") => Mode::Pipe,
+        [] if stdin().is_terminal() => Mode::Interactive,
+        [] => Mode::Lines,
+        [only] if only == b"-" => Mode::Lines,
+        _ => {
+            let times = matches.get_one::<i64>("repeat").copied().unwrap_or(1);
+            Mode::Command { words, times: u64::try_from(times).unwrap_or(u64::MAX) }
+        }
+    })
+}
+
+/// Returns the `EVAL` command for a script file. The first `,` in `words` separates keys from arguments.
+fn eval_command(file: &Path, mut words: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, String> {
+    let script = File::open(file).and_then(input::text);
+    let script = script.map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    let keys = words.iter().position(|word| word == b",").unwrap_or(words.len());
+    if keys < words.len() {
+        words.remove(keys);
+    }
+    Ok([b"EVAL".to_vec(), script, keys.to_string().into_bytes()].into_iter().chain(words).collect())
 }

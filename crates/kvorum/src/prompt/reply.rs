@@ -62,12 +62,12 @@ fn wrong(what: &str) -> io::Error {
 
 fn read(from: &mut impl BufRead, depth: usize) -> io::Result<Reply> {
     if depth > DEPTH_MAX {
-        return Err(wrong("too many lists within lists"));
+        return Err(wrong("a reply that is nested too deeply"));
     }
     let line = line(from)?;
     let (kind, rest) = line.split_first().ok_or_else(|| wrong("an empty line"))?;
     let text = || String::from_utf8_lossy(rest).into_owned();
-    let number = || text().parse::<i64>().map_err(|_| wrong(&format!("{:?} is no number", text())));
+    let number = || text().parse::<i64>().map_err(|_| wrong(&format!("{:?} is not a number", text())));
     Ok(match kind {
         b'+' => Reply::Status(rest.to_vec()),
         b'-' => Reply::Error(rest.to_vec()),
@@ -82,7 +82,9 @@ fn read(from: &mut impl BufRead, depth: usize) -> io::Result<Reply> {
         b'=' => {
             // Skip the three-letter format prefix and its colon.
             let text = bytes(from, number()?)?;
-            Reply::Verbatim(text.get(4..).ok_or_else(|| wrong("text without its kind"))?.to_vec())
+            Reply::Verbatim(
+                text.get(4..).ok_or_else(|| wrong("a verbatim string without a format prefix"))?.to_vec(),
+            )
         }
         b'*' => Reply::Array(items(from, number()?, depth)?),
         b'~' => Reply::Set(items(from, number()?, depth)?),
@@ -111,7 +113,7 @@ fn line(from: &mut impl BufRead) -> io::Result<Vec<u8>> {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if !line.ends_with(b"\r\n") {
-        return Err(wrong("a line without its end"));
+        return Err(wrong("a line that does not end with CRLF"));
     }
     line.truncate(line.len() - 2);
     Ok(line)
@@ -126,6 +128,9 @@ fn bytes(from: &mut impl BufRead, length: i64) -> io::Result<Vec<u8>> {
     if bytes.len() as u64 != length.saturating_add(2) {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
+    if !bytes.ends_with(b"\r\n") {
+        return Err(wrong("a string that does not end with CRLF"));
+    }
     bytes.truncate(bytes.len() - 2);
     Ok(bytes)
 }
@@ -139,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_of_both_versions() {
+    fn resp2_and_resp3_replies_are_parsed() {
         let bulk = |text: &str| Reply::Bulk(text.into());
         assert_eq!(
             parsed(b"*3\r\n$1\r\na\r\n:-5\r\n*-1\r\n").unwrap(),
@@ -157,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_an_error_and_takes_no_memory() {
+    fn malformed_replies_are_errors_without_large_allocations() {
         for bad in [
             &b""[..],
             b"HTTP/1.1 400\r\n",

@@ -10,9 +10,11 @@ pub(crate) fn question(words: &[Vec<u8>], namespace: Option<&str>) -> Option<(St
     match name.as_str() {
         "FLUSHALL" => Some((name, "deletes all keys of all databases".to_owned())),
         "FLUSHDB" => Some((namespace.to_owned(), format!("deletes all keys of {namespace}"))),
-        "SHUTDOWN" if !word(1).eq_ignore_ascii_case("ABORT") => Some((name, "ends the server".to_owned())),
+        "SHUTDOWN" if !word(1).eq_ignore_ascii_case("ABORT") => {
+            Some((name, "shuts down the server".to_owned()))
+        }
         "NAMESPACE" if word(1).eq_ignore_ascii_case("DROP") && words.len() == 3 => {
-            Some((word(2), format!("deletes {} and all that is in it", word(2))))
+            Some((word(2), format!("deletes {} and all its data", word(2))))
         }
         _ => None,
     }
@@ -23,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_deletes_much_is_asked_for_by_name() {
+    fn destructive_commands_need_confirmation_by_name() {
         let asked = |line: &str| {
             let words: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
             question(&words, Some("users")).map(|(word, _)| word)

@@ -1,7 +1,11 @@
 //! Executes commands, and tracks the state that must be restored after a reconnect.
 
-use super::connection::{Connection, Target};
+use super::connection::{Connection, Target, join_address};
+use super::interrupt;
 use super::reply::Reply;
+
+/// The maximum number of redirects that one command follows.
+const REDIRECTS_MAX: usize = 16;
 
 /// A connection and its state, which the prompt displays.
 pub(crate) struct Session {
@@ -28,12 +32,12 @@ impl Session {
 
     /// Connects, unless there is a connection.
     pub(crate) fn connect(&mut self) -> Result<(), String> {
-        if self.connection.as_ref().is_none_or(Connection::is_closed) {
+        if self.connection.as_mut().is_none_or(Connection::is_closed) {
             self.connection = None;
             self.connection = Some(Connection::open(&self.target, None)?);
             if self.queued.take().is_some() {
                 return Err(
-                    "the connection was lost, and the transaction with it: nothing of it was carried out"
+                    "the connection was lost: the transaction was discarded and none of its commands ran"
                         .to_owned(),
                 );
             }
@@ -43,6 +47,30 @@ impl Session {
 
     /// Executes a command. If the connection is lost, the error explains what that means for the command.
     pub(crate) fn call(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
+        let mut reply = self.call_once(words)?;
+        for _ in 0..REDIRECTS_MAX {
+            let Some(address) = self.redirect(&reply) else { break };
+            (self.target.address, self.connection) = (address, None);
+            if reply.text().starts_with("ASK") {
+                self.call_once(&[b"ASKING".to_vec()])?;
+            }
+            reply = self.call_once(words)?;
+        }
+        Ok(reply)
+    }
+
+    /// Returns the address to which a reply redirects. A transaction or a request id would not survive the
+    /// change of connection, so neither is redirected.
+    fn redirect(&self, reply: &Reply) -> Option<String> {
+        let may_follow = self.target.follows_redirects && self.queued.is_none() && self.request_id.is_none();
+        let text = (may_follow && matches!(reply, Reply::Error(_))).then(|| reply.text())?;
+        let rest = text.strip_prefix("MOVED ").or_else(|| text.strip_prefix("ASK "))?;
+        let (host, port) = rest.split_once(' ')?.1.rsplit_once(':')?;
+        let host = if host.is_empty() { self.target.address.rsplit_once(':')?.0 } else { host };
+        Some(join_address(host, port)).filter(|address| !address.contains(char::is_control))
+    }
+
+    fn call_once(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
         self.connect()?;
         let Some(connection) = &mut self.connection else { return Err("there is no connection".to_owned()) };
         match connection.call(words) {
@@ -54,6 +82,14 @@ impl Session {
                 self.connection = None;
                 Err(error.to_string())
             }
+            Err(_) if interrupt::is_pending() => {
+                self.connection = None;
+                let name = word(words, 0).to_ascii_uppercase();
+                Err(match self.queued.take() {
+                    Some(_) if name != "EXEC" => "interrupted: the transaction was discarded".to_owned(),
+                    _ => format!("interrupted: {name} may have been executed"),
+                })
+            }
             Err(_) => {
                 self.connection = None;
                 self.after_loss(words)
@@ -64,7 +100,10 @@ impl Session {
     /// The next message of a subscription or of `MONITOR`.
     pub(crate) fn next(&mut self) -> Result<Reply, String> {
         let connection = self.connection.as_mut().ok_or("there is no connection")?;
-        connection.read().map_err(|_| "the connection was lost".to_owned())
+        connection.read().map_err(|_| {
+            self.connection = None;
+            String::from(if interrupt::is_pending() { "interrupted" } else { "the connection was lost" })
+        })
     }
 
     /// Handles a lost connection. Only read-only commands are retried.
@@ -73,20 +112,20 @@ impl Session {
         let queued = self.queued.take();
         if queued.is_some() && name != "EXEC" {
             return Err(
-                "the connection was lost, and the transaction with it: nothing of it was carried out"
+                "the connection was lost: the transaction was discarded and none of its commands ran"
                     .to_owned(),
             );
         }
         let unknown = match &self.request_id {
             Some(id) => format!(
-                "the connection was lost: {name} may have been carried out. CLIENT REQUESTID {id}, then the same command again, tells its outcome"
+                "the connection was lost: {name} may have been executed. To get its outcome, send CLIENT REQUESTID {id}, then the same command again"
             ),
             None => format!(
-                "the connection was lost: {name} may have been carried out. Read before you repeat it"
+                "the connection was lost: {name} may have been executed. Check the data before you retry it"
             ),
         };
         if name == "SHUTDOWN" {
-            return Err("the connection was closed: the server ends".to_owned());
+            return Err("the connection was closed: the server is shutting down".to_owned());
         }
         let mut again =
             Connection::open(&self.target, None).map_err(|error| format!("{unknown}.\n{error}"))?;

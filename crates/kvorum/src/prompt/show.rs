@@ -10,28 +10,31 @@ const EXACT_MAX: u64 = 1 << 53;
 
 /// The output format of replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
-    /// With types and quotes.
+pub(crate) enum OutputFormat {
+    /// Replies are shown with their types and with quoted strings, as redis-cli shows them on a terminal.
     Typed,
-    /// The raw bytes.
+    /// Replies are written as raw bytes, as redis-cli writes them to a pipe.
     Raw,
     /// One line of JSON for each reply.
     Json,
+    /// One line of comma-separated values for each reply, quoted as by redis-cli.
+    Csv,
 }
 
 /// Formats a reply, including the final line ending.
-pub(crate) fn show(reply: &Reply, words: &[Vec<u8>], form: Form) -> Vec<u8> {
+pub(crate) fn show(reply: &Reply, words: &[Vec<u8>], form: OutputFormat) -> Vec<u8> {
     let mut text = Vec::new();
     match form {
-        Form::Json => text = (json(reply).to_string() + "\n").into_bytes(),
-        Form::Typed if is_page(words) => match reply {
+        OutputFormat::Json => text = (json(reply).to_string() + "\n").into_bytes(),
+        OutputFormat::Csv => text = [csv(reply), vec![b'\n']].concat(),
+        OutputFormat::Typed if is_text_report(words) => match reply {
             Reply::Bulk(page) | Reply::Verbatim(page) => plain(page, &mut text),
             other => typed(other, "", &mut text),
         },
-        Form::Typed => typed(reply, "", &mut text),
-        Form::Raw => {
+        OutputFormat::Typed => typed(reply, "", &mut text),
+        OutputFormat::Raw => {
             raw(reply, &mut text);
-            if !is_page(words) {
+            if !is_text_report(words) {
                 text.push(b'\n');
             }
         }
@@ -40,7 +43,7 @@ pub(crate) fn show(reply: &Reply, words: &[Vec<u8>], form: Form) -> Vec<u8> {
 }
 
 /// Returns whether the reply to a command is human-readable text with its own line endings.
-fn is_page(words: &[Vec<u8>]) -> bool {
+fn is_text_report(words: &[Vec<u8>]) -> bool {
     let word = |at: usize| {
         words.get(at).map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).unwrap_or_default()
     };
@@ -153,6 +156,27 @@ fn raw(reply: &Reply, to: &mut Vec<u8>) {
     }
 }
 
+fn csv(reply: &Reply) -> Vec<u8> {
+    let mut to = Vec::new();
+    match reply {
+        Reply::Status(text) | Reply::Verbatim(text) | Reply::Bulk(text) => quote(text, &mut to),
+        Reply::Error(text) => {
+            to.extend(b"ERROR,");
+            quote(text, &mut to);
+        }
+        Reply::Integer(_) | Reply::Double(_) => raw(reply, &mut to),
+        Reply::Boolean(truth) => to.extend(truth.to_string().bytes()),
+        Reply::Nil => to.extend(b"NULL"),
+        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+            to = items.iter().map(csv).collect::<Vec<_>>().join(&b',');
+        }
+        Reply::Map(pairs) => {
+            to = pairs.iter().flat_map(|(key, value)| [csv(key), csv(value)]).collect::<Vec<_>>().join(&b',');
+        }
+    }
+    to
+}
+
 /// Converts a reply to the JSON format of `POST /v1/ns/{namespace}/commands`.
 fn json(reply: &Reply) -> Value {
     let text = |bytes: &[u8]| match std::str::from_utf8(bytes) {
@@ -179,7 +203,7 @@ fn json(reply: &Reply) -> Value {
 mod tests {
     use super::*;
 
-    fn text(reply: &Reply, form: Form) -> String {
+    fn text(reply: &Reply, form: OutputFormat) -> String {
         String::from_utf8(show(reply, &[b"GET".to_vec()], form)).unwrap()
     }
 
@@ -189,15 +213,15 @@ mod tests {
         let inner = Reply::Array(vec![Reply::Integer(2), Reply::Array(vec![bulk("x")])]);
         let mut items = vec![inner, Reply::Array(vec![]), Reply::Nil];
         let wanted = "1) 1) (integer) 2\n   2) 1) \"x\"\n2) (empty array)\n3) (nil)\n";
-        assert_eq!(text(&Reply::Array(items.clone()), Form::Typed), wanted);
+        assert_eq!(text(&Reply::Array(items.clone()), OutputFormat::Typed), wanted);
         items.resize(10, Reply::Map(vec![(bulk("k"), Reply::Boolean(true))]));
-        let shown = text(&Reply::Array(items), Form::Typed);
+        let shown = text(&Reply::Array(items), OutputFormat::Typed);
         assert!(shown.starts_with(" 1) 1) (integer) 2\n    2) 1) \"x\"\n 2) (empty array)\n"), "{shown}");
         assert!(shown.ends_with("10) 1# \"k\" => (true)\n"), "{shown}");
     }
 
     #[test]
-    fn no_value_drives_the_terminal() {
+    fn control_characters_in_replies_are_escaped() {
         let hostile = b"\x1b]0;title\x07\xc2\x9b2J".to_vec();
         let all = [
             Reply::Bulk(hostile.clone()),
@@ -206,8 +230,8 @@ mod tests {
             Reply::Verbatim(hostile),
         ];
         for reply in all {
-            let shown = show(&reply, &[b"INFO".to_vec()], Form::Typed);
-            let shown = [shown, show(&reply, &[b"GET".to_vec()], Form::Typed)].concat();
+            let shown = show(&reply, &[b"INFO".to_vec()], OutputFormat::Typed);
+            let shown = [shown, show(&reply, &[b"GET".to_vec()], OutputFormat::Typed)].concat();
             assert!(
                 shown.iter().all(|byte| *byte == b'\n' || (b' '..=b'~').contains(byte)),
                 "{}",
@@ -217,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_that_of_the_http_interface() {
+    fn json_output_matches_the_http_interface() {
         let all = Reply::Array(vec![
             Reply::Integer(i64::MAX),
             Reply::Bulk(vec![255]),
@@ -227,6 +251,6 @@ mod tests {
             Reply::Nil,
         ]);
         let wanted = r#"[{"integer":"9223372036854775807"},{"base64":"/w=="},{"error":"ERR no"},[["k",1.5]],"inf",null]"#;
-        assert_eq!(text(&all, Form::Json), format!("{wanted}\n"));
+        assert_eq!(text(&all, OutputFormat::Json), format!("{wanted}\n"));
     }
 }

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_quoted_is_read_back() {
+    fn quoted_bytes_round_trip() {
         let bytes: Vec<u8> = (0..=255).collect();
         let mut text = Vec::new();
         quote(&bytes, &mut text);

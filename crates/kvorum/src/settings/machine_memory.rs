@@ -6,7 +6,11 @@ use std::path::{Path, PathBuf};
 /// By default a node uses the memory limit divided by this.
 const SHARE: u64 = 4;
 
-/// The minimum of the default, which also applies if the limit is unknown.
+/// The smallest memory budget. Less leaves no room for write buffers beside the caches.
+pub(super) const MEMORY_BYTES_MIN: u64 = 16 << 20;
+
+/// The default memory budget is raised to this if the limit allows. It is also the default if the limit is
+/// unknown.
 const LEAST_BYTES: u64 = 256 << 20;
 
 /// Returns the default memory budget of a node, rounded down to whole MiB.
@@ -15,8 +19,10 @@ pub(super) fn share_bytes() -> u64 {
 }
 
 fn share_of(allowed_bytes: Option<u64>) -> u64 {
-    let share = allowed_bytes.unwrap_or(0) / SHARE;
-    (share >> 20 << 20).max(LEAST_BYTES)
+    let Some(allowed) = allowed_bytes else { return LEAST_BYTES };
+    // The limit also covers socket buffers and the page cache, and the process can exceed its budget slightly.
+    let share = (allowed / SHARE).max(LEAST_BYTES).min(allowed / 3 * 2);
+    (share >> 20 << 20).max(MEMORY_BYTES_MIN)
 }
 
 /// Returns the lowest limit that applies to this process; `None` if the system reports none. `root` is the
@@ -36,7 +42,7 @@ fn machine_bytes(root: &Path) -> Option<u64> {
 
 /// A mounted hierarchy of control groups that limits memory.
 struct Mount<'m> {
-    /// The group at the root of the mount.
+    /// The path of the control group at the root of this cgroup mount.
     top: &'m str,
     point: &'m str,
     is_unified: bool,
@@ -69,14 +75,17 @@ impl<'m> Mount<'m> {
             is_own.then_some(group)
         })?;
         let point = root.join(self.point.trim_start_matches('/'));
-        // In a container, the root of the mount may be its own group, while the group still has its name on
-        // the host.
+        // In a container, the root of the mount may be the container's own control group, while the group's
+        // path is still the one on the host.
         let below = own.strip_prefix(self.top).unwrap_or_default().trim_start_matches('/');
-        let file = if self.is_unified { "memory.max" } else { "memory.limit_in_bytes" };
+        // Above `memory.high`, the kernel throttles the process.
+        let names: &[&str] =
+            if self.is_unified { &["memory.max", "memory.high"] } else { &["memory.limit_in_bytes"] };
         let group: PathBuf = point.join(below);
-        let limits = group.ancestors().take_while(|group| group.starts_with(&point)).filter_map(|group| {
-            // `max`: no limit.
-            fs::read_to_string(group.join(file)).ok()?.trim().parse().ok()
+        let nested = group.ancestors().take_while(|group| group.starts_with(&point));
+        let limits = nested.flat_map(|group| names.iter().map(|name| group.join(name))).filter_map(|file| {
+            // A control group without a limit has `max` in this file, which fails to parse and is skipped.
+            fs::read_to_string(file).ok()?.trim().parse().ok()
         });
         limits.min()
     }
@@ -101,14 +110,27 @@ mod tests {
     }
 
     #[test]
-    fn a_quarter_and_at_least_256_mib() {
+    fn the_default_is_a_quarter_of_the_limit_and_at_least_256_mib() {
         assert_eq!(share_of(Some((16 << 30) + 4321)), 4 << 30);
         assert_eq!(share_of(Some(512 << 20)), 256 << 20);
         assert_eq!(share_of(None), 256 << 20);
     }
 
+    /// Regression test: the default was never below 256 MiB, and `memory.high` was ignored.
     #[test]
-    fn without_control_groups_it_is_what_the_machine_has() {
+    fn the_default_stays_below_a_small_or_soft_limit() {
+        let files = [
+            ("proc/self/mountinfo", V2),
+            ("proc/self/cgroup", "0::/\n"),
+            ("sys/fs/cgroup/memory.max", "max\n"),
+            ("sys/fs/cgroup/memory.high", "201326592\n"),
+        ];
+        assert_eq!(share_of(allowed(&files)), 128 << 20);
+        assert_eq!(share_of(Some(1 << 20)), MEMORY_BYTES_MIN);
+    }
+
+    #[test]
+    fn without_control_groups_the_limit_is_the_machines_memory() {
         let machine = ("proc/meminfo", "MemTotal:       24683716 kB\nMemFree:  1 kB\n");
         assert_eq!(allowed(&[machine]), Some(24_683_716 << 10));
         assert_eq!(allowed(&[]), None);

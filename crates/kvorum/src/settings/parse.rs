@@ -1,31 +1,130 @@
-//! Parses and formats the values of settings: sizes, addresses, booleans and durability classes.
+//! Parses and formats the values of settings: sizes, durations, paths, addresses and keywords.
 
 use crate::address::split;
-use kvorum_node::Durability;
+use kvorum_node::certificates::NameField;
+use kvorum_node::{Durability, STRONG_NAMESPACES};
+use kvorum_server::AuditTarget;
 use std::net::ToSocketAddrs as _;
+use std::path::PathBuf;
 
-const UNITS: &[(&str, u64)] = &[
-    ("kib", 1 << 10),
-    ("mib", 1 << 20),
-    ("gib", 1 << 30),
-    ("tib", 1 << 40),
-    ("kb", 1_000),
-    ("mb", 1_000_000),
-    ("gb", 1_000_000_000),
-    ("tb", 1_000_000_000_000),
-    ("b", 1),
-    ("", 1),
-];
-
-/// Parses a size in bytes: `256MiB`, `1 GB`, `1048576`.
-pub(super) fn bytes(text: &str) -> Result<u64, String> {
+/// Parses a decimal number with an optional unit, and multiplies it by the unit's `factor`. The result is
+/// rounded up, so that a small value does not become 0, which often means "unlimited".
+fn quantity(text: &str, factor: impl Fn(&str) -> Option<u64>) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let factor = UNITS.iter().find(|(name, _)| *name == unit.trim()).map(|(_, factor)| *factor);
-    let bytes =
-        number.parse::<u64>().ok().zip(factor).and_then(|(number, factor)| number.checked_mul(factor));
-    bytes.ok_or_else(|| String::from("a size such as 256MiB or 1GB"))
+    let (number, unit) =
+        text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    // Without a unit, the point in 1.000 is more likely a thousands separator.
+    if unit.is_empty() && !fraction.is_empty() {
+        return None;
+    }
+    let scaled =
+        format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(factor(unit.trim())?.into())?;
+    scaled.div_ceil(10_u128.checked_pow(fraction.len().try_into().ok()?)?).try_into().ok()
+}
+
+/// Parses a size in bytes: `256MiB`, `1Gi`, `1.5 GB`, `512m`, `1048576`. Units with an `i` are powers of 1024,
+/// and the others are powers of 1000.
+pub(super) fn bytes(text: &str) -> Result<u64, String> {
+    let factor = |unit: &str| match unit.strip_suffix('b').unwrap_or(unit) {
+        "" => Some(1),
+        "k" => Some(1_000),
+        "m" => Some(1_000_000),
+        "g" => Some(1_000_000_000),
+        "t" => Some(1_000_000_000_000),
+        "ki" => Some(1 << 10),
+        "mi" => Some(1 << 20),
+        "gi" => Some(1 << 30),
+        "ti" => Some(1 << 40),
+        _ => None,
+    };
+    quantity(text, factor).ok_or_else(|| String::from("a size such as 256MiB or 1GB"))
+}
+
+/// Parses a duration such as `5m` into a whole number of `unit`, between two inclusive bounds. A plain number
+/// is in that unit.
+pub(super) fn duration(text: &str, unit: &str, least: usize, most: usize) -> Result<usize, String> {
+    let milliseconds = |given: &str| match if given.is_empty() { unit } else { given } {
+        "ms" => Some(1),
+        "s" | "sec" => Some(1_000),
+        "m" | "min" => Some(60_000),
+        "h" => Some(3_600_000),
+        "d" => Some(86_400_000),
+        _ => None,
+    };
+    quantity(text, milliseconds)
+        .zip(milliseconds(unit))
+        .filter(|(total, step)| total.is_multiple_of(*step))
+        .and_then(|(total, step)| usize::try_from(total / step).ok())
+        .filter(|number| (least..=most).contains(number))
+        .ok_or_else(|| format!("a duration from {least}{unit} to {most}{unit}, in steps of 1{unit}"))
+}
+
+/// Parses a path, and replaces a leading `~` with the home directory. A path that exists as written is not
+/// changed, because it may hold a node's data.
+pub(super) fn path(text: &str) -> Result<PathBuf, String> {
+    let path = PathBuf::from(text);
+    match path.strip_prefix("~") {
+        _ if text.is_empty() => Err(String::from("a path")),
+        _ if path.exists() => Ok(path),
+        _ if text.trim() != text => Err(String::from("a path without whitespace around it")),
+        Ok(rest) => Ok(std::env::home_dir().ok_or("usable without a home directory")?.join(rest)),
+        Err(_) if text.starts_with(['~', '$']) => {
+            Err(String::from("a plain path: only a leading ~/ is expanded"))
+        }
+        Err(_) => Ok(path),
+    }
+}
+
+/// Formats an optional path; empty if the setting is unset.
+pub(super) fn shown(path: Option<&PathBuf>) -> String {
+    path.map_or_else(String::new, |path| path.display().to_string())
+}
+
+/// Parses a setting that is unset if it is empty.
+pub(super) fn optional<T>(
+    text: &str,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<Option<T>, String> {
+    if text.is_empty() { Ok(None) } else { parse(text).map(Some) }
+}
+
+/// Parses the destination of the audit log.
+pub(super) fn audit_target(text: &str) -> Result<AuditTarget, String> {
+    match (text, yes_no(text)) {
+        ("log", _) | (_, Ok(true)) => Ok(AuditTarget::Log),
+        (_, Ok(false)) => Ok(AuditTarget::Off),
+        (file, Err(_)) => path(file).map(AuditTarget::File),
+    }
+}
+
+/// Parses the field of a client certificate that names the user.
+pub(super) fn name_field(text: &str) -> Result<Option<NameField>, String> {
+    match text {
+        "off" => Ok(None),
+        "cn" => Ok(Some(NameField::CommonName)),
+        "uri" => Ok(Some(NameField::Uri)),
+        "dns" => Ok(Some(NameField::Dns)),
+        _ => Err(String::from("off, cn, uri or dns")),
+    }
+}
+
+/// Formats the field of a client certificate that names the user.
+pub(super) fn show_name_field(field: Option<NameField>) -> String {
+    String::from(match field {
+        None => "off",
+        Some(NameField::CommonName) => "cn",
+        Some(NameField::Uri) => "uri",
+        Some(NameField::Dns) => "dns",
+    })
+}
+
+/// Parses the Sentinel service name of database 0.
+pub(super) fn sentinel_name(text: &str) -> Result<String, String> {
+    if (1..STRONG_NAMESPACES).any(|database| database.to_string() == text) {
+        return Err(format!("available: it is the service name of database {text}"));
+    }
+    node_name(text)
 }
 
 /// Formats a size in the largest binary unit that represents it exactly.
@@ -49,9 +148,9 @@ pub(super) fn bytes_from(text: &str, least: u64) -> Result<u64, String> {
 
 /// Parses `yes` or `no`.
 pub(super) fn yes_no(text: &str) -> Result<bool, String> {
-    match text {
-        "yes" | "true" | "on" => Ok(true),
-        "no" | "false" | "off" => Ok(false),
+    match text.to_ascii_lowercase().as_str() {
+        "yes" | "true" | "on" | "1" => Ok(true),
+        "no" | "false" | "off" | "0" => Ok(false),
         _ => Err(String::from("yes or no")),
     }
 }
@@ -108,13 +207,14 @@ pub(super) fn node_name(text: &str) -> Result<String, String> {
 /// not exist yet.
 pub(super) fn peers(text: &str) -> Result<Vec<(String, String)>, String> {
     let form =
-        || String::from("a list as n1=10.0.0.1:7379,n2=10.0.0.2:7379, each name and each address once");
+        || String::from("a list such as n1=10.0.0.1:7379,n2=10.0.0.2:7379, each name and each address once");
     let mut peers: Vec<(String, String)> = Vec::new();
     for peer in text.split(',').map(str::trim).filter(|peer| !peer.is_empty()) {
         let (name, address) = peer.split_once('=').ok_or_else(form)?;
+        let (name, address) = (name.trim(), address.trim());
         let port = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
         let twice = peers.iter().any(|(other, there)| other == name || there == address);
-        if twice || port.is_none_or(|(host, port)| host.is_empty() || port == 0) {
+        if twice || port.is_none_or(|(host, port)| host.is_empty() || host.contains('=') || port == 0) {
             return Err(form());
         }
         peers.push((node_name(name)?, address.to_owned()));
@@ -130,7 +230,7 @@ pub(super) fn count(text: &str, least: usize, most: usize) -> Result<usize, Stri
 
 /// Parses a durability class.
 pub(super) fn durability(text: &str) -> Result<Durability, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "synced" => Ok(Durability::Synced),
         "written" => Ok(Durability::Written),
         "buffered" => Ok(Durability::Buffered),
@@ -158,7 +258,7 @@ mod tests {
         {
             assert_eq!(bytes(text), Ok(size), "{text}");
         }
-        for text in ["", "MiB", "1.5GiB", "-1", "1XB", "99999999999TiB", "1 2"] {
+        for text in ["", "MiB", "1.5", "1,5GiB", "1.2.3g", "1i", "-1", "1XB", "99999999999TiB", "1 2"] {
             assert!(bytes(text).is_err(), "{text}");
         }
         for size in [1, 1000, 4096, 256 << 20, 3 << 30] {
@@ -167,11 +267,21 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_named_and_each_there_once() {
+    fn peers_need_unique_names_and_addresses() {
         let two = [("n1".to_owned(), "h1:7379".to_owned()), ("n2".to_owned(), "[::1]:7379".to_owned())];
         assert_eq!(peers("n1=h1:7379, n2=[::1]:7379,"), Ok(two.to_vec()));
         assert_eq!(peers(""), Ok(Vec::new()));
-        for text in ["n1", "n1=", "n1=h1", "n1=h1:0", "n1=:7379", "a=h:1,a=h:2", "a=h:1,b=h:1", "a b=h:1"] {
+        for text in [
+            "n1",
+            "n1=",
+            "n1=h1",
+            "n1=h1:0",
+            "n1=:7379",
+            "a=h:1,a=h:2",
+            "a=h:1,b=h:1",
+            "a b=h:1",
+            "a=h:1 b=h:2",
+        ] {
             assert!(peers(text).is_err(), "{text}");
         }
     }

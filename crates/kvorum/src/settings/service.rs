@@ -12,7 +12,8 @@ pub(super) fn is_about_service(name: &str, value: &str) -> bool {
     if name.ends_with("_SERVICE_HOST") || name.ends_with("_SERVICE_PORT") || name.contains("_SERVICE_PORT_") {
         return true;
     }
-    // `KVORUM_PORT=6379` is a mistake that should be reported.
+    // Kubernetes sets `…_PORT` to a URL. A plain `KVORUM_PORT=6379` is not ignored, because it is a mistake
+    // that should be reported.
     if name.ends_with("_PORT") && value.contains("://") {
         return true;
     }
@@ -34,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_of_services_are_told_from_settings() {
+    fn service_variables_are_distinguished_from_settings() {
         for (name, value) in [
             ("KVORUM_SERVICE_HOST", "10.0.0.11"),
             ("KVORUM_SERVICE_PORT", "6379"),

@@ -1,18 +1,18 @@
 //! The single definition of every setting.
 
 use super::Setting;
+use super::machine_memory::MEMORY_BYTES_MIN;
 use super::parse::{
-    address, bytes_from, count, durability, host, node_name, peers, required, show_bytes, show_durability,
-    show_required, show_yes_no, yes_no,
+    address, audit_target, bytes_from, count, durability, duration, host, name_field, node_name, optional,
+    path, peers, required, sentinel_name, show_bytes, show_durability, show_name_field, show_required,
+    show_yes_no, shown, yes_no,
 };
+use super::secrets::cluster_secret;
 use crate::log::Format as LogFormat;
 use kvorum_node::SHARDS_MAX;
-use kvorum_node::certificates::NameField;
+use kvorum_node::version::{NEWEST, OLDEST};
 use kvorum_server::{AuditTarget, ConsoleAccess, LogLevel};
-use std::path::PathBuf;
 
-/// Less memory than this leaves no room for write buffers beside the caches.
-const MEMORY_BYTES_MIN: u64 = 16 << 20;
 const THREADS_MAX: usize = 1024;
 const CLIENTS_MAX: usize = 1_000_000;
 const TIMEOUT_SECONDS_MAX: usize = 365 * 86_400;
@@ -53,7 +53,7 @@ pub(crate) const TABLE: &[Setting] = &[
         default: "127.0.0.1:8379",
         help: "Listen address for HTTP (entities, JSON, health, metrics), or `off`.",
         set: |settings, text| {
-            settings.http = if text == "off" || text == "no" { None } else { Some(address(text)?) };
+            settings.http = if matches!(text, "off" | "no" | "false") { None } else { Some(address(text)?) };
             Ok(())
         },
         get: |settings| settings.http.clone().unwrap_or_else(|| String::from("off")),
@@ -67,6 +67,35 @@ pub(crate) const TABLE: &[Setting] = &[
                disabled; every node still accepts any command at `resp`.",
         set: |settings, text| optional(text, address).map(|address| settings.resp_cluster = address),
         get: |settings| settings.resp_cluster.clone().unwrap_or_default(),
+        quoted: true,
+    },
+    Setting {
+        name: "sentinel",
+        value: "ADDR",
+        default: "",
+        help: "Listen address for clients that find their server through Redis Sentinel. If unset, this listener is disabled.",
+        set: |settings, text| optional(text, address).map(|address| settings.sentinel = address),
+        get: |settings| settings.sentinel.clone().unwrap_or_default(),
+        quoted: true,
+    },
+    Setting {
+        name: "sentinel_name",
+        value: "NAME",
+        default: "mymaster",
+        help: "Service name under which Sentinel clients find the namespace 0. Every namespace is also a service of its own name,\n\
+               so the numbers of the other databases are not allowed.",
+        set: |settings, text| sentinel_name(text).map(|name| settings.sentinel_name = name),
+        get: |settings| settings.sentinel_name.clone(),
+        quoted: true,
+    },
+    Setting {
+        name: "sentinel_auth",
+        value: "yes|no",
+        default: "yes",
+        help: "Require the same authentication at `sentinel` as at `resp`. With no, any client can learn the addresses of the nodes and\n\
+               the names of the namespaces.",
+        set: |settings, text| yes_no(text).map(|flag| settings.sentinel_auth = flag),
+        get: |settings| show_yes_no(settings.sentinel_auth),
         quoted: true,
     },
     Setting {
@@ -93,7 +122,8 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "SIZE|auto",
         default: "auto",
         help: "Memory budget of the process, kept to within 10% for budgets of 128MiB or more. `auto` uses a quarter of the memory that the\n\
-               machine and the control group allow, and at least 256MiB; set it explicitly if several nodes share a machine. A quarter goes to\n\
+               machine and the control group allow, raised to 256MiB or to two thirds of that limit, whichever is less;\n\
+               set it explicitly if several nodes share a machine. A quarter goes to\n\
                write buffers, a sixteenth to log buffers, and 104MiB (at most three eighths) to the program and background work. The rest goes to\n\
                caches and filters, which shrink to make room for data in use by clients, up to a quarter of the total.",
         set: |settings, text| {
@@ -114,6 +144,15 @@ pub(crate) const TABLE: &[Setting] = &[
         },
         get: |settings| settings.max_value_bytes.map_or_else(String::new, show_bytes),
         quoted: true,
+    },
+    Setting {
+        name: "max_script_time",
+        value: "MILLISECONDS",
+        default: "3000",
+        help: "CPU time after which a script or function is aborted without changes. In a cluster, it must also end within 4.5 seconds.",
+        set: |settings, text| duration(text, "ms", 10, 3_600_000).map(|ms| settings.max_script_time_ms = ms),
+        get: |settings| settings.max_script_time_ms.to_string(),
+        quoted: false,
     },
     Setting {
         name: "background_rate",
@@ -155,12 +194,21 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "SECRET",
         default: "",
         help: "Password of the user `default` for RESP (AUTH) and HTTP (Basic or Bearer). Applies until an ACL command changes that user. Other\n\
-               users of the machine can see command-line flags, so prefer the settings file or the environment.",
+               users of the machine can see command-line flags, so prefer `requirepass_file`, the settings file or the environment.",
         set: |settings, text| {
             settings.requirepass = (!text.is_empty()).then(|| text.to_owned());
             Ok(())
         },
         get: |settings| settings.requirepass.clone().unwrap_or_default(),
+        quoted: true,
+    },
+    Setting {
+        name: "requirepass_file",
+        value: "FILE",
+        default: "",
+        help: "File whose only line is the password, as an alternative to `requirepass`. SIGHUP reads it again.",
+        set: |settings, text| optional(text, path).map(|path| settings.requirepass_file = path),
+        get: |settings| shown(settings.requirepass_file.as_ref()),
         quoted: true,
     },
     Setting {
@@ -189,14 +237,7 @@ pub(crate) const TABLE: &[Setting] = &[
         default: "log",
         help: "Destination of the audit log, which records logins, refused commands and administrative changes as JSON lines. `log` writes them\n\
                to the normal log. SIGHUP reopens the file.",
-        set: |settings, text| {
-            settings.audit = match text {
-                "log" => AuditTarget::Log,
-                "off" => AuditTarget::Off,
-                file => AuditTarget::File(path(file)?),
-            };
-            Ok(())
-        },
+        set: |settings, text| audit_target(text).map(|target| settings.audit = target),
         get: |settings| match &settings.audit {
             AuditTarget::Log => String::from("log"),
             AuditTarget::Off => String::from("off"),
@@ -296,24 +337,8 @@ pub(crate) const TABLE: &[Setting] = &[
         default: "off",
         help: "Log clients in as the user named in their certificate: by its common name, or by a subject alternative name of type URI or DNS. A\n\
                client whose certificate names no user is not logged in.",
-        set: |settings, text| {
-            settings.tls_user = match text {
-                "off" => None,
-                "cn" => Some(NameField::CommonName),
-                "uri" => Some(NameField::Uri),
-                "dns" => Some(NameField::Dns),
-                _ => return Err(String::from("off, cn, uri or dns")),
-            };
-            Ok(())
-        },
-        get: |settings| {
-            String::from(match settings.tls_user {
-                None => "off",
-                Some(NameField::CommonName) => "cn",
-                Some(NameField::Uri) => "uri",
-                Some(NameField::Dns) => "dns",
-            })
-        },
+        set: |settings, text| name_field(text).map(|field| settings.tls_user = field),
+        get: |settings| show_name_field(settings.tls_user),
         quoted: true,
     },
     Setting {
@@ -339,9 +364,9 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "timeout",
         value: "SECONDS",
         default: "0",
-        help: "Close Redis protocol connections that have been idle for this many seconds; 0 disables the timeout.",
+        help: "Close Redis protocol connections that have been idle for this many seconds, or for a duration such as 5m; 0 disables the timeout.",
         set: |settings, text| {
-            count(text, 0, TIMEOUT_SECONDS_MAX).map(|seconds| settings.timeout_seconds = seconds)
+            duration(text, "s", 0, TIMEOUT_SECONDS_MAX).map(|seconds| settings.timeout_seconds = seconds)
         },
         get: |settings| settings.timeout_seconds.to_string(),
         quoted: false,
@@ -392,13 +417,23 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "database_shards",
         value: "N",
         default: "16",
-        help: "Number of shards in each numbered database of a new cluster or a new standalone node; set it on all founding nodes. With 1, all\n\
-               keys of a database have the same leader, so commands, transactions and scripts can combine any keys, as job queues require. To\n\
-               change a database later, run for example: NAMESPACE CREATE 5 shards 1.",
+        help: "Number of shards in each numbered database of a new cluster or a new standalone node; set it on all founding nodes. A database\n\
+               can be split into at most this many replica groups.",
         set: |settings, text| {
             count(text, 1, usize::from(SHARDS_MAX)).map(|shards| settings.database_shards = shards)
         },
         get: |settings| settings.database_shards.to_string(),
+        quoted: false,
+    },
+    Setting {
+        name: "initial_version",
+        value: "N",
+        default: "4",
+        help: "Cluster version of a new cluster or a new standalone node. With 3, the previous release can use it until the upgrade is finalized.",
+        set: |settings, text| {
+            count(text, OLDEST.into(), NEWEST.into()).map(|version| settings.initial_version = version)
+        },
+        get: |settings| settings.initial_version.to_string(),
         quoted: false,
     },
     Setting {
@@ -467,10 +502,19 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "cluster_secret_file",
         value: "FILE",
         default: "",
-        help: "File with the secret shared by all nodes of the cluster, at least 16 bytes long. If unset, any client that can reach the peer port\n\
+        help: "File with the secret shared by all nodes of the cluster, at least 16 bytes long. Without a secret, any client that can reach the peer port\n\
                can read and change all data.",
         set: |settings, text| optional(text, path).map(|path| settings.cluster_secret_file = path),
         get: |settings| shown(settings.cluster_secret_file.as_ref()),
+        quoted: true,
+    },
+    Setting {
+        name: "cluster_secret",
+        value: "SECRET",
+        default: "",
+        help: "Secret of the cluster, as an alternative to `cluster_secret_file` for containers that get their settings from the environment.",
+        set: |settings, text| optional(text, cluster_secret).map(|secret| settings.cluster_secret = secret),
+        get: |settings| settings.cluster_secret.clone().unwrap_or_default(),
         quoted: true,
     },
     Setting {
@@ -507,7 +551,9 @@ pub(crate) const TABLE: &[Setting] = &[
         default: "500",
         help: "Maximum difference between the clocks of the nodes of a cluster, in addition to the round-trip time. A node whose clock differs\n\
                from the majority by more leads no shards until its clock is corrected. Use the same value on all nodes.",
-        set: |settings, text| count(text, 10, CLOCK_SKEW_MS_MAX).map(|ms| settings.max_clock_skew_ms = ms),
+        set: |settings, text| {
+            duration(text, "ms", 10, CLOCK_SKEW_MS_MAX).map(|ms| settings.max_clock_skew_ms = ms)
+        },
         get: |settings| settings.max_clock_skew_ms.to_string(),
         quoted: false,
     },
@@ -518,8 +564,7 @@ pub(crate) const TABLE: &[Setting] = &[
         help: "Level of the log on standard error: error, warn, info, verbose, debug (includes libraries) or trace. CONFIG SET loglevel changes\n\
                it at run time.",
         set: |settings, text| {
-            let known = LogLevel::ALL.into_iter().find(|level| level.word() == text);
-            settings.log = known.ok_or("error, warn, info, verbose, debug or trace")?;
+            settings.log = LogLevel::from_name(text).ok_or("error, warn, info, verbose, debug or trace")?;
             Ok(())
         },
         get: |settings| settings.log.word().to_owned(),
@@ -539,15 +584,3 @@ pub(crate) const TABLE: &[Setting] = &[
         quoted: true,
     },
 ];
-
-fn path(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() { Err(String::from("a folder")) } else { Ok(PathBuf::from(text)) }
-}
-
-fn shown(path: Option<&PathBuf>) -> String {
-    path.map_or_else(String::new, |path| path.display().to_string())
-}
-
-fn optional<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Option<T>, String> {
-    if text.is_empty() { Ok(None) } else { parse(text).map(Some) }
-}

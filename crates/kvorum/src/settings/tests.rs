@@ -1,6 +1,7 @@
 //! Settings from every source.
 
 use super::*;
+use std::path::Path;
 
 fn sources(
     file: Option<&str>,
@@ -27,7 +28,7 @@ fn problem(file: Option<&str>, environment: &[(&str, &str)], flags: &[(&'static 
 }
 
 #[test]
-fn a_flag_wins_over_the_environment_and_that_over_the_file() {
+fn flags_override_the_environment_which_overrides_the_file() {
     let file = "memory = \"64MiB\"\nthreads = 3\nresp = \"127.0.0.1:1\"\nprotected_mode = false\n";
     let (sources, _folder) = sources(
         Some(file),
@@ -43,7 +44,7 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
 }
 
 #[test]
-fn what_is_printed_reads_back_as_the_same_settings() {
+fn printed_settings_round_trip() {
     let (sources, _folder) = sources(
         None,
         &[],
@@ -67,7 +68,7 @@ fn unknown_names_are_errors_with_a_hint() {
 }
 
 #[test]
-fn bad_values_say_where_they_stand_and_what_would_be_right() {
+fn errors_name_the_source_of_a_bad_value_and_the_expected_form() {
     let text = problem(None, &[("KVORUM_DURABILITY", "fsync")], &[]);
     assert_eq!(text, "KVORUM_DURABILITY: \"fsync\" is not synced, written or buffered");
     let text = problem(None, &[], &[("memory", "1MiB")]);
@@ -84,7 +85,7 @@ fn bad_values_say_where_they_stand_and_what_would_be_right() {
 // Regression test: Kubernetes sets variables for all Services of a namespace, and a node next to one named
 // `kvorum` did not start.
 #[test]
-fn what_kubernetes_says_of_a_service_is_no_setting() {
+fn kubernetes_service_variables_are_ignored() {
     let variables = [
         ("KVORUM_SERVICE_HOST", "10.0.0.11"),
         ("KVORUM_PORT", "tcp://10.0.0.11:6379"),
@@ -96,6 +97,99 @@ fn what_kubernetes_says_of_a_service_is_no_setting() {
     assert!(problem(None, &[("KVORUM_PORT", "6379")], &[]).contains("unknown variable KVORUM_PORT"));
 }
 
+fn loaded(file: &str, flags: &[(&'static str, &str)]) -> Settings {
+    let (sources, _folder) = sources(Some(file), &[], flags);
+    Settings::load(&sources).unwrap()
+}
+
+#[test]
+fn the_usual_spellings_are_accepted() {
+    for (name, spelled, plain) in [
+        ("memory", "1g", "1000000000"),
+        ("memory", "512M", "512MB"),
+        ("memory", "1Gi", "1GiB"),
+        ("memory", "1.5GB", "1500MB"),
+        ("memory", "AUTO", "auto"),
+        ("timeout", "5m", "300"),
+        ("timeout", "1.5 h", "5400"),
+        ("max_clock_skew", "0.25s", "250"),
+        ("log", "DEBUG", "debug"),
+        ("log", "warning", "warn"),
+        ("durability", "Written", "written"),
+        ("protected_mode", "False", "no"),
+        ("threads", " 2\r", "2"),
+        ("audit", "no", "off"),
+    ] {
+        assert_eq!(loaded("", &[(name, spelled)]), loaded("", &[(name, plain)]), "{name} {spelled}");
+    }
+    let file = "peers = ['a=h:1', 'b = h:2']\nhttp_hosts = ['x', 'y']\nmax_clients = 1_000";
+    let flags = [("peers", "a=h:1,b=h:2"), ("http_hosts", "x,y"), ("max_clients", "1000")];
+    assert_eq!(loaded(file, &[]), loaded("", &flags));
+    assert!(problem(None, &[], &[("timeout", "500ms")]).ends_with("in steps of 1s"));
+}
+
+/// Regression test: `data = "~/kv"` created a directory named `~`.
+#[test]
+fn a_tilde_is_the_home_directory() {
+    assert_eq!(loaded("data = '~/kv'", &[]).data, std::env::home_dir().unwrap().join("kv"));
+    for path in ["~other/kv", "$HOME/kv", "kv\r"] {
+        assert!(problem(None, &[], &[("data", path)]).contains(" path"), "{path}");
+    }
+}
+
+/// Regression test: TOML changed unquoted passwords, and its errors quoted the line.
+#[test]
+fn a_secret_is_never_changed_or_shown() {
+    for secret in
+        ["1_000", "0x1f", "+1234567", "true", "1.50", "0071234", "hunter2", "\"hunter2", "2020-01-01"]
+    {
+        let text = problem(Some(&format!("requirepass = {secret}\n")), &[], &[]);
+        assert!(text.ends_with("requirepass = 'SECRET'") && !text.contains(secret), "{text}");
+    }
+    assert_eq!(loaded("requirepass = 1000 # digits", &[]).requirepass.as_deref(), Some("1000"));
+    for flag in [("cluster_secret", "hunter2"), ("resp", "redis://:hunter2@127.0.0.1")] {
+        assert!(!problem(None, &[], &[flag]).contains("hunter2"));
+    }
+}
+
+#[test]
+fn a_password_and_its_file_override_each_other() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let flag = ("requirepass_file", file.path().to_str().unwrap());
+    assert!(problem(None, &[], &[flag]).ends_with("is empty"));
+    std::fs::write(&file, "# comment\nhunter2\n").unwrap();
+    assert!(problem(None, &[], &[flag]).contains("several lines"));
+    std::fs::write(&file, "hunter2\n").unwrap();
+    let settings = loaded("requirepass = 'other'", &[flag]);
+    assert_eq!(settings.requirepass.as_deref(), Some("hunter2"));
+    let printed = settings.print();
+    assert!(!printed.contains("hunter2"));
+    assert_eq!(loaded(&printed, &[("requirepass", "")]), settings);
+    assert_eq!(loaded(&printed, &[("requirepass", "other")]).requirepass.as_deref(), Some("other"));
+    assert!(problem(None, &[], &[flag, ("requirepass", "other")]).contains("set only one"));
+}
+
+#[test]
+fn redis_settings_are_translated() {
+    let conf = "# Redis\nbind 127.0.0.1 -::1\nport 6380\nmaxmemory 2gb\nappendfsync everysec\nsave \"\"\n\
+        requirepass hunter2\nmasterauth hunter2\nuser a on >hunter2\naclfile \"/a b\"\nloglevel notice\n";
+    let text = problem(Some(conf), &[], &[]);
+    assert!(text.contains("# requirepass: ") && !text.contains("hunter2"), "{text}");
+    let flags =
+        [("resp", "127.0.0.1:6380"), ("memory", "2GiB"), ("durability", "written"), ("users_file", "/a b")];
+    assert_eq!(loaded(text.split_once("\n\n").unwrap().1, &[]), loaded("", &flags));
+    assert!(problem(Some("port = 1"), &[], &[]).contains("use resp "));
+    assert!(problem(None, &[("KVORUM_DIR", "x")], &[]).contains("use KVORUM_DATA "));
+    assert!(problem(Some("threads = 1\ntimeout 5"), &[], &[]).contains("TOML parse error at line 2"));
+}
+
+/// Regression test: the service of the numbered database took precedence, so clients found the wrong leader.
+#[test]
+fn the_sentinel_name_cannot_be_that_of_another_database() {
+    assert!(problem(None, &[], &[("sentinel_name", "1")]).ends_with("service name of database 1"));
+    assert_eq!(loaded("", &[("sentinel_name", "6379")]).sentinel_name, "6379");
+}
+
 const PAGE_HEAD: &str = "# Configuration
 
 <!-- Made from the table of settings by `UPDATE_DOCS=1 cargo test -p kvorum --bins`; a test keeps it current. -->
@@ -104,6 +198,26 @@ A setting can be given in a TOML file (`--config FILE` or `KVORUM_CONFIG`), in t
 environment, and that over the file. For `max_clients` they are `max_clients = 500`, `KVORUM_MAX_CLIENTS=500` and `--max-clients 500`.
 
 `kvorum config --print` shows the settings in force, as a file. `SIGHUP` lets a node [read them again](operations.md#settings-signals-log).
+
+## Values
+
+| kind | spellings |
+| --- | --- |
+| size | `512MiB`, `1Gi`, `1.5GB`, `512m`, or a number of bytes. Units with an `i` are powers of 1024, and the others are powers of 1000. |
+| duration | A number in the unit of the setting, or with `ms`, `s`, `m`, `h` or `d`. |
+| keyword | Upper or lower case. `true`, `on` and `1` mean `yes`; `false`, `off` and `0` mean `no`. |
+| list | Items separated by commas, or a TOML array of strings. |
+| path | Relative to the working directory. A leading `~/` is the home directory, unless the path exists as written. Variables are not expanded. |
+| password, name | Quoted in TOML. Single quotes keep backslashes as they are. |
+
+A secret can be given directly or in a file (`requirepass` or `requirepass_file`, `cluster_secret` or `cluster_secret_file`). The source with
+the highest precedence decides, and one source cannot set both. A secret file has no comments, and whitespace around the secret is ignored.
+
+Files with settings, users, secrets and certificates can be UTF-8, with or without a byte-order mark, or UTF-16 with one.
+
+Kvorum does not run with a `redis.conf`, but `kvorum --config redis.conf` prints the equivalent settings.
+
+## Settings
 
 | setting | value | default | |
 | --- | --- | --- | --- |

@@ -97,7 +97,7 @@ fn flip(path: &Path, at: usize) {
 
 /// Regression test: `kvorum check` failed on a checkpoint that was never opened, because it has no log yet.
 #[test]
-fn what_was_acknowledged_before_a_backup_under_load_is_in_it() {
+fn a_backup_under_load_contains_all_writes_acknowledged_before_it() {
     let folder = tempfile::tempdir().unwrap();
     let (data, target, again) =
         (folder.path().join("data"), folder.path().join("backup"), folder.path().join("again"));
@@ -135,7 +135,7 @@ fn what_was_acknowledged_before_a_backup_under_load_is_in_it() {
     assert!(error.contains("belongs to a backup"), "{error}");
     succeeded(&restore(&target, &again));
     succeeded(&check(&again));
-    // Both can serve at the same time, because they are separate stores.
+    // The original node and the restored one can serve at the same time, because they have separate stores.
     let restored = Node::start(&again, &[]);
     let mut client = restored.connect();
     assert_filled(&mut client, 100);
@@ -151,7 +151,7 @@ fn what_was_acknowledged_before_a_backup_under_load_is_in_it() {
 }
 
 #[test]
-fn a_target_or_folder_that_holds_something_is_refused() {
+fn a_non_empty_target_directory_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let (target, full) = (folder.path().join("backup"), folder.path().join("full"));
     let node = Node::start(&folder.path().join("data"), &[]);
@@ -166,12 +166,12 @@ fn a_target_or_folder_that_holds_something_is_refused() {
     assert!(error.contains("not empty: it holds mine"), "{error}");
     assert_eq!(names(&full), ["mine"]);
     let error = refused(&restore(&full, &folder.path().join("new")));
-    assert!(error.contains("is no backup"), "{error}");
+    assert!(error.contains("is not a backup"), "{error}");
     assert_eq!(names(folder.path()), ["backup", "data", "full"]);
 }
 
-/// Regression test: these were treated as relative paths. Success was reported, and directories named `s3:`
-/// and `-` appeared.
+/// Regression test: a URL or `-` as the target was treated as a relative path. Success was reported, and
+/// directories named `s3:` and `-` appeared.
 #[test]
 fn a_url_or_a_pipe_is_refused_as_target() {
     let folder = tempfile::tempdir().unwrap();
@@ -214,7 +214,7 @@ fn the_time_of_the_last_backup_is_a_metric_also_after_a_restart() {
 }
 
 #[test]
-fn a_second_backup_into_the_same_folder_brings_only_what_is_new() {
+fn a_second_backup_into_the_same_directory_is_incremental() {
     let folder = tempfile::tempdir().unwrap();
     let (target, data) = (folder.path().join("backup"), folder.path().join("data"));
     let node = Node::start(&data, &[]);
@@ -254,11 +254,12 @@ fn a_restore_that_was_killed_is_refused_until_it_is_done_again() {
     let node = Node::start(&folder.path().join("data"), &[]);
     fill(&node, 20);
     succeeded(&backup(&node, &target, &[]));
-    // The leftovers of a restore that is killed before, or while, the store is moved into place.
+    // Create the directories that a restore leaves if it is killed before or while it moves the store into
+    // place.
     for left in ["restore.tmp/copy/tables", "tables"] {
         std::fs::create_dir_all(data.join(left)).unwrap();
         for refusal in [refused(&run(&mut command(&data, &[]))), refused(&check(&data))] {
-            assert!(refusal.contains("a restore that was broken off"), "{refusal}");
+            assert!(refusal.contains("an interrupted restore"), "{refusal}");
             assert!(
                 refusal.contains(&format!("kvorum restore SOURCE --data {}", data.display())),
                 "{refusal}"
@@ -282,7 +283,7 @@ fn the_password_guards_backups() {
 }
 
 #[test]
-fn foreign_pages_take_no_backup() {
+fn cross_origin_requests_cannot_take_a_backup() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(&folder.path().join("data"), &[]);
     let foreign = http(node.http, "POST /v1/backup", &["Origin: https://evil.example"], b"");
@@ -321,7 +322,8 @@ fn a_broken_transfer_leaves_nothing() {
     let mut flipped = whole.raw.clone();
     flipped[length - 100] ^= 1;
     let cut = |at: usize| whole.raw[..at].to_vec();
-    // The last two are truncated by an intermediary that corrects the length.
+    // Each case is a body and its announced length. The last three are truncated or extended by an
+    // intermediary that corrects the length.
     let cases = [
         (cut(300), length),
         (cut(length / 2), length),
@@ -338,7 +340,7 @@ fn a_broken_transfer_leaves_nothing() {
         let target = folder.path().join("backup");
         let output = run(kvorum(&["backup"]).arg(&target).args(["--http", &address.to_string()]));
         let error = refused(&output);
-        assert!(error.contains("the transfer broke"), "case {number}: {error}");
+        assert!(error.contains("the transfer failed"), "case {number}: {error}");
         server.join().unwrap();
         assert_eq!(names(folder.path()), ["data"], "case {number}");
     }
@@ -376,14 +378,14 @@ fn a_flipped_byte_of_a_backup_is_refused_with_the_files_name() {
 }
 
 #[test]
-fn check_tells_of_damage_and_salvages_the_rest() {
+fn check_reports_damage_and_salvages_the_rest() {
     let folder = tempfile::tempdir().unwrap();
     let (data, saved) = (folder.path().join("data"), folder.path().join("saved"));
     let node = Node::start(&data, &[]);
     fill(&node, 200);
     assert_eq!(node.connect().call(&["SAVE"]), Reply::ok());
-    // A checkpoint after a restart releases the log of this run, so data lost from a table cannot be
-    // recovered from it.
+    // A checkpoint after a restart releases the write-ahead log written so far, so data lost from a table
+    // cannot be recovered from that log.
     node.signal("TERM");
     assert_eq!(node.wait().0, Some(0));
     let node = Node::start(&data, &[]);
@@ -397,18 +399,19 @@ fn check_tells_of_damage_and_salvages_the_rest() {
     let text = succeeded(&check(&data));
     assert!(text.contains("no damage"), "{text}");
     let tables = files(&data.join("tables"));
-    // The largest table may contain only the node's own state.
+    // Choose among the SSTables that contain user keys, because the largest of all may hold only the node's
+    // own state.
     let has_keys = |path: &&PathBuf| std::fs::read(path).unwrap().windows(4).any(|bytes| bytes == b"key:");
     let tables = tables.iter().filter(has_keys);
     let largest = tables.max_by_key(|path| std::fs::metadata(path).unwrap().len()).unwrap();
-    // The checkpoint shares its files with the store.
+    // Remove the checkpoint before damaging the SSTable, because it shares its files with the store.
     std::fs::remove_dir_all(data.join("checkpoints")).unwrap();
     flip(largest, 30);
     let output = check(&data);
     let (text, error) = (String::from_utf8_lossy(&output.stdout).into_owned(), refused(&output));
     let name = largest.file_name().unwrap().to_string_lossy().into_owned();
     assert!(text.contains(&name) && text.contains("at offset") && text.contains("expected"), "{text}");
-    assert!(error.contains("1 damage,"), "{error}");
+    assert!(error.contains("in 1 place,"), "{error}");
     let output = run(kvorum(&["check"]).arg(&data).arg("--salvage").arg(&saved));
     refused(&output);
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -428,7 +431,7 @@ fn check_tells_of_damage_and_salvages_the_rest() {
 }
 
 #[test]
-fn a_log_that_was_kept_whole_is_enough() {
+fn a_store_can_be_rebuilt_from_a_fully_retained_log() {
     let folder = tempfile::tempdir().unwrap();
     let (data, log, again) =
         (folder.path().join("data"), folder.path().join("log"), folder.path().join("again"));
@@ -452,7 +455,7 @@ fn a_log_that_was_kept_whole_is_enough() {
     }
     let error =
         refused(&run(kvorum(&["check"]).arg(folder.path()).arg("--rebuild").arg(folder.path().join("x"))));
-    assert!(error.contains("cannot make a store of the log"), "{error}");
+    assert!(error.contains("cannot rebuild a store from the log"), "{error}");
 }
 
 #[test]
@@ -478,7 +481,7 @@ fn bgsave_keeps_the_last_checkpoint() {
     let seconds = checkpoints[0].parse::<i64>().unwrap() / 1000;
     assert_eq!(last, Reply::Integer(seconds));
     node.kill();
-    // The leftovers of a process that was killed midway.
+    // Create the temporary files that a process leaves when it is killed during a backup or a checkpoint.
     std::fs::create_dir_all(data.join("backup.tmp/0/files")).unwrap();
     std::fs::create_dir_all(data.join("checkpoints/123.tmp/files")).unwrap();
     std::fs::write(data.join("checkpoints/123.tmp/files/FORMAT"), b"").unwrap();

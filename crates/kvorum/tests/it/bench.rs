@@ -40,7 +40,7 @@ fn writes_of_both_protocols_arrive() {
 }
 
 #[test]
-fn a_rate_that_no_machine_keeps_is_the_breaking_point() {
+fn an_unsustainable_rate_is_reported_as_the_breaking_point() {
     let dir = tempfile::TempDir::new().unwrap();
     let node = Node::start(&dir.path().join("data"), &[]);
     let output = bench(&node, &["--ramp", "1000000000:1", "--seconds", "1", "--clients", "2"]);
@@ -52,7 +52,7 @@ fn a_rate_that_no_machine_keeps_is_the_breaking_point() {
 }
 
 #[test]
-fn clients_are_spread_over_nodes_and_say_how_to_read() {
+fn clients_are_spread_over_nodes_and_set_the_read_mode() {
     let dir = tempfile::TempDir::new().unwrap();
     let start = |name: &str| Node::start(&dir.path().join(name), &["--peer", "127.0.0.1:0"]);
     let (one, other) = (start("one"), start("other"));
@@ -68,7 +68,7 @@ fn clients_are_spread_over_nodes_and_say_how_to_read() {
 }
 
 #[test]
-fn a_signal_ends_a_run_that_tells_what_came_of_it() {
+fn an_interrupted_run_prints_its_results() {
     let dir = tempfile::TempDir::new().unwrap();
     let node = Node::start(&dir.path().join("data"), &[]);
     for pace in [&["--seconds", "3600"][..], &["--seconds", "3600", "--rate", "1"]] {
@@ -83,14 +83,14 @@ fn a_signal_ends_a_run_that_tells_what_came_of_it() {
 }
 
 #[test]
-fn what_can_not_be_loaded_is_said() {
+fn authentication_failures_are_reported() {
     let dir = tempfile::TempDir::new().unwrap();
     let node = Node::start(&dir.path().join("data"), &["--requirepass", "secret"]);
     let output = bench(&node, &["--requests", "10", "--requirepass", "wrong"]);
     assert!(!output.status.success() && text(&output).contains("AUTH: WRONGPASS"), "{}", text(&output));
     let output = bench(&node, &["http", "--requests", "10"]);
     assert!(
-        !output.status.success() && text(&output).contains("401: say --requirepass"),
+        !output.status.success() && text(&output).contains("401: pass --requirepass"),
         "{}",
         text(&output)
     );

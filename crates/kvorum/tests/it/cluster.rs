@@ -2,6 +2,7 @@
 
 use crate::backup::{backup, restore, succeeded};
 use crate::process::{Client, Log, Node, Reply, command_that_logs};
+use crate::repair::{get, until};
 use kvorum_engine::{Clock as _, SystemClock};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -24,8 +25,8 @@ pub(crate) struct Cluster {
     flags: Vec<String>,
 }
 
-/// An address that stays free until its node binds it, and while that node is down. A port that the system has
-/// chosen would not: it may be given to any other socket. So these ports are below the system's range.
+/// Returns an address that stays free until its node binds it, and while that node is down. Its port is below
+/// the ephemeral range, because the system may give an ephemeral port to any other socket.
 fn unused_address() -> SocketAddr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     // Several runs of the tests on one machine start at different ports.
@@ -67,17 +68,33 @@ impl Cluster {
         Node::start(&self.data(number), &flags)
     }
 
+    /// Starts all nodes, and waits until they have formed a cluster.
     pub(crate) fn start_all(&self) -> Vec<Node> {
-        std::thread::scope(|scope| {
+        let nodes: Vec<Node> = std::thread::scope(|scope| {
             let starts: Vec<_> =
                 (0..self.peers.len()).map(|number| scope.spawn(move || self.start(number))).collect();
             starts.into_iter().map(|start| start.join().expect("a started node")).collect()
-        })
+        });
+        wait_formed(&nodes);
+        nodes
+    }
+}
+
+/// Waits until each node is ready and reaches all others. A node prints its start lines before that, and a
+/// majority already accepts commands while the remaining nodes have no cluster map.
+pub(crate) fn wait_formed(nodes: &[Node]) {
+    for node in nodes {
+        until("the cluster has formed", || {
+            let status = get(node, "/v1/cluster");
+            let known = status["nodes"].as_array().into_iter().flatten();
+            known.filter(|other| other["reachable"] == true).count() == nodes.len()
+                && node.http("GET /readyz", b"").status == 200
+        });
     }
 }
 
 /// Retries a command until it is not refused. A node waits for a leader by itself, but not indefinitely.
-pub(crate) fn patiently(client: &mut Client, words: &[&str]) -> Reply {
+pub(crate) fn call_with_retry(client: &mut Client, words: &[&str]) -> Reply {
     loop {
         match client.call(words) {
             Reply::Error(text) if refused(&text) => {}
@@ -99,7 +116,7 @@ fn write(address: SocketAddr, from: usize, stop: &AtomicBool, acknowledged: &mps
         if stop.load(SeqCst) {
             return;
         }
-        let reply = patiently(&mut client, &["SET", &format!("key:{number}"), &number.to_string()]);
+        let reply = call_with_retry(&mut client, &["SET", &format!("key:{number}"), &number.to_string()]);
         match reply {
             Reply::Simple(_) => acknowledged.send(number).expect("a listener"),
             Reply::Error(text) if text.starts_with("UNKNOWN") => {}
@@ -111,7 +128,11 @@ fn write(address: SocketAddr, from: usize, stop: &AtomicBool, acknowledged: &mps
 pub(crate) fn check(client: &mut Client, acknowledged: &BTreeSet<usize>) {
     for number in acknowledged {
         let key = format!("key:{number}");
-        assert_eq!(patiently(client, &["GET", &key]), Reply::bulk(&number.to_string()), "{key} is lost");
+        assert_eq!(
+            call_with_retry(client, &["GET", &key]),
+            Reply::bulk(&number.to_string()),
+            "{key} is lost"
+        );
     }
 }
 
@@ -128,7 +149,7 @@ fn every_node_may_be_killed_under_load_and_nothing_is_lost() {
         std::thread::scope(|scope| {
             for (at, address) in others.iter().enumerate() {
                 let (sender, stop) = (sender.clone(), &stop);
-                // Each round and writer has its own keys.
+                // Give each writer in each round its own range of keys.
                 scope.spawn(move || write(*address, victim * 1_000_000 + at, stop, &sender));
             }
             acknowledged.extend(written.iter().take(WRITES));
@@ -146,7 +167,7 @@ fn every_node_may_be_killed_under_load_and_nothing_is_lost() {
 }
 
 #[test]
-fn a_cluster_that_lost_its_power_has_everything_acknowledged() {
+fn acknowledged_writes_survive_killing_all_nodes() {
     let cluster = Cluster::new(3);
     let nodes = cluster.start_all();
     let acknowledged = write_all(nodes[1].resp);
@@ -159,8 +180,8 @@ fn a_cluster_that_lost_its_power_has_everything_acknowledged() {
     }
 }
 
-/// Regression test: the survivor reported `cluster_state:ok` and healthy masters, because only a majority can
-/// record in the map that nodes are down.
+/// Regression test: the only surviving node reported `cluster_state:ok` and healthy masters, because only a
+/// majority can record in the cluster map that nodes are down.
 #[test]
 fn a_node_without_a_majority_says_so_over_the_redis_protocol() {
     let flags = ["--resp-cluster", "127.0.0.1:0"].map(str::to_owned).to_vec();
@@ -194,7 +215,7 @@ fn a_node_without_a_majority_says_so_over_the_redis_protocol() {
 pub(crate) fn write_all(address: SocketAddr) -> BTreeSet<usize> {
     let mut client = Client::connect(address);
     let mut write = |number: usize| loop {
-        let reply = patiently(&mut client, &["SET", &format!("key:{number}"), &number.to_string()]);
+        let reply = call_with_retry(&mut client, &["SET", &format!("key:{number}"), &number.to_string()]);
         match reply {
             Reply::Error(text) if text.starts_with("UNKNOWN") => {}
             reply => break assert_eq!(reply, Reply::ok()),
@@ -206,15 +227,15 @@ pub(crate) fn write_all(address: SocketAddr) -> BTreeSet<usize> {
 
 /// Regression test: a backup held only the data of the node that was asked, which may be a subset.
 #[test]
-fn a_backup_of_a_cluster_is_whole_whichever_node_is_asked() {
+fn a_cluster_backup_is_complete_through_any_node() {
     let cluster = Cluster::new(3);
     let nodes = cluster.start_all();
     let mut client = nodes[0].connect();
-    let single = ["NAMESPACE", "CREATE", "single", "REPLICATION", "1"];
-    assert_eq!(patiently(&mut client, &single), Reply::ok());
+    let single = ["NAMESPACE", "CREATE", "single", "REPLICATION", "1", "GROUPS", "16"];
+    assert_eq!(call_with_retry(&mut client, &single), Reply::ok());
     assert_eq!(client.call(&["SELECT", "single"]), Reply::ok());
     for key in 0..60 {
-        let reply = patiently(&mut client, &["SET", &format!("key:{key}"), &key.to_string()]);
+        let reply = call_with_retry(&mut client, &["SET", &format!("key:{key}"), &key.to_string()]);
         assert_eq!(reply, Reply::ok());
     }
     for (number, node) in nodes.iter().enumerate() {
@@ -237,10 +258,13 @@ fn a_partial_backup_lists_what_it_lacks_and_restores_the_rest() {
     let cluster = Cluster::new(3);
     let mut nodes = cluster.start_all();
     let mut client = nodes[0].connect();
-    assert_eq!(patiently(&mut client, &["NAMESPACE", "CREATE", "single", "REPLICATION", "1"]), Reply::ok());
+    assert_eq!(
+        call_with_retry(&mut client, &["NAMESPACE", "CREATE", "single", "REPLICATION", "1", "GROUPS", "16"]),
+        Reply::ok()
+    );
     assert_eq!(client.call(&["SELECT", "single"]), Reply::ok());
     for key in 0..60 {
-        assert_eq!(patiently(&mut client, &["SET", &format!("key:{key}"), "v"]), Reply::ok());
+        assert_eq!(call_with_retry(&mut client, &["SET", &format!("key:{key}"), "v"]), Reply::ok());
     }
     while nodes[0].http("PUT /v0/entity?id=x&ack=3&from=3", b"v").status != 201 {}
     nodes.drain(1..).for_each(Node::kill);
@@ -270,7 +294,7 @@ fn a_partial_backup_lists_what_it_lacks_and_restores_the_rest() {
 fn a_partial_backup_without_any_shard_restores() {
     let cluster = Cluster::new(3);
     let mut nodes = cluster.start_all();
-    assert_eq!(patiently(&mut nodes[0].connect(), &["SET", "k", "v"]), Reply::ok());
+    assert_eq!(call_with_retry(&mut nodes[0].connect(), &["SET", "k", "v"]), Reply::ok());
     nodes.drain(1..).for_each(Node::kill);
     let (target, data) = (cluster.dir.path().join("backup"), cluster.dir.path().join("restored"));
     succeeded(&backup(&nodes[0], &target, &["--partial"]));
@@ -278,8 +302,8 @@ fn a_partial_backup_without_any_shard_restores() {
     assert_eq!(Node::start(&data, &[]).connect().call(&["GET", "k"]), Reply::Nil);
 }
 
-/// Waits until a node sees every shard with a leader, three members and no learner. Stores that have left do
-/// not count as members.
+/// Waits until `node` reports that every shard has a leader, three members and no learner. Replicas on nodes
+/// that have left the cluster do not count as members.
 fn wait_whole(node: &Node) {
     let is_whole = |nodes: &[serde_json::Value], shard: &serde_json::Value| {
         let is_node = |name: &&serde_json::Value| nodes.iter().any(|node| node["name"] == **name);
@@ -299,7 +323,7 @@ fn wait_whole(node: &Node) {
 }
 
 #[test]
-fn a_node_that_lost_its_disk_is_filled_and_then_others_may_die() {
+fn a_wiped_node_is_rebuilt_and_the_cluster_then_survives_another_failure() {
     let cluster = Cluster::new(3);
     let mut nodes = cluster.start_all();
     let acknowledged = write_all(nodes[0].resp);
@@ -332,7 +356,8 @@ fn foreign_nodes_are_refused_and_both_sides_say_why() {
         dir
     };
     let (ours, theirs) = (certificates(&folder("ours")), certificates(&folder("theirs")));
-    // This node presents a certificate of another authority, but trusts ours.
+    // Build the flags of a node that presents a certificate of a foreign authority, but trusts the cluster's
+    // authority.
     let mut half = theirs.clone();
     half[5].clone_from(&ours[5]);
     cluster.flags = ours;
@@ -343,7 +368,7 @@ fn foreign_nodes_are_refused_and_both_sides_say_why() {
     let foreign: [(&[String], &[&str], &[&str]); 3] = [
         (&theirs, &["TLS failed: invalid peer certificate"], &["TLS failed: received fatal alert"]),
         (&half, &["TLS failed: received fatal alert"], &["TLS failed: invalid peer certificate"]),
-        (&[], &["speaks over TLS only"], &["speaks over TLS only"]),
+        (&[], &["requires TLS"], &["requires TLS"]),
     ];
     for (number, (flags, said, logged)) in foreign.into_iter().enumerate() {
         let (at, through) = (cluster.peers[1].to_string(), cluster.peers[0].to_string());
@@ -362,7 +387,7 @@ fn foreign_nodes_are_refused_and_both_sides_say_why() {
     let status: serde_json::Value =
         serde_json::from_slice(&inside.http("GET /v1/cluster", b"").raw).expect("JSON");
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(1), "{status}");
-    assert_eq!(patiently(&mut inside.connect(), &["SET", "k", "v"]), Reply::ok());
+    assert_eq!(call_with_retry(&mut inside.connect(), &["SET", "k", "v"]), Reply::ok());
 }
 
 /// Creates an authority and a certificate signed by it for 127.0.0.1. Returns the flags that name them.

@@ -1,10 +1,10 @@
-//! RESP and HTTP against a real process: order under pipelining, transactions, entities, JSON, and
-//! persistence across a restart.
+//! Tests of RESP and HTTP against a real process: order under pipelining, transactions, the `/v0/entity` and
+//! JSON APIs, and persistence across a restart.
 
 use crate::process::{Node, Reply, encode, http};
 
 #[test]
-fn a_pipeline_is_answered_in_order_however_it_is_cut() {
+fn a_pipeline_is_answered_in_order_however_it_is_split() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &["--durability", "written"]);
     let mut client = node.connect();
@@ -107,7 +107,7 @@ fn entities_are_put_got_deleted_and_streamed() {
         assert_eq!(status(&format!("GET /v0/entity?{bad}")), 400, "{bad}");
     }
     assert_eq!(status("POST /v0/entity?id=a"), 405);
-    assert_eq!(status("GET /no/such/path"), 400);
+    assert_eq!(status("GET /no/such/path"), 404);
     node.kill();
     let node = Node::start(folder.path(), &[]);
     assert_eq!(node.http("GET /v0/entity?id=a", b"").raw, b"one");
@@ -167,7 +167,7 @@ fn metrics_and_readiness_are_served() {
 }
 
 #[test]
-fn what_is_flushed_stays_flushed_and_what_expires_is_gone() {
+fn flushed_and_expired_keys_stay_deleted_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &[]);
     let mut client = node.connect();

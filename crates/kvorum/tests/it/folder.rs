@@ -25,7 +25,7 @@ fn open_to_others(dir: &Path) -> Vec<String> {
 /// Regression test: data directories were created according to the umask, and were readable by every local
 /// user.
 #[test]
-fn a_nodes_files_are_for_its_user_alone_under_any_umask() {
+fn data_files_are_private_under_any_umask() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (data, log) = (folder.path().join("data"), folder.path().join("log"));
     // An empty directory as `mkdir` creates it for the node, which is no reason for a warning.
@@ -49,7 +49,7 @@ fn a_nodes_files_are_for_its_user_alone_under_any_umask() {
 /// Regression test: `check` reported no damage although the node did not start, and `--salvage` then left an
 /// empty store and exited with status 0.
 #[test]
-fn a_folder_without_current_is_refused_checked_and_saved_alike() {
+fn a_missing_current_file_is_reported_by_serve_check_and_salvage() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (data, saved) = (folder.path().join("data"), folder.path().join("saved"));
     let node = Node::start(&data, &[]);

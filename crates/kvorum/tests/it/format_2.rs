@@ -6,7 +6,7 @@
 
 use crate::backup::{restore, succeeded};
 use crate::process::{Node, Reply, run};
-use crate::released::{copy, patiently};
+use crate::released::{call_with_retry, copy};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
@@ -35,7 +35,7 @@ fn check(data: &Path) -> std::process::Output {
 
 fn has_everything(node: &Node) {
     let mut client = node.connect();
-    let mut call = |command: &str| patiently(&mut client, &command.split(' ').collect::<Vec<_>>());
+    let mut call = |command: &str| call_with_retry(&mut client, &command.split(' ').collect::<Vec<_>>());
     let all = |prefix: &str, from| {
         Reply::Array((from..250).map(|number| Reply::bulk(&format!("{prefix}{number}"))).collect())
     };
@@ -92,7 +92,8 @@ fn a_cluster_opens() {
     nodes.iter().for_each(has_everything);
 }
 
-/// The engine's tests describe this store.
+/// `kvorum check` names the trees (column families) in which old versions hide newer ones or cancelled writes
+/// reappear, and says what to do. The fixture is described in the engine's tests.
 #[test]
 fn check_names_misordered_trees_and_the_remedy() {
     let output = check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/tests/fixtures/misordered"));

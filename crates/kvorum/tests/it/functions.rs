@@ -1,7 +1,7 @@
 //! Libraries of functions in a cluster: every node has them, whatever happens to it, and so has a backup.
 
 use crate::backup::{backup, restore, succeeded};
-use crate::cluster::{Cluster, patiently};
+use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply};
 
 const LIBRARY: &str = "#!lua name=lib
@@ -9,13 +9,17 @@ redis.register_function('put', function(keys, args) return redis.call('SET', key
 redis.register_function{function_name='get', callback=function(keys) return redis.call('GET', keys[1]) end, flags={'no-writes'}}
 ";
 
-/// Calls functions on keys of many shards: each node leads some.
+/// Writes and reads `value` with `FCALL` on keys of many shards, so that the functions run on every node.
 fn check(node: &Node, value: &str) {
     let mut client = node.connect();
     for number in 0..12 {
         let key = format!("key:{number}");
-        assert_eq!(patiently(&mut client, &["FCALL", "put", "1", &key, value]), Reply::ok(), "{key}");
-        assert_eq!(patiently(&mut client, &["FCALL_RO", "get", "1", &key]), Reply::bulk(value), "{key}");
+        assert_eq!(call_with_retry(&mut client, &["FCALL", "put", "1", &key, value]), Reply::ok(), "{key}");
+        assert_eq!(
+            call_with_retry(&mut client, &["FCALL_RO", "get", "1", &key]),
+            Reply::bulk(value),
+            "{key}"
+        );
     }
 }
 
@@ -24,7 +28,7 @@ fn all_nodes_know_a_library_once_it_is_loaded_and_after_a_power_cut() {
     let cluster = Cluster::new(3);
     let nodes = cluster.start_all();
     let load = ["FUNCTION", "LOAD", LIBRARY];
-    assert_eq!(patiently(&mut nodes[1].connect(), &load), Reply::bulk("lib"));
+    assert_eq!(call_with_retry(&mut nodes[1].connect(), &load), Reply::bulk("lib"));
     nodes.iter().enumerate().for_each(|(at, node)| check(node, &at.to_string()));
     let again = nodes[2].connect().call(&load);
     assert_eq!(again, Reply::Error("ERR Library 'lib' already exists".to_owned()));
@@ -39,15 +43,15 @@ fn all_nodes_know_a_library_once_it_is_loaded_and_after_a_power_cut() {
     let restored = Node::start(&data, &[]);
     assert_eq!(restored.connect().call(&["FCALL", "get", "1", "key:7"]), Reply::bulk("again 2"));
 
-    assert_eq!(patiently(&mut nodes[0].connect(), &["FUNCTION", "FLUSH"]), Reply::ok());
+    assert_eq!(call_with_retry(&mut nodes[0].connect(), &["FUNCTION", "FLUSH"]), Reply::ok());
     let gone = Reply::Error("ERR Function not found".to_owned());
     for node in &nodes {
-        assert_eq!(patiently(&mut node.connect(), &["FCALL", "get", "1", "key:7"]), gone);
+        assert_eq!(call_with_retry(&mut node.connect(), &["FCALL", "get", "1", "key:7"]), gone);
     }
 }
 
 #[test]
-fn a_node_alone_brings_its_libraries_into_a_cluster() {
+fn a_standalone_node_keeps_its_libraries_when_it_forms_a_cluster() {
     let cluster = Cluster::new(2);
     let alone = Node::start(&cluster.data(0), &[]);
     assert_eq!(alone.connect().call(&["FUNCTION", "LOAD", LIBRARY]), Reply::bulk("lib"));
@@ -63,11 +67,13 @@ fn a_node_alone_brings_its_libraries_into_a_cluster() {
 }
 
 #[test]
-fn scripts_read_and_flush_a_namespace_of_one_shard() {
+fn scripts_read_and_flush_a_namespace_of_one_group() {
     let cluster = Cluster::new(3);
     let nodes = cluster.start_all();
-    let create = ["NAMESPACE", "CREATE", "one", "shards", "1"];
-    assert_eq!(patiently(&mut nodes[0].connect(), &create), Reply::ok());
+    let create = ["NAMESPACE", "CREATE", "two", "groups", "2"];
+    assert_eq!(call_with_retry(&mut nodes[0].connect(), &create), Reply::ok());
+    let create = ["NAMESPACE", "CREATE", "one"];
+    assert_eq!(call_with_retry(&mut nodes[0].connect(), &create), Reply::ok());
     let keys = "local keys = redis.call('KEYS', 'k*') table.sort(keys) redis.call('DEL', keys[1])
         return {#keys, redis.call('DBSIZE')}";
     let flush = "redis.call('FLUSHDB') redis.call('SET', 'new', 1) return redis.call('DBSIZE')";
@@ -77,15 +83,19 @@ fn scripts_read_and_flush_a_namespace_of_one_shard() {
     };
     for node in &nodes {
         let mut client = node.connect();
-        let all = client.call(&["EVAL", "return redis.call('KEYS', '*')", "0"]);
-        assert!(error(all).contains("in a namespace of one shard"));
-        assert!(error(patiently(&mut client, &["MOVE", "key", "3"])).starts_with("CROSSSLOT databases"));
+        assert!(
+            error(call_with_retry(&mut client, &["MOVE", "key", "3"])).starts_with("CROSSSLOT the databases")
+        );
+        crate::repair::until("the namespaces are known", || client.call(&["SELECT", "one"]) == Reply::ok());
+        assert_eq!(client.call(&["SELECT", "two"]), Reply::ok());
+        let all = call_with_retry(&mut client, &["EVAL", "return redis.call('KEYS', '*')", "0"]);
+        assert!(error(all).contains("in a namespace of one replica group"));
         assert_eq!(client.call(&["SELECT", "one"]), Reply::ok());
-        assert_eq!(patiently(&mut client, &["MSET", "k1", "1", "k2", "2", "other", "3"]), Reply::ok());
+        assert_eq!(call_with_retry(&mut client, &["MSET", "k1", "1", "k2", "2", "other", "3"]), Reply::ok());
         let counts = |keys, all| Reply::Array(vec![Reply::Integer(keys), Reply::Integer(all)]);
-        assert_eq!(patiently(&mut client, &["EVAL", keys, "0"]), counts(2, 2));
-        assert_eq!(patiently(&mut client, &["EVAL", flush, "0"]), Reply::Integer(1));
+        assert_eq!(call_with_retry(&mut client, &["EVAL", keys, "0"]), counts(2, 2));
+        assert_eq!(call_with_retry(&mut client, &["EVAL", flush, "0"]), Reply::Integer(1));
         assert_eq!(client.call(&["KEYS", "*"]), Reply::Array(vec![Reply::bulk("new")]));
-        assert_eq!(patiently(&mut client, &["EVAL", "return redis.call('FLUSHDB')", "0"]), Reply::ok());
+        assert_eq!(call_with_retry(&mut client, &["EVAL", "return redis.call('FLUSHDB')", "0"]), Reply::ok());
     }
 }

@@ -17,9 +17,9 @@ fn replace(file: &Path, text: &str) {
     std::fs::rename(&new, file).expect("a new name");
 }
 
-// Regression test: the signal killed the process in the middle of its work.
+// Regression test: `SIGHUP` killed the process in the middle of its work.
 #[test]
-fn a_hangup_reads_the_settings_again_and_ends_nothing() {
+fn sighup_reloads_the_settings_without_stopping_the_node() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("kvorum.toml");
     std::fs::write(&file, "timeout = 0\nmax_clients = 50\n").unwrap();
@@ -50,7 +50,7 @@ fn a_hangup_reads_the_settings_again_and_ends_nothing() {
 /// Regression test: at a terminal the signal stopped the server, whichever process sent it. Closing the
 /// terminal must still stop it.
 #[test]
-fn a_server_at_a_terminal_ends_with_it_and_not_before() {
+fn sighup_stops_a_server_only_once_its_terminal_is_closed() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("kvorum.toml");
     std::fs::write(&file, "timeout = 0\n").unwrap();
@@ -107,7 +107,7 @@ fn clients_leave_files_for_the_store() {
             served.then_some(client)
         })
         .collect();
-    // Local clients get 16 extra connections.
+    // Of 300 connections, 95 fit under the client limit, and 16 more are reserved for local clients.
     assert_eq!(refused, 300 - 95 - 16);
     assert_eq!(first.call(&["SET", "k", "v"]), Reply::ok());
 }
@@ -129,7 +129,7 @@ fn the_store_leaves_files_for_clients() {
     for key in &keys {
         assert_eq!(client.call(&["SET", key, "v"]), Reply::ok());
     }
-    // This writes a table for each shard.
+    // `SAVE` flushes the memtables, which writes an SSTable for each shard.
     assert_eq!(client.call(&["SAVE"]), Reply::ok());
     node.kill();
     let node = start_limited();
@@ -152,7 +152,7 @@ fn changed_settings_are_written_into_the_file() {
     let mut client = node.connect();
     assert_eq!(client.call(&["CONFIG", "SET", "timeout", "77", "requirepass", "secret"]), Reply::ok());
     assert_eq!(client.call(&["CONFIG", "REWRITE"]), Reply::ok());
-    // The log level comes from a flag.
+    // The rewritten file also gains `log`, because the node was started with a log level as a flag.
     let wanted = "# mine\ntimeout = 77\nlog = \"error\"\nrequirepass = \"secret\"\n";
     assert_eq!(std::fs::read_to_string(&file).unwrap(), wanted);
 }

@@ -92,14 +92,14 @@ fn a_node_is_ready_only_while_it_serves() {
     nodes.running.pop().expect("three nodes").kill();
     let one_dead = wait_for(&nodes.running[0], "16   2 of 3    0");
     assert!(
-        one_dead.contains("n2    down") && one_dead.contains("the node n2 can't be reached"),
+        one_dead.contains("n2    down") && one_dead.contains("the node n2 cannot be reached"),
         "{one_dead}"
     );
     assert_eq!(readiness(&nodes.running[0]).0, 200, "two of three serve");
     let (good, compared) = cluster_command(&nodes.running[0], &["verify"]);
     assert!(!good && compared.contains("16 unknown"), "{compared}");
     let (good, drained) = cluster_command(&nodes.running[0], &["drain", "n2"]);
-    assert!(good && drained.contains("n2 is down, and leads nothing"), "{drained}");
+    assert!(good && drained.contains("n2 is down, and leads no shards"), "{drained}");
 
     // Regression test: the control plane's leader logged the dead node 27 times a second.
     let logged = nodes.logged(0);
@@ -112,7 +112,7 @@ fn a_node_is_ready_only_while_it_serves() {
     let (code, why) = readiness(last);
     assert!(code == 503 && why.contains("no shard has a leader with a majority"), "{code} {why}");
     let (good, refused) = cluster_command(last, &["drain", "n1"]);
-    assert!(!good && refused.contains("more than half of the nodes that vote have to run"), "{refused}");
+    assert!(!good && refused.contains("a majority of the voting nodes must be running"), "{refused}");
 }
 
 #[test]
@@ -122,7 +122,8 @@ fn a_standalone_node_has_a_status() {
     assert_eq!(status(&node), "a standalone node, which serves reads and writes\n");
 }
 
-/// Regression test: both became nodes of the cluster, and messages for one reached the other.
+/// Regression test: two nodes that advertised the same address both became members of the cluster, and
+/// messages for one reached the other.
 #[test]
 fn an_address_that_another_node_has_is_refused() {
     let cluster = Cluster::new(1);
@@ -131,7 +132,7 @@ fn an_address_that_another_node_has_is_refused() {
     let own = format!("127.0.0.2:{}", address.port());
     let flags = ["--name", "n1", "--peer", &own, "--advertise", "127.0.0.1", "--join", &address.to_string()];
     let second = Node::start(&cluster.data(1), &flags);
-    let text = wait_for(&second, &format!("the node `n0` is reached at {address} already"));
+    let text = wait_for(&second, &format!("the node `n0` already uses the address {address}"));
     assert!(text.starts_with("node n1 is not ready\n"), "{text}");
     assert_eq!(readiness(&second).0, 503);
 }

@@ -10,7 +10,8 @@ const PIPELINE: u64 = 16;
 /// The number of acknowledgements, over all writers, after which the process is killed.
 const ACKNOWLEDGED_PER_LIFE: u64 = 2_000;
 
-/// The progress of one writer: the last round that was acknowledged, and the last that was sent.
+/// The progress of one writer, whose rounds of writes are numbered: the last round that was acknowledged, and
+/// the last that was sent.
 #[derive(Clone, Copy, Default)]
 struct Progress {
     acknowledged: u64,
@@ -55,7 +56,8 @@ fn kill_in_a_loop(durability: &str) {
     assert_clean(folder.path());
 }
 
-/// Writes pipelined rounds, each with a counter and a key of its own, until the connection ends.
+/// Pipelines numbered rounds of writes until the connection ends. Each round updates a counter and writes a
+/// key of its own.
 fn write_until_cut(
     mut client: Client,
     writer: u64,
@@ -113,7 +115,8 @@ fn check(node: &Node, progress: &mut [Progress], life: u64) {
                 "life {life}: row {round} of writer {writer}"
             );
         }
-        // Unacknowledged rounds may be lost, so continue after the last round that is present.
+        // Unacknowledged writes may have been lost, so the writer continues after the last of its writes that
+        // survived.
         *progress = Progress { acknowledged: last, sent: last };
     }
 }

@@ -58,7 +58,7 @@ impl Drop for Logging {
 }
 
 #[test]
-fn all_that_a_node_says_is_json_if_that_is_wanted() {
+fn all_output_is_json_with_the_json_log_format() {
     let folder = tempfile::tempdir().unwrap();
     let program = || command_that_logs("info", folder.path(), &[]);
     let mut node = Logging::start(&mut program());
@@ -79,7 +79,8 @@ fn all_that_a_node_says_is_json_if_that_is_wanted() {
     std::io::Read::read_to_string(&mut node.child.stdout.take().unwrap(), &mut said).unwrap();
     assert_eq!(said, "", "a log file of both outputs needs no second parser");
 
-    // Reuse the directory: after the crash, and then while it is in use.
+    // Start on the same directory twice more: first after the crash, and then while that node is still using
+    // it.
     let mut again = Logging::start(&mut program());
     let recovered = again.until("recovered");
     assert!(recovered["msg"].as_str().unwrap().starts_with("recovered "), "{recovered}");
@@ -89,7 +90,7 @@ fn all_that_a_node_says_is_json_if_that_is_wanted() {
 }
 
 #[test]
-fn what_is_logged_can_be_changed_while_a_node_runs() {
+fn the_log_level_can_be_changed_at_run_time() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = Logging::start(&mut command(folder.path(), &[]));
     let mut client = node.connect();
@@ -114,7 +115,8 @@ fn a_node_of_a_cluster_logs_its_name_and_those_of_others() {
         Logging::start(&mut command_that_logs(
             "info",
             &cluster.data(number),
-            &["--name", &name, "--peers", &list],
+            // At this version each shard is a replica group, so that both nodes come to lead some.
+            &["--name", &name, "--peers", &list, "--initial-version", "3"],
         ))
     };
     let (mut first, mut second) = (start(0), start(1));
@@ -140,23 +142,20 @@ fn last_events(node: &Node, query: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn any_node_shows_the_last_lines_of_each_to_those_who_may_see_slow_commands() {
+fn any_node_serves_the_logs_of_all_nodes_to_users_with_slowlog_access() {
     let cluster = Cluster::new(2);
     // The nodes write only errors, but still keep informational events for the console.
     let nodes = cluster.start_all();
-    for node in &nodes {
-        while node.http("GET /readyz", b"").status != 200 {}
-    }
     for (query, other) in [("", "n1"), ("?node=n0", "n1"), ("?node=n1&limit=1000", "n0")] {
         let is_it = |(event, text): &(String, String)| event == "peer_connected" && text.contains(other);
-        // Poll, because the lines pass through the logging thread.
+        // Poll, because an event reaches `/v1/log` only after the logging thread has handled it.
         while !last_events(&nodes[0], query).iter().any(is_it) {}
     }
     assert_eq!(nodes[0].http("GET /v1/log?node=n7", b"").status, 404);
     let mut client = nodes[0].connect();
     assert_eq!(client.call(&["ACL", "SETUSER", "looks", "on", ">p", "+slowlog"]), Reply::ok());
     assert_eq!(client.call(&["ACL", "SETUSER", "other", "on", ">p", "+info", "+get", "~*"]), Reply::ok());
-    // looks:p and other:p
+    // The logins are `looks:p` and `other:p` in base64.
     for (login, status) in [("bG9va3M6cA==", 200), ("b3RoZXI6cA==", 403)] {
         let header = format!("Authorization: Basic {login}");
         for path in ["GET /v1/log", "GET /v1/log?node=n1"] {
@@ -174,11 +173,11 @@ fn another_format_is_refused() {
 }
 
 /// The events that are not emitted through a tracing call.
-const TOLD: [&str; 4] = ["started", "ready", "failed", "lines_missing"];
+const UNTRACED_EVENTS: [&str; 4] = ["started", "ready", "failed", "lines_missing"];
 
 #[test]
 fn the_page_about_the_log_explains_each_event_and_no_others() {
-    let mut used: BTreeSet<String> = TOLD.map(str::to_owned).into();
+    let mut used: BTreeSet<String> = UNTRACED_EVENTS.map(str::to_owned).into();
     for file in sources(&root().join("crates")).iter().filter(|file| file.to_string_lossy().contains("/src/"))
     {
         let text = std::fs::read_to_string(file).expect("a source file");

@@ -21,13 +21,13 @@ fn kvorum(node: &Node, words: &[&str]) -> Result<String, String> {
 fn namespaces_are_made_listed_changed_and_dropped_by_the_program() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &[]);
-    let made = kvorum(&node, &["create", "users", "shards=4", "history=90s"]).unwrap();
+    let made = kvorum(&node, &["create", "users", "shards", "4", "history=90s"]).unwrap();
     assert_eq!(
         made,
         "NAME   MODE    SHARDS  COPIES   DURABILITY  OTHERS\nusers  strong  4       default  default     history=90s read=leader"
     );
     let again = kvorum(&node, &["create", "users"]).unwrap_err();
-    assert!(again.ends_with("412 Precondition Failed: there is a namespace users already"), "{again}");
+    assert!(again.ends_with("412 Precondition Failed: namespace users already exists"), "{again}");
     kvorum(&node, &["create", "free", "mode=available"]).unwrap();
     let changed = kvorum(&node, &["set", "users", "durability=written", "replication=5"]).unwrap();
     assert!(changed.contains("5       written"), "{changed}");
@@ -50,11 +50,11 @@ fn namespaces_are_made_listed_changed_and_dropped_by_the_program() {
     assert_eq!(client.call(&["GET", "k"]), Reply::bulk("v"));
     assert_eq!(kvorum(&node, &["drop", "users"]).unwrap(), "dropped users");
     assert!(kvorum(&node, &["drop", "users"]).unwrap_err().contains("404 Not Found"));
-    assert!(kvorum(&node, &["drop", "entity"]).unwrap_err().contains("there from the start"));
+    assert!(kvorum(&node, &["drop", "entity"]).unwrap_err().contains("built-in namespace"));
 }
 
 #[test]
-fn a_numbered_database_is_made_anew_under_the_connections_that_are_in_it() {
+fn a_numbered_database_can_be_recreated_while_connections_have_selected_it() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &[]);
     let mut client = node.connect();
@@ -62,7 +62,7 @@ fn a_numbered_database_is_made_anew_under_the_connections_that_are_in_it() {
     let made = kvorum(&node, &["create", "5", "shards=1"]).unwrap();
     assert!(made.contains("\n5     strong  1 "), "{made}");
     let again = kvorum(&node, &["create", "5", "shards=1"]).unwrap_err();
-    assert!(again.ends_with("412 Precondition Failed: there is a namespace 5 already"), "{again}");
+    assert!(again.ends_with("412 Precondition Failed: namespace 5 already exists"), "{again}");
     assert_eq!(client.call(&["SET", "k", "v"]), Reply::ok());
     let used = kvorum(&node, &["create", "5", "shards=2"]).unwrap_err();
     assert!(used.contains("409 Conflict: ERR database 5 has been used"), "{used}");

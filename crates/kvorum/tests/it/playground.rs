@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 /// The client addresses of a node.
-struct Doors {
+struct ClientAddresses {
     resp: SocketAddr,
     cluster: SocketAddr,
     http: SocketAddr,
@@ -16,7 +16,7 @@ struct Doors {
 struct Playground {
     child: Child,
     out: BufReader<ChildStdout>,
-    nodes: Vec<Doors>,
+    nodes: Vec<ClientAddresses>,
     temporary: tempfile::TempDir,
 }
 
@@ -49,7 +49,7 @@ impl Playground {
             if let [name, "resp", resp, "resp-cluster", cluster, "http", http] = words[..] {
                 assert_eq!(name, format!("n{}", doors.len() + 1));
                 let parse = |address: &str| address.parse().expect("an address");
-                doors.push(Doors { resp: parse(resp), cluster: parse(cluster), http: parse(http) });
+                doors.push(ClientAddresses { resp: parse(resp), cluster: parse(cluster), http: parse(http) });
             }
         }
         assert_eq!(doors.len(), nodes);
@@ -77,7 +77,7 @@ fn bulk(reply: Reply) -> String {
 }
 
 #[test]
-fn any_node_takes_any_command_by_any_door() {
+fn any_node_accepts_any_command_over_resp_and_http() {
     let ground = Playground::start(3);
     let mut clients: Vec<Client> = ground.nodes.iter().map(|doors| Client::connect(doors.resp)).collect();
     for number in 0..30 {
@@ -117,7 +117,7 @@ fn a_node_is_drained_and_removed_by_any_other() {
         (done.status.success(), text(&done.stdout), text(&done.stderr))
     };
     let (good, said, complaint) = on_node(0, &["drain", "n2"]);
-    assert!(good && said.contains("n2 leads nothing"), "{said} {complaint}");
+    assert!(good && said.contains("n2 leads no shards"), "{said} {complaint}");
     let n2 = &ground.json(2, "/v1/cluster")["nodes"][1];
     assert_eq!((&n2["name"], &n2["leads"], &n2["members"]), (&"n2".into(), &0.into(), &16.into()));
     let (good, said, _) = on_node(2, &["status"]);
@@ -134,26 +134,26 @@ fn a_node_is_drained_and_removed_by_any_other() {
     assert_eq!(http(ground.nodes[0].http, "PUT /v1/cluster/nodes/n2/drain", &[], b"").status, 405);
     let (good, said, complaint) = on_node(1, &["remove", "n2"]);
     assert!(
-        good && said.contains("2 nodes stay: from now on that is how many copies there are of `0`"),
+        good && said.contains("2 nodes remain: this limits the number of replicas of `0`"),
         "{said} {complaint}"
     );
-    assert!(said.ends_with("n2 was removed: its data folder is of no use any more\n"), "{said}");
-    // The command has asked n2, which may have applied its removal before n1.
+    assert!(said.ends_with("n2 was removed: its data directory is no longer needed\n"), "{said}");
+    // The removal was requested from n2, which may have applied it to its cluster map before n1 did.
     until("n1 has the new map", || {
         ground.json(0, "/v1/cluster")["nodes"].as_array().map(Vec::len) == Some(2)
     });
 }
 
 #[test]
-fn namespaces_are_those_of_the_cluster() {
+fn namespace_changes_reach_all_nodes() {
     let ground = Playground::start(3);
     let mut clients: Vec<Client> = ground.nodes.iter().map(|doors| Client::connect(doors.resp)).collect();
     assert_eq!(clients[0].call(&["NAMESPACE", "CREATE", "users", "shards", "4"]), Reply::ok());
     let exists = clients[0].call(&["NAMESPACE", "CREATE", "users"]);
-    assert_eq!(exists, Reply::Error("ERR there is a namespace users already".into()));
+    assert_eq!(exists, Reply::Error("ERR namespace users already exists".into()));
     assert_eq!(clients[0].call(&["SELECT", "users"]), Reply::ok());
     assert_eq!(clients[0].call(&["SET", "k", "v"]), Reply::ok());
-    // The other nodes receive the new map after an unspecified delay.
+    // The other nodes receive the new cluster map after an unspecified delay.
     for client in &mut clients[1..] {
         while client.call(&["SELECT", "users"]) != Reply::ok() {}
         assert_eq!(client.call(&["GET", "k"]), Reply::bulk("v"));
@@ -171,6 +171,15 @@ fn namespaces_are_those_of_the_cluster() {
 fn cluster_clients_are_sent_to_the_leader() {
     let ground = Playground::start(3);
     let mut clients: Vec<Client> = ground.nodes.iter().map(|doors| Client::connect(doors.cluster)).collect();
+    assert_eq!(
+        Client::connect(ground.nodes[0].resp).call(&["NAMESPACE", "SET", "0", "groups", "16"]),
+        Reply::ok()
+    );
+    let is_split = |node: usize| {
+        let status = ground.json(node, "/v1/cluster");
+        status["groups"].as_array().unwrap().iter().filter(|group| group["led"] == true).count() == 16
+    };
+    until("16 groups have leaders", || (0..3).all(is_split));
     let Reply::Array(ranges) = clients[0].call(&["CLUSTER", "SLOTS"]) else { panic!("CLUSTER SLOTS") };
     let mut next = 0;
     for range in ranges {
@@ -209,7 +218,7 @@ fn cluster_clients_are_sent_to_the_leader() {
 }
 
 #[test]
-fn nothing_stays_behind() {
+fn the_playground_deletes_its_data_on_exit() {
     let mut ground = Playground::start(2);
     let sent = Command::new("kill").args(["-s", "INT", &ground.child.id().to_string()]).status().unwrap();
     assert!(sent.success() && ground.child.wait().unwrap().success());

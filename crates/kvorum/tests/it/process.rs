@@ -1,4 +1,4 @@
-//! A real `kvorum` process, its start lines, and clients of it.
+//! Test helpers that run a real `kvorum` process, parse its startup message, and connect clients to it.
 
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,7 +11,7 @@ pub(crate) struct Node {
     out: BufReader<ChildStdout>,
     pub(crate) resp: SocketAddr,
     pub(crate) http: SocketAddr,
-    /// All start lines.
+    /// The lines of the startup message that the node printed to standard output.
     pub(crate) lines: Vec<String>,
 }
 
@@ -23,14 +23,20 @@ pub(crate) fn command(data: &Path, flags: &[&str]) -> Command {
     command_that_logs("error", data, flags)
 }
 
-/// Like [`command`], with another log level.
-pub(crate) fn command_that_logs(level: &str, data: &Path, flags: &[&str]) -> Command {
+/// Returns a command that runs the program without the settings of the environment.
+pub(crate) fn program() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("KVORUM_") {
             command.env_remove(name);
         }
     }
+    command
+}
+
+/// Like [`command`], with another log level.
+pub(crate) fn command_that_logs(level: &str, data: &Path, flags: &[&str]) -> Command {
+    let mut command = program();
     command
         .args(["--resp", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", level, "--memory", MEMORY])
         .arg("--data")
@@ -45,7 +51,7 @@ pub(crate) fn run(command: &mut Command) -> Output {
 }
 
 impl Node {
-    /// Starts a node and waits for its last start line.
+    /// Starts a node and waits until it has printed its startup message.
     pub(crate) fn start(data: &Path, flags: &[&str]) -> Node {
         Node::spawn(&mut command(data, flags))
     }
@@ -57,7 +63,7 @@ impl Node {
         (node, log)
     }
 
-    /// Starts a command built by [`command`], and waits for its last start line.
+    /// Starts a command built by [`command`], and waits until the node has printed its startup message.
     pub(crate) fn spawn(command: &mut Command) -> Node {
         let mut child =
             command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the program starts");

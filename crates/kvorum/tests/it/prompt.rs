@@ -53,7 +53,7 @@ impl Terminal {
         let words = std::iter::once(program.get_program()).chain(program.get_args());
         let line = words.map(|word| format!("'{}'", word.to_str().unwrap())).collect::<Vec<_>>().join(" ");
         let mut child = Command::new("script")
-            .args(["--quiet", "--flush", "--return", "--command", &line, "/dev/null"])
+            .args(["--quiet", "--flush", "--return", "--command", &format!("exec {line}"), "/dev/null"])
             .env_remove("REDISCLI_AUTH")
             .env("XDG_STATE_HOME", home)
             .env("TERM", "xterm")
@@ -78,7 +78,8 @@ impl Terminal {
         self.keys.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Waits until the screen has shown this since the last wait.
+    /// Waits until the terminal shows `text`, and returns the output from the end of the last wait up to and
+    /// including it.
     fn wait_for(&mut self, text: &str) -> String {
         loop {
             if let Some(at) = self.seen.find(text) {
@@ -123,7 +124,7 @@ fn a_session_at_a_terminal() {
     terminal.press("EXEC\r");
     terminal.wait_for("1) OK");
     terminal.press("FLUSHDB\r");
-    terminal.wait_for("Type shop to go on: ");
+    terminal.wait_for("Type shop to continue: ");
     terminal.press("no\r");
     terminal.wait_for("Not sent.");
     terminal.press("DBSIZE\r");
@@ -204,7 +205,7 @@ fn lines_of_a_pipe_are_answered_as_redis_cli_does() {
         EVAL \"return {1,{2,{3,'x'}},{},false}\" 0\nHELLO 3\nHSET h f v\nHGETALL h\nSMEMBERS none\nquit\nSET a 2\n";
     let (typed, status) = piped(node.resp, folder.path(), &["--no-raw"], lines);
     let (before, after) = typed.split_once("1# \"server\"").unwrap();
-    // The output of redis-cli 7.0.
+    // The expected text is what redis-cli 7.0 prints for the same input.
     let wanted = "OK\n\"x\\x01\\xc3\\xa9\"\n(nil)\n(integer) 2\n1) \"2\"\n2) \"1\"\n(error) ERR unknown command 'NOSUCH', with args beginning with: 'x' \n\
         Invalid argument(s)\n(integer) 1\n(integer) 2\n1) (integer) 1\n2) 1) (integer) 2\n   2) 1) (integer) 3\n      2) \"x\"\n3) (empty array)\n4) (nil)\n";
     assert_eq!((before, status), (wanted, Some(1)), "an error was among them");
@@ -257,12 +258,12 @@ fn breaking_server(answers: usize) -> SocketAddr {
 }
 
 #[test]
-fn a_write_on_a_lost_connection_may_have_been_carried_out() {
+fn a_write_on_a_lost_connection_has_an_unknown_outcome() {
     let folder = tempfile::tempdir().unwrap();
     let address = breaking_server(0);
     let (said, status) = piped(address, folder.path(), &["SET", "a", "1"], "");
     assert!(
-        said.starts_with("the connection was lost: SET may have been carried out.") && status == Some(1),
+        said.starts_with("the connection was lost: SET may have been executed.") && status == Some(1),
         "{said}"
     );
     let (said, _) = piped(breaking_server(1), folder.path(), &[], "CLIENT REQUESTID mine\nSET a 1\n");
@@ -273,6 +274,24 @@ fn a_write_on_a_lost_connection_may_have_been_carried_out() {
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let (said, status) = piped(closed, folder.path(), &["PING"], "");
     assert!(said.starts_with(&format!("could not connect to {closed}: ")) && status == Some(1), "{said}");
+}
+
+/// Regression test: Ctrl-C ended the program.
+#[test]
+fn ctrl_c_ends_a_subscription_and_returns_to_the_prompt() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(folder.path(), &[]);
+    let mut terminal = Terminal::open(node.resp, folder.path());
+    terminal.wait_for("> ");
+    for _ in 0..2 {
+        terminal.press("SUBSCRIBE news\r");
+        terminal.wait_for("(integer) 1");
+        terminal.press("\u{3}");
+        terminal.wait_for("interrupted");
+        terminal.wait_for("> ");
+    }
+    terminal.press("GET a\r");
+    terminal.wait_for("(nil)");
 }
 
 #[test]
@@ -286,7 +305,7 @@ fn a_connection_that_the_server_has_closed_loses_nothing() {
     terminal.wait_for("> ");
     let mut client: Client = node.connect();
     assert!(matches!(client.call(&["CLIENT", "KILL", "TYPE", "normal"]), Reply::Integer(1..)));
-    // The connection is closed once it is no longer listed.
+    // Wait until the killed connection has left `CLIENT LIST`, which shows that it is closed.
     while matches!(client.call(&["CLIENT", "LIST"]), Reply::Bulk(list) if list.iter().filter(|byte| **byte == b'\n').count() > 1)
     {
     }

@@ -11,7 +11,8 @@ use crate::process::{Client, Node, Reply};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// The addresses stored in the cluster's map. No other test uses them.
+/// The node addresses that are recorded in the data directories of the released cluster. No other test uses
+/// them.
 const NODES: [&str; 3] = ["127.91.7.1", "127.91.7.2", "127.91.7.3"];
 
 fn fixture(name: &str) -> PathBuf {
@@ -37,7 +38,7 @@ fn large() -> String {
 }
 
 /// Retries a command until a leader accepts it.
-pub(crate) fn patiently(client: &mut Client, words: &[&str]) -> Reply {
+pub(crate) fn call_with_retry(client: &mut Client, words: &[&str]) -> Reply {
     loop {
         match client.call(words) {
             Reply::Error(text)
@@ -54,32 +55,34 @@ fn has_all(client: &mut Client, list: &str) {
     for namespace in ["0", "7", "15", "entity", "users", "carts"] {
         assert_eq!(client.call(&["SELECT", namespace]), Reply::ok());
         let rows: Vec<_> = rows.iter().filter(|row| row[0] == namespace).collect();
-        assert_eq!(patiently(client, &["DBSIZE"]), Reply::Integer(rows.len() as i64), "{namespace}");
+        assert_eq!(call_with_retry(client, &["DBSIZE"]), Reply::Integer(rows.len() as i64), "{namespace}");
         for row in rows {
             let [_, key, version, value] = row[..] else { panic!("{row:?}") };
             let value = if value == "LARGE" { large() } else { value.to_owned() };
-            let Reply::Array(found) = patiently(client, &["GETV", key]) else { panic!("{namespace}: {key}") };
+            let Reply::Array(found) = call_with_retry(client, &["GETV", key]) else {
+                panic!("{namespace}: {key}")
+            };
             assert_eq!(found[..2], [Reply::bulk(&value), Reply::bulk(version)], "{namespace}: {key}");
         }
     }
     assert_eq!(client.call(&["SELECT", "0"]), Reply::ok());
-    assert_eq!(patiently(client, &["PEXPIRETIME", "far"]), Reply::Integer(4_102_444_800_000));
+    assert_eq!(call_with_retry(client, &["PEXPIRETIME", "far"]), Reply::Integer(4_102_444_800_000));
 }
 
 /// Asserts that writes still work, and that new versions are higher than the old ones.
-fn goes_on(client: &mut Client) {
-    assert_eq!(patiently(client, &["INCR", "counter"]), Reply::Integer(3));
-    assert_eq!(patiently(client, &["SET", "key:1", "newer"]), Reply::ok());
-    assert_eq!(patiently(client, &["GET", "key:1"]), Reply::bulk("newer"));
+fn assert_writes_work(client: &mut Client) {
+    assert_eq!(call_with_retry(client, &["INCR", "counter"]), Reply::Integer(3));
+    assert_eq!(call_with_retry(client, &["SET", "key:1", "newer"]), Reply::ok());
+    assert_eq!(call_with_retry(client, &["GET", "key:1"]), Reply::bulk("newer"));
 }
 
 #[test]
-fn the_folder_of_a_node_opens() {
+fn the_directory_of_a_standalone_node_opens() {
     let dir = TempDir::new().expect("a folder");
     copy(&fixture("node"), dir.path());
     let node = Node::start(dir.path(), &["--memory", "16MiB"]);
     has_all(&mut node.connect(), "node.tsv");
-    goes_on(&mut node.connect());
+    assert_writes_work(&mut node.connect());
 }
 
 #[test]
@@ -89,11 +92,11 @@ fn a_backup_is_restored() {
     succeeded(&restore(&fixture("backup"), &data));
     let node = Node::start(&data, &["--memory", "16MiB"]);
     has_all(&mut node.connect(), "backup.tsv");
-    goes_on(&mut node.connect());
+    assert_writes_work(&mut node.connect());
 }
 
 #[test]
-fn the_folders_of_a_cluster_open() {
+fn the_directories_of_a_cluster_open() {
     // Concurrent runs of this test on one machine must take turns.
     let turn = std::fs::File::create(std::env::temp_dir().join("kvorum-released-cluster.lock"));
     turn.as_ref().expect("a file").lock().expect("its turn");
@@ -111,5 +114,5 @@ fn the_folders_of_a_cluster_open() {
     for node in &nodes {
         has_all(&mut node.connect(), "cluster.tsv");
     }
-    goes_on(&mut nodes[2].connect());
+    assert_writes_work(&mut nodes[2].connect());
 }

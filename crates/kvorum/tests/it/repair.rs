@@ -1,9 +1,11 @@
 //! Clusters of real processes that repair damaged stores, say when maintenance is safe, and recover from the loss of a majority.
 
-use crate::cluster::{Cluster, check, patiently, write_all};
-use crate::process::{Node, Reply, run};
+use crate::cluster::{Cluster, call_with_retry, check, wait_formed, write_all};
+use crate::process::{Client, Node, Reply, encode, run};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc;
@@ -17,14 +19,14 @@ pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Runs `kvorum WORDS` against a node. Returns what it printed, as an error if it failed.
-fn kvorum(node: &Node, words: &str) -> Result<String, String> {
+pub(crate) fn kvorum(node: &Node, words: &str) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
     let output = run(command.args(words.split(' ')).args(["--http", &node.http.to_string()]));
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
-fn get(node: &Node, path: &str) -> Value {
+pub(crate) fn get(node: &Node, path: &str) -> Value {
     serde_json::from_slice(&node.http(&format!("GET {path}"), b"").raw).expect("JSON")
 }
 
@@ -39,7 +41,8 @@ fn wait_healthy(nodes: &[Node]) {
     until("equal replicas", || kvorum(&nodes[0], "cluster verify").is_ok());
 }
 
-/// Three nodes that hold the keys of `write_all`.
+/// Starts a healthy cluster of three nodes and writes the test keys. Returns the cluster, its nodes and the
+/// numbers of the acknowledged keys.
 fn filled() -> (Cluster, Vec<Node>, BTreeSet<usize>) {
     let cluster = Cluster::new(3);
     let nodes = cluster.start_all();
@@ -78,8 +81,8 @@ fn stop(node: Node) {
     assert_eq!(node.wait().0, Some(0));
 }
 
-/// Regression test: the node counted in a majority without its last writes, which were then overwritten
-/// everywhere.
+/// Regression test: a node whose log had lost its last writes still counted towards a majority, and those
+/// writes were then overwritten on all replicas.
 #[test]
 fn a_node_with_a_truncated_log_waits_for_the_others_and_is_rebuilt() {
     let cluster = Cluster::new(3);
@@ -124,7 +127,8 @@ fn a_node_that_was_rolled_back_while_the_others_ran_is_rebuilt() {
     check(&mut nodes[2].connect(), &acknowledged);
 }
 
-/// Regression test: the node silently followed the new leaders, and ready nodes returned different results.
+/// Regression test: after a majority had been rolled back, the node that still had the lost writes silently
+/// followed the new leaders, and ready nodes returned different results.
 #[test]
 fn a_node_keeps_writes_that_a_rolled_back_majority_has_forgotten() {
     let cluster = Cluster::new(3);
@@ -133,10 +137,10 @@ fn a_node_keeps_writes_that_a_rolled_back_majority_has_forgotten() {
     let copy = snapshot(&cluster, &nodes[2], 2);
     nodes.remove(1).kill();
     let acknowledged = write_all(nodes[0].resp);
-    // Both remaining replicas have applied everything once they can be compared.
+    // Once `cluster verify` finds the two remaining replicas equal, both have applied all writes.
     until("the writes are applied", || {
         kvorum(&nodes[0], "cluster verify")
-            .is_err_and(|text| text.matches("the others have the same").count() >= 16)
+            .is_err_and(|text| text.matches("the other replicas are equal").count() >= 16)
     });
     nodes.pop().expect("a node").kill();
     stop(nodes.pop().expect("a node"));
@@ -157,7 +161,7 @@ fn a_node_keeps_writes_that_a_rolled_back_majority_has_forgotten() {
 fn write_all_again(node: &Node) {
     let mut client = node.connect();
     for number in 0..100 {
-        patiently(&mut client, &["SET", &format!("other:{number}"), "1"]);
+        call_with_retry(&mut client, &["SET", &format!("other:{number}"), "1"]);
     }
 }
 
@@ -173,13 +177,14 @@ fn damage_tables(cluster: &Cluster, number: usize, text: &str) -> Vec<PathBuf> {
     tables
 }
 
-/// Regression test: reads failed on every node although two good copies existed, and nothing reported or
-/// repaired it.
+/// Regression test: with damaged SSTables on one replica, reads failed through every node although two
+/// replicas were intact, and nothing reported or repaired the damage.
 #[test]
 fn damaged_tables_fail_no_read_and_are_replaced() {
     let (cluster, mut nodes, acknowledged) = filled();
     assert_eq!(nodes[1].connect().call(&["SAVE"]), Reply::ok());
-    // A kill leaves the node the leader of its shards.
+    // Kill the nodes instead of stopping them, so that the node to be damaged does not transfer the
+    // leadership of its shards.
     std::mem::take(&mut nodes).into_iter().for_each(Node::kill);
     let damaged = damage_tables(&cluster, 1, "key:");
     let nodes = cluster.start_all();
@@ -240,7 +245,8 @@ fn all_nodes_can_be_replaced_one_after_the_other_by_waiting_for_readiness() {
     check(&mut nodes[0].connect(), &acknowledged);
 }
 
-/// Runs the `kvorum cluster` commands of the manual's page, whose cluster has lost n2 and n3.
+/// Runs the `kvorum cluster` commands that the manual gives for disaster recovery, on a cluster that has lost
+/// the nodes n2 and n3.
 #[test]
 fn the_commands_of_the_disaster_recovery_page_work() {
     let cluster = Cluster::new(4);
@@ -270,12 +276,19 @@ fn the_commands_of_the_disaster_recovery_page_work() {
     }
     assert!(commands >= 3);
     check(&mut nodes[0].connect(), &acknowledged);
+    // Regression test: a removed node started, and served clients or deleted its shards before it exited.
+    let peer = cluster.peers[2].to_string();
+    let returned = run(&mut crate::process::command(&cluster.data(2), &["--name", "n2", "--peer", &peer]));
+    let (printed, logged) =
+        (String::from_utf8_lossy(&returned.stdout), String::from_utf8_lossy(&returned.stderr));
+    assert!(logged.contains("removed from its cluster") && !printed.contains("resp"), "{printed}{logged}");
     std::fs::remove_dir_all(cluster.data(2)).expect("its data");
     nodes.push(cluster.join(2, 1));
     wait_healthy(&nodes);
 }
 
-/// Regression test: the leader waited for a majority without itself, which a shard of two replicas never has.
+/// Regression test: a draining leader waited for a majority among the other replicas, which a shard of two
+/// replicas never has.
 #[test]
 fn either_node_of_a_cluster_of_two_can_be_drained_and_removed() {
     let cluster = Cluster::new(2);
@@ -294,6 +307,27 @@ fn either_node_of_a_cluster_of_two_can_be_drained_and_removed() {
     check(&mut nodes[1].connect(), &acknowledged);
 }
 
+/// Regression test: a missing manifest and an empty `FORMAT` file were not reported as damage, so the node
+/// did not repair itself.
+#[test]
+fn a_node_without_its_manifest_or_with_an_empty_format_file_is_rebuilt() {
+    let (cluster, mut nodes, acknowledged) = filled();
+    let is_manifest =
+        |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("MANIFEST"));
+    for number in [2, 1] {
+        nodes.remove(number).kill();
+        let data = cluster.data(number);
+        match number {
+            2 => files(&data).into_iter().filter(is_manifest).try_for_each(std::fs::remove_file),
+            _ => std::fs::write(data.join("FORMAT"), ""),
+        }
+        .expect("a damaged file");
+        nodes.insert(number, cluster.start(number));
+        wait_healthy(&nodes);
+        check(&mut nodes[number].connect(), &acknowledged);
+    }
+}
+
 #[test]
 fn zones_are_shown_and_too_few_are_a_problem() {
     let cluster = Cluster::new(3);
@@ -303,10 +337,11 @@ fn zones_are_shown_and_too_few_are_a_problem() {
     until("it is reported", || {
         problem(&nodes[2], "zone_holds_majority").is_some_and(|problem| problem["text"] == text)
     });
-    assert!(
+    // Zones arrive in heartbeats, so this node may learn them later than the one that reported the problem.
+    until("another node shows the zones", || {
         kvorum(&nodes[0], "cluster status")
             .is_ok_and(|status| status.contains("ZONE") && status.contains("west"))
-    );
+    });
 }
 
 /// Regression test: an isolated node kept serving a user forever, although the others may have deleted that
@@ -316,7 +351,7 @@ fn a_node_without_a_majority_refuses_users_until_it_has_one_again() {
     let (cluster, mut nodes, _) = filled();
     let mut client = nodes[0].connect();
     assert_eq!(
-        patiently(&mut client, &["ACL", "SETUSER", "u", "on", ">secret", "~*", "&*", "+@all"]),
+        call_with_retry(&mut client, &["ACL", "SETUSER", "u", "on", ">secret", "~*", "&*", "+@all"]),
         Reply::ok()
     );
     assert_eq!(client.call(&["AUTH", "u", "secret"]), Reply::ok());
@@ -324,8 +359,93 @@ fn a_node_without_a_majority_refuses_users_until_it_has_one_again() {
     let mut is_refused = || matches!(client.call(&["PUBLISH", "news", "1"]), Reply::Error(text) if text.starts_with("CLUSTERDOWN"));
     until("the user is refused", &mut is_refused);
     assert_eq!(nodes[0].connect().call(&["PUBLISH", "news", "1"]), Reply::Integer(0));
-    // Regression test: the node replied from its own table, although the others may have created that user.
+    // Regression test: an isolated node replied to `ACL DELUSER` from its local copy of the users, although
+    // the other nodes may have created that user.
     assert!(matches!(nodes[0].connect().call(&["ACL", "DELUSER", "unknown"]), Reply::Error(_)));
     let _back = cluster.start(1);
     until("the user is served", || !is_refused());
+}
+
+/// Regression test: for a moment after its start, a node checked passwords against the users that it had
+/// stored, or against none, although it could already forward commands.
+#[test]
+fn a_node_that_starts_joins_or_resumes_never_accepts_an_old_password() {
+    let cluster = Cluster::new(5);
+    let mut nodes = vec![cluster.start_with(0, &[]), cluster.join(1, 0), cluster.join(2, 0)];
+    until("three voters", || kvorum(&nodes[0], "cluster may-stop n2").is_ok());
+    let mut admin = nodes[0].connect();
+    let mut set_password = |password| {
+        until("a new password", || admin.call(&["CONFIG", "SET", "requirepass", password]) == Reply::ok());
+    };
+    let attempt =
+        encode(&["AUTH", "old"]).into_iter().chain(encode(&["SET", "key", "1"])).collect::<Vec<_>>();
+    let expect_refused = |client: &mut Client, node: &str| {
+        let replies = [client.read().expect("a reply"), client.read().expect("a reply")];
+        assert!(matches!(replies[1], Reply::Error(_)), "{node}: {replies:?}");
+    };
+    set_password("old");
+    until("n2 has the password", || nodes[2].connect().call(&["AUTH", "old"]) == Reply::ok());
+    nodes.pop().expect("a node").kill();
+    set_password("new");
+    for (node, what) in [(&|| cluster.join(2, 0), "restarted"), (&|| cluster.join(3, 0), "joined")]
+        as [(&dyn Fn() -> Node, _); 2]
+    {
+        nodes.push(node());
+        let mut client = nodes.last().expect("a node").connect();
+        client.send(&attempt).expect("a connection");
+        expect_refused(&mut client, what);
+    }
+
+    set_password("old");
+    until("n3 has the password", || nodes[3].connect().call(&["AUTH", "old"]) == Reply::ok());
+    let mut client = nodes[3].connect();
+    client.call(&["PING"]);
+    nodes[3].signal("STOP");
+    // The injected fault is the `SIGSTOP` above. The pause must outlast the period for which a node trusts
+    // its copy of the ACL users.
+    let paused = tokio::time::Instant::now();
+    set_password("new");
+    until("the pause is long", || paused.elapsed() > Duration::from_secs(5));
+    client.send(&attempt).expect("a connection");
+    nodes[3].signal("CONT");
+    expect_refused(&mut client, "resumed");
+}
+
+/// Regression: a joining node held a `BRPOP` back until it knew its users, and then popped a job for the client
+/// although that had disconnected seconds before.
+#[test]
+fn a_pop_that_was_held_back_takes_nothing_for_a_client_that_has_left() {
+    let cluster = Cluster::new(2);
+    let first = cluster.start_with(0, &[]);
+    until("a job", || first.connect().call(&["RPUSH", "queue", "job"]) == Reply::Integer(1));
+    first.signal("STOP");
+    let second = cluster.join(1, 0);
+    let mut consumer = TcpStream::connect(second.resp).expect("a connection");
+    consumer.write_all(&encode(&["BRPOP", "queue", "0"])).expect("a connection");
+    consumer.shutdown(Shutdown::Write).expect("a connection");
+    // The injected fault is the `SIGSTOP` of the first node. The pause must outlast the time for which a
+    // blocking command still serves a client that has closed its sending side.
+    let paused = tokio::time::Instant::now();
+    until("the pause is long", || paused.elapsed() > Duration::from_secs(1));
+    first.signal("CONT");
+    let mut reply = String::new();
+    consumer.read_to_string(&mut reply).expect("a closed connection");
+    assert!(!reply.contains("job"), "{reply}");
+    assert_eq!(call_with_retry(&mut first.connect(), &["LLEN", "queue"]), Reply::Integer(1));
+}
+
+/// Regression test: a recovery looked up the lost nodes by name at each step. It removed their replacements,
+/// which joined as soon as the control plane worked again.
+#[test]
+fn a_recovery_admits_the_empty_nodes_that_wait_under_the_names_of_the_lost_ones() {
+    let (cluster, mut nodes, acknowledged) = filled();
+    nodes.split_off(1).into_iter().for_each(Node::kill);
+    for number in [1, 2] {
+        std::fs::remove_dir_all(cluster.data(number)).expect("its data");
+        nodes.push(cluster.join(number, 0));
+    }
+    until("both count as lost", || kvorum(&nodes[0], "cluster recover --dry-run n1 n2").is_ok());
+    kvorum(&nodes[0], "cluster recover n1 n2").expect("a recovery");
+    wait_formed(&nodes);
+    check(&mut nodes[2].connect(), &acknowledged);
 }

@@ -1,4 +1,5 @@
-//! Starting and stopping: start lines, ports in use, locked directories, bad settings, signals.
+//! Tests of starting and stopping: the startup message, ports in use, locked directories, bad settings and
+//! signals.
 
 use crate::process::{Client, Node, Reply, command, run};
 use std::net::TcpListener;
@@ -25,17 +26,17 @@ fn start_lines_give_actual_addresses_folder_durability_and_how_to_stop() {
 }
 
 #[test]
-fn the_start_lines_say_that_memory_follows_from_the_machine() {
+fn the_start_lines_explain_the_automatic_memory_budget() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &["--memory", "auto"]);
     let line = node.lines.iter().find_map(|line| line.split_once(" (memory ")).expect("a line about memory");
     let (size, why) = line.1.split_once(", ").expect("a reason");
     assert!(size.ends_with("iB"), "{size}");
-    assert_eq!(why, "by what this machine allows: --memory changes it)");
+    assert_eq!(why, "based on this machine's limit: --memory changes it)");
 }
 
 #[test]
-fn a_taken_port_is_one_clear_line_and_leaves_no_folder() {
+fn a_port_in_use_gives_a_one_line_error_and_leaves_no_directory() {
     let folder = tempfile::tempdir().unwrap();
     let first = Node::start(&folder.path().join("first"), &[]);
     let data = folder.path().join("second");
@@ -76,7 +77,7 @@ fn a_folder_in_use_is_refused() {
 }
 
 #[test]
-fn broken_settings_are_one_line_with_a_hint() {
+fn invalid_settings_give_a_one_line_error_with_a_hint() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let file = folder.path().join("kvorum.toml");
@@ -128,7 +129,7 @@ fn shutdown_ends_the_process_and_closes_connections() {
 }
 
 #[test]
-fn a_password_guards_both_doors() {
+fn a_password_protects_resp_and_http() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &["--requirepass", "s3cret"]);
     let mut client = Client::connect(node.resp);
@@ -145,11 +146,11 @@ fn a_password_guards_both_doors() {
 /// Regression test: a subcommand panicked when its output went to a full disk.
 #[cfg(target_os = "linux")]
 #[test]
-fn an_answer_that_cannot_be_written_is_one_clear_line() {
+fn unwritable_output_gives_a_one_line_error() {
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let output = run(Command::new(env!("CARGO_BIN_EXE_kvorum")).args(["config", "--print"]).stdout(full));
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{error}");
-    assert!(error.starts_with("kvorum: can't write to standard output: No space left"), "{error}");
+    assert!(error.starts_with("kvorum: cannot write to standard output: No space left"), "{error}");
     assert_eq!(error.lines().count(), 1, "{error}");
 }

@@ -4,7 +4,8 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// The arrows of `docs/architecture.md`: a crate and the crates of ours that it may depend on.
+/// The allowed dependencies, as drawn in `docs/architecture.md`: each crate with the workspace crates that it
+/// may depend on.
 const ARROWS: &[(&str, &[&str])] = &[
     ("kvorum", &["kvorum-server", "kvorum-node", "kvorum-engine"]),
     ("kvorum-server", &["kvorum-model", "kvorum-node"]),
@@ -106,9 +107,9 @@ const RETIRED: &[(&str, &str)] = &[
 /// become shorter.
 const RETIRED_STILL_USED: &[(&str, &str)] = &[
     ("crates/kvorum/tests/it/tidy.rs", "*"),
-    // The key of a row in the system tree.
+    // This banned word is the key of a row stored on disk, so it cannot be renamed.
     ("crates/leaderless/src/rebuild_state.rs", "awake"),
-    // The former name of a flag, which is still accepted.
+    // This banned word is the former name of a flag, which is still accepted.
     ("crates/sim/src/main.rs", "patience"),
 ];
 
@@ -121,7 +122,7 @@ pub(crate) fn root() -> PathBuf {
 }
 
 #[test]
-fn arrows_between_crates_point_one_way() {
+fn crates_depend_only_on_the_allowed_crates() {
     let allowed: BTreeMap<_, _> = ARROWS.iter().copied().collect();
     for package in metadata().workspace_packages() {
         let may = allowed.get(package.name.as_str());
@@ -146,7 +147,7 @@ fn every_dependency_has_a_licence_from_the_list() {
     for package in &metadata().packages {
         let licence = package.license.clone().unwrap_or_default().replace('/', " OR ");
         let fits = |one: &str| LICENCES.contains(&one.trim().trim_matches(['(', ')']).trim());
-        // An expression holds when each of its AND parts offers one licence of the list.
+        // A licence expression is acceptable if each of its `AND` parts offers a licence from the list.
         let mut parts = licence.split(" AND ");
         assert!(
             !licence.is_empty() && parts.all(|part| part.split(" OR ").any(fits)),
@@ -260,7 +261,7 @@ const MARKUP: &[&str] = &[
 ];
 
 #[test]
-fn the_console_makes_no_markup_of_text() {
+fn the_console_never_turns_text_into_markup() {
     let folder = root().join("crates/server/console");
     let mut files = 0;
     for entry in std::fs::read_dir(folder).expect("the console's folder") {
@@ -295,7 +296,8 @@ fn the_guarantees_name_tests_that_exist() {
         assert!(text.contains(&format!("fn {test}(")), "{file} has no test {test}");
     }
     assert!(named > 30, "only {named} tests are named");
-    // Tables of operations name a test in each row. Other tables may explain.
+    // In `docs/consistency.md`, each row of a table with the heading "operation" must name a test. Other
+    // tables need not.
     let mut is_of_operations = false;
     for line in page.lines() {
         if line.starts_with("| operation |") {

@@ -40,7 +40,7 @@ fn output(program: &str, words: &[&str]) -> Option<String> {
 }
 
 #[test]
-fn clients_use_tls_on_the_same_ports_and_plain_ones_are_told() {
+fn tls_uses_the_same_ports_and_plain_clients_get_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path());
     let node = start(dir.path(), &authority.sign("server", LATER), &["--resp-cluster", "127.0.0.1:0"]);
@@ -53,7 +53,7 @@ fn clients_use_tls_on_the_same_ports_and_plain_ones_are_told() {
     assert_eq!(ping(authority.connect(door, None)).unwrap(), pong());
 
     let Reply::Error(told) = node.connect().call(&["PING"]) else { panic!("an error") };
-    assert!(told.starts_with("ERR this port takes TLS connections only: redis-cli --tls"), "{told}");
+    assert!(told.starts_with("ERR this port accepts only TLS connections: redis-cli --tls"), "{told}");
     let answer = http(node.http, "GET /healthz", &[], b"");
     assert!(answer.status == 400 && answer.text().contains("https://"), "{answer:?}");
 
@@ -90,7 +90,7 @@ fn only_clients_with_a_certificate_of_the_authority_are_served() {
         let refused = ping(authority.connect(node.resp, shown)).unwrap_err().to_string();
         assert!(refused.contains("received fatal alert"), "{refused}");
     }
-    // Probes have no certificate.
+    // Health checks must be served without a client certificate, because probes have none.
     let ask = |path: &str, shown: Option<&Signed>| {
         let mut client = authority.connect(node.http, shown).unwrap();
         client.send(format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", node.http).as_bytes()).unwrap();
@@ -158,7 +158,7 @@ fn certificates_are_replaced_under_load() {
         node.signal("HUP");
         while metric("tls_certificate_refused") != 1 {}
         assert_eq!(ping(authority.connect(node.resp, None)).unwrap(), pong(), "those before are in use");
-        // The files are also reloaded without a signal.
+        // Changed certificate files are also reloaded without `SIGHUP`.
         authority.sign("server", 3000);
         while !expires_late() {}
         assert_eq!(metric("tls_certificate_refused"), 0);
@@ -168,7 +168,7 @@ fn certificates_are_replaced_under_load() {
 }
 
 #[test]
-fn files_and_flags_that_do_not_fit_are_named_at_the_start() {
+fn invalid_tls_files_and_flags_are_reported_at_startup() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path());
     let (one, other) = (authority.sign("one", LATER), authority.sign("other", LATER));
@@ -177,7 +177,7 @@ fn files_and_flags_that_do_not_fit_are_named_at_the_start() {
     for (flags, told) in [
         (&["--tls-certificate", one_file][..], "needs both --tls-certificate and --tls-key"),
         (&["--tls", "required"], "--tls needs --tls-certificate and --tls-key"),
-        (&["--tls-certificate", one_file, "--tls-key", other_key], "one.pem and its key can't be used"),
+        (&["--tls-certificate", one_file, "--tls-key", other_key], "one.pem and its key: "),
         (&["--tls-certificate", other_key, "--tls-key", other_key], "should hold a certificate in PEM"),
     ] {
         let output = run(&mut command(&data, flags));

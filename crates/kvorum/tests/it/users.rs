@@ -65,7 +65,7 @@ fn an_acl_file_is_read_at_the_first_start_and_by_command() {
     let names = Reply::Array(vec![Reply::bulk("c"), Reply::bulk("default")]);
     assert_eq!(client.call(&["ACL", "USERS"]), names);
     node.kill();
-    // Later starts keep the existing users.
+    // A restart keeps the stored users and ignores the changed users file.
     std::fs::write(&file, "user default on nopass +@all\n").unwrap();
     let node = Node::start(&data, &flags);
     assert!(error(&mut node.connect(), "PING").starts_with("NOAUTH"));
@@ -73,7 +73,7 @@ fn an_acl_file_is_read_at_the_first_start_and_by_command() {
     let node = Node::start(&data, &["--reset-default-user", "--requirepass", "new"]);
     ok(&mut node.connect(), "AUTH new");
     node.kill();
-    // An invalid file must not leave the node unprotected.
+    // With an invalid ACL file the node must refuse to start rather than run unprotected.
     std::fs::write(&file, "user default on nopass +@all\nnonsense\n").unwrap();
     let fresh = folder.path().join("fresh");
     let output = crate::process::run(&mut command(&fresh, &flags));
@@ -104,7 +104,8 @@ fn a_users_file_never_switches_off_a_password_silently() {
         node.kill();
         needs(&Node::start(&data, &flags), "stored");
     }
-    // An explicit `nopass` counts, as does one that an earlier build stored, but every start warns about it.
+    // An explicit `nopass` in the ACL file takes effect, as does one that an earlier build stored, but the
+    // node warns about it at every start.
     std::fs::write(&file, "user default on nopass ~* +@all\n").unwrap();
     for _ in 0..2 {
         let (node, mut log) = Node::start_that_logs(&folder.path().join("open"), &flags);
@@ -113,7 +114,8 @@ fn a_users_file_never_switches_off_a_password_silently() {
     }
 }
 
-/// Appends the contents of all files below a directory, except the ballast file, to `found`.
+/// Appends the contents of all files below a directory to `found`, except for `BALLAST`, which only reserves
+/// disk space.
 fn files(folder: &Path, found: &mut Vec<u8>) {
     for entry in std::fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
@@ -144,7 +146,7 @@ fn no_password_and_no_value_gets_into_a_log_or_a_reply() {
     ok(&mut client, "AUTH app MARKED-3");
     ok(&mut client, "SET app:1 MARKED-5");
     assert!(error(&mut client, "SET other MARKED-6").starts_with("NOPERM"));
-    // Basic: app:MARKED-7 and app:MARKED-3.
+    // The headers encode `app:MARKED-7` (a wrong password) and `app:MARKED-3` (the right one) in base64.
     for (header, status) in [("YXBwOk1BUktFRC03", 401), ("YXBwOk1BUktFRC0z", 200)] {
         let header = format!("Authorization: Basic {header}");
         assert_eq!(http(node.http, "GET /v1/ns/0/keys/app:1", &[&header], b"").status, status);
@@ -180,10 +182,10 @@ fn no_password_and_no_value_gets_into_a_log_or_a_reply() {
     assert!(!stored.contains("MARKED-3") && !stored.contains("MARKED-8") && stored.contains("app:1"));
 }
 
-/// Regression test: the audit log was opened after the start lines. A node that had reported its start could
-/// still exit because of a wrong path, and its log was briefly missing.
+/// Regression test: the audit log was opened after the startup message was printed. A node that had reported
+/// its start could still exit because of a wrong path, and its audit log was briefly missing.
 #[test]
-fn an_audit_log_that_cannot_be_opened_is_told_before_the_start() {
+fn an_audit_log_that_cannot_be_opened_fails_before_the_start_lines() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("none/audit");
     let ended = run(command(&folder.path().join("data"), &["--audit"]).arg(&missing));
@@ -194,7 +196,7 @@ fn an_audit_log_that_cannot_be_opened_is_told_before_the_start() {
 }
 
 #[test]
-fn a_hangup_opens_the_audit_log_again() {
+fn sighup_reopens_the_audit_log() {
     let folder = tempfile::tempdir().unwrap();
     let (audit, moved) = (folder.path().join("audit"), folder.path().join("audit.1"));
     let mut program = command(&folder.path().join("data"), &["--audit"]);
@@ -202,7 +204,8 @@ fn a_hangup_opens_the_audit_log_again() {
     let mut client = node.connect();
     std::fs::rename(&audit, &moved).unwrap();
     node.signal("HUP");
-    // Until the signal has come, events go to the old file.
+    // Generate audit events until the node has handled `SIGHUP` and reopened the log; until then they go to
+    // the renamed file.
     while !audit.exists() {
         ok(&mut client, "CONFIG SET timeout 0");
     }
@@ -218,7 +221,7 @@ fn clearing_the_password_with_config_set_logs_a_warning() {
     let mut client = node.connect();
     ok(&mut client, "AUTH secret");
     assert_eq!(client.call(&["CONFIG", "SET", "requirepass", ""]), Reply::ok());
-    // The end of the log makes the test fail instead of hang if the warning is missing.
+    // Stop the node so that its log ends: if the warning is missing, the test then fails instead of hanging.
     node.signal("TERM");
     log.wait_for(&["clients need no password", "CONFIG SET"]);
 }

@@ -15,16 +15,19 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::*};
 
-/// The state of a replica when it is opened or its placement changes.
+/// Whether a replica lacks entries or may have missed deletions, as determined when it is opened or the set
+/// of nodes changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StartState {
     /// The replica lacks entries that other nodes have.
     pub(crate) is_incomplete: bool,
-    /// The replica may have entries that were deleted meanwhile.
+    /// Whether the replica was out of contact for so long that it may have entries whose tombstones other
+    /// nodes have purged.
     pub(crate) is_stale: bool,
 }
 
-/// The parameters of a request that decide whether a replica counts for it.
+/// The parameters of a request that decide whether an incomplete replica's response counts towards its
+/// quorum.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CountedRequest {
     pub(super) slot: u16,
@@ -35,16 +38,16 @@ pub(super) struct CountedRequest {
 
 #[derive(Default)]
 struct CoverageState {
-    /// Nodes whose data has not been streamed yet.
+    /// Nodes from which this replica still has to receive data for its rebuild.
     not_streamed: BTreeSet<StoreId>,
-    /// Nodes that may still be serving requests under the previous placement.
+    /// Nodes that may still be serving requests according to the previous set of nodes.
     unaware: BTreeSet<StoreId>,
-    /// Nodes that were streamed while they were incomplete themselves.
+    /// Nodes whose data was received while their own replicas were incomplete.
     partial: BTreeSet<StoreId>,
-    /// Nodes that are complete in the current placement: no other node answers as a previous owner
-    /// in their stead.
+    /// Nodes that have all the entries that they own under the current set of nodes, so that no previous
+    /// owner serves requests in their place.
     complete: BTreeSet<StoreId>,
-    /// The name hashes of the placement under which the replica was last complete.
+    /// The hashed names of the nodes that the cluster had when the replica was last complete.
     before: Vec<u64>,
     /// The number of nodes that left without handing off their copies, possibly of slots that this node now
     /// owns.
@@ -61,10 +64,12 @@ pub(crate) struct Sources {
     pub(crate) removed: usize,
 }
 
-/// The state of an incomplete replica.
+/// The rebuild progress of a replica that lacks entries, which determines the quorums that it may count
+/// towards.
 #[derive(Default)]
 pub(super) struct Coverage {
-    /// A flag that is read without the lock, so that requests to a complete replica need not take it.
+    /// Whether the replica lacks entries. This is read without the lock, so that requests to a complete
+    /// replica need not take it.
     is_incomplete: AtomicBool,
     is_stale: AtomicBool,
     state: Mutex<CoverageState>,
@@ -72,7 +77,7 @@ pub(super) struct Coverage {
 
 impl Coverage {
     /// Starts tracking a rebuild if `start_state` is incomplete, and otherwise changes nothing. `before`
-    /// holds the name hashes of the placement under which the replica was last complete.
+    /// holds the hashed names of the nodes that the cluster had when the replica was last complete.
     pub(super) fn begin(&self, start_state: StartState, sources: &Sources, before: Vec<u64>) {
         if start_state.is_incomplete {
             let mut state = self.state.lock();
@@ -86,19 +91,22 @@ impl Coverage {
         }
     }
 
-    /// Marks the replica as stale. `names` holds the name hashes of its placement.
+    /// Marks the replica as stale: it may have entries that were deleted elsewhere. `names` holds the hashed
+    /// names of the current nodes.
     pub(super) fn mark_stale(&self, sources: &Sources, names: Vec<u64>) {
         let before = if self.is_complete() { names } else { self.state.lock().before.clone() };
         self.begin(StartState { is_incomplete: true, is_stale: true }, sources, before);
     }
 
-    /// Publishes the flags that are read without the lock.
+    /// Updates the atomic `is_stale` and `is_incomplete` flags, which are read without the lock, from
+    /// `state`.
     fn publish(&self, state: &CoverageState) {
         self.is_stale.store(state.is_stale, Release);
         self.is_incomplete.store(!state.not_streamed.is_empty(), Release);
     }
 
-    /// Records that `store` uses the current placement, and whether its replica is complete.
+    /// Records that node `store` uses the current set of nodes, and whether its replica has all of its
+    /// entries.
     pub(super) fn set_aware(&self, store: StoreId, is_complete: bool) {
         if self.is_incomplete.load(Acquire) {
             let mut state = self.state.lock();
@@ -130,17 +138,18 @@ impl Coverage {
         !self.is_incomplete.load(Acquire)
     }
 
-    /// Returns the nodes whose data has not been streamed yet.
+    /// Returns the nodes from which this replica still has to receive data for its rebuild.
     pub(super) fn not_streamed(&self) -> Vec<StoreId> {
         self.state.lock().not_streamed.iter().copied().collect()
     }
 
-    /// Nodes that may still use the previous placement.
+    /// Returns the nodes that may still route requests according to the previous set of nodes.
     pub(super) fn unaware(&self) -> Vec<StoreId> {
         self.state.lock().unaware.iter().copied().collect()
     }
 
-    /// Returns whether the response of node `me` counts towards the request's `ack`.
+    /// Returns whether the response of node `me`, whose replica may be incomplete, counts towards the
+    /// request's quorum.
     pub(super) fn is_counted(&self, request: CountedRequest, placement: &Placement, me: StoreId) -> bool {
         let CountedRequest { slot, ack, from, is_read } = request;
         if self.is_complete()
@@ -150,16 +159,18 @@ impl Coverage {
         }
         let state = self.state.lock();
         let missing = if is_read { &state.not_streamed } else { &state.unaware };
-        let kept = placement.rank_among(&state.before, slot, me).is_some_and(|rank| rank < from);
+        let kept = placement.rank_in_placement(&state.before, slot, me).is_some_and(|rank| rank < from);
         if missing.is_empty() || (kept && !(is_read && state.is_stale)) {
             return true;
         }
         let is_missed = |store: &StoreId| {
-            // Data streamed from an incomplete node does not stand in for that of the others.
+            // For a read, a node whose replica was incomplete when it sent its data counts as not having sent
+            // any.
             missing.contains(store) || (is_read && state.partial.contains(store))
         };
         if kept && state.before == placement.names() {
-            // An entry of a stale replica can only have been deleted by its other owners.
+            // The nodes are unchanged, so only the slot's other replicas can have deleted entries of this
+            // stale one. Only they are needed for its rebuild.
             let keepers =
                 placement.preference_list(slot).into_iter().take(from.into()).filter(|store| *store != me);
             return keepers.filter(is_missed).count() <= usize::from(from.saturating_sub(ack));
@@ -210,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_owner_counts_for_what_its_sources_are_enough_for() {
+    fn a_new_owner_counts_for_reads_once_it_has_streamed_enough_sources() {
         let (coverage, placement) = (coverage(&[1, 2, 3]), placement(4));
         let counts = |slot| [1, 2, 3].map(|ack| coverage.is_counted(read(ack, slot), &placement, NEW));
         assert_eq!(counts(7), [false; 3]);
@@ -268,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_replica_answers_for_what_enough_others_can_not_have_deleted() {
+    fn a_stale_replica_counts_for_reads_once_enough_peers_were_compared() {
         let (coverage, placement) = (Coverage::default(), placement(3));
         let me = StoreId(3);
         coverage.mark_stale(&sources(&[1, 2]), placement.names());
@@ -280,7 +291,8 @@ mod tests {
         assert!(counts(1, 1) && counts(1, 2) && counts(1, 3) && !counts(2, 2) && !counts(2, 3));
         coverage.streamed(StoreId(1), true);
         assert!(counts(2, 3) && !counts(3, 3));
-        // Another previous owner may have dropped what it deleted.
+        // Marking the replica as stale must also make it incomplete, because other nodes may have purged
+        // tombstones that it has not seen.
         coverage.mark_stale(&sources(&[1, 2]), Vec::new());
         assert!(!coverage.is_complete() && coverage.is_stale());
     }

@@ -81,7 +81,7 @@ impl LeaderlessReplica {
     }
 
     /// Returns a random key, or `None` if the replica has no keys.
-    pub(super) fn draw_key(&self, seed: u64) -> Result<Option<Bytes>, Refusal> {
+    pub(super) fn pick_random_key(&self, seed: u64) -> Result<Option<Bytes>, Refusal> {
         let (mut dice, snapshot) = (fastrand::Rng::with_seed(seed), self.store.snapshot());
         let trees: Vec<&Tree> = self.trees.iter().collect();
         let weights: Vec<u64> = trees.iter().map(|tree| keys_estimate(tree)).collect();

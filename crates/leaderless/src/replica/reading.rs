@@ -14,7 +14,7 @@ impl LeaderlessReplica {
                 break;
             }
             sequence = sequence.max(found.sequence);
-            entries.extend(self.handed(key)?.into_iter().map(|entry| (key.clone(), entry)));
+            entries.extend(self.entries_to_send(key)?.into_iter().map(|entry| (key.clone(), entry)));
         }
         Ok((ReplicaResponse::Fetched(entries), sequence))
     }
@@ -155,13 +155,14 @@ impl LeaderlessReplica {
         Ok(())
     }
 
-    /// Returns the entry of a key, including its base version, followed by its siblings.
+    /// Returns the entry of a key, with the version that its writer had read, followed by the concurrently
+    /// written entries (siblings).
     pub(crate) fn entries(&self, key: &[u8]) -> Result<Vec<Entry>, Refusal> {
         self.get(key)?.map_or(Ok(Vec::new()), |found| self.entries_of(key, found))
     }
 
     /// Returns the entries to send to another replica, which are those of [`LeaderlessReplica::entries`].
-    pub(crate) fn handed(&self, key: &[u8]) -> Result<Vec<Entry>, Refusal> {
+    pub(crate) fn entries_to_send(&self, key: &[u8]) -> Result<Vec<Entry>, Refusal> {
         let mut entries = self.entries(key)?;
         if is_mutated(Mutation::SiblingsStay) {
             entries.truncate(1);

@@ -2,15 +2,15 @@
 
 use super::*;
 
-/// The number of entries collected for correction at a time.
+/// The number of entries with versions from a wrong clock that are collected for correction at a time.
 const MOVED_AT_ONCE: usize = 256;
 
-/// A correction to apply to versions.
+/// A correction that moves the versions issued by a wrong clock back in time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct VersionShift {
-    /// Only versions above this one are corrected.
+    /// The version above which entries were written under the wrong clock and are corrected.
     pub(crate) above: u64,
-    /// The amount to subtract.
+    /// The amount to subtract from each version that the wrong clock issued.
     pub(crate) back: u64,
 }
 
@@ -77,7 +77,8 @@ impl LeaderlessReplica {
             let (is_value, version) = (found.is_value(), found.version - shift.back);
             let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
             let mut batch = Batch::new();
-            // The entry was not deleted, so accept it even below the tombstone floor.
+            // The entry was not deleted, so accept it even if its corrected version is older than purged
+            // tombstones.
             batch.take_over();
             batch.retract(tree, key, found.version);
             if is_value {
@@ -86,7 +87,7 @@ impl LeaderlessReplica {
                 batch.delete(tree, key, version, attributes);
             }
             // If this write is lost, the wrong version is found and corrected again.
-            drop(self.store.write_waiting(&batch, SAFE)?);
+            drop(self.store.write_waiting(&batch, SUBMIT_DURABILITY)?);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Writes and reads in namespaces that keep siblings.
+//! Writes and reads in namespaces that keep siblings: the values that lost against a concurrent write.
 
 use super::super::siblings::Siblings;
 use super::*;
@@ -9,7 +9,7 @@ use parking_lot::MutexGuard;
 pub(super) const STRIPES: usize = 64;
 
 impl LeaderlessReplica {
-    /// Sets whether the namespace keeps siblings.
+    /// Sets whether the namespace keeps values that lost against a concurrent write (siblings).
     pub(crate) fn set_keeps_siblings(&self, keeps: bool) {
         self.keeps_siblings.store(keeps, Relaxed);
     }
@@ -40,21 +40,21 @@ impl LeaderlessReplica {
         });
         let mut batch = Batch::new();
         if self.is_owner(key, entry, placement) {
-            let siblings_digest = sibling_key(key);
-            let row = tree.get(&siblings_digest, &View::newest())?;
+            let row_key = sibling_key(key);
+            let row = tree.get(&row_key, &View::newest())?;
             let before =
                 row.as_ref().map_or_else(Siblings::default, |row| Siblings::decode(row.value.clone()));
             let mut siblings = before.clone();
             siblings.take(entry, found.map(entry_of));
             if siblings != before {
                 let version = row.map_or(0, |row| row.version + 1).max(entry.version);
-                batch.put(tree, &siblings_digest, version, &siblings.encode(), Attributes::default());
+                batch.put(tree, &row_key, version, &siblings.encode(), Attributes::default());
             }
         }
         self.keep(key, entry, reason, placement, version, batch)
     }
 
-    /// Fills in the base version of an entry, if it is known.
+    /// Fills in an entry's base, the version that its writer had read, if it is known.
     pub(super) fn with_base(&self, key: &[u8], entry: Entry) -> Result<Entry, Refusal> {
         if !self.keeps_siblings() {
             return Ok(entry);
@@ -63,7 +63,8 @@ impl LeaderlessReplica {
         Ok(Entry { base, ..entry })
     }
 
-    /// Returns the entry of a key, including its base version, followed by its siblings.
+    /// Returns the entry of a key, with the version that its writer had read, followed by the concurrently
+    /// written entries (siblings).
     pub(super) fn entries_of(&self, key: &[u8], found: Found) -> Result<Vec<Entry>, Refusal> {
         let entry = entry_of(found);
         if !self.keeps_siblings() {

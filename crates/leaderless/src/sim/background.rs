@@ -15,8 +15,8 @@ pub(super) enum Background {
     Move(u16),
 }
 
-/// A running background operation, and the map version under which it started.
-pub(super) struct Driven {
+/// A running repair, rebuild or handoff, and the version of the cluster map under which it started.
+pub(super) struct RunningOperation {
     map: usize,
     what: What,
 }
@@ -63,9 +63,9 @@ impl World {
             return false;
         }
         self.check_lease(at);
-        let is_among =
-            self.nodes[at].up.as_ref().is_some_and(|up| up.replica.is_among(&self.map_of(at).placement));
-        if !is_among {
+        let has_placement =
+            self.nodes[at].up.as_ref().is_some_and(|up| up.replica.has_placement(&self.map_of(at).placement));
+        if !has_placement {
             self.set_placement(at, false);
         }
         true
@@ -111,13 +111,14 @@ impl World {
         let (node, placement) = (&self.nodes[at], &self.map_of(at).placement);
         if let Some(up) = &node.up
             && up.replica.is_complete()
-            && up.replica.is_among(placement)
+            && up.replica.has_placement(placement)
         {
             up.rebuild_state.set_complete(NAMESPACE, &placement.names()).expect("a note");
         }
     }
 
-    /// Hands off the misplaced entries of a random shard.
+    /// Starts moving the entries of a random shard that node `at` holds but should not store to the nodes
+    /// that should.
     pub(super) fn hand_off_some(&mut self, at: usize) {
         let index = self.dice.below(u64::from(SHARDS)) as u16;
         self.hand_off(at, index);
@@ -130,7 +131,8 @@ impl World {
         let background = Background::Move(index);
         let Some(up) = &mut self.nodes[at].up else { return };
         if !up.background.contains_key(&background) {
-            let driven = Driven { map: self.nodes[at].map, what: What::Move(Handoff::begin(index)) };
+            let driven =
+                RunningOperation { map: self.nodes[at].map, what: What::Move(Handoff::begin(index)) };
             let boot = self.nodes[at].boot;
             self.nodes[at].up.as_mut().expect("it is up").background.insert(background, driven);
             self.go_on(at, boot, background, None);
@@ -141,7 +143,7 @@ impl World {
         let (map, boot) = (self.nodes[at].map, self.nodes[at].boot);
         let Some(up) = &mut self.nodes[at].up else { return };
         if let std::collections::btree_map::Entry::Vacant(vacant) = up.background.entry(background) {
-            vacant.insert(Driven { map, what });
+            vacant.insert(RunningOperation { map, what });
             let call = Call { by: at, boot, map, to, waiter: Waiter::Background(background), tries: 0 };
             self.in_transit.push(InTransit::ReplicaRequest(call, ask));
         }
@@ -178,10 +180,11 @@ impl World {
                 match collect.step(answer, &up.replica, placement, (ceiling, isolated_from)) {
                     Ok(StreamStep::Send(ask)) => Some((with, ask)),
                     Ok(StreamStep::Done(streamed)) => {
-                        // Received entries must be durable before the peer counts as streamed.
+                        // The received entries must be durable before the rebuild from this peer is recorded
+                        // as finished.
                         let visible = up.store.visible();
                         up.store.commit_at(visible, Durability::Synced).wait().expect("a sync");
-                        if up.replica.is_among(placement) {
+                        if up.replica.has_placement(placement) {
                             streamed.note(&up.replica);
                         }
                         None
@@ -212,9 +215,9 @@ impl World {
         Some(LocalTime { begun_ms, now_ms, uptime_ms: self.now_ms - begun, grace_ms: GRACE_MS })
     }
 
-    /// A node sends heartbeats, purges tombstones as far as it may, and stores when its lease was
+    /// Makes node `at` send heartbeats, purge tombstones as far as it may, and store when its lease was
     /// renewed.
-    pub(super) fn look_at_floors(&mut self, at: usize) {
+    pub(super) fn advance_tombstone_floors(&mut self, at: usize) {
         if !self.is_ready(at) {
             return;
         }
@@ -288,7 +291,7 @@ impl World {
             }
             self.drain();
             self.repair_all(&all);
-            all.iter().for_each(|at| self.look_at_floors(*at));
+            all.iter().for_each(|at| self.advance_tombstone_floors(*at));
             self.drain();
         }
         let mut before = None;

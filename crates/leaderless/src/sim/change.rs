@@ -4,7 +4,7 @@ use super::client::Write;
 use super::world::{CLOCK_AHEAD_MS_MAX, GRACE_MS, World};
 use super::*;
 
-/// A pending change.
+/// A membership change or fault that the simulation has yet to apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
     /// A new node joins.
@@ -17,22 +17,23 @@ pub(super) enum Change {
     Left(usize),
     /// A node is switched off, or paused, for longer than the grace period.
     Sleep,
-    /// The node wakes up after the given number of further time leaps.
+    /// The node wakes up after simulated time has leapt forward the given number of times.
     Wake(usize, u64),
     /// Some nodes are partitioned from the rest for longer than the grace period, while all keep running.
     Part,
-    /// The partition heals after the given number of further time leaps.
+    /// The partition heals after simulated time has leapt forward the given number of times.
     Reunite(u64),
     /// A node's clock is stepped, and corrected later.
     Jump,
     SetRight(usize),
 }
 
-/// The number of requests before the first change.
+/// The number of client requests that the simulation starts before it applies the first membership change or
+/// fault.
 const REQUESTS_BEFORE: u64 = 60;
 
 impl World {
-    /// Creates a world whose nodes change. The seed selects the changes.
+    /// Creates a simulated cluster in which nodes join, leave and fail. The seed selects these events.
     pub(super) fn changing(seed: u64) -> World {
         let mut world = World::new(seed, 3, false);
         let mut all = vec![Change::Join, Change::Join, Change::Wipe, Change::Leave];
@@ -68,7 +69,7 @@ impl World {
         world
     }
 
-    /// Starts the next change, if its preconditions hold.
+    /// Applies the next scheduled membership change or fault, if its preconditions hold.
     pub(super) fn change(&mut self) {
         let Some(next) = self.changes.last().copied() else { return };
         if self.begun < REQUESTS_BEFORE {
@@ -143,7 +144,8 @@ impl World {
         }
     }
 
-    /// Returns whether every replica is complete, so that the cluster can survive the loss of one more copy.
+    /// Returns whether every replica has all entries that it should store, so that the cluster can survive
+    /// the loss of one more copy.
     fn is_complete(&self) -> bool {
         self.nodes.iter().all(|node| match &node.up {
             Some(up) => up.replica.is_complete(),
@@ -169,8 +171,9 @@ impl World {
         node.fs = SimFs::new(self.seed * 100 + 50);
         self.writes.retain(|write| write.ack >= 2);
         for client in self.clients.values_mut() {
-            // The wiped replica may be among those that answered already.
-            client.remove_copy();
+            // Stop checking the requests in flight, because the wiped replica may be among those that
+            // acknowledged them.
+            client.skip_checks();
         }
         self.enact(None);
         self.nodes[at].map = self.maps.len() - 1;
@@ -180,7 +183,7 @@ impl World {
     /// Removes a node permanently if it no longer holds any entries.
     fn leave(&mut self, at: usize) {
         let Some(up) = &self.nodes[at].up else { return };
-        let knows = up.replica.is_among(self.placement());
+        let knows = up.replica.has_placement(self.placement());
         let is_empty = |index| {
             let found = up.replica.misplaced(index, self.placement(), None);
             found.expect("a list").is_empty()
@@ -223,9 +226,9 @@ impl World {
         self.drain();
         self.repair_all(&running);
         for at in running {
-            self.look_at_floors(at);
+            self.advance_tombstone_floors(at);
             self.drain();
-            self.look_at_floors(at);
+            self.advance_tombstone_floors(at);
         }
     }
 
@@ -241,7 +244,7 @@ impl World {
             !write.deletes || lone.get(&write.key).is_none_or(|oldest| *oldest > write.version)
         });
         for client in self.clients.values_mut() {
-            client.remove_copy();
+            client.skip_checks();
         }
     }
 
@@ -254,8 +257,9 @@ impl World {
         }
     }
 
-    /// Withdraws the guarantee for entries that only a stale node has, since the other nodes had time to
-    /// receive them.
+    /// Stops expecting the survival of writes that only node `at` has, because that node may have missed
+    /// deletions and must rebuild its replica. Writes that it coordinated while it was isolated must still
+    /// survive.
     pub(super) fn renounce(&mut self, at: usize) {
         let ups: Vec<_> = (0..self.nodes.len())
             .filter(|other| *other != at)
@@ -263,7 +267,8 @@ impl World {
             .collect();
         let status = |write: &Write| {
             let found = ups.iter().filter_map(|up| up.replica.entry(&write.key).expect("an entry"));
-            // The other nodes may have purged a tombstone, but then they have no older entry either.
+            // A deletion still counts as stored if the other nodes have purged its tombstone, because they
+            // then have no older entry of the key either.
             self.holds(write, found.max_by_key(|entry| entry.version).as_ref())
         };
         let up = self.nodes[at].up.as_ref().expect("it is up");
@@ -273,7 +278,7 @@ impl World {
         let writes = self.writes.iter().filter(is_promised).cloned().collect();
         self.writes = writes;
         for client in self.clients.values_mut() {
-            client.remove_copy();
+            client.skip_checks();
         }
     }
 }

@@ -28,18 +28,19 @@ pub(super) struct Client {
     key: Bytes,
     operation: Operation,
     ack: u8,
-    /// The map version under which the request started.
+    /// The version of the cluster map under which the request started.
     pub(super) map: usize,
     timed_out: bool,
-    /// The write that is guaranteed once the request is acknowledged.
+    /// The write that must survive once the request is acknowledged.
     write: Option<Write>,
     /// For a read, the oldest write that it may return.
     least: Option<Write>,
 }
 
 impl Client {
-    /// Withdraws the guarantees of this request.
-    pub(super) fn remove_copy(&mut self) {
+    /// Disables the checks for this request: its write need not survive, and its read may return an older
+    /// write.
+    pub(super) fn skip_checks(&mut self) {
         (self.write, self.least) = (None, None);
     }
 }
@@ -147,7 +148,7 @@ impl World {
     fn execute(&mut self, number: u64, steps: Vec<CoordinatorAction>) {
         let Some(client) = self.clients.get(&number) else { return };
         let (by, boot, map, key) = (client.node, client.boot, client.map, client.key.clone());
-        if self.begins_anew(number, &steps) {
+        if self.restarts_request(number, &steps) {
             return;
         }
         for step in steps {
@@ -177,7 +178,7 @@ impl World {
 
     /// Restarts a request with the same version if too few replicas responded and the placement has changed.
     /// Returns whether it did.
-    fn begins_anew(&mut self, number: u64, steps: &[CoordinatorAction]) -> bool {
+    fn restarts_request(&mut self, number: u64, steps: &[CoordinatorAction]) -> bool {
         let client = &self.clients[&number];
         let too_few =
             steps.iter().any(|step| matches!(step, CoordinatorAction::Done(Outcome::TooFew { .. })));

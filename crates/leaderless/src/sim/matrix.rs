@@ -1,5 +1,6 @@
-//! Every `ack` of `from` with every subset of three nodes down, one scenario after the other:
-//! missed writes, missed deletions, nodes that come back with old data or with an empty disk.
+//! Tests every combination of quorum size and replication factor with every subset of three nodes down. The
+//! scenarios are missed writes, missed deletions, and nodes that come back with old data or with an empty
+//! disk.
 
 use super::world::World;
 use super::*;
@@ -7,29 +8,37 @@ use std::sync::LazyLock;
 
 const QUORUMS: [(u8, u8); 6] = [(1, 1), (1, 2), (2, 2), (1, 3), (2, 3), (3, 3)];
 
-/// What happens to a key while some nodes are down.
+/// The changes made to a key while some nodes are down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Story {
+enum Scenario {
     /// The key is written for the first time.
     Written,
     Overwritten,
     Deleted,
-    /// Deleted, and written again.
+    /// The key is deleted and then written again.
     Rewritten,
 }
 
-const STORIES: [Story; 4] = [Story::Written, Story::Overwritten, Story::Deleted, Story::Rewritten];
+const SCENARIOS: [Scenario; 4] =
+    [Scenario::Written, Scenario::Overwritten, Scenario::Deleted, Scenario::Rewritten];
 
-/// Performs the story's writes. If they are acknowledged, returns the expected value of the key, which is
+/// Performs the scenario's writes. If they are acknowledged, returns the expected value of the key, which is
 /// `None` after a deletion.
-fn tell(story: Story, world: &mut World, at: usize, key: &Bytes, ack: u8, from: u8) -> Option<Option<Bytes>> {
+fn tell(
+    story: Scenario,
+    world: &mut World,
+    at: usize,
+    key: &Bytes,
+    ack: u8,
+    from: u8,
+) -> Option<Option<Bytes>> {
     let new = Some(Bytes::from_static(b"new"));
     match story {
-        Story::Written | Story::Overwritten => {
+        Scenario::Written | Scenario::Overwritten => {
             world.put(at, key, new.clone(), ack, from).is_some().then_some(new)
         }
-        Story::Deleted => world.put(at, key, None, ack, from).is_some().then_some(None),
-        Story::Rewritten => {
+        Scenario::Deleted => world.put(at, key, None, ack, from).is_some().then_some(None),
+        Scenario::Rewritten => {
             world.put(at, key, None, ack, from)?;
             world.put(at, key, new.clone(), ack, from).is_some().then_some(new)
         }
@@ -40,16 +49,16 @@ fn is_down(down: usize, at: usize) -> bool {
     down & (1 << at) != 0
 }
 
-/// Runs a story up to the point where the stopped nodes return. Returns the world and, if the write was
+/// Runs a scenario up to the point where the stopped nodes return. Returns the world and, if the write was
 /// acknowledged, the expected value of the key.
 fn until_return(
-    story: Story,
+    story: Scenario,
     key: &Bytes,
     (ack, from): (u8, u8),
     down: usize,
 ) -> (World, Option<Option<Bytes>>) {
     let mut world = World::new(1, 3, false);
-    if story != Story::Written {
+    if story != Scenario::Written {
         assert!(world.put(0, key, Some("old".into()), from, from).is_some(), "all are there");
     }
     for at in (0..3).filter(|at| is_down(down, *at)) {
@@ -71,7 +80,8 @@ fn keys() -> Vec<Bytes> {
     keys.filter(|key| firsts.insert(world.order_of(key)[0])).take(3).collect()
 }
 
-/// Returns one of the keys, in rotation, or all of them with `STRIDE=1`.
+/// Returns the keys to test for a case: one of three, in rotation, or all of them if the environment sets
+/// `STRIDE=1`.
 fn keys_for(case: usize) -> Vec<Bytes> {
     static KEYS: LazyLock<Vec<Bytes>> = LazyLock::new(keys);
     let is_exhaustive = std::env::var("STRIDE").is_ok_and(|stride| stride == "1");
@@ -80,7 +90,7 @@ fn keys_for(case: usize) -> Vec<Bytes> {
 
 #[test]
 fn a_node_that_was_down_misses_nothing_that_a_quorum_sees() {
-    for story in STORIES {
+    for story in SCENARIOS {
         for quorum in QUORUMS {
             for down in 0..7 {
                 for key in keys_for(down + story as usize) {
@@ -91,7 +101,7 @@ fn a_node_that_was_down_misses_nothing_that_a_quorum_sees() {
     }
 }
 
-fn returns(story: Story, key: &Bytes, (ack, from): (u8, u8), down: usize) {
+fn returns(story: Scenario, key: &Bytes, (ack, from): (u8, u8), down: usize) {
     let name = format!("{story:?} {ack}/{from}, {down:03b} down, {key:?}");
     let (mut world, answered) = until_return(story, key, (ack, from), down);
     // Nodes that were down come back with old data; nothing was repaired yet.
@@ -120,7 +130,7 @@ fn returns(story: Story, key: &Bytes, (ack, from): (u8, u8), down: usize) {
 
 #[test]
 fn a_node_with_an_empty_disk_serves_no_reads_before_it_is_rebuilt() {
-    for story in STORIES {
+    for story in SCENARIOS {
         for (ack, from) in QUORUMS {
             for down in 1..7_usize {
                 for key in keys_for(down + story as usize) {
@@ -131,7 +141,7 @@ fn a_node_with_an_empty_disk_serves_no_reads_before_it_is_rebuilt() {
     }
 }
 
-fn wiped(story: Story, key: &Bytes, (ack, from): (u8, u8), down: usize) {
+fn wiped(story: Scenario, key: &Bytes, (ack, from): (u8, u8), down: usize) {
     let name = format!("{story:?} {ack}/{from}, {down:03b} down and one of them wiped, {key:?}");
     let (mut world, answered) = until_return(story, key, (ack, from), down);
     let victim = (0..3).find(|at| is_down(down, *at)).expect("a node is down");

@@ -4,7 +4,7 @@
 use super::world::{GRACE_MS, World};
 use super::*;
 
-/// A number of time leaps that together exceed the grace period.
+/// The number of forward jumps of simulated time that together exceed the tombstone grace period.
 const LEAPS: usize = 9;
 
 fn value() -> Option<Bytes> {
@@ -16,15 +16,15 @@ fn key_of(fits: impl Fn(&Bytes) -> bool) -> Bytes {
     (0..).map(|number| Bytes::from(format!("key{number}"))).find(fits).expect("a key")
 }
 
-fn all_hear_of_map(world: &mut World) {
+fn distribute_map(world: &mut World) {
     let latest = world.maps.len() - 1;
     world.nodes.iter_mut().for_each(|node| node.map = latest);
 }
 
 /// All nodes exchange heartbeats, and store that they are alive.
-fn all_are_heard(world: &mut World) {
+fn exchange_all_heartbeats(world: &mut World) {
     for at in [0, 1, 2, 0, 1, 2] {
-        world.look_at_floors(at);
+        world.advance_tombstone_floors(at);
         world.drain();
     }
 }
@@ -52,7 +52,7 @@ fn a_new_owner_is_asked_before_it_holds_its_slots() {
     let leaves = world.order_of(&key)[0];
     assert!(world.put(leaves, &key, value(), 1, 1).is_some());
     world.enact(Some(world.nodes[leaves].store_id));
-    all_hear_of_map(&mut world);
+    distribute_map(&mut world);
     for at in (0..4).filter(|at| *at != leaves) {
         assert!(world.get(at, &key, 1, 1).is_none_or(|read| read == value()));
     }
@@ -60,8 +60,8 @@ fn a_new_owner_is_asked_before_it_holds_its_slots() {
     assert_eq!(world.get(leaves, &key, 1, 1), Some(value()));
 }
 
-/// A write to a new node is not acknowledged by nodes that a reader which does not know the new
-/// node would not ask.
+/// A write through a node that has just joined must not be acknowledged if a reader that still uses the old
+/// placement could miss it.
 fn a_new_owner_writes_before_others_know_of_it() {
     let mut world = World::new(1, 3, false);
     let joins = world.join();
@@ -72,7 +72,7 @@ fn a_new_owner_writes_before_others_know_of_it() {
     let acknowledged = world.put(joins, &key, value(), 2, 3).is_some();
     let read = world.get(displaced, &key, 2, 3);
     assert!(!acknowledged || read.is_none_or(|read| read == value()), "the write is missed");
-    all_hear_of_map(&mut world);
+    distribute_map(&mut world);
     assert!(world.put(joins, &key, value(), 2, 3).is_some());
 }
 
@@ -89,7 +89,7 @@ fn a_new_owner_dies_before_it_has_all() {
     assert!(world.put(keeps, &key, value(), 1, 1).is_some());
     let joins = world.join();
     world.crash(joins);
-    all_hear_of_map(&mut world);
+    distribute_map(&mut world);
     (0..world::SHARDS).for_each(|index| world.hand_off(keeps, index));
     world.drain();
     world.up(joins);
@@ -98,7 +98,8 @@ fn a_new_owner_dies_before_it_has_all() {
     assert_eq!((world.local(joins, &key), world.local(keeps, &key)), (value(), None));
 }
 
-/// A handed-off entry is older than tombstones that its new owner has purged.
+/// An entry that is handed off to its new owner must survive even if it is older than tombstones that this
+/// owner has already purged.
 fn a_handed_off_entry_is_older_than_a_purged_tombstone() {
     let mut world = World::new(1, 4, false);
     let key = Bytes::from_static(b"key0");
@@ -121,7 +122,7 @@ fn a_node_is_suspended_while_a_key_is_deleted(is_off: bool) {
     let mut world = World::new(1, 3, false);
     let key = Bytes::from_static(b"key0");
     assert!(world.put(0, &key, value(), 3, 3).is_some());
-    all_are_heard(&mut world);
+    exchange_all_heartbeats(&mut world);
     let sleeps = 2;
     if is_off {
         world.crash(sleeps);
@@ -144,11 +145,12 @@ fn a_disk_is_lost_while_the_other_copy_is_suspended() {
     let key = Bytes::from_static(b"key0");
     let (sleeps, loses) = (world.order_of(&key)[0], world.order_of(&key)[1]);
     assert!(world.put(0, &key, value(), 2, 2).is_some());
-    all_are_heard(&mut world);
+    exchange_all_heartbeats(&mut world);
     world.crash(sleeps);
     world.wipe(loses);
-    // The suspended node learns of the empty disk before it asks any other.
-    all_hear_of_map(&mut world);
+    // Distribute the cluster map that records the replaced disk, so that the suspended node learns of it
+    // before it asks any other node for data.
+    distribute_map(&mut world);
     time_goes_by(&mut world, sleeps);
     world.wake_up(sleeps);
     world.heal();
@@ -163,12 +165,12 @@ fn a_clock_is_set_forward_while_a_deletion_is_missed() {
     let key = Bytes::from_static(b"key0");
     let (jumps, misses) = (world.order_of(&key)[0], world.order_of(&key)[1]);
     assert!(world.put(0, &key, value(), 2, 2).is_some());
-    all_are_heard(&mut world);
+    exchange_all_heartbeats(&mut world);
     world.crash(misses);
     assert!(world.put(jumps, &key, None, 1, 2).is_some());
     for _ in 0..3 {
         world.nodes[jumps].skew_ms += GRACE_MS as i64 * 9 / 10;
-        world.look_at_floors(jumps);
+        world.advance_tombstone_floors(jumps);
         world.drain();
     }
     compact(&world);
@@ -187,7 +189,7 @@ fn time_goes_by_for_all(world: &mut World) {
         for at in &all {
             world.check_lease(*at);
             for _ in 0..2 {
-                world.look_at_floors(*at);
+                world.advance_tombstone_floors(*at);
                 world.drain();
             }
         }
@@ -205,7 +207,7 @@ fn a_node_is_cut_off_while_something_is_deleted(restarts: bool) {
         assert!(world.put(0, key, value(), 3, 3).is_some());
     }
     world.repair_all(&[0, 1, 2]);
-    all_are_heard(&mut world);
+    exchange_all_heartbeats(&mut world);
     let cut_off = 2;
     world.apart.insert(cut_off);
     time_goes_by_a_little(&mut world);
@@ -238,7 +240,7 @@ fn a_node_is_cut_off_while_something_is_deleted(restarts: bool) {
     }
 }
 
-/// Advances time by more than clocks may differ.
+/// Advances simulated time by twice the maximum clock skew between nodes.
 fn time_goes_by_a_little(world: &mut World) {
     world.now_ms += 2 * world::CLOCK_AHEAD_MS_MAX;
     (0..world.nodes.len()).for_each(|at| world.check_lease(at));
@@ -252,13 +254,13 @@ fn two_nodes_do_not_reach_each_other(they_exchange_heartbeats_first: bool) {
     let (deletes, misses) = (world.order_of(&key)[0], world.order_of(&key)[1]);
     assert!(world.put(deletes, &key, value(), 2, 2).is_some());
     world.repair_all(&[0, 1, 2]);
-    all_are_heard(&mut world);
+    exchange_all_heartbeats(&mut world);
     world.cut.extend([(deletes, misses), (misses, deletes)]);
     assert!(world.put(deletes, &key, None, 1, 2).is_some());
     time_goes_by_for_all(&mut world);
     if they_exchange_heartbeats_first {
         world.cut.clear();
-        all_are_heard(&mut world);
+        exchange_all_heartbeats(&mut world);
         compact(&world);
     }
     world.heal();
@@ -293,7 +295,7 @@ fn a_cluster_falls_into_halves() {
 }
 
 #[test]
-pub(super) fn each_story_ends_well() {
+pub(super) fn all_scripted_scenarios_pass() {
     a_new_owner_is_asked_before_it_holds_its_slots();
     a_new_owner_writes_before_others_know_of_it();
     a_new_owner_dies_before_it_has_all();

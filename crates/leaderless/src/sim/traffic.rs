@@ -4,7 +4,8 @@ use super::background::Background;
 use super::world::{CLOCK_AHEAD_MS_MAX, NAMESPACE, World};
 use super::*;
 
-/// The maximum number of retries for a replica that is being rebuilt or has a different placement.
+/// The maximum number of retries for a replica that is being rebuilt or disagrees on which nodes store the
+/// keys.
 const TRIES: u8 = 4;
 
 /// The node or client that waits for an answer.
@@ -22,7 +23,7 @@ pub(super) enum Waiter {
 pub(super) struct Call {
     pub(super) by: usize,
     pub(super) boot: u64,
-    /// The map version under which the request was sent.
+    /// The version of the cluster map under which the request was sent.
     pub(super) map: usize,
     pub(super) to: StoreId,
     pub(super) waiter: Waiter,
@@ -73,14 +74,14 @@ impl World {
         let head = RequestHeader { namespace: NAMESPACE, nodes: asked, durability: None };
         let (head, ask) = decode_request(encode_request(&head, ask)).expect("an ask");
         if head.nodes != self.map_of(at).placement.fingerprint() && !is_mutated(Mutation::PlacementsMix) {
-            return Some(ReplicaResponse::OtherNodes);
+            return Some(ReplicaResponse::PlacementMismatch);
         }
         if let ReplicaRequest::Heartbeat { now_ms, seen_ms } = ask {
             let answer = self.handle_heartbeat(at, self.nodes[call.by].store_id, now_ms, seen_ms);
             return decode_response(encode_response(&answer));
         }
         let answer = match self.handle(at, self.nodes[call.by].store_id, &ask) {
-            Err(Refusal::OtherNodes) => {
+            Err(Refusal::PlacementMismatch) => {
                 self.set_placement(at, false);
                 self.handle(at, self.nodes[call.by].store_id, &ask)
             }
@@ -89,7 +90,7 @@ impl World {
         let answer = match answer {
             Ok(answer) => answer,
             Err(Refusal::Rebuilding) => ReplicaResponse::Rebuilding,
-            Err(Refusal::OtherNodes) => ReplicaResponse::OtherNodes,
+            Err(Refusal::PlacementMismatch) => ReplicaResponse::PlacementMismatch,
             Err(Refusal::Ahead { .. }) => ReplicaResponse::Ahead,
             Err(_) => return None,
         };
@@ -138,7 +139,7 @@ impl World {
         let asker = &self.nodes[call.by];
         if asker.boot != call.boot || asker.up.is_none() {
             if let Waiter::Client(number) = call.waiter {
-                // The coordinator is gone, and its client with it.
+                // The coordinating node is down or has restarted, so its client request is lost.
                 self.clients.remove(&number);
             }
             return;
@@ -150,7 +151,7 @@ impl World {
             self.meet(call.by, at);
         }
         let is_early = match &answer {
-            Some(ReplicaResponse::OtherNodes) => call.map == self.nodes[call.by].map,
+            Some(ReplicaResponse::PlacementMismatch) => call.map == self.nodes[call.by].map,
             Some(ReplicaResponse::Rebuilding) => matches!(call.waiter, Waiter::Client(_)),
             _ => false,
         };
@@ -158,15 +159,16 @@ impl World {
             call.tries += 1;
             return self.in_transit.push(InTransit::ReplicaRequest(call, ask));
         }
-        let answer = answer
-            .filter(|answer| !matches!(answer, ReplicaResponse::OtherNodes | ReplicaResponse::Rebuilding));
+        let answer = answer.filter(|answer| {
+            !matches!(answer, ReplicaResponse::PlacementMismatch | ReplicaResponse::Rebuilding)
+        });
         self.take(call, answer);
     }
 
     fn take(&mut self, call: Call, answer: Option<ReplicaResponse>) {
         self.observe(&call, answer.as_ref());
         match (call.waiter, answer) {
-            // Ignore responses to an attempt under another map version.
+            // Ignore responses to an attempt that was made under another version of the cluster map.
             (Waiter::Client(number), answer)
                 if self.clients.get(&number).is_some_and(|client| client.map == call.map) =>
             {

@@ -1,6 +1,6 @@
 //! The simulated cluster: its nodes, the map versions that they know, and the messages between them.
 
-use super::background::{Background, Driven};
+use super::background::{Background, RunningOperation};
 use super::client::{Client, Write};
 use super::traffic::InTransit;
 use super::*;
@@ -23,7 +23,7 @@ fn namespace() -> NamespaceId {
     NamespaceId::new(NAMESPACE, Mode::Available, SHARDS)
 }
 
-/// One version of the map.
+/// One version of the simulated cluster map, which records the cluster's nodes.
 pub(super) struct Map {
     /// The nodes that own slots.
     pub(super) placement: Placement,
@@ -37,13 +37,13 @@ pub(super) struct Node {
     pub(super) store_id: StoreId,
     pub(super) name: &'static str,
     pub(super) fs: SimFs,
-    /// The number of starts. Messages from before the last start are ignored.
+    /// The number of times that the node has started. Messages from before its last restart are ignored.
     pub(super) boot: u64,
     /// The offset of the node's wall clock.
     pub(super) skew_ms: i64,
-    /// The durable bound of the node's hybrid clock.
+    /// The durable upper bound on the node's hybrid timestamps.
     bound: u64,
-    /// The version of the map that the node knows.
+    /// The version of the cluster map that the node knows.
     pub(super) map: usize,
     /// Whether the process is paused.
     pub(super) is_paused: bool,
@@ -65,9 +65,10 @@ pub(super) struct Up {
     pub(super) contact_ms: u64,
     pub(super) heartbeats: PeerHeartbeats,
     pub(super) lease: LivenessLease,
-    /// For each peer, when it was last asked and which nodes it suspected.
+    /// For each peer, when this node last sent it a heartbeat, and which nodes the peer reported as
+    /// unresponsive.
     pub(super) missed: BTreeMap<StoreId, (u64, Vec<StoreId>)>,
-    pub(super) background: BTreeMap<Background, Driven>,
+    pub(super) background: BTreeMap<Background, RunningOperation>,
 }
 
 pub(super) struct World {
@@ -92,7 +93,7 @@ pub(super) struct World {
     pub(super) changes: Vec<Change>,
     /// Whether clocks may be set back by more than the grace period.
     pub(super) jumps_back: bool,
-    /// The namespace keeps siblings.
+    /// Whether the simulated namespace keeps values that lost against a concurrent write (siblings).
     pub(super) keeps_siblings: bool,
     /// Acknowledged writes.
     pub(super) writes: Vec<Write>,
@@ -174,7 +175,7 @@ impl World {
         self.maps.push(Map { placement, there, left });
     }
 
-    /// The map that a node knows.
+    /// Returns the version of the cluster map that node `at` knows.
     pub(super) fn map_of(&self, at: usize) -> &Map {
         &self.maps[self.nodes[at].map]
     }
@@ -183,7 +184,7 @@ impl World {
         &self.maps.last().expect("a map").placement
     }
 
-    /// The nodes from which a node is rebuilt.
+    /// Returns the nodes from which the replica of node `at` is rebuilt.
     pub(super) fn sources(&self, at: usize) -> Sources {
         let (node, map) = (&self.nodes[at], self.map_of(at));
         let names: Vec<_> = self
@@ -239,13 +240,13 @@ impl World {
         self.set_placement(at, true);
     }
 
-    /// A replica gets a new placement.
+    /// Switches the replica of node `at` to the set of nodes in the map that this node knows.
     pub(super) fn set_placement(&mut self, at: usize, is_opened: bool) {
         let sources = self.sources(at);
         let Some(local) = self.own_time(at) else { return };
         let map = &self.maps[self.nodes[at].map];
         let Some(up) = &mut self.nodes[at].up else { return };
-        let moment = Moment { now_ms: local.now_ms, lease_ms: local.lease_ms() };
+        let moment = LeaseTime { now_ms: local.now_ms, lease_ms: local.lease_ms() };
         up.rebuild_state
             .set_placement(&up.replica, &map.placement, &sources, moment, is_opened)
             .expect("a turn");
@@ -270,7 +271,8 @@ impl World {
             up.replica.mark_stale(placement, &sources);
             up.lease.restart(local, up.contact_ms);
             self.expired_leases += u64::from(!was_paused);
-            // Entries that only stale nodes have are no longer guaranteed.
+            // The node may have missed purged tombstones and must rebuild, so stop expecting the survival of
+            // writes that only it has.
             self.renounce(at);
         }
     }
@@ -372,8 +374,8 @@ impl World {
             90 | 91 => self.repair(at),
             92 => self.rebuild_some(at),
             93 => self.hand_off_some(at),
-            94 => self.look_at_floors(at),
-            95 => self.hear_of_map(at),
+            94 => self.advance_tombstone_floors(at),
+            95 => self.receive_newer_map(at),
             96 => self.deadline(),
             97 => self.change(),
             _ => {}
@@ -389,11 +391,11 @@ impl World {
         }
     }
 
-    /// A node receives a later map.
-    fn hear_of_map(&mut self, at: usize) {
+    /// Gives node `at` a later version of the cluster map.
+    fn receive_newer_map(&mut self, at: usize) {
         let latest = self.maps.len() - 1;
         let node = &mut self.nodes[at];
-        // A paused node receives nothing; one that is off gets the map when it is back.
+        // A paused node receives no cluster map, and one that is powered off gets it when it is back.
         if node.up.is_some() && !node.is_paused && !node.is_gone {
             node.map = if self.dice.coin() { latest } else { latest.min(node.map + 1) };
         }

@@ -30,10 +30,12 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("acl", -2, Group::Se
     .subcommands(ACL)
     .costs("Depends on subcommand.")
     .differs(
-        "All nodes of a cluster have the same users. Those subcommands that change users are not for `MULTI`. `db=0,users` limits a user to these namespaces, `alldbs` lifts that. \
-         `SCAN` and `KEYS` list only keys that the user may access; `FLUSHDB`, `FLUSHALL` and `RANDOMKEY` need `~*`.",
+        "All nodes of a cluster share the same users. Subcommands that change users are not allowed \
+             inside `MULTI`. The rule `db=0,users` restricts a user to these namespaces, and `alldbs` \
+             removes the restriction. `SCAN` and `KEYS` list only keys that the user may access; `FLUSHDB`, \
+             `FLUSHALL` and `RANDOMKEY` require `~*`.",
     )
-    .docs("6.0.0", "A container for commands about users and their rights.")];
+    .docs("6.0.0", "A container for commands about users and their permissions.")];
 
 const ACL: &[CommandSpec] = &[
     answer("acl|cat", -2, categories)
@@ -43,11 +45,11 @@ const ACL: &[CommandSpec] = &[
     session("acl|deluser", -3, SessionCommand::AclDelUser)
         .arguments(&[USER.multiple()])
         .costs("O(1) amortized time considering the typical user.")
-        .differs("Closes the connections of these users at all nodes.")
+        .differs("Closes the users' connections on all nodes.")
         .docs("6.0.0", "Deletes users and closes their connections."),
     session("acl|dryrun", -4, SessionCommand::AclDryRun)
         .arguments(&[USER, Argument::string("command"), Argument::string("arg").optional().multiple()])
-        .docs("7.0.0", "Tells whether a user may run a command, without running it."),
+        .docs("7.0.0", "Checks whether a user may run a command, without running it."),
     session("acl|genpass", -2, SessionCommand::AclGenPass)
         .flags(QUIET)
         .arguments(&[Argument::integer("bits").optional()])
@@ -61,8 +63,11 @@ const ACL: &[CommandSpec] = &[
         .docs("6.0.0", "Lists the users with their rules, as in an ACL file."),
     session("acl|load", 2, SessionCommand::AclLoad)
         .costs("O(N). Where N is the number of configured users.")
-        .differs("Reads `users_file` of this node, and changes the users of all. A file without `default` leaves that user unchanged.")
-        .docs("6.0.0", "Replaces all users by those of the ACL file."),
+        .differs(
+            "Reads this node's `users_file` and changes the users of all nodes. A file without `default` \
+             leaves that user unchanged.",
+        )
+        .docs("6.0.0", "Replaces all users with those in the ACL file."),
     session("acl|log", -2, SessionCommand::AclLog)
         .arguments(&[Argument::one_of(
             "operation",
@@ -70,29 +75,32 @@ const ACL: &[CommandSpec] = &[
         )
         .optional()])
         .costs("O(N) with N being the number of entries shown.")
-        .differs("Each node tells of its own clients. The user of a failed login is named only if there is such a user.")
-        .docs("6.0.0", "Lists refused commands and failed logins."),
+        .differs(
+            "Each node logs only its own clients. A failed login includes the user name only if that user \
+             exists.",
+        )
+        .docs("6.0.0", "Lists denied commands and failed logins."),
     session("acl|save", 2, SessionCommand::AclSave)
         .costs("O(N). Where N is the number of configured users.")
         .docs("6.0.0", "Writes all users to the ACL file."),
     session("acl|setuser", -3, SessionCommand::AclSetUser)
         .arguments(&[USER, Argument::string("rule").optional().multiple()])
         .costs("O(N). Where N is the number of rules provided.")
-        .docs("6.0.0", "Makes a user, or changes the rules of one."),
+        .docs("6.0.0", "Creates a user or changes its rules."),
     session("acl|users", 2, SessionCommand::AclUsers)
         .costs("O(N). Where N is the number of configured users.")
         .docs("6.0.0", "Lists the names of the users."),
     session("acl|whoami", 2, SessionCommand::AclWhoAmI)
         .flags(QUIET)
         .docs("6.0.0", "Returns the user of this connection."),
-    answer("acl|help", 2, explain).flags(ANY_TIME).docs("6.0.0", "Explains the subcommands of ACL."),
+    answer("acl|help", 2, explain).flags(ANY_TIME).docs("6.0.0", "Lists the subcommands of ACL."),
 ];
 
 fn explain(_args: Args<'_>) -> Result<Reply, ErrorReply> {
     Ok(help::of("acl", ACL))
 }
 
-/// `ACL CAT [category]`.
+/// Executes `ACL CAT [category]`, which lists all categories, or the commands in one category.
 fn categories(args: Args<'_>) -> Result<Reply, ErrorReply> {
     let wanted = match args.from(2) {
         [] => return Ok(Reply::Array(Categories::all().map(Reply::text).collect())),

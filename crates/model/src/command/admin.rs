@@ -51,19 +51,28 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     session("role", 1, SessionCommand::Role)
         .flags(ANY_TIME.with(Flags::FAST).with(Flags::NOSCRIPT))
         .category(Categories::ADMIN.with(Categories::DANGEROUS))
-        .differs("Every node takes writes, so each is a master without replicas of its own. `kvorum cluster status` tells who keeps what.")
+        .differs(
+            "Every node accepts writes, so each reports itself as a master without replicas. `kvorum cluster \
+             status` shows where the replicas are.",
+        )
         .docs("2.8.12", "Returns the role of the server."),
     session("monitor", 1, SessionCommand::Monitor)
         .differs(
-            "Shows the commands of clients of this node, not those within scripts; of long ones 128 words of 1,024 bytes. Passwords are never shown.",
+            "Shows the commands of this node's clients, but not commands called by scripts. Long commands \
+             are truncated to 128 arguments of 1,024 bytes each. Passwords are redacted.",
         )
-        .docs("1.0.0", "Shows the commands of all clients as they come."),
-    container("latency", LATENCY, "2.8.13", "A container for commands about how long things take."),
-    container("hotkeys", HOT_KEYS, "0.1.0", "A container for commands about the keys that are used most."),
+        .docs("1.0.0", "Streams the commands of all clients as they arrive."),
+    container("latency", LATENCY, "2.8.13", "A container for commands about latency."),
+    container(
+        "hotkeys",
+        HOT_KEYS,
+        "0.1.0",
+        "A container for commands about the most frequently accessed keys.",
+    ),
     container("memory", MEMORY, "4.0.0", "A container for commands about memory."),
-    container("debug", DEBUG, "1.0.0", "A container for commands for tests.")
+    container("debug", DEBUG, "1.0.0", "A container for debugging commands.")
         .flags(ADMIN)
-        .differs("Refused unless the server was started with `debug_commands`."),
+        .differs("Rejected unless the server was started with `debug_commands`."),
 ];
 
 const EVENT: Argument = Argument::string("event");
@@ -72,80 +81,89 @@ const LATENCY: &[CommandSpec] = &[
     session("latency|history", 3, SessionCommand::LatencyHistory)
         .arguments(&[EVENT])
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs("2.8.13", "Returns the last samples of an event: when, and how many milliseconds."),
+        .docs(
+            "2.8.13",
+            "Returns the recent samples of an event, each with its time and its latency in milliseconds.",
+        ),
     session("latency|latest", 2, SessionCommand::LatencyLatest)
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .differs("The events are `command` and `fast-command`; what a command waited for is counted in.")
+        .differs("The events are `command` and `fast-command`. Latencies include waiting time.")
         .docs("2.8.13", "Returns the latest sample of each event."),
     session("latency|reset", -2, SessionCommand::LatencyReset)
         .arguments(&[EVENT.optional().multiple()])
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
-        .docs("2.8.13", "Forgets the samples of events."),
+        .docs("2.8.13", "Clears the samples of events."),
     session("latency|doctor", 2, SessionCommand::LatencyDoctor)
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs("2.8.13", "Says in words what took long."),
+        .docs("2.8.13", "Returns a readable latency report."),
     session("latency|graph", 3, SessionCommand::LatencyGraph)
         .arguments(&[EVENT])
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs("2.8.13", "Draws the samples of an event."),
+        .docs("2.8.13", "Returns a text graph of the samples of an event."),
     session("latency|histogram", -2, SessionCommand::LatencyHistogram)
         .arguments(&[Argument::string("command").optional().multiple()])
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .costs("O(N) where N is the number of commands.")
-        .docs("7.0.0", "Returns how long commands took: how many took up to so many microseconds."),
-    help("latency|help", latency_help).docs("2.8.13", "Explains the subcommands of LATENCY."),
+        .docs("7.0.0", "Returns cumulative latency histograms of commands, in microseconds."),
+    help("latency|help", latency_help).docs("2.8.13", "Lists the subcommands of LATENCY."),
 ];
 
 const HOT_KEYS: &[CommandSpec] = &[
     session("hotkeys|get", 2, SessionCommand::HotKeysGet)
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .differs(
-            "As in Valkey, but always on. Each entry also has `reads`, `writes` and `bytes` of the last minute or so, and in `error` how many accesses \
-             may have come on top. A node tells what it executes, which is mostly what it leads; `/v1/hotkeys?scope=cluster` asks all nodes.",
+            "As in Valkey, but always enabled. Each entry also has the `reads`, `writes` and `bytes` of \
+             about the last minute, and `error`, the number of further accesses that may have occurred. A \
+             node reports the commands that it executes, mostly those of the groups that it leads; \
+             `/v1/hotkeys?scope=cluster` queries all nodes.",
         )
-        .docs("0.1.0", "Returns the keys that are used most."),
+        .docs("0.1.0", "Returns the most frequently accessed keys."),
     session("hotkeys|reset", 2, SessionCommand::HotKeysReset)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs("0.1.0", "Forgets how often keys were used."),
-    help("hotkeys|help", hot_keys_help).docs("0.1.0", "Explains the subcommands of HOTKEYS."),
+        .docs("0.1.0", "Resets the access counts of keys."),
+    help("hotkeys|help", hot_keys_help).docs("0.1.0", "Lists the subcommands of HOTKEYS."),
 ];
 
 const MEMORY: &[CommandSpec] = &[
     of_key("memory|usage", -3, usage)
         .arguments(&[KEY, Argument::integer("count").token("SAMPLES").optional()])
-        .differs("The bytes of key, value and entry, before compression. All of a collection is counted, whatever `SAMPLES` says.")
-        .docs("4.0.0", "Returns how many bytes a key and its value take."),
+        .differs(
+            "Counts the key, the value and 40 bytes per entry, before compression. The size of a large \
+             collection is extrapolated from its first `SAMPLES` elements (default 5; 0 reads all).",
+        )
+        .costs("O(N) where N is the number of samples.")
+        .docs("4.0.0", "Estimates the size of a key and its value in bytes."),
     session("memory|stats", 2, SessionCommand::MemoryStats)
         .flags(Flags::NONE)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .docs("4.0.0", "Tells what the memory of the server is used for."),
+        .docs("4.0.0", "Returns a breakdown of the server's memory use."),
     session("memory|doctor", 2, SessionCommand::MemoryDoctor)
         .flags(Flags::NONE)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .docs("4.0.0", "Says in words whether something is wrong with the memory of the server."),
+        .docs("4.0.0", "Returns a readable report on memory problems."),
     session("memory|purge", 2, SessionCommand::MemoryPurge)
         .flags(Flags::NONE)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .differs("As in Redis without jemalloc: the allocator gives memory back by itself.")
-        .docs("4.0.0", "Asks the allocator to give memory back."),
+        .differs("Does nothing, as in Redis without jemalloc: the allocator releases memory automatically.")
+        .docs("4.0.0", "Asks the allocator to release memory."),
     session("memory|malloc-stats", 2, SessionCommand::MemoryMallocStats)
         .flags(Flags::NONE)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .differs("As in Redis without jemalloc: there are none.")
-        .docs("4.0.0", "Returns what the allocator tells of itself."),
-    help("memory|help", memory_help).docs("4.0.0", "Explains the subcommands of MEMORY."),
+        .differs("Returns no statistics, as in Redis without jemalloc.")
+        .docs("4.0.0", "Returns the allocator's statistics."),
+    help("memory|help", memory_help).docs("4.0.0", "Lists the subcommands of MEMORY."),
 ];
 
 const DEBUG: &[CommandSpec] = &[
     session("debug|sleep", 3, SessionCommand::DebugSleep)
         .arguments(&[Argument::new("seconds", crate::spec::argument::ArgumentKind::Double)])
-        .differs("Only the connection itself waits, a minute at most.")
-        .docs("1.0.0", "Waits."),
+        .differs("Blocks only the calling connection, for at most a minute.")
+        .docs("1.0.0", "Sleeps for a number of seconds."),
     of_key("debug|object", 3, describe)
         .flags(Flags::READONLY.with(Flags::ADMIN).with(Flags::NOSCRIPT))
         .arguments(&[KEY])
         .docs("1.0.0", "Describes a value."),
-    help("debug|help", debug_help).docs("1.0.0", "Explains the subcommands of DEBUG."),
+    help("debug|help", debug_help).docs("1.0.0", "Lists the subcommands of DEBUG."),
 ];
 
 fn usage<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

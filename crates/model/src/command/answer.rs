@@ -88,7 +88,7 @@ pub(super) fn command_getkeysandflags(args: Args<'_>) -> Result<Reply, ErrorRepl
     Ok(Reply::Array(if spec.key_specs.is_empty() {
         spec.keys_of(words).map(|key| each(key, spec.key_flags)).collect()
     } else {
-        let keys = |of: &'static KeySpec| of.words(words).iter().map(|key| each(key, of.access));
+        let keys = |of: &'static KeySpec| of.words(words).map(|key| each(key, of.access));
         spec.key_specs.iter().flat_map(keys).collect()
     }))
 }

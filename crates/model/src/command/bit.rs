@@ -6,6 +6,7 @@ use crate::args::Args;
 use crate::context::Context;
 use crate::element::Text;
 use crate::error::{ErrorReply, Stop};
+use crate::event::EventClasses;
 use crate::number;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY};
@@ -39,10 +40,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(Flags::WRITE.with(Flags::DENYOOM))
         .arguments(&[KEY, OFFSET, Argument::integer("value")])
         .available(Available::No)
-        .costs("O(N) where N is the length of the new value.")
+        .costs("O(1). A string of up to 64 KiB is rewritten as a whole.")
+        .events(|change| change.written(EventClasses::STRING, "setbit"))
         .docs(
             "2.2.0",
-            "Sets or clears a bit of a value and returns the former one; gaps are filled with zeros.",
+            "Sets or clears a bit of a string and returns its previous value. Gaps are filled with zeros.",
         ),
     spec("getbit", 3, getbit)
         .key(RO_ACCESS)
@@ -65,7 +67,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
                 .optional(),
         ])
         .costs("O(N) where N is the length of the value, or of the range.")
-        .docs("2.8.7", "Returns the place of the first bit of a value that is set, or clear."),
+        .docs("2.8.7", "Returns the offset of the first set or clear bit in a string."),
 ];
 
 pub(super) fn not_an_offset() -> ErrorReply {
@@ -221,7 +223,8 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
         }
         (left.start, step) = (part.end, step * 4);
     }
-    // If the client gave no end, the value counts as padded with clear bits.
+    // No bit matched. A search for a 0 bit without an end index treats the string as padded with zeros, and
+    // returns the first bit after it.
     Ok(Reply::Integer(if wanted || end.is_some() { -1 } else { 8 * i64::try_from(text.length).unwrap_or(0) }))
 }
 

@@ -1,10 +1,11 @@
 //! `BITFIELD`: strings as arrays of integers of 1 to 64 bits, at arbitrary bit offsets.
 
-use super::access::RO_ACCESS;
+use super::access::{RO_ACCESS, RW_ACCESS_UPDATE};
 use super::bit::{STRING_BITS_MAX, byte_of, not_an_offset};
 use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
+use crate::event::EventClasses;
 use crate::number;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY};
@@ -33,7 +34,7 @@ const OPERATION: Argument =
 const fn spec(name: &'static str, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, -2, Group::Bitmap, Run::Data(run))
         .category(Categories::BITMAP)
-        .costs("O(1) for every operation, and O(N) to write where N is the length of the new value.")
+        .costs("O(1) per operation. A write also costs O(N) where N is the span of the offsets.")
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[
@@ -42,14 +43,19 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(Flags::WRITE.with(Flags::DENYOOM))
         .arguments(&[KEY, OPERATION.optional().multiple()])
         .available(Available::No)
-        .differs("`OVERFLOW SAT` with `SET` makes the lowest integer of any number below it; Redis makes the highest of the most negative ones.")
-        .docs("3.2.0", "Reads, sets and adds to integers of any width at any bit of a value."),
+        .differs(
+            "With `OVERFLOW SAT`, `SET` clamps every value below the minimum to the minimum. Redis turns the \
+             most negative values into the maximum.",
+        )
+        .events(|change| change.written(EventClasses::STRING, "setbit"))
+        .key_access(key_access)
+        .docs("3.2.0", "Reads, sets and increments integers of up to 64 bits at any bit offset of a string."),
     spec("bitfield_ro", bitfield_ro)
         .key(RO_ACCESS)
         .flags(Flags::READONLY.with(Flags::FAST))
         .arguments(&[KEY, GET.optional().multiple_with_token()])
         .costs("O(1) for every operation.")
-        .docs("6.0.0", "Reads integers of any width at any bit of a value."),
+        .docs("6.0.0", "Reads integers of up to 64 bits at any bit offset of a string."),
 ];
 
 /// The handling of a result that does not fit the encoding.
@@ -59,11 +65,11 @@ enum Overflow {
     Wrap,
     /// Clamp to the nearest representable integer.
     Saturate,
-    /// Nothing is written.
+    /// Skip the write if the result overflows.
     Fail,
 }
 
-/// `i5`, `u63`: the sign and width of an integer.
+/// The signedness and width of an integer, written as `i5` or `u63`.
 #[derive(Debug, Clone, Copy)]
 struct Encoding {
     signed: bool,
@@ -127,7 +133,7 @@ struct Operation {
 impl Operation {
     fn parse(encoding: &[u8], offset: &[u8]) -> Result<Operation, ErrorReply> {
         let encoding = Encoding::parse(encoding)?;
-        // `#3`: the fourth integer of this width.
+        // An offset such as `#3` is an index: it selects the fourth integer of this width.
         let at = match offset {
             [b'#', index @ ..] => {
                 number::parse_u64(index).and_then(|index| index.checked_mul(u64::from(encoding.bits)))
@@ -160,7 +166,8 @@ impl Operation {
         }
     }
 
-    /// Returns the number of bits in the window after the integer.
+    /// Returns the number of bits that follow the integer in the `WINDOW_BYTES` bytes that begin with its
+    /// first byte.
     fn below(&self) -> u64 {
         8 * WINDOW_BYTES as u64 - self.at % 8 - u64::from(self.encoding.bits)
     }
@@ -218,6 +225,20 @@ fn parse(args: Args<'_>) -> Result<Vec<Operation>, ErrorReply> {
         };
     }
     Ok(operations)
+}
+
+/// Returns read access if no operation writes. Does not validate the operands, so that a user who may only
+/// read gets the command's own error for them.
+fn key_access(args: Args<'_>) -> &'static [&'static str] {
+    let mut operations = args.from(2);
+    loop {
+        operations = match operations {
+            [] => return RO_ACCESS,
+            [word, _, _, rest @ ..] if word.eq_ignore_ascii_case(b"GET") => rest,
+            [word, _, rest @ ..] if word.eq_ignore_ascii_case(b"OVERFLOW") => rest,
+            _ => return RW_ACCESS_UPDATE,
+        };
+    }
 }
 
 fn parse_overflow(word: &[u8]) -> Result<Overflow, ErrorReply> {

@@ -1,5 +1,5 @@
-//! The Redis Cluster protocol: the distribution of hash slots. Only on the listener for cluster
-//! clients.
+//! The `CLUSTER` commands of the Redis Cluster protocol, which report how hash slots are distributed over
+//! nodes. They are available only on the listener for cluster clients.
 
 use super::help;
 use crate::args::Args;
@@ -21,17 +21,25 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     CommandSpec::new("cluster", -2, Group::Cluster, Run::Container)
         .subcommands(CLUSTER)
         .costs("Depends on subcommand.")
-        .differs("On the listener `--resp-cluster` alone, as any Redis without cluster support. Every node is a primary; a slot's other members are not told.")
+        .differs(
+            "Available only on the `--resp-cluster` listener; the other listeners behave like Redis without \
+             cluster support. Every node is reported as a primary, and a slot's other replicas are not \
+             listed.",
+        )
         .docs("3.0.0", "A container for commands about the cluster."),
     session("readonly", 1, SessionCommand::ReadOnly)
         .flags(QUICK)
         .category(Categories::CONNECTION)
-        .differs("Reads are then answered by this node, as fresh as the leader's answers.")
-        .docs("3.0.0", "Lets this node answer reads of slots that another one leads."),
+        .differs("This node then serves reads, which are as fresh as the leader's.")
+        .docs("3.0.0", "Allows this node to serve reads of slots that another node leads."),
     session("readwrite", 1, SessionCommand::ReadWrite)
         .flags(QUICK)
         .category(Categories::CONNECTION)
-        .docs("3.0.0", "Ends READONLY."),
+        .docs("3.0.0", "Reverts READONLY."),
+    session("asking", 1, SessionCommand::Asking)
+        .flags(Flags::FAST)
+        .category(Categories::CONNECTION)
+        .docs("3.0.0", "Has no effect, because Kvorum never redirects with ASK."),
 ];
 
 const SLOT: Argument = Argument::integer("slot");
@@ -40,7 +48,7 @@ const CLUSTER: &[CommandSpec] = &[
     session("cluster|info", 2, SessionCommand::ClusterInfo)
         .flags(Flags::STALE)
         .tips(CHANGING)
-        .docs("3.0.0", "Tells about the state of the cluster."),
+        .docs("3.0.0", "Returns the state of the cluster."),
     session("cluster|myid", 2, SessionCommand::ClusterMyId)
         .flags(Flags::STALE)
         .docs("3.0.0", "Returns the id of the node."),
@@ -78,7 +86,7 @@ const CLUSTER: &[CommandSpec] = &[
         .docs("3.0.0", "Returns keys of a slot that are on this node."),
     CommandSpec::new("cluster|help", 2, Group::Cluster, Run::Answer(cluster_help))
         .flags(ANY_TIME)
-        .docs("5.0.0", "Explains the subcommands of CLUSTER."),
+        .docs("5.0.0", "Lists the subcommands of CLUSTER."),
 ];
 
 fn cluster_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {

@@ -12,7 +12,7 @@ use crate::spec::{Available, CommandSpec, DataFn, Run};
 use crate::view::TAG_STRING;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Hexadecimal digits of a digest.
+/// The length of a value's digest in hexadecimal digits.
 const DIGEST_BYTES: usize = 16;
 
 pub(super) const IFEQ: Argument = Argument::string("ifeq-value").token("IFEQ");
@@ -36,33 +36,38 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(Flags::READONLY.with(Flags::FAST))
         .arguments(&[KEY])
         .costs("O(N) where N is the length of the value.")
-        .docs("8.4.0", "Returns the XXH3 hash of a value, by which `SET` and `DELEX` can compare it."),
+        .docs("8.4.0", "Returns the XXH3 hash of a string, for the conditions of `SET` and `DELEX`."),
     spec("delex", -2, delex)
         .key(&["RW", "delete", "variable_flags"])
         .flags(Flags::WRITE.with(Flags::FAST))
         .arguments(&[KEY, CONDITION])
         .available(Available::If(is_blind_delete))
-        .costs("O(1), with IFDEQ and IFDNE O(N) where N is the length of the value.")
-        .differs("`IFVERSION version` in addition, for keys of any type: only if the key has this version; else `CONFLICT <current version>`.")
-        .docs("8.4.0", "Deletes a key, only if its value, digest or version is as expected."),
+        .costs("O(1), or with IFDEQ and IFDNE O(N) where N is the length of the value.")
+        .differs(
+            "Adds `IFVERSION version`, which deletes a key of any type only if it has this version and \
+             otherwise returns `CONFLICT <current version>`.",
+        )
+        .uses_version(|_| true)
+        .permitted_as("del")
+        .docs("8.4.0", "Deletes a key if its value, digest or version meets a condition."),
     spec("delifeq", 3, delifeq)
         .key(RM_ACCESS_DELETE)
         .flags(Flags::WRITE.with(Flags::FAST))
         .arguments(&[KEY, VALUE])
         .available(Available::No)
-        .docs(super::OWN, "Deletes a key only if it has this value; as in Valkey."),
+        .docs(super::OWN, "Deletes a key if it has the given value, as in Valkey."),
 ];
 
 /// How a value is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Comparison {
-    /// `IFEQ`.
+    /// `IFEQ`: the stored value must equal the argument.
     Equal,
-    /// `IFNE`.
+    /// `IFNE`: the stored value must differ from the argument.
     Unequal,
-    /// `IFDEQ`.
+    /// `IFDEQ`: the digest of the stored value must equal the argument.
     DigestEqual,
-    /// `IFDNE`.
+    /// `IFDNE`: the digest of the stored value must differ from the argument.
     DigestUnequal,
 }
 
@@ -104,7 +109,7 @@ fn digest<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     Ok(found.map_or(Reply::Nil, |record| Reply::bulk(digest_of(&record.value))))
 }
 
-/// Whether a `DELEX` does not compare the value, so that an available namespace can execute it.
+/// Whether a `DELEX` does not compare the value, so that an available (leaderless) namespace can execute it.
 fn is_blind_delete(args: Args<'_>) -> bool {
     Comparison::named(args.at(2)).is_none()
 }

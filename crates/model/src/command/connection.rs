@@ -27,21 +27,21 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(Flags::FAST)
         .arguments(&[Argument::string("message").optional()])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .docs("1.0.0", "Answers PONG, or the message."),
+        .docs("1.0.0", "Returns PONG, or the given message."),
     answer("echo", 2, echo)
         .flags(ANY_TIME.with(Flags::FAST))
         .arguments(&[Argument::string("message")])
-        .docs("1.0.0", "Answers the message."),
+        .docs("1.0.0", "Returns the given message."),
     session("select", 2, SessionCommand::Select)
         .flags(ANY_TIME.with(Flags::FAST))
         .arguments(&[Argument::integer("index")])
-        .differs("Takes 0 to 15, and the names of other namespaces.")
-        .docs("1.0.0", "Chooses the namespace that the connection works on."),
+        .differs("Accepts 0 to 15, or the name of a namespace.")
+        .docs("1.0.0", "Selects the connection's namespace."),
     session("auth", -2, SessionCommand::Auth)
         .flags(BEFORE_AUTH)
         .arguments(&[Argument::string("username").since("6.0.0").optional(), Argument::string("password")])
         .costs("O(N) where N is the number of passwords defined for the user.")
-        .docs("1.0.0", "Says who the connection belongs to."),
+        .docs("1.0.0", "Authenticates the connection."),
     session("hello", -1, SessionCommand::Hello)
         .flags(BEFORE_AUTH)
         .arguments(&[Argument::block(
@@ -53,14 +53,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             ],
         )
         .optional()])
-        .docs("6.0.0", "Chooses the protocol version and tells about the server."),
+        .docs("6.0.0", "Selects the protocol version and returns information about the server."),
     session("quit", -1, SessionCommand::Quit)
         .flags(BEFORE_AUTH)
         .deprecated("7.2.0", "just closing the connection")
         .docs("1.0.0", "Closes the connection."),
     session("reset", 1, SessionCommand::Reset)
         .flags(BEFORE_AUTH)
-        .docs("6.2.0", "Makes the connection as if it were new."),
+        .docs("6.2.0", "Resets the connection to its initial state."),
     CommandSpec::new("client", -2, Group::Connection, Run::Container)
         .category(Categories::NONE)
         .subcommands(CLIENT)
@@ -89,19 +89,20 @@ const KILLED: &[Argument] = &[
     Argument::string("addr").shown_as("ip:port").token("ADDR"),
     Argument::string("laddr").shown_as("ip:port").token("LADDR").since("6.2.0"),
     Argument::one_of("skipme", &[Argument::word("yes", "YES"), Argument::word("no", "NO")]).token("SKIPME"),
+    Argument::integer("maxage").token("MAXAGE").since("7.4.0"),
 ];
 
 const CLIENT: &[CommandSpec] = &[
     session("client|id", 2, SessionCommand::ClientId)
         .flags(QUIET)
-        .docs("5.0.0", "Returns the number of the connection."),
+        .docs("5.0.0", "Returns the id of the connection."),
     session("client|getname", 2, SessionCommand::ClientGetName)
         .flags(QUIET)
         .docs("2.6.9", "Returns the name of the connection."),
     session("client|setname", 3, SessionCommand::ClientSetName)
         .flags(QUIET)
         .arguments(&[Argument::string("connection-name")])
-        .docs("2.6.9", "Gives the connection a name."),
+        .docs("2.6.9", "Sets the name of the connection."),
     session("client|setinfo", 4, SessionCommand::ClientSetInfo)
         .flags(QUIET)
         .arguments(&[Argument::one_of(
@@ -109,25 +110,26 @@ const CLIENT: &[CommandSpec] = &[
             &[Argument::string("libname").token("LIB-NAME"), Argument::string("libver").token("LIB-VER")],
         )])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs("7.2.0", "Tells which client library the connection is used by."),
+        .docs("7.2.0", "Sets the name or version of the connection's client library."),
     session("client|requestid", 3, SessionCommand::ClientRequestId)
         .flags(QUIET)
         .arguments(&[Argument::string("request-id")])
         .docs(
             super::OWN,
-            "Names the next command or transaction that writes: executed once, however often it comes under this name.",
+            "Sets the idempotency key of the next writing command or transaction, which is executed only \
+             once even if it is repeated with this key.",
         ),
     session("client|trace", 3, SessionCommand::ClientTrace)
         .flags(QUIET)
         .arguments(&[Argument::string("trace-id")])
         .docs(
             super::OWN,
-            "Names the trace that the next commands belong to, for the log of slow commands; empty: none.",
+            "Sets the trace id that the slow log records for the following commands. An empty id clears it.",
         ),
     session("client|info", 2, SessionCommand::ClientInfo)
         .flags(QUIET)
         .tips(&["nondeterministic_output"])
-        .docs("6.2.0", "Tells about the connection."),
+        .docs("6.2.0", "Returns information about the connection."),
     session("client|list", -2, SessionCommand::ClientList)
         .flags(QUIET.with(Flags::ADMIN))
         .arguments(&[
@@ -147,7 +149,7 @@ const CLIENT: &[CommandSpec] = &[
         ])
         .tips(&["nondeterministic_output"])
         .costs("O(N) where N is the number of client connections.")
-        .docs("2.4.0", "Tells about the open connections."),
+        .docs("2.4.0", "Lists the open connections."),
     session("client|kill", -3, SessionCommand::ClientKill)
         .flags(QUIET.with(Flags::ADMIN))
         .arguments(&[Argument::one_of(
@@ -167,12 +169,15 @@ const CLIENT: &[CommandSpec] = &[
                 .since("6.2.0")
                 .optional(),
         ])
-        .differs("Holds clients of the Redis protocol at this node; `CLIENT UNPAUSE` and `PAUSE` are never held.")
-        .docs("3.0.0", "Lets the commands of clients wait."),
+        .differs(
+            "Affects only this node's Redis protocol clients. `CLIENT PAUSE` and `CLIENT UNPAUSE` are never \
+             suspended.",
+        )
+        .docs("3.0.0", "Suspends the commands of clients."),
     session("client|unpause", 2, SessionCommand::ClientUnpause)
         .flags(QUIET.with(Flags::ADMIN))
-        .costs("O(N) where N is the number of clients that wait.")
-        .docs("6.2.0", "Lets clients go on that CLIENT PAUSE holds."),
+        .costs("O(N) where N is the number of paused clients.")
+        .docs("6.2.0", "Resumes the clients that CLIENT PAUSE suspended."),
     session("client|unblock", -3, SessionCommand::ClientUnblock)
         .flags(QUIET.with(Flags::ADMIN))
         .arguments(&[
@@ -184,24 +189,27 @@ const CLIENT: &[CommandSpec] = &[
             .optional(),
         ])
         .costs("O(log N) where N is the number of client connections")
-        .differs("Not for `WAIT`; only for clients of this node.")
-        .docs("5.0.0", "Ends the wait of a client for elements."),
+        .differs("Affects only this node's clients, and does not interrupt `WAIT`.")
+        .docs("5.0.0", "Unblocks a client that is waiting in a blocking command."),
     session("client|reply", 3, SessionCommand::ClientReply)
         .flags(QUIET)
         .arguments(&[Argument::one_of(
             "action",
             &[Argument::word("on", "ON"), Argument::word("off", "OFF"), Argument::word("skip", "SKIP")],
         )])
-        .docs("3.2.0", "Says whether the connection gets replies."),
+        .docs("3.2.0", "Turns replies on or off for the connection."),
     session("client|no-evict", 3, SessionCommand::ClientNoEvict)
         .flags(QUIET.with(Flags::ADMIN))
         .arguments(ON_OR_OFF)
-        .docs("7.0.0", "Keeps the connection open when clients have too much in hand together: others are closed."),
+        .docs(
+            "7.0.0",
+            "Protects the connection from being closed when all clients together exceed their memory limit.",
+        ),
     session("client|no-touch", 3, SessionCommand::ClientNoTouch)
         .flags(QUIET)
         .arguments(ON_OR_OFF)
-        .differs("Is shown in `CLIENT LIST`; no command changes access times, as there are none.")
-        .docs("7.2.0", "Says whether commands change the access times of keys."),
+        .differs("Only sets the flag in `CLIENT LIST`, because access times are not recorded.")
+        .docs("7.2.0", "Controls whether the connection's commands update the access times of keys."),
     session("client|tracking", -3, SessionCommand::ClientTracking)
         .flags(QUIET)
         .arguments(&[
@@ -213,21 +221,19 @@ const CLIENT: &[CommandSpec] = &[
             Argument::word("optout", "OPTOUT").optional(),
             Argument::word("noloop", "NOLOOP").optional(),
         ])
-        .differs("Not inside `MULTI`.")
-        .docs("6.0.0", "Says whether the client is told when keys that it has read are written."),
+        .differs("Not allowed inside `MULTI`.")
+        .docs("6.0.0", "Turns invalidation messages for client-side caching on or off."),
     session("client|trackinginfo", 2, SessionCommand::ClientTrackingInfo)
         .flags(QUIET)
-        .docs("6.2.0", "Tells how the connection is told of written keys."),
+        .docs("6.2.0", "Returns the connection's settings for client-side caching."),
     session("client|caching", 3, SessionCommand::ClientCaching)
         .flags(QUIET)
         .arguments(&[Argument::one_of("mode", &[Argument::word("yes", "YES"), Argument::word("no", "NO")])])
-        .docs("6.0.0", "Says whether copies are kept of what the next command reads."),
+        .docs("6.0.0", "Controls whether the keys that the next command reads are tracked."),
     session("client|getredir", 2, SessionCommand::ClientGetRedir)
         .flags(QUIET)
-        .docs("6.0.0", "Returns the connection that is told of written keys in place of this one."),
-    answer("client|help", 2, client_help)
-        .flags(ANY_TIME)
-        .docs("5.0.0", "Explains the subcommands of CLIENT."),
+        .docs("6.0.0", "Returns the id of the connection that receives this connection's invalidations."),
+    answer("client|help", 2, client_help).flags(ANY_TIME).docs("5.0.0", "Lists the subcommands of CLIENT."),
 ];
 
 fn client_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {

@@ -4,6 +4,7 @@ use super::access::RW_ACCESS_UPDATE;
 use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
+use crate::event::EventClasses;
 use crate::float::not_a_float;
 use crate::long_double::LongDouble;
 use crate::number;
@@ -24,19 +25,22 @@ const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
 pub(crate) const SPECS: &[CommandSpec] = &[
     spec("incr", 2, incr)
         .arguments(&[KEY])
-        .docs("1.0.0", "Adds one to an integer; an absent key counts as 0."),
+        .events(|change| change.written(EventClasses::STRING, "incrby"))
+        .docs("1.0.0", "Increments an integer by one. A missing key counts as 0."),
     spec("decr", 2, decr)
         .arguments(&[KEY])
-        .docs("1.0.0", "Takes one from an integer; an absent key counts as 0."),
+        .events(|change| change.written(EventClasses::STRING, "incrby"))
+        .docs("1.0.0", "Decrements an integer by one. A missing key counts as 0."),
     spec("incrby", 3, incrby)
         .arguments(&[KEY, Argument::integer("increment")])
-        .docs("1.0.0", "Adds to an integer; an absent key counts as 0."),
+        .docs("1.0.0", "Increments an integer by a number. A missing key counts as 0."),
     spec("decrby", 3, decrby)
         .arguments(&[KEY, Argument::integer("decrement")])
-        .docs("1.0.0", "Subtracts from an integer; an absent key counts as 0."),
+        .events(|change| change.written(EventClasses::STRING, "incrby"))
+        .docs("1.0.0", "Decrements an integer by a number. A missing key counts as 0."),
     spec("incrbyfloat", 3, incrbyfloat)
         .arguments(&[KEY, Argument::new("increment", ArgumentKind::Double)])
-        .docs("2.6.0", "Adds to a number, which need not be whole; an absent key counts as 0."),
+        .docs("2.6.0", "Increments a floating-point number. A missing key counts as 0."),
 ];
 
 /// Adds to the integer stored at `key`, preserving its time to live.

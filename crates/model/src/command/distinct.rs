@@ -7,7 +7,8 @@ use std::collections::HashMap;
 /// Words up to this number are compared one by one; above it they are hashed.
 const COMPARED_WORDS_MAX: usize = 16;
 
-/// A set of distinct words in insertion order, which tracks the words that have been found.
+/// A set of distinct arguments of a command, in insertion order, which tracks the ones that have been found
+/// in a collection.
 #[derive(Debug, Default)]
 pub(super) struct Distinct<'w> {
     words: SmallVec<[(&'w [u8], bool); 4]>,
@@ -65,17 +66,18 @@ impl<'w> Distinct<'w> {
         self.words.len()
     }
 
-    /// Number of words that were not found.
+    /// Returns the number of the command's distinct arguments that have not been found in the collection.
     pub(super) fn left(&self) -> usize {
         self.left
     }
 
-    /// All words.
+    /// Iterates over all distinct arguments, in insertion order.
     pub(super) fn words(&self) -> impl Iterator<Item = &'w [u8]> + Clone {
         self.words.iter().map(|(word, _)| *word)
     }
 
-    /// Returns the words that were not found, each with its index.
+    /// Returns the command's distinct arguments that have not been found in the collection, each with its
+    /// index.
     pub(super) fn missing(&self) -> impl Iterator<Item = (usize, &'w [u8])> + Clone {
         let words = self.words.iter().enumerate();
         words.filter(|(_, (_, is_found))| !is_found).map(|(place, (word, _))| (place, *word))

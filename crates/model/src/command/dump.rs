@@ -15,7 +15,9 @@ use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, VALUE};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run};
-use crate::view::{Record, TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING, gone_since};
+use crate::view::{
+    Record, TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING, expired_since,
+};
 use bytes::Bytes;
 
 const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
@@ -29,7 +31,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEY])
         .tips(&["nondeterministic_output"])
         .costs("O(N) where N is the length of the value.")
-        .docs("2.6.0", "Returns the value of a key in the format of Redis 7.0 (7.4 for fields with a time to live), for RESTORE here or there."),
+        .docs(
+            "2.6.0",
+            "Serialises a value for RESTORE in Kvorum or Redis, in the format of Redis 7.0 (7.4 if hash \
+             fields have a time to live).",
+        ),
     spec("restore", -4, restore)
         .key(OW_UPDATE)
         .flags(Flags::WRITE.with(Flags::DENYOOM))
@@ -46,10 +52,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ])
         .costs("O(N) where N is the length of the value; O(N*log(N)) for a sorted set.")
         .differs(
-            "Takes what Redis 2.6 to 8 write, but for modules, and streams of the latest releases (8.8). `IDLETIME` and `FREQ` are checked and change \
-             nothing.",
+            "Accepts payloads of Redis 2.6 to 8, except module types and the stream format of the latest \
+             releases (8.8). `IDLETIME` and `FREQ` are validated and ignored.",
         )
-        .docs("2.6.0", "Gives a key the value that DUMP has returned, here or from Redis."),
+        .docs("2.6.0", "Creates a key from a value that DUMP returned in Kvorum or Redis."),
 ];
 
 fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -61,23 +67,23 @@ fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
         TAG_STRING => save_string(&record.value),
         tag @ (TAG_HASH | TAG_LIST | TAG_SET | TAG_SORTED_SET) => {
             let (all, mut times) = (context.elements_of(key, record)?, context.all_due_times(key)?);
-            times.retain(|_, at| gone_since(Some(*at), context.now_ms()).is_none());
+            times.retain(|_, at| expired_since(Some(*at), context.now_ms()).is_none());
             if times.is_empty() { save_collection(&all, tag) } else { save_hash_with_times(&all, &times) }
         }
         TAG_STREAM => stream::dumped(context, key)?.map_or_else(Bytes::new, |stream| save_stream(&stream)),
-        _ => return Err(ErrorReply::new("ERR Redis has no such type of value").into()),
+        _ => return Err(ErrorReply::new("ERR this type of value has no Redis encoding").into()),
     };
     Ok(Reply::Bulk(payload))
 }
 
-/// The options of `RESTORE` that have an effect here.
+/// The options of `RESTORE` that have an effect in Kvorum: `REPLACE` and `ABSTTL`.
 #[derive(Default)]
 struct Options {
     replaces: bool,
     is_absolute: bool,
 }
 
-/// Checks a number that has no effect here.
+/// Checks that the argument of a `RESTORE` option that Kvorum ignores is an integer from 0 to `most`.
 fn check_number(word: &[u8], most: i64, error: &'static str) -> Result<(), ErrorReply> {
     if (0..=most).contains(&integer(word)?) { Ok(()) } else { Err(ErrorReply::new(error)) }
 }
@@ -118,7 +124,8 @@ fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
         return Err(ErrorReply::new("ERR Invalid TTL value, must be >= 0").into());
     };
     let string_bytes_max = usize::try_from(context.reply_bytes_max()).unwrap_or(usize::MAX);
-    let loaded = load_value(args.at(3), string_bytes_max.min(STRING_BYTES_MAX))?;
+    let loaded =
+        load_value(args.at(3), string_bytes_max.min(STRING_BYTES_MAX), context.view().write_limits())?;
     let begin = if options.is_absolute { 0 } else { context.now_ms() };
     let expires_at = (ttl > 0).then(|| begin.saturating_add(ttl).min(i64::MAX as u64));
     if context.is_past(expires_at) {
@@ -136,7 +143,7 @@ fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
                 context.put_collection(key, loaded.tag, Packer::copy(&elements), expires_at)?;
             } else {
                 let now_ms = context.now_ms();
-                let is_due = |field: &[u8]| gone_since(loaded.times.get(field).copied(), now_ms).is_some();
+                let is_due = |field: &[u8]| expired_since(loaded.times.get(field).copied(), now_ms).is_some();
                 let left = without(&elements, 2, is_due).unwrap_or_else(|| Packer::copy(&elements));
                 let time = |field: &[u8]| loaded.times.get(field).copied();
                 context.put_hash(key, left, expires_at, &Due::Each(&time))?;

@@ -1,6 +1,7 @@
 //! The encodings that Redis would choose for values.
 
 use crate::context::Context;
+use crate::element::{INTEGERS_MAX, SHORT_BYTES_MAX};
 use crate::error::Stop;
 use crate::number::parse_i64;
 use crate::packed::Packed;
@@ -8,14 +9,10 @@ use crate::view::{Record, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_SET, TAG_SORTED_SET
 
 /// The maximum length of a string that Redis embeds in its object header (`embstr`).
 const EMBEDDED_BYTES_MAX: usize = 44;
-/// The maximum size of an element of a listpack-encoded collection, in bytes.
-const ELEMENT_BYTES_MAX: usize = 64;
 /// The maximum number of fields of a listpack-encoded hash.
 const FIELDS_MAX: usize = 512;
 /// The maximum number of members of a listpack-encoded set or sorted set.
 const MEMBERS_MAX: usize = 128;
-/// The maximum number of members of an intset.
-const INTEGERS_MAX: usize = 512;
 /// The maximum size of a listpack-encoded list, in bytes.
 const LIST_BYTES_MAX: usize = 8 * 1024;
 
@@ -31,7 +28,7 @@ fn of_string(value: &[u8]) -> &'static str {
 /// Returns the encoding that Redis 7.2 uses for a collection by default.
 fn of_collection(all: &Packed, tag: u8) -> &'static str {
     let in_one = |size: usize, size_max: usize, otherwise: &'static str| {
-        let fits = size <= size_max && all.iter().all(|element| element.len() <= ELEMENT_BYTES_MAX);
+        let fits = size <= size_max && all.iter().all(|element| element.len() <= SHORT_BYTES_MAX);
         if fits { "listpack" } else { otherwise }
     };
     match tag {
@@ -53,7 +50,8 @@ pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> 
                 TAG_HASH => (FIELDS_MAX, "hashtable"),
                 TAG_SET => (INTEGERS_MAX, "hashtable"),
                 TAG_SORTED_SET => (MEMBERS_MAX, "skiplist"),
-                // The byte limit also bounds the element count, since each element takes at least one byte.
+                // A list is limited in bytes. That limit also bounds its element count, since each element
+                // takes at least one byte.
                 _ => (LIST_BYTES_MAX, "quicklist"),
             };
             if context.size(key, tag)?.0 > size_max {

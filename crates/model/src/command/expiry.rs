@@ -4,6 +4,7 @@ use super::access::{RO_ACCESS, RW_UPDATE};
 use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
+use crate::event::EventClasses;
 use crate::number;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY};
@@ -78,24 +79,27 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Sets the time to live of a key in seconds."),
     write("pexpire", -3, pexpire)
         .arguments(&[KEY, MILLISECONDS, CONDITION])
+        .events(|change| change.written(EventClasses::GENERIC, "expire"))
         .docs("2.6.0", "Sets the time to live of a key in milliseconds."),
     write("expireat", -3, expireat)
         .arguments(&[KEY, UNIX_SECONDS, CONDITION])
-        .docs("1.2.0", "Sets the Unix time, in seconds, at which a key ceases to exist."),
+        .events(|change| change.written(EventClasses::GENERIC, "expire"))
+        .docs("1.2.0", "Sets the expiry time of a key as a Unix time in seconds."),
     write("pexpireat", -3, pexpireat)
         .arguments(&[KEY, UNIX_MILLISECONDS, CONDITION])
-        .docs("2.6.0", "Sets the Unix time, in milliseconds, at which a key ceases to exist."),
-    write("persist", 2, persist).arguments(&[KEY]).docs("2.2.0", "Takes the time to live off a key."),
+        .events(|change| change.written(EventClasses::GENERIC, "expire"))
+        .docs("2.6.0", "Sets the expiry time of a key as a Unix time in milliseconds."),
+    write("persist", 2, persist).arguments(&[KEY]).docs("2.2.0", "Removes the time to live of a key."),
     read("ttl", ttl)
         .tips(&["nondeterministic_output"])
-        .docs("1.0.0", "Returns how many seconds a key has to live."),
+        .docs("1.0.0", "Returns the time to live of a key in seconds."),
     read("pttl", pttl)
         .tips(&["nondeterministic_output"])
-        .docs("2.6.0", "Returns how many milliseconds a key has to live."),
+        .docs("2.6.0", "Returns the time to live of a key in milliseconds."),
     read("expiretime", expiretime)
-        .docs("7.0.0", "Returns the Unix time, in seconds, at which a key ceases to exist."),
+        .docs("7.0.0", "Returns the expiry time of a key as a Unix time in seconds."),
     read("pexpiretime", pexpiretime)
-        .docs("7.0.0", "Returns the Unix time, in milliseconds, at which a key ceases to exist."),
+        .docs("7.0.0", "Returns the expiry time of a key as a Unix time in milliseconds."),
 ];
 
 /// The unit of a time argument.
@@ -110,13 +114,13 @@ pub(super) enum Unit {
 pub(super) enum Expiration<'r> {
     /// No option: `SET` clears the time to live, `GETEX` leaves it.
     Unchanged,
-    /// `KEEPTTL`.
+    /// `KEEPTTL`: keep the key's time to live.
     Keep,
-    /// `PERSIST`.
+    /// `PERSIST`: remove the key's time to live.
     Never,
-    /// `EX`, `PX`.
+    /// `EX` or `PX`: expire after this duration.
     In(Unit, &'r [u8]),
-    /// `EXAT`, `PXAT`.
+    /// `EXAT` or `PXAT`: expire at this Unix time.
     At(Unit, &'r [u8]),
 }
 

@@ -1,5 +1,5 @@
-//! Functions: scripts that libraries register under a name. The view runs them, the session manages
-//! the libraries.
+//! `FUNCTION` and `FCALL`. Functions are Lua scripts that libraries register under a name. `View::run_script`
+//! runs them, and the server manages the libraries.
 
 use super::help;
 use super::script::{ANY_ARGS, ANY_KEYS, NUMKEYS, READ, READS, RUNS, UPDATED, run, runs};
@@ -20,14 +20,17 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key_specs(UPDATED)
         .arguments(BY_NAME)
         .costs("Depends on the function that is executed.")
-        .differs("Limits and keys are those of `EVAL`. What a library keeps in its own variables is lost now and then, and each thread has its own.")
-        .docs("7.0.0", "Runs a function as one."),
+        .differs(
+            "Has the limits and key rules of `EVAL`. Each thread has its own copy of a library's variables, \
+             which may be reset at any time.",
+        )
+        .docs("7.0.0", "Runs a function atomically."),
     runs("fcall_ro", fcall_ro)
         .flags(READS)
         .key_specs(READ)
         .arguments(BY_NAME)
         .costs("Depends on the function that is executed.")
-        .docs("7.0.0", "Runs a function that only reads."),
+        .docs("7.0.0", "Runs a read-only function."),
     CommandSpec::new("function", -2, Group::Scripting, Run::Container)
         .subcommands(FUNCTION)
         .costs("Depends on subcommand.")
@@ -49,8 +52,11 @@ const FUNCTION: &[CommandSpec] = &[
         .arguments(&[Argument::word("replace", "REPLACE").optional(), Argument::string("function-code")])
         .tips(ALL)
         .costs("O(N) with N being the length in bytes of the library.")
-        .differs("Makes a library known to all nodes of a cluster, and durable. All libraries have 1 MiB together.")
-        .docs("7.0.0", "Loads a library of functions; returns its name."),
+        .differs(
+            "Stores the library durably and distributes it to all nodes of a cluster. All libraries together \
+             are limited to 1 MiB.",
+        )
+        .docs("7.0.0", "Loads a library of functions and returns its name."),
     sub("function|delete", 3, SessionCommand::FunctionDelete)
         .flags(CHANGES)
         .arguments(&[Argument::string("library-name")])
@@ -93,17 +99,19 @@ const FUNCTION: &[CommandSpec] = &[
         ])
         .tips(ALL)
         .costs("O(N) where N is the number of functions.")
-        .docs("7.0.0", "Loads the libraries that FUNCTION DUMP has returned, all or none."),
+        .docs("7.0.0", "Atomically loads the libraries that FUNCTION DUMP returned."),
     sub("function|stats", 2, SessionCommand::FunctionStats)
         .flags(Flags::NOSCRIPT.with(Flags::ALLOW_BUSY))
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .differs("Reports the long-running function of this node; shorter ones end before a client can ask.")
-        .docs("7.0.0", "Tells which function runs, and how many there are."),
+        .differs(
+            "Reports only this node's long-running function. Shorter ones finish before a client can ask.",
+        )
+        .docs("7.0.0", "Returns the running function and the number of libraries and functions."),
     sub("function|kill", 2, SessionCommand::FunctionKill)
         .flags(Flags::NOSCRIPT.with(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
-        .differs("As `SCRIPT KILL`.")
-        .docs("7.0.0", "Ends a function that runs for too long."),
+        .differs("Behaves like `SCRIPT KILL`.")
+        .docs("7.0.0", "Aborts a long-running function."),
     CommandSpec::new("function|help", 2, Group::Scripting, Run::Answer(explain))
         .flags(Flags::LOADING.with(Flags::STALE))
         .category(Categories::SCRIPTING)

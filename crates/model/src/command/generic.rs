@@ -4,6 +4,7 @@ use super::access::{RM_DELETE, RO};
 use crate::args::Args;
 use crate::context::Context;
 use crate::error::Stop;
+use crate::event::{EXPIRED, Event, KeyChange, only_deletion};
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, KEYS};
 use crate::spec::flags::{Categories, Flags, Group};
@@ -30,7 +31,6 @@ const fn of_keys(name: &'static str, run: DataFn, access: &'static [&'static str
 
 const fn waiting(name: &'static str, arity: i32, run: SessionCommand) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Generic, Run::Session(run))
-        .flags(Flags::NOSCRIPT)
         .category(Categories::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
 }
@@ -39,18 +39,23 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     of_keys("del", del, RM_DELETE).flags(Flags::WRITE).docs("1.0.0", "Deletes one or more keys."),
     of_keys("unlink", del, RM_DELETE).flags(Flags::WRITE.with(Flags::FAST)).docs(
         "4.0.0",
-        "Deletes one or more keys; the same as DEL, which never waits for freed space either.",
+        "Deletes one or more keys. Identical to DEL, which also frees space in the background.",
     ),
     of_keys("reap", reap, RM_DELETE)
         .flags(Flags::WRITE.with(Flags::FAST))
         .available(Available::No)
-        .docs(super::OWN, "Frees keys whose time to live has ended, which tells of them (`expired`), and fields of hashes (`hexpired`); others stay."),
+        .events(reap_events)
+        .docs(
+            super::OWN,
+            "Deletes those of the keys, and their hash fields, that have expired. Publishes `expired` and \
+             `hexpired`.",
+        ),
     of_keys("exists", exists, RO)
-        .flags(READ)
-        .docs("1.0.0", "Counts how many of the keys exist; a key given twice counts twice."),
+        .flags(READ.with(Flags::COUNTS_KEYS))
+        .docs("1.0.0", "Counts the keys that exist. A key given twice counts twice."),
     of_keys("touch", exists, RO)
-        .flags(READ)
-        .differs("Keeps no access times: it counts the keys that exist and changes nothing.")
+        .flags(READ.with(Flags::COUNTS_KEYS))
+        .differs("Only counts the keys that exist, because Kvorum does not record access times.")
         .docs("3.2.1", "Counts how many of the keys exist."),
     spec("type", 2, type_of)
         .key(RO)
@@ -59,17 +64,22 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Returns the data type of a key's value."),
     waiting("wait", 3, SessionCommand::Wait)
         .arguments(&[Argument::integer("numreplicas"), Argument::integer("timeout")])
-        .differs("Counts the other members of a shard that have what the connection wrote on their devices (over several shards: the fewest). A \
-                  node alone answers 0 at once.")
-        .docs("3.0.0", "Waits until so many replicas have what the connection wrote."),
+        .differs(
+            "Counts the other replicas of a group that have synced the connection's writes to disk; for \
+             several groups, the minimum. A standalone node returns 0 immediately.",
+        )
+        .docs("3.0.0", "Waits until a number of replicas have the connection's writes."),
     waiting("waitaof", 4, SessionCommand::WaitAof)
         .arguments(&[
             Argument::integer("numlocal"),
             Argument::integer("numreplicas"),
             Argument::integer("timeout"),
         ])
-        .differs("Local is the shard's leader, or the node alone.")
-        .docs("7.2.0", "Waits until what the connection wrote survives a power loss here, and on so many replicas."),
+        .differs("The local count refers to the group's leader, or to the standalone node.")
+        .docs(
+            "7.2.0",
+            "Waits until the connection's writes survive a power loss, locally and on a number of replicas.",
+        ),
 ];
 
 fn del<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -87,7 +97,7 @@ fn reap<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     for key in args.from(1) {
         if !context.has_changed(key) && context.is_due(key)? {
             if context.has_ended_with_fields(key)? {
-                context.tell(key, "hexpired");
+                context.record_event(key, "hexpired");
             }
             context.delete(key);
             freed += 1;
@@ -96,6 +106,11 @@ fn reap<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
         }
     }
     Ok(Reply::count(freed))
+}
+
+fn reap_events(change: &KeyChange<'_>) -> Vec<Event> {
+    // A hash is deleted when its last field expires, as if that field had been deleted.
+    if change.is_deleted && !change.has_recorded_events { vec![EXPIRED] } else { only_deletion(change) }
 }
 
 fn exists<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

@@ -4,7 +4,8 @@ use crate::reply::Reply;
 use crate::spec::CommandSpec;
 use crate::spec::argument::Argument;
 
-/// The subcommands of a container with their syntax and summary, in the shape of Redis' help.
+/// Returns the `HELP` reply of the command `container`: its subcommands with their syntax and summary,
+/// formatted as in Redis.
 pub(super) fn of(container: &str, subcommands: &[CommandSpec]) -> Reply {
     let title = container.to_ascii_uppercase();
     let mut lines = vec![format!("{title} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];

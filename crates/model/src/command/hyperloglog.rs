@@ -4,6 +4,7 @@ use super::access::{RO_ACCESS, RW_ACCESS, RW_ACCESS_INSERT, RW_INSERT};
 use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
+use crate::event::EventClasses;
 use crate::hyperloglog::{self, Encoding, Fault, HyperLogLog, REGISTERS};
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, KEYS};
@@ -25,31 +26,37 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEY, Argument::string("element").optional().multiple()])
         .available(Available::No)
         .costs("O(1) to add every element.")
-        .docs("2.8.9", "Adds elements to a HyperLogLog, which is made if the key is absent."),
+        .events(|change| change.written(EventClasses::STRING, "pfadd"))
+        .docs("2.8.9", "Adds elements to a HyperLogLog, creating it if the key does not exist."),
     spec("pfcount", -2, pfcount)
         .keys(-1, 1, RW_ACCESS)
         .flags(Flags::READONLY)
         .arguments(&[KEYS])
         .costs("O(N) where N is the number of keys.")
-        .differs("Only reads: the count is not kept in the value. One that Redis has left there is used.")
-        .docs("2.8.9", "Returns about how many different elements one or more HyperLogLogs have together."),
+        .differs(
+            "Does not cache the count in the value, so it never writes. A count that Redis has cached there \
+             is used.",
+        )
+        .docs("2.8.9", "Estimates the number of distinct elements in the union of HyperLogLogs."),
     spec("pfmerge", -2, pfmerge)
         .key_specs(&[KeySpec::range(1, 1, RW_ACCESS_INSERT), KeySpec::range(2, -1, RO_ACCESS)])
         .flags(WRITE)
-        .arguments(&[
-            Argument::key("destkey", 0),
-            Argument::key("sourcekey", 1).optional().multiple(),
-        ])
+        .arguments(&[Argument::key("destkey", 0), Argument::key("sourcekey", 1).optional().multiple()])
         .available(Available::No)
         .costs("O(N) where N is the number of keys.")
-        .docs("2.8.9", "Adds the elements of HyperLogLogs to the one at the first key."),
+        .events(|change| change.written(EventClasses::STRING, "pfadd"))
+        .docs("2.8.9", "Merges HyperLogLogs into the one at the first key."),
     spec("pfdebug", 3, pfdebug)
         .key_specs(&[KeySpec::range(2, 2, RW_ACCESS)])
         .flags(WRITE.with(Flags::ADMIN))
         .arguments(&[Argument::string("subcommand"), KEY])
         .available(Available::No)
         .costs("N/A")
-        .docs("2.8.9", "Tells how a HyperLogLog is stored: ENCODING, DECODE, GETREG; TODENSE stores each register by itself."),
+        .docs(
+            "2.8.9",
+            "Inspects a HyperLogLog (ENCODING, DECODE, GETREG) or converts it to the dense encoding \
+             (TODENSE).",
+        ),
 ];
 
 impl From<Fault> for Stop {

@@ -8,7 +8,7 @@ use crate::number;
 use crate::spec::argument::{Argument, ArgumentKind};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, Keyspace, Run};
-use crate::view::type_name;
+use crate::view::{TAG_HASH, type_name};
 
 const PATTERN: Argument = Argument::new("pattern", ArgumentKind::Pattern);
 const FLUSH_TYPE: &[Argument] = &[Argument::one_of(
@@ -24,11 +24,11 @@ const fn spec(name: &'static str, arity: i32, group: Group, run: Keyspace) -> Co
 
 const fn flush(name: &'static str, run: Keyspace) -> CommandSpec {
     spec(name, -1, Group::Server, run)
-        .flags(Flags::WRITE)
+        .flags(Flags::WRITE.with(Flags::FLUSHES))
         .category(Categories::KEYSPACE.with(Categories::DANGEROUS))
         .arguments(FLUSH_TYPE)
         .tips(ALL_SUCCEED)
-        .differs("O(1) however many keys there are, so ASYNC and SYNC are the same.")
+        .differs("Takes constant time, so `ASYNC` and `SYNC` are equivalent.")
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[
@@ -41,27 +41,30 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::string("type").token("TYPE").since("6.0.0").optional(),
         ])
         .tips(&["nondeterministic_output", "request_policy:special"])
-        .costs("O(1) for every call, O(N) for all keys.")
-        .differs("A cursor is good at every node, also after a restart.")
-        .docs("2.8.0", "Goes through the keys, some with every call."),
+        .costs("O(1) per call, O(N) for a complete iteration over N keys.")
+        .differs("A cursor is valid on every node, even after a restart.")
+        .docs("2.8.0", "Iterates over the keys of the namespace."),
     spec("keys", 2, Group::Generic, Keyspace::Keys)
         .flags(Flags::READONLY)
         .category(Categories::KEYSPACE.with(Categories::DANGEROUS))
         .arguments(&[PATTERN])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .costs("O(N) where N is the number of keys in the namespace.")
-        .differs("Reads one snapshot and does not hold up other commands.")
+        .differs("Reads from a snapshot and does not block other commands.")
         .docs("1.0.0", "Returns all keys that match a pattern."),
     spec("randomkey", 1, Group::Generic, Keyspace::RandomKey)
         .flags(Flags::READONLY)
         .tips(&["request_policy:all_shards", "nondeterministic_output"])
-        .differs("Takes the next key behind a random place between the first key and the last: not every key is as likely as every other.")
+        .differs(
+            "Returns the first key after a random position between the first and the last key, so the \
+             distribution is not uniform.",
+        )
         .docs("1.0.0", "Returns a random key."),
     spec("dbsize", 1, Group::Server, Keyspace::DbSize)
         .flags(Flags::READONLY.with(Flags::FAST))
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .costs("O(N) where N is the number of keys in the namespace.")
-        .differs("Exact, and therefore O(N); `INFO` has an estimate where there are many.")
+        .differs("Counts exactly, and is therefore O(N). `INFO` reports an estimate for large namespaces.")
         .docs("1.0.0", "Counts the keys of the namespace."),
     flush("flushdb", Keyspace::FlushDb)
         .available(Available::No)
@@ -84,24 +87,40 @@ pub struct ScanOptions<'r> {
     pub count: u64,
     /// The data type that keys must have.
     pub type_name: Option<&'r [u8]>,
+    /// Whether `HSCAN` returns only the names of fields (`NOVALUES`).
+    pub no_values: bool,
 }
 
 impl<'r> ScanOptions<'r> {
     /// Parses the arguments of `SCAN`. The arity must already have been checked.
     pub fn parse(args: Args<'r>) -> Result<ScanOptions<'r>, ErrorReply> {
-        ScanOptions::read(cursor(args.at(1))?, args.from(2), true)
+        ScanOptions::read(cursor(args.at(1))?, args.from(2), None)
     }
 
     /// Parses the options of `HSCAN`, `SSCAN` or `ZSCAN`, which follow a key and a cursor and do not include
     /// `TYPE`.
-    pub(super) fn parse_inside(args: Args<'r>) -> Result<ScanOptions<'r>, ErrorReply> {
-        ScanOptions::read(0, args.from(3), false)
+    pub(super) fn parse_inside(args: Args<'r>, tag: u8) -> Result<ScanOptions<'r>, ErrorReply> {
+        ScanOptions::read(0, args.from(3), Some(tag))
     }
 
-    fn read(cursor: u64, words: &[&'r [u8]], has_type: bool) -> Result<ScanOptions<'r>, ErrorReply> {
-        let mut options = ScanOptions { cursor, pattern: None, count: SCAN_COUNT_DEFAULT, type_name: None };
+    /// Parses the options of a scan over a collection of type `tag`, or over the keys if it is `None`.
+    fn read(cursor: u64, words: &[&'r [u8]], tag: Option<u8>) -> Result<ScanOptions<'r>, ErrorReply> {
+        let mut options = ScanOptions {
+            cursor,
+            pattern: None,
+            count: SCAN_COUNT_DEFAULT,
+            type_name: None,
+            no_values: false,
+        };
         let mut words = words.iter().copied();
         while let Some(word) = words.next() {
+            if word.eq_ignore_ascii_case(b"NOVALUES") {
+                if tag != Some(TAG_HASH) {
+                    return Err(ErrorReply::new("ERR NOVALUES option can only be used in HSCAN"));
+                }
+                options.no_values = true;
+                continue;
+            }
             let value = words.next().ok_or_else(ErrorReply::syntax)?;
             if word.eq_ignore_ascii_case(b"MATCH") {
                 options.pattern = Some(value);
@@ -109,7 +128,7 @@ impl<'r> ScanOptions<'r> {
                 let count = number::integer(value)?;
                 options.count =
                     u64::try_from(count).ok().filter(|count| *count > 0).ok_or_else(ErrorReply::syntax)?;
-            } else if has_type && word.eq_ignore_ascii_case(b"TYPE") {
+            } else if tag.is_none() && word.eq_ignore_ascii_case(b"TYPE") {
                 options.type_name = Some(value);
             } else {
                 return Err(ErrorReply::syntax());

@@ -30,7 +30,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("lcs", -3, Group::St
         Argument::word("withmatchlen", "WITHMATCHLEN").optional(),
     ])
     .costs("O(N*M) where N and M are the lengths of the values.")
-    .docs("7.0.0", "Returns the longest common subsequence of two values, its length, or where they match.")];
+    .docs(
+        "7.0.0",
+        "Returns the longest common subsequence of two strings, its length, or the offsets of its \
+             matches.",
+    )];
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Options {

@@ -4,6 +4,7 @@ use super::access::{OW_INSERT, OW_UPDATE, RO_ACCESS};
 use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
+use crate::event::string_set;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, KEYS, VALUE};
 use crate::spec::flags::{Categories, Flags, Group};
@@ -26,24 +27,30 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEYS])
         .tips(&["request_policy:multi_shard"])
         .costs("O(N) where N is the number of keys.")
-        .docs("1.0.0", "Returns the values of several keys, nil for those that hold no string."),
+        .docs("1.0.0", "Returns the values of several keys, with nil for keys that do not hold a string."),
     spec("mset", -3, mset)
         .keys(-1, 2, OW_UPDATE)
         .flags(Flags::WRITE.with(Flags::DENYOOM))
         .arguments(PAIRS)
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
-        // `MSET` sets all keys or none, which needs a log.
+        // `MSET` sets all keys or none. That needs a replicated log, which an available (leaderless)
+        // namespace does not have.
         .available(Available::No)
         .costs("O(N) where N is the number of keys.")
-        .differs("More than 10,000 keys, or more than an eighth of memory, are set in parts, each at once; inside `MULTI` all at once.")
-        .docs("1.0.1", "Gives several keys their values, all at once."),
+        .differs(
+            "Outside `MULTI`, a command with more than 10,000 keys, or larger than an eighth of `memory`, is \
+             executed in several parts, each of which is atomic.",
+        )
+        .events(string_set)
+        .docs("1.0.1", "Sets the values of several keys atomically."),
     spec("msetnx", -3, msetnx)
         .keys(-1, 2, OW_INSERT)
         .flags(Flags::WRITE.with(Flags::DENYOOM))
         .arguments(PAIRS)
         .available(Available::No)
         .costs("O(N) where N is the number of keys.")
-        .docs("1.0.1", "Gives several keys their values, only if none of them exists."),
+        .events(string_set)
+        .docs("1.0.1", "Sets the values of several keys only if none of the keys exists."),
 ];
 
 fn mget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

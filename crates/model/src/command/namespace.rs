@@ -10,7 +10,8 @@ use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{CommandSpec, Run, SessionCommand};
 
 const ANY_TIME: Flags = Flags::LOADING.with(Flags::STALE);
-/// Commands that change namespaces wait for a disk, and in a cluster for other nodes: neither scripts nor transactions may contain them.
+/// The flags of commands that change namespaces. Such commands wait for the disk, and in a cluster for other
+/// nodes, so neither scripts nor transactions may contain them.
 const CHANGE: Flags = Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::NO_MULTI);
 
 const NAME: Argument = Argument::string("name");
@@ -55,7 +56,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             .token("DURABILITY")
             .optional(),
         ])
-        .docs(OWN, "Chooses who answers reads and what a write survives on this connection; answers with what is in force."),
+        .docs(
+            OWN,
+            "Sets the connection's read mode and write durability, and returns the settings in effect.",
+        ),
 ];
 
 const NAMESPACE: &[CommandSpec] = &[
@@ -68,21 +72,26 @@ const NAMESPACE: &[CommandSpec] = &[
         .arguments(&[NAME, SETTINGS.optional()])
         .docs(
             OWN,
-            "Makes a namespace: mode, shards, replication, durability, history, grace, read, conflicts, events, max-size. A numbered database that was never used is made anew.",
+            "Creates a namespace, or recreates a numbered database that was never used. Settings: mode, \
+             shards, groups, replication, durability, history, grace, read, conflicts, events, max-size.",
         ),
     session("namespace|set", -5, SessionCommand::NamespaceSet)
         .flags(CHANGE)
         .arguments(&[NAME, SETTINGS])
-        .docs(OWN, "Changes settings of a namespace, all or none; mode and shards stay as they were made."),
+        .docs(
+            OWN,
+            "Atomically changes settings of a namespace. The mode and the number of shards cannot be \
+             changed.",
+        ),
     session("namespace|drop", 3, SessionCommand::NamespaceDrop)
         .flags(CHANGE)
         .category(Categories::DANGEROUS)
         .arguments(&[NAME])
-        .costs("O(1) for every shard, however many keys there are.")
-        .docs(OWN, "Drops a namespace with all that is in it. A numbered database stays, empty."),
+        .costs("O(1) per shard, regardless of the number of keys.")
+        .docs(OWN, "Deletes a namespace and all its data. A numbered database is emptied and remains."),
     CommandSpec::new("namespace|help", 2, Group::Server, Run::Answer(namespace_help))
         .flags(ANY_TIME)
-        .docs(OWN, "Explains the subcommands of NAMESPACE."),
+        .docs(OWN, "Lists the subcommands of NAMESPACE."),
 ];
 
 fn namespace_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {

@@ -23,14 +23,18 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("node", -2, Group::C
 const NODE: &[CommandSpec] = &[
     session("node|drain", SessionCommand::NodeDrain)
         .arguments(&[NAME, Argument::word("end", "END").optional()])
-        .docs(OWN, "Moves all leaders off a node; with END it may lead again."),
+        .docs(OWN, "Moves all leaders off a node. With END, allows the node to lead again."),
     session("node|remove", SessionCommand::NodeRemove)
         .category(Categories::DANGEROUS)
         .arguments(&[NAME, Argument::word("force", "FORCE").optional()])
-        .docs(OWN, "Removes a node for good: moves its data away first, or with FORCE takes it for lost. Returns its state."),
+        .docs(
+            OWN,
+            "Removes a node permanently and returns its state. Moves its data away first, or with FORCE \
+             treats the data as lost.",
+        ),
     CommandSpec::new("node|help", 2, Group::Cluster, Run::Answer(explain))
         .flags(Flags::LOADING.with(Flags::STALE))
-        .docs(OWN, "Explains the subcommands of NODE."),
+        .docs(OWN, "Lists the subcommands of NODE."),
 ];
 
 fn explain(_args: Args<'_>) -> Result<Reply, ErrorReply> {

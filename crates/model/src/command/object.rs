@@ -14,14 +14,14 @@ use crate::spec::{CommandSpec, DataFn, Run};
 pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("object", -2, Group::Generic, Run::Container)
     .subcommands(OBJECT)
     .costs("Depends on subcommand.")
-    .docs("2.2.3", "A container for commands about how values are kept.")];
+    .docs("2.2.3", "A container for commands that show how values are stored.")];
 
 const SECOND: &[KeySpec] = &[KeySpec::range(2, 2, RO)];
 
 const fn spec(name: &'static str, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, 3, Group::Generic, Run::Data(run))
         .key_specs(SECOND)
-        .flags(Flags::READONLY)
+        .flags(Flags::READONLY.with(Flags::NO_TOUCH))
         .category(Categories::KEYSPACE)
         .arguments(&[KEY])
         .tips(&["nondeterministic_output"])
@@ -29,24 +29,24 @@ const fn spec(name: &'static str, run: DataFn) -> CommandSpec {
 
 const OBJECT: &[CommandSpec] = &[
     spec("object|encoding", encoding_of)
-        .differs("Tells which encoding Redis would choose for the same value; Kvorum's own are others.")
+        .differs("Returns the encoding that Redis would use for the value, not Kvorum's own.")
         .docs("2.2.3", "Returns the name of the encoding of a value."),
     spec("object|refcount", refcount)
         .differs("Always 1: values are not shared.")
-        .docs("2.2.3", "Returns how many keys share a value."),
+        .docs("2.2.3", "Returns the reference count of a value."),
     spec("object|idletime", idletime)
-        .differs("An error, as in Redis with an LFU policy: no access times are kept.")
-        .docs("2.2.3", "Returns how long a key was not used."),
+        .differs("Returns an error, as Redis does with an LFU policy, because access times are not recorded.")
+        .docs("2.2.3", "Returns the time since a key was last accessed."),
     spec("object|freq", freq)
         .differs(
-            "Always there: on the scale of Redis' LFU policies, the accesses of the last minute or so; 0 for a key that is not among those used most. \
-             So `redis-cli --hotkeys` works.",
+            "Always available, so `redis-cli --hotkeys` works. Returns the accesses of about the last minute \
+             on the scale of Redis' LFU counter, or 0 if the key is not among the hot keys.",
         )
-        .docs("4.0.0", "Returns how often a key is used."),
+        .docs("4.0.0", "Returns the access frequency of a key."),
     CommandSpec::new("object|help", 2, Group::Generic, Run::Answer(object_help))
         .flags(Flags::LOADING.with(Flags::STALE))
         .category(Categories::KEYSPACE)
-        .docs("6.2.0", "Explains the subcommands of OBJECT."),
+        .docs("6.2.0", "Lists the subcommands of OBJECT."),
 ];
 
 fn encoding_of<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn the_scale_is_that_of_redis() {
-        // For comparison, redis.conf lists these measured values for `lfu-log-factor 10`: 10, 18, 142, 255.
+        // For comparison, redis.conf lists these measured counter values for `lfu-log-factor 10`, after 100,
+        // 1,000, 100,000 and 1,000,000 accesses: 10, 18, 142, 255.
         let shown = [0, 1, 100, 1_000, 100_000, 1_000_000, u64::MAX].map(logarithmic);
         assert_eq!(shown, [0, 6, 9, 19, 146, 255, 255]);
     }

@@ -17,6 +17,9 @@ pub const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 const RANGE: &[Argument] = &[KEY, Argument::integer("start"), Argument::integer("end")];
 const WRITE: Flags = Flags::WRITE.with(Flags::DENYOOM);
 
+const PER_WRITTEN: &str =
+    "O(N) where N is the number of bytes written. A string of up to 64 KiB is rewritten as a whole.";
+
 const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, arity, Group::String, Run::Data(run)).category(Categories::STRING)
 }
@@ -27,8 +30,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(WRITE.with(Flags::FAST))
         .arguments(&[KEY, VALUE])
         .available(Available::No)
-        .costs("O(N) where N is the length of the new value.")
-        .docs("2.0.0", "Adds bytes to the end of a value; an absent key counts as empty."),
+        .costs(PER_WRITTEN)
+        .docs("2.0.0", "Appends bytes to a string. A missing key counts as empty."),
     spec("strlen", 2, strlen)
         .key(RO)
         .flags(Flags::READONLY.with(Flags::FAST))
@@ -36,7 +39,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.2.0", "Returns the length of a value in bytes."),
     spec("getrange", 4, getrange).key(RO_ACCESS).flags(Flags::READONLY).arguments(RANGE).docs(
         "2.4.0",
-        "Returns a part of a value, by first and last byte; negative ones count from the end.",
+        "Returns a substring by its first and last offset. Negative offsets count from the end.",
     ),
     spec("substr", 4, getrange)
         .key(RO_ACCESS)
@@ -49,7 +52,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(WRITE)
         .arguments(&[KEY, Argument::integer("offset"), VALUE])
         .available(Available::No)
-        .costs("O(N) where N is the length of the new value.")
+        .costs(PER_WRITTEN)
         .docs("2.2.0", "Overwrites a part of a value; gaps are filled with zero bytes."),
 ];
 

@@ -3,7 +3,7 @@
 use crate::element::Part;
 use crate::error::ErrorReply;
 use crate::number;
-use crate::room::Room;
+use crate::room::ReplyBudget;
 
 /// How many random elements a command asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,7 +15,8 @@ pub(super) enum Count {
 }
 
 impl Count {
-    /// Returns the part of a large collection from which to choose.
+    /// Describes which elements to read from a large collection: `count` random ones, among which the command
+    /// then chooses.
     pub(super) fn part(self) -> Part<'static> {
         match self {
             Count::Different(count) | Count::Any(count) => Part::Random(count),
@@ -45,7 +46,7 @@ pub(super) fn count_of_pairs(words: &[&[u8]], option: &[u8]) -> Result<(Count, b
         [word] if word.eq_ignore_ascii_case(option) => true,
         _ => return Err(ErrorReply::syntax()),
     };
-    // The reply would have twice as many items, which must not overflow.
+    // With values or scores, the reply has two items per element, so twice the count must fit in an `i64`.
     if has_both && number::integer(count)?.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(ErrorReply::new("ERR value is out of range"));
     }
@@ -77,13 +78,13 @@ impl Choice {
     }
 }
 
-/// Chooses the requested elements. A selection with repeats is charged to `room` first; otherwise a small
-/// collection could exhaust memory.
+/// Randomly chooses the requested number of elements from `all`. A selection with repeats is first charged to
+/// the reply's size budget `room`; otherwise a small collection could exhaust memory.
 pub(super) fn chosen<T: Copy>(
     all: Vec<T>,
     wanted: Count,
     mut random: fastrand::Rng,
-    room: &mut Room,
+    room: &mut ReplyBudget,
 ) -> Result<Vec<T>, ErrorReply> {
     Ok(match wanted {
         _ if all.is_empty() => all,
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_selection_is_as_likely() {
+    fn all_selections_are_equally_likely() {
         let mut seen = std::collections::BTreeMap::new();
         for seed in 0..6_000 {
             let mut choice = Choice::new(fastrand::Rng::with_seed(seed), 2, 4);

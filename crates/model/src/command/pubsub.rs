@@ -11,7 +11,8 @@ use crate::spec::{CommandSpec, Run, SessionCommand};
 const ANY_TIME: Flags = Flags::PUBSUB.with(Flags::LOADING).with(Flags::STALE);
 const LISTENING: Flags = ANY_TIME.with(Flags::NOSCRIPT);
 
-/// The name of a channel is not a key, but cluster clients send it to the node of its slot.
+/// The key flag for a shard channel's name. The name is not a key, but cluster clients route the command by
+/// its hash slot.
 const NO_KEY: &[&str] = &["not_key"];
 
 const CHANNEL: Argument = Argument::string("channel");
@@ -33,34 +34,37 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     session("subscribe", -2, SessionCommand::Subscribe)
         .arguments(&[CHANNEL.multiple()])
         .costs("O(N) where N is the number of channels to subscribe to.")
-        .differs("Not inside `MULTI`, as all that subscribe or unsubscribe.")
-        .docs("2.0.0", "Listens for messages published to channels."),
+        .differs("Not allowed inside `MULTI`, like all commands that subscribe or unsubscribe.")
+        .docs("2.0.0", "Subscribes to channels."),
     session("unsubscribe", -1, SessionCommand::Unsubscribe)
         .arguments(&[CHANNEL.optional().multiple()])
         .costs("O(N) where N is the number of channels to unsubscribe.")
-        .docs("2.0.0", "Stops listening to channels; without a name, to all."),
+        .docs("2.0.0", "Unsubscribes from the given channels, or from all."),
     session("psubscribe", -2, SessionCommand::PSubscribe)
         .arguments(&[PATTERN.multiple()])
         .costs("O(N) where N is the number of patterns to subscribe to.")
-        .docs("2.0.0", "Listens for messages published to channels that match patterns."),
+        .docs("2.0.0", "Subscribes to the channels that match patterns."),
     session("punsubscribe", -1, SessionCommand::PUnsubscribe)
         .arguments(&[PATTERN.optional().multiple()])
         .costs("O(N) where N is the number of patterns to unsubscribe.")
-        .docs("2.0.0", "Stops listening to patterns; without one, to all."),
+        .docs("2.0.0", "Unsubscribes from the given patterns, or from all."),
     session("ssubscribe", -2, SessionCommand::SSubscribe)
         .keys(-1, 1, NO_KEY)
         .arguments(&[SHARD_CHANNEL.multiple()])
         .costs("O(N) where N is the number of shard channels to subscribe to.")
-        .docs("7.0.0", "Listens for messages published to shard channels."),
+        .docs("7.0.0", "Subscribes to shard channels."),
     session("sunsubscribe", -1, SessionCommand::SUnsubscribe)
         .keys(-1, 1, NO_KEY)
         .arguments(&[SHARD_CHANNEL.optional().multiple()])
         .costs("O(N) where N is the number of shard channels to unsubscribe.")
-        .docs("7.0.0", "Stops listening to shard channels; without a name, to all."),
+        .docs("7.0.0", "Unsubscribes from the given shard channels, or from all."),
     session("publish", 3, SessionCommand::Publish)
         .flags(ANY_TIME.with(Flags::FAST))
         .arguments(&[CHANNEL, MESSAGE])
-        .costs("O(N+M) where N is the number of clients subscribed to the channel and M is the number of subscribed patterns.")
+        .costs(
+            "O(N+M) where N is the number of clients subscribed to the channel and M is the number of \
+             subscribed patterns.",
+        )
         .differs("Reaches and counts the subscribers of all nodes.")
         .docs("2.0.0", "Sends a message to a channel."),
     session("spublish", 3, SessionCommand::SPublish)
@@ -73,7 +77,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     CommandSpec::new("pubsub", -2, Group::PubSub, Run::Container)
         .subcommands(PUBSUB)
         .costs("Depends on subcommand.")
-        .differs("Tells of the subscribers of all nodes.")
+        .differs("Reports the subscribers of all nodes.")
         .docs("2.8.0", "A container for commands about publish/subscribe."),
 ];
 
@@ -102,5 +106,5 @@ const PUBSUB: &[CommandSpec] = &[
         .docs("7.0.0", "Counts the subscribers of shard channels."),
     CommandSpec::new("pubsub|help", 2, Group::PubSub, Run::Answer(explain))
         .flags(Flags::LOADING.with(Flags::STALE))
-        .docs("6.2.0", "Explains the subcommands of PUBSUB."),
+        .docs("6.2.0", "Lists the subcommands of PUBSUB."),
 ];

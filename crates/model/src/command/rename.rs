@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::effects::Value;
 use crate::element::Expanded;
 use crate::error::{ErrorReply, Stop};
+use crate::event::{Event, EventClasses, EventOrder, KeyChange};
 use crate::number;
 use crate::packed::Packer;
 use crate::reply::Reply;
@@ -29,12 +30,16 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key_specs(&[KeySpec::range(1, 1, RW_ACCESS_DELETE), KeySpec::range(2, 2, OW_UPDATE)])
         .flags(Flags::WRITE)
         .arguments(RENAMED)
-        .docs("1.0.0", "Gives a value, with its time to live, another key, whatever that one held before."),
+        .events(rename_events)
+        .event_order(EventOrder::DeletionsFirst)
+        .docs("1.0.0", "Renames a key, keeping its time to live and overwriting the destination."),
     spec("renamenx", 3, renamenx)
         .key_specs(&[KeySpec::range(1, 1, RW_ACCESS_DELETE), KeySpec::range(2, 2, OW_INSERT)])
         .flags(Flags::WRITE.with(Flags::FAST))
         .arguments(RENAMED)
-        .docs("1.0.0", "Gives a value another key only if that one does not exist."),
+        .events(rename_events)
+        .event_order(EventOrder::DeletionsFirst)
+        .docs("1.0.0", "Renames a key only if the destination does not exist."),
     COPY,
     CommandSpec::new("move", 3, Group::Generic, Run::Session(SessionCommand::Move))
         .key(RW_ACCESS_UPDATE)
@@ -44,10 +49,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEY, Argument::integer("db")])
         .costs("O(N) where N is the length of the value.")
         .differs(
-            "As `COPY` with `DB`: for a node alone, since databases of a cluster have leaders of their own; and not inside `MULTI` and scripts. Takes \
-             the names of other namespaces, too.",
+            "Works only on a standalone node, because the databases of a cluster have separate leaders, and \
+             not inside `MULTI` or scripts. Also accepts the name of a namespace.",
         )
-        .docs("1.0.0", "Moves a key to another database, if that has none of its name."),
+        .docs("1.0.0", "Moves a key to another database, unless the key exists there."),
 ];
 
 const COPY: CommandSpec = spec("copy", -3, copy)
@@ -61,26 +66,28 @@ const COPY: CommandSpec = spec("copy", -3, copy)
     ])
     .costs("O(N) where N is the length of the value.")
     .differs(
-        "`DB` is for a node alone, since databases of a cluster have leaders of their own; and not inside `MULTI` and scripts. It takes the names \
-         of other namespaces, too.",
+        "`DB` works only on a standalone node, because the databases of a cluster have separate leaders, \
+             and not inside `MULTI` or scripts. It also accepts the name of a namespace.",
     )
-    .docs("6.2.0", "Gives another key the same value, with its time to live.");
+    .events(|change| change.written(EventClasses::GENERIC, "copy_to"))
+    .docs("6.2.0", "Copies a key with its time to live.");
 
-/// `COPY` with `DB`. It accesses two namespaces, whereas an evaluation sees only one.
+/// The specification of `COPY` with the option `DB`. The session executes it, because it accesses two
+/// namespaces, whereas an ordinary data command sees only one.
 static COPY_TO_DATABASE: CommandSpec =
     CommandSpec { run: Run::Session(SessionCommand::CopyToDatabase), ..COPY };
 
 /// Returns the specification to use instead of `spec` if the command names another database; the session
 /// executes such a command. Returns `None` otherwise.
-pub fn to_database(spec: &CommandSpec, args: Args<'_>) -> Option<&'static CommandSpec> {
+pub fn cross_database_spec(spec: &CommandSpec, args: Args<'_>) -> Option<&'static CommandSpec> {
     let names_one =
         spec.name == COPY.name && args.from(3).iter().any(|word| word.eq_ignore_ascii_case(b"DB"));
     names_one.then_some(&COPY_TO_DATABASE)
 }
 
 /// Copies the value of `from` to `to`, and returns whether `from` exists. If `with_elements` is set and both
-/// keys are in one shard, the elements of an expanded collection are transferred instead of copied, in
-/// constant time.
+/// keys are in one shard, elements that are stored as separate entries (an expanded collection) are
+/// transferred instead of copied, in constant time.
 fn give<'r>(
     context: &mut Context<'_, 'r>,
     from: &'r [u8],
@@ -140,6 +147,13 @@ fn renamenx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
     Ok(Reply::Integer(1))
 }
 
+fn rename_events(change: &KeyChange<'_>) -> Vec<Event> {
+    if change.key == change.args.at(1) {
+        return vec![(EventClasses::GENERIC, "rename_from")];
+    }
+    change.written(EventClasses::GENERIC, "rename_to")
+}
+
 fn copy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (from, to) = (args.at(1), args.at(2));
     let (mut replaces, mut options) = (false, args.from(3).iter());
@@ -148,7 +162,7 @@ fn copy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
             replaces = true;
         } else if let Some(database) = options.next().filter(|_| word.eq_ignore_ascii_case(b"DB")) {
             number::integer(database)?;
-            return Err(ErrorReply::new("ERR COPY with DB can't be a part of a transaction or script").into());
+            return Err(ErrorReply::new("ERR COPY with DB is not allowed in a transaction or script").into());
         } else {
             return Err(ErrorReply::syntax().into());
         }

@@ -8,15 +8,19 @@ use crate::packed::Packed;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, ArgumentKind, KEY};
 
-pub(super) const ARGUMENTS: &[Argument] = &[
-    KEY,
-    Argument::integer("cursor"),
-    Argument::new("pattern", ArgumentKind::Pattern).token("MATCH").optional(),
-    Argument::integer("count").token("COUNT").optional(),
-];
+const CURSOR: Argument = Argument::integer("cursor");
+const MATCH: Argument = Argument::new("pattern", ArgumentKind::Pattern).token("MATCH").optional();
+const COUNT: Argument = Argument::integer("count").token("COUNT").optional();
 
-pub(super) const DIFFERS: &str =
-    "A collection of up to 128 elements and 1,024 bytes comes with the first call, whatever `COUNT` says.";
+pub(super) const ARGUMENTS: &[Argument] = &[KEY, CURSOR, MATCH, COUNT];
+pub(super) const HASH_ARGUMENTS: &[Argument] =
+    &[KEY, CURSOR, MATCH, COUNT, Argument::word("novalues", "NOVALUES").since("7.4.0").optional()];
+
+pub(super) const COSTS: &str = "O(COUNT) per call, O(N) for a complete iteration over N elements.";
+
+pub(super) const DIFFERS: &str = "The first call returns the whole collection, regardless of `COUNT`, if it \
+     is packed (up to 128 elements and 1,024 bytes), or has up to 128 elements with names and values of up \
+     to 64 bytes. Otherwise `COUNT` is capped at 4,096.";
 
 /// The maximum number of elements that one call examines, regardless of `COUNT`.
 const COUNT_MAX: u64 = 4_096;
@@ -39,15 +43,16 @@ pub(super) fn scan(
 ) -> Result<Reply, Stop> {
     let from = read_cursor(args.at(2))?;
     if context.size(args.at(1), tag)?.1 {
-        let options = ScanOptions::parse_inside(args)?;
+        let options = ScanOptions::parse_inside(args, tag)?;
         let count = usize::try_from(options.count.min(COUNT_MAX)).unwrap_or(1);
         if let Some((part, next)) = context.scanned(args.at(1), tag, (from, count))? {
             let found = Reply::Array(items(&part, &options));
             return Ok(Reply::Array(vec![Reply::bulk(next.to_string()), found]));
         }
     }
-    // For a packed collection, every call returns all elements, regardless of the cursor.
+    // A packed collection (one stored as a single value) is small, so every call returns all its elements,
+    // regardless of the cursor.
     let all = context.collection(args.at(1), tag)?;
-    let found = if all.is_empty() { Vec::new() } else { items(&all, &ScanOptions::parse_inside(args)?) };
+    let found = if all.is_empty() { Vec::new() } else { items(&all, &ScanOptions::parse_inside(args, tag)?) };
     Ok(Reply::Array(vec![Reply::text("0"), Reply::Array(found)]))
 }

@@ -1,4 +1,4 @@
-//! Scripts. The view runs them.
+//! Commands for Lua scripts. This crate has no interpreter, so `View::run_script` runs them.
 
 use super::access::{RO_ACCESS, RW_ACCESS_UPDATE};
 use super::help;
@@ -45,25 +45,25 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key_specs(UPDATED)
         .arguments(BY_TEXT)
         .differs(
-            "Limits and keys: see “Scripts” above. `redis.call` refuses `FLUSHALL` and commands that \
-             concern the connection, except `TIME` and `PUBLISH`.",
+            "See [Scripts](#scripts) for limits and key access. `redis.call` rejects `FLUSHALL` and \
+             connection commands other than `TIME` and `PUBLISH`.",
         )
-        .docs("2.6.0", "Runs a Lua script as one."),
+        .docs("2.6.0", "Runs a Lua script atomically."),
     runs("evalsha", evalsha)
         .flags(RUNS)
         .key_specs(UPDATED)
         .arguments(BY_DIGEST)
-        .docs("2.6.0", "Runs a Lua script that the server knows, by its SHA-1."),
+        .docs("2.6.0", "Runs a cached Lua script by its SHA-1 digest."),
     runs("eval_ro", eval_ro)
         .flags(READS)
         .key_specs(READ)
         .arguments(BY_TEXT)
-        .docs("7.0.0", "Runs a Lua script that only reads."),
+        .docs("7.0.0", "Runs a read-only Lua script."),
     runs("evalsha_ro", evalsha_ro)
         .flags(READS)
         .key_specs(READ)
         .arguments(BY_DIGEST)
-        .docs("7.0.0", "Runs a Lua script that only reads and that the server knows, by its SHA-1."),
+        .docs("7.0.0", "Runs a cached read-only Lua script by its SHA-1 digest."),
     CommandSpec::new("script", -2, Group::Scripting, Run::Container)
         .subcommands(SCRIPT)
         .costs("Depends on subcommand.")
@@ -76,13 +76,13 @@ const SCRIPT: &[CommandSpec] = &[
         .arguments(&[Argument::string("script")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .costs("O(N) with N being the length in bytes of the script body.")
-        .differs("Each node of a cluster knows the scripts that its own clients have sent it.")
-        .docs("2.6.0", "Makes a script known to the server; returns its SHA-1."),
+        .differs("Each node of a cluster caches the scripts that its own clients have sent.")
+        .docs("2.6.0", "Adds a script to the cache and returns its SHA-1 digest."),
     sub("script|exists", -3, SessionCommand::ScriptExists)
         .arguments(&[Argument::string("sha1").multiple()])
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
         .costs("O(N) with N being the number of scripts to check.")
-        .docs("2.6.0", "Tells which scripts the server knows."),
+        .docs("2.6.0", "Returns for each digest whether its script is cached."),
     sub("script|flush", -2, SessionCommand::ScriptFlush)
         .arguments(&[Argument::one_of(
             "flush-type",
@@ -92,12 +92,15 @@ const SCRIPT: &[CommandSpec] = &[
         .optional()])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .costs("O(N) with N being the number of scripts in cache")
-        .docs("2.6.0", "Forgets all scripts."),
+        .docs("2.6.0", "Clears the script cache."),
     sub("script|kill", 2, SessionCommand::ScriptKill)
         .flags(Flags::NOSCRIPT.with(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
-        .differs("Ends the one that takes long at this node, also if it has called commands that write: nothing of them stays.")
-        .docs("2.6.0", "Ends a script that runs for too long."),
+        .differs(
+            "Aborts this node's long-running script even if it has called write commands, and discards its \
+             writes.",
+        )
+        .docs("2.6.0", "Aborts a long-running script."),
     CommandSpec::new("script|help", 2, Group::Scripting, Run::Answer(explain))
         .flags(Flags::LOADING.with(Flags::STALE))
         .category(Categories::SCRIPTING)
@@ -135,14 +138,15 @@ static BOUND: [CommandSpec; 2] = [
     runs("|script_ro", run_bound_ro).flags(READS).key_specs(&[KeySpec::counted(4, RO_ACCESS)]),
 ];
 
-/// Returns the command in [`BOUND`] that these words call, if any.
+/// Returns the internal script command that these words call, if any: one of [`BOUND`], which carry the
+/// caller's access rules along with the script.
 pub(crate) fn bound(args: Args<'_>) -> Option<&'static CommandSpec> {
     BOUND.iter().find(|spec| spec.name.as_bytes() == args.name() && args.len() >= 5)
 }
 
 /// Rewrites a command that runs a script so that it carries the access rules of its caller. Returns `None`
 /// for any other command, and for one that already carries rules.
-pub fn bound_to<'r>(
+pub fn with_caller_rules<'r>(
     rules: &'r [u8],
     spec: &'static CommandSpec,
     args: Args<'r>,

@@ -31,11 +31,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .category(Categories::DANGEROUS)
         .arguments(&[Argument::string("section").optional().multiple()])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .docs("1.0.0", "Tells about the server, by section."),
+        .docs("1.0.0", "Returns information and statistics about the server, by section."),
     session("time", 1, SessionCommand::Time)
         .flags(ANY_TIME.with(Flags::FAST))
         .tips(&["nondeterministic_output"])
-        .docs("2.6.0", "Returns the server's time: Unix seconds, and microseconds of the current one."),
+        .docs("2.6.0", "Returns the server's time as Unix seconds and microseconds."),
     session("shutdown", -1, SessionCommand::Shutdown)
         .flags(ADMIN.with(Flags::NO_MULTI).with(Flags::ALLOW_BUSY))
         .arguments(&[
@@ -48,22 +48,25 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::word("force", "FORCE").since("7.0.0").optional(),
             Argument::word("abort", "ABORT").since("7.0.0").optional(),
         ])
-        .differs("All acknowledged writes are kept, with NOSAVE too.")
+        .differs("Keeps all acknowledged writes, even with `NOSAVE`.")
         .docs("1.0.0", "Stops the server."),
     session("bgsave", -1, SessionCommand::BgSave)
         .flags(SAVING)
         .arguments(&[Argument::word("schedule", "SCHEDULE").since("3.2.2").optional()])
-        .differs("Makes a checkpoint in `checkpoints` below the data folder, at the cost of a flush; the last one is kept. See operations.md.")
-        .docs("1.0.0", "Makes a checkpoint of all data in the background."),
+        .differs(
+            "Flushes the memtables and creates a checkpoint in the `checkpoints` subdirectory of the data \
+             directory. Only the latest one is kept. See [Operations](operations.md).",
+        )
+        .docs("1.0.0", "Creates a checkpoint of all data in the background."),
     session("save", 1, SessionCommand::Save)
         .flags(SAVING.with(Flags::NO_MULTI))
-        .differs("As BGSAVE, and answers when it is done; other clients go on.")
-        .docs("1.0.0", "Makes a checkpoint of all data."),
+        .differs("Like `BGSAVE`, but returns when the checkpoint is complete. Does not block other clients.")
+        .docs("1.0.0", "Creates a checkpoint of all data."),
     session("lastsave", 1, SessionCommand::LastSave)
         .flags(ANY_TIME.with(Flags::FAST))
         .category(Categories::ADMIN.with(Categories::DANGEROUS))
         .tips(&["nondeterministic_output"])
-        .docs("1.0.0", "Returns when the last checkpoint was made: Unix seconds."),
+        .docs("1.0.0", "Returns the Unix time of the last checkpoint in seconds."),
     CommandSpec::new("config", -2, Group::Server, Run::Container)
         .subcommands(CONFIG)
         .costs("Depends on subcommand.")
@@ -71,7 +74,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     CommandSpec::new("slowlog", -2, Group::Server, Run::Container)
         .subcommands(SLOWLOG)
         .costs("Depends on subcommand.")
-        .docs("2.2.12", "A container for commands about the log of slow commands."),
+        .docs("2.2.12", "A container for commands about the slow log."),
     about_table("command", -1, answer::command)
         .subcommands(COMMAND)
         .tips(&["nondeterministic_output_order"])
@@ -84,7 +87,7 @@ const CONFIG: &[CommandSpec] = &[
         .flags(ADMIN)
         .arguments(&[Argument::string("parameter").multiple()])
         .costs("O(N) where N is the number of parameters.")
-        .differs("Never tells the password: `requirepass` is left out while there is one.")
+        .differs("Never returns the password: `requirepass` is omitted while one is set.")
         .docs("2.0.0", "Returns the settings whose names match the patterns."),
     session("config|set", -4, SessionCommand::ConfigSet)
         .flags(ADMIN)
@@ -97,15 +100,18 @@ const CONFIG: &[CommandSpec] = &[
     session("config|resetstat", 2, SessionCommand::ConfigResetStat)
         .flags(ADMIN)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs("2.0.0", "Sets the counters of INFO back to zero."),
+        .docs("2.0.0", "Resets the statistics that INFO reports."),
     session("config|rewrite", 2, SessionCommand::ConfigRewrite)
         .flags(ADMIN)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .differs("Writes those settings that both can change: `durability`, `max_clients`, `protected_mode`, `requirepass`, `timeout`, `tls-cert-file`, `tls-key-file`.")
+        .differs(
+            "Writes the settings that both `CONFIG SET` and the file support: `durability`, `max_clients`, \
+             `protected_mode`, `requirepass`, `timeout`, `tls-cert-file`, `tls-key-file`.",
+        )
         .docs("2.8.0", "Writes changed settings into the configuration file."),
     CommandSpec::new("config|help", 2, Group::Server, Run::Answer(config_help))
         .flags(ANY_TIME)
-        .docs("5.0.0", "Explains the subcommands of CONFIG."),
+        .docs("5.0.0", "Lists the subcommands of CONFIG."),
 ];
 
 const SLOWLOG: &[CommandSpec] = &[
@@ -115,21 +121,22 @@ const SLOWLOG: &[CommandSpec] = &[
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .costs("O(N) where N is the number of entries returned.")
         .differs(
-            "Has commands on keys only, and HTTP requests on keys as `HTTP method target`; what they waited for is counted in. `slowlog-max-len` is at most 1,024.",
+            "Records only commands and HTTP requests that access keys, the latter as `HTTP method target`. \
+             Durations include waiting time. `slowlog-max-len` is at most 1,024.",
         )
-        .docs("2.2.12", "Returns the last commands that took long."),
+        .docs("2.2.12", "Returns the most recent entries of the slow log."),
     session("slowlog|len", 2, SessionCommand::SlowlogLen)
         .flags(ADMIN_ANYWHERE)
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
-        .docs("2.2.12", "Counts the commands in the log of slow commands."),
+        .docs("2.2.12", "Counts the entries of the slow log."),
     session("slowlog|reset", 2, SessionCommand::SlowlogReset)
         .flags(ADMIN_ANYWHERE)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .costs("O(N) where N is the number of entries in the log.")
-        .docs("2.2.12", "Empties the log of slow commands."),
+        .docs("2.2.12", "Clears the slow log."),
     CommandSpec::new("slowlog|help", 2, Group::Server, Run::Answer(slowlog_help))
         .flags(ANY_TIME)
-        .docs("6.2.0", "Explains the subcommands of SLOWLOG."),
+        .docs("6.2.0", "Lists the subcommands of SLOWLOG."),
 ];
 
 const NAMES: &[Argument] = &[Argument::string("command-name").optional().multiple()];
@@ -163,13 +170,13 @@ const COMMAND: &[CommandSpec] = &[
         .docs("7.0.0", "Returns the names of commands."),
     about_table("command|getkeys", -3, answer::command_getkeys)
         .arguments(CALL)
-        .costs("O(N) where N is the number of words of the command.")
-        .docs("2.8.13", "Returns the keys among the words of a command."),
+        .costs("O(N) where N is the number of arguments of the command.")
+        .docs("2.8.13", "Extracts the keys from a command."),
     about_table("command|getkeysandflags", -3, answer::command_getkeysandflags)
         .arguments(CALL)
-        .costs("O(N) where N is the number of words of the command.")
-        .docs("7.0.0", "Returns the keys among the words of a command, and what it does with them."),
-    about_table("command|help", 2, command_help).docs("5.0.0", "Explains the subcommands of COMMAND."),
+        .costs("O(N) where N is the number of arguments of the command.")
+        .docs("7.0.0", "Extracts the keys and their access flags from a command."),
+    about_table("command|help", 2, command_help).docs("5.0.0", "Lists the subcommands of COMMAND."),
 ];
 
 fn config_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {

@@ -31,7 +31,7 @@ pub(super) struct SetOptions<'r> {
 pub(super) struct Done {
     /// The former value, if `GET` asked for it.
     pub(super) former: Option<Record>,
-    /// Whether the condition was satisfied.
+    /// Whether the `SET` wrote the value, which it does unless a condition such as `NX` fails.
     pub(super) written: bool,
 }
 
@@ -65,6 +65,17 @@ impl<'r> SetOptions<'r> {
         Ok(options)
     }
 
+    /// Returns whether an option gives the key a new time to live.
+    pub(super) fn sets_expiry(&self) -> bool {
+        matches!(self.expiration, Expiration::In(..) | Expiration::At(..))
+    }
+
+    /// Returns whether any word after the value is one of `names`. Cheaper than parsing, but it also matches
+    /// the value of a comparison such as `IFEQ`.
+    pub(super) fn mentions(args: Args<'_>, names: &[&str]) -> bool {
+        args.from(3).iter().any(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
+    }
+
     /// Adds a condition. The same one may be repeated, also with another value: the last one
     /// counts.
     fn require(&mut self, condition: Condition<'r>) -> Result<(), ErrorReply> {
@@ -79,7 +90,8 @@ impl<'r> SetOptions<'r> {
         Ok(())
     }
 
-    /// Whether the write depends on no more than the key's version.
+    /// Returns whether the write needs nothing of the key's previous state except, for `IFVERSION`, its
+    /// version.
     pub(super) fn is_blind(&self) -> bool {
         let condition = matches!(self.condition, Condition::Always | Condition::IfVersion(_));
         condition && !self.get && !matches!(self.expiration, Expiration::Keep)
@@ -100,8 +112,8 @@ impl<'r> SetOptions<'r> {
         }
     }
 
-    /// Sets the key in argument 1 to argument 2 if the condition is satisfied. `name`: the command
-    /// in errors about the time to live.
+    /// Sets the key in argument 1 to argument 2 if the condition is satisfied. `name` is the command name for
+    /// errors about the time to live.
     pub(super) fn run(
         &self,
         context: &mut Context<'_, 'r>,

@@ -7,6 +7,7 @@ use super::set_options::SetOptions;
 use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
+use crate::event::{EXPIRED, EXPIRY_SET, Event, EventClasses, KeyChange, string_set};
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, VALUE};
 use crate::spec::flags::{Categories, Flags, Group};
@@ -53,69 +54,95 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Returns the value of a key."),
     spec("getv", 2, getv)
         .key(RO_ACCESS)
-        .flags(READ)
+        .flags(READ.with(Flags::LABELLED))
         .arguments(&[KEY])
-        .docs(super::OWN, "Returns the value, the version and the label of a key: `stable`, or, while a write is in flight, `old` or `new`; of a stale read `stale:` and its age in milliseconds."),
-    spec("conflicts", 2, conflicts)
-        .key(RO_ACCESS)
-        .flags(READ)
-        .arguments(&[KEY])
-        .docs(super::OWN, "Returns what was written at the same time as a key's value and lost, each with its version, newest first; of an available namespace that keeps conflicts."),
+        .uses_version(|_| true)
+        .permitted_as("get")
+        .docs(
+            super::OWN,
+            "Returns the value, version and label of a key. The label is `stable`, `old` or `new` while a \
+             write is in flight, or `stale:` and the age in milliseconds for a stale read.",
+        ),
+    spec("conflicts", 2, conflicts).key(RO_ACCESS).flags(READ).arguments(&[KEY]).docs(
+        super::OWN,
+        "Returns the concurrent writes that lost against a key's value, newest first and with their \
+             versions, in an available namespace that keeps conflicts.",
+    ),
     spec("set", -3, set)
         .key(&["RW", "access", "update", "variable_flags"])
         .flags(WRITE)
         .arguments(SET_ARGUMENTS)
         .available(Available::If(is_blind_set))
-        .writes_string(set_plainly)
-        .differs("`IFVERSION version` in addition: only if the key has this version (0: is absent); else `CONFLICT <current version>`. Not with another condition.")
-        .docs("1.0.0", "Gives a key a value, whatever it held before."),
+        .writes_string(set_as_plain_write)
+        .differs(
+            "Adds `IFVERSION version`, which writes only if the key has this version (0 means that it does \
+             not exist) and otherwise returns `CONFLICT <current version>`. It cannot be combined with \
+             another condition.",
+        )
+        .events(set_events)
+        .key_access(set_access)
+        .uses_version(|args| SetOptions::mentions(args, &["IFVERSION"]))
+        .docs("1.0.0", "Sets the value of a key, replacing a value of any type."),
     spec("setv", -3, setv)
         .key(&["RW", "access", "update", "variable_flags"])
         .flags(WRITE)
         .arguments(SET_ARGUMENTS)
         .available(Available::If(is_blind_set))
-        .docs(super::OWN, "As SET, and answers with the new version; with GET, with the former value and the new version."),
+        .events(set_events)
+        .key_access(set_access)
+        .uses_version(|_| true)
+        .permitted_as("set")
+        .docs(
+            super::OWN,
+            "Like SET, but returns the new version; with GET, the previous value and the new version.",
+        ),
     spec("setnx", 3, setnx)
         .key(OW_INSERT)
         .flags(QUICK_WRITE)
         .arguments(&[KEY, VALUE])
         .available(Available::No)
-        .docs("1.0.0", "Gives a key a value only if it does not exist."),
+        .events(string_set)
+        .docs("1.0.0", "Sets the value of a key only if the key does not exist."),
     spec("setex", 4, setex)
         .key(OW_UPDATE)
         .flags(WRITE)
         .arguments(&[KEY, Argument::integer("seconds"), VALUE])
-        .writes_string(setex_plainly)
-        .docs("2.0.0", "Gives a key a value and a time to live in seconds."),
+        .writes_string(setex_as_plain_write)
+        .events(setex_events)
+        .docs("2.0.0", "Sets the value of a key and its time to live in seconds."),
     spec("psetex", 4, psetex)
         .key(OW_UPDATE)
         .flags(WRITE)
         .arguments(&[KEY, Argument::integer("milliseconds"), VALUE])
-        .writes_string(psetex_plainly)
-        .docs("2.6.0", "Gives a key a value and a time to live in milliseconds."),
+        .writes_string(psetex_as_plain_write)
+        .events(setex_events)
+        .docs("2.6.0", "Sets the value of a key and its time to live in milliseconds."),
     spec("getset", 3, getset)
         .key(RW_ACCESS_UPDATE)
         .flags(QUICK_WRITE)
         .arguments(&[KEY, VALUE])
         .available(Available::No)
         .deprecated("6.2.0", "`SET` with the `GET` option")
-        .docs("1.0.0", "Gives a key a value and returns the former one."),
+        .events(string_set)
+        .docs("1.0.0", "Sets the value of a key and returns the previous value."),
     spec("getdel", 2, getdel)
         .key(RW_ACCESS_DELETE)
-        .flags(Flags::WRITE.with(Flags::FAST))
+        .flags(Flags::WRITE.with(Flags::FAST).with(Flags::REPORTS_MISSES).with(Flags::TAKES))
         .arguments(&[KEY])
         .available(Available::No)
         .docs("6.2.0", "Returns the value of a key and deletes it."),
     spec("getex", -2, getex)
         .key(RW_ACCESS_UPDATE)
-        .flags(Flags::WRITE.with(Flags::FAST))
+        .flags(Flags::WRITE.with(Flags::FAST).with(Flags::REPORTS_MISSES))
         .arguments(&[KEY, EXPIRATION_OF_GETEX])
         .available(Available::No)
+        .events(getex_events)
         .docs("6.2.0", "Returns the value of a key and changes its time to live."),
 ];
 
 /// Returns whether a `SET` neither reads nor preserves any of the key's previous state, so that an available
-/// namespace can execute it. A version condition is allowed, because stale versions are detected there too.
+/// (leaderless) namespace can execute it. `IFVERSION` is allowed, because such a namespace also detects stale
+/// versions.
 fn is_blind_set(args: Args<'_>) -> bool {
     // Let malformed options pass: the command itself reports the error.
     SetOptions::parse(args).map_or(true, |options| options.is_blind())
@@ -153,7 +180,23 @@ fn set<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop>
     })
 }
 
-fn set_plainly(args: Args<'_>, now_ms: u64) -> Option<StringWrite<'_>> {
+fn set_access(args: Args<'_>) -> &'static [&'static str] {
+    if SetOptions::mentions(args, &["GET"]) { RW_ACCESS_UPDATE } else { OW_UPDATE }
+}
+
+fn set_events(change: &KeyChange<'_>) -> Vec<Event> {
+    let set = (EventClasses::STRING, "set");
+    if change.is_deleted {
+        // A `SET` deletes its key only if the given expiry time has already passed.
+        return vec![set, EXPIRY_SET, EXPIRED];
+    }
+    // With `KEEPTTL` the key has a time to live that the command did not set.
+    let sets_expiry =
+        change.has_expiry && SetOptions::parse(change.args).is_ok_and(|options| options.sets_expiry());
+    std::iter::once(set).chain(sets_expiry.then_some(EXPIRY_SET)).collect()
+}
+
+fn set_as_plain_write(args: Args<'_>, now_ms: u64) -> Option<StringWrite<'_>> {
     let expires_at = match args.len() {
         3 => None,
         _ => SetOptions::parse(args).ok()?.plain_expiry(now_ms)?,
@@ -190,17 +233,21 @@ fn psetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     set_for(context, args, Unit::Milliseconds, "psetex")
 }
 
-fn set_for_plainly(args: Args<'_>, unit: Unit, now_ms: u64) -> Option<StringWrite<'_>> {
+fn setex_events(change: &KeyChange<'_>) -> Vec<Event> {
+    string_set(change).into_iter().chain(change.has_expiry.then_some(EXPIRY_SET)).collect()
+}
+
+fn set_for_as_plain_write(args: Args<'_>, unit: Unit, now_ms: u64) -> Option<StringWrite<'_>> {
     let expires_at = expiry::positive(args.at(2), unit, Some(now_ms), "").ok()?;
     Some(StringWrite { value: args.at(3), expires_at: Some(expires_at) })
 }
 
-fn setex_plainly(args: Args<'_>, now_ms: u64) -> Option<StringWrite<'_>> {
-    set_for_plainly(args, Unit::Seconds, now_ms)
+fn setex_as_plain_write(args: Args<'_>, now_ms: u64) -> Option<StringWrite<'_>> {
+    set_for_as_plain_write(args, Unit::Seconds, now_ms)
 }
 
-fn psetex_plainly(args: Args<'_>, now_ms: u64) -> Option<StringWrite<'_>> {
-    set_for_plainly(args, Unit::Milliseconds, now_ms)
+fn psetex_as_plain_write(args: Args<'_>, now_ms: u64) -> Option<StringWrite<'_>> {
+    set_for_as_plain_write(args, Unit::Milliseconds, now_ms)
 }
 
 fn getset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -231,4 +278,8 @@ fn getex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
         context.put_owned(args.at(1), record.value.clone(), wanted);
     }
     Ok(Reply::Bulk(record.value))
+}
+
+fn getex_events(change: &KeyChange<'_>) -> Vec<Event> {
+    change.written(EventClasses::GENERIC, if change.has_expiry { "expire" } else { "persist" })
 }

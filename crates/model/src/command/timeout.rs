@@ -5,12 +5,12 @@ use crate::float::parse_rounded;
 use crate::spec::argument::{Argument, ArgumentKind};
 use std::time::Duration;
 
-/// The last argument of most of these commands, in seconds.
+/// The timeout in seconds, which is the last argument of most blocking commands.
 pub(super) const TIMEOUT: Argument = Argument::new("timeout", ArgumentKind::Double);
 
 /// The note on how blocking commands differ from Redis.
 pub(super) const ORDER: &str =
-    "Clients of one node are served in the order in which they came; see “Commands that wait” above.";
+    "Only clients of the same node are served in arrival order; see [Blocking commands](#blocking-commands).";
 
 /// Parses a timeout in seconds. Returns `None` for 0, which means no limit.
 pub(super) fn timeout(word: &[u8]) -> Result<Option<Duration>, ErrorReply> {

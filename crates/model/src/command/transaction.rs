@@ -17,20 +17,23 @@ const fn spec(name: &'static str, arity: i32, run: SessionCommand) -> CommandSpe
 
 pub(crate) const SPECS: &[CommandSpec] = &[
     spec("multi", 1, SessionCommand::Multi)
-        .differs("A transaction is one durable batch: after a crash it is there whole or not at all.")
+        .differs("A transaction is stored as one batch, so a crash never leaves it partly applied.")
         .docs("1.2.0", "Starts a transaction: the commands that follow are queued."),
     spec("exec", 1, SessionCommand::Exec)
         .flags(QUIET.with(Flags::SKIP_SLOWLOG))
         .costs("Depends on commands in the transaction")
-        .docs("1.2.0", "Runs the queued commands as one."),
+        .docs("1.2.0", "Executes the queued commands atomically."),
     spec("discard", 1, SessionCommand::Discard)
         .costs("O(N) where N is the number of queued commands.")
-        .docs("2.0.0", "Drops the queued commands."),
+        .docs("2.0.0", "Discards the queued commands."),
     spec("watch", -2, SessionCommand::Watch)
         .keys(-1, 1, RO)
         .arguments(&[KEYS])
         .costs("O(1) for every key.")
-        .differs("Compares versions: a key that was changed and changed back counts as changed. `FLUSHDB` changes absent keys, too.")
-        .docs("2.2.0", "Lets the next transaction run only if these keys stay as they are."),
-    spec("unwatch", 1, SessionCommand::Unwatch).docs("2.2.0", "Forgets all watched keys."),
+        .differs(
+            "Compares versions, so a key that was changed and changed back counts as modified. `FLUSHDB` \
+             also counts as modifying keys that do not exist.",
+        )
+        .docs("2.2.0", "Makes the next transaction fail if any of the keys is modified before it."),
+    spec("unwatch", 1, SessionCommand::Unwatch).docs("2.2.0", "Stops watching all keys."),
 ];

@@ -24,8 +24,8 @@ use crate::view::TAG_HASH;
 use bytes::Bytes;
 
 impl<'r> Context<'_, 'r> {
-    /// Returns the expanded collection under `key`, which must have the type `tag`, or `None` if the key does
-    /// not exist. For types that are always expanded.
+    /// Returns the metadata of the collection under `key`, which must have the type `tag`, or `None` if the
+    /// key does not exist. Only for types that are always stored with one entry per element, such as streams.
     pub(crate) fn expanded(&self, key: &[u8], tag: u8) -> Result<Option<Expanded>, Stop> {
         match self.record(key)? {
             None => Ok(None),
@@ -42,13 +42,14 @@ impl<'r> Context<'_, 'r> {
         self.view().element(key)
     }
 
-    /// Visits a range of elements. `each` receives the part of each element's key after the space byte, and
-    /// the value; it can end the visit by returning `Break`.
+    /// Visits a range of a collection's elements. `each` receives each element's storage key without the
+    /// common prefix, and its value; it can end the visit by returning `Break`.
     pub(crate) fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         self.view().elements(range, each)
     }
 
-    /// Requests a new incarnation for a collection under `key` and writes its owner record.
+    /// Requests a new id (incarnation) for a collection under `key`, and writes the record that maps the id
+    /// back to `key`.
     pub(crate) fn new_incarnation(&mut self, key: &'r [u8]) -> Result<Incarnation, Stop> {
         let before = self.view().requested_incarnations();
         let index = self.effects_mut().request_incarnation(before);
@@ -59,7 +60,8 @@ impl<'r> Context<'_, 'r> {
         Ok(incarnation)
     }
 
-    /// Writes the owner record of an incarnation: from now on it belongs to this key.
+    /// Writes the record that maps the collection id `incarnation` to the user key `key`, which owns the
+    /// collection's elements from now on.
     pub(crate) fn set_owner(&mut self, key: &'r [u8], incarnation: Incarnation) {
         self.change(key, &entry(OWNER_KIND, incarnation), Some(Value::Borrowed(key)));
     }
@@ -69,27 +71,33 @@ impl<'r> Context<'_, 'r> {
         self.change(key.owner, &key.tree_key, Some(value));
     }
 
+    /// Fails if the elements that the command has changed so far, plus `more_bytes`, exceed its write limit.
+    pub(super) fn check_written(&self, more_bytes: u64) -> Result<(), ErrorReply> {
+        self.view().write_limits().check_batch(self.changed_elements().batch_bytes() + more_bytes)
+    }
+
     /// Deletes an element.
     pub(crate) fn delete_element(&mut self, key: &ElementKey<'r>) {
         self.change(key.owner, &key.tree_key, None);
     }
 
-    /// Writes the metadata entry of an expanded collection. This must accompany every change of its elements.
+    /// Writes the metadata under the key of a collection that is stored with one entry per element. This must
+    /// accompany every change of its elements.
     pub(crate) fn put_expanded(&mut self, key: &'r [u8], tag: u8, all: &Expanded) {
         let has_field_times = tag == TAG_HASH && !all.state.is_empty();
         self.put_value(key, Value::Owned(all.value(has_field_times)), all.expires_at, tag);
     }
 
-    /// Marks all `count` elements of an incarnation as garbage, in constant time. No metadata entry may refer
-    /// to the incarnation afterwards.
+    /// Marks all `count` elements of the collection with the id `incarnation` as garbage, in constant time.
+    /// No key may refer to that id afterwards.
     pub(crate) fn purge(&mut self, key: &'r [u8], incarnation: Incarnation, count: u64) {
         self.mark(key, &entry(PURGE_KIND, incarnation), count, &[]);
         self.change(key, &entry(OWNER_KIND, incarnation), None);
     }
 
-    /// Marks `count` elements of a space as garbage: those whose key suffix is at least `from` and below
-    /// `end` (`None`: to the end of the space). Reads must never enter this range again, except for elements
-    /// that are written later.
+    /// Marks `count` of a collection's entries of one kind (`space`) as garbage: those whose key suffix is at
+    /// least `from` and below `end` (`None`: unbounded). Reads must never enter this range again, except for
+    /// elements that are written later.
     pub(crate) fn purge_range(
         &mut self,
         key: &'r [u8],
@@ -122,7 +130,8 @@ impl<'r> Context<'_, 'r> {
     }
 }
 
-/// The tree key of an incarnation's owner record or purge marker.
+/// Returns the storage key of a collection's bookkeeping entry: depending on `kind`, the record that names
+/// its owning key, or the range deletion of its elements.
 fn entry(kind: u8, incarnation: Incarnation) -> TreeKey {
     let mut key = TreeKey::from_slice(&[kind]);
     key.extend_from_slice(incarnation.as_bytes());

@@ -6,45 +6,59 @@ use super::{
 };
 use crate::effects::Value;
 use crate::error::Stop;
+use crate::write_limits::WRITE_OVERHEAD_BYTES;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
-/// Up to this number, changes are in one sorted array: most commands change one or two elements.
+/// The maximum number of element changes that are kept in a sorted array instead of a `BTreeMap`. Most
+/// commands change only one or two elements.
 const FEW: usize = 32;
 
-/// A change of an element, an owner record or a purge marker.
+/// A put or delete of one storage entry of a collection: an element, the record that names the collection's
+/// owning key, or a range deletion (purge marker).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ElementChange<'r> {
     /// The user key of the collection: its shard stores the entry.
     pub owner: Value<'r>,
     /// The new value; `None`: deleted.
     pub value: Option<Value<'r>>,
-    /// Whether the entry existed before these changes. Reliable only for the by-score entries of sorted sets,
-    /// where every put adds an entry and every deletion removes one.
+    /// Whether the entry existed before these changes. Reliable only for the entries that order a sorted
+    /// set's members by score, where every put adds an entry and every deletion removes one.
     pub was_there: bool,
 }
 
-/// An element at which a scan can start instead of at the beginning of a range: the part of its key after the
-/// space byte, and the number of elements before it.
+impl ElementChange<'_> {
+    /// Returns the size of the change in a write batch, given the length of its tree key.
+    fn batch_bytes(&self, key_bytes: usize) -> u64 {
+        let value_bytes = self.value.as_ref().map_or(0, |value| value.as_slice().len());
+        (key_bytes + value_bytes) as u64 + WRITE_OVERHEAD_BYTES
+    }
+}
+
+/// A collection element at which a scan can start instead of at the beginning of a range: its storage key
+/// without the common prefix, and the number of elements before it.
 pub type Anchor = (TreeKey, u64);
 
 /// The size of a shard number in bytes.
 const SHARD_BYTES: usize = 2;
 
-/// Changes of entries, at most one per shard and tree key; the last one wins. Each shard numbers its items
-/// independently, so incarnations are unique only within a shard.
+/// Pending changes to the storage entries of collections, at most one per shard and storage key; the last one
+/// wins. The shard matters because the collection ids in the keys are unique only within a shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ElementChanges<'r> {
     /// The changes sorted by key, which begins with the shard number. Empty while `many` is in use.
     few: Vec<(TreeKey, ElementChange<'r>)>,
     many: BTreeMap<TreeKey, ElementChange<'r>>,
+    /// The total size of the changes in a write batch.
+    batch_bytes: u64,
 }
 
 impl<'r> ElementChanges<'r> {
-    /// Adds a change, replacing an earlier one of the same key. A purge marker also drops the earlier changes
-    /// in its range: in the tree they would have the same version as the marker, so it would not cover them.
+    /// Adds a change, replacing an earlier one of the same key. A range deletion (purge marker) also drops
+    /// the earlier changes in its range: once stored, they would have the same version as the deletion, so it
+    /// would not cover them.
     pub(crate) fn set(&mut self, shard: u16, tree_key: &[u8], change: ElementChange<'r>) {
         if tree_key.first() == Some(&PURGE_KIND)
             && let Some(value) = &change.value
@@ -54,12 +68,15 @@ impl<'r> ElementChanges<'r> {
         self.insert(in_shard(shard, tree_key), change);
     }
 
-    /// Adds a change without dropping covered ones. If it is a purge marker, the caller must ensure that it
-    /// covers no earlier change.
+    /// Adds a change without dropping any others. If it is a range deletion (purge marker), the caller must
+    /// ensure that it covers no earlier change.
     fn insert(&mut self, key: TreeKey, mut change: ElementChange<'r>) {
+        let key_bytes = tree_key(&key).len();
+        self.batch_bytes += change.batch_bytes(key_bytes);
         if !self.many.is_empty() {
             if let Some(former) = self.many.get(&key) {
                 change.was_there = former.was_there;
+                self.batch_bytes -= former.batch_bytes(key_bytes);
             }
             self.many.insert(key, change);
             return;
@@ -68,6 +85,7 @@ impl<'r> ElementChanges<'r> {
             Ok(place) => {
                 if let Some((_, former)) = self.few.get_mut(place) {
                     change.was_there = former.was_there;
+                    self.batch_bytes -= former.batch_bytes(key_bytes);
                     *former = change;
                 }
             }
@@ -87,6 +105,8 @@ impl<'r> ElementChanges<'r> {
         let (low, high) = covered(marker, value);
         let (low, high) = (in_shard(shard, &low), in_shard(shard, &high));
         let is_covered = |key: &[u8]| low.as_slice() <= key && key < high.as_slice();
+        let dropped = self.range(&low, &high).map(|(key, change)| change.batch_bytes(tree_key(key).len()));
+        self.batch_bytes -= dropped.sum::<u64>();
         self.few.retain(|(key, _)| !is_covered(key));
         if self.many.range::<[u8], _>(between(&low, &high)).next().is_some() {
             self.many.retain(|key, _| !is_covered(key));
@@ -134,7 +154,7 @@ impl<'r> ElementChanges<'r> {
         self.in_spaces(shard, incarnation, (Space::SCORES, Space::SCORES))
     }
 
-    /// Returns the changes of the pending entries of a stream, with their tree keys.
+    /// Returns the changes to the pending entries lists of a stream's consumer groups, with their tree keys.
     pub fn pending(
         &self,
         shard: u16,
@@ -155,7 +175,8 @@ impl<'r> ElementChanges<'r> {
         found.into_iter().map(|(key, change)| (tree_key(key), change))
     }
 
-    /// Returns the number of by-score entries in `range` after these changes, given that there were `before`.
+    /// Returns the number of sorted set members in the score range `range` after these changes, given that
+    /// there were `before`.
     pub fn count_after(&self, (shard, range): (u16, &ElementRange<'_>), before: u64) -> u64 {
         let (low, high) = range.bounds();
         if self.is_empty() || low >= high {
@@ -169,8 +190,9 @@ impl<'r> ElementChanges<'r> {
         })
     }
 
-    /// Returns an element at or before `rank` in a range of by-score entries, after these changes. `below`
-    /// performs the same lookup on the state before the changes.
+    /// Returns an element at or before `rank` in a range of a sorted set's by-score entries, as a starting
+    /// point for a scan, with these changes applied. `below` performs the same lookup on the state before the
+    /// changes.
     ///
     /// # Errors
     /// Returns the error of `below`.
@@ -182,7 +204,8 @@ impl<'r> ElementChanges<'r> {
     ) -> Result<Option<Anchor>, Stop> {
         let (low, high) = range.bounds();
         let (low, high) = (in_shard(shard, low), in_shard(shard, high));
-        // Each change shifts the rank by at most one.
+        // Each pending change shifts a member's rank by at most one, so look up a rank that is lower by their
+        // number.
         let changed = if self.is_empty() { 0 } else { self.range(&low, &high).count() as u64 };
         let Some((rest, before)) = below(rank.saturating_sub(changed))? else { return Ok(None) };
         let before = self.count_after((shard, &range.clone().before(&rest)), before);
@@ -194,6 +217,11 @@ impl<'r> ElementChanges<'r> {
         self.few.len() + self.many.len()
     }
 
+    /// Returns the size of the changes in a write batch, in bytes. Takes constant time.
+    pub fn batch_bytes(&self) -> u64 {
+        self.batch_bytes
+    }
+
     /// Whether nothing changes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -203,15 +231,16 @@ impl<'r> ElementChanges<'r> {
     pub fn clear(&mut self) {
         self.few.clear();
         self.many.clear();
+        self.batch_bytes = 0;
     }
 
     fn take(&mut self) -> impl Iterator<Item = (TreeKey, ElementChange<'r>)> + use<'r> {
-        let ElementChanges { few, many } = std::mem::take(self);
+        let ElementChanges { few, many, .. } = std::mem::take(self);
         few.into_iter().chain(many)
     }
 
-    /// Replaces requested incarnations with the final ones that `settle` returns. `settle` also receives the
-    /// user key.
+    /// Replaces the placeholder ids (incarnations) of new collections in the changed keys with the final ids
+    /// that `settle` returns. `settle` also receives the user key.
     pub(crate) fn settle(&mut self, settle: impl Fn(&[u8], Incarnation) -> Incarnation) {
         for (mut key, change) in self.take() {
             let requested = incarnation_of(tree_key(&key)).filter(|incarnation| incarnation.is_requested());
@@ -228,7 +257,8 @@ impl<'r> ElementChanges<'r> {
 
     /// Adds changes that were made on top of these.
     pub fn extend(&mut self, later: &ElementChanges<'r>) {
-        // Apply the purge markers first: they cover only changes made before `later`.
+        // Apply the purge markers (range deletions) of `later` first, so that they drop only earlier changes
+        // and none of `later` itself.
         for (key, change) in later.all() {
             if let (Some(&PURGE_KIND), Some(value)) = (tree_key(key).first(), &change.value) {
                 let shard = key.first_chunk().copied().map_or(0, u16::from_be_bytes);
@@ -238,7 +268,7 @@ impl<'r> ElementChanges<'r> {
         later.all().for_each(|(key, change)| self.insert(TreeKey::from_slice(key), change.clone()));
     }
 
-    /// Detaches the changes from the request.
+    /// Copies the bytes borrowed from the client's request, so that the changes can outlive it.
     pub fn into_owned(mut self) -> ElementChanges<'static> {
         let mut owned = ElementChanges::default();
         for (key, ElementChange { owner, value, was_there }) in self.take() {
@@ -260,7 +290,8 @@ fn tree_key(key: &[u8]) -> &[u8] {
     key.get(SHARD_BYTES..).unwrap_or_default()
 }
 
-/// Returns the half-open range of tree keys that a purge marker covers. `value` is the marker's value.
+/// Returns the half-open range of tree keys that a range deletion (purge marker) covers. `marker` and `value`
+/// are the key and the value of its entry.
 pub fn covered(marker: &[u8], value: &[u8]) -> (TreeKey, TreeKey) {
     let key = |rest: &[u8]| {
         let mut key = TreeKey::from_slice(&[ELEMENT_KIND]);
@@ -270,13 +301,13 @@ pub fn covered(marker: &[u8], value: &[u8]) -> (TreeKey, TreeKey) {
     let low = key(marker.get(1..).unwrap_or_default());
     let high = match varint(value) {
         Some((_, end)) if !end.is_empty() => key(end),
-        _ => behind_prefix(low.clone()),
+        _ => prefix_end(low.clone()),
     };
     (low, high)
 }
 
 /// Returns the smallest key that is greater than all keys beginning with `prefix`.
-fn behind_prefix(mut prefix: TreeKey) -> TreeKey {
+fn prefix_end(mut prefix: TreeKey) -> TreeKey {
     while let Some(last) = prefix.pop() {
         if let Some(next) = last.checked_add(1) {
             prefix.push(next);
@@ -292,12 +323,12 @@ fn between<'k>(low: &'k [u8], high: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8
     (Bound::Included(low), Bound::Excluded(high.max(low)))
 }
 
-/// A visitor for a range of elements. It receives the part of each element's key after the space byte, and
-/// the value.
+/// A visitor for a range of a collection's elements. It receives each element's storage key without the
+/// common prefix, and its value.
 pub type Visit<'v> = &'v mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>;
 
-/// Visits a range of a shard with `changes` applied. `below` visits the range passed to it in the state
-/// before the changes.
+/// Visits a range of a collection's elements in one shard, with the pending `changes` applied. `below` visits
+/// the range passed to it in the state before the changes.
 pub fn merge_changes(
     (shard, range): (u16, &ElementRange<'_>),
     changes: &ElementChanges<'_>,
@@ -323,7 +354,7 @@ pub fn merge_changes(
     };
     let mut next = changes.next();
     let mut visitor = Visitor { each, left: range.elements_max() };
-    // Each change may hide an element.
+    // Each change may delete a stored element, so read one more stored element per change.
     let wider = range.clone().limit(range.elements_max().saturating_add(changed));
     below(&wider, &mut |rest, value| {
         while let Some((key, change)) = next {
@@ -390,7 +421,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_range_is_seen_with_its_changes(
+        fn a_range_read_includes_pending_changes(
             before in prop::collection::btree_map(0..60u8, any::<u8>(), 0..50),
             changed in prop::collection::vec((0..60u8, any::<Option<u8>>()), 0..80),
             (from, to, limit, is_backward) in (0..60u8, 0..60u8, 0..70usize, any::<bool>()),
@@ -430,12 +461,12 @@ mod tests {
     }
 
     #[test]
-    fn a_marker_drops_what_it_covers_and_nothing_later() {
+    fn a_purge_marker_drops_only_the_earlier_changes_that_it_covers() {
         for count in [3, 100] {
             let mut changes = ElementChanges::default();
             (0..count).for_each(|at| changes.set(1, &key(&[at]), change(Some(at))));
             let marker = [&[PURGE_KIND][..], &key(&[2])[1..12]].concat();
-            // Covers the positions below 2.
+            // Build a range deletion (purge marker) that covers the list positions below 2.
             let value = [&[1][..], &key(&[2])[1..]].concat();
             let value = Some(Value::Owned(Bytes::from(value)));
             let marked =

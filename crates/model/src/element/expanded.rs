@@ -10,7 +10,7 @@
 use super::{INCARNATION_BYTES, Incarnation};
 use bytes::Bytes;
 
-/// The encoding byte of expanded collections.
+/// The first byte of the stored value of an expanded collection, which has a separate entry for each element.
 pub(crate) const EXPANDED: u8 = 1;
 
 /// The marker that precedes the element count of a hash whose fields have their own expiry.
@@ -19,10 +19,11 @@ const WITH_FIELD_TIMES: [u8; 10] = [u8::MAX; 10];
 const VARINT_BITS: u32 = 7;
 const MORE: u8 = 1 << VARINT_BITS;
 
-/// The decoded metadata entry of an expanded collection.
+/// The decoded metadata entry of an expanded collection. Such a collection has a separate entry for each
+/// element, and its key holds only this metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Expanded {
-    /// The id under which the elements are stored.
+    /// The id of this lifetime of the collection, which prefixes the keys of its elements.
     pub(crate) incarnation: Incarnation,
     /// The number of elements. A field with its value, or a member with its score, counts once. A stream may
     /// be empty.
@@ -34,17 +35,20 @@ pub(crate) struct Expanded {
 }
 
 impl Expanded {
-    /// Whether a collection's value is of this encoding.
+    /// Returns whether a collection's stored value holds only metadata, because the collection is expanded
+    /// into a separate entry for each element.
     pub(crate) fn is(value: &[u8]) -> bool {
         value.first() == Some(&EXPANDED)
     }
 
-    /// Returns the incarnation in a collection's value, if it is expanded.
+    /// Returns the collection id (incarnation) in a collection's stored value, or `None` if the value holds
+    /// the elements themselves.
     pub(crate) fn incarnation(value: &[u8]) -> Option<Incarnation> {
         Incarnation::read(value.strip_prefix(&[EXPANDED])?)
     }
 
-    /// Reads the value of an expanded collection; `None` if it is damaged.
+    /// Decodes the metadata stored under the key of an expanded collection, which has a separate entry for
+    /// each element. Returns `None` if the value is damaged.
     pub(crate) fn read(value: &Bytes, expires_at: Option<u64>) -> Option<Expanded> {
         let rest = value.strip_prefix(&[EXPANDED])?;
         let incarnation = Incarnation::read(rest)?;
@@ -70,8 +74,8 @@ impl Expanded {
         value.into()
     }
 
-    /// Returns `value` with its requested incarnation replaced by the result of `settle`. Returns `None` if
-    /// it contains no incarnation whose op id is still unknown.
+    /// Returns a collection's metadata `value` with its placeholder id (incarnation) replaced by the final id
+    /// that `settle` returns. Returns `None` if it contains no placeholder.
     pub(crate) fn settled(value: &[u8], settle: impl FnOnce(Incarnation) -> Incarnation) -> Option<Bytes> {
         let rest = value.strip_prefix(&[EXPANDED])?;
         let incarnation = Incarnation::read(rest).filter(|incarnation| incarnation.is_requested())?;
@@ -120,7 +124,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_bytes_are_these_for_ever() {
+    fn the_encoding_is_stable() {
         let all = Expanded {
             incarnation: Incarnation::new(0x0102_0304_0506_0708, 9),
             count: 300,
@@ -141,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_asked_for_is_settled() {
+    fn only_requested_incarnations_are_replaced() {
         let with = |incarnation| {
             Expanded { incarnation, count: 1, state: Bytes::new(), expires_at: None }.value(false)
         };
@@ -156,7 +160,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_come_back(number in any::<u64>(), shift in 0..64u32) {
+        fn varints_round_trip(number in any::<u64>(), shift in 0..64u32) {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, number >> shift);
             prop_assert_eq!(bytes.len(), varint_bytes(number >> shift));
@@ -165,7 +169,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..20)) {
+        fn arbitrary_bytes_are_decoded_or_rejected(bytes in prop::collection::vec(any::<u8>(), 0..20)) {
             _ = varint(&bytes);
             _ = Expanded::read(&bytes.into(), None);
         }

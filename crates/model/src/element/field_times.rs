@@ -49,7 +49,7 @@ pub(crate) enum Due<'d> {
     Each(&'d dyn Fn(&[u8]) -> Option<u64>),
 }
 
-/// The summary of the field expiry times in the metadata entry.
+/// A summary of a hash's field expiry times, which is stored with the metadata under the hash's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct FieldTimes {
     /// No field expires before this time.
@@ -65,7 +65,7 @@ impl FieldTimes {
         FieldTimes { earliest: NEVER, count: 0, key_expires_at }
     }
 
-    /// Decodes the state. Returns `None` if it is damaged.
+    /// Decodes the summary of a hash's field expiry times from its metadata. Returns `None` if it is damaged.
     fn read(state: &[u8]) -> Option<FieldTimes> {
         let (earliest, rest) = state.split_first_chunk()?;
         let (count, rest) = varint(rest)?;
@@ -84,8 +84,8 @@ impl FieldTimes {
 
 /// Returns the time before which no field of the hash stored in `value` expires, or `None` if its fields have
 /// no expiry times.
-pub fn fields_due_from(value: &[u8]) -> Option<u64> {
-    // Most values are strings or packed.
+pub fn earliest_field_expiry(value: &[u8]) -> Option<u64> {
+    // Fast path: only a hash that is stored with one entry per field can have field expiry times.
     if !Expanded::is(value) {
         return None;
     }
@@ -97,7 +97,7 @@ fn time(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// Decodes the expiry time in a field's by-name entry.
+/// Decodes a hash field's expiry time from the storage entry that maps its `name` to that time.
 fn time_in(name: &[u8], stored: &Bytes) -> Option<u64> {
     time(name::split(name, stored)?.1)
 }
@@ -108,7 +108,8 @@ fn due_range<'k>(key: &'k [u8], incarnation: Incarnation, now_ms: u64) -> Elemen
 }
 
 impl<'r> Context<'_, 'r> {
-    /// Returns the summary of the field expiry times of an expanded hash, or `None` if it has none.
+    /// Returns the summary of the field expiry times in the hash metadata `all`, or `None` if no field has an
+    /// expiry time.
     fn field_times(&self, key: &[u8], all: &Expanded) -> Result<Option<FieldTimes>, Stop> {
         if all.state.is_empty() {
             return Ok(None);
@@ -116,7 +117,7 @@ impl<'r> Context<'_, 'r> {
         FieldTimes::read(&all.state).map(Some).ok_or_else(|| damaged(key, "is damaged"))
     }
 
-    /// Returns whether an expanded hash may contain expired fields.
+    /// Returns whether the hash with the metadata `all` may contain expired fields.
     fn may_have_due(&self, key: &[u8], all: &Expanded) -> Result<bool, Stop> {
         Ok(self.field_times(key, all)?.is_some_and(|times| times.earliest < self.now_ms()))
     }
@@ -146,7 +147,7 @@ impl<'r> Context<'_, 'r> {
 
     /// Returns the names of the fields that have expired but are still stored. If `named` is given, only
     /// those fields are checked.
-    pub(super) fn gone_fields(
+    pub(super) fn expired_field_names(
         &self,
         members: &Members<'_>,
         all: &Expanded,
@@ -171,7 +172,7 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Returns the number of fields of a hash that have expired but are still stored.
-    pub(super) fn count_gone(&self, key: &[u8], tag: u8, all: &Expanded) -> Result<u64, Stop> {
+    pub(super) fn count_expired_fields(&self, key: &[u8], tag: u8, all: &Expanded) -> Result<u64, Stop> {
         let (mut count, mut last) = (0, None);
         if tag == TAG_HASH && self.may_have_due(key, all)? {
             self.elements(&due_range(key, all.incarnation, self.now_ms()), &mut |rest, _| {
@@ -200,7 +201,8 @@ impl<'r> Context<'_, 'r> {
                     let at = time_in(name, &stored).ok_or_else(|| damaged(members.key, "is damaged"))?;
                     found.insert(name.to_vec(), at);
                 }
-                // Continue, so that the view records all missing entries and can fetch them together.
+                // Continue after a cache miss, so that all missing entries are recorded and fetched from the
+                // disk together.
                 Err(Stop::WouldRead) => is_cold = true,
                 Err(error) => return Err(error),
             }
@@ -332,8 +334,8 @@ impl<'r> TimedHash<'r> {
         TimedHash { members: Members { key, shape: Shape::Hash, incarnation }, count, times }
     }
 
-    /// Stores the difference between the parts `old` and `new`, and removes up to `removed_max` expired
-    /// fields.
+    /// Stores the difference between the fields that the command read (`old`) and those that it produced
+    /// (`new`), and removes up to `removed_max` expired fields.
     fn write(
         mut self,
         context: &mut Context<'_, 'r>,
@@ -353,8 +355,8 @@ impl<'r> TimedHash<'r> {
         for (name, value) in new.pairs() {
             let (before, mut at) = (former.remove(name), times.remove(name));
             if before.is_none() {
-                // An expired field that is still stored is already counted. Only its old expiry time must be
-                // removed.
+                // A hash field that has expired but is still stored is already in the field count. When it is
+                // set again, only its old expiry time must be removed.
                 match at.take() {
                     Some(due_at) => self.set_time(context, name, Some(due_at), None),
                     None => self.count += 1,
@@ -375,7 +377,7 @@ impl<'r> TimedHash<'r> {
             self.remove(context, name, times.get(name).copied());
         }
         if !gone.is_empty() {
-            context.tell(self.members.key, "hexpired");
+            context.record_event(self.members.key, "hexpired");
         }
         for (name, at) in &gone {
             self.remove(context, name, Some(*at));
@@ -437,7 +439,7 @@ impl<'r> TimedHash<'r> {
         found.ok_or_else(|| damaged(key, "is damaged"))
     }
 
-    /// Writes the metadata entry.
+    /// Writes the hash's metadata under its key, or deletes the key if no fields remain.
     fn save(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {
         let Members { key, incarnation, .. } = self.members;
         if self.count == 0 {
@@ -463,7 +465,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_is_this_for_ever() {
+    fn the_encoding_of_the_state_is_stable() {
         let times = FieldTimes { earliest: 0x0102_0304, count: 300, key_expires_at: Some(5) };
         let bytes = times.to_bytes();
         assert_eq!(&bytes[..], b"\0\0\0\0\x01\x02\x03\x04\xac\x02\0\0\0\0\0\0\0\x05");
@@ -473,7 +475,7 @@ mod tests {
         assert_eq!(FieldTimes::read(&times.to_bytes()), Some(times));
         (0..bytes.len()).for_each(|length| assert_eq!(FieldTimes::read(&bytes[..length]), None));
         let all = Expanded { incarnation: Incarnation::new(1, 0), count: 9, state: bytes, expires_at: None };
-        assert_eq!(fields_due_from(&all.value(true)), Some(0x0102_0304));
-        assert_eq!(fields_due_from(b"\0\x01a\x01b"), None);
+        assert_eq!(earliest_field_expiry(&all.value(true)), Some(0x0102_0304));
+        assert_eq!(earliest_field_expiry(b"\0\x01a\x01b"), None);
     }
 }

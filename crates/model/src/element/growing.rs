@@ -1,5 +1,5 @@
-//! Adding elements to hashes and sets. In an expanded collection they are written individually, without
-//! reading or assembling the other elements.
+//! Adding elements to hashes and sets. In a collection that is stored with one entry per element, they are
+//! written individually, without reading or assembling the other elements.
 
 use super::members::{Members, Shape};
 use super::{Expanded, Part, name};
@@ -9,7 +9,7 @@ use crate::error::Stop;
 use crate::packed::Packed;
 
 /// A hash or set under a key.
-pub(crate) enum Growing<'k> {
+pub(crate) enum HashOrSet<'k> {
     /// A collection in a single value; an absent one is empty. Also used for the [part](Part) of a hash whose
     /// fields have their own expiry.
     Packed(Packed),
@@ -17,7 +17,7 @@ pub(crate) enum Growing<'k> {
     Long(LongMembers<'k>),
 }
 
-/// An expanded hash or set.
+/// A hash or set that is stored with one entry per element.
 pub(crate) struct LongMembers<'k> {
     members: Members<'k>,
     tag: u8,
@@ -31,17 +31,17 @@ impl Context<'_, '_> {
         key: &'k [u8],
         tag: u8,
         names: impl FnOnce() -> Vec<&'n [u8]>,
-    ) -> Result<Growing<'k>, Stop> {
+    ) -> Result<HashOrSet<'k>, Stop> {
         let found = self.record(key)?;
         let record = found.as_ref().filter(|record| record.tag == tag);
         let all = record.and_then(|record| Expanded::read(&record.value, record.expires_at));
         match (all, Shape::of(tag)) {
             (Some(all), Some(shape)) if all.state.is_empty() => {
                 let members = Members { key, shape, incarnation: all.incarnation };
-                Ok(Growing::Long(LongMembers { members, tag, all }))
+                Ok(HashOrSet::Long(LongMembers { members, tag, all }))
             }
-            (Some(_), _) => self.part(key, tag, &Part::Named(&names())).map(Growing::Packed),
-            (None, _) => self.collection_of(key, found, tag).map(Growing::Packed),
+            (Some(_), _) => self.part(key, tag, &Part::Named(&names())).map(HashOrSet::Packed),
+            (None, _) => self.collection_of(key, found, tag).map(HashOrSet::Packed),
         }
     }
 }
@@ -59,17 +59,21 @@ impl<'r> LongMembers<'r> {
         for (name, value) in new {
             let at = self.members.key_of(name);
             let value = name::value(name, Value::Borrowed(value));
-            // The view does not reflect this command's own writes.
+            // Check this command's own pending writes separately, because reads do not see them.
             let is_written = context.changed_elements().get(shard, at.tree_key()).is_some();
             match context.element(&at) {
                 _ if is_written => {}
                 Ok(Some(before)) if before == value.as_slice() => continue,
                 Ok(before) => added += usize::from(before.is_none()),
-                // Continue, so that the view records all missing entries and can fetch them together.
+                // Continue after a cache miss, so that all missing entries are recorded and fetched from the
+                // disk together.
                 Err(Stop::WouldRead) => is_cold = true,
                 Err(error) => return Err(error),
             }
-            context.set_element(&at, value);
+            if !is_cold {
+                context.set_element(&at, value);
+                context.check_written(0)?;
+            }
         }
         if is_cold {
             return Err(Stop::WouldRead);

@@ -6,8 +6,9 @@
 //! state = 0 · position of the first element 8
 //! ```
 
+use super::entry_size::LIST_ENTRY_BYTES;
 use super::sparse::{Entries, SPARSE, Sparse, Stretch};
-use super::{ElementRange, Expanded, LongReply, Space, Told};
+use super::{ElementRange, Expanded, LongReply, PageItems, Space};
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::error::Stop;
@@ -20,18 +21,18 @@ use std::ops::{ControlFlow, Range};
 /// The position of the first element of a new list.
 const MIDDLE: u64 = 1 << 63;
 
-/// Positions are consecutive.
+/// The first byte of the metadata state of a dense list, whose elements are at consecutive positions.
 const DENSE: u8 = 0;
 
-/// The minimum number of adjacent elements that are deleted with one purge marker. Fewer get a tombstone
-/// each.
+/// The minimum number of adjacent list elements that are deleted with one range deletion (purge marker).
+/// Fewer get a tombstone each.
 pub(super) const PURGED_MIN: usize = 128;
 
 /// The maximum number of adjacent elements that are moved to insert or remove one element.
 const MOVED_MAX: usize = 128;
 
-/// If the removed elements are on average at most this far apart, the remaining ones are moved to close the
-/// gaps, however many there are.
+/// If the elements removed from a list are on average at most this far apart, the remaining ones are always
+/// moved to close the gaps.
 const CLOSE: usize = 32;
 
 /// The number of elements that the first step of a search examines. Each further step examines four times as
@@ -58,7 +59,7 @@ pub(crate) enum List<'k> {
     Long(LongList<'k>),
 }
 
-/// An expanded list.
+/// A list that is stored as one entry per element.
 #[derive(Debug, Clone)]
 pub(crate) struct LongList<'k> {
     key: &'k [u8],
@@ -66,10 +67,10 @@ pub(crate) struct LongList<'k> {
     layout: Layout,
 }
 
-/// The positions of the elements of an expanded list.
+/// The positions of the elements of a list that is stored as one entry per element.
 #[derive(Debug, Clone)]
 enum Layout {
-    /// Consecutive positions, starting at this one.
+    /// The list's elements are at consecutive positions, starting at this one.
     Dense(u64),
     Sparse(Sparse),
 }
@@ -129,8 +130,8 @@ impl<'k> LongList<'k> {
         Entries { key: self.key, incarnation: self.all.incarnation }
     }
 
-    /// Returns the key ranges that contain the elements of `ranks`, which must not be empty. The space may
-    /// contain other entries before and after them, which a purge marker covers.
+    /// Returns the key ranges that contain the list elements of `ranks`, which must not be empty. Removed
+    /// elements that compaction has not dropped yet may still be stored before and after these ranges.
     pub(super) fn places(
         &self,
         context: &Context<'_, '_>,
@@ -162,10 +163,14 @@ impl<'k> LongList<'k> {
     }
 
     /// Returns the elements of `ranks`, which must not be empty, as a paged reply.
-    pub(crate) fn tell(&self, context: &Context<'_, '_>, ranks: &Range<usize>) -> Result<LongReply, Stop> {
+    pub(crate) fn paged_reply(
+        &self,
+        context: &Context<'_, '_>,
+        ranks: &Range<usize>,
+    ) -> Result<LongReply, Stop> {
         let places = self.places(context, ranks)?;
         let (first, further) = places.split_first().ok_or_else(|| self.missing())?;
-        Ok(LongReply::new(first, Told::Elements, ranks.len()).with_further(further))
+        Ok(LongReply::new(first, PageItems::Elements, ranks.len()).with_more_ranges(further))
     }
 
     fn missing(&self) -> Stop {
@@ -218,7 +223,8 @@ impl<'k> LongList<'k> {
                 ControlFlow::Continue(())
             });
             match found {
-                // Continue, so that the view records all missing entries and can fetch them together.
+                // Continue after a cache miss, so that all missing entries are recorded and fetched from the
+                // disk together.
                 Err(Stop::WouldRead) => is_cold = true,
                 found => found?,
             }
@@ -256,7 +262,8 @@ impl<'k> LongList<'k> {
 }
 
 impl<'r> LongList<'r> {
-    /// Writes the metadata entry. This is required after every change.
+    /// Writes the list's metadata under its key, or deletes the key if the list is empty. This is required
+    /// after every change.
     fn store(self, context: &mut Context<'_, 'r>) {
         if self.all.count == 0 {
             return context.delete(self.key);
@@ -276,6 +283,7 @@ impl<'r> LongList<'r> {
         new: impl Iterator<Item = Value<'r>>,
         end: End,
     ) -> Result<usize, Stop> {
+        context.check_written(new.size_hint().0 as u64 * LIST_ENTRY_BYTES)?;
         let entries = self.entries();
         for element in new {
             let position = match &mut self.layout {
@@ -337,8 +345,8 @@ impl<'r> LongList<'r> {
         Ok(element)
     }
 
-    /// Removes `count` elements at one end. If none remain, no element is deleted here: deleting the metadata
-    /// entry purges them all.
+    /// Removes `count` elements at one end of the list. If none remain, no element is deleted here, because
+    /// deleting the list's key later discards them all.
     fn cut(&mut self, context: &mut Context<'_, 'r>, end: End, count: usize) -> Result<(), Stop> {
         let (entries, left) = (self.entries(), self.len() - count);
         let ranks = match end {
@@ -359,8 +367,8 @@ impl<'r> LongList<'r> {
             _ if count < PURGED_MIN => {
                 ranks.for_each(|rank| context.delete_element(&entries.at(first.wrapping_add(rank))));
             }
-            // Both markers extend to their end of the space, so that a later marker supersedes an earlier
-            // one.
+            // Each purge marker (range deletion) extends to the lowest or highest possible position, so that
+            // a later marker at the same end of the list supersedes an earlier one.
             End::Left => {
                 context.purge_range(self.key, space, (&[], Some(&behind.to_be_bytes())), count as u64);
             }
@@ -417,8 +425,9 @@ impl<'r> LongList<'r> {
         Ok(())
     }
 
-    /// Inserts an element at `rank` and returns the new length. If the shorter side has few elements, they
-    /// are moved to make room; otherwise the list becomes sparse.
+    /// Inserts a list element at `rank` and returns the new length. If few elements lie between it and the
+    /// nearer end, they are moved to make room; otherwise the list switches to non-consecutive (sparse)
+    /// positions.
     pub(crate) fn insert(
         mut self,
         context: &mut Context<'_, 'r>,
@@ -455,8 +464,9 @@ impl<'r> LongList<'r> {
         Ok(length + 1)
     }
 
-    /// Removes the elements at `ranks`, which must be in ascending order. If the shorter side has few
-    /// elements, they are moved to close the gaps; otherwise the list becomes sparse.
+    /// Removes the list elements at `ranks`, which must be in ascending order. If few elements lie between
+    /// them and the nearer end, those are moved to close the gaps; otherwise the list switches to
+    /// non-consecutive (sparse) positions.
     pub(crate) fn remove(mut self, context: &mut Context<'_, 'r>, ranks: &[usize]) -> Result<(), Stop> {
         let (Some(first), Some(last)) = (ranks.first(), ranks.last()) else { return Ok(()) };
         if ranks.len() == self.len() {
@@ -500,7 +510,8 @@ impl<'r> LongList<'r> {
 }
 
 impl Layout {
-    /// Converts the layout of a list with `count` elements to the sparse form.
+    /// Converts the layout of a list with `count` elements to the sparse form, in which positions need not be
+    /// consecutive.
     fn into_sparse(self, count: u64) -> Sparse {
         match self {
             Layout::Dense(first) => Sparse::from_dense(first, count),

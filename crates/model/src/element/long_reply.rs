@@ -1,5 +1,5 @@
-//! Replies with the elements of one expanded collection, produced page by page, so that only one page has to
-//! be in memory however long the reply is.
+//! Replies with the elements of one collection that is stored with one entry per element. They are produced
+//! page by page, so that only one page has to be in memory however long the reply is.
 //!
 //! The caller must pass a view of the same state for every page; otherwise the pages would be inconsistent.
 
@@ -19,18 +19,20 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 /// Prepares the paged reply of a command that reads one collection. Returns `None` if the command must be
-/// evaluated normally, because it reads no expanded collection or does more than read it.
+/// evaluated normally, because the collection is not stored with one entry per element or the command does
+/// more than read it.
 pub type LongReplyFn = for<'r> fn(&Context<'_, 'r>, Args<'r>) -> Result<Option<LongReply>, Stop>;
 
-/// Members that precede the reply are skipped one by one if there are at most this many.
-const PASSED_MIN: usize = 10_000;
-/// Members are also skipped one by one if there are at most this many per member in the reply. For a few
-/// members deep inside a sorted set, the rank index is used instead.
-const PASSED_PER_TOLD: usize = 16;
+/// A paged reply with a range of a sorted set reaches its start by scanning past the preceding members if
+/// there are at most this many.
+const SKIPPED_MIN: usize = 10_000;
+/// A paged reply with a range of a sorted set may scan past this many preceding members for each member that
+/// it returns. For a few members deep inside the set, the in-memory index of ranks is used instead.
+const SKIPPED_PER_RETURNED: usize = 16;
 
 /// The parts of each element that a reply contains.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Told {
+pub(crate) enum PageItems {
     /// Members of a set.
     Members,
     /// Fields of a hash with their values.
@@ -43,22 +45,22 @@ pub(crate) enum Told {
     Sorted {
         has_scores: bool,
     },
-    /// The result of this function for each element's key suffix and value. It returns `None` for a damaged
-    /// element.
+    /// One reply item per element, built by this function from the element's key suffix and value. The
+    /// function returns `None` for a damaged element.
     Each(fn(&[u8], &Bytes) -> Option<Reply>),
 }
 
-/// The remainder of the reply to a command that reads one expanded collection.
+/// The remainder of a reply that returns the elements of one collection page by page.
 #[derive(Debug, Clone)]
 pub struct LongReply {
     key: Vec<u8>,
     /// The bounds of the tree keys that remain to be read in the current range.
     low: TreeKey,
     high: TreeKey,
-    /// The bounds of the ranges that follow the current one.
+    /// The bounds of the storage key ranges that the reply reads after the current one.
     further: VecDeque<(TreeKey, TreeKey)>,
     is_backward: bool,
-    told: Told,
+    items: PageItems,
     /// The number of leading elements still to skip.
     passed: usize,
     left: usize,
@@ -71,21 +73,25 @@ fn size(count: u64) -> usize {
 }
 
 impl Context<'_, '_> {
-    /// Prepares a reply with all elements of an expanded hash or set. Returns `None` if the key holds no such
-    /// collection.
-    pub(crate) fn tell_all(&self, key: &[u8], tag: u8, told: Told) -> Result<Option<LongReply>, Stop> {
+    /// Prepares a paged reply with all elements of a hash or set that is stored with one entry per element.
+    /// Returns `None` if the key holds no such collection.
+    pub(crate) fn paged_all(&self, key: &[u8], tag: u8, items: PageItems) -> Result<Option<LongReply>, Stop> {
         let found = self.record(key)?.filter(|record| record.tag == tag);
         let all = found.and_then(|record| Expanded::read(&record.value, record.expires_at));
         let (Some(all), Some(shape)) = (all, Shape::of(tag)) else { return Ok(None) };
-        let due = self.count_gone(key, tag, &all)?;
+        let due = self.count_expired_fields(key, tag, &all)?;
         let members = Members { key, shape, incarnation: all.incarnation };
-        let reply = LongReply::new(&members.by_name(), told, size(all.count.saturating_sub(due)));
+        // A small set of integers is returned sorted, which needs all members at once.
+        if self.is_expanded_intset(&members, all.count)? {
+            return Ok(None);
+        }
+        let reply = LongReply::new(&members.by_name(), items, size(all.count.saturating_sub(due)));
         Ok(Some(LongReply { timed: (due > 0).then_some(all), ..reply }))
     }
 
-    /// Prepares a reply with a part of an expanded sorted set. Returns `None` if the key holds no such set,
-    /// or if normal evaluation finds the part more efficiently.
-    pub(crate) fn tell_part(
+    /// Prepares a paged reply with a part of a sorted set that is stored with one entry per member. Returns
+    /// `None` if the key holds no such set, or if normal evaluation finds the part more efficiently.
+    pub(crate) fn paged_part(
         &self,
         key: &[u8],
         part: &Part<'_>,
@@ -116,23 +122,23 @@ impl Context<'_, '_> {
                 size(self.view().count(&wanted)?).saturating_sub(passed)
             }
         };
-        if passed > PASSED_MIN.max(count.saturating_mul(PASSED_PER_TOLD)) {
+        if passed > SKIPPED_MIN.max(count.saturating_mul(SKIPPED_PER_RETURNED)) {
             return Ok(None);
         }
-        Ok(Some(LongReply { passed, ..LongReply::new(&range, Told::Sorted { has_scores }, count) }))
+        Ok(Some(LongReply { passed, ..LongReply::new(&range, PageItems::Sorted { has_scores }, count) }))
     }
 }
 
 impl LongReply {
     /// Creates a reply with the first `left` elements of `range`.
-    pub(crate) fn new(range: &ElementRange<'_>, told: Told, left: usize) -> LongReply {
+    pub(crate) fn new(range: &ElementRange<'_>, items: PageItems, left: usize) -> LongReply {
         let ElementRange { owner, low, high, is_backward, .. } = range.clone();
         let (key, further) = (owner.to_vec(), VecDeque::new());
-        LongReply { key, low, high, further, is_backward, told, passed: 0, left, timed: None }
+        LongReply { key, low, high, further, is_backward, items, passed: 0, left, timed: None }
     }
 
     /// Appends further ranges, which are read after the first one.
-    pub(crate) fn with_further(self, further: &[ElementRange<'_>]) -> LongReply {
+    pub(crate) fn with_more_ranges(self, further: &[ElementRange<'_>]) -> LongReply {
         let further = further.iter().map(|range| (range.low.clone(), range.high.clone()));
         LongReply { further: further.collect(), ..self }
     }
@@ -170,7 +176,7 @@ impl LongReply {
         }
         let page = self.page(view, now_ms, found)?;
         self.left = match length(&page) {
-            told if told <= self.left => self.left - told,
+            items if items <= self.left => self.left - items,
             _ => return Err(damaged(&self.key, "has more elements than it counts")),
         };
         Ok(page)
@@ -181,9 +187,10 @@ impl LongReply {
     fn read(&mut self, view: &dyn View, bytes_max: u64) -> Result<(Vec<(Bytes, Bytes)>, u64), Stop> {
         let (mut found, mut bytes, mut last) = (Vec::new(), 0, Vec::new());
         let reply_bytes_max = view.reply_bytes_max();
-        // Expired fields are stored but not counted in `left`.
+        // Expired hash fields are still stored but do not count towards the reply's remaining elements, so
+        // that number cannot limit the read.
         let most = if self.timed.is_some() { usize::MAX } else { self.left };
-        let (passed, is_sorted) = (&mut self.passed, matches!(self.told, Told::Sorted { .. }));
+        let (passed, is_sorted) = (&mut self.passed, matches!(self.items, PageItems::Sorted { .. }));
         let mut range = ElementRange {
             owner: &self.key,
             low: self.low.clone(),
@@ -192,7 +199,9 @@ impl LongReply {
             limit: most.saturating_add(*passed),
         };
         view.elements(&range, &mut |rest, stored| {
-            if bytes > reply_bytes_max || bytes >= bytes_max && !(is_sorted && begin_alike(&last, rest)) {
+            if bytes > reply_bytes_max
+                || bytes >= bytes_max && !(is_sorted && have_same_key_prefix(&last, rest))
+            {
                 return ControlFlow::Break(());
             }
             last.clear();
@@ -206,7 +215,7 @@ impl LongReply {
             ControlFlow::Continue(())
         })?;
         if bytes > reply_bytes_max && found.len() > 1 {
-            let text = "ERR too many members with long names have the same score to be put into order";
+            let text = "ERR cannot sort the reply: too many members with long names have the same score";
             return Err(ErrorReply::new(text).because_of(Cause::TooLarge).into());
         }
         if !last.is_empty() {
@@ -218,24 +227,24 @@ impl LongReply {
 
     fn page(&self, view: &dyn View, now_ms: u64, found: Vec<(Bytes, Bytes)>) -> Result<Reply, Stop> {
         let wrong = || damaged(&self.key, "is damaged");
-        Ok(match self.told {
-            Told::Elements => {
+        Ok(match self.items {
+            PageItems::Elements => {
                 Reply::Array(found.into_iter().map(|(_, element)| Reply::Bulk(element)).collect())
             }
-            Told::Each(tell) => {
+            PageItems::Each(tell) => {
                 let all = found.iter().map(|(rest, value)| tell(rest, value));
                 Reply::Array(all.collect::<Option<_>>().ok_or_else(wrong)?)
             }
-            Told::Sorted { has_scores } => self.sorted(&found, has_scores).ok_or_else(wrong)?,
-            Told::Members | Told::Fields | Told::FieldNames | Told::FieldValues => {
+            PageItems::Sorted { has_scores } => self.sorted(&found, has_scores).ok_or_else(wrong)?,
+            PageItems::Members | PageItems::Fields | PageItems::FieldNames | PageItems::FieldValues => {
                 let named = found.iter().map(|(rest, stored)| named(rest, stored, HASH_BYTES));
                 let mut all: Vec<(Bytes, Bytes)> = named.collect::<Option<_>>().ok_or_else(wrong)?;
-                self.leave_out_due(view, now_ms, &mut all)?;
+                self.remove_expired_fields(view, now_ms, &mut all)?;
                 let all = all.into_iter().map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value)));
-                match self.told {
-                    Told::Members => Reply::Set(all.map(|(name, _)| name).collect()),
-                    Told::FieldNames => Reply::Array(all.map(|(name, _)| name).collect()),
-                    Told::FieldValues => Reply::Array(all.map(|(_, value)| value).collect()),
+                match self.items {
+                    PageItems::Members => Reply::Set(all.map(|(name, _)| name).collect()),
+                    PageItems::FieldNames => Reply::Array(all.map(|(name, _)| name).collect()),
+                    PageItems::FieldValues => Reply::Array(all.map(|(_, value)| value).collect()),
                     _ => Reply::Map(all.collect()),
                 }
             }
@@ -243,7 +252,7 @@ impl LongReply {
     }
 
     /// Removes expired fields from `fields`.
-    fn leave_out_due(
+    fn remove_expired_fields(
         &self,
         view: &dyn View,
         now_ms: u64,
@@ -254,7 +263,7 @@ impl LongReply {
         let context = Context::reading(view, now_ms, &mut effects);
         let members = Members { key: &self.key, shape: Shape::Hash, incarnation: all.incarnation };
         let names: Vec<&[u8]> = fields.iter().map(|(name, _)| name.as_ref()).collect();
-        let due = context.gone_fields(&members, all, Some(&names))?;
+        let due = context.expired_field_names(&members, all, Some(&names))?;
         fields.retain(|(name, _)| !due.contains(name.as_ref()));
         Ok(())
     }
@@ -266,7 +275,8 @@ impl LongReply {
         };
         let mut all: Vec<([u8; SCORE_BYTES], Bytes)> = found.iter().map(named).collect::<Option<_>>()?;
         if all.iter().any(|(_, name)| name.len() > NAME_BYTES_MAX) {
-            // Keys contain only a prefix of long names, so key order may differ from name order.
+            // Storage keys contain only a prefix of long member names, so their order may differ from the
+            // order of the names.
             all.sort_unstable();
             if self.is_backward {
                 all.reverse();
@@ -291,8 +301,8 @@ fn length(page: &Reply) -> usize {
     }
 }
 
-/// Returns the name and value of an entry, without copying. `before` is the number of bytes that precede the
-/// name in `rest`.
+/// Returns the name and value of a field or member from its storage entry, without copying. `before` is the
+/// number of bytes that precede the name in the key suffix `rest`.
 fn named(rest: &Bytes, stored: &Bytes, before: usize) -> Option<(Bytes, Bytes)> {
     let in_key = rest.get(before..)?;
     let (name, value) = split(in_key, stored)?;
@@ -302,7 +312,9 @@ fn named(rest: &Bytes, stored: &Bytes, before: usize) -> Option<(Bytes, Bytes)> 
 
 /// Returns whether two members have the same score and long names with the same prefix, so that their keys do
 /// not determine their order. Such members must be in the same page.
-fn begin_alike(one: &[u8], other: &[u8]) -> bool {
-    const TOLD: usize = SCORE_BYTES + NAME_BYTES_MAX;
-    one.len() > TOLD && other.len() > TOLD && one.get(..TOLD) == other.get(..TOLD)
+fn have_same_key_prefix(one: &[u8], other: &[u8]) -> bool {
+    const KEY_PREFIX_BYTES: usize = SCORE_BYTES + NAME_BYTES_MAX;
+    one.len() > KEY_PREFIX_BYTES
+        && other.len() > KEY_PREFIX_BYTES
+        && one.get(..KEY_PREFIX_BYTES) == other.get(..KEY_PREFIX_BYTES)
 }

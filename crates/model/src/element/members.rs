@@ -1,5 +1,5 @@
-//! The mapping between the elements of hashes, sets and sorted sets in packed form and their entries in
-//! expanded form.
+//! Converts the elements of hashes, sets and sorted sets between their two storage forms: packed (the whole
+//! collection in one value) and expanded (separate entries for each element).
 
 use super::{ElementKey, ElementRange, Incarnation, Space, name};
 use crate::context::Context;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 /// A name and its value: a field's value, the packed score of a sorted set's member, or empty for a set.
 pub(super) type Member = (Vec<u8>, Vec<u8>);
 
-/// A type whose elements have names.
+/// A collection type whose elements are identified by name: hash, set or sorted set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shape {
     Hash,
@@ -21,7 +21,7 @@ pub(super) enum Shape {
 }
 
 impl Shape {
-    /// The shape of the type with this tag; a list has none.
+    /// Returns the collection type with this type tag, or `None` unless it is a hash, set or sorted set.
     pub(super) fn of(tag: u8) -> Option<Shape> {
         match tag {
             TAG_HASH => Some(Shape::Hash),
@@ -31,7 +31,8 @@ impl Shape {
         }
     }
 
-    /// Returns the number of packed elements per name.
+    /// Returns how many strings encode one field or member in a packed (single-value) collection: 1 for a
+    /// set, and otherwise 2, because a value or score accompanies the name.
     pub(super) fn width(self) -> usize {
         if self == Shape::Set { 1 } else { 2 }
     }
@@ -97,12 +98,14 @@ impl<'k> Members<'k> {
         ElementRange::all(self.key, self.incarnation, Space::SCORES)
     }
 
-    /// All elements in the order in which a packed collection has them, if that matters.
+    /// Returns the key range of all elements: in score order for a sorted set, and otherwise in the order of
+    /// their name hashes.
     pub(super) fn in_order(&self) -> ElementRange<'k> {
         if self.shape == Shape::Sorted { self.by_score() } else { self.by_name() }
     }
 
-    /// Decodes the value of an element from the value of its by-name entry.
+    /// Decodes the value of a hash field, or the score of a sorted set member, from the storage entry that is
+    /// keyed by its `name`.
     pub(super) fn value_of(&self, name: &[u8], stored: &Bytes) -> Option<Vec<u8>> {
         let is_long = name.len() > name::NAME_BYTES_MAX;
         let value = if is_long { name::split(name, stored)?.1 } else { stored };
@@ -112,8 +115,8 @@ impl<'k> Members<'k> {
         }
     }
 
-    /// Decodes the name and value of an element from an entry in `range`. `rest` is the part of its key after
-    /// the space byte.
+    /// Decodes the name and value of a field or member from a storage entry in `range`. `rest` is the entry's
+    /// key without the common prefix.
     pub(super) fn read(&self, range: &ElementRange<'_>, rest: &[u8], stored: &Bytes) -> Option<Member> {
         if range.space() == Some(Space::SCORES) {
             let (score, in_key) = rest.split_at_checked(name::SCORE_BYTES)?;
@@ -125,7 +128,8 @@ impl<'k> Members<'k> {
         Some((name.to_vec(), self.value_of(name, stored)?))
     }
 
-    /// Writes an element of `new`. `before` is its previous value.
+    /// Writes one element, whose name and value come from the collection `new`. `before` is the element's
+    /// previous value.
     pub(super) fn set<'r>(
         &self,
         context: &mut Context<'_, 'r>,
@@ -149,7 +153,8 @@ impl<'k> Members<'k> {
         }
     }
 
-    /// Deletes an element with this value.
+    /// Deletes the element `name`. For a sorted set, `value` is the member's score, which locates its
+    /// by-score entry.
     pub(super) fn delete<'r>(&self, context: &mut Context<'_, 'r>, name: &[u8], value: &[u8])
     where
         'k: 'r,

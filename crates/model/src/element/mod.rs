@@ -12,6 +12,7 @@
 
 mod access;
 mod changes;
+mod entry_size;
 mod expanded;
 mod field_times;
 mod growing;
@@ -24,51 +25,57 @@ mod pages;
 mod part;
 mod range;
 mod runs;
+mod small;
 mod sparse;
 mod whole;
 
 pub use changes::{Anchor, ElementChange, ElementChanges, Visit, covered, merge_changes};
+pub(crate) use entry_size::expanded_bytes_min;
 pub(crate) use expanded::{Expanded, put_varint, varint};
-pub use field_times::fields_due_from;
+pub use field_times::earliest_field_expiry;
 pub(crate) use field_times::{Due, DueTimes, FIELD_TIME_MAX};
-pub(crate) use growing::Growing;
+pub(crate) use growing::HashOrSet;
 pub(crate) use list::{End, List};
-pub(crate) use long_reply::Told;
+pub(crate) use long_reply::PageItems;
 pub use long_reply::{LongReply, LongReplyFn};
 pub use name::is_named_by_key;
-pub(crate) use operands::{Operand, Within};
+pub(crate) use operands::{Operand, ResultBound};
 pub(crate) use pages::Text;
 pub(crate) use pages::pages_of;
 pub use pages::string_bytes;
-pub(crate) use part::{POPPED_APART_MAX, Part, ScoreRange};
+pub(crate) use part::{INDEPENDENT_POPS_MEMBERS_MAX, Part, ScoreRange};
 pub(crate) use range::{NameLimit, NameRange};
+pub(crate) use small::{INTEGERS_MAX, SHORT_BYTES_MAX, in_reply_order, sort_if_intset};
 
 use smallvec::SmallVec;
 
 /// The first byte of an element's tree key.
 pub const ELEMENT_KIND: u8 = 0x20;
-/// The first byte of an owner record's tree key.
+/// The first byte of the storage key of an owner record, which maps a collection's id back to its user key.
 pub const OWNER_KIND: u8 = 0x21;
-/// The first byte of a purge marker's tree key.
+/// The first byte of the storage key of a purge marker, which lets compaction drop a range of a collection's
+/// elements.
 pub const PURGE_KIND: u8 = 0x22;
 
-/// The size of an incarnation in bytes.
+/// The size in bytes of an incarnation, the id that prefixes the storage keys of a collection's elements.
 const INCARNATION_BYTES: usize = 10;
-/// The size of an incarnation's op id in bytes.
+/// The size in bytes of the log entry id (op id) with which a collection's id (incarnation) begins.
 const OP_ID_BYTES: usize = 8;
-/// The offset of the suffix ("rest") in an element's tree key, after kind, incarnation and space.
+/// The length of the common prefix of the storage keys of a collection's elements: a marker byte, the
+/// collection's id, and a byte for the kind of entry.
 const REST: usize = 2 + INCARNATION_BYTES;
 
-/// A key of a tree: short ones need no allocation.
+/// A key in a shard's LSM tree. Short keys need no allocation.
 pub type TreeKey = SmallVec<[u8; INLINE_KEY_BYTES]>;
 const INLINE_KEY_BYTES: usize = 36;
 
-/// The id of one lifetime of an expanded collection, never reused: the op id of the item that creates the collection, and an index within that item.
+/// The id of one lifetime of a collection that is stored with one entry per element. It is never reused: it
+/// consists of the id (op id) of the log entry that creates the collection, and an index within that entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Incarnation([u8; INCARNATION_BYTES]);
 
 impl Incarnation {
-    /// Creates the incarnation with this index within the item `op_id`.
+    /// Creates the id of the `index`th collection that the log entry `op_id` creates.
     pub fn new(op_id: u64, index: u16) -> Incarnation {
         let mut bytes = [0; INCARNATION_BYTES];
         let (op, at) = bytes.split_at_mut(OP_ID_BYTES);
@@ -77,35 +84,36 @@ impl Incarnation {
         Incarnation(bytes)
     }
 
-    /// Returns the placeholder for the `index`th incarnation that a command requests before its op id is
-    /// known. No real item has the op id used here.
+    /// Returns a placeholder for the `index`th collection id that a command requests before the id of its log
+    /// entry is known. No real log entry has the id used here.
     pub(crate) fn requested(index: u16) -> Incarnation {
         Incarnation::new(u64::MAX, index)
     }
 
-    /// Whether this is a placeholder whose op id is not known yet. No tree contains elements of a
-    /// placeholder.
+    /// Whether this collection id is a placeholder, because the id of the log entry that creates the
+    /// collection is not known yet. No elements are stored under a placeholder.
     pub fn is_requested(self) -> bool {
         self.0.starts_with(&u64::MAX.to_be_bytes())
     }
 
-    /// Returns the encoding used in keys and metadata entries.
+    /// Returns the collection id as it is encoded in the keys of elements and in the collection's metadata.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Reads the incarnation at the start of `bytes`.
+    /// Decodes the collection id (incarnation) at the start of `bytes`.
     pub fn read(bytes: &[u8]) -> Option<Incarnation> {
         bytes.first_chunk().copied().map(Incarnation)
     }
 
-    /// Returns the index within the item.
+    /// Returns the index that distinguishes collections created by the same log item (write transaction).
     pub(crate) fn index(self) -> u16 {
         self.0.last_chunk().copied().map_or(0, u16::from_be_bytes)
     }
 }
 
-/// Spaces separate the kinds of element keys of one collection.
+/// A byte in the key of an element that separates the kinds of entries of one collection, such as the members
+/// of a sorted set by name and by score.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Space(pub(crate) u8);
 
@@ -118,9 +126,9 @@ impl Space {
     pub(crate) const FIELDS: Space = Space(b'F');
     /// Elements of a list, by position.
     pub(crate) const LIST: Space = Space(b'L');
-    /// Runs of elements of a list whose positions are not consecutive.
+    /// The entries that record which ranges of positions a list with gaps occupies.
     pub(crate) const RUNS: Space = Space(b'R');
-    /// Pages of a long string.
+    /// The fixed-size chunks (pages) of a long string, by page number.
     pub(crate) const PAGES: Space = Space(b'B');
     /// Members of a set or sorted set, by the hashes of their names.
     pub(crate) const MEMBERS: Space = Space(b'M');
@@ -128,7 +136,8 @@ impl Space {
     pub(crate) const SCORES: Space = Space(b'Z');
     /// Pending entries of a stream's groups, by id.
     pub(crate) const PENDING: Space = Space(b'P');
-    /// Pending entries of a stream's groups, by consumer. This space must directly follow `PENDING`.
+    /// The pending entries of a stream's consumer groups, by consumer. This byte must directly follow that of
+    /// `PENDING`, which has the same entries by id.
     pub(crate) const PENDING_BY_CONSUMER: Space = Space(b'Q');
 }
 
@@ -158,7 +167,8 @@ impl<'k> ElementKey<'k> {
         self.owner
     }
 
-    /// Whether the incarnation is still a placeholder, so that no tree contains the element.
+    /// Whether the element's collection is new and still has a placeholder id, so that the element cannot be
+    /// in storage yet.
     pub fn is_requested(&self) -> bool {
         incarnation_of(&self.tree_key).is_some_and(Incarnation::is_requested)
     }
@@ -177,7 +187,7 @@ fn first_key(incarnation: Incarnation, space: Space) -> TreeKey {
     TreeKey::from_buf_and_len(bytes, REST)
 }
 
-/// Returns the part of an element's tree key after the space byte.
+/// Returns an element's storage key without the prefix that identifies its collection and the kind of entry.
 pub fn rest_of(tree_key: &[u8]) -> &[u8] {
     tree_key.get(REST..).unwrap_or_default()
 }
@@ -188,22 +198,26 @@ pub fn is_by_score(tree_key: &[u8]) -> bool {
     tree_key.get(REST - 1) == Some(&Space::SCORES.0)
 }
 
-/// Returns the incarnation in a collection's value, or `None` if the collection is packed.
+/// Returns the collection id (incarnation) in a collection's stored value, or `None` if the value holds the
+/// elements themselves.
 pub fn incarnation_in(value: &[u8]) -> Option<Incarnation> {
     Expanded::incarnation(value)
 }
 
-/// Returns the element count in the value of an expanded collection.
+/// Returns the element count in a collection's stored value, or `None` unless the collection stores its
+/// elements as separate entries.
 pub fn count_in(value: &bytes::Bytes) -> Option<u64> {
     Expanded::read(value, None).map(|all| all.count)
 }
 
-/// The incarnation that an element, owner record or purge marker belongs to.
+/// Returns the collection id (incarnation) in the storage key of an element, or of one of the collection's
+/// bookkeeping entries.
 pub fn incarnation_of(tree_key: &[u8]) -> Option<Incarnation> {
     Incarnation::read(tree_key.get(1..)?)
 }
 
-/// A range of elements in one space of a collection, in the order of their keys or backwards.
+/// A key range over one kind of a collection's entries, such as a sorted set's members by score, in key order
+/// or backwards.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ElementRange<'k> {
     owner: &'k [u8],
@@ -223,7 +237,8 @@ impl Clone for ElementRange<'_> {
 }
 
 impl<'k> ElementRange<'k> {
-    /// All elements of a space.
+    /// Returns the range of all entries of one kind (`space`) in a collection, such as a sorted set's members
+    /// by score.
     pub(crate) fn all(owner: &'k [u8], incarnation: Incarnation, space: Space) -> ElementRange<'k> {
         let (low, high) = (first_key(incarnation, space), first_key(incarnation, Space(space.0 + 1)));
         ElementRange { owner, low, high, is_backward: false, limit: usize::MAX }
@@ -292,7 +307,7 @@ impl<'k> ElementRange<'k> {
         ElementRange { owner, low: low.into(), high: high.into(), is_backward, limit }
     }
 
-    /// Returns the range of all elements in the same space, in ascending order.
+    /// Returns the unbounded, ascending range over the same collection and the same kind of entries (space).
     #[must_use]
     pub fn whole(&self) -> ElementRange<'k> {
         let space = Incarnation::read(self.low.get(1..).unwrap_or_default()).zip(self.space());
@@ -319,7 +334,7 @@ impl<'k> ElementRange<'k> {
         self.owner
     }
 
-    /// Returns the space that contains the range.
+    /// Returns the kind of entries (space) that the range covers, such as hash fields or members by score.
     pub(crate) fn space(&self) -> Option<Space> {
         self.low.get(REST - 1).copied().map(Space)
     }
@@ -339,7 +354,8 @@ impl<'k> ElementRange<'k> {
         self.limit
     }
 
-    /// Whether the incarnation is still a placeholder, so that no tree contains elements of the range.
+    /// Whether the range's collection is new and still has a placeholder id, so that none of its elements can
+    /// be in storage yet.
     pub fn is_requested(&self) -> bool {
         incarnation_of(&self.low).is_some_and(Incarnation::is_requested)
     }
@@ -350,7 +366,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tree_keys_are_these_for_ever() {
+    fn the_encoding_of_tree_keys_is_stable() {
         let incarnation = Incarnation::new(0x0102_0304_0506_0708, 0x090a);
         let key = ElementKey::new(b"list", incarnation, Space::LIST, &[b"ab", b"c"]);
         assert_eq!(key.tree_key(), b"\x20\x01\x02\x03\x04\x05\x06\x07\x08\x09\x0aLabc");

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The maximum length of a name that is stored in full in a key.
+/// The maximum length of a field or member name that is stored in full in the element's storage key.
 pub(super) const NAME_BYTES_MAX: usize = 256;
 
 const DIGEST_BYTES: usize = 16;
@@ -31,13 +31,13 @@ pub(super) const HASH_BYTES: usize = 4;
 /// The size of a score in bytes.
 pub(super) const SCORE_BYTES: usize = 8;
 
-/// The hash that precedes a name.
+/// Returns the hash that precedes the name of a field or member in its storage key.
 pub(super) fn hash(name: &[u8]) -> [u8; HASH_BYTES] {
     let [_, _, _, _, low @ ..] = xxh3_64(name).to_be_bytes();
     low
 }
 
-/// The key of a named element.
+/// Returns the storage key under which a hash field or a member is found by its name.
 pub(super) fn by_name<'k>(
     owner: &'k [u8],
     (incarnation, space): (Incarnation, Space),
@@ -73,8 +73,8 @@ pub(super) fn with_name<'k>(
     }
 }
 
-/// Returns whether the tree key of a by-score entry contains the member's full name. The entry's value is
-/// then empty.
+/// Returns whether the storage key that orders a sorted set member by score contains the member's full name.
+/// The entry's value is then empty.
 pub fn is_named_by_key(tree_key: &[u8]) -> bool {
     rest_of(tree_key).len() <= SCORE_BYTES + NAME_BYTES_MAX
 }
@@ -123,7 +123,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn keys_and_values_are_these_for_ever() {
+    fn the_encoding_of_keys_and_values_is_stable() {
         let place = (Incarnation::new(1, 0), Space::FIELDS);
         let key = by_name(b"hash", place, b"field");
         assert_eq!(rest_of(key.tree_key()), [&hash(b"field")[..], b"field"].concat());

@@ -6,18 +6,23 @@ use super::members::Shape;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
+use std::collections::HashSet;
 
 /// The cost of looking up one member, as a number of members read sequentially.
 const LOOKUP_MEMBERS: usize = 4;
 
-/// The operand that contains all members of the result.
+/// The minimum number of members that the first step of a search for common members examines. Each further step
+/// examines four times as many.
+const SEARCHED_FIRST: usize = 32;
+
+/// Which operand of a set operation is a superset of the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Within {
-    /// No single operand, as in a union.
+pub(crate) enum ResultBound {
+    /// No single operand of the set operation contains the whole result, as in a union.
     None,
-    /// The smallest operand, as in an intersection.
+    /// The result is a subset of the smallest operand, as in an intersection.
     Smallest,
-    /// The first operand, as in a difference.
+    /// The result is a subset of the first operand, as in a difference.
     First,
 }
 
@@ -39,25 +44,24 @@ impl Context<'_, '_> {
     pub(crate) fn operands(
         &self,
         (keys, tags): (&[&[u8]], &[u8]),
-        within: Within,
+        within: ResultBound,
         admit: &mut dyn FnMut(&Operand) -> Result<(), ErrorReply>,
     ) -> Result<Vec<Operand>, Stop> {
         let mut all = keys.iter().map(|key| self.unread(key, tags)).collect::<Result<Vec<_>, _>>()?;
         let places = 0..all.len();
         let bound = match within {
-            Within::None => None,
-            Within::Smallest => places.min_by_key(|at| all.get(*at).map(|operand| operand.size)),
-            Within::First => places.min(),
+            ResultBound::None => None,
+            ResultBound::Smallest => places.min_by_key(|at| all.get(*at).map(|operand| operand.size)),
+            ResultBound::First => places.min(),
         };
         let mut bounding = None;
         if let Some((key, operand)) = bound.and_then(|at| keys.get(at).zip(all.get_mut(at))) {
             operand.elements = self.all_members(key, operand)?;
             admit(operand)?;
-            bounding = Some((operand.elements.clone(), operand.tag.and_then(Shape::of)));
+            bounding = Some((operand.elements.clone(), operand.tag));
         }
-        let names: Option<Vec<&[u8]>> = bounding.as_ref().map(|(elements, shape)| {
-            shape.iter().flat_map(|shape| shape.unpack(elements)).map(|(name, _)| name).collect()
-        });
+        let names: Option<Vec<&[u8]>> =
+            bounding.as_ref().map(|(elements, tag)| names(elements, *tag).collect());
         for (_, (key, operand)) in keys.iter().zip(&mut all).enumerate().filter(|(at, _)| Some(*at) != bound)
         {
             let few =
@@ -69,6 +73,37 @@ impl Context<'_, '_> {
             admit(operand)?;
         }
         Ok(all)
+    }
+
+    /// Returns whether a search of part of the smallest set finds `wanted` members that are in all the sets under
+    /// `keys`. Gives up and returns false once reading the whole sets is cheaper than further lookups.
+    pub(crate) fn finds_common_members(
+        &self,
+        keys: &[&[u8]],
+        tags: &[u8],
+        wanted: usize,
+    ) -> Result<bool, Stop> {
+        let sets = keys.iter().map(|key| Ok((*key, self.unread(key, tags)?)));
+        let mut sets = sets.collect::<Result<Vec<_>, Stop>>()?;
+        sets.sort_by_key(|(_, set)| set.size);
+        let [(key, Operand { tag: Some(tag), size, .. }), others @ ..] = &sets[..] else { return Ok(false) };
+        let (mut cursor, mut count, mut found) = (0, wanted.max(SEARCHED_FIRST), 0);
+        while count <= size / LOOKUP_MEMBERS {
+            let Some((page, next)) = self.scanned(key, *tag, (cursor, count))? else { break };
+            let mut common: Vec<&[u8]> = names(&page, Some(*tag)).collect();
+            for (key, set) in others {
+                let Some(tag) = set.tag else { return Ok(false) };
+                let part = self.part(key, tag, &Part::Named(&common))?;
+                let present: HashSet<&[u8]> = names(&part, set.tag).collect();
+                common.retain(|name| present.contains(name));
+            }
+            found += common.len();
+            if found >= wanted || next == 0 {
+                break;
+            }
+            (cursor, count) = (next, 4 * count);
+        }
+        Ok(found >= wanted)
     }
 
     fn unread(&self, key: &[u8], tags: &[u8]) -> Result<Operand, Stop> {
@@ -83,4 +118,9 @@ impl Context<'_, '_> {
     fn all_members(&self, key: &[u8], operand: &Operand) -> Result<Packed, Stop> {
         operand.tag.map_or_else(|| Ok(Packed::default()), |tag| self.collection(key, tag))
     }
+}
+
+/// Returns the members of a set or sorted set with the type `tag`, without their scores.
+fn names(elements: &Packed, tag: Option<u8>) -> impl Iterator<Item = &[u8]> {
+    tag.and_then(Shape::of).into_iter().flat_map(|shape| shape.unpack(elements)).map(|(name, _)| name)
 }

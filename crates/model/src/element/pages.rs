@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The element count in the metadata entry is the length of the string. A string is converted to pages by the
-//! first partial change after it has exceeded [`WHOLE_BYTES_MAX`], and stays paged until it is overwritten as
-//! a whole. Clients cannot observe the difference.
+//! first partial change after it has exceeded [`WHOLE_BYTES_MAX`], or by one that leaves a longer gap of zeros.
+//! It stays paged until it is overwritten as a whole. Clients cannot observe the difference.
 
 use super::{ElementKey, ElementRange, Expanded, Incarnation, Space};
 use crate::context::{Context, damaged};
@@ -29,18 +29,18 @@ pub(crate) struct Text {
     /// The length in bytes, or 0 if the key is absent.
     pub(crate) length: usize,
     expires_at: Option<u64>,
-    kept: Kept,
+    kept: StringLayout,
 }
 
 impl Text {
     /// Whether the key exists. The string may be empty.
     pub(crate) fn exists(&self) -> bool {
-        !matches!(self.kept, Kept::Absent)
+        !matches!(self.kept, StringLayout::Absent)
     }
 }
 
 /// How a string is stored.
-enum Kept {
+enum StringLayout {
     Absent,
     Whole(Bytes),
     InPages(Incarnation),
@@ -73,14 +73,14 @@ impl<'r> Context<'_, 'r> {
     /// The string under a key, for reading or changing parts of it.
     pub(crate) fn text(&self, key: &[u8]) -> Result<Text, Stop> {
         let Some(Record { value, expires_at, tag, .. }) = self.record(key)? else {
-            return Ok(Text { length: 0, expires_at: None, kept: Kept::Absent });
+            return Ok(Text { length: 0, expires_at: None, kept: StringLayout::Absent });
         };
         match tag {
-            TAG_STRING => Ok(Text { length: value.len(), expires_at, kept: Kept::Whole(value) }),
+            TAG_STRING => Ok(Text { length: value.len(), expires_at, kept: StringLayout::Whole(value) }),
             TAG_PAGED => {
                 let all = Expanded::read(&value, expires_at).ok_or_else(|| damaged(key, "is damaged"))?;
                 let length = usize::try_from(all.count).map_err(|_| damaged(key, "is damaged"))?;
-                Ok(Text { length, expires_at, kept: Kept::InPages(all.incarnation) })
+                Ok(Text { length, expires_at, kept: StringLayout::InPages(all.incarnation) })
             }
             _ => Err(ErrorReply::wrong_type().into()),
         }
@@ -93,9 +93,9 @@ impl<'r> Context<'_, 'r> {
             return Ok(Bytes::new());
         }
         let incarnation = match &text.kept {
-            Kept::Absent => return Ok(Bytes::new()),
-            Kept::Whole(value) => return Ok(value.slice(bytes)),
-            Kept::InPages(incarnation) => *incarnation,
+            StringLayout::Absent => return Ok(Bytes::new()),
+            StringLayout::Whole(value) => return Ok(value.slice(bytes)),
+            StringLayout::InPages(incarnation) => *incarnation,
         };
         let bytes_max = self.reply_bytes_max();
         if bytes.len() as u64 > bytes_max {
@@ -152,10 +152,15 @@ impl<'r> Context<'_, 'r> {
         change: impl FnOnce(&mut [u8]) -> (T, bool),
     ) -> Result<(T, usize), Stop> {
         let length = text.length.max(bytes.end);
-        let is_short = text.length <= WHOLE_BYTES_MAX || self.view().packed_limits().is_none();
-        // Read only the pages that contain the range, up to the end of the string.
+        if length > text.length {
+            self.view().write_limits().check_value(length as u64)?;
+        }
+        let gap = bytes.start.saturating_sub(text.length);
+        let is_short = text.length.max(gap) <= WHOLE_BYTES_MAX || self.view().packed_limits().is_none();
+        // A short string is read whole. Of a long one, read only the pages that contain the byte range, up to
+        // the end of the string.
         let window = match &text.kept {
-            Kept::Absent | Kept::Whole(_) if is_short => 0..length,
+            StringLayout::Absent | StringLayout::Whole(_) if is_short => 0..length,
             _ => {
                 let pages = pages(&bytes);
                 pages.start * PAGE_BYTES..(pages.end * PAGE_BYTES).min(length)
@@ -172,13 +177,13 @@ impl<'r> Context<'_, 'r> {
         }
         let new = new.freeze();
         let incarnation = match text.kept {
-            Kept::Absent | Kept::Whole(_) if is_short => {
+            StringLayout::Absent | StringLayout::Whole(_) if is_short => {
                 self.put_owned(key, new, text.expires_at);
                 return Ok((outcome, length));
             }
-            Kept::Absent => self.new_incarnation(key)?,
-            Kept::Whole(value) => self.put_pages(key, &value)?,
-            Kept::InPages(incarnation) => incarnation,
+            StringLayout::Absent => self.new_incarnation(key)?,
+            StringLayout::Whole(value) => self.put_pages(key, &value)?,
+            StringLayout::InPages(incarnation) => incarnation,
         };
         for page in pages(&window) {
             let begin = page * PAGE_BYTES - window.start;

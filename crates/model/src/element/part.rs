@@ -1,10 +1,12 @@
-//! Partial reads and writes of collections. A command that accesses only some elements of an expanded hash,
-//! set or sorted set reads these into a small packed collection and treats it like a whole one. The
-//! collection that it writes back is compared with the one that it read, and only the difference is stored.
+//! Partial reads and writes of collections. A large hash, set or sorted set is stored *expanded*, with
+//! separate entries for each element. A command that accesses only some of the elements reads these into a
+//! small *packed* (single-value) collection and treats it like a whole one. The collection that it writes
+//! back is compared with the one that it read, and only the difference is stored.
 
 use super::members::{Member, Members, Shape};
 use super::name::{HASH_BYTES, SCORE_BYTES, by_score, hash, ordered};
 use super::range::{NameRange, Selection};
+use super::small::SHORT_BYTES_MAX;
 use super::{ElementRange, Expanded, Incarnation, rest_of};
 use crate::context::{Context, damaged};
 use crate::error::{ErrorReply, Stop};
@@ -18,21 +20,21 @@ use std::ops::ControlFlow;
 /// Redis returns a collection of up to this many short elements in a single call of `SSCAN` and similar
 /// commands, regardless of `COUNT`. Applications rely on this.
 const SCANNED_WHOLE_MAX: u64 = 128;
-/// The maximum size of a short name or value, as in Redis' `hash-max-listpack-value` and similar settings.
-/// Applications expect to page through collections with longer ones.
-const SHORT_BYTES_MAX: usize = 64;
 
 /// The number of distinct name hashes.
 const HASHES: u64 = 1 << 32;
-/// The number of additional elements that a random window is sized for when commands are pipelined.
+/// The number of extra elements that a random window (a range of name hashes to pick elements from) is sized
+/// for when commands are pipelined.
 const TOGETHER: usize = 8;
-/// In sets with more members than this, pops in quick succession share one window of candidates.
-pub(crate) const POPPED_APART_MAX: u64 = 4_096;
-/// The number of windows that may yield too few elements before the width is doubled for each further
-/// attempt.
+/// In sets with more members than this, pops in quick succession pick their members from one shared random
+/// range of name hashes.
+pub(crate) const INDEPENDENT_POPS_MEMBERS_MAX: u64 = 4_096;
+/// The number of random windows (ranges of name hashes) that may yield too few elements before the width is
+/// doubled for each further attempt.
 const NARROW_WINDOWS: usize = 4;
-/// The minimum read limit for a widened window. Pops leave runs of members separated by long gaps, and
-/// reading a whole run avoids favouring some of its members.
+/// When random members are picked from a range of name hashes that had to be widened, the read is allowed at
+/// least this many members. Pops leave clusters of members separated by long gaps, and reading a whole
+/// cluster avoids favouring some of its members.
 const RUN_MAX: usize = 256;
 
 /// The elements of a collection that a command accesses.
@@ -74,8 +76,9 @@ impl ScoreRange {
 }
 
 impl<'r> Context<'_, 'r> {
-    /// Reads the part of a collection that a command accesses: all of a packed collection, or those of the
-    /// requested elements that exist in an expanded one.
+    /// Reads the part of a collection that a command accesses. A packed (single-value) collection is returned
+    /// whole. For an expanded one, which has separate entries for each element, the result holds those of the
+    /// requested elements that exist.
     pub(crate) fn part(&self, key: &[u8], tag: u8, part: &Part<'_>) -> Result<Packed, Stop> {
         let found = self.record(key)?;
         let all = found.as_ref().filter(|record| record.tag == tag);
@@ -85,7 +88,7 @@ impl<'r> Context<'_, 'r> {
         };
         let members = Members { key, shape, incarnation: all.incarnation };
         let named = if let Part::Named(names) = part { Some(*names) } else { None };
-        let gone = self.gone_fields(&members, &all, named)?;
+        let gone = self.expired_field_names(&members, &all, named)?;
         let mut elements = match part {
             Part::Named(names) => self.named(&members, names)?,
             Part::Random(count) => self.some(&members, count.saturating_add(gone.len()), all.count)?,
@@ -114,7 +117,7 @@ impl<'r> Context<'_, 'r> {
         Ok(packed)
     }
 
-    /// Whether the command works on a part of the collection under this key.
+    /// Whether the command has read only a subset of the elements of the collection under `key`.
     pub(crate) fn is_part(&self, key: &[u8]) -> bool {
         self.part_of(key).is_some()
     }
@@ -156,7 +159,7 @@ impl<'r> Context<'_, 'r> {
             found.extend(self.members(&members, &range, 0, usize::MAX)?);
             next = behind.unwrap_or(0);
         }
-        let gone = self.gone_fields(&members, &all, None)?;
+        let gone = self.expired_field_names(&members, &all, None)?;
         found.retain(|(name, _)| !gone.contains(name));
         Ok(Some((shape.pack(found).into_packed(all.expires_at)?, next.into())))
     }
@@ -184,12 +187,13 @@ impl<'r> Context<'_, 'r> {
         Ok((size(below), size(count)))
     }
 
-    /// Returns the number of fields, members or elements of a collection, and whether it is expanded.
+    /// Returns the number of fields, members or elements of a collection, and whether it is expanded (stored
+    /// as separate entries for each element).
     pub(crate) fn size(&self, key: &[u8], tag: u8) -> Result<(usize, bool), Stop> {
         let found = self.record(key)?;
         let all = found.as_ref().filter(|record| record.tag == tag);
         if let Some(all) = all.and_then(|record| Expanded::read(&record.value, None)) {
-            let count = all.count.saturating_sub(self.count_gone(key, tag, &all)?);
+            let count = all.count.saturating_sub(self.count_expired_fields(key, tag, &all)?);
             return Ok((usize::try_from(count).unwrap_or(usize::MAX), true));
         }
         let width = Shape::of(tag).map_or(1, Shape::width);
@@ -210,7 +214,8 @@ impl<'r> Context<'_, 'r> {
                         members.value_of(name, &value).ok_or_else(|| damaged(members.key, "is damaged"))?;
                     found.push((name.to_vec(), value));
                 }
-                // Continue, so that the view records all missing entries and can fetch them together.
+                // Continue after a cache miss, so that all missing entries are recorded and fetched from the
+                // disk together.
                 Err(Stop::WouldRead) => is_cold = true,
                 Err(error) => return Err(error),
             }
@@ -218,13 +223,13 @@ impl<'r> Context<'_, 'r> {
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
-    /// Returns at least `count` elements, if that many exist: those whose hashes fall in a random window.
-    /// Taking the successors of a random hash instead would make most pops hit the end of the longest gap
-    /// left by earlier pops, and lengthen it.
+    /// Returns at least `count` random members of a collection, if that many exist: those whose name hashes
+    /// fall in a random range. Taking the successors of a random hash instead would make most pops hit the
+    /// end of the longest gap left by earlier pops, and lengthen it.
     fn some(&self, members: &Members<'_>, count: usize, all: u64) -> Result<Vec<Member>, Stop> {
         if count == 1
             && members.shape == Shape::Set
-            && all > POPPED_APART_MAX
+            && all > INDEPENDENT_POPS_MEMBERS_MAX
             && let Some(name) = self.candidate(members, all)?
         {
             return Ok(vec![(name, Vec::new())]);
@@ -235,7 +240,8 @@ impl<'r> Context<'_, 'r> {
         let Ok(mut width) = u32::try_from((HASHES / all.max(1)).saturating_mul(expected as u64)) else {
             return self.members(members, &by_name(), 0, usize::MAX);
         };
-        // Limit the read: with deliberately colliding names, a window can contain any number of elements.
+        // Limit the read: if names were chosen so that their hashes collide, a range of hashes can contain
+        // any number of elements.
         let mut most = expected.saturating_mul(8);
         if let Some((low, high)) = before {
             let found = self.members(members, &by_name().within(&low, &high), 0, most)?;
@@ -262,10 +268,12 @@ impl<'r> Context<'_, 'r> {
         self.members(members, &by_name(), 0, most)
     }
 
-    /// Returns a random member of a large set, if the view can provide one.
+    /// Returns a random member of a large set for a pop, or `None` if the storage layer offers none and the
+    /// command has to pick one itself.
     fn candidate(&self, members: &Members<'_>, all: u64) -> Result<Option<Vec<u8>>, Stop> {
         let window = |expected: usize| {
-            // The window may begin before the first hash, so that every hash is equally likely to be in it.
+            // Pick a random range of name hashes. It may begin before the lowest hash, so that every hash is
+            // equally likely to be in it.
             let width = (HASHES / all).max(1).saturating_mul(expected as u64);
             let to = self.random().u64(1..HASHES.saturating_add(width));
             let from = u32::try_from(to.saturating_sub(width)).unwrap_or(u32::MAX);
@@ -279,7 +287,8 @@ impl<'r> Context<'_, 'r> {
         Ok(key.and_then(|key| Some(rest_of(&key).get(HASH_BYTES..)?.to_vec())))
     }
 
-    /// Returns up to `count` names and values of a range, after skipping the first `skip`.
+    /// Returns the names and values of up to `count` fields or members in `range`, after skipping the first
+    /// `skip`.
     pub(crate) fn members(
         &self,
         members: &Members<'_>,
@@ -321,14 +330,14 @@ impl<'r> Context<'_, 'r> {
         Err(ErrorReply::new(text).because_of(crate::Cause::TooLarge))
     }
 
-    /// Stores the difference between the part `old` that the command read and the part `new` that it
-    /// produced.
+    /// Stores the difference between the subset of a collection's elements that the command read (`old`) and
+    /// the subset that it produced (`new`).
     pub(super) fn put_part(
         &mut self,
         (key, shape, tag): (&'r [u8], Shape, u8),
         (old, incarnation, count): (&Packed, Incarnation, u64),
         new: &Packed,
-    ) {
+    ) -> Result<(), Stop> {
         let members = Members { key, shape, incarnation };
         let mut former: SmallVec<[_; 16]> =
             shape.unpack(old).map(|(name, value)| (name, Some(value))).collect();
@@ -340,14 +349,20 @@ impl<'r> Context<'_, 'r> {
             let before = place.and_then(|place| former.get_mut(place)?.1.take());
             if before != Some(value) {
                 members.set(self, new, (name, value), before);
+                self.check_written(0)?;
             }
         }
         if count == 0 {
-            return self.delete(key);
+            self.delete(key);
+            return Ok(());
         }
         let gone = former.iter().filter_map(|&(name, value)| Some((name, value?)));
-        gone.for_each(|(name, value)| members.delete(self, name, value));
+        for (name, value) in gone {
+            members.delete(self, name, value);
+            self.check_written(0)?;
+        }
         let (state, expires_at) = (Bytes::new(), new.expires_at());
         self.put_expanded(key, tag, &Expanded { incarnation, count, state, expires_at });
+        Ok(())
     }
 }

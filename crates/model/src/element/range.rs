@@ -1,5 +1,6 @@
-//! Ranges of members of expanded sorted sets, by rank, score or name. If the view has a rank index, ranges
-//! are counted without reading their members, and located without reading the preceding ones.
+//! Ranges by rank, score or name in sorted sets that are stored with one entry per member. If the view has an
+//! in-memory index of the members' ranks, ranges are counted without reading their members, and located
+//! without reading the preceding ones.
 
 use super::members::{Member, Members, Shape};
 use super::name::{NAME_BYTES_MAX, ordered};
@@ -10,7 +11,7 @@ use crate::float::score;
 use crate::view::TAG_SORTED_SET;
 use std::ops::Range;
 
-/// Members by name, of a sorted set whose scores are all equal.
+/// A lexicographical range of member names, in a sorted set whose scores are all equal.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NameRange<'p> {
     pub(crate) min: NameLimit<'p>,
@@ -51,8 +52,8 @@ fn size(count: u64) -> usize {
 }
 
 impl Context<'_, '_> {
-    /// Returns the number of members in a part of an expanded sorted set, or `None` if they have to be read
-    /// to be counted.
+    /// Returns the number of members in a part of a sorted set that is stored with one entry per member, or
+    /// `None` if they have to be read to be counted.
     pub(crate) fn counted(&self, key: &[u8], part: &Part<'_>) -> Result<Option<usize>, Stop> {
         let found = self.record(key)?.filter(|record| record.tag == TAG_SORTED_SET);
         let Some(all) = found.and_then(|record| Expanded::read(&record.value, None)) else { return Ok(None) };
@@ -96,7 +97,7 @@ impl Context<'_, '_> {
         }))
     }
 
-    /// The members in all of these ranges.
+    /// Returns the members whose scores are in any of `ranges`.
     pub(super) fn of_all_scores(
         &self,
         members: &Members<'_>,
@@ -105,7 +106,8 @@ impl Context<'_, '_> {
         let (mut found, mut bytes, mut is_cold) = (Vec::new(), 0, false);
         for scores in ranges {
             match self.members(members, &members.of_scores(*scores), 0, usize::MAX) {
-                // Continue, so that the view records all missing entries and can fetch them together.
+                // Continue after a cache miss, so that all missing entries are recorded and fetched from the
+                // disk together.
                 Err(Stop::WouldRead) => is_cold = true,
                 more => {
                     let more = more?;
@@ -167,7 +169,8 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Returns whether a lookup in the rank index is cheaper than skipping `skip` members.
+    /// Returns whether looking a rank up in the in-memory index of a sorted set's ranks is cheaper than
+    /// scanning past `skip` members.
     fn is_far(&self, skip: usize) -> bool {
         self.view().anchored_every().is_some_and(|every| skip > every)
     }

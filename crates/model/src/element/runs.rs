@@ -14,128 +14,135 @@ use super::End;
 use super::expanded::{put_varint, varint};
 use std::iter::Peekable;
 
-/// The first position of the main area.
+/// The first position of the main area: the block of list positions that holds all elements of a list that
+/// never had a gap.
 const MAIN: u64 = 1 << 62;
-/// The number of positions in each of the other areas.
+/// The size of an area other than the main one. Such an area is a block of positions for elements inserted in
+/// the middle of a list.
 const AREA: u64 = 1 << 20;
-/// The position relative to which the first run is encoded.
+/// The list position relative to which the start of the first stored range of positions is encoded.
 const MIDDLE: u64 = 1 << 63;
 
 const FREE_BEFORE: u64 = 1;
-const FREE_BEHIND: u64 = 2;
+const FREE_AFTER: u64 = 2;
 const FLAG_BITS: u32 = 2;
 
-/// Elements at consecutive positions; there is at least one.
+/// A range of consecutive positions that are occupied by elements of a list. It is never empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Run {
     pub(super) start: u64,
     pub(super) count: u64,
-    /// Whether no other run precedes this one in its area.
+    /// Whether no other run of list elements precedes this one in its area (block of positions).
     pub(super) is_free_before: bool,
-    /// Whether no other run follows this one in its area.
-    pub(super) is_free_behind: bool,
+    /// Whether no other run of list elements follows this one in its area (block of positions).
+    pub(super) is_free_after: bool,
 }
 
-/// Returns the number of the area that contains `position`. The main area is 0.
+/// Returns the number of the area (block of list positions) that contains `position`. The main area is 0.
 pub(super) fn area(position: u64) -> u64 {
     if position >= MAIN { 0 } else { position / AREA }
 }
 
-/// Returns the first position of an area and its exclusive end. The main area has no end.
+/// Returns the first position of an area (block of list positions) and its exclusive end. The main area,
+/// number 0, has no end.
 pub(super) fn bounds(area: u64) -> (u64, Option<u64>) {
     if area == 0 { (MAIN, None) } else { (area * AREA, Some((area + 1) * AREA)) }
 }
 
 impl Run {
-    /// Creates a run that is the only one in its area.
-    pub(super) fn alone(start: u64, count: u64) -> Run {
-        Run { start, count, is_free_before: true, is_free_behind: true }
+    /// Creates a run of `count` consecutive list elements that is the only one in its area (block of
+    /// positions).
+    pub(super) fn only_in_area(start: u64, count: u64) -> Run {
+        Run { start, count, is_free_before: true, is_free_after: true }
     }
 
-    /// Creates a run of one element in the middle of a new area. Such areas are numbered from 1.
+    /// Creates a run of one list element in the middle of a new area (block of positions). Such areas are
+    /// numbered from 1.
     pub(super) fn in_area(number: u64) -> Run {
-        Run::alone(number * AREA + AREA / 2, 1)
+        Run::only_in_area(number * AREA + AREA / 2, 1)
     }
 
-    /// Returns the first position after the run.
+    /// Returns the first list position after this range of consecutive positions.
     pub(super) fn end(&self) -> u64 {
         self.start.wrapping_add(self.count)
     }
 
-    /// Whether the run is in the main area.
+    /// Whether the run is in the main area, the block of positions in which every list starts.
     pub(super) fn is_main(&self) -> bool {
         area(self.start) == 0
     }
 
-    /// Whether another run is in the same area.
+    /// Whether `other` is in the same area (block of list positions) as this run.
     pub(super) fn is_near(&self, other: &Run) -> bool {
         area(self.start) == area(other.start)
     }
 
-    /// Whether the run starts after `position`, in the same area.
+    /// Whether the run starts after `position`, in the same area (block of list positions).
     pub(super) fn follows(&self, position: u64) -> bool {
         area(self.start) == area(position) && self.start > position
     }
 
-    /// Whether `next` begins exactly where this run ends.
+    /// Whether the range of list positions `next` begins exactly where this one ends.
     pub(super) fn touches(&self, next: &Run) -> bool {
         self.is_near(next) && self.end() == next.start
     }
 
-    /// Whether there is room for `elements` more elements after the run.
+    /// Whether the `elements` list positions after this range are free for it to grow into.
     pub(super) fn has_room_for(&self, elements: u64) -> bool {
         let end = self.end().checked_add(elements);
-        self.is_free_behind && end.is_some_and(|end| area(end) == area(self.start))
+        self.is_free_after && end.is_some_and(|end| area(end) == area(self.start))
     }
 
-    /// Merges two adjacent runs.
+    /// Merges two adjacent ranges of list positions.
     pub(super) fn with(self, next: Run) -> Run {
-        Run { count: self.count + next.count, is_free_behind: next.is_free_behind, ..self }
+        Run { count: self.count + next.count, is_free_after: next.is_free_after, ..self }
     }
 
-    /// Adds an element after the last one and returns its position, or `None` at the end of the area.
+    /// Adds an element after the run's last one and returns its position, or `None` if the run has reached
+    /// the end of its area (block of positions).
     fn append(&mut self) -> Option<u64> {
         let position = self.start.checked_add(self.count).filter(|end| area(*end) == area(self.start))?;
         self.count += 1;
         Some(position)
     }
 
-    /// Adds an element before the first one and returns its position, or `None` at the start of the area.
+    /// Adds an element before the run's first one and returns its position, or `None` if the run has reached
+    /// the start of its area (block of positions).
     fn prepend(&mut self) -> Option<u64> {
         let position = self.start.checked_sub(1).filter(|before| area(*before) == area(self.start))?;
         (self.start, self.count) = (position, self.count + 1);
         Some(position)
     }
 
-    /// Splits the run into the elements before `offset` and those from offset `next` on.
+    /// Splits this range of list positions into the elements before `offset` and those from offset `next` on.
     fn split(self, offset: u64, next: u64) -> (Run, Run) {
         let left = self.count - next;
-        let before = Run { count: offset, is_free_behind: self.is_free_behind && left == 0, ..self };
+        let before = Run { count: offset, is_free_after: self.is_free_after && left == 0, ..self };
         let is_free_before = self.is_free_before && offset == 0;
         (before, Run { start: self.start + next, count: left, is_free_before, ..self })
     }
 }
 
-/// Returns the total number of elements in `runs`.
+/// Returns the total number of list elements in these ranges of positions.
 pub(super) fn count(runs: &[Run]) -> u64 {
     runs.iter().map(|run| run.count).sum()
 }
 
-/// Encodes runs for storage.
+/// Encodes a list's runs (ranges of consecutive positions) for storage.
 pub(super) fn encode(runs: &[Run]) -> Vec<u8> {
     let (mut bytes, mut end) = (Vec::with_capacity(4 * runs.len()), MIDDLE);
     for run in runs {
         let step = run.start.wrapping_sub(end).cast_signed();
         put_varint(&mut bytes, (step << 1 ^ step >> 63).cast_unsigned());
         let before = if run.is_free_before { FREE_BEFORE } else { 0 };
-        let behind = if run.is_free_behind { FREE_BEHIND } else { 0 };
+        let behind = if run.is_free_after { FREE_AFTER } else { 0 };
         put_varint(&mut bytes, run.count << FLAG_BITS | before | behind);
         end = run.end();
     }
     bytes
 }
 
-/// Decodes runs. Returns `None` if they are damaged.
+/// Decodes a list's runs (ranges of consecutive positions). Returns `None` if they are damaged.
 pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Run>> {
     let (mut runs, mut end) = (Vec::new(), MIDDLE);
     while !bytes.is_empty() {
@@ -143,15 +150,16 @@ pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Run>> {
         let (number, rest) = varint(rest)?;
         let (start, count) = (end.wrapping_add(step >> 1 ^ (step & 1).wrapping_neg()), number >> FLAG_BITS);
         start.checked_add(count).filter(|_| count > 0)?;
-        let (before, behind) = (number & FREE_BEFORE != 0, number & FREE_BEHIND != 0);
-        runs.push(Run { start, count, is_free_before: before, is_free_behind: behind });
+        let (before, behind) = (number & FREE_BEFORE != 0, number & FREE_AFTER != 0);
+        runs.push(Run { start, count, is_free_before: before, is_free_after: behind });
         (bytes, end) = (rest, start + count);
     }
     Some(runs)
 }
 
-/// Removes the elements at `ranks`, which must be in ascending order, and returns the remaining runs. `rank`
-/// is the rank of the first element of `runs`. `gone` is called with the position of each removed element.
+/// Removes the list elements at `ranks`, which must be in ascending order, and returns the remaining runs
+/// (ranges of consecutive positions). `rank` is the rank of the first element of `runs`. `gone` is called
+/// with the position of each removed element.
 pub(super) fn take_out(
     runs: Vec<Run>,
     mut rank: u64,
@@ -174,7 +182,7 @@ pub(super) fn take_out(
     left
 }
 
-/// Removes `count` elements from one end and returns their runs.
+/// Removes `count` elements from one end of a list, and returns the ranges of positions that they occupied.
 pub(super) fn take_off(runs: &mut Vec<Run>, end: End, count: u64) -> Vec<Run> {
     let (mut whole, mut left) = (0, count);
     let next = |at: usize| if end == End::Left { Some(at) } else { runs.len().checked_sub(at + 1) };
@@ -203,7 +211,8 @@ pub(super) fn take_off(runs: &mut Vec<Run>, end: End, count: u64) -> Vec<Run> {
     }
 }
 
-/// Allocates a position before the element at `rank`, next to a neighbour or in a new area, and returns it.
+/// Allocates and returns a position for a list element inserted before the one at `rank`: next to a
+/// neighbour, or in a new area (block of positions).
 pub(super) fn make_room(runs: &mut Vec<Run>, rank: u64, new_area: impl FnOnce() -> u64) -> u64 {
     let (mut at, mut before) = (0, 0);
     while let Some(run) = runs.get(at)
@@ -213,9 +222,10 @@ pub(super) fn make_room(runs: &mut Vec<Run>, rank: u64, new_area: impl FnOnce() 
     }
     let offset = rank - before;
     if offset == 0 {
-        // Extend a neighbouring run if possible, so that repeated inserts at one point form a single run.
+        // Extend a neighbouring range of list positions if possible, so that repeated inserts at one point
+        // form a single range.
         let former = at.checked_sub(1).and_then(|former| runs.get_mut(former));
-        let behind = former.filter(|run| run.is_free_behind).and_then(Run::append);
+        let behind = former.filter(|run| run.is_free_after).and_then(Run::append);
         let found = behind.or_else(|| runs.get_mut(at).filter(|run| run.is_free_before)?.prepend());
         if let Some(position) = found {
             return position;
@@ -233,9 +243,9 @@ pub(super) fn make_room(runs: &mut Vec<Run>, rank: u64, new_area: impl FnOnce() 
     new.start
 }
 
-/// Allocates a position after all elements of a list and returns it. The rest of the last run's area is
-/// always free.
-pub(super) fn push_behind(runs: &mut Vec<Run>, new_area: impl FnOnce() -> u64) -> u64 {
+/// Allocates a position after all elements of a list and returns it. The rest of the last run's area (block
+/// of positions) is always free.
+pub(super) fn push_back(runs: &mut Vec<Run>, new_area: impl FnOnce() -> u64) -> u64 {
     runs.last_mut().and_then(Run::append).unwrap_or_else(|| {
         let new = Run::in_area(new_area());
         runs.push(new);
@@ -244,7 +254,7 @@ pub(super) fn push_behind(runs: &mut Vec<Run>, new_area: impl FnOnce() -> u64) -
 }
 
 /// Allocates a position before all elements of a list and returns it.
-pub(super) fn push_before(runs: &mut Vec<Run>, new_area: impl FnOnce() -> u64) -> u64 {
+pub(super) fn push_front(runs: &mut Vec<Run>, new_area: impl FnOnce() -> u64) -> u64 {
     runs.first_mut().and_then(Run::prepend).unwrap_or_else(|| {
         let new = Run::in_area(new_area());
         runs.insert(0, new);
@@ -258,9 +268,10 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_bytes_are_these_for_ever() {
-        let main = Run { is_free_behind: false, ..Run::alone(MIDDLE - 1, 300) };
-        let runs = [main, Run::in_area(1), Run { is_free_before: false, ..Run::alone(main.end() + 1, 2) }];
+    fn the_encoding_is_stable() {
+        let main = Run { is_free_after: false, ..Run::only_in_area(MIDDLE - 1, 300) };
+        let runs =
+            [main, Run::in_area(1), Run { is_free_before: false, ..Run::only_in_area(main.end() + 1, 2) }];
         let bytes = encode(&runs);
         assert_eq!(bytes[..3], [0x01, 0xb1, 0x09]);
         assert_eq!(decode(&bytes).as_deref(), Some(&runs[..]));
@@ -269,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn an_area_is_left_at_neither_end() {
+    fn pushes_at_both_ends_stay_within_their_areas() {
         let mut runs = vec![Run::in_area(7)];
         let mut seen = std::collections::BTreeSet::from([runs[0].start]);
         let mut areas = 7;
@@ -278,8 +289,8 @@ mod tests {
             areas
         };
         for _ in 0..AREA {
-            assert!(seen.insert(push_behind(&mut runs, &mut next)));
-            assert!(seen.insert(push_before(&mut runs, &mut next)));
+            assert!(seen.insert(push_back(&mut runs, &mut next)));
+            assert!(seen.insert(push_front(&mut runs, &mut next)));
         }
         assert_eq!(count(&runs), 2 * AREA + 1);
         assert!(runs.iter().all(|run| area(run.start) == area(run.end() - 1)) && runs.len() > 2);
@@ -306,7 +317,7 @@ mod tests {
     proptest! {
         #[test]
         fn each_element_keeps_a_position_of_its_own(changes in prop::collection::vec(change(), 1..80)) {
-            let mut runs = vec![Run::alone(MIDDLE, 9)];
+            let mut runs = vec![Run::only_in_area(MIDDLE, 9)];
             let mut positions: Vec<u64> = (MIDDLE..MIDDLE + 9).collect();
             let mut areas = 0;
             for change in changes {
@@ -340,8 +351,8 @@ mod tests {
                         let ranks = if left { 0..count } else { positions.len() - count..positions.len() };
                         prop_assert_eq!(gone, positions.drain(ranks).collect::<Vec<_>>());
                     }
-                    Change::Push(true) => positions.push(push_behind(&mut runs, &mut next)),
-                    _ => positions.insert(0, push_before(&mut runs, &mut next)),
+                    Change::Push(true) => positions.push(push_back(&mut runs, &mut next)),
+                    _ => positions.insert(0, push_front(&mut runs, &mut next)),
                 }
                 let found: Vec<u64> = runs.iter().flat_map(|run| run.start..run.end()).collect();
                 prop_assert_eq!(&found, &positions);
@@ -353,7 +364,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_are_decoded_or_rejected(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             _ = decode(&bytes);
         }
     }

@@ -19,22 +19,25 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
-/// The first byte of the state.
+/// The first byte of the metadata state of a sparse list, whose elements are not at consecutive positions.
 pub(super) const SPARSE: u8 = 1;
 
-/// The maximum number of runs in a leaf. A larger leaf is split.
+/// The maximum number of runs (ranges of consecutive list positions) in a leaf, which is stored as one entry.
+/// A larger leaf is split.
 const RUNS_MAX: usize = 128;
 
-/// Two neighbouring runs are merged if both have fewer elements than this. Applies to lists of up to half a
-/// million elements.
+/// Two neighbouring runs (ranges of consecutive list positions) are merged if both have fewer elements than
+/// this. Applies to lists of up to half a million elements.
 const SHORT: u64 = 64;
-/// In longer lists, a run is short if it has fewer elements than the list's length divided by this number.
+/// In lists of more than half a million elements, a run (range of consecutive positions) is short enough to
+/// be merged with a neighbour if it has fewer elements than the list's length divided by this number.
 const SHORT_PART: u64 = 1 << 13;
-/// The upper bound for the length of a short run. An area has room for two short runs on either side of its
-/// middle.
+/// The upper bound for the length of a run that is short enough to be merged. An area (a block of positions)
+/// has room for two such runs on either side of its middle.
 const SHORT_MAX: u64 = 1 << 17;
 
-/// The entries of an expanded list.
+/// The user key and id of a list that has one entry per element, from which the storage keys of its entries
+/// are built.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entries<'k> {
     pub(super) key: &'k [u8],
@@ -50,7 +53,7 @@ pub(super) struct Stretch {
 }
 
 impl<'k> Entries<'k> {
-    /// The element at a position.
+    /// Returns the storage key of the list element at `position`.
     pub(super) fn at(self, position: u64) -> ElementKey<'k> {
         ElementKey::new(self.key, self.incarnation, Space::LIST, &[&position.to_be_bytes()])
     }
@@ -59,7 +62,7 @@ impl<'k> Entries<'k> {
         ElementKey::new(self.key, self.incarnation, Space::RUNS, &[&number.to_be_bytes()])
     }
 
-    /// The elements of a stretch.
+    /// Returns the key range that covers a stretch of adjacent list elements.
     pub(super) fn range(self, stretch: Stretch) -> ElementRange<'k> {
         let all = ElementRange::all(self.key, self.incarnation, Space::LIST);
         all.from(&stretch.first.to_be_bytes()).up_to(&stretch.last.to_be_bytes()).limit(stretch.count)
@@ -70,35 +73,38 @@ impl<'k> Entries<'k> {
     }
 }
 
-/// The layout of a sparse list.
+/// The layout of a list whose elements are not at consecutive positions, because it was changed in the
+/// middle.
 #[derive(Debug, Clone)]
 pub(super) struct Sparse {
-    /// The next unused number of an area or leaf.
+    /// The next unused number for an area (block of list positions) or a leaf (stored group of position
+    /// ranges).
     next: u64,
     leaves: Vec<Leaf>,
-    /// Numbers of leaves that have become empty.
+    /// The numbers of the leaves (stored groups of position ranges) that no longer contain any list element.
     emptied: Vec<u64>,
 }
 
 #[derive(Debug, Clone)]
 struct Leaf {
     number: u64,
-    /// The number of elements in the leaf.
+    /// The number of list elements in this leaf (stored group of position ranges).
     count: u64,
-    /// The leaf's runs, if this command has changed them.
+    /// The leaf's runs (ranges of consecutive list positions), if this command has changed them.
     changed: Option<Vec<Run>>,
 }
 
-/// Allocates the next unused area or leaf number.
+/// Allocates the next unused number for an area (block of list positions) or a leaf (stored group of position
+/// ranges).
 fn take_number(next: &mut u64) -> u64 {
     *next += 1;
     *next - 1
 }
 
 impl Sparse {
-    /// Creates the sparse layout of a list that was dense.
+    /// Converts a list with `count` consecutive positions from `first` on to the layout that allows gaps.
     pub(super) fn from_dense(first: u64, count: u64) -> Sparse {
-        let leaf = Leaf { number: 0, count, changed: Some(vec![Run::alone(first, count)]) };
+        let leaf = Leaf { number: 0, count, changed: Some(vec![Run::only_in_area(first, count)]) };
         Sparse { next: 1, leaves: vec![leaf], emptied: Vec::new() }
     }
 
@@ -116,7 +122,8 @@ impl Sparse {
         (sum == elements).then_some(Sparse { next, leaves, emptied: Vec::new() })
     }
 
-    /// Returns the runs of a leaf, including this command's changes.
+    /// Returns the runs (ranges of consecutive list positions) stored in a leaf, including this command's
+    /// changes.
     fn runs(&self, context: &Context<'_, '_>, entries: Entries<'_>, leaf: &Leaf) -> Result<Vec<Run>, Stop> {
         if let Some(runs) = &leaf.changed {
             return Ok(runs.clone());
@@ -126,7 +133,8 @@ impl Sparse {
         runs.ok_or_else(|| damaged(entries.key, "is damaged"))
     }
 
-    /// Returns the stretches that contain the elements of `ranks`.
+    /// Returns the stretches (groups of elements that one scan can read) that contain the list elements of
+    /// `ranks`.
     pub(super) fn stretches(
         &self,
         context: &Context<'_, '_>,
@@ -142,7 +150,8 @@ impl Sparse {
                 continue;
             }
             let runs = match self.runs(context, entries, leaf) {
-                // Continue, so that the view records all missing entries and can fetch them together.
+                // Continue after a cache miss, so that all missing entries are recorded and fetched from the
+                // disk together.
                 Err(Stop::WouldRead) => {
                     (is_cold, rank) = (true, end);
                     continue;
@@ -168,8 +177,8 @@ impl Sparse {
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
-    /// Returns the index of the leaf that contains the element at `rank`, and the element's rank within that
-    /// leaf.
+    /// Returns the index of the leaf (stored group of position ranges) that contains the list element at
+    /// `rank`, and the element's rank within that leaf.
     fn leaf_of(&self, mut rank: u64) -> (usize, u64) {
         for (at, leaf) in self.leaves.iter().enumerate() {
             if rank < leaf.count {
@@ -180,7 +189,7 @@ impl Sparse {
         (self.leaves.len(), rank)
     }
 
-    /// Changes the runs of a leaf.
+    /// Modifies the runs (ranges of consecutive list positions) stored in a leaf.
     fn change<T>(
         &mut self,
         context: &Context<'_, '_>,
@@ -211,8 +220,8 @@ impl Sparse {
     ) -> Result<u64, Stop> {
         let at = if end == End::Left { 0 } else { self.leaves.len().saturating_sub(1) };
         self.change(context, entries, at, |runs, next| match end {
-            End::Left => runs::push_before(runs, || take_number(next)),
-            End::Right => runs::push_behind(runs, || take_number(next)),
+            End::Left => runs::push_front(runs, || take_number(next)),
+            End::Right => runs::push_back(runs, || take_number(next)),
         })
     }
 
@@ -240,8 +249,8 @@ impl Sparse {
                 positions.for_each(|position| context.delete_element(&entries.at(position)));
                 continue;
             }
-            // The area has no other elements on that side. Markers extend to the area's boundary, so that a
-            // later one supersedes an earlier one.
+            // Extend the purge marker (range deletion) to the boundary of the area (block of positions), so
+            // that a later marker supersedes an earlier one. The area has no other elements on that side.
             let (from, end) = match (end, runs::bounds(area)) {
                 (End::Left, (start, _)) => (start, Some(last.end())),
                 (End::Right, (_, end)) => (first.start, end),
@@ -297,8 +306,8 @@ impl Sparse {
         Ok(())
     }
 
-    /// Merges short neighbouring runs in the leaves that this command has changed, which keeps the number of
-    /// runs small relative to the list's length.
+    /// Merges short neighbouring runs (ranges of consecutive list positions) in the groups of runs that this
+    /// command has changed, which keeps the number of runs small relative to the list's length.
     pub(super) fn join<'r>(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -337,7 +346,8 @@ impl Sparse {
         (one, next): (Run, Run),
     ) -> Result<Run, Stop> {
         if one.is_near(&next) {
-            // No other elements are stored between the two runs.
+            // No other list elements are stored between the two runs (ranges of consecutive positions), so
+            // the shorter run can be moved next to the longer one.
             return Ok(if one.count < next.count {
                 entries.shift(context, one, next.start - one.count)?.with(next)
             } else {
@@ -349,14 +359,14 @@ impl Sparse {
         } else {
             let start = Run::in_area(take_number(&mut self.next)).start;
             entries.shift(context, one, start)?;
-            Run::alone(start, one.count)
+            Run::only_in_area(start, one.count)
         };
         let next = entries.shift(context, next, one.end())?;
-        Ok(one.with(Run { is_free_behind: true, ..next }))
+        Ok(one.with(Run { is_free_after: true, ..next }))
     }
 
-    /// Writes the changed leaves and returns the state for the metadata entry. This is the dense state if the
-    /// list has become dense again.
+    /// Writes the list's changed position ranges, and returns its encoded layout for the metadata under its
+    /// key. If the list has no gaps any more, the layout for consecutive positions is returned.
     pub(super) fn store<'r>(mut self, context: &mut Context<'_, 'r>, entries: Entries<'r>) -> Bytes {
         let mut gone = std::mem::take(&mut self.emptied);
         let dense = match &self.leaves[..] {
@@ -394,7 +404,8 @@ impl Sparse {
 }
 
 impl<'r> Entries<'r> {
-    /// Moves the elements of a run to the positions from `start` on. The old and new positions may overlap.
+    /// Moves the consecutive list elements of `run` to the positions from `start` on. The old and new
+    /// positions may overlap.
     fn shift(self, context: &mut Context<'_, 'r>, run: Run, start: u64) -> Result<Run, Stop> {
         let elements = self.current(context, run)?;
         let new = start..start + run.count;
@@ -406,7 +417,7 @@ impl<'r> Entries<'r> {
         Ok(Run { start, ..run })
     }
 
-    /// Returns the elements of a run, including this command's changes.
+    /// Returns the list elements at the consecutive positions of `run`, including this command's changes.
     fn current(self, context: &Context<'_, '_>, run: Run) -> Result<Vec<Bytes>, Stop> {
         let count = usize::try_from(run.count).unwrap_or(usize::MAX);
         let range = self.range(Stretch { first: run.start, last: run.end() - 1, count });

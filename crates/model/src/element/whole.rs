@@ -1,6 +1,8 @@
-//! Reading and writing whole collections. They are read into one buffer from either encoding, and written in
-//! the encoding appropriate for their size.
+//! Reading and writing whole collections. A collection is stored as a single value or with one entry per
+//! element. It is read into one buffer from either encoding, and written in the encoding appropriate for its
+//! size.
 
+use super::entry_size::expanded_bytes_min;
 use super::list::{LongList, position};
 use super::members::{Members, Shape};
 use super::{ElementKey, ElementRange, Expanded, Space, pages_of};
@@ -8,22 +10,22 @@ use crate::context::{Context, damaged, read_packed};
 use crate::effects::Value;
 use crate::error::Stop;
 use crate::packed::{Packed, Packer};
-use crate::view::{Record, TAG_LIST, TAG_PAGED, TAG_STRING, gone_since};
+use crate::view::{Record, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_STRING, expired_since};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
 /// The length of an element's key without its suffix.
 const KEY_BYTES: usize = super::REST;
 
-/// Returns whether collections of this type can be expanded. All commands for such a type support both
-/// encodings.
+/// Returns whether collections of this type can be stored with one entry per element (expanded) instead of as
+/// a single value. All commands for such a type support both encodings.
 fn is_expandable(tag: u8) -> bool {
     tag == TAG_LIST || Shape::of(tag).is_some()
 }
 
 impl<'r> Context<'_, 'r> {
-    /// Returns the elements of the collection in `record`. Those of an expanded collection are read into one
-    /// buffer.
+    /// Returns the elements of the collection in `record`. If they are stored as separate entries, they are
+    /// read into one buffer.
     pub(crate) fn elements_of(&self, key: &[u8], record: Record) -> Result<Packed, Stop> {
         if !Expanded::is(&record.value) {
             return read_packed(key, record);
@@ -36,7 +38,7 @@ impl<'r> Context<'_, 'r> {
         if elements.len() as u64 != all.count {
             return Err(damaged(key, "has lost elements"));
         }
-        let gone = self.gone_fields(&members, &all, None)?;
+        let gone = self.expired_field_names(&members, &all, None)?;
         elements.retain(|(name, _)| !gone.contains(name));
         Ok(shape.pack(elements).into_packed(all.expires_at)?)
     }
@@ -59,7 +61,8 @@ impl<'r> Context<'_, 'r> {
         Ok(packer.into_packed(all.expires_at)?)
     }
 
-    /// Sets `key` to a collection of the type with this tag, packed or expanded by its size. An empty collection deletes the key.
+    /// Sets `key` to a collection of the type with this tag. Depending on its size, it is stored as a single
+    /// value or with one entry per element. An empty collection deletes the key.
     pub(crate) fn put_collection(
         &mut self,
         key: &'r [u8],
@@ -69,13 +72,14 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<(), Stop> {
         if let (Some((old, incarnation, count)), Some(shape)) = (self.part_of(key), Shape::of(tag)) {
             let new = elements.into_packed(expires_at)?;
-            self.put_part((key, shape, tag), (&old, incarnation, count), &new);
-            return Ok(());
+            return self.put_part((key, shape, tag), (&old, incarnation, count), &new);
         }
         let limits = self.view().packed_limits().filter(|_| is_expandable(tag));
         let width = Shape::of(tag).map_or(1, Shape::width);
-        let is_large = limits.is_some_and(|limits| elements.exceeds(limits, width));
-        if is_large && gone_since(expires_at, self.now_ms()).is_none() {
+        let is_large = limits.is_some_and(|limits| {
+            elements.exceeds(limits, width) && !(tag == TAG_HASH && self.is_small_hash(&elements, limits))
+        });
+        if is_large && expired_since(expires_at, self.now_ms()).is_none() {
             return self.expand(key, tag, &elements.into_packed(expires_at)?);
         }
         match elements.finish()? {
@@ -85,8 +89,9 @@ impl<'r> Context<'_, 'r> {
         Ok(())
     }
 
-    /// Writes a collection in expanded form.
+    /// Writes a collection with one entry per element (the expanded encoding).
     fn expand(&mut self, key: &'r [u8], tag: u8, elements: &Packed) -> Result<(), Stop> {
+        self.check_written(expanded_bytes_min(tag, elements))?;
         let incarnation = self.new_incarnation(key)?;
         if let Some(shape) = Shape::of(tag) {
             let members = Members { key, shape, incarnation };
@@ -140,8 +145,8 @@ impl<'r> Context<'_, 'r> {
         Ok((usize::try_from(count).unwrap_or(usize::MAX), bytes / seen.max(1)))
     }
 
-    /// Reads a key that the command is about to overwrite or delete, so that the elements of an expanded
-    /// collection are purged with it.
+    /// Reads a key that the command is about to overwrite or delete, so that, if it holds a collection whose
+    /// elements are stored as separate entries, those entries are purged too.
     pub(crate) fn replace(&self, key: &[u8]) -> Result<(), Stop> {
         if self.meta(key)?.is_some_and(|meta| meta.tag != TAG_STRING) {
             self.record(key)?;

@@ -39,7 +39,7 @@ pub(crate) type Registers = [u8; REGISTERS];
 pub(crate) enum Fault {
     /// The value is not a HyperLogLog.
     Foreign,
-    /// The runs do not add up to the number of registers.
+    /// The run lengths of a sparse HyperLogLog do not add up to the number of registers.
     Damaged,
 }
 
@@ -67,7 +67,8 @@ impl HyperLogLog {
         HyperLogLog { header, encoding: Encoding::Sparse, body: sparse::empty() }
     }
 
-    /// Reads the HyperLogLog that a string holds. Its runs are not checked yet.
+    /// Reads the HyperLogLog that a string holds. The run lengths of the sparse encoding are not validated
+    /// yet.
     pub(crate) fn read(value: &[u8]) -> Result<HyperLogLog, Fault> {
         let (header, body) = value.split_first_chunk::<HEADER_BYTES>().ok_or(Fault::Foreign)?;
         let encoding = match header {
@@ -188,7 +189,7 @@ mod tests {
 
         /// Arbitrary runs after a valid header are either rejected or read, and never cause a panic.
         #[test]
-        fn any_runs_are_looked_at(runs in prop::collection::vec(any::<u8>(), 0..40), register in 0..REGISTERS, rank in 1..=51u8) {
+        fn arbitrary_sparse_runs_do_not_panic(runs in prop::collection::vec(any::<u8>(), 0..40), register in 0..REGISTERS, rank in 1..=51u8) {
             let value = [&b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0"[..], &runs].concat();
             let mut sketch = HyperLogLog::read(&value).unwrap();
             let whole = sketch.registers().is_ok();
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_hyperloglog_is_told() {
+    fn an_invalid_header_is_rejected() {
         let whole = HyperLogLog::new().unchanged();
         assert_eq!(whole.len(), HEADER_BYTES + 2);
         for (at, byte) in [(0, b'h'), (3, b'l'), (4, 2), (4, 0)] {
@@ -214,13 +215,13 @@ mod tests {
     }
 
     #[test]
-    fn the_estimate_is_near_the_truth() {
+    fn the_estimate_is_close_to_the_true_count() {
         let mut sketch = HyperLogLog::new();
         for number in 1..=100_000u64 {
             sketch.add(&number.to_le_bytes()).unwrap();
             if [1, 10, 1_000, 10_000, 100_000].contains(&number) {
                 let counted = count(&sketch.registers().unwrap());
-                // Five standard errors of 0.81 %.
+                // Allow the estimate to be off by 4 %, which is five times the standard error of 0.81 %.
                 assert!(counted.abs_diff(number) <= number / 25, "{counted} for {number}");
             }
         }

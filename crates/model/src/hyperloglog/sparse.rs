@@ -79,9 +79,9 @@ pub(super) fn registers(runs: &[u8]) -> Option<Registers> {
 /// The result of an attempt to raise a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Raised {
-    /// The register was lower.
+    /// The HyperLogLog register was lower, and has been raised to the new value.
     Yes,
-    /// The register was already at least as high.
+    /// The HyperLogLog register was already at least as high as the new value, and is unchanged.
     No,
     /// The sparse encoding cannot represent the new value, or would exceed the size limit. Nothing has
     /// changed.

@@ -79,7 +79,7 @@ pub(super) fn listpack(blob: &[u8], each: Each<'_>) -> Read<()> {
             _ => return Err(Unreadable::Damaged),
         }
         // Each element is followed by its length, for backward traversal.
-        let (behind, bytes) = listpack::length_behind(element.len() - rest.len());
+        let (behind, bytes) = listpack::encode_back_length(element.len() - rest.len());
         let behind = behind.get(..bytes).unwrap_or_default();
         if cut(&mut rest, bytes)? != behind {
             return Err(Unreadable::Damaged);

@@ -17,7 +17,7 @@ pub(super) struct Listpack {
 
 /// Encodes the length that follows an element of `bytes` bytes, and returns it with its size. It is read
 /// backwards, and has seven bits per byte, most significant first.
-pub(super) fn length_behind(bytes: usize) -> ([u8; LENGTH_BYTES_MAX], usize) {
+pub(super) fn encode_back_length(bytes: usize) -> ([u8; LENGTH_BYTES_MAX], usize) {
     let width = match bytes {
         0..=127 => 1,
         128..16_383 => 2,
@@ -54,7 +54,7 @@ impl Listpack {
             Some(number) => self.number(number),
             None => self.text(element),
         }
-        let (behind, width) = length_behind(self.bytes.len() - begin);
+        let (behind, width) = encode_back_length(self.bytes.len() - begin);
         self.bytes.extend(behind.iter().take(width));
         self.count += 1;
     }

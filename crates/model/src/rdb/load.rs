@@ -6,15 +6,17 @@ use super::reader::Reader;
 use super::stream::{DumpedStream, stream};
 use super::{Read, Unreadable, kind, unseal};
 use crate::command::sorted_set::entry::Entry;
-use crate::element::DueTimes;
+use crate::element::{DueTimes, expanded_bytes_min};
 use crate::error::ErrorReply;
 use crate::float::{parse, score_bytes};
 use crate::packed::{Packed, Packer};
 use crate::view::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING};
+use crate::write_limits::WriteLimits;
 use bytes::Bytes;
 use std::collections::HashSet;
 
-/// The minimum limit for the decompressed size of one collection, in bytes.
+/// The limit for the decompressed size of one collection, in bytes. If the limit for a string is higher, that
+/// applies instead.
 const COLLECTION_BYTES_MAX: usize = 8 * crate::PACKED_BYTES_MAX;
 
 /// The kinds of list nodes: a single element, or a listpack.
@@ -38,12 +40,17 @@ impl Loaded {
     }
 }
 
-/// Reads the payload of a value. `string_bytes_max` limits the decompressed size of a string.
-pub(crate) fn load_value(payload: &[u8], string_bytes_max: usize) -> Result<Loaded, ErrorReply> {
-    body(unseal(payload)?, string_bytes_max).map_err(|why| why.told("ERR Bad data format"))
+/// Reads the payload of a value. `string_bytes_max` limits the decompressed size of a string. A collection
+/// that cannot be written within `limits` is refused before it is validated, which takes memory per element.
+pub(crate) fn load_value(
+    payload: &[u8],
+    string_bytes_max: usize,
+    limits: WriteLimits,
+) -> Result<Loaded, ErrorReply> {
+    body(unseal(payload)?, string_bytes_max, limits).map_err(|why| why.into_error("ERR Bad data format"))
 }
 
-fn body(body: &[u8], string_bytes_max: usize) -> Read<Loaded> {
+fn body(body: &[u8], string_bytes_max: usize, limits: WriteLimits) -> Read<Loaded> {
     let (kind, rest) = body.split_first().ok_or(Unreadable::Damaged)?;
     if *kind == kind::STRING {
         let mut reader = Reader::new(rest, string_bytes_max);
@@ -77,6 +84,7 @@ fn body(body: &[u8], string_bytes_max: usize) -> Read<Loaded> {
     // An empty collection is not valid.
     let all = all.into_packed(None).map_err(Unreadable::Refused)?;
     let value = Some(all.value()).filter(|_| !all.is_empty()).ok_or(Unreadable::Damaged)?;
+    limits.check_batch(expanded_bytes_min(tag, &all)).map_err(Unreadable::Refused)?;
     let is_right = match tag {
         TAG_LIST => true,
         TAG_SET => are_distinct(all.iter()),

@@ -53,7 +53,7 @@ mod tests {
     use super::decompress;
 
     #[test]
-    fn what_redis_has_compressed_is_read() {
+    fn data_compressed_by_redis_is_decompressed() {
         // DUMP of 62 letters a.
         let compressed = b"\x01aa\xe01\x00\x01aa";
         assert_eq!(decompress(compressed, 62), Some(vec![b'a'; 62]));

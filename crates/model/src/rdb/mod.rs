@@ -81,18 +81,18 @@ mod special {
     pub(super) const COMPRESSED: u8 = 3;
 }
 
-/// The reason why a body cannot be read.
+/// The reason why the body of a `DUMP` payload cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Unreadable {
-    /// The body is truncated, has trailing bytes, or is otherwise invalid.
+    /// The `DUMP` payload is truncated, has trailing bytes, or is otherwise invalid.
     Damaged,
-    /// The body is valid but cannot be stored, for the reason in the error.
+    /// The `DUMP` payload is valid but its value cannot be stored, for the reason in the error.
     Refused(ErrorReply),
 }
 
 impl Unreadable {
-    /// Converts to the error for the client. `damaged` is the text for a damaged body.
-    fn told(self, damaged: &'static str) -> ErrorReply {
+    /// Converts the failure to an error reply. `damaged` is the error text for a malformed `DUMP` payload.
+    fn into_error(self, damaged: &'static str) -> ErrorReply {
         match self {
             Unreadable::Damaged => ErrorReply::new(damaged),
             Unreadable::Refused(error) => error,

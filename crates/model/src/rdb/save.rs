@@ -149,7 +149,7 @@ fn intset(mut integers: Vec<i64>) -> Vec<u8> {
 }
 
 fn sorted_set(body: &mut Vec<u8>, all: &Packed) {
-    // Packed scores are eight bytes long, so they always pass the size check.
+    // Only the members can fail the check on element size, because each score is stored in eight bytes.
     if is_small(all, MEMBERS_MAX) {
         body.push(kind::SORTED_SET_LISTPACK);
         let scores: Vec<String> = entries(all).map(|entry| crate::float::double_text(entry.score)).collect();

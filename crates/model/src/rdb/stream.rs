@@ -225,13 +225,15 @@ fn read_group(kind: u8, from: &mut Reader<'_>) -> Read<DumpedGroup> {
     for _ in 0..from.length()? {
         let id = EntryId::from_be_bytes(from.fixed()?);
         let delivered_at = u64::from_le_bytes(from.fixed()?);
-        // The consumer is filled in below.
+        // The index of the entry's consumer is filled in later, when the consumers and their pending ids are
+        // read.
         pending.push(DumpedPending { id, consumer: usize::MAX, delivered_at, deliveries: from.length()? });
     }
     let mut consumers = Vec::new();
     for place in 0..usize::try_from(from.length()?).map_err(|_| Unreadable::Damaged)? {
         let (name, seen_at) = (from.string()?.into_owned(), u64::from_le_bytes(from.fixed()?));
-        // Earlier payloads have no active time. Use the seen time instead, as Redis 7.2 does.
+        // Payloads from before Redis 7.2 have no active time for a consumer. Use its seen time instead, as
+        // Redis 7.2 does.
         let active_at = if kind == kind::STREAM_OF_7_2 {
             i64::from_le_bytes(from.fixed()?)
         } else {

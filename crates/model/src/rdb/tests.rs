@@ -5,6 +5,7 @@ use super::*;
 use crate::float::score_bytes;
 use crate::packed::{Packed, Packer};
 use crate::view::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STRING};
+use crate::write_limits::WriteLimits;
 use proptest::prelude::*;
 
 const STRING_BYTES_MAX: usize = 1 << 20;
@@ -27,8 +28,8 @@ fn shown(value: &[u8], tag: u8) -> String {
 }
 
 fn read(body: &[u8]) -> Result<(u8, String), String> {
-    let loaded =
-        load_value(&seal(body.to_vec()), STRING_BYTES_MAX).map_err(|error| error.text().to_owned())?;
+    let loaded = load_value(&seal(body.to_vec()), STRING_BYTES_MAX, WriteLimits::NONE)
+        .map_err(|error| error.text().to_owned())?;
     Ok((loaded.tag, shown(&loaded.value, loaded.tag)))
 }
 
@@ -68,7 +69,7 @@ fn payloads_of_redis_are_read_and_written_alike() {
     for (payload, tag, value, is_written_so) in cases {
         let payload =
             if payload.len() < FOOTER_BYTES { seal(vec![0, 0]) } else { Bytes::from_static(payload) };
-        let loaded = load_value(&payload, STRING_BYTES_MAX).unwrap();
+        let loaded = load_value(&payload, STRING_BYTES_MAX, WriteLimits::NONE).unwrap();
         assert_eq!((loaded.tag, shown(&loaded.value, tag).as_str()), (tag, value));
         if is_written_so {
             assert_eq!(written(&loaded.value, tag), payload, "{value}");
@@ -116,7 +117,7 @@ fn encodings_of_earlier_releases_are_read() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn damaged_payloads_are_rejected() {
     let damaged = "ERR Bad data format";
     for body in [
         &b""[..],
@@ -154,8 +155,8 @@ fn what_cannot_be_is_refused() {
     for at in 0..whole.len() {
         let mut changed = whole.to_vec();
         changed[at] ^= 1;
-        assert_eq!(load_value(&changed, 100).unwrap_err().text(), wrong, "byte {at}");
-        assert_eq!(load_value(&whole[..at], 100).unwrap_err().text(), wrong);
+        assert_eq!(load_value(&changed, 100, WriteLimits::NONE).unwrap_err().text(), wrong, "byte {at}");
+        assert_eq!(load_value(&whole[..at], 100, WriteLimits::NONE).unwrap_err().text(), wrong);
     }
 }
 
@@ -184,7 +185,7 @@ fn element() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn every_value_comes_back(elements in prop::collection::vec((element(), any::<f64>()), 1..700)) {
+    fn every_value_round_trips(elements in prop::collection::vec((element(), any::<f64>()), 1..700)) {
         let names: std::collections::BTreeMap<_, _> = elements.iter().map(|(name, score)| (name, score)).collect();
         let list = Packer::of(elements.iter().map(|(name, _)| name.as_slice()));
         let set = Packer::of(names.keys().map(|name| name.as_slice()));
@@ -199,7 +200,7 @@ proptest! {
         for (all, tag) in [(list, TAG_LIST), (set, TAG_SET), (hash, TAG_HASH), (sorted, TAG_SORTED_SET)] {
             // Skip collections that exceed the size limit.
             let Ok(Some(value)) = all.finish() else { continue };
-            let loaded = load_value(&written(&value, tag), STRING_BYTES_MAX).unwrap();
+            let loaded = load_value(&written(&value, tag), STRING_BYTES_MAX, WriteLimits::NONE).unwrap();
             prop_assert_eq!(loaded.tag, tag);
             let is_set_of_numbers = tag == TAG_SET && loaded.value != value;
             if is_set_of_numbers {
@@ -209,6 +210,6 @@ proptest! {
             }
         }
         let (text, _) = &elements[0];
-        prop_assert_eq!(&load_value(&save_string(text), 0).unwrap().value[..], &text[..]);
+        prop_assert_eq!(&load_value(&save_string(text), 0, WriteLimits::NONE).unwrap().value[..], &text[..]);
     }
 }

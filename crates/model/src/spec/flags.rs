@@ -1,6 +1,6 @@
 //! Sets of flags and access categories, and the groups, under the names that `COMMAND` and `COMMAND DOCS` show.
 
-/// A set of command flags, as `COMMAND` shows them.
+/// A set of command flags: those of Redis, which `COMMAND` shows, and internal ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Flags(u32);
 
@@ -25,6 +25,28 @@ impl Flags {
     pub const BLOCKING: Flags = Flags(1 << 15);
     pub const SKIP_MONITOR: Flags = Flags(1 << 16);
     pub const PUBSUB: Flags = Flags(1 << 17);
+}
+
+/// Internal flags. They have no entry in `FLAG_NAMES`, so `COMMAND` does not show them.
+impl Flags {
+    /// A write that publishes `keymiss` for a missing key, as reads do.
+    pub(crate) const REPORTS_MISSES: Flags = Flags(1 << 18);
+    /// A stream command that can end the wait of `XREAD` or `XREADGROUP`.
+    pub(crate) const WAKES_READERS: Flags = Flags(1 << 19);
+    /// The command consumes the data that it returns, as a pop does: repeating it after a lost reply would
+    /// consume other data, and the data in the lost reply would never reach the client. Such a command gets
+    /// an idempotency key when it is forwarded. Blocking pops do not need the flag, because the server
+    /// assigns their idempotency keys while they wait.
+    pub const TAKES: Flags = Flags(1 << 20);
+    /// The command does not wait for an in-flight write of its key. Instead, its reply includes a
+    /// [`Label`](crate::Label) that says whether there is one.
+    pub const LABELLED: Flags = Flags(1 << 21);
+    /// The command deletes all keys of a namespace.
+    pub const FLUSHES: Flags = Flags(1 << 22);
+    /// The command inspects how a key is stored, which does not count as an access for hot keys.
+    pub const NO_TOUCH: Flags = Flags(1 << 23);
+    /// The reply is the number of the command's keys that exist.
+    pub const COUNTS_KEYS: Flags = Flags(1 << 24);
 }
 
 const FLAG_NAMES: [(Flags, &str); 18] = [

@@ -17,28 +17,30 @@ pub struct KeySpec {
 /// The location of keys among the words of a command. The name is word 0.
 #[derive(Debug, Clone, Copy)]
 pub enum KeyPlace {
-    /// At fixed indexes: `SMOVE source destination member`.
+    /// The keys are at fixed argument indexes, as in `SMOVE source destination member`.
     Range {
         /// The index of the first key.
         first: i32,
         /// The index of the last key. Negative indexes count from the end (−1 is the last word).
         last: i32,
     },
-    /// Directly after the number of keys: `ZUNION 2 a b`.
+    /// The keys directly follow an argument that gives their number, as in `ZUNION 2 a b`.
     Counted {
-        /// The index of the number.
+        /// The index of the argument that gives the number of keys.
         count: usize,
+        /// The distance between keys: 2 if each is followed by a value.
+        step: usize,
     },
-    /// The first half of the words after a keyword: `XREAD COUNT 2 STREAMS a b 0 0`.
-    HalfBehind {
-        /// The keyword.
+    /// The keys are the first half of the arguments after a keyword, as in `XREAD COUNT 2 STREAMS a b 0 0`.
+    HalfAfter {
+        /// The keyword that precedes the keys, such as `STREAMS`.
         word: &'static str,
         /// The first index at which the keyword may appear.
         from: usize,
     },
-    /// The value of an option: `GEORADIUS k 15 37 200 km STORE destination`.
+    /// The key is the value of an option, as in `GEORADIUS k 15 37 200 km STORE destination`.
     Option {
-        /// The option.
+        /// The name of the option whose value is the key, such as `STORE`.
         word: &'static str,
         /// The index of the first option.
         from: usize,
@@ -62,7 +64,7 @@ impl KeySpec {
 
     /// Describes keys that directly follow their number, which is word `count`.
     pub(crate) const fn counted(count: usize, access: &'static [&'static str]) -> KeySpec {
-        KeySpec { access, place: KeyPlace::Counted { count } }
+        KeySpec { access, place: KeyPlace::Counted { count, step: 1 } }
     }
 
     /// Whether the keys are not at fixed indexes, so that clients have to parse the command to find them.
@@ -71,15 +73,15 @@ impl KeySpec {
     }
 
     /// Returns the keys that this specification describes, or none if the words are malformed.
-    pub(crate) fn words<'r>(&self, args: Args<'r>) -> &'r [&'r [u8]] {
+    pub(crate) fn words<'r>(&self, args: Args<'r>) -> StepBy<Copied<Iter<'r, &'r [u8]>>> {
         let all = args.words();
         let (first, end) = match self.place {
             KeyPlace::Range { first, last } => range(all.len(), first, last),
-            KeyPlace::Counted { count } => {
+            KeyPlace::Counted { count, step } => {
                 let keys = parse_u64(args.at(count)).and_then(|keys| usize::try_from(keys).ok()).unwrap_or(0);
-                (count + 1, (count + 1).saturating_add(keys))
+                (count + 1, (count + 1).saturating_add(keys.saturating_mul(step)))
             }
-            KeyPlace::HalfBehind { word, from } => {
+            KeyPlace::HalfAfter { word, from } => {
                 let found =
                     args.from(from).iter().position(|each| each.eq_ignore_ascii_case(word.as_bytes()));
                 let first = found.map_or(all.len(), |at| from + at + 1);
@@ -89,7 +91,8 @@ impl KeySpec {
             KeyPlace::Unknown(find) => one(find(args)),
             KeyPlace::Made(_) => one(None),
         };
-        all.get(first..end).unwrap_or_default()
+        let step = if let KeyPlace::Counted { step, .. } = self.place { step } else { 1 };
+        all.get(first..end).unwrap_or_default().iter().copied().step_by(step)
     }
 }
 
@@ -135,7 +138,8 @@ pub(super) struct Keys<'r> {
 }
 
 impl<'r> Keys<'r> {
-    /// Keys from word `first` to `last`, `step` apart, and those of `specs` that are movable.
+    /// Creates an iterator over a command's keys: the words from `first` to `last`, `step` apart, followed by
+    /// the keys in `specs` that are not at fixed indexes.
     pub(super) fn new(
         args: Args<'r>,
         (first, last, step): (i32, i32, i32),
@@ -159,7 +163,7 @@ impl<'r> Iterator for Keys<'r> {
             let (spec, rest) = self.rest.split_first()?;
             self.rest = rest;
             if spec.is_movable() {
-                self.found = spec.words(self.args).iter().copied().step_by(1);
+                self.found = spec.words(self.args);
             }
         }
     }
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_behind_a_count() {
+    fn keys_after_a_count_are_found() {
         const ZUNION: &[KeySpec] = &[KeySpec::counted(1, &["RO"])];
         const ZUNIONSTORE: &[KeySpec] = &[KeySpec::range(1, 1, &["OW"]), KeySpec::counted(2, &["RO"])];
         assert_eq!(keys(ZUNION, "ZUNION 2 a b WITHSCORES"), "a b");
@@ -196,16 +200,16 @@ mod tests {
     }
 
     #[test]
-    fn keys_at_several_places() {
+    fn keys_in_several_ranges_are_found() {
         const BITOP: &[KeySpec] = &[KeySpec::range(2, 2, &["OW"]), KeySpec::range(3, -1, &["RO"])];
         assert_eq!(keys(BITOP, "BITOP AND dst a b"), "dst a b");
         assert_eq!(keys(BITOP, "BITOP AND"), "");
     }
 
     #[test]
-    fn keys_behind_words() {
+    fn keys_after_keywords_are_found() {
         const XREAD: &[KeySpec] =
-            &[KeySpec { access: &["RO"], place: KeyPlace::HalfBehind { word: "STREAMS", from: 1 } }];
+            &[KeySpec { access: &["RO"], place: KeyPlace::HalfAfter { word: "STREAMS", from: 1 } }];
         assert_eq!(keys(XREAD, "XREAD COUNT 2 streams STREAMS b 0 0"), "STREAMS b");
         assert_eq!(keys(XREAD, "XREAD COUNT 2"), "");
         assert_eq!(keys(XREAD, "XREAD STREAMS"), "");

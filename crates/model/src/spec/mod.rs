@@ -3,15 +3,18 @@
 use crate::args::Args;
 use crate::element::LongReplyFn;
 use crate::error::ErrorReply;
+use crate::event::{EventOrder, EventsFn, named_after_command};
 use crate::reply::Reply;
 
 pub(crate) mod argument;
+pub(crate) mod blocking;
 pub(crate) mod flags;
 pub(crate) mod keys;
 mod session_command;
 
 pub use crate::context::DataFn;
 use argument::Argument;
+use blocking::{Blocking, ParseFn, UndoFn};
 use flags::{Categories, Flags, Group};
 use keys::{KeyPlace, KeySpec, Keys};
 pub use session_command::SessionCommand;
@@ -23,6 +26,10 @@ pub type AnswerFn = fn(Args<'_>) -> Result<Reply, ErrorReply>;
 /// the time and the reply is `OK`. Returns `None` if the command has to be evaluated, because of its options
 /// or to produce an error.
 pub type StringWriteFn = for<'r> fn(Args<'r>, u64) -> Option<StringWrite<'r>>;
+
+/// Returns the access flags that apply to a command's only key with these arguments. The result may depend
+/// only on the optional arguments, because the server caches it for calls that have none.
+pub type KeyAccessFn = fn(Args<'_>) -> &'static [&'static str];
 
 /// An unconditional write of a string, independent of the key's previous value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,15 +43,17 @@ pub struct StringWrite<'r> {
 /// How a command is executed.
 #[derive(Debug, Clone, Copy)]
 pub enum Run {
-    /// On the shards of its keys, by [`evaluate`](crate::evaluate).
+    /// The command is executed on the shards of its keys, by [`evaluate`](crate::evaluate).
     Data(DataFn),
-    /// By the node, over all keys of the namespace.
+    /// The node executes the command over all keys of the namespace, as for `SCAN` or `FLUSHDB`.
     Keyspace(Keyspace),
-    /// By the server: the command is about the connection or the process.
+    /// The server executes the command itself, because it concerns the connection or the process.
     Session(SessionCommand),
-    /// Anywhere: the reply depends on the arguments alone (`PING`, `ECHO`, `COMMAND …`, `… HELP`).
+    /// The command can be executed anywhere, because its reply depends only on its arguments (`PING`, `ECHO`,
+    /// `COMMAND …`, `… HELP`).
     Answer(AnswerFn),
-    /// A container of subcommands; [`resolve`](crate::resolve) never returns one.
+    /// The command only groups subcommands, as `CLIENT` does. [`resolve`](crate::resolve) never returns such
+    /// a command.
     Container,
 }
 
@@ -60,14 +69,16 @@ pub enum Keyspace {
     FlushAll,
 }
 
-/// Whether a command can be used in an available namespace.
+/// Whether a command can be used in an available namespace, which is replicated without a leader.
 #[derive(Debug, Clone, Copy)]
 pub enum Available {
-    /// Yes: it neither reads before it writes nor promises atomicity over several keys.
+    /// The command is allowed in an available (leaderless) namespace: it neither reads before it writes nor
+    /// promises atomicity over several keys.
     Yes,
-    /// No.
+    /// The command is refused in an available (leaderless) namespace.
     No,
-    /// Only with some options. The function returns whether the given arguments are allowed.
+    /// The command is allowed in an available (leaderless) namespace only with some options. The function
+    /// returns whether the given arguments are allowed.
     If(fn(Args<'_>) -> bool),
 }
 
@@ -79,7 +90,7 @@ pub struct CommandSpec {
     /// The number of words, including the name and subcommand. A negative arity `-n` means at least `n`
     /// words.
     pub arity: i32,
-    /// Flags.
+    /// The command's flags, both those of Redis and internal ones.
     pub flags: Flags,
     /// Access categories, except those that follow from the flags: see [`all_categories`](CommandSpec::all_categories).
     pub categories: Categories,
@@ -98,24 +109,24 @@ pub struct CommandSpec {
     pub key_specs: &'static [KeySpec],
     /// Hints for clients that spread commands over nodes.
     pub tips: &'static [&'static str],
-    /// Group.
+    /// The command's group in `COMMAND DOCS`.
     pub group: Group,
-    /// The Redis version that introduced it; for commands that Redis does not have, Kvorum's
-    /// version.
+    /// The Redis version that introduced the command, or Kvorum's version for a command that Redis does not
+    /// have.
     pub since: &'static str,
     /// A one-sentence description.
     pub summary: &'static str,
     /// The time complexity.
     pub complexity: &'static str,
-    /// The grammar of its arguments.
+    /// The grammar of the command's arguments.
     pub arguments: &'static [Argument],
     /// The Redis version that deprecated the command, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
     /// How the command differs from the Redis command of the same name; empty if it does not.
     pub differs: &'static str,
-    /// Whether the command can be used in an available namespace.
+    /// Whether the command can be used in an available namespace, which is replicated without a leader.
     pub available: Available,
-    /// Subcommands of a container.
+    /// The command's subcommands, such as `CLIENT SETNAME` for `CLIENT`.
     pub subcommands: &'static [CommandSpec],
     /// Whether the reply is always the string under the command's only key (word 1), or nil. Such a command
     /// needs no evaluation.
@@ -126,7 +137,21 @@ pub struct CommandSpec {
     /// Set for commands that usually overwrite a whole string without reading the old value. Such writes need
     /// no evaluation.
     pub writes_string: Option<StringWriteFn>,
-    /// How it is executed.
+    /// The keyspace events for each key that the command changes.
+    pub(crate) events: EventsFn,
+    /// The order of the events, if the command changes several keys.
+    pub(crate) event_order: EventOrder,
+    /// Set for data commands with the flag `BLOCKING`: see [`BlockingCall`](crate::BlockingCall).
+    pub(crate) blocking: Option<Blocking>,
+    /// Set if the options decide which permissions the command needs for its key. Replaces `key_flags` in
+    /// access checks.
+    pub key_access: Option<KeyAccessFn>,
+    /// Returns whether the command, with these arguments, may return or compare a key's version. Long-running
+    /// scripts refuse such commands, because their speculative writes have no versions yet.
+    pub uses_version: fn(Args<'_>) -> bool,
+    /// The command whose ACL permission also covers this one, which is an extended form of it.
+    pub permitted_as: Option<&'static str>,
+    /// How the command is executed.
     pub run: Run,
 }
 
@@ -156,6 +181,12 @@ impl CommandSpec {
             reads_string: false,
             long_reply: None,
             writes_string: None,
+            events: named_after_command,
+            event_order: EventOrder::AsChanged,
+            blocking: None,
+            key_access: None,
+            uses_version: |_| false,
+            permitted_as: None,
             run,
         }
     }
@@ -178,7 +209,8 @@ impl CommandSpec {
     /// fixed indexes must come first and be contiguous.
     pub(crate) const fn key_specs(mut self, specs: &'static [KeySpec]) -> CommandSpec {
         self.key_specs = specs;
-        // Whether there are several keys is unknown until the words are parsed.
+        // Start with `last_key` different from `first_key`, which marks a command that may have several keys.
+        // The specifications with fixed indexes override these values below.
         (self.first_key, self.last_key, self.key_step) = (0, -1, 0);
         let mut at = 0;
         while at < specs.len() {
@@ -259,23 +291,55 @@ impl CommandSpec {
         self
     }
 
+    pub(crate) const fn events(mut self, events: EventsFn) -> CommandSpec {
+        self.events = events;
+        self
+    }
+
+    pub(crate) const fn event_order(mut self, order: EventOrder) -> CommandSpec {
+        self.event_order = order;
+        self
+    }
+
+    pub(crate) const fn blocking(mut self, parse: ParseFn, undo: Option<UndoFn>) -> CommandSpec {
+        self.blocking = Some(Blocking { parse, undo });
+        self
+    }
+
+    pub(crate) const fn key_access(mut self, access: KeyAccessFn) -> CommandSpec {
+        self.key_access = Some(access);
+        self
+    }
+
+    pub(crate) const fn uses_version(mut self, uses: fn(Args<'_>) -> bool) -> CommandSpec {
+        self.uses_version = uses;
+        self
+    }
+
+    pub(crate) const fn permitted_as(mut self, name: &'static str) -> CommandSpec {
+        self.permitted_as = Some(name);
+        self
+    }
+
     /// Returns whether `words`, the number of words including the name, satisfies the command's arity.
     pub fn takes(&self, words: usize) -> bool {
         let wanted = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { words >= wanted } else { words == wanted }
     }
 
-    /// Whether it may change keys. For scripts this is unknown before they run.
+    /// Returns whether the command may change keys. A script counts as a write unless the command is
+    /// read-only, because its effects are unknown before it runs.
     pub fn is_write(&self) -> bool {
         self.flags.has(Flags::WRITE) || self.runs_scripts() && !self.flags.has(Flags::READONLY)
     }
 
-    /// Whether it publishes messages.
+    /// Returns whether the command is `PUBLISH` or `SPUBLISH`.
     pub fn is_publish(&self) -> bool {
         matches!(self.run, Run::Session(SessionCommand::Publish | SessionCommand::SPublish))
     }
 
-    /// Whether it runs a script, which may read and write other keys than those that [`keys_of`](CommandSpec::keys_of) names, or name none at all.
+    /// Returns whether the command runs a script. A script may read and write keys that
+    /// [`keys_of`](CommandSpec::keys_of) does not return, and may declare no keys at all.
     pub fn runs_scripts(&self) -> bool {
         matches!((self.group, self.run), (Group::Scripting, Run::Data(_)))
     }
@@ -315,8 +379,7 @@ impl CommandSpec {
     ) -> impl Iterator<Item = (&'static [&'static str], &'r [u8])> + use<'r> {
         let alike = self.key_specs.is_empty().then(|| self.keys_of(args));
         let alike = alike.into_iter().flatten().map(move |key| (self.key_flags, key));
-        let listed =
-            move |spec: &'static KeySpec| spec.words(args).iter().map(move |key| (spec.access, *key));
+        let listed = move |spec: &'static KeySpec| spec.words(args).map(move |key| (spec.access, key));
         alike.chain(self.key_specs.iter().flat_map(listed))
     }
 
@@ -329,7 +392,7 @@ impl CommandSpec {
     }
 
     /// Returns `ERR needs a strong namespace` unless the command can run with these arguments in an available
-    /// namespace.
+    /// (leaderless) namespace.
     pub fn check_available(&self, args: Args<'_>) -> Result<(), ErrorReply> {
         let fits = match self.available {
             Available::Yes => true,

@@ -76,6 +76,7 @@ pub enum SessionCommand {
     ClusterKeySlot,
     ClusterCountKeysInSlot,
     ClusterGetKeysInSlot,
+    Asking,
     ReadOnly,
     ReadWrite,
     ScriptLoad,

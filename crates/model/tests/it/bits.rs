@@ -150,7 +150,8 @@ fn check(store: &mut Store, row: &mut Row, step: &Step) -> Result<(), TestCaseEr
             };
             let found = places.iter().copied().find(|at| row.get(*at) == *bit);
             let behind = if end.is_none() && !bit && !places.is_empty() { row.0.len() as i64 } else { -1 };
-            // An absent key is all zeros, wherever the search begins.
+            // A missing key counts as all zeros, so `BITPOS` for a 0 bit returns 0 regardless of the start
+            // index.
             let behind = if row.0.is_empty() && !bit { 0 } else { behind };
             prop_assert_eq!(ask(store, &line), Reply::Integer(found.unwrap_or(behind)), "{}", line);
         }
@@ -213,7 +214,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
     #[test]
-    fn bits_follow_a_plain_row(steps in prop::collection::vec(step(), 1..40)) {
+    fn bit_commands_match_a_reference_bit_vector(steps in prop::collection::vec(step(), 1..40)) {
         let (mut store, mut row) = (Store::default(), Row::default());
         for step in &steps {
             check(&mut store, &mut row, step)?;

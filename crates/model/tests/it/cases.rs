@@ -18,7 +18,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 #[test]
-fn all_cases_hold() {
+fn all_case_files_match() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
     let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();

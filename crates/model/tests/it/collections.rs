@@ -253,7 +253,7 @@ proptest! {
     }
 
     #[test]
-    fn random_elements_are_elements(size in 1..30u8, count in -40..40i64, limits in limits()) {
+    fn random_elements_belong_to_the_collection(size in 1..30u8, count in -40..40i64, limits in limits()) {
         let mut store = Store::packing(limits);
         let members: Vec<_> = (0..size).map(|member| member.to_string()).collect();
         run(&mut store, &format!("SADD s {}", members.join(" ")));
@@ -315,4 +315,26 @@ fn replies_have_a_limit() {
             "{reply:?}"
         );
     }
+}
+
+/// Regression: sets of integers were returned in insertion or hash order, and a hash lost its order at 1 KiB.
+#[test]
+fn small_collections_have_the_order_of_redis() {
+    let mut store = Store::packing(Some(kvorum_model::PackedLimits::default()));
+    for size in [20, 512] {
+        let sorted: Vec<String> = (-5..size - 5).map(|number| number.to_string()).collect();
+        run(&mut store, &format!("SADD s {}", sorted.iter().rev().cloned().collect::<Vec<_>>().join(" ")));
+        let sorted: Vec<Reply> = sorted.iter().map(Reply::bulk).collect();
+        for line in ["SMEMBERS s", "SINTER s s", "SUNION s none", "SDIFF s none"] {
+            assert_eq!(run(&mut store, line), Reply::Set(sorted.clone()), "{line}");
+        }
+        let sorted = Reply::Array(sorted);
+        assert_eq!(run(&mut store, "SORT s BY nosort"), sorted);
+        assert_eq!(run(&mut store, "SSCAN s 0 COUNT 1000"), Reply::Array(vec![Reply::text("0"), sorted]));
+    }
+    let fields: Vec<String> = (0..128).rev().map(|number| format!("{number:064}")).collect();
+    for field in &fields {
+        run(&mut store, &format!("HSET h {field} {field}"));
+    }
+    assert_eq!(run(&mut store, "HKEYS h"), Reply::Array(fields.iter().map(Reply::bulk).collect()));
 }

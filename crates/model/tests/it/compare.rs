@@ -1,5 +1,5 @@
-//! Compares the replies to random commands with those of a real Redis. `scripts/compare-redis` starts one and
-//! runs the ignored tests.
+//! Compares the replies to random commands with those of a real Redis. `scripts/ci/compare-redis` starts one
+//! and runs the ignored tests.
 
 use crate::store::{Store, show};
 use crate::words::command;
@@ -16,9 +16,9 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Connects to the Redis that `scripts/compare-redis` has started, and empties it.
+    /// Connects to the Redis that `scripts/ci/compare-redis` has started, and empties it.
     pub(crate) fn connect() -> Redis {
-        let address = std::env::var("REDIS").expect("REDIS=host:port, as scripts/compare-redis sets it");
+        let address = std::env::var("REDIS").expect("REDIS=host:port, as scripts/ci/compare-redis sets it");
         let mut redis = Redis { reader: BufReader::new(TcpStream::connect(address).unwrap()) };
         redis.ask(&[b"FLUSHALL"]);
         redis
@@ -52,7 +52,7 @@ impl Redis {
                 Reply::bulk(&bytes[..bytes.len() - 2])
             }
             "*" => self.list(rest.parse().unwrap()),
-            // The remaining types are from RESP3.
+            // Maps, doubles and null exist only in RESP3.
             "%" => self.list(2 * rest.parse::<usize>().unwrap()),
             "," => Reply::Double(rest.parse().unwrap()),
             "_" => Reply::Nil,
@@ -186,7 +186,7 @@ pub(crate) fn runner() -> (TestRunner, u64, usize) {
 }
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
 fn replies_are_those_of_a_real_redis() {
     let (mut runner, seed, commands) = runner();
     let mut redis = Redis::connect();
@@ -199,7 +199,8 @@ fn replies_are_those_of_a_real_redis() {
         if words.iter().any(|word| word.eq_ignore_ascii_case(b"IFVERSION")) {
             continue;
         }
-        // A key may expire slightly earlier on one side, so send no commands around that time.
+        // A key may expire slightly earlier in the test store than in Redis, or the reverse, so send no
+        // commands around that time.
         store.now_ms = redis.now_ms();
         while store.expires_near(store.now_ms, EXPIRY_MARGIN_MS) {
             store.now_ms = redis.now_ms();
@@ -225,7 +226,8 @@ fn replies_are_those_of_a_real_redis() {
 
 #[test]
 fn most_random_commands_are_well_formed() {
-    // A generator whose commands all fail would compare nothing but errors.
+    // Check that enough generated commands succeed; otherwise the comparison with Redis would cover only
+    // errors.
     let mut runner = TestRunner::deterministic();
     let strategy = command();
     let fine = (0..1_000)
@@ -294,10 +296,12 @@ fn without_notes(shown: String) -> String {
 }
 
 /// The fields of `COMMAND INFO` that intentionally differ from Debian's Redis 7.0.
-const DIFFERS: [(&str, usize); 10] = [
-    // The command is atomic, so a client must not split it across shards.
+const DIFFERS: [(&str, usize); 17] = [
+    // The command tips of `MSETNX` differ from those of Redis because it is atomic, so a client must not
+    // split it across shards.
     ("msetnx", 7),
-    // These act per node: a client should send them to all nodes and sum the counts.
+    // The command tips of the next three commands differ from those of Redis because they act on one node: a
+    // client should send them to all nodes and sum any counts.
     ("config|resetstat", 7),
     ("config|rewrite", 7),
     ("latency|reset", 7),
@@ -307,13 +311,21 @@ const DIFFERS: [(&str, usize); 10] = [
     ("cluster|slots", 2),
     ("command|getkeys", 1),
     ("command|getkeysandflags", 1),
+    // Redis 7.2 allows these commands in scripts.
+    ("blpop", 2),
+    ("brpop", 2),
+    ("blmove", 2),
+    ("brpoplpush", 2),
+    ("bzpopmin", 2),
+    ("bzpopmax", 2),
+    ("wait", 2),
     // Redis 7.2 added `WITHSCORE`.
     ("zrank", 1),
     ("zrevrank", 1),
 ];
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
 fn command_info_is_that_of_a_real_redis() {
     let mut redis = Redis::connect();
     let (mut compared, mut differences) = (0, Vec::new());
@@ -327,7 +339,7 @@ fn command_info_is_that_of_a_real_redis() {
             panic!("COMMAND INFO {}", spec.name)
         };
         compared += 1;
-        // The last field, subcommands, is compared one by one.
+        // The last field, the list of subcommands, is skipped here: each subcommand is compared separately.
         for at in 0..9 {
             let (ours, theirs) = (field(&ours[0], at), field(&theirs[0], at));
             if ours != theirs && !DIFFERS.contains(&(spec.name, at)) {

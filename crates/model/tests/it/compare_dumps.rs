@@ -1,4 +1,4 @@
-//! Tests `DUMP` and `RESTORE` against a real Redis, in both directions. `scripts/compare-redis` starts one
+//! Tests `DUMP` and `RESTORE` against a real Redis, in both directions. `scripts/ci/compare-redis` starts one
 //! and runs the ignored tests.
 
 use crate::compare::{Redis, as_resp2, runner};
@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use std::path::Path;
 
-/// One side of the comparison.
+/// A database under comparison: Kvorum's test store or a real Redis.
 trait Side {
     fn ask(&mut self, words: &[&[u8]]) -> Reply;
 
@@ -98,8 +98,8 @@ fn value() -> impl Strategy<Value = (&'static str, Vec<Vec<u8>>)> {
 }
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
-fn values_go_to_a_real_redis_and_back() {
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
+fn dumps_round_trip_through_a_real_redis() {
     let (mut runner, seed, commands) = runner();
     let (mut redis, mut store) = (Redis::connect(), Store::default());
     for number in 0..commands / 20 {
@@ -123,7 +123,7 @@ fn values_go_to_a_real_redis_and_back() {
 
 /// The fuzzer's corpus has an example of each encoding, including those of earlier releases.
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
 fn payloads_are_read_as_a_real_redis_reads_them() {
     let (mut redis, mut store) = (Redis::connect(), Store::default());
     let mut compared = 0;

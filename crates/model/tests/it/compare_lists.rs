@@ -1,4 +1,5 @@
-//! Compares random list commands, and `SORT` on all types, with a real Redis. Run by `scripts/compare-redis`.
+//! Compares random list commands, and `SORT` on all types, with a real Redis. Run by
+//! `scripts/ci/compare-redis`.
 
 use crate::compare::{Redis, runner};
 use crate::store::{Store, show};
@@ -10,8 +11,9 @@ use proptest::test_runner::TestRunner;
 
 /// The keys of lists, followed by that of a string. All are in one slot, as `SORT … BY` requires.
 const KEYS: [&str; 5] = ["{k}1", "{k}2", "{k}1", "{k}2", "{k}string"];
-/// Each element has a weight, a value in a hash, and a number. Weights and hash values are themselves
-/// elements of this list, so that what `GET` stores can be sorted again.
+/// The elements that the commands use. Each has a weight, a value in a hash, and a number, stored under keys
+/// that `SORT … BY` and `GET` patterns refer to. Weights and hash values are themselves taken from this
+/// array, so that a stored result of `SORT … GET` can be sorted again.
 const ELEMENTS: [&str; 9] = ["a", "b", "hello world", "", "1", "2", "-10", "2.5", "007"];
 const NUMBERS: [&str; 9] = ["3", " 4", "-1e3", "0x10", "5", "inf", "", "2", "1.5"];
 const INTEGERS: [&str; 14] = [
@@ -123,7 +125,7 @@ fn is_unordered(command: &[String]) -> bool {
 }
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
 fn lists_are_those_of_a_real_redis() {
     let (mut runner, seed, commands) = runner();
     let (mut redis, mut store) = (Redis::connect(), Store::default());
@@ -154,7 +156,7 @@ fn lists_are_those_of_a_real_redis() {
 }
 
 #[test]
-fn any_words_for_lists_are_answered() {
+fn list_commands_reply_to_arbitrary_arguments() {
     // The store checks the invariants of every command: evaluation is deterministic, errors have no effects,
     // and routing knows all accessed keys.
     let mut runner = TestRunner::deterministic();

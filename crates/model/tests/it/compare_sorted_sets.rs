@@ -1,5 +1,5 @@
 //! Compares random sorted set and geospatial commands with a real Redis, using RESP3 so that reply types are
-//! compared too. `scripts/compare-redis` starts one and runs the ignored test.
+//! compared too. `scripts/ci/compare-redis` starts one and runs the ignored test.
 
 use crate::compare::{Redis, runner};
 use crate::store::{Store, show};
@@ -159,7 +159,7 @@ const FORMS: &[&str] = &[
     "ZRANGE g 0 -1 WITHSCORES",
 ];
 
-/// Fills in a random form, occasionally with a missing or extra word.
+/// Generates a command from a random template in `FORMS`, occasionally with a missing or extra word.
 fn command(random: &mut fastrand::Rng) -> Vec<Vec<u8>> {
     let mut words = Vec::new();
     for word in random.choice(FORMS).unwrap().split(' ') {
@@ -217,7 +217,7 @@ fn agree(ours: &Reply, theirs: &Reply) -> bool {
 const DIFFERENCES_MAX: usize = 5;
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
 fn sorted_sets_are_those_of_a_real_redis() {
     let (_, seed, commands) = runner();
     let mut redis = Redis::connect();
@@ -262,9 +262,10 @@ fn most_random_commands_are_well_formed() {
 }
 
 proptest! {
-    /// The store checks the invariants of every command: see [`Store::run`].
+    /// Runs random commands, for each of which [`Store::run`] checks invariants, such as that evaluation is
+    /// deterministic and errors have no effects.
     #[test]
-    fn any_words_are_answered(seed: u64) {
+    fn arbitrary_arguments_get_a_reply(seed: u64) {
         let (mut store, mut random) = (store(), fastrand::Rng::with_seed(seed));
         for _ in 0..100 {
             let words = command(&mut random);
@@ -274,7 +275,7 @@ proptest! {
 
     /// A transaction has the same outcome as its commands run one by one.
     #[test]
-    fn a_transaction_ends_as_its_commands_do(seed: u64) {
+    fn a_transaction_has_the_same_result_as_its_separate_commands(seed: u64) {
         let (mut together, mut apart, mut random) = (store(), store(), fastrand::Rng::with_seed(seed));
         let commands: Vec<_> = (0..20).map(|_| command(&mut random)).collect();
         let commands: Vec<Vec<&[u8]>> =

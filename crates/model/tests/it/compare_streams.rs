@@ -1,4 +1,4 @@
-//! Compares random stream commands with a real Redis. Run by `scripts/compare-redis`.
+//! Compares random stream commands with a real Redis. Run by `scripts/ci/compare-redis`.
 //!
 //! Debian ships Redis 7.0, so behaviour that changed in 7.2 is avoided: consumers are created before they
 //! read, and an `XSETID` that only 7.2 rejects is not sent.
@@ -11,7 +11,7 @@ use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-/// Streams, one that is often missing, and a string.
+/// The keys that commands use: two streams, a key that is often missing, and a string.
 const KEYS: [&str; 7] = ["{k}1", "{k}1", "{k}1", "{k}2", "{k}2", "{k}none", "{k}string"];
 const GROUPS: [&str; 4] = ["g", "g", "h", "none"];
 const CONSUMERS: [&str; 3] = ["a", "b", ""];
@@ -180,8 +180,8 @@ fn borrowed(command: &[String]) -> Vec<&[u8]> {
 
 /// The fields of `XINFO` that report times or Redis' storage layout.
 const UNEQUAL: [&str; 5] = ["radix-tree-keys", "radix-tree-nodes", "seen-time", "idle", "inactive"];
-/// Fields that Redis 7.0 lacks.
-const LACKING: [&str; 2] = ["inactive", "active-time"];
+/// Fields that Redis 7.0 lacks, or computes wrongly after entries were removed.
+const LACKING: [&str; 4] = ["inactive", "active-time", "lag", "entries-read"];
 
 /// Removes times from a reply. If `is_listed`, an array that begins with an id is a pending entry, whose
 /// second-to-last item is a time.
@@ -217,7 +217,7 @@ fn timeless(reply: &Reply, is_listed: bool) -> Reply {
 fn comparable(command: &[String], reply: &Reply) -> String {
     let is_listed = matches!(command[0].as_str(), "XPENDING" | "XINFO");
     let shown = show(&timeless(&as_resp2(reply), is_listed));
-    // Redis 7.0 words these errors differently.
+    // Rewrite the error for an unbalanced list of streams to the wording of Redis 7.0.
     shown
         .replace("'xread' list", "XREAD list")
         .replace("'xreadgroup' list", "XREAD list")
@@ -262,7 +262,7 @@ fn exchange(redis: &mut Redis, store: &mut Store, key: &[u8]) -> bool {
 }
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
 fn streams_are_those_of_a_real_redis() {
     let (mut runner, seed, commands) = runner();
     let (mut redis, mut store) = (Redis::connect(), Store::default());
@@ -304,7 +304,7 @@ fn streams_are_those_of_a_real_redis() {
 }
 
 #[test]
-fn any_words_for_streams_are_answered() {
+fn stream_commands_reply_to_arbitrary_arguments() {
     // The store checks the invariants of every command: evaluation is deterministic, errors have no effects,
     // and routing knows all accessed keys.
     let mut runner = TestRunner::deterministic();

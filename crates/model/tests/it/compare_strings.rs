@@ -1,4 +1,4 @@
-//! Compares bitmaps, HyperLogLogs and other strings with those of a real Redis. `scripts/compare-redis`
+//! Compares bitmaps, HyperLogLogs and other strings with those of a real Redis. `scripts/ci/compare-redis`
 //! starts one and runs the ignored tests.
 
 use crate::compare::{Redis, as_resp2, runner};
@@ -7,7 +7,7 @@ use kvorum_model::Reply;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 
-/// Both sides, which get the same commands.
+/// Kvorum's test store and a real Redis, which receive the same commands.
 struct Pair {
     redis: Redis,
     store: Store,
@@ -132,7 +132,7 @@ fn command() -> impl Strategy<Value = Vec<Vec<u8>>> {
 }
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
 fn strings_are_those_of_a_real_redis() {
     let (mut runner, seed, commands) = runner();
     let (mut pair, strategy, mut fine) = (Pair::connect(), command(), 0);
@@ -170,7 +170,7 @@ fn count(pair: &mut Pair, key: &[u8]) {
 }
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
 fn hyperloglogs_are_those_of_a_real_redis() {
     const ELEMENTS_MAX: usize = 100_000;
     let (mut runner, seed, _) = runner();

@@ -1,5 +1,6 @@
-//! In-memory storage for the elements of expanded collections, laid out as in a tree. Purge markers take
-//! effect immediately, so that reading a purged range shows up as a wrong reply.
+//! In-memory storage for collections that have one entry per element, with the same keys as in the storage
+//! engine. Range deletions (purge markers) take effect immediately, so that reading a deleted range shows up
+//! as a wrong reply.
 
 use bytes::Bytes;
 use kvorum_model::{
@@ -9,7 +10,7 @@ use kvorum_model::{
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All entries other than those of user keys.
+/// The test store's entries for the separately stored elements of collections, and for their bookkeeping.
 #[derive(Default)]
 pub(crate) struct Elements {
     entries: BTreeMap<Vec<u8>, Bytes>,
@@ -50,7 +51,7 @@ impl Elements {
         Ok(())
     }
 
-    /// Makes each read so far miss the cache once.
+    /// Makes the next attempt of every read recorded so far miss the cache.
     pub(crate) fn cool(&self) {
         self.cold.borrow_mut().clone_from(&self.read.borrow());
     }
@@ -73,15 +74,18 @@ impl Elements {
         }
     }
 
-    /// Asserts that each expanded collection has as many elements as its metadata entry states.
+    /// Asserts that each collection that is stored with one entry per element has as many elements as the
+    /// record under its key states.
     pub(crate) fn check<'r>(&self, records: impl Iterator<Item = &'r Record>) {
-        // For a paged string, the count in the metadata entry is its length.
+        // Skip long strings stored in chunks: their metadata entry holds a length in bytes, not an element
+        // count.
         for (incarnation, count) in records.filter(|record| record.tag != TAG_PAGED).filter_map(expanded) {
             let mut prefix = vec![ELEMENT_KIND];
             prefix.extend_from_slice(incarnation.as_bytes());
             let of_it = self.entries.range(prefix.clone()..).map(|(key, _)| key);
             let spaces = of_it.take_while(|key| key.starts_with(&prefix)).map(|key| key[prefix.len()]);
-            // Fields, members, elements of a list, entries of a stream.
+            // Count the entries that hold hash fields (`F`), members (`M`), list elements (`L`) and stream
+            // entries (`S`).
             let stored = spaces.filter(|space| b"FMLS".contains(space)).count();
             assert_eq!(stored as u64, count, "a collection has another number of elements than it says");
             let spaces = || {
@@ -100,13 +104,14 @@ impl Elements {
     }
 }
 
-/// The incarnation and the number of elements of an expanded collection.
+/// Returns the id (incarnation) and element count of a collection, if it is stored with one entry per
+/// element.
 fn expanded(record: &Record) -> Option<(Incarnation, u64)> {
     if record.tag == TAG_STRING || record.value.first() != Some(&1) {
         return None;
     }
     let count = record.value.get(11..)?;
-    // Skip the marker of a hash with field expiry.
+    // Skip the ten-byte marker that precedes the element count of a hash whose fields have expiry times.
     let count = count.strip_prefix(&[255; 10]).unwrap_or(count);
     let length = count.iter().take_while(|byte| **byte >= 0x80).count() + 1;
     let count = count.iter().take(length).rev().fold(0, |sum, byte| sum << 7 | u64::from(byte & 0x7f));

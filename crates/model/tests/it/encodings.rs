@@ -1,4 +1,5 @@
-//! Runs the same commands on packed and on expanded collections. The replies must not depend on the encoding.
+//! Runs the same commands on collections that are stored as a single value (packed) and on collections with
+//! one entry per element (expanded). The replies must not depend on the encoding.
 
 use crate::store::{Store, show};
 use kvorum_model::{PackedLimits, Reply};
@@ -6,8 +7,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use std::collections::BTreeSet;
 
-/// Generates limits for packed collections: always packed (as in releases without the expanded encoding),
-/// never packed, few elements, and the default.
+/// Generates the size limits up to which a collection is stored as a single value (packed): always packed (as
+/// in releases that cannot store one entry per element), never packed, few elements, and the default.
 pub(crate) fn limits() -> impl Strategy<Value = Option<PackedLimits>> {
     select(&LIMITS[..])
 }
@@ -76,9 +77,10 @@ fn borrowed(words: &Words) -> Vec<&[u8]> {
     words.iter().map(Vec::as_slice).collect()
 }
 
-/// Regression test: a list was read from its whole space, including elements covered by a purge marker.
+/// Regression test: copying a list read all of its stored elements, including removed ones that a range
+/// deletion (purge marker) covered.
 #[test]
-fn what_is_cut_off_is_in_no_copy() {
+fn a_copy_excludes_elements_removed_earlier_in_the_transaction() {
     for (cut, left) in [("LPOP {k}a 128", 42), ("RPOP {k}a 130", 40), ("LTRIM {k}a 129 168", 40)] {
         let mut store = Store::packing(LIMITS[2]);
         let all: Vec<_> = (0..170).map(|at| at.to_string()).collect();
@@ -150,7 +152,8 @@ fn commands_that_delete_leave_no_elements_behind() {
         end.iter_mut().filter(|word| *word == b"$").for_each(|word| *word = dump.to_vec());
         let outcome = store.run(&borrowed(&end));
         assert!(!outcome.reply.is_error(), "{}", show(&outcome.reply));
-        // The purge marker is also an entry, but the engine drops it.
+        // No entry of the old collection may remain. Its purge marker (range deletion) does not count,
+        // because the engine drops it.
         assert_eq!(store.orphans(), 0, "{end:?}");
     }
 }
@@ -171,7 +174,7 @@ fn a_renamed_list_costs_three_entries() {
 }
 
 #[test]
-fn long_collections_are_changed_by_few_entries() {
+fn a_change_of_a_large_collection_writes_few_entries() {
     let mut store = Store::packing(LIMITS[3]);
     let numbers: Vec<_> = (0..3_000).map(|number| number.to_string()).collect();
     let all = numbers.join(" ");
@@ -184,7 +187,9 @@ fn long_collections_are_changed_by_few_entries() {
     ] {
         assert_eq!(store.run(&borrowed(&words(&line))).reply, Reply::Integer(3_000));
     }
-    // Each also writes the metadata entry. `DEL` deletes the owner record and writes a purge marker.
+    // Each command with the number of entries that it must write, not counting the collection's metadata
+    // entry. `DEL` writes two: it deletes the record of the owning key, and adds a purge marker (range
+    // deletion).
     for (line, elements) in [
         ("LPUSH l x", 1),
         ("RPOP l", 1),
@@ -261,8 +266,8 @@ fn one_scan_returns_a_collection_that_redis_would_keep_as_one_value() {
         assert_eq!(scanned(&mut store, "SSCAN short 0 COUNT 10"), (true, 65));
         let (is_whole, found) = scanned(&mut store, "SSCAN long 0 COUNT 10");
         assert_eq!((is_whole, found), if limits.is_some() { (false, 10) } else { (true, 65) });
-        // Regression test: only the total size was checked, so BullMQ received all children again as its
-        // second page.
+        // Regression test: only the total size, not the size of each member, decided whether a scan returned
+        // the whole set, so BullMQ received all children of a job again as its second page.
         store.run(&borrowed(&words(&add("just-too-long", 72, 65))));
         let page = scanned(&mut store, "SSCAN just-too-long 0 COUNT 50");
         assert_eq!(page, if limits.is_some() { (false, 50) } else { (true, 72) });
@@ -270,7 +275,7 @@ fn one_scan_returns_a_collection_that_redis_would_keep_as_one_value() {
 }
 
 #[test]
-fn what_was_packed_by_an_earlier_release_is_read_and_expanded_when_it_is_written() {
+fn large_packed_values_of_earlier_releases_are_read_and_expanded_on_write() {
     let mut store = Store::default();
     let mut push = words("RPUSH a");
     push.resize(3_000, vec![b'x'; 300]);
@@ -279,7 +284,7 @@ fn what_was_packed_by_an_earlier_release_is_read_and_expanded_when_it_is_written
     assert_eq!(store.run(&borrowed(&words("LLEN a"))).reply, Reply::Integer(2_998));
     assert_eq!(store.run(&borrowed(&words("LPUSH a first"))).reply, Reply::Integer(2_999));
     assert_eq!(store.run(&borrowed(&words("LINDEX a 0"))).reply, Reply::bulk("first"));
-    // Grow the list beyond the maximum size of a packed value.
+    // Grow the list beyond the maximum size at which it can be stored as a single value.
     let mut push = words("RPUSH a");
     push.resize(1_002, vec![b'y'; 1_000]);
     assert_eq!(store.run(&borrowed(&push)).reply, Reply::Integer(3_999));
@@ -309,7 +314,7 @@ fn large_and_small(limits: Option<PackedLimits>) -> Store {
 
 // Regression test: each of these commands used to read all elements of its keys.
 #[test]
-fn commands_that_concern_few_elements_read_few() {
+fn commands_on_few_elements_read_few_entries() {
     let (mut packed, mut expanded) = (large_and_small(None), large_and_small(LIMITS[3]));
     let sorted = |reply: Reply| match reply {
         Reply::Set(all) => format!("{:?}", all.iter().map(show).collect::<BTreeSet<_>>()),
@@ -345,7 +350,7 @@ fn commands_that_concern_few_elements_read_few() {
         expanded.take_looked_at();
         let found = sorted(expanded.run(&borrowed(&line)).reply);
         assert_eq!(found, sorted(packed.run(&borrowed(&line)).reply));
-        // The store evaluates a command several times.
+        // The test store evaluates each command several times, so the limit allows for repeated reads.
         let looked_at = expanded.take_looked_at();
         assert!(looked_at < 400, "{}: {looked_at} entries", String::from_utf8_lossy(&line[0]));
     }

@@ -273,7 +273,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_due_field_is_gone_for_every_command(
+    fn an_expired_field_is_invisible_to_every_command(
         steps in prop::collection::vec((step(), select(&[0u64, 0, 1, 2, 4, 9][..])), 1..30),
         limits in limits(),
     ) {
@@ -298,14 +298,15 @@ proptest! {
 }
 
 #[test]
-fn writers_remove_some_due_fields_and_the_sweep_the_others() {
+fn writes_remove_some_expired_fields_and_the_sweep_removes_the_rest() {
     let mut store = Store::packing(None);
     let pairs = |count: usize| (0..count).map(|at| format!("f{at} v")).collect::<Vec<_>>().join(" ");
     run(&mut store, &format!("HSETEX h PX 5 FIELDS 1500 {}", pairs(1500)));
     run(&mut store, "HSET h stays 1");
     store.now_ms += 6;
     assert_eq!(run(&mut store, "HLEN h"), Reply::Integer(1));
-    // One entry for the written field, and three for each removed field: its value and two for its expiry.
+    // The `HSET` must change one entry for its own field, and three for each of the 64 expired fields that it
+    // removes: the value and two expiry entries.
     let outcome = store.run(&[b"HSET", b"h", b"stays", b"2"]);
     assert_eq!((outcome.reply, outcome.elements), (Reply::Integer(0), 1 + 3 * 64));
     assert_eq!(run(&mut store, "REAP h"), Reply::Integer(1_000));
@@ -330,9 +331,9 @@ fn at_fixed_times(mut words: Vec<String>) -> Vec<String> {
     words
 }
 
-/// Requires Redis 8 or later: `NEWER_REDIS=…/redis-server scripts/compare-redis`.
+/// Requires Redis 8 or later: `NEWER_REDIS=…/redis-server scripts/ci/compare-redis`.
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
 fn fields_expire_as_in_a_real_redis() {
     let (mut runner, seed, commands) = runner();
     let (mut redis, mut store) = (Redis::connect(), Store::packing(None));

@@ -285,7 +285,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_over_a_limit_is_refused_and_changes_nothing() {
+fn a_command_over_a_limit_is_rejected_without_effects() {
     let mut store = Store::default();
     let elements: Vec<String> = (0..10_001).map(|number| number.to_string()).collect();
     let mut push: Vec<&[u8]> = vec![b"RPUSH", b"{k}"];

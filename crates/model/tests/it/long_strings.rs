@@ -58,7 +58,7 @@ fn command() -> impl Strategy<Value = String> {
 }
 
 fn run(store: &mut Store, line: &str) -> Reply {
-    // The text may contain a space, but it is always the last word.
+    // Split the line at spaces, except for the value `some text`, which is one argument and always the last.
     let words: Vec<&[u8]> = match line.split_once("some text") {
         Some((before, _)) => {
             before.split_terminator(' ').map(str::as_bytes).chain([&b"some text"[..]]).collect()
@@ -92,13 +92,14 @@ proptest! {
 #[test]
 fn a_change_of_a_long_string_writes_one_page() {
     let mut store = Store::packing(Some(PackedLimits::default()));
-    assert_eq!(run(&mut store, "SETRANGE s 1000000 x"), Reply::Integer(1_000_001));
+    assert_eq!(run(&mut store, &format!("SET s {}x", "\0".repeat(1_000_000))), Reply::Ok);
     let mut changed = |line: &str| {
         let outcome = store.run(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         assert!(!outcome.reply.is_error(), "{line}");
         outcome.elements
     };
-    // The owner record, the only page that is not all zeros, and the changed page.
+    // Splitting the string into pages writes three entries: the record that names the owning key, the only
+    // page that is not all zeros, and the changed page.
     assert_eq!(changed("SETBIT s 5 1"), 3);
     for (line, entries) in [
         ("SETBIT s 5 1", 0),
@@ -110,6 +111,8 @@ fn a_change_of_a_long_string_writes_one_page() {
         ("EXPIRE s 100", 0),
         ("RENAME s {s}t", 1),
         ("DEL {s}t", 2),
+        // A long gap is neither allocated nor stored.
+        ("SETRANGE new 30000000 x", 2),
     ] {
         assert_eq!(changed(line), entries, "{line}");
     }

@@ -1,14 +1,22 @@
-//! Checks that `docs/coming-from-redis.md` matches the page generated from the command table.
+//! Checks that the manual pages that are generated from the command table are current.
 
 use std::path::Path;
 
-#[test]
-fn coming_from_redis_is_current() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/coming-from-redis.md");
-    let wanted = kvorum_model::coming_from_redis();
+fn assert_current(name: &str, wanted: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(&path, &wanted).unwrap();
+        std::fs::write(&path, wanted).unwrap();
     }
     let found = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(found == wanted, "docs/coming-from-redis.md is stale: UPDATE_DOCS=1 cargo test -p kvorum-model");
+    assert!(found == wanted, "docs/{name} is stale: UPDATE_DOCS=1 cargo test -p kvorum-model");
+}
+
+#[test]
+fn coming_from_redis_is_current() {
+    assert_current("coming-from-redis.md", &kvorum_model::coming_from_redis());
+}
+
+#[test]
+fn the_command_reference_is_current() {
+    assert_current("commands.md", &kvorum_model::command_reference());
 }

@@ -98,7 +98,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
     #[test]
-    fn counters_tails_and_lifetimes_follow_a_plain_model(
+    fn counters_appends_and_expiry_follow_a_plain_model(
         steps in prop::collection::vec(step(), 1..60),
         // Also test versions near `u64::MAX`, which must not be treated as signed or be rounded.
         last_version in prop_oneof![Just(0), Just(u64::MAX - 1_000)],
@@ -136,7 +136,7 @@ proptest! {
     /// For arbitrary words, the store checks that there is no panic, that evaluation is deterministic, that
     /// errors and read commands have no effects, and that routing knows all accessed keys.
     #[test]
-    fn any_words_are_answered(commands in prop::collection::vec(crate::words::command(), 1..40)) {
+    fn arbitrary_arguments_get_a_reply(commands in prop::collection::vec(crate::words::command(), 1..40)) {
         let mut store = Store::default();
         store.now_ms = 1_000_000;
         for words in &commands {
@@ -147,7 +147,7 @@ proptest! {
 
     /// A transaction has the same outcome as its commands run one by one.
     #[test]
-    fn a_transaction_ends_as_its_commands_do(commands in prop::collection::vec(crate::words::command(), 1..12)) {
+    fn a_transaction_has_the_same_result_as_its_separate_commands(commands in prop::collection::vec(crate::words::command(), 1..12)) {
         let (mut together, mut apart) = (Store::default(), Store::default());
         together.now_ms = 1_000_000;
         apart.now_ms = 1_000_000;

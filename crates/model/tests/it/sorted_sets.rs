@@ -232,7 +232,7 @@ proptest! {
     }
 
     #[test]
-    fn ranges_are_what_a_filter_finds(
+    fn ranges_equal_a_filter_over_all_members(
         scores in prop::collection::vec(-5..6i8, 1..30),
         min in (-6..7i8, any::<bool>()),
         max in (-6..7i8, any::<bool>()),
@@ -266,7 +266,7 @@ proptest! {
     }
 
     #[test]
-    fn random_members_are_members(size in 1..30usize, count in -40..40i64, limits in limits()) {
+    fn random_members_belong_to_the_set(size in 1..30usize, count in -40..40i64, limits in limits()) {
         let mut store = Store::packing(limits);
         let all: Vec<_> = (0..size).map(|member| (format!("m{member}"), member as f64)).collect();
         for (member, score) in &all {
@@ -277,7 +277,8 @@ proptest! {
         prop_assert_eq!(chosen.len() as u64, wanted);
         let Reply::Pairs(all) = pairs(&all) else { unreachable!() };
         prop_assert!(chosen.iter().all(|pair| all.contains(pair)));
-        // A subset is returned in ascending order, the whole set in descending order.
+        // With a positive count, `ZRANDMEMBER` must return a subset in ascending order, and the whole set in
+        // descending order.
         let places: Vec<_> = chosen.iter().map(|pair| all.iter().position(|each| each == pair)).collect();
         let is_all = chosen.len() == size;
         let is_in_order = places.is_sorted_by(|one, next| if is_all { one > next } else { one < next });
@@ -288,7 +289,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_over_a_limit_changes_nothing() {
+fn a_command_over_a_limit_has_no_effects() {
     let mut store = Store::default();
     let half = vec![b'x'; kvorum_model::PACKED_BYTES_MAX / 2];
     store.run(&[b"ZADD", b"z", b"1", &half]);

@@ -176,7 +176,7 @@ impl Side {
 }
 
 #[test]
-fn what_happens_in_the_middle_of_a_long_list_follows_a_plain_model() {
+fn changes_in_the_middle_of_a_long_list_follow_a_plain_model() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(2), |seed| seed..seed + 1);
     for seed in seeds {
@@ -214,7 +214,8 @@ fn one_element_in_the_middle_costs_few_entries() {
         assert!(!outcome.reply.is_error(), "{line}: {:?}", outcome.reply);
         outcome.elements
     };
-    // The element, and the leaf with the list's runs.
+    // Two entries are written: the element, and the leaf that stores the list's runs of consecutive
+    // positions.
     assert_eq!(elements(format!("LREM l 1 {}", plain[10_000])), 2);
     assert_eq!(elements(format!("LINSERT l BEFORE {} new", plain[5_000])), 2);
     assert_eq!(elements(format!("LINSERT l BEFORE {} next", plain[5_000])), 2);
@@ -222,14 +223,15 @@ fn one_element_in_the_middle_costs_few_entries() {
     assert_eq!(elements("LPOP l".into()), 2);
     assert_eq!(elements("RPUSH l z".into()), 2);
     assert_eq!(elements("LTRIM l 8000 -1".into()), 4, "a purge marker, and the two new ones");
-    // A list that is a single run again becomes dense: the first of these commands deletes its leaf.
+    // After this pop the list has no gaps, so the entry that stores its position ranges is deleted too. The
+    // next pop then writes only one entry.
     assert_eq!(elements("LPOP l 3000".into()), 2);
     assert_eq!(elements("LPOP l".into()), 1);
 }
 
-/// Runs that do not fit into one leaf are split over several.
+/// Checks reads by rank in a list with so many gaps that its position ranges are split over several entries.
 #[test]
-fn a_list_with_many_gaps_is_found_by_ranks() {
+fn elements_of_a_list_with_many_gaps_are_found_by_rank() {
     let mut side = Side::new(2, 128, 12_000);
     let removed: Vec<usize> = (0..150).rev().map(|gap| 75 * gap + 200).collect();
     for rank in removed {

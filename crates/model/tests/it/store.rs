@@ -4,7 +4,8 @@ use crate::elements::Elements;
 use crate::overlay::Overlay;
 use kvorum_model::{
     Args, DataFn, Effect, Effects, ElementKey, ElementRange, LongReply, LongReplyFn, PackedLimits, Record,
-    Reply, Run, Stop, StringWrite, TAG_STRING, Value, View, Visit, evaluate, resolve, slot,
+    Reply, Run, Stop, StringWrite, TAG_STRING, Value, View, Visit, WRITE_OVERHEAD_BYTES, WriteLimits,
+    evaluate, resolve, slot,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,12 +25,15 @@ pub(crate) struct Store {
     cold: RefCell<BTreeSet<Vec<u8>>>,
     /// The keys that were read.
     read: RefCell<BTreeSet<Vec<u8>>>,
-    /// The elements of expanded collections.
+    /// The elements of the collections that store each element as a separate entry.
     elements: Elements,
     /// The number of reply pages that were checked.
     pub(crate) pages: Cell<u64>,
-    /// The size limits for packed collections.
+    /// The size limits up to which a collection is packed, that is, stored with all its elements as the value
+    /// of its key.
     pub(crate) limits: Option<PackedLimits>,
+    /// The limits that commands see. The store itself accepts effects of any size.
+    pub(crate) write_limits: Option<WriteLimits>,
 }
 
 impl View for Store {
@@ -49,7 +53,8 @@ impl View for Store {
         self.elements.visit(range, each)
     }
 
-    /// Treats each slot as a separate shard, although all share one tree here.
+    /// Treats each hash slot as a separate shard, although the test store keeps the data of all slots
+    /// together.
     fn shard(&self, key: &[u8]) -> u16 {
         slot(key)
     }
@@ -66,6 +71,10 @@ impl View for Store {
         1 << 26
     }
 
+    fn write_limits(&self) -> WriteLimits {
+        self.write_limits.unwrap_or(WriteLimits::NONE)
+    }
+
     fn seed(&self) -> u64 {
         self.commands.get()
     }
@@ -76,7 +85,8 @@ impl View for Store {
 pub(crate) struct Outcome {
     pub(crate) reply: Reply,
     pub(crate) effects: Vec<String>,
-    /// The number of changed elements, owner records and purge markers.
+    /// The number of changed storage entries inside collections: elements, records of the owning key, and
+    /// range deletions.
     pub(crate) elements: usize,
 }
 
@@ -86,7 +96,7 @@ impl Store {
         Store { last_version: version, ..Store::default() }
     }
 
-    /// An empty store that packs collections up to these limits.
+    /// Creates an empty store that keeps a collection in a single value as long as it is within `limits`.
     pub(crate) fn packing(limits: Option<PackedLimits>) -> Store {
         Store { limits, now_ms: 1_000_000, ..Store::default() }
     }
@@ -169,7 +179,8 @@ impl Store {
         assert_eq!(warm.1.as_slice(), again.1.as_slice(), "a second evaluation does otherwise: {words:?}");
         assert_eq!(warm.1.elements(), again.1.elements(), "a second evaluation does otherwise: {words:?}");
         for (_, change) in warm.1.elements().iter() {
-            // The version of a collection is that of its metadata entry.
+            // A command that changes an element must also write the collection's own key, which carries the
+            // version of the whole collection.
             assert!(warm.1.contains(change.owner.as_slice()), "elements without their collection: {words:?}");
         }
         assert!(spec.is_write() || warm.1.is_empty(), "a reading command has effects: {words:?}");
@@ -215,7 +226,7 @@ impl Store {
         assert_eq!(all, *whole, "page by page {args:?} answers differently");
     }
 
-    /// Evaluates until no key is cold.
+    /// Evaluates a command repeatedly until none of its reads misses the cache.
     fn settle<'r>(&self, run: DataFn, args: Args<'r>, view: &dyn View) -> (Reply, Effects<'r>) {
         let mut effects = Effects::new();
         loop {
@@ -240,6 +251,11 @@ impl Store {
         if effects.is_empty() {
             return;
         }
+        let sizes = effects.elements().iter().map(|(key, change)| {
+            (key.len() + change.value.as_ref().map_or(0, |value| value.as_slice().len())) as u64
+                + WRITE_OVERHEAD_BYTES
+        });
+        assert_eq!(effects.elements().batch_bytes(), sizes.sum::<u64>(), "the running total is wrong");
         self.last_version += 1;
         for effect in effects.as_slice() {
             match effect {
@@ -257,7 +273,7 @@ impl Store {
         self.elements.check(self.keys.values());
     }
 
-    /// Returns the number of stored entries whose incarnation no key refers to any more.
+    /// Returns the number of stored entries that belong to a collection to which no key refers any more.
     pub(crate) fn orphans(&self) -> usize {
         self.elements.orphans(self.keys.values())
     }

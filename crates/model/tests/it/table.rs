@@ -44,7 +44,7 @@ fn every_command_is_documented() {
 }
 
 #[test]
-fn the_words_that_a_command_needs_follow_from_its_arguments() {
+fn the_arity_matches_the_argument_grammar() {
     for spec in all().filter(|spec| spec.subcommands.is_empty()) {
         let own_words = 1 + usize::from(spec.name.contains('|'));
         let least: usize = spec.arguments.iter().map(needed).sum();
@@ -73,7 +73,7 @@ fn needed(argument: &kvorum_model::Argument) -> usize {
 }
 
 #[test]
-fn flags_fit_what_runs() {
+fn flags_are_consistent_with_how_a_command_runs() {
     for spec in all() {
         let (write, read) = (spec.flags.has(Flags::WRITE), spec.flags.has(Flags::READONLY));
         assert!(!(write && read), "{} both reads only and writes", spec.name);
@@ -87,7 +87,8 @@ fn flags_fit_what_runs() {
         }
         let all = spec.all_categories();
         assert_ne!(all.has(Categories::FAST), all.has(Categories::SLOW), "{}", spec.name);
-        // An available namespace has only strings, and supports all reads of them. It runs no scripts.
+        // An available (leaderless) namespace has only strings, and supports all reads of them. It runs no
+        // scripts.
         let collections = [
             Categories::HASH,
             Categories::LIST,
@@ -100,6 +101,18 @@ fn flags_fit_what_runs() {
         let is_refused = matches!(spec.available, Available::No);
         assert!(if is_collection { is_refused } else { !read || !is_refused }, "{}", spec.name);
     }
+}
+
+/// Regression test: `HGETDEL` got no idempotency key, because it was missing from the server's own list of
+/// the commands that consume the data that they return.
+#[test]
+fn pops_and_hgetdel_are_flagged_as_taking_data() {
+    let taking: Vec<_> = all().filter(|spec| spec.flags.has(Flags::TAKES)).map(|spec| spec.name).collect();
+    assert_eq!(
+        taking.join(" "),
+        "getdel hgetdel lpop rpop lmpop lmove rpoplpush spop zpopmin zpopmax zmpop xreadgroup"
+    );
+    assert_eq!(Flags::TAKES.names().count(), 0, "COMMAND shows an internal flag");
 }
 
 #[test]
@@ -140,7 +153,7 @@ fn keys_are_found_in_every_form() {
 }
 
 #[test]
-fn an_available_namespace_takes_only_what_it_can_keep() {
+fn available_namespaces_reject_commands_that_need_ordered_writes() {
     let fits = |line: &str| {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let args = Args::new(&words);
@@ -238,7 +251,7 @@ fn command_info_has_the_shape_that_clients_read() {
 fn command_docs_has_the_shape_that_clients_read() {
     assert_eq!(
         show(&answer(&[b"command", b"docs", b"ttl", b"nosuch"])),
-        "{\"ttl\": {\"summary\": \"Returns how many seconds a key has to live.\", \"since\": \"1.0.0\", \
+        "{\"ttl\": {\"summary\": \"Returns the time to live of a key in seconds.\", \"since\": \"1.0.0\", \
          \"group\": \"generic\", \"complexity\": \"O(1)\", \"arguments\": [{\"name\": \"key\", \"type\": \"key\", \
          \"display_text\": \"key\", \"key_spec_index\": 0}]}}"
     );

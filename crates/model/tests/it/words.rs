@@ -164,7 +164,8 @@ const ANY_TYPE: Family = Family {
     words: &["a", "h", "i", "s", "t", "REPLACE", "0", "100", "99999999999", "-1", "NX", "GT"],
 };
 
-/// The families with their weights.
+/// The groups of commands to generate, one per data type and one for keys of any type, with their relative
+/// frequencies.
 const FAMILIES: [(u32, &Family); 4] = [(4, &STRINGS), (3, &HASHES), (3, &SETS), (1, &ANY_TYPE)];
 
 type Words = Vec<Vec<u8>>;
@@ -181,7 +182,8 @@ impl Family {
         ]
     }
 
-    /// Generates a key, usually one of this family. The others exercise wrong-type errors.
+    /// Generates a key, usually one of the data type that this group of commands expects. The others exercise
+    /// wrong-type errors.
     fn key(&'static self) -> impl Strategy<Value = Vec<u8>> {
         let others = select([STRINGS.keys, HASHES.keys, SETS.keys].concat());
         prop_oneof![9 => select(self.keys), 1 => others].prop_map(|key| key.as_bytes().to_vec())

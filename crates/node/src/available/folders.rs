@@ -1,8 +1,9 @@
-//! The folders of an available namespace, from the merged keys of all nodes. Each folder costs a question to the nodes.
+//! Lists the keys of an available namespace as folders, by merging the keys of all nodes. Each folder costs
+//! one round of requests to the nodes.
 
 use super::serve::copies;
-use crate::consistency::Quorum;
-use crate::folders::{FolderEntry, FolderPage, FolderQuery, behind};
+use crate::base::consistency::Quorum;
+use crate::execute::keyspace::folders::{FolderEntry, FolderPage, FolderQuery, behind};
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::Result;
@@ -11,13 +12,14 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_leaderless::{KEYS_MAX, KeyRange, LeaderlessService, MergedRange};
 use std::sync::Arc;
 
-/// Keys that are asked of each node where folders are expected: few, as most would be passed over.
+/// The number of keys requested from each node when keys are grouped into folders by a delimiter. It is small
+/// because all but the first key of a folder are skipped.
 const KEYS_BEFORE_A_FOLDER: u16 = 8;
 
-/// Deleted and expired keys that one page passes over, at most.
+/// The maximum number of deleted and expired keys that one page skips.
 const GONE_MAX: u64 = 10_000;
 
-/// A page of the listing.
+/// Returns one page of a listing that groups keys into folders by a delimiter.
 pub(crate) async fn folders(
     node: &Node,
     service: &Arc<LeaderlessService>,
@@ -46,7 +48,8 @@ pub(crate) async fn folders(
     Ok(page)
 }
 
-/// Adds keys up to the first folder, and that; the page then names what is behind it. Answers whether the page is full.
+/// Adds entries up to and including the first folder, and sets the page to continue after it. Returns whether
+/// the page is full.
 async fn add_until_folder(
     mut merged: MergedRange,
     query: &FolderQuery,

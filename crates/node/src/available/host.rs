@@ -1,9 +1,9 @@
-//! What the leaderless service gets from this node.
+//! Implements the interface through which the leaderless service accesses this node.
 
+use crate::execute::disk::prefetch::{Fetched, Prefetch, Work};
 use crate::local_store::LocalStore;
 use crate::node::Node;
-use crate::prefetch::{Fetched, Prefetch, Work};
-use crate::replica_digest::replica_digest;
+use crate::repair::replica_digest::replica_digest;
 use kvorum_catalog::clock::HybridClock;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Result, ShardId};
@@ -32,17 +32,21 @@ impl Host for LocalStore {
     }
 
     fn namespace(&self, id: u16) -> Option<NamespaceState> {
-        let kept = self.namespaces.get(id)?;
+        let namespace = self.namespaces.get(id)?;
         Some(NamespaceState {
-            id: kept.id,
-            is_dropped: kept.is_dropped(),
-            has_trees: kept.has_trees(),
-            keeps_siblings: kept.keeps_siblings(),
+            id: namespace.id,
+            is_dropped: namespace.is_dropped(),
+            has_trees: namespace.has_trees(),
+            keeps_siblings: namespace.keeps_siblings(),
         })
     }
 
     fn namespaces_with_trees(&self) -> Vec<u16> {
-        self.namespaces.all().filter(|kept| kept.has_trees()).map(|kept| kept.id.id()).collect()
+        self.namespaces
+            .all()
+            .filter(|namespace| namespace.has_trees())
+            .map(|namespace| namespace.id.id())
+            .collect()
     }
 
     fn grace_ms(&self, namespace: u16) -> Option<u64> {
@@ -50,8 +54,9 @@ impl Host for LocalStore {
     }
 
     fn durability(&self, namespace: u16, asked: Option<Durability>) -> Durability {
-        let kept = self.namespaces.get(namespace);
-        kept.map_or(Durability::Synced, |kept| kept.durability(asked, LocalStore::durability(self)))
+        let namespace = self.namespaces.get(namespace);
+        namespace
+            .map_or(Durability::Synced, |namespace| namespace.durability(asked, LocalStore::durability(self)))
     }
 
     fn trees(self: Arc<Self>, namespace: NamespaceId) -> Result<Vec<Tree>> {

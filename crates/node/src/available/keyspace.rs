@@ -1,11 +1,12 @@
-//! Commands over all keys of an available namespace: the merged keys of all nodes, with the `ack` of `from` of the connection.
+//! Commands over all keys of an available namespace. They merge the keys of all nodes, using the connection's
+//! `ack` and `from`.
 
 use super::serve::copies;
-use crate::consistency::{Consistency, Quorum};
-use crate::keyspace::SCAN_COUNT_MAX;
+use crate::base::consistency::{Consistency, Quorum};
+use crate::execute::keyspace::SCAN_COUNT_MAX;
+use crate::execute::keyspace::walk::SCAN_BYTES_MAX;
 use crate::node::Node;
 use crate::session::Request;
-use crate::walk::SCAN_BYTES_MAX;
 use bytes::Bytes;
 use kvorum_catalog::keys::end_of_prefix;
 use kvorum_leaderless::{
@@ -16,24 +17,24 @@ use kvorum_model::{
 };
 use std::sync::Arc;
 
-/// Keys that are asked of each node at once, at least.
-const KEYS_LEAST: u16 = 64;
+/// The minimum number of keys requested from each node at a time.
+const PAGE_KEYS_MIN: u16 = 64;
 
-/// Deleted or expired keys that one call of `SCAN` passes over, at most.
+/// The maximum number of deleted or expired keys that one `SCAN` call skips.
 const GONE_MAX: usize = 10_000;
 
 type Done = Result<Reply, ErrorReply>;
 
-/// The keys of a namespace, for one command.
+/// The context of one command over the keys of a namespace.
 struct Keys<'n> {
     node: &'n Node,
     service: &'n Arc<LeaderlessService>,
     namespace: u16,
-    /// `ack` of `from`.
+    /// The effective quorum: how many replicas must respond (`ack`), and how many store an entry (`from`).
     copies: (u8, u8),
 }
 
-/// Executes a command over all keys that changes nothing.
+/// Executes a read-only command over all keys.
 pub(crate) async fn keyspace(
     node: &Node,
     service: &Arc<LeaderlessService>,
@@ -53,14 +54,15 @@ pub(crate) async fn keyspace(
         Keyspace::DbSize => keys.count().await,
         Keyspace::RandomKey => keys.random().await,
         Keyspace::FlushDb | Keyspace::FlushAll => {
-            Err(ErrorReply::new("ERR an available namespace can't be flushed: drop and create it"))
+            Err(ErrorReply::new("ERR an available namespace cannot be flushed: drop and create it"))
         }
     };
     done.unwrap_or_else(Reply::Error)
 }
 
 impl Keys<'_> {
-    /// The keys from one on (or behind it) that may begin with a prefix.
+    /// Starts a merged read of the keys with `prefix`, beginning at `from` if `is_first` and otherwise after
+    /// it.
     fn read(&self, from: Bytes, is_first: bool, prefix: &[u8], most: u16) -> MergedRange {
         let (from, is_first) =
             if prefix > &from[..] { (Bytes::copy_from_slice(prefix), true) } else { (from, is_first) };
@@ -77,7 +79,7 @@ impl Keys<'_> {
         };
         let count = options.count.min(SCAN_COUNT_MAX) as usize;
         let prefix = options.pattern.map(literal_prefix).unwrap_or_default();
-        let most = count.clamp(KEYS_LEAST.into(), KEYS_MAX.into()) as u16;
+        let most = count.clamp(PAGE_KEYS_MIN.into(), KEYS_MAX.into()) as u16;
         let mut merged = self.read(from, is_first, &prefix, most);
         let (mut keys, mut there, mut gone, mut bytes) = (Vec::new(), 0, 0, 0);
         let mut cursor = 0;
@@ -104,7 +106,7 @@ impl Keys<'_> {
         Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(keys)]))
     }
 
-    /// Calls `each` with every key that is there and begins so, until it says that it is enough.
+    /// Calls `each` with every live key of the range until it returns `false`.
     async fn each(
         &self,
         mut merged: MergedRange,
@@ -147,7 +149,7 @@ impl Keys<'_> {
         Ok(Reply::Integer(count))
     }
 
-    /// Some node's key at random, or the next one behind it that is there.
+    /// Picks a random key on a random node, and returns the first live key at or after it, wrapping around.
     async fn random(&self) -> Done {
         let mut dice = fastrand::Rng::with_seed(self.node.inner.cursors.lock().draw());
         let order = self.service.placement();
@@ -165,7 +167,7 @@ impl Keys<'_> {
         }
         for from in [drawn, Bytes::new()] {
             let mut found = None;
-            let merged = self.read(from, true, b"", KEYS_LEAST);
+            let merged = self.read(from, true, b"", PAGE_KEYS_MIN);
             self.each(merged, |key| {
                 found = Some(key);
                 false

@@ -1,5 +1,7 @@
-//! Commands in available namespaces, as their clients see them. What happens between the nodes is the crate `kvorum_leaderless`.
+//! The client-facing side of available namespaces. The protocol between the nodes is in the crate
+//! `kvorum_leaderless`.
 
+pub(crate) mod entity;
 mod folders;
 mod host;
 mod keyspace;

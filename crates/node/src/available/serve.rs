@@ -1,8 +1,8 @@
-//! Commands of the Redis protocol in the available namespaces of a cluster: their keys are read from the replicas, what they change is written to
-//! the replicas. Commands with different keys run at the same time.
+//! Executes Redis commands in the available namespaces of a cluster. A command reads its keys from the
+//! replicas and writes its effects to them. Commands with disjoint keys run concurrently.
 
-use crate::consistency::{Consistency, Quorum};
-use crate::limits::{Length, check_size};
+use crate::base::consistency::{Consistency, Quorum};
+use crate::base::limits::{ReplySizeCounter, check_size};
 use crate::node::Node;
 use crate::session::Request;
 use bytes::Bytes;
@@ -14,16 +14,16 @@ use kvorum_engine::Durability;
 use kvorum_leaderless::{COPIES_MAX, ClientRequest, Entry, LeaderlessService, Operation, Outcome, TRIES};
 use kvorum_model::{
     Args, DataFn, Effect, Effects, ErrorReply, Meta, Record, Reply, Run, Stop, TAG_STRING, View, evaluate,
-    gone_since,
+    expired_since,
 };
 use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// Commands of one connection that run at the same time, at most.
+/// The maximum number of concurrent commands per connection.
 const AT_ONCE_MAX: usize = 128;
 
-/// What one connection asks of its requests.
+/// The namespace, quorum and durability with which a connection's commands are executed.
 #[derive(Clone, Copy)]
 pub(crate) struct QuorumRequest<'n> {
     node: &'n Node,
@@ -31,10 +31,13 @@ pub(crate) struct QuorumRequest<'n> {
     namespace: NamespaceId,
     ack: u8,
     from: u8,
+    /// The replica count (`from`) that is stored with written entries.
+    stored_from: u8,
     durability: Option<Durability>,
 }
 
-/// Executes requests on data, all in the same namespace; answers as many replies, or the first ones if they are long together.
+/// Executes data commands, each in the available namespace that it names. Returns one reply per request, but
+/// stops early once the replies are large in total.
 pub(crate) async fn serve(
     node: &Node,
     service: &Arc<LeaderlessService>,
@@ -42,7 +45,7 @@ pub(crate) async fn serve(
     requests: &[Request<'_>],
 ) -> Vec<Reply> {
     let mut replies = Vec::with_capacity(requests.len());
-    let mut length = Length::default();
+    let mut length = ReplySizeCounter::default();
     while let Some(first) = requests.get(replies.len()).filter(|_| !length.is_enough(&replies)) {
         let asked = match QuorumRequest::of(node, service, consistency, first.namespace) {
             Ok(asked) => asked,
@@ -60,7 +63,8 @@ pub(crate) async fn serve(
     replies
 }
 
-/// How many of the requests have no key in common, and so may run at the same time.
+/// Returns the number of leading requests that can run concurrently: those in one namespace with disjoint
+/// keys.
 fn apart(requests: &[Request<'_>]) -> usize {
     let mut seen: HashSet<&[u8]> = HashSet::new();
     let namespace = requests.first().map(|request| request.namespace);
@@ -75,7 +79,7 @@ fn apart(requests: &[Request<'_>]) -> usize {
 }
 
 impl<'n> QuorumRequest<'n> {
-    /// Fails if so many replicas can't be asked.
+    /// Resolves the connection's quorum. Fails if the namespace cannot provide that many replicas.
     fn of(
         node: &'n Node,
         service: &'n Arc<LeaderlessService>,
@@ -84,7 +88,16 @@ impl<'n> QuorumRequest<'n> {
     ) -> Result<QuorumRequest<'n>> {
         let quorum = Quorum { ack: consistency.ack, from: consistency.from };
         let (ack, from) = copies(node, service, namespace.id(), quorum)?;
-        Ok(QuorumRequest { node, service, namespace, ack, from, durability: consistency.durability })
+        let stored_from = stored_from(node, namespace, quorum, from);
+        Ok(QuorumRequest {
+            node,
+            service,
+            namespace,
+            ack,
+            from,
+            stored_from,
+            durability: consistency.durability,
+        })
     }
 
     async fn run(self, request: &Request<'_>) -> Reply {
@@ -99,7 +112,7 @@ impl<'n> QuorumRequest<'n> {
             Run::Answer(answer) => answer(request.args),
             _ => {
                 let name = request.spec.name;
-                Err(ErrorReply::new(format!("ERR {name} concerns the connection, not the data")))
+                Err(ErrorReply::new(format!("ERR {name} is a connection command, not a data command")))
             }
         };
         let reply = done.unwrap_or_else(Reply::Error);
@@ -111,11 +124,12 @@ impl<'n> QuorumRequest<'n> {
         reply
     }
 
-    /// Once something was written, no error may say that it was not: clients repeat commands by themselves.
+    /// Executes a command. An error after a write was sent becomes `UNKNOWN`: it must not claim that nothing
+    /// was written, because clients retry such commands automatically.
     async fn execute(self, run: DataFn, request: &Request<'_>) -> Result<Reply, ErrorReply> {
         let mut has_written = false;
         let done = self.try_execute(run, request, &mut has_written).await;
-        // A conflict is a verdict: what was written lost against a newer version.
+        // A conflict is a definite outcome: the write lost against a newer version.
         done.map_err(|error| if has_written && error.code() != "CONFLICT" { unknown(&error) } else { error })
     }
 
@@ -136,15 +150,15 @@ impl<'n> QuorumRequest<'n> {
             let (reply, writes) = self.evaluate_reading(run, request, &mut bases).await?;
             left -= 1;
             *has_written |= !writes.is_empty();
-            // What was found there instead may change what the command says: it begins anew.
+            // If a replica had a newer version, the reply may be different, so execute the command again.
             if self.write(writes).await? || left == 0 {
                 return Ok(reply);
             }
         }
     }
 
-    /// Evaluates a command, and reads what it needs. `bases`: the versions that its writes are based on, since it was first tried: what it finds
-    /// there later was written at the same time.
+    /// Evaluates a command, reading the keys that it needs. `bases` keeps the versions that the first
+    /// attempt's writes were based on, because a version that a retry finds was written concurrently.
     async fn evaluate_reading(
         self,
         run: DataFn,
@@ -152,8 +166,8 @@ impl<'n> QuorumRequest<'n> {
         bases: &mut HashMap<Bytes, u64>,
     ) -> Result<(Reply, Vec<(Bytes, Entry)>), ErrorReply> {
         let mut known = HashMap::new();
-        let kept = self.node.inner.namespaces.get(self.namespace.id());
-        let keeps_siblings = kept.is_some_and(|kept| kept.keeps_siblings());
+        let namespace_entry = self.node.inner.namespaces.get(self.namespace.id());
+        let keeps_siblings = namespace_entry.is_some_and(|namespace_entry| namespace_entry.keeps_siblings());
         if keeps_siblings && request.spec.is_write() {
             self.read(request, &mut known).await?;
         }
@@ -202,7 +216,7 @@ impl<'n> QuorumRequest<'n> {
                 version: view.stamp(),
                 value,
                 expires_at,
-                from: self.from,
+                from: self.stored_from,
                 shadow: false,
                 base: None,
             };
@@ -211,7 +225,8 @@ impl<'n> QuorumRequest<'n> {
         Ok((reply, effects.as_slice().iter().map(entry).collect()))
     }
 
-    /// Reads all keys of a request that are not known yet.
+    /// Reads from the replicas all keys of a request that are not in `known` yet, and adds their entries to
+    /// it.
     async fn read<'r>(
         self,
         request: &Request<'r>,
@@ -220,7 +235,10 @@ impl<'n> QuorumRequest<'n> {
         let keys: HashSet<&[u8]> =
             request.spec.keys_of(request.args).filter(|key| !known.contains_key(key)).collect();
         if keys.is_empty() {
-            return Err(ErrorReply::new(format!("ERR {} reads what it does not name", request.spec.name)));
+            return Err(ErrorReply::new(format!(
+                "ERR {} reads a key that is not among its arguments",
+                request.spec.name
+            )));
         }
         let one = |key: &'r [u8]| -> Boxed<'_, _> {
             let read = Operation::Read { from: self.from };
@@ -232,7 +250,7 @@ impl<'n> QuorumRequest<'n> {
         for (key, outcome) in join(keys.into_iter().map(one).collect()).await {
             let entry = match outcome {
                 Ok(Outcome::Read(entry)) => entry,
-                Ok(_) => return Err(ErrorReply::new("ERR a read was answered as a write")),
+                Ok(_) => return Err(ErrorReply::new("ERR a read got the response of a write")),
                 Err(error) => return Err(error.error_reply()),
             };
             let value = entry.as_ref().and_then(|entry| entry.value.as_ref());
@@ -241,7 +259,7 @@ impl<'n> QuorumRequest<'n> {
                 return Err(ErrorReply::long_reply(bytes_max));
             }
             if let Some(Entry { version, expires_at, value: Some(_), .. }) = entry
-                && gone_since(expires_at, now_ms).is_some()
+                && expired_since(expires_at, now_ms).is_some()
             {
                 inner.timings.expired.found(shard_of(self.namespace, key), key, version);
             }
@@ -250,7 +268,7 @@ impl<'n> QuorumRequest<'n> {
         Ok(())
     }
 
-    /// Writes; answers whether all of it is the newest there.
+    /// Writes the entries. Returns `false` if a replica reported a newer version of any of them.
     async fn write(self, writes: Vec<(Bytes, Entry)>) -> Result<bool, ErrorReply> {
         let mut newest = true;
         let one = |(key, entry)| -> Boxed<'_, _> {
@@ -263,7 +281,8 @@ impl<'n> QuorumRequest<'n> {
         Ok(newest)
     }
 
-    /// `CONFLICTS key`: what was written at the same time as the newest value and lost, newest first.
+    /// `CONFLICTS key`: returns the values that were written concurrently with the newest one and lost,
+    /// newest first.
     async fn conflicts(self, key: &[u8]) -> Result<Reply, ErrorReply> {
         let siblings = self.service.conflicts(self.namespace.id(), key, self.ack, self.from).await;
         let sibling = |entry: Entry| {
@@ -281,13 +300,13 @@ impl<'n> QuorumRequest<'n> {
     }
 }
 
-/// The error of a command that may have written something.
+/// Converts the error of a command that may have written something to `UNKNOWN`.
 fn unknown(error: &ErrorReply) -> ErrorReply {
     let why = error.text().strip_prefix(error.code()).unwrap_or_default().trim_start();
-    ErrorReply::new(format!("UNKNOWN the write may stand on some replicas, and come through later: {why}"))
+    ErrorReply::new(format!("UNKNOWN the write may have reached some replicas and take effect later: {why}"))
 }
 
-/// `ack` and `from` in a namespace, as they are in force for a client that asks for `quorum`.
+/// Returns the effective `ack` and `from` in a namespace for a client that requests `quorum`.
 pub(crate) fn copies(
     node: &Node,
     service: &LeaderlessService,
@@ -299,19 +318,26 @@ pub(crate) fn copies(
         // This node has no cluster map yet, and so no replicas to ask.
         return Err(Error::TooFew { at_most: 0, wanted: quorum.ack.unwrap_or(1) });
     }
-    let kept = node.inner.namespaces.get(namespace);
-    let (ack, from) = quorum.resolve(nodes, kept.and_then(|kept| kept.settings().replication))?;
+    let namespace_entry = node.inner.namespaces.get(namespace);
+    let (ack, from) = quorum
+        .resolve(nodes, namespace_entry.and_then(|namespace_entry| namespace_entry.settings().replication))?;
     let copies = |number: u32| u8::try_from(number).ok().filter(|copies| *copies <= COPIES_MAX);
-    let most = || Error::Invalid(format!("from is {from}, and {COPIES_MAX} are the most"));
+    let most = || Error::Invalid(format!("from is {from}, but the maximum is {COPIES_MAX}"));
     Ok((copies(ack).ok_or_else(most)?, copies(from).ok_or_else(most)?))
 }
 
-/// What was read of the keys of a command.
+/// Returns the replica count (`from`) to store with an entry. It exceeds the effective `from` if the client
+/// has not chosen one and the cluster has fewer nodes than the namespace's replication factor.
+pub(super) fn stored_from(node: &Node, namespace: NamespaceId, quorum: Quorum, from: u8) -> u8 {
+    if quorum.from.is_some() { from } else { node.inner.default_copies(namespace) }
+}
+
+/// A view of the entries that were read from the replicas for one command.
 struct QuorumView<'a> {
     node: &'a Node,
     known: &'a HashMap<&'a [u8], Option<Entry>>,
     namespace: NamespaceId,
-    /// The command's timestamp, once it has asked for one.
+    /// The command's hybrid timestamp (the version of its writes), assigned on first use.
     stamp: Cell<Option<u64>>,
 }
 

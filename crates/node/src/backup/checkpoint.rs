@@ -1,4 +1,4 @@
-//! A checkpoint of this node's store, with its page.
+//! Creates a checkpoint of this node's store, with a page (the backup manifest) that describes it.
 
 use super::page::{BackupFile, FILES, Page};
 use crate::local_store::LocalStore;
@@ -7,7 +7,8 @@ use kvorum_catalog::files::{self, hash_file, join, list};
 use kvorum_engine::TreeId;
 use std::path::Path;
 
-/// Makes a checkpoint in `dir/files`, of these trees or of all, and answers its page, which is not written anywhere yet.
+/// Creates a checkpoint of `trees`, or of all trees, in `dir/files`. Returns its page (the backup manifest)
+/// without writing it.
 pub(super) fn checkpoint(local: &LocalStore, dir: &Path, trees: Option<&[TreeId]>) -> Result<Page> {
     let fs = &*local.fs;
     let root = dir.join(FILES);
@@ -22,7 +23,7 @@ pub(super) fn checkpoint(local: &LocalStore, dir: &Path, trees: Option<&[TreeId]
         let parts: Vec<_> = relative.components().map(|part| part.as_os_str().to_string_lossy()).collect();
         entries.push(BackupFile { name: parts.join("/"), bytes, hash, held: false });
     }
-    // What the checkpoint does not name: its manifest and format, which are small.
+    // Add the files that the checkpoint does not list: its manifest and format files, which are small.
     for entry in list(fs, &root)?.into_iter().filter(|entry| !entry.is_dir) {
         let (bytes, hash) = hash_file(fs, &join(&root, &entry.name))?;
         entries.push(BackupFile { name: entry.name, bytes, hash, held: false });

@@ -1,4 +1,4 @@
-//! The folder of a backup: its page, and where its files are.
+//! The layout of a backup directory: its page (the backup manifest) and the location of its files.
 
 use super::page::{FILES, Page};
 use kvorum_catalog::files::{self, write_whole};
@@ -6,30 +6,31 @@ use kvorum_catalog::{Error, Result};
 use kvorum_engine::fs::Fs;
 use std::path::{Path, PathBuf};
 
-/// Name of the page in a backup's folder.
+/// The file name of the page (the backup manifest) in a backup directory.
 pub(super) const PAGE: &str = "BACKUP";
 
-/// What a node says to a second backup.
+/// The error text with which a node refuses a second, concurrent backup. Other nodes match on it.
 pub(super) const BACKUP_RUNS: &str = "another backup is running; wait for its end";
 
-/// How far a transfer, a restore or a verification is.
+/// The progress of a transfer, a restore or a verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Progress {
-    /// Bytes done.
+    /// The number of bytes processed so far.
     pub bytes: u64,
-    /// Of so many.
+    /// The total number of bytes to process.
     pub of_bytes: u64,
 }
 
-/// Refuses to serve a backup's folder: it holds the id of the store that it was taken of, and would be changed.
+/// Fails if `data` belongs to a backup. Serving it would modify the backup and reuse the id of the original
+/// store.
 pub(crate) fn refuse_backup(fs: &dyn Fs, data: &Path) -> Result<()> {
     let inside = data.file_name().is_some_and(|name| name.to_string_lossy().starts_with(FILES));
     let beside = data.parent().filter(|_| inside).map(|parent| parent.join(PAGE));
     for page in [Some(data.join(PAGE)), beside].into_iter().flatten() {
         if fs.exists(&page).map_err(|error| files::failed("look for", &page, error))? {
             return Err(Error::Invalid(format!(
-                "{} belongs to a backup, which is not to be served: kvorum restore {} --data DIR makes a store of it",
+                "{} belongs to a backup and cannot be served: restore it with kvorum restore {} --data DIR",
                 data.display(),
                 page.parent().unwrap_or(data).display()
             )));
@@ -38,14 +39,14 @@ pub(crate) fn refuse_backup(fs: &dyn Fs, data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Where the files of the backup in `dir` are.
+/// Returns the directory with the files of the backup in `dir`.
 pub(super) fn files_dir(fs: &dyn Fs, dir: &Path, page: &Page) -> Result<PathBuf> {
     let own = dir.join(page.files_name());
     let has_own = fs.exists(&own).map_err(|error| files::failed("look for", &own, error))?;
     Ok(if has_own { own } else { dir.join(FILES) })
 }
 
-/// Writes the page into a backup's folder, whose files are there.
+/// Writes the backup manifest (`page`) into a backup directory that already contains the data files.
 pub(super) fn write_page(fs: &dyn Fs, dir: &Path, page: &Page) -> Result<()> {
     write_whole(fs, &dir.join(PAGE), page.text().as_bytes())?;
     fs.sync_dir(dir).map_err(|error| files::failed("sync", dir, error))

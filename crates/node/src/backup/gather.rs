@@ -1,12 +1,12 @@
-//! The backup of a cluster, by the node that takes it: every strong shard once, from its leader, all of them as of one moment; and what every node has
-//! of available namespaces.
+//! Coordinates the backup of a cluster. Each strong shard is copied once, from its leader, and all of them as
+//! of the same moment. Available namespaces are copied from every node.
 
 use super::folder::{BACKUP_RUNS, PAGE};
 use super::page::{FILES, Page};
-use super::part::{BackupCall, BackupRequest, Begun, Taken, asked_of};
+use super::part::{BackupCall, BackupRequest, BeginResponse, TakeResponse, handle_request};
 use super::parts::{NodePart, Parts};
 use crate::available::copies;
-use crate::consistency::Quorum;
+use crate::base::consistency::Quorum;
 use crate::node::Node;
 use crate::runtime::Cluster;
 use bytes::Bytes;
@@ -25,132 +25,142 @@ use tokio::time::Instant;
 
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
-/// Two that begin at the same time keep each other from it: one of them comes first when they try again.
-const GIVES_WAY_FOR: Duration = Duration::from_secs(2);
+/// How long a backup is retried while another one runs. Two backups that start simultaneously block each
+/// other, and one of them wins on a retry.
+const CONFLICT_RETRY_FOR: Duration = Duration::from_secs(2);
 
-/// A node that does not answer the first question within this counts as silent.
+/// A node that does not respond to the first request within this time counts as absent.
 const BEGUN_WITHIN: Duration = Duration::from_secs(3);
 
-/// Shards wait for those that are not paused yet, and clients with them.
+/// The timeout for pausing a node's shards. Short, because paused shards and their clients wait until all
+/// shards are paused.
 const PAUSED_WITHIN: Duration = Duration::from_millis(700);
 
 const MARKED_WITHIN: Duration = Duration::from_secs(12);
 
-/// A node flushes before it has its files.
+/// The timeout for creating a node's checkpoint. Long, because a node flushes its memtables first.
 const TAKEN_WITHIN: Duration = Duration::from_secs(300);
 
 const ENDED_WITHIN: Duration = Duration::from_secs(5);
 
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
-/// How often nodes whose files are not read yet are informed that the backup continues.
-const STAY_EVERY: Duration = Duration::from_secs(20);
+/// The interval of the keep-alive requests to nodes whose files have not been read yet.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(20);
 
-/// The number of shards in one description of missing data, which must fit into a line of the page.
+/// The number of shards in one description of missing data, which must fit into a line of the backup
+/// manifest.
 const SHARDS_PER_LINE: usize = 64;
 
-/// What a node says that has no part in backups of clusters.
-const EARLIER: &str = "this node answers no such calls";
+/// The error text of an earlier release that does not support cluster backups.
+const UNSUPPORTED_CALL: &str = "this node answers no such calls";
 
-/// What the nodes of a cluster hold ready. Dropped, it is released.
-pub(super) struct Gathered {
+/// The checkpoints that the nodes hold for a backup. Dropping it releases them.
+pub(super) struct ClusterBackup {
     node: Node,
     cluster: Arc<Cluster>,
     backup: u64,
-    /// All that were asked to take part: a node that answers too late may have begun, and gets the
-    /// end like the others.
+    /// All nodes that were asked to participate. A node that responds too late may have started, and must be
+    /// notified of the end too.
     asked: Vec<StoreId>,
-    /// All that take part.
+    /// The participating nodes.
     stores: BTreeSet<StoreId>,
-    /// Those that gave something, as the page numbers them.
-    givers: Vec<StoreId>,
+    /// The nodes that contribute files, in the order in which the backup manifest numbers them.
+    contributors: Vec<StoreId>,
     told: Instant,
 }
 
-/// Why there is no backup.
-enum Setback {
-    /// It may pass by itself.
-    Passing(String),
+/// The reason why an attempt at a backup failed.
+enum AttemptFailure {
+    /// The backup attempt failed for this reason, which may be transient.
+    Transient(String),
     /// Another backup is being sent.
     InFlight,
     Refused(Error),
 }
 
-type Tried<T> = Result<T, Setback>;
+type AttemptResult<T> = Result<T, AttemptFailure>;
 
-/// What became of a question.
-enum Heard {
+/// The result of a request to a node.
+enum CallResult {
     Answer(Bytes),
     Refused(String),
     Silent,
 }
 
-/// Takes the backup of a cluster; `None` while another one is being sent. Blocks.
+/// Takes a backup of the cluster. Returns `None` if another backup is being sent. Blocks.
 pub(super) fn gather(
     node: &Node,
     cluster: &Arc<Cluster>,
     allow_partial: bool,
-) -> Result<Option<(Page, Gathered)>> {
-    wait(gather_patiently(node, cluster, allow_partial))?
+) -> Result<Option<(Page, ClusterBackup)>> {
+    wait(gather_with_retries(node, cluster, allow_partial))?
 }
 
-async fn gather_patiently(
+async fn gather_with_retries(
     node: &Node,
     cluster: &Arc<Cluster>,
     allow_partial: bool,
-) -> Result<Option<(Page, Gathered)>> {
+) -> Result<Option<(Page, ClusterBackup)>> {
     let (begun, tried_for) = (Instant::now(), Duration::from_millis(node.inner.settings.backup_retry_ms));
     loop {
         let backup = node.inner.fs.random();
         let (node, cluster) = (node.clone(), Arc::clone(cluster));
-        let gathered = Gathered {
+        let gathered = ClusterBackup {
             node,
             cluster,
             backup,
             asked: Vec::new(),
             stores: BTreeSet::new(),
-            givers: Vec::new(),
+            contributors: Vec::new(),
             told: Instant::now(),
         };
         // A shard that is only electing a leader should not be left out, so the first attempts need all data.
         let is_partial = allow_partial && begun.elapsed() >= tried_for / 4;
         match gathered.fill(is_partial).await {
             Ok(done) => return Ok(Some(done)),
-            Err(Setback::InFlight) if begun.elapsed() >= GIVES_WAY_FOR => return Ok(None),
-            Err(Setback::InFlight) => {}
-            Err(Setback::Refused(error)) => return Err(error),
-            Err(Setback::Passing(why)) if begun.elapsed() >= tried_for && is_partial == allow_partial => {
-                return Err(Error::NotNow(format!("a backup would not be whole: {why}")));
+            Err(AttemptFailure::InFlight) if begun.elapsed() >= CONFLICT_RETRY_FOR => return Ok(None),
+            Err(AttemptFailure::InFlight) => {}
+            Err(AttemptFailure::Refused(error)) => return Err(error),
+            Err(AttemptFailure::Transient(why))
+                if begun.elapsed() >= tried_for && is_partial == allow_partial =>
+            {
+                return Err(Error::NotNow(format!("the backup would be incomplete: {why}")));
             }
-            Err(Setback::Passing(why)) => tracing::debug!("the backup is tried again: {why}"),
+            Err(AttemptFailure::Transient(why)) => tracing::debug!("retrying the backup: {why}"),
         }
         tokio::time::sleep(AGAIN_AFTER.mul_f64(1.0 + (backup % 256) as f64 / 256.0)).await;
     }
 }
 
-/// Waits on this thread, which is one for that.
+/// Runs a future to completion on this thread, which must be allowed to block.
 fn wait<T>(future: impl Future<Output = T>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let runtime = runtime.map_err(|error| Error::Storage(format!("no runtime for the backup: {error}")))?;
     Ok(runtime.block_on(future))
 }
 
-impl Gathered {
-    async fn fill(mut self, is_partial: bool) -> Tried<(Page, Gathered)> {
+impl ClusterBackup {
+    async fn fill(mut self, is_partial: bool) -> AttemptResult<(Page, ClusterBackup)> {
         let map = self.cluster.control.map();
         let (absent, namespaces) = self.begin(&map).await?;
         let marked = self.mark().await?;
-        // Of now: what was acknowledged before the shards paused was in a namespace that one of the nodes knew.
+        // Reload the map: every write acknowledged before the pause was in a namespace that one of the nodes
+        // knew.
         let map = self.cluster.control.map();
         let mut by_store: BTreeMap<StoreId, Vec<ShardId>> = BTreeMap::new();
         let mut without_leader: BTreeMap<u16, Vec<u16>> = BTreeMap::new();
-        for shard in map.shards.keys().chain(marked.keys()).collect::<BTreeSet<_>>() {
+        for shard in
+            &map.shards().map(|(shard, _)| shard).chain(marked.keys().copied()).collect::<BTreeSet<_>>()
+        {
             match marked.get(shard).copied().flatten() {
                 Some((_, store)) => by_store.entry(store).or_default().push(*shard),
                 None if is_partial => without_leader.entry(shard.namespace).or_default().push(shard.index),
                 None => {
                     let (index, name) = (shard.index, namespace_name(&map, shard.namespace));
-                    return Err(Setback::Passing(format!("shard {index} of namespace {name} has no leader")));
+                    return Err(AttemptFailure::Transient(format!(
+                        "shard {index} of namespace {name} has no leader"
+                    )));
                 }
             }
         }
@@ -158,7 +168,7 @@ impl Gathered {
         let taken = self.take(&map, &by_store, &namespaces).await?;
         for namespace in namespaces {
             match self.check_available(&map, namespace, &taken) {
-                Err(Setback::Passing(reason)) if is_partial => missing.push(reason),
+                Err(AttemptFailure::Transient(reason)) if is_partial => missing.push(reason),
                 checked => checked?,
             }
         }
@@ -166,8 +176,9 @@ impl Gathered {
         Ok((page, self))
     }
 
-    /// Asks all nodes to take part. Answers the names of the silent ones, and the available namespaces in use.
-    async fn begin(&mut self, map: &Map) -> Tried<(Vec<String>, Vec<u16>)> {
+    /// Asks all nodes to participate. Returns the names of the absent nodes and the available namespaces in
+    /// use.
+    async fn begin(&mut self, map: &Map) -> AttemptResult<(Vec<String>, Vec<u16>)> {
         let stays = |(store, row): (&StoreId, &kvorum_control::NodeRow)| {
             (row.state != NodeState::Left).then_some(*store)
         };
@@ -177,29 +188,30 @@ impl Gathered {
         let asked = all.into_iter().map(|store| (store, BackupRequest::Begin)).collect();
         for (store, heard) in self.ask_all(asked, BEGUN_WITHIN).await {
             match heard {
-                Heard::Answer(bytes) => {
+                CallResult::Answer(bytes) => {
                     self.stores.insert(store);
-                    let begun: Begun = read(&bytes)?;
+                    let begun: BeginResponse = read(&bytes)?;
                     if begun.map > map.version {
-                        return Err(Setback::Passing("the cluster's map is just changing".to_owned()));
+                        return Err(AttemptFailure::Transient("the cluster map is changing".to_owned()));
                     }
                     namespaces.extend(begun.namespaces);
                 }
-                Heard::Refused(why) if why == BACKUP_RUNS => return Err(Setback::InFlight),
-                Heard::Refused(why) if why == EARLIER => {
+                CallResult::Refused(why) if why == BACKUP_RUNS => return Err(AttemptFailure::InFlight),
+                CallResult::Refused(why) if why == UNSUPPORTED_CALL => {
                     let name = name(map, store);
-                    return Err(Setback::Refused(Error::NotNow(format!(
-                        "a backup would not be whole: {name} runs an earlier version, which has no part in backups of a cluster: upgrade it first"
+                    return Err(AttemptFailure::Refused(Error::NotNow(format!(
+                        "the backup would be incomplete: {name} runs an earlier version, which does not support cluster backups: upgrade it first"
                     ))));
                 }
-                Heard::Refused(_) | Heard::Silent => absent.push(name(map, store)),
+                CallResult::Refused(_) | CallResult::Silent => absent.push(name(map, store)),
             }
         }
         Ok((absent, namespaces.into_iter().collect()))
     }
 
-    /// Takes a consistent cut of all strong shards: of each the op id of its mark, and its leader.
-    async fn mark(&self) -> Tried<BTreeMap<ShardId, Option<(u64, StoreId)>>> {
+    /// Takes a consistent cut of all strong shards. Returns, for each shard, the op id up to which its writes
+    /// belong to the backup, and its leader.
+    async fn mark(&self) -> AttemptResult<BTreeMap<ShardId, Option<(u64, StoreId)>>> {
         self.of_all(&BackupRequest::Pause, PAUSED_WITHIN).await?;
         let mut marked: BTreeMap<ShardId, Option<(u64, StoreId)>> = BTreeMap::new();
         for (store, bytes) in self.of_all(&BackupRequest::Mark, MARKED_WITHIN).await? {
@@ -216,7 +228,7 @@ impl Gathered {
         map: &Map,
         by_store: &BTreeMap<StoreId, Vec<ShardId>>,
         namespaces: &[u16],
-    ) -> Tried<Vec<(StoreId, Taken)>> {
+    ) -> AttemptResult<Vec<(StoreId, TakeResponse)>> {
         let wanted = |store: &StoreId| {
             let shards = by_store.get(store).cloned().unwrap_or_default();
             let is_wanted = !shards.is_empty() || !namespaces.is_empty();
@@ -226,49 +238,64 @@ impl Gathered {
         let mut taken = Vec::new();
         for (store, heard) in self.ask_all(asked, TAKEN_WITHIN).await {
             match heard {
-                Heard::Answer(bytes) => taken.push((store, read(&bytes)?)),
-                Heard::Refused(why) => return Err(Setback::Passing(format!("{}: {why}", name(map, store)))),
-                Heard::Silent => return Err(silent(&name(map, store))),
+                CallResult::Answer(bytes) => taken.push((store, read(&bytes)?)),
+                CallResult::Refused(why) => {
+                    return Err(AttemptFailure::Transient(format!("{}: {why}", name(map, store))));
+                }
+                CallResult::Silent => return Err(silent(&name(map, store))),
             }
         }
         Ok(taken)
     }
 
-    /// Whatever was acknowledged with the namespace's own `ack` is on one of the nodes that gave
-    /// something: as for reads of all keys.
-    fn check_available(&self, map: &Map, namespace: u16, taken: &[(StoreId, Taken)]) -> Tried<()> {
+    /// Checks that every write acknowledged with the namespace's default `ack` is on a contributing node. The
+    /// rule is the same as for reads of all keys.
+    fn check_available(
+        &self,
+        map: &Map,
+        namespace: u16,
+        taken: &[(StoreId, TakeResponse)],
+    ) -> AttemptResult<()> {
         let (order, title) = (self.cluster.available.placement(), namespace_name(map, namespace));
         let copies = copies(&self.node, &self.cluster.available, namespace, Quorum::default());
-        let (ack, from) = copies.map_err(|error| Setback::Passing(format!("namespace {title}: {error}")))?;
+        let (ack, from) =
+            copies.map_err(|error| AttemptFailure::Transient(format!("namespace {title}: {error}")))?;
         let is_whole = |store: &StoreId| {
             taken.iter().any(|(other, taken)| other == store && taken.whole.contains(&namespace))
         };
         let lacking: Vec<String> =
             order.stores().filter(|store| !is_whole(store)).map(|store| name(map, store)).collect();
         if lacking.len() > usize::from(from.saturating_sub(ack)) {
-            return Err(Setback::Passing(format!(
-                "namespace {title} may have entries on {} alone, which can't be reached or are being filled",
+            return Err(AttemptFailure::Transient(format!(
+                "namespace {title} may have entries only on {}, which cannot be reached or are still catching up",
                 lacking.join(", ")
             )));
         }
         Ok(())
     }
 
-    /// One page of all nodes' pages.
+    /// Merges the manifests of all nodes' checkpoints into the manifest of the backup.
     async fn merge(
         &mut self,
         map: &Map,
-        taken: Vec<(StoreId, Taken)>,
+        taken: Vec<(StoreId, TakeResponse)>,
         absent: Vec<String>,
         missing: Vec<String>,
-    ) -> Tried<Page> {
+    ) -> AttemptResult<Page> {
         let kept = map.namespaces.iter().filter(|(_, row)| !row.dropped);
         let namespaces = kept.map(|(id, row)| (*id, Row::kept(row.name.clone(), row.settings.clone())));
         let libraries = &map.functions;
         let functions = if libraries.is_untouched() { Vec::new() } else { libraries.encode() };
         let users = if map.users.is_untouched() { Vec::new() } else { map.users.encode() };
-        let mut parts =
-            Parts { namespaces: namespaces.collect(), functions, users, nodes: Vec::new(), absent, missing };
+        let mut parts = Parts {
+            version: map.cluster_version(),
+            namespaces: namespaces.collect(),
+            functions,
+            users,
+            nodes: Vec::new(),
+            absent,
+            missing,
+        };
         let (mut files, mut epoch) = (Vec::new(), self.node.inner.epoch);
         for (number, (store, taken)) in taken.into_iter().enumerate() {
             let page = self.page_of(map, store, taken.page_bytes).await?;
@@ -277,7 +304,7 @@ impl Gathered {
                 file.name = format!("{number}/{}", file.name);
                 file
             }));
-            self.givers.push(store);
+            self.contributors.push(store);
             parts.nodes.push(NodePart { name: name(map, store), trees: taken.trees });
         }
         files.sort_by(|a, b| a.name.cmp(&b.name));
@@ -292,31 +319,38 @@ impl Gathered {
         })
     }
 
-    async fn page_of(&self, map: &Map, store: StoreId, bytes: u64) -> Tried<Page> {
+    async fn page_of(&self, map: &Map, store: StoreId, bytes: u64) -> AttemptResult<Page> {
         let mut text = Vec::new();
         while (text.len() as u64) < bytes {
             let ask = BackupRequest::Read { name: PAGE.to_owned(), offset: text.len() as u64 };
             match self.ask(store, ask, READ_WITHIN).await {
-                Heard::Answer(piece) if !piece.is_empty() => text.extend_from_slice(&piece),
+                CallResult::Answer(piece) if !piece.is_empty() => text.extend_from_slice(&piece),
                 _ => return Err(silent(&name(map, store))),
             }
         }
-        Page::read(&mut &text[..])
-            .map_err(|error| Setback::Passing(format!("the page of {}: {error}", name(map, store))))
+        Page::read(&mut &text[..]).map_err(|error| {
+            AttemptFailure::Transient(format!("the file list of {}: {error}", name(map, store)))
+        })
     }
 
-    /// Asks all that take part; each must answer.
-    async fn of_all(&self, ask: &BackupRequest, within: Duration) -> Tried<Vec<(StoreId, Bytes)>> {
+    /// Sends a request to all participants. Fails unless all of them respond.
+    async fn of_all(&self, ask: &BackupRequest, within: Duration) -> AttemptResult<Vec<(StoreId, Bytes)>> {
         let asked = self.stores.iter().map(|store| (*store, ask.clone())).collect();
         let heard = self.ask_all(asked, within).await;
-        let answer = |(store, heard): (StoreId, Heard)| match heard {
-            Heard::Answer(bytes) => Ok((store, bytes)),
-            Heard::Refused(_) | Heard::Silent => Err(silent(&name(&self.cluster.control.map(), store))),
+        let answer = |(store, heard): (StoreId, CallResult)| match heard {
+            CallResult::Answer(bytes) => Ok((store, bytes)),
+            CallResult::Refused(_) | CallResult::Silent => {
+                Err(silent(&name(&self.cluster.control.map(), store)))
+            }
         };
         heard.into_iter().map(answer).collect()
     }
 
-    async fn ask_all(&self, asked: Vec<(StoreId, BackupRequest)>, within: Duration) -> Vec<(StoreId, Heard)> {
+    async fn ask_all(
+        &self,
+        asked: Vec<(StoreId, BackupRequest)>,
+        within: Duration,
+    ) -> Vec<(StoreId, CallResult)> {
         let mut all = JoinSet::new();
         for (store, ask) in asked {
             let asking = self.ask(store, ask, within);
@@ -327,13 +361,13 @@ impl Gathered {
         heard
     }
 
-    /// Asks a node, which may be this one.
+    /// Sends a request to a node, which may be this one.
     fn ask(
         &self,
         store: StoreId,
         ask: BackupRequest,
         within: Duration,
-    ) -> impl Future<Output = Heard> + Send + use<> {
+    ) -> impl Future<Output = CallResult> + Send + use<> {
         let asked = BackupCall { backup: self.backup, ask };
         let node = (store == self.cluster.me).then(|| self.node.clone());
         let body = serde_json::to_vec(&asked).unwrap_or_default();
@@ -342,27 +376,28 @@ impl Gathered {
             .then(|| self.cluster.transport.call(store, Lane::Data(0), Channel::Shard, body.into(), within));
         async move {
             match (node, call) {
-                (Some(node), _) => match asked_of(node, store, asked).await {
-                    Ok(bytes) => Heard::Answer(bytes),
-                    Err(error) => Heard::Refused(error.to_string()),
+                (Some(node), _) => match handle_request(node, store, asked).await {
+                    Ok(bytes) => CallResult::Answer(bytes),
+                    Err(error) => CallResult::Refused(error.to_string()),
                 },
                 (None, Some(call)) => match call.await {
-                    Ok(bytes) => Heard::Answer(bytes),
-                    Err(CallError::Refused(why)) => Heard::Refused(why),
-                    Err(CallError::NotSent(_) | CallError::Lost(_)) => Heard::Silent,
+                    Ok(bytes) => CallResult::Answer(bytes),
+                    Err(CallError::Refused(why)) => CallResult::Refused(why),
+                    Err(CallError::NotSent(_) | CallError::Lost(_)) => CallResult::Silent,
                 },
-                (None, None) => Heard::Silent,
+                (None, None) => CallResult::Silent,
             }
         }
     }
 
-    /// A piece of a file of the page. Blocks.
+    /// Reads a piece of one of the backup's files from the node that holds it. Blocks.
     pub(super) fn read(&mut self, name: &str, offset: u64) -> Result<Bytes> {
         let of_giver = name.split_once('/').and_then(|(number, name)| Some((number.parse().ok()?, name)));
-        let giver = of_giver.and_then(|(number, name): (usize, _)| Some((*self.givers.get(number)?, name)));
-        let (store, inside) = giver.ok_or_else(|| Error::Invalid(format!("{name:?} is of no node")))?;
+        let giver =
+            of_giver.and_then(|(number, name): (usize, _)| Some((*self.contributors.get(number)?, name)));
+        let (store, inside) = giver.ok_or_else(|| Error::Invalid(format!("{name:?} belongs to no node")))?;
         wait(async {
-            if self.told.elapsed() >= STAY_EVERY {
+            if self.told.elapsed() >= KEEP_ALIVE_EVERY {
                 self.told = Instant::now();
                 let asked = self.stores.iter().map(|store| (*store, BackupRequest::Stay)).collect();
                 self.ask_all(asked, READ_WITHIN).await;
@@ -370,19 +405,23 @@ impl Gathered {
             let ask = BackupRequest::Read { name: format!("{FILES}/{inside}"), offset };
             let node = || self::name(&self.cluster.control.map(), store);
             match self.ask(store, ask, READ_WITHIN).await {
-                Heard::Answer(piece) => Ok(piece),
-                Heard::Refused(why) => Err(Error::Storage(format!("{} can't give {inside}: {why}", node()))),
-                Heard::Silent => Err(Error::Storage(format!("{} went while its files were read", node()))),
+                CallResult::Answer(piece) => Ok(piece),
+                CallResult::Refused(why) => {
+                    Err(Error::Storage(format!("{} cannot send {inside}: {why}", node())))
+                }
+                CallResult::Silent => {
+                    Err(Error::Storage(format!("{} became unreachable while its files were read", node())))
+                }
             }
         })?
     }
 }
 
-impl Drop for Gathered {
+impl Drop for ClusterBackup {
     fn drop(&mut self) {
         self.node.inner.end_part(self.backup);
-        // Sent now, before another backup begins; a node that does not get it releases its part
-        // after a while.
+        // Send the requests now, before another backup begins. A node that misses its request releases its
+        // checkpoint after a timeout.
         let others = self.asked.iter().filter(|store| **store != self.cluster.me);
         let told: Vec<_> = others.map(|store| self.ask(*store, BackupRequest::End, ENDED_WITHIN)).collect();
         if told.is_empty() {
@@ -395,21 +434,23 @@ impl Drop for Gathered {
                 }
             })
         };
-        // A call is sent only while its future lives, and this may be a thread that must not wait.
+        // A call is sent only while its future is alive, and the current thread may not be allowed to block.
         let spawned = std::thread::Builder::new().name("backup-end".to_owned()).spawn(wait_for_all);
         if let Err(error) = spawned {
-            tracing::warn!("other nodes did not get the end of a backup, and find out later: {error}");
+            tracing::warn!(
+                "could not notify the other nodes of the end of a backup, so they will time out: {error}"
+            );
         }
     }
 }
 
-fn read<T: DeserializeOwned>(bytes: &[u8]) -> Tried<T> {
+fn read<T: DeserializeOwned>(bytes: &[u8]) -> AttemptResult<T> {
     serde_json::from_slice(bytes)
-        .map_err(|error| Setback::Passing(format!("an answer makes no sense: {error}")))
+        .map_err(|error| AttemptFailure::Transient(format!("malformed response: {error}")))
 }
 
-fn silent(name: &str) -> Setback {
-    Setback::Passing(format!("{name} does not answer in time"))
+fn silent(name: &str) -> AttemptFailure {
+    AttemptFailure::Transient(format!("{name} did not respond in time"))
 }
 
 fn name(map: &Map, store: StoreId) -> String {

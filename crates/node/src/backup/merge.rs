@@ -1,11 +1,12 @@
-//! From the backup of a cluster to one store: what each node gave is opened as a store of its own, one after the other, and read into the new one.
+//! Merges the backup of a cluster into a single store. Each node's files are opened as a store in turn and
+//! copied into the new one.
 
 use super::folder::Progress;
 use super::page::Page;
 use super::parts::{NodePart, Parts, TreePart};
 use super::restore::{open_store, verify_file};
+use crate::execute::disk::prefetch::tree_settings;
 use crate::node::NodeParts;
-use crate::prefetch::tree_settings;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::clock::HybridClock;
 use kvorum_catalog::files::{copy, create_durably, join, parent_of, remove_all, sync_tree};
@@ -22,28 +23,29 @@ use kvorum_leaderless::is_shadow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Memory for the new store while it is filled, in bytes.
+/// The memory budget of the new store while it is filled, in bytes.
 const MEMORY_BYTES: u64 = 128 << 20;
 
-/// After so many bytes they are written to a table.
+/// The new store is flushed after this many bytes.
 const FLUSH_BYTES: usize = 32 << 20;
 
-/// Bytes of a batch, about.
+/// The approximate size of a batch in bytes.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The longest value that any node takes: here it must fit, whatever memory that node had.
+/// The largest value that any node accepts. The merged store must accept it too, regardless of how much
+/// memory the node that stored it had.
 const VALUE_BYTES_MAX: u64 = 512 << 20;
 
-/// Where a backup comes from.
+/// The backup to merge.
 pub(super) struct Source<'s> {
     pub(super) parts: &'s NodeParts,
     pub(super) page: &'s Page,
-    /// The folder of its files.
+    /// The directory with the backup's files.
     pub(super) files: &'s Path,
 }
 
-/// Makes a store in `dir` from the parts of a cluster's nodes. It has no id yet. Needs space for
-/// one node's part beside it. Blocks.
+/// Merges the backups of a cluster's nodes into a new store in `dir`, which has no store id yet. Needs
+/// additional disk space for one node's files. Blocks.
 pub(super) fn merge(
     from: &Source<'_>,
     given: &Parts,
@@ -53,17 +55,18 @@ pub(super) fn merge(
     let mut settings = store_settings();
     settings.memory_bytes = MEMORY_BYTES;
     settings.max_value_bytes = Some(VALUE_BYTES_MAX);
-    // Memory for a batch with such a value; what is written goes to tables long before.
+    // Leave room for a batch with a value of the maximum size. Ordinary writes are flushed long before the
+    // buffer is full.
     settings.write_buffer_bytes = Some(VALUE_BYTES_MAX * 5 / 2);
     settings.background_threads = from.parts.background_threads;
     let store = Store::open(dir, settings, from.parts.storage.clone())?;
-    let mut filling = Filling { store, unflushed: 0, newest_stamp: 0 };
+    let mut filling = MergeTarget { store, unflushed: 0, newest_stamp: 0 };
     let namespaces = filling.make_trees(given)?;
     let mut done = Progress { bytes: 0, of_bytes: from.page.bytes() };
     progress(done);
     let work = parent_of(dir).join("part");
     for (number, node) in given.nodes.iter().enumerate() {
-        take_part(from, number, &work, &mut |bytes| {
+        extract_node_files(from, number, &work, &mut |bytes| {
             done.bytes += bytes;
             progress(done);
         })?;
@@ -75,21 +78,25 @@ pub(super) fn merge(
     let functions = match &given.functions[..] {
         [] => Libraries::default(),
         encoded => Libraries::decode(encoded)
-            .map_err(|wrong| Error::Storage(format!("the libraries of functions of the backup: {wrong}")))?,
+            .map_err(|wrong| Error::Storage(format!("the function libraries of the backup: {wrong}")))?,
     };
     let users = match &given.users[..] {
         [] => Users::default(),
         encoded => Users::decode(encoded)
             .map_err(|wrong| Error::Storage(format!("the users of the backup: {wrong}")))?,
     };
+    let mut version = Batch::new();
+    system.put_version(&mut version, given.version);
+    filling.write(&version)?;
     system.describe(&filling.store, from.page.epoch, bound, &given.namespaces, &functions, &users)?;
-    // The process that opens it next has less memory for its log.
+    // Flush, because the next process to open the store has less memory for replaying the log.
     filling.store.flush()?;
     Ok(filling.store.close()?)
 }
 
-/// Compares the files of a node's part with the page, and lays them out as a store. Those that never change are links where the device allows it.
-fn take_part(from: &Source<'_>, number: usize, to: &Path, more: &mut dyn FnMut(u64)) -> Result<()> {
+/// Verifies one node's files against the backup manifest and lays them out as a store. Immutable files are
+/// hard-linked if the file system allows it.
+fn extract_node_files(from: &Source<'_>, number: usize, to: &Path, more: &mut dyn FnMut(u64)) -> Result<()> {
     let fs = &*from.parts.storage.fs;
     let prefix = format!("{number}/");
     for file in &from.page.files {
@@ -108,22 +115,22 @@ fn take_part(from: &Source<'_>, number: usize, to: &Path, more: &mut dyn FnMut(u
     sync_tree(fs, to)
 }
 
-struct Filling {
+struct MergeTarget {
     store: Store,
     /// Bytes written since the last flush.
     unflushed: usize,
-    /// The highest version of an available namespace.
+    /// The highest version seen in an available namespace.
     newest_stamp: u64,
 }
 
-impl Filling {
-    /// Makes the trees of all namespaces that hold something: a namespace has all or none.
+impl MergeTarget {
+    /// Creates the trees of all namespaces that hold data. A namespace has either all of its trees or none.
     fn make_trees(&self, given: &Parts) -> Result<BTreeMap<u16, NamespaceId>> {
         let trees = given.nodes.iter().flat_map(|node| &node.trees);
         let used: BTreeSet<u16> = trees.map(|tree| tree.shard.namespace).collect();
         let mut namespaces = BTreeMap::new();
         for id in used {
-            // Dropped while the backup was taken.
+            // The namespace may have been dropped while the backup was taken.
             let Some(Row::Kept { settings, .. }) = given.namespaces.get(&id) else { continue };
             let namespace = NamespaceId::new(id, settings.mode, settings.shards);
             let names: Vec<String> = ShardId::all_of(namespace).map(tree_name).collect();
@@ -135,13 +142,12 @@ impl Filling {
     }
 
     fn read(&mut self, part: &Store, node: &NodePart, namespaces: &BTreeMap<u16, NamespaceId>) -> Result<()> {
-        // It gets entries that only programs know which know this format.
+        // The copied entries may be readable only by releases that support the source's format.
         self.store.raise_format(part.format())?;
         for tree in &node.trees {
             let Some(namespace) = namespaces.get(&tree.shard.namespace) else { continue };
             let name = tree_name(tree.shard);
-            let missing =
-                |name: &str| Error::Storage(format!("the tree {name} of {} is not there", node.name));
+            let missing = |name: &str| Error::Storage(format!("the tree {name} of {} is missing", node.name));
             let from = part.find_tree(&tree.tree).ok_or_else(|| missing(&tree.tree))?;
             let to = self.store.find_tree(&name).ok_or_else(|| missing(&name))?;
             self.copy(tree, &from, &to, namespace.mode())?;
@@ -149,7 +155,8 @@ impl Filling {
         Ok(part.close()?)
     }
 
-    /// Copies the newest entry of each key. What another node gave of the same tree is met by its versions: the newest stays, deletions too.
+    /// Copies the newest entry of each key. Conflicts with another node's copy of the same tree are resolved
+    /// by version: the newest entry wins, even if it is a tombstone.
     fn copy(&mut self, part: &TreePart, from: &Tree, to: &Tree, mode: Mode) -> Result<()> {
         let mut range = from.range(.., &View::at(part.upto), Direction::Forward)?;
         if mode == Mode::Available {
@@ -161,7 +168,8 @@ impl Filling {
             let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
             if mode == Mode::Available {
                 self.newest_stamp = self.newest_stamp.max(found.version);
-                // It says that others have this version, which may have been read from them by now.
+                // A shadow entry has no value: it only records that other nodes store this version. It must
+                // not replace the value, which may have been copied from those nodes already.
                 let has_it = |known: kvorum_engine::FoundVersion| known.version >= found.version;
                 if is_shadow(found.tag) && to.version_of(&key, &View::newest())?.is_some_and(has_it) {
                     continue;
@@ -183,7 +191,7 @@ impl Filling {
         if batch.is_empty() {
             return Ok(());
         }
-        // Durable with the flush.
+        // The batch becomes durable with the next flush.
         let _later = self.store.write_waiting(batch, Durability::Buffered)?;
         self.unflushed += batch.bytes();
         if self.unflushed >= FLUSH_BYTES {

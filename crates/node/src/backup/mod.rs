@@ -1,11 +1,12 @@
-//! Backups: a checkpoint of the store with a page that names its files, their lengths and hashes. The page is the same in a backup's folder, in
-//! a checkpoint that `BGSAVE` made, and at the head of what a node streams.
+//! Backups. A backup is a checkpoint of the store and a manifest (`Page`), which lists its files with their
+//! lengths and hashes. The manifest has the same format in a backup directory, in a checkpoint made by
+//! `BGSAVE`, and at the start of a backup stream.
 //!
 //! ```text
-//! TARGET/BACKUP            the page, written last
-//! TARGET/files/…           the store's files; files-HASH, by the hash of the page, if another backup was there before
+//! TARGET/BACKUP    the manifest, written last
+//! TARGET/files/…   the store's files; files-HASH, with the manifest's hash, if it replaced another backup
 //!
-//! a stream:  page ‖ bytes of the first file ‖ bytes of the second ‖ …       (lengths and hashes stand in the page)
+//! a stream:  manifest ‖ contents of the first file ‖ contents of the second ‖ …
 //! ```
 
 mod checkpoint;
@@ -15,21 +16,21 @@ mod merge;
 mod page;
 mod part;
 mod parts;
-mod place;
 mod receive;
 mod restore;
 mod save;
 mod saves;
 mod stream;
+mod stream_slot;
 
 pub use folder::Progress;
 pub(crate) use folder::refuse_backup;
 pub use page::{BackupFile, Page};
 pub(crate) use part::answer;
 pub use parts::{NodePart, Parts};
-pub(crate) use place::Part;
 pub use receive::{Held, held, receive};
-pub use restore::{Restored, inspect, is_backup, make_own, refuse_unfinished, restore};
+pub use restore::{Restored, assign_new_identity, inspect, is_backup, refuse_unfinished, restore};
+pub(crate) use saves::CheckpointTracker;
 pub use saves::SaveStats;
-pub(crate) use saves::Saves;
 pub use stream::Backup;
+pub(crate) use stream_slot::Participation;

@@ -1,56 +1,58 @@
-//! The page of a backup, drawn:
+//! The backup manifest (`Page`): a text file that describes a backup and lists its files.
 //!
 //! ```text
 //! kvorum backup 1
-//! store 7f3a…                                   32 hexadecimal digits: the store that it was taken of
-//! epoch 5                                       the epoch that it ran in
-//! sequence 81234                                all writes up to here are in it
-//! taken 1790000000000                           Unix milliseconds
-//! program 0.1.0                                 what took it
-//! file 1048576 0123…cdef tables/000000000007.sst       length, XXH3 (128 bits), name; sorted by name
+//! store 7f3a…                                     id of the store, 32 hexadecimal digits
+//! epoch 5                                         epoch of the store
+//! sequence 81234                                  all writes up to this sequence are included
+//! taken 1790000000000                             Unix milliseconds
+//! program 0.1.0                                   version of the program that took the backup
+//! file 1048576 0123…cdef tables/000000000007.sst  length, XXH3 (128 bits), name; sorted by name
 //! …
-//! end 12 73400320 89ab…4567                     files, bytes of all, XXH3 (128 bits) of all lines above
+//! end 12 73400320 89ab…4567                       file count, total bytes, XXH3 (128 bits) of the lines above
 //! ```
 //!
-//! The last line makes the page as safe as the files that it names, so one page holds the hash of the whole.
+//! The last line protects the manifest, which protects the files, so its hash covers the whole backup.
 //!
-//! The page of a cluster's backup begins with `kvorum backup 2` and has further lines before its files: see [`Parts`]. In a stream a file's line may
-//! begin with `held` instead of `file`: the receiver has said that it has those bytes, so they do not follow.
+//! The manifest of a cluster backup starts with `kvorum backup 2` and has more lines before the files: see
+//! [`Parts`]. In a stream, a file's line may start with `held` instead of `file`. The receiver already has
+//! that file, so the stream omits its contents.
 
 use super::parts::Parts;
 use kvorum_catalog::files::Hasher;
 use std::io::{self, BufRead, Read as _};
 
-/// The folder beside the page that holds the store's files.
+/// The subdirectory of a backup that holds the store's files.
 pub(super) const FILES: &str = "files";
 
-/// Longest page, in bytes: that of half a million files.
+/// The maximum size of a backup manifest in bytes, enough for half a million files.
 const PAGE_BYTES_MAX: u64 = 64 << 20;
 
-/// Longest line of a page, in bytes.
+/// The maximum length of a line of a backup manifest, in bytes.
 const LINE_BYTES_MAX: u64 = 4096;
 
-/// Of a backup of one store.
+/// The first line of the manifest for a backup of a single store.
 const FIRST_LINE: &str = "kvorum backup 1";
 
-/// Of a backup that nodes of a cluster gave together.
+/// The first line of the manifest for a backup of a cluster.
 const FIRST_LINE_OF_CLUSTER: &str = "kvorum backup 2";
 
-/// What a backup holds.
+/// The manifest of a backup: describes the backup and lists its files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page {
-    /// The id of the store or cluster that it was taken of: 32 hexadecimal digits.
+    /// The id of the store or cluster that was backed up, as 32 hexadecimal digits.
     pub store_id: String,
-    /// The epoch that the store was in; of a cluster the highest one of all that is in the backup.
+    /// The epoch of the store. For a cluster, the highest epoch in the backup.
     pub epoch: u64,
-    /// All writes up to this sequence of the store are in it; 0 for a cluster, which has none.
+    /// The backup contains all writes up to this sequence. 0 for a cluster, which has no single sequence.
     pub sequence: u64,
-    /// When it was taken, by the node's time: Unix milliseconds.
+    /// The time of the backup according to the node, in Unix milliseconds.
     pub taken_ms: u64,
-    /// The version of the program that took it.
+    /// The version of the program that took the backup.
     pub program: String,
-    /// What each node gave; `None` for one whole store.
+    /// For a cluster backup, its namespaces and the shards that each node supplied. `None` for a backup of a
+    /// single store.
     pub parts: Option<Parts>,
     /// The store's files, sorted by name.
     pub files: Vec<BackupFile>,
@@ -59,18 +61,18 @@ pub struct Page {
 /// A file of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupFile {
-    /// Its name below the store's folder, slashes between the parts.
+    /// The path relative to the store's directory, with slashes as separators.
     pub name: String,
-    /// Its length, in bytes.
+    /// The length in bytes.
     pub bytes: u64,
-    /// XXH3 of its bytes, 128 bits.
+    /// The 128-bit XXH3 hash of the contents.
     pub hash: u128,
-    /// In a stream: the receiver has these bytes, and they are left out.
+    /// Whether the backup stream omits the file's contents because the receiver already has them.
     pub held: bool,
 }
 
 impl Page {
-    /// Bytes of all files.
+    /// Returns the total size of all files.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
@@ -80,20 +82,21 @@ impl Page {
         self.parts.as_ref().map_or(&[], |parts| &parts.missing)
     }
 
-    /// Bytes of the files that a stream brings.
+    /// Returns the total size of the files that are sent in a backup stream, which omits those that the
+    /// receiver already has.
     pub fn sent_bytes(&self) -> u64 {
         self.files.iter().filter(|file| !file.held).map(|file| file.bytes).sum()
     }
 
-    /// The name of the folder of its files beside the page, if there was another backup in the folder before: that one's is `files`, or is named by
-    /// its own page.
+    /// Returns the name of the directory for this backup's files when it replaces an earlier backup. The name
+    /// contains the hash of this manifest, so it differs from that of the earlier backup's directory.
     pub(super) fn files_name(&self) -> String {
         let mut hasher = Hasher::new();
         hasher.update(self.text().as_bytes());
         format!("{FILES}-{:032x}", hasher.finish())
     }
 
-    /// The page as it is written and sent.
+    /// Returns the manifest as text, the form in which it is stored and transmitted.
     pub fn text(&self) -> String {
         let Page { store_id, epoch, sequence, taken_ms, program, parts, files } = self;
         let first = if parts.is_some() { FIRST_LINE_OF_CLUSTER } else { FIRST_LINE };
@@ -111,10 +114,10 @@ impl Page {
         text
     }
 
-    /// Reads a page up to its last line, and no further.
+    /// Reads a backup manifest up to its last line and no further.
     ///
     /// # Errors
-    /// What is wrong with it: `InvalidData`, `UnexpectedEof`; or the error of the input.
+    /// Returns `InvalidData` or `UnexpectedEof` if the manifest is malformed, and passes on read errors.
     pub fn read(input: &mut dyn BufRead) -> io::Result<Page> {
         let mut lines = Lines { input, hasher: Hasher::new(), bytes: 0 };
         let parts = match lines.next()?.as_str() {
@@ -122,7 +125,7 @@ impl Page {
             FIRST_LINE_OF_CLUSTER => Some(Parts::default()),
             _ => {
                 return Err(wrong(format!(
-                    "it does not begin with {FIRST_LINE:?}: no backup, or of a newer program"
+                    "it does not begin with {FIRST_LINE:?}: not a backup, or written by a newer release"
                 )));
             }
         };
@@ -153,7 +156,7 @@ impl Page {
                 Some(("end", rest)) => {
                     let wanted = format!("{} {sum} {hash:032x}", page.files.len());
                     if rest != wanted {
-                        return Err(wrong(format!("its last line says {rest:?}, its lines give {wanted:?}")));
+                        return Err(wrong(format!("its last line is {rest:?}, but should be {wanted:?}")));
                     }
                     return Ok(page);
                 }
@@ -174,26 +177,27 @@ impl Page {
     }
 }
 
-/// `of_cluster`: the name begins with the number of a node.
+/// Parses a file's line in a backup manifest. If `of_cluster` is set, the name starts with the number of a
+/// node.
 fn parse_file(rest: &str, of_cluster: bool) -> io::Result<BackupFile> {
     let mut words = rest.splitn(3, ' ');
     let (Some(bytes), Some(hash), Some(name)) = (words.next(), words.next(), words.next()) else {
-        return Err(wrong(format!("not a file's line: {rest:?}")));
+        return Err(wrong(format!("invalid file line: {rest:?}")));
     };
     let hash = u128::from_str_radix(hash, 16).ok().filter(|_| hash.len() == 32);
-    let hash = hash.ok_or_else(|| wrong(format!("not a file's hash: {rest:?}")))?;
+    let hash = hash.ok_or_else(|| wrong(format!("invalid file hash: {rest:?}")))?;
     let in_store = match name.split_once('/').filter(|_| of_cluster) {
         Some((node, name)) if number(node).is_ok() => name,
         Some(_) => "",
         None => name,
     };
     if !is_safe(in_store) {
-        return Err(wrong(format!("not a name of a store's file: {name:?}")));
+        return Err(wrong(format!("invalid file name: {name:?}")));
     }
     Ok(BackupFile { name: name.to_owned(), bytes: number(bytes)?, hash, held: false })
 }
 
-/// Whether a name from a page stays within the folder it is written to.
+/// Returns whether a file name from a backup manifest stays within the target directory.
 pub(super) fn is_safe(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     let part_fits = |part: &str| !part.is_empty() && !part.starts_with('.') && part.bytes().all(plain);
@@ -203,14 +207,14 @@ pub(super) fn is_safe(name: &str) -> bool {
 pub(super) fn number(text: &str) -> io::Result<u64> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let parsed = text.parse().ok().filter(|_| digits);
-    parsed.ok_or_else(|| wrong(format!("{text:?} is no number")))
+    parsed.ok_or_else(|| wrong(format!("{text:?} is not a number")))
 }
 
 pub(super) fn wrong(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Lines of a page, hashed as they are read.
+/// Reads the lines of a backup manifest and hashes them.
 struct Lines<'i> {
     input: &'i mut dyn BufRead,
     hasher: Hasher,
@@ -226,19 +230,19 @@ impl Lines<'_> {
         if line.pop() != Some(b'\n') {
             let long = line.len() as u64 >= LINE_BYTES_MAX - 1;
             let kind = if long { io::ErrorKind::InvalidData } else { io::ErrorKind::UnexpectedEof };
-            return Err(io::Error::new(kind, "it ends in the middle"));
+            return Err(io::Error::new(kind, "it is truncated"));
         }
         if self.bytes > PAGE_BYTES_MAX {
             return Err(wrong(format!("it is longer than {PAGE_BYTES_MAX} bytes")));
         }
-        String::from_utf8(line).map_err(|_| wrong("it is no text".to_owned()))
+        String::from_utf8(line).map_err(|_| wrong("it is not valid UTF-8".to_owned()))
     }
 
     fn field(&mut self, name: &str) -> io::Result<String> {
         let line = self.next()?;
         match line.split_once(' ') {
             Some((found, value)) if found == name => Ok(value.to_owned()),
-            _ => Err(wrong(format!("{line:?} is where {name} should be"))),
+            _ => Err(wrong(format!("expected {name}, found {line:?}"))),
         }
     }
 }
@@ -266,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_nothing_behind_it() {
+    fn a_page_round_trips_and_leaves_the_following_bytes_unread() {
         let mut stream = page().text().into_bytes();
         stream.extend_from_slice(b"bytes of the first file");
         let mut input = &stream[..];
@@ -275,12 +279,13 @@ mod tests {
     }
 
     #[test]
-    fn the_page_of_a_cluster_comes_back() {
+    fn the_page_of_a_cluster_round_trips() {
         let shard = ShardId { namespace: 17, index: 3 };
         let tree = TreePart { shard, upto: u64::MAX, tree: "n17/s3".to_owned() };
         let mut settings = NamespaceSettings::new(Mode::Available);
         settings.shards = 4;
         let parts = Parts {
+            version: 4,
             namespaces: [(17, Row::kept("carts", settings)), (18, Row::Dropped)].into(),
             functions: (0..5000u16).map(|number| (number % 251) as u8).collect(),
             users: b"{}".to_vec(),
@@ -303,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn any_flipped_bit_and_any_missing_byte_is_found() {
+    fn any_flipped_bit_and_any_truncation_is_detected() {
         let text = page().text().into_bytes();
         for at in 0..text.len() {
             assert!(Page::read(&mut &text[..at]).is_err(), "cut at {at}");
@@ -316,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stay_within_the_folder() {
+    fn file_names_cannot_escape_the_directory() {
         for name in ["FORMAT", "MANIFEST-000001", "tables/000000000007.sst"] {
             assert!(is_safe(name), "{name}");
         }
@@ -328,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_and_sums_have_limits() {
+    fn overlong_lines_and_overflowing_sizes_are_rejected() {
         let endless = vec![b'x'; 1 << 20];
         assert!(Page::read(&mut &endless[..]).is_err());
         let mut huge = page();

@@ -1,13 +1,14 @@
-//! A node's part in the backup of its cluster: what the node that takes the backup asks the others, and itself, and what they answer.
+//! The participant's side of a cluster backup: the requests that the coordinating node sends to all nodes,
+//! including itself, and their handling.
 //!
 //! ```text
-//! Begin → Pause → Mark → Take → Read …      each asked of all nodes before the next is; End whenever it is over
+//! Begin → Pause → Mark → Take → Read …      each step completes on all nodes first; End can come at any time
 //! ```
 
 use super::checkpoint::checkpoint;
 use super::folder::{BACKUP_RUNS, PAGE};
 use super::parts::TreePart;
-use super::place::{Part, Place};
+use super::stream_slot::{Participation, StreamSlot};
 use crate::node::{Inner, Node};
 use crate::runtime::Cluster;
 use bytes::Bytes;
@@ -24,10 +25,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A part without requests for this long is released: the node that takes the backup has died.
+/// A node releases its checkpoint after this time without requests, assuming that the coordinator has died.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(360);
 
-/// What is asked of a node, for the backup of this number.
+/// A request to a node, with the id of the backup that it belongs to.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct BackupCall {
     pub(super) backup: u64,
@@ -36,53 +37,57 @@ pub(super) struct BackupCall {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum BackupRequest {
-    /// Takes part: [`Begun`].
+    /// Join the backup. Returns [`BeginResponse`].
     Begin,
-    /// The shards that it leads take no writes until they are marked.
+    /// Pause writes on the shards that the node leads until the `Mark` request arrives.
     Pause,
-    /// Marks them: `Vec<(ShardId, Option<u64>)>`.
+    /// Resume the paused shards, and append an empty log entry (a mark) to each. The backup of a shard
+    /// includes the writes up to its mark. Returns `Vec<(ShardId, Option<u64>)>`.
     Mark,
-    /// Takes these shards as of their marks, and all that it has of these available namespaces: [`Taken`].
+    /// Checkpoint these shards as of the log positions that the `Mark` request fixed, and all local data of
+    /// these available namespaces. Returns [`TakeResponse`].
     Take { shards: Vec<ShardId>, namespaces: Vec<u16> },
-    /// The bytes of a file from there on, as many as go at once; of the page with the others' lengths and hashes, too.
+    /// Read one piece at `offset` from a file of the node's checkpoint, or from the manifest that lists those
+    /// files.
     Read { name: String, offset: u64 },
-    /// The backup continues.
+    /// Keep the checkpoint, because the backup is still running.
     Stay,
-    /// It is over.
+    /// Release the checkpoint.
     End,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Begun {
-    /// Version of the cluster's map that the node knows.
+pub(super) struct BeginResponse {
+    /// The version of the node's cluster map.
     pub(super) map: u64,
-    /// Available namespaces that were written to, as far as it knows.
+    /// The available namespaces that have been written to, as far as the node knows.
     pub(super) namespaces: Vec<u16>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Taken {
-    /// Length of its page.
+pub(super) struct TakeResponse {
+    /// The length in bytes of the manifest that lists the node's files.
     pub(super) page_bytes: u64,
     pub(super) trees: Vec<TreePart>,
-    /// The namespaces of which it has all that it should.
+    /// The namespaces for which the node has all the data that it is responsible for.
     pub(super) whole: Vec<u16>,
 }
 
-/// Answers another node that takes a backup.
+/// Handles a call from the node that coordinates a backup.
 pub(crate) async fn answer(node: Node, from: StoreId, body: Bytes) -> Result<Bytes, String> {
-    let asked = serde_json::from_slice(&body).map_err(|_| "it is not known here what is asked".to_owned())?;
-    asked_of(node, from, asked).await.map_err(|error| error.to_string())
+    let asked = serde_json::from_slice(&body).map_err(|_| "unknown backup request".to_owned())?;
+    handle_request(node, from, asked).await.map_err(|error| error.to_string())
 }
 
-/// Does what the node `from` asks, which may be this one.
-pub(super) async fn asked_of(
+/// Executes a request from the node `from`, which may be this one.
+pub(super) async fn handle_request(
     node: Node,
     from: StoreId,
     BackupCall { backup, ask }: BackupCall,
 ) -> Result<Bytes> {
     let inner = &node.inner;
-    let cluster = inner.cluster.get().ok_or_else(|| Error::Invalid("this node is alone".into()))?;
+    let cluster =
+        inner.cluster.get().ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
     if !matches!(ask, BackupRequest::Begin | BackupRequest::End) {
         inner.part(backup, |_| ())?;
     }
@@ -92,7 +97,7 @@ pub(super) async fn asked_of(
             let is_used =
                 |kept: &&crate::namespaces::Namespace| kept.id.mode() == Mode::Available && kept.has_trees();
             let namespaces = inner.namespaces.all().filter(is_used).map(|kept| kept.id.id()).collect();
-            json(&Begun { map: cluster.control.map().version, namespaces })
+            json(&BeginResponse { map: cluster.control.map().version, namespaces })
         }
         BackupRequest::Pause => {
             cluster.pause_shards();
@@ -123,18 +128,19 @@ pub(super) async fn asked_of(
 
 fn json(answer: &impl Serialize) -> Result<Bytes> {
     let bytes = serde_json::to_vec(answer);
-    bytes.map(Bytes::from).map_err(|error| Error::Storage(format!("an answer can't be written: {error}")))
+    bytes.map(Bytes::from).map_err(|error| Error::Storage(format!("cannot encode the response: {error}")))
 }
 
 impl Inner {
     fn begin_part(&self, cluster: &Cluster, backup: u64, taker: StoreId) -> Result<()> {
-        let is_gone = |part: &mut Part| part.taker != cluster.me && !cluster.transport.is_up(part.taker);
-        // The end of an unreachable node's part is not waited for.
+        let is_gone =
+            |part: &mut Participation| part.taker != cluster.me && !cluster.transport.is_up(part.taker);
+        // Abandon an earlier backup whose coordinator is unreachable, instead of waiting for its end.
         drop(self.part.lock().take_if(is_gone));
-        let index = Place::take(&self.saves);
+        let index = StreamSlot::take(&self.saves);
         let index = index.ok_or_else(|| Error::NotNow(BACKUP_RUNS.to_owned()))?;
         let touched = self.clock.monotonic();
-        let part = Part { backup, taker, index: Arc::new(index), marks: BTreeMap::new(), touched };
+        let part = Participation { backup, taker, index: Arc::new(index), marks: BTreeMap::new(), touched };
         *self.part.lock() = Some(part);
         Ok(())
     }
@@ -143,31 +149,32 @@ impl Inner {
         self.part.lock().take_if(|part| part.backup == backup);
     }
 
-    fn part<T>(&self, backup: u64, work: impl FnOnce(&mut Part) -> T) -> Result<T> {
+    fn part<T>(&self, backup: u64, work: impl FnOnce(&mut Participation) -> T) -> Result<T> {
         let mut part = self.part.lock();
         let part = part.as_mut().filter(|part| part.backup == backup);
-        let part = part.ok_or_else(|| Error::NotNow("the node was started anew meanwhile".into()))?;
+        let part = part.ok_or_else(|| Error::NotNow("the node restarted during the backup".into()))?;
         part.touched = self.clock.monotonic();
         Ok(work(part))
     }
 
-    /// Releases a part that is not read any more.
-    pub(crate) fn forget_part(&self) {
+    /// Releases this node's checkpoint if the coordinator has stopped sending requests.
+    pub(crate) fn release_abandoned_backup(&self) {
         let now = self.clock.monotonic();
         let forgotten = self.part.lock().take_if(|part| now.saturating_sub(part.touched) >= FORGOTTEN_AFTER);
         if forgotten.is_some() {
             tracing::warn!(
                 event = "backup_failed",
-                "a backup of the cluster was given up: the node that took it is silent"
+                "abandoned a backup of the cluster: the coordinating node sends no more requests"
             );
         }
     }
 }
 
-/// Links the files of what the node is to give. Blocks for as long as a flush takes.
-fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Result<Taken> {
+/// Creates the checkpoint that this node contributes to a cluster backup. Blocks for the duration of a flush.
+fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Result<TakeResponse> {
     let inner = &*node.inner;
-    let cluster = inner.cluster.get().ok_or_else(|| Error::Invalid("this node is alone".into()))?;
+    let cluster =
+        inner.cluster.get().ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
     let (index, marks) = inner.part(backup, |part| (Arc::clone(&part.index), part.marks.clone()))?;
     let moved = |shard: &ShardId| {
         Error::NotNow(format!("shard {} of namespace {} has moved meanwhile", shard.index, shard.namespace))
@@ -175,7 +182,7 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
     let mut trees = Vec::new();
     for shard in shards {
         let mark = marks.get(shard).ok_or_else(|| moved(shard))?;
-        let tree = cluster.with_replica(*shard, |replica, _, _| replica.tree().clone());
+        let tree = cluster.with_replica(*shard, |replica, _, _| replica.tree(*shard).cloned()).flatten();
         trees.push(of_tree(*shard, mark.version(), tree.ok_or_else(|| moved(shard))?));
     }
     let whole = add_available(node, cluster, namespaces, &mut trees)?;
@@ -185,7 +192,8 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
         let mark = marks.get(*shard).copied().unwrap_or_default();
         cluster.with_replica(**shard, |replica, _, _| replica.release_history(mark)) == Some(true)
     };
-    // All of them are released.
+    // Count instead of short-circuiting, because `is_kept` also releases the old versions that each shard
+    // retained for the backup.
     let kept = shards.iter().filter(is_kept).count();
     let renamed = trees.iter().find(|(tree, part)| *tree.name() != *part.tree);
     if let Some(shard) =
@@ -198,7 +206,7 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
     let text = page.text();
     write_whole(&*inner.fs, &index.dir.join(PAGE), text.as_bytes())?;
     let trees = trees.into_iter().map(|(_, part)| part).collect();
-    Ok(Taken { page_bytes: text.len() as u64, trees, whole })
+    Ok(TakeResponse { page_bytes: text.len() as u64, trees, whole })
 }
 
 fn of_tree(shard: ShardId, upto: u64, tree: Tree) -> (Tree, TreePart) {
@@ -206,7 +214,7 @@ fn of_tree(shard: ShardId, upto: u64, tree: Tree) -> (Tree, TreePart) {
     (tree, TreePart { shard, upto, tree: name })
 }
 
-/// Adds what the node has of available namespaces. Answers those of which it has all that it should.
+/// Adds the node's trees of these available namespaces. Returns the namespaces whose local data is complete.
 fn add_available(
     node: &Node,
     cluster: &Cluster,
@@ -215,7 +223,7 @@ fn add_available(
 ) -> Result<Vec<u16>> {
     let mut whole = Vec::new();
     for namespace in namespaces {
-        // A stale replica gives nothing: its entries may have been deleted.
+        // Skip a stale replica, because it may still hold entries that the other replicas have deleted.
         let Some(is_whole) = cluster.available.is_complete(&node.host(), *namespace)? else { continue };
         whole.extend(Some(*namespace).filter(|_| is_whole));
         let Some(kept) = node.inner.namespaces.get(*namespace) else { continue };

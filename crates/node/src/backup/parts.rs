@@ -1,13 +1,13 @@
-//! What the page of a cluster's backup says beside the files: which namespaces there are, and which node gave which trees.
+//! The additional lines in the manifest of a cluster backup: the namespaces, and the trees of each node.
 //!
 //! ```text
-//! namespace 0 5310003…                          id, and the row of the store's table of namespaces in hexadecimal
-//! functions 7b2276…                             the libraries of functions, in as many of these lines as it takes
-//! users 7b2276…                                 the same of the users
-//! node n1                                       a node, numbered from 0 in this order; its files are below `files/<number>/`
-//! tree 0 3 1099511627999 n0/s3                  of that node: namespace, place of the shard, version up to which it counts, name
-//! absent n4                                     a node that was not needed and did not answer
-//! absent data: shard 3 of namespace 0 …         data that a partial backup lacks
+//! namespace 0 5310003…               id, and the row of the namespace table in hexadecimal
+//! functions 7b2276…                  the function libraries, on as many lines as needed
+//! users 7b2276…                      the users, likewise
+//! node n1                            a node; numbered from 0 in this order, files in `files/<number>/`
+//! tree 0 3 1099511627999 n0/s3       a tree of that node: namespace, shard index, highest version, name
+//! absent n4                          a node that did not respond and was not needed
+//! absent data: shard 3 of namesp…    data that a partial backup lacks
 //! ```
 
 use super::page::{number, wrong};
@@ -17,50 +17,57 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 
-/// Bytes of libraries and users in one line: as text they are twice as long.
+/// The number of bytes of libraries or users per line. Hexadecimal encoding doubles their length.
 const LINE_BYTES: usize = 1024;
 
-/// Marks an `absent` line that describes missing data. Earlier releases reject a page with a new kind of
-/// line, but can restore one with these.
+/// The prefix of an `absent` line of the backup manifest that describes missing data. Earlier releases reject
+/// a manifest with a new kind of line, but can restore one with these.
 const MISSING_DATA: &str = "data: ";
 
-/// What nodes of a cluster gave to a backup.
+/// The contributions of a cluster's nodes to a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Parts {
-    /// The namespaces that there were, by id.
+    /// The cluster version, or 0 if the backup records none.
+    pub(crate) version: u16,
+    /// The namespaces at the time of the backup, by id.
     pub(crate) namespaces: BTreeMap<u16, Row>,
-    /// The libraries of functions that there were, as [`Libraries::encode`](kvorum_catalog::functions::Libraries::encode) writes them; empty: none.
+    /// The function libraries as encoded by
+    /// [`Libraries::encode`](kvorum_catalog::functions::Libraries::encode); empty if there are none.
     pub(crate) functions: Vec<u8>,
-    /// The users that there were, encoded in the same way; empty: none was ever changed.
+    /// The encoded user accounts; empty if they were never changed.
     pub(crate) users: Vec<u8>,
-    /// The nodes that gave something.
+    /// The nodes that contributed data.
     pub nodes: Vec<NodePart>,
-    /// Names of nodes that did not answer, and without which nothing is missing.
+    /// The names of nodes that did not respond and were not needed.
     pub absent: Vec<String>,
     /// Descriptions of the data that a partial backup lacks. Empty if the backup is complete.
     pub missing: Vec<String>,
 }
 
-/// What a node gave.
+/// One node's contribution to a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodePart {
-    /// Its name.
+    /// The node's name.
     pub name: String,
     pub(crate) trees: Vec<TreePart>,
 }
 
-/// A shard, as one of the nodes that keep it gave it.
+/// One node's copy of a shard in a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TreePart {
     pub(crate) shard: ShardId,
-    /// What is newer does not belong to the backup.
+    /// The highest version that belongs to the backup.
     pub(crate) upto: u64,
-    /// The name of its tree in the node's part.
+    /// The name of the shard's tree in the node's files.
     pub(crate) tree: String,
 }
 
 impl Parts {
     pub(super) fn add_text(&self, text: &mut String) {
+        // Earlier releases refuse a backup with this line, and can restore one without it.
+        if self.version > kvorum_catalog::version::OLDEST {
+            text.push_str(&format!("version {}\n", self.version));
+        }
         for (id, row) in &self.namespaces {
             text.push_str(&format!("namespace {id} {}\n", text_of(&row.encode())));
         }
@@ -70,18 +77,19 @@ impl Parts {
             }
         }
         for node in &self.nodes {
-            text.push_str(&format!("node {}\n", in_a_line(&node.name)));
+            text.push_str(&format!("node {}\n", escape_controls(&node.name)));
             for TreePart { shard, upto, tree } in &node.trees {
                 text.push_str(&format!("tree {} {} {upto} {tree}\n", shard.namespace, shard.index));
             }
         }
-        self.absent.iter().for_each(|name| text.push_str(&format!("absent {}\n", in_a_line(name))));
+        self.absent.iter().for_each(|name| text.push_str(&format!("absent {}\n", escape_controls(name))));
         for data in &self.missing {
-            text.push_str(&format!("absent {MISSING_DATA}{}\n", in_a_line(data)));
+            text.push_str(&format!("absent {MISSING_DATA}{}\n", escape_controls(data)));
         }
     }
 
-    /// Takes in a line; fails if it is none of these.
+    /// Parses one of the manifest lines that only a cluster backup has. Fails if the line is of an unknown
+    /// kind.
     pub(super) fn take(&mut self, line: &str) -> io::Result<()> {
         let unknown = || wrong(format!("an unknown line: {line:?}"));
         let (word, rest) = line.split_once(' ').ok_or_else(unknown)?;
@@ -92,6 +100,10 @@ impl Parts {
                 let row = row.map_err(|lacks| wrong(format!("namespace {id} lacks {lacks}")))?;
                 self.namespaces.insert(small(id)?, row);
             }
+            "version" => match small(rest)? {
+                version @ ..=kvorum_catalog::version::NEWEST => self.version = version,
+                version => return Err(wrong(format!("cluster version {version} needs a newer release"))),
+            },
             "functions" => self.functions.extend(bytes_of(rest).ok_or_else(unknown)?),
             "users" => self.users.extend(bytes_of(rest).ok_or_else(unknown)?),
             "node" => self.nodes.push(NodePart { name: rest.to_owned(), trees: Vec::new() }),
@@ -113,9 +125,9 @@ impl Parts {
     }
 }
 
-/// Names may come from untrusted clients: characters that would end the line or hide in it are
-/// escaped.
-fn in_a_line(name: &str) -> String {
+/// Escapes control characters, which could end the line or hide text in it. Names may come from untrusted
+/// clients.
+fn escape_controls(name: &str) -> String {
     name.chars()
         .flat_map(|letter| if letter.is_control() { letter.escape_default().collect() } else { vec![letter] })
         .collect()

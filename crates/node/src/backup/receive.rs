@@ -1,11 +1,12 @@
-//! The other end of a stream: a backup's folder, there whole or not at all.
+//! Receives a backup stream and writes it to a directory atomically.
 //!
-//! A folder that holds a backup already is brought up to date: what it has is not sent again. The new files come into a folder beside, linked to those
-//! that are there, and move in under a name of their own; then the new page takes the place of the old one, in one step.
+//! A directory that already holds a backup is updated incrementally: files that it has are not sent again.
+//! The new backup is assembled in a sibling directory, with hard links to the existing files, and is moved in
+//! under a unique name. Finally the new backup manifest atomically replaces the old one.
 
 use super::folder::{PAGE, Progress, files_dir, write_page};
 use super::page::{BackupFile, FILES, Page};
-use super::restore::{is_backup, read_page, refuse_what_holds_something};
+use super::restore::{ensure_empty, is_backup, read_page};
 use kvorum_catalog::files::{
     Hasher, Output, PIECE_BYTES, copy, create_durably, failed, join, list, parent_of, remove_quietly,
     sync_tree,
@@ -16,43 +17,43 @@ use std::collections::{HashMap, HashSet};
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// Files that a node is told of at most, the largest first: the list is bounded like the answer to
-/// it.
+/// The maximum number of files that an incremental backup asks the node to omit because the target directory
+/// already has them. The largest files are listed first. This limits the size of the request.
 const HELD_MAX: usize = 100_000;
 
-/// The backup that a folder holds, by which the next one into the same folder is shorter.
+/// The files of an existing backup, which the next backup into the same directory can omit.
 #[derive(Debug, Default)]
 pub struct Held {
     store_id: Option<String>,
-    /// Where the bytes of a hash are, and how many they are.
+    /// The path and length of each file, by hash.
     files: HashMap<u128, (PathBuf, u64)>,
 }
 
 impl Held {
-    /// The hashes to ask for a backup with, as [`Node::backup_without`](crate::Node::backup_without) takes them: one a line.
+    /// Returns the hashes for [`Node::backup_without`](crate::Node::backup_without) as text, one per line.
     pub fn text(&self) -> String {
         let mut all: Vec<(u64, u128)> = self.files.iter().map(|(hash, (_, bytes))| (*bytes, *hash)).collect();
         all.sort_unstable_by(|a, b| b.cmp(a));
         all.iter().take(HELD_MAX).map(|(_, hash)| format!("{hash:032x}\n")).collect()
     }
 
-    /// Reads such a text.
+    /// Parses a list of hashes, one per line.
     ///
     /// # Errors
-    /// [`Error::Invalid`] with the line that is no hash.
+    /// [`Error::Invalid`] with the first line that is not a hash.
     pub fn parse(text: &str) -> Result<HashSet<u128>> {
         let hash = |line: &str| {
             let hash = u128::from_str_radix(line, 16).ok().filter(|_| line.len() == 32);
-            hash.ok_or_else(|| Error::Invalid(format!("{:?} is no hash of a file", line.escape_debug())))
+            hash.ok_or_else(|| Error::Invalid(format!("{:?} is not a file hash", line.escape_debug())))
         };
         text.lines().take(HELD_MAX).map(hash).collect()
     }
 }
 
-/// What is in the folder where a backup is to go: nothing, or an earlier one. Anything else is refused.
+/// Inspects the target directory of a backup. Fails unless it is missing, empty or holds an earlier backup.
 pub fn held(fs: &dyn Fs, target: &Path) -> Result<Held> {
     if !is_backup(fs, target)? {
-        refuse_what_holds_something(fs, target)?;
+        ensure_empty(fs, target)?;
         return Ok(Held::default());
     }
     let page = read_page(fs, target)?;
@@ -60,7 +61,7 @@ pub fn held(fs: &dyn Fs, target: &Path) -> Result<Held> {
     let mut files = HashMap::with_capacity(page.files.len());
     for file in page.files {
         let path = join(&dir, &file.name);
-        // Of one that is cut short, or gone, the bytes come again.
+        // A file that is truncated or missing is transferred again.
         let length = fs.open(&path, false).and_then(|file| file.len());
         if length.is_ok_and(|bytes| bytes == file.bytes) {
             files.insert(file.hash, (path, file.bytes));
@@ -69,8 +70,9 @@ pub fn held(fs: &dyn Fs, target: &Path) -> Result<Held> {
     Ok(Held { store_id: Some(page.store_id), files })
 }
 
-/// Writes the stream of [`Backup`](super::Backup) into `target`, which must not exist, be empty, or hold what `held` says. Every file is compared with
-/// its hash as it comes; the backup is there when all of it is durable. In memory is no more than the page and one piece. Blocks.
+/// Writes the stream of a [`Backup`](super::Backup) into `target`, which must be missing, empty, or hold the
+/// backup that `held` describes. Every file is verified against its hash on arrival, and the backup appears
+/// only when all of it is durable. Only the manifest and one piece of a file are kept in memory. Blocks.
 pub fn receive(
     fs: &dyn Fs,
     stream: &mut dyn Read,
@@ -81,7 +83,7 @@ pub fn receive(
     let unfinished = unfinished_name(fs, target)?;
     let received = receive_into(fs, stream, &unfinished, held, progress).and_then(|page| {
         match held.store_id {
-            Some(_) => take_the_place(fs, &unfinished, target, &page)?,
+            Some(_) => replace_earlier_backup(fs, &unfinished, target, &page)?,
             None => {
                 if fs.exists(target).map_err(|error| failed("look for", target, error))? {
                     fs.remove_dir(target).map_err(|error| failed("replace", target, error))?;
@@ -99,8 +101,8 @@ pub fn receive(
     received
 }
 
-/// Moves a backup into the folder of an earlier one, which is whole until the new one is.
-fn take_the_place(fs: &dyn Fs, from: &Path, target: &Path, page: &Page) -> Result<()> {
+/// Moves a backup into the directory of an earlier one, which stays intact until the new one is complete.
+fn replace_earlier_backup(fs: &dyn Fs, from: &Path, target: &Path, page: &Page) -> Result<()> {
     let sync = |dir: &Path| fs.sync_dir(dir).map_err(|error| failed("sync", dir, error));
     let rename = |from: &Path, to: &Path| fs.rename(from, to).map_err(|error| failed("rename", from, error));
     let own = page.files_name();
@@ -117,10 +119,10 @@ fn take_the_place(fs: &dyn Fs, from: &Path, target: &Path, page: &Page) -> Resul
     Ok(())
 }
 
-/// An unused name beside the target.
+/// Returns an unused path next to the target.
 fn unfinished_name(fs: &dyn Fs, target: &Path) -> Result<PathBuf> {
     let Some(name) = target.file_name() else {
-        return Err(Error::Invalid(format!("{} is no name for a folder", target.display())));
+        return Err(Error::Invalid(format!("{} is not a valid directory name", target.display())));
     };
     let name = format!("{}.unfinished-{:08x}", name.to_string_lossy(), fs.random() as u32);
     Ok(parent_of(target).join(name))
@@ -134,10 +136,10 @@ fn receive_into(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Page> {
     let mut stream = BufReader::with_capacity(PIECE_BYTES, stream);
-    let mut page = Page::read(&mut stream).map_err(|error| broken("the page at its head", &error))?;
+    let mut page = Page::read(&mut stream).map_err(|error| broken("the backup's file list", &error))?;
     if let Some(known) = held.store_id.as_ref().filter(|known| **known != page.store_id) {
         return Err(Error::Invalid(format!(
-            "the folder holds a backup of {known}, and this one is of {}: name another folder",
+            "the directory holds a backup of {known}, but this one is of {}: choose another directory",
             page.store_id
         )));
     }
@@ -158,25 +160,28 @@ fn receive_into(
     }
     let rest = stream.fill_buf().map_err(|error| broken("its end", &error))?;
     if !rest.is_empty() {
-        return Err(Error::Storage("the transfer broke: bytes follow its last file".to_owned()));
+        return Err(Error::Storage("the transfer failed: unexpected data after the last file".to_owned()));
     }
     sync_tree(fs, &root)?;
-    // Last: without it the folder is not taken for a backup.
+    // Write the manifest last, because it marks the directory as a backup.
     write_page(fs, dir, &page)?;
     Ok(page)
 }
 
-/// A file whose bytes are here already.
+/// Adds a file whose contents the earlier backup already has.
 fn link_file(fs: &dyn Fs, held: &Held, root: &Path, file: &BackupFile) -> Result<()> {
     let found = held.files.get(&file.hash).filter(|(_, bytes)| *bytes == file.bytes);
     let (from, _) = found.ok_or_else(|| {
-        Error::Storage(format!("the transfer broke: {} was left out, and is not here", file.name))
+        Error::Storage(format!(
+            "the transfer failed: {} was omitted, but the earlier backup lacks it",
+            file.name
+        ))
     })?;
     let to = join(root, &file.name);
     let parent = parent_of(&to);
     fs.create_dir_all(&parent).map_err(|error| failed("create", &parent, error))?;
     if fs.hard_link(from, &to).is_err() {
-        // The device gives no second names.
+        // The file system does not support hard links.
         copy(fs, from, &to)?;
     }
     Ok(())
@@ -208,7 +213,7 @@ fn receive_file(
     }
     if hasher.finish() != file.hash {
         return Err(Error::Storage(format!(
-            "{} came with the hash {:032x} instead of {:032x}: the transfer broke, or the node's file is damaged (kvorum check tells)",
+            "{} arrived with the hash {:032x} instead of {:032x}: the transfer failed, or the node's file is damaged (run kvorum check)",
             file.name,
             hasher.finish(),
             file.hash
@@ -218,5 +223,5 @@ fn receive_file(
 }
 
 fn broken(at: &str, error: &io::Error) -> Error {
-    Error::Storage(format!("the transfer broke in {at}: {error}"))
+    Error::Storage(format!("the transfer failed in {at}: {error}"))
 }

@@ -1,4 +1,4 @@
-//! From a backup to a store that can be served: a new one, with an id of its own and an epoch far above.
+//! Restores a backup as a new store, which gets its own id and a much higher epoch.
 
 use super::folder::{PAGE, Progress, files_dir};
 use super::merge::{Source, merge};
@@ -18,31 +18,33 @@ use std::io::{self, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Where a restore works, in the folder that it fills.
+/// The working directory of a restore, inside the target directory.
 pub(super) const WORK: &str = "restore.tmp";
 
-/// Without it the folder is no store.
+/// The file that marks a directory as a store.
 const FORMAT: &str = "FORMAT";
 
-/// Memory for the store while its id is written, in bytes.
+/// The memory budget of the store while its id is written, in bytes.
 const MEMORY_BYTES: u64 = 16 << 20;
 
-/// What was restored.
+/// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restored {
-    /// The page of the backup.
+    /// The manifest of the restored backup.
     pub page: Page,
     /// The id of the new store.
     pub store_id: String,
-    /// The epoch that it is in; the first start is in the next.
+    /// The epoch of the new store. Its first start uses the next one.
     pub epoch: u64,
-    /// Whether it was taken of a single node of a cluster, which may have kept a part of everything.
+    /// Whether the backup was taken of a single node of a cluster, which may have stored only part of the
+    /// data.
     pub is_part: bool,
 }
 
-/// Makes a store in `data` of the backup in `source`. `data` must not exist, be empty, or hold what a restore left that was killed: then it is done
-/// anew. All hashes are compared before any file of the store is there; a store that was not completed is not served. Blocks.
+/// Creates a store in `data` from the backup in `source`. `data` must be missing, empty, or hold an
+/// interrupted restore, which is then started over. All hashes are verified before any file of the store is
+/// put in place, and an incomplete store is never served. Blocks.
 pub fn restore(
     parts: &NodeParts,
     source: &Path,
@@ -55,26 +57,26 @@ pub fn restore(
     if is_unfinished(fs, data)? {
         remove_unfinished(fs, data)?;
     }
-    refuse_what_holds_something(fs, data)?;
+    ensure_empty(fs, data)?;
     let restored = fill(parts, &page, source, data, progress);
     if restored.is_err() && is_unfinished(fs, data)? {
         if let Err(error) = remove_unfinished(fs, data) {
             tracing::warn!("{} is left over and may be deleted: {error}", data.display());
         }
         if !was_there {
-            // Fails, and shall, if something else is there.
+            // Fails, as intended, if the directory contains anything else.
             let _ = fs.remove_dir(data);
         }
     }
-    let New { epoch, was_member } = restored?;
+    let NewIdentity { epoch, was_member } = restored?;
     Ok(Restored { page, store_id: id_text(&parts.seed.to_le_bytes()), epoch, is_part: was_member })
 }
 
-/// Refuses a folder that holds something.
-pub(super) fn refuse_what_holds_something(fs: &dyn Fs, dir: &Path) -> Result<()> {
+/// Fails if the directory is not empty.
+pub(super) fn ensure_empty(fs: &dyn Fs, dir: &Path) -> Result<()> {
     match list(fs, dir)?.first() {
         Some(entry) => Err(Error::Invalid(format!(
-            "{} is not empty: it holds {}. Name a folder that does not exist or is empty",
+            "{} is not empty: it holds {}. Choose a directory that does not exist or is empty",
             dir.display(),
             entry.name
         ))),
@@ -82,21 +84,22 @@ pub(super) fn refuse_what_holds_something(fs: &dyn Fs, dir: &Path) -> Result<()>
     }
 }
 
-/// Refuses a folder in which a restore was killed: it holds nothing yet, or not all.
+/// Fails if the directory holds an interrupted restore, whose data is missing or incomplete.
 ///
 /// # Errors
-/// [`Error::Invalid`], which says how the restore is done anew.
+/// [`Error::Invalid`], with instructions for repeating the restore.
 pub fn refuse_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
     if !is_unfinished(fs, data)? {
         return Ok(());
     }
     let data = data.display();
     Err(Error::Invalid(format!(
-        "{data} holds a restore that was broken off: do it again, with kvorum restore SOURCE --data {data}"
+        "{data} holds an interrupted restore: repeat it with kvorum restore SOURCE --data {data}"
     )))
 }
 
-/// The folder to work in is there first, and `FORMAT` last.
+/// Returns whether a restore was interrupted. A restore creates its working directory first and `FORMAT`
+/// last.
 fn is_unfinished(fs: &dyn Fs, data: &Path) -> Result<bool> {
     let exists = |name: &str| {
         let path = data.join(name);
@@ -105,7 +108,7 @@ fn is_unfinished(fs: &dyn Fs, data: &Path) -> Result<bool> {
     Ok(exists(WORK)? && !exists(FORMAT)?)
 }
 
-/// Removes what a restore has made; the folder that marks it last.
+/// Removes the files of an interrupted restore. The working directory, which marks it, is removed last.
 fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
     for entry in list(fs, data)? {
         let path = data.join(&entry.name);
@@ -129,7 +132,7 @@ fn fill(
     source: &Path,
     data: &Path,
     progress: &mut dyn FnMut(Progress),
-) -> Result<New> {
+) -> Result<NewIdentity> {
     let fs = &*parts.storage.fs;
     let work = data.join(WORK);
     create_durably(fs, &work)?;
@@ -139,14 +142,14 @@ fn fill(
         Some(given) => merge(&Source { parts, page, files: &files }, given, &copy, progress)?,
         None => copy_whole(fs, page, &files, &copy, progress)?,
     }
-    let new = make_new(parts, &copy, &store)?;
+    let new = copy_with_new_identity(parts, &copy, &store)?;
     sync_tree(fs, &work)?;
     move_up(fs, &store, data)?;
     remove_quietly(fs, &work);
     Ok(new)
 }
 
-/// Copies the files of one store's backup, each compared with its hash.
+/// Copies the files of a single store's backup and verifies their hashes.
 fn copy_whole(
     fs: &dyn Fs,
     page: &Page,
@@ -173,32 +176,31 @@ fn id_text(id: &[u8; 16]) -> String {
     id.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A store that was made of another one.
-struct New {
+/// The result of giving a copied store a new identity.
+struct NewIdentity {
     epoch: u64,
-    /// Whether the other one was a member of groups.
+    /// Whether the original store belonged to a replicated node.
     was_member: bool,
 }
 
-/// Gives the store in `copy` an id and an epoch of its own, and makes a checkpoint of that in
-/// `target`: a store without a log, so that its first start may put the log wherever its settings
-/// say.
-fn make_new(parts: &NodeParts, copy: &Path, target: &Path) -> Result<New> {
+/// Gives the store in `copy` a new id and epoch, and writes a checkpoint of it to `target`. A checkpoint has
+/// no log, so its first start can put the log wherever its settings say.
+fn copy_with_new_identity(parts: &NodeParts, copy: &Path, target: &Path) -> Result<NewIdentity> {
     let store = open_store(parts, copy)?;
     let (system, _) = System::open(&store)?;
     let was_member = system.is_replicated()?;
-    let epoch = system.become_new(&store, parts.seed.to_le_bytes(), promised_epoch)?;
+    let epoch = system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?;
     store.checkpoint(target)?;
     store.close()?;
-    Ok(New { epoch, was_member })
+    Ok(NewIdentity { epoch, was_member })
 }
 
-/// Gives the closed store in `dir` an id and an epoch of its own, where it is: it was made of another one and has not all that the other has
-/// acknowledged. Answers the id. Blocks.
-pub fn make_own(parts: &NodeParts, dir: &Path) -> Result<String> {
+/// Gives the closed store in `dir` a new id and epoch in place, and returns the id. This is for a store that
+/// was derived from another one and lacks some of its acknowledged writes. Blocks.
+pub fn assign_new_identity(parts: &NodeParts, dir: &Path) -> Result<String> {
     let store = open_store(parts, dir)?;
     let (system, _) = System::open(&store)?;
-    system.become_new(&store, parts.seed.to_le_bytes(), promised_epoch)?;
+    system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?;
     store.flush()?;
     store.close()?;
     Ok(id_text(&parts.seed.to_le_bytes()))
@@ -212,14 +214,14 @@ pub(super) fn open_store(parts: &NodeParts, dir: &Path) -> Result<Store> {
     Ok(Store::open(dir, settings, parts.storage.clone())?)
 }
 
-/// Whether a folder is a backup's.
+/// Returns whether a directory holds a backup.
 pub fn is_backup(fs: &dyn Fs, dir: &Path) -> Result<bool> {
     let page = dir.join(PAGE);
     fs.exists(&page).map_err(|error| failed("look for", &page, error))
 }
 
-/// Moves a finished store into its folder. `FORMAT` comes last: without it, but with `CURRENT`,
-/// which comes first, the folder can't be opened.
+/// Moves a finished store into its directory. `CURRENT` is moved first and `FORMAT` last, because a directory
+/// with `CURRENT` but no `FORMAT` cannot be opened.
 fn move_up(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
     let index = |name: &str| match name {
         "CURRENT" => 0,
@@ -241,23 +243,24 @@ fn move_up(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
     fs.sync_dir(to).map_err(|error| failed("sync", to, error))
 }
 
-/// Reads a backup's page.
+/// Reads the manifest of the backup in `dir`.
 pub(super) fn read_page(fs: &dyn Fs, dir: &Path) -> Result<Page> {
     let path = dir.join(PAGE);
     if !is_backup(fs, dir)? {
-        return Err(Error::Invalid(format!("{} is no backup: it has no file {PAGE}", dir.display())));
+        return Err(Error::Invalid(format!("{} is not a backup: it has no file {PAGE}", dir.display())));
     }
     let file = fs.open(&path, false).map_err(|error| failed("open", &path, error))?;
     let mut input = BufReader::new(Cursor { file, offset: 0 });
     let page = Page::read(&mut input)
-        .map_err(|error| damaged(&path, 0, "the page of a backup", error.to_string()))?;
+        .map_err(|error| damaged(&path, 0, "the file list of a backup", error.to_string()))?;
     match input.bytes().next() {
         None => Ok(page),
-        Some(_) => Err(damaged(&path, 0, "nothing behind the last line", "more bytes")),
+        Some(_) => Err(damaged(&path, 0, "nothing after the last line", "more bytes")),
     }
 }
 
-/// Reads a file of a backup, compares it with its line in the page, and hands its bytes on. `files`: the folder of the backup's files.
+/// Reads a file of a backup, passes its contents to `each`, and verifies the length and hash that the
+/// manifest lists. `files` is the directory with the backup's files.
 pub(super) fn verify_file(
     fs: &dyn Fs,
     files: &Path,
@@ -285,10 +288,11 @@ pub(super) fn verify_file(
     Ok(())
 }
 
-/// Compares a backup with its page: the page, and what is wrong with its files. Blocks.
+/// Verifies the files of a backup against its manifest. Returns the manifest and the errors found in the
+/// files. Blocks.
 ///
 /// # Errors
-/// If there is no page or it is damaged itself.
+/// Fails if the manifest is missing or damaged.
 pub fn inspect(fs: &dyn Fs, source: &Path, progress: &mut dyn FnMut(Progress)) -> Result<(Page, Vec<Error>)> {
     let page = read_page(fs, source)?;
     let mut done = Progress { bytes: 0, of_bytes: page.bytes() };

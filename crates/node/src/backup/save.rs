@@ -1,4 +1,5 @@
-//! `BGSAVE` and `SAVE`: a checkpoint in the data folder, `checkpoints/<Unix milliseconds>`, laid out as a backup. The last one is kept.
+//! `BGSAVE` and `SAVE`: a checkpoint with the layout of a backup, in `checkpoints/<Unix milliseconds>` under
+//! the data directory. Only the last one is kept.
 
 use super::checkpoint::checkpoint;
 use super::folder::{PAGE, write_page};
@@ -11,8 +12,8 @@ use kvorum_engine::fs::Fs;
 use std::path::Path;
 
 impl Node {
-    /// Makes a checkpoint `checkpoints/<Unix milliseconds>` in the data folder, and removes the one before; false if one is being made
-    /// already. Blocks.
+    /// Creates the checkpoint `checkpoints/<Unix milliseconds>` in the data directory and removes the
+    /// previous one. Returns `false` if a checkpoint is already running. Blocks.
     pub fn save(&self) -> Result<bool> {
         if !self.inner.saves.begin() {
             return Ok(false);
@@ -22,7 +23,7 @@ impl Node {
         saved.map(|_| true)
     }
 
-    /// As [`Node::save`], on a thread of its own.
+    /// Like [`Node::save`], but runs on a separate thread.
     pub fn save_in_background(&self) -> Result<bool> {
         if !self.inner.saves.begin() {
             return Ok(false);
@@ -45,6 +46,8 @@ impl Node {
 }
 
 fn save(inner: &Inner) -> Result<Page> {
+    // If periodic maintenance made this write afterwards, it would count as a change since the checkpoint.
+    inner.persist_clock_history()?;
     let (fs, all) = (&*inner.saves.fs, inner.saves.data.join(CHECKPOINTS));
     let mut time_ms = inner.time.now();
     while fs.exists(&all.join(time_ms.to_string())).map_err(|error| failed("look for", &all, error))? {
@@ -75,7 +78,8 @@ fn save(inner: &Inner) -> Result<Page> {
     made
 }
 
-/// Removes a checkpoint. Its page goes first, durably: what a crash in between leaves is no checkpoint any more, and says so.
+/// Removes a checkpoint. Its `BACKUP` manifest is durably removed first, so that the remains after a crash
+/// are not mistaken for a checkpoint.
 fn remove_old(fs: &dyn Fs, dir: &Path) -> Result<()> {
     let page = dir.join(PAGE);
     if fs.exists(&page).map_err(|error| failed("look for", &page, error))? {

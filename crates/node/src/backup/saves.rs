@@ -1,4 +1,4 @@
-//! What a node knows of the checkpoints and backups that it makes.
+//! Tracks the checkpoints and backups that a node makes.
 
 use super::page::Page;
 use super::restore::{WORK, read_page};
@@ -16,11 +16,11 @@ pub(super) const CHECKPOINTS: &str = "checkpoints";
 const STREAMS: &str = "backup.tmp";
 /// A directory with one file, whose name is the time of the last backup that this node sent completely.
 const LAST_BACKUP: &str = "last-backup";
-/// What the name of a checkpoint ends with while it is made.
+/// The suffix of a checkpoint's name while it is being written.
 pub(super) const UNFINISHED: &str = ".tmp";
 
-/// What a node knows of its checkpoints and backups.
-pub(crate) struct Saves {
+/// The state of a node's checkpoints and backups.
+pub(crate) struct CheckpointTracker {
     pub(super) fs: Arc<dyn Fs>,
     pub(super) data: PathBuf,
     clock: Arc<dyn Clock>,
@@ -31,7 +31,7 @@ pub(crate) struct Saves {
 }
 
 struct State {
-    /// Since when one is being made, by the clock that never goes back.
+    /// The start of the running checkpoint, on the monotonic clock.
     running_since: Option<Duration>,
     last_ms: u64,
     last_sequence: u64,
@@ -45,27 +45,28 @@ struct State {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SaveStats {
-    /// Time since the one that is being made was begun.
+    /// The time since the running checkpoint started.
     pub running: Option<Duration>,
-    /// When the last one was taken, Unix milliseconds; the node's start if there is none.
+    /// The time of the last checkpoint in Unix milliseconds, or of the node's start if there is none.
     pub last_ms: u64,
-    /// How long it took to make the last one of this run.
+    /// The duration of the last checkpoint since the node started.
     pub last_took: Option<Duration>,
     /// Whether the last attempt failed.
     pub last_failed: bool,
-    /// Checkpoints made by this run.
+    /// The number of checkpoints since the node started.
     pub saves: u64,
     /// When the last checkpoint or completely sent backup was taken, in Unix milliseconds.
     pub last_success_ms: Option<u64>,
-    /// Writes since the last one.
+    /// The number of writes since the last checkpoint.
     pub changes: u64,
     /// Whether a backup is being sent.
     pub streaming: bool,
 }
 
-impl Saves {
-    /// Looks for the last checkpoint, and removes what a process that was killed has left unfinished. The store must be locked.
-    pub(crate) fn open(fs: Arc<dyn Fs>, data: &Path, clock: Arc<dyn Clock>) -> Result<Saves> {
+impl CheckpointTracker {
+    /// Finds the last checkpoint and removes unfinished ones that a killed process left behind. The store
+    /// must be locked.
+    pub(crate) fn open(fs: Arc<dyn Fs>, data: &Path, clock: Arc<dyn Clock>) -> Result<CheckpointTracker> {
         for unfinished in [STREAMS, WORK] {
             remove_all(&*fs, &data.join(unfinished))?;
         }
@@ -94,10 +95,17 @@ impl Saves {
         let sent = list(&*fs, &data.join(LAST_BACKUP))?.into_iter().filter_map(|entry| time_of(&entry.name));
         state.last_success_ms = sent.chain(found).max();
         let (streaming, streams) = (AtomicBool::new(false), AtomicU64::new(0));
-        Ok(Saves { fs, data: data.to_owned(), clock, streaming, streams, state: Mutex::new(state) })
+        Ok(CheckpointTracker {
+            fs,
+            data: data.to_owned(),
+            clock,
+            streaming,
+            streams,
+            state: Mutex::new(state),
+        })
     }
 
-    /// A folder of its own for the next backup that is sent.
+    /// Returns a unique directory for the next backup to be streamed.
     pub(super) fn next_stream_dir(&self) -> PathBuf {
         self.data.join(STREAMS).join(self.streams.fetch_add(1, Relaxed).to_string())
     }
@@ -116,7 +124,7 @@ impl Saves {
         }
     }
 
-    /// Notes that one is begun; false if one is being made.
+    /// Records the start of a checkpoint. Returns `false` if one is already running.
     pub(super) fn begin(&self) -> bool {
         let mut state = self.state.lock();
         let is_free = state.running_since.is_none();
@@ -158,12 +166,13 @@ impl Saves {
     }
 }
 
-/// The time in the name of a checkpoint's folder.
+/// Parses the time in the name of a checkpoint's directory.
 pub(super) fn time_of(name: &str) -> Option<u64> {
     name.parse().ok().filter(|time: &u64| time.to_string() == name)
 }
 
-/// The sequence of a checkpoint; 0 if its page can't be read, which only makes `INFO` count too many changes.
+/// Returns the log sequence of a checkpoint, or 0 if its `BACKUP` manifest cannot be read. That only makes
+/// `INFO` report too many changes.
 fn read_sequence(fs: &dyn Fs, dir: &Path) -> u64 {
     let read = read_page(fs, dir);
     read.map_or_else(

@@ -1,48 +1,50 @@
-//! A backup on its way out of a running node, read piece by piece: of its own store a checkpoint in a folder of its own, gone when it was read or given
-//! up; of a cluster what all nodes hold ready in that way.
+//! Streams a backup from a running node, piece by piece. A single store is read from a temporary checkpoint,
+//! which is removed when the stream ends or is dropped. In a cluster, every node holds such a checkpoint.
 
 use super::checkpoint::checkpoint;
-use super::gather::{Gathered, gather};
+use super::gather::{ClusterBackup, gather};
 use super::page::{FILES, Page};
-use super::place::Place;
-use super::saves::Saves;
+use super::saves::CheckpointTracker;
+use super::stream_slot::StreamSlot;
+use crate::namespaces::standalone::ReplicationMode;
 use crate::node::Node;
-use crate::standalone::ReplicationMode;
 use bytes::Bytes;
 use kvorum_catalog::files::damaged;
 use kvorum_catalog::{Error, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// A backup that is being sent. Its nodes go on; what is written from now on is not in it.
+/// A backup that is being sent. The nodes keep serving, and later writes are not included.
 pub struct Backup {
-    /// What it holds.
+    /// The description of the backup's contents.
     pub page: Page,
     head: Option<Bytes>,
-    /// Place of the file in hand in the page, and how far it was read.
+    /// The index of the current file in the manifest; `offset` is the position in that file.
     next: usize,
     offset: u64,
     source: Source,
-    /// The bytes that were not read yet.
+    /// The number of bytes that have not been read yet.
     left_bytes: u64,
-    saves: Arc<Saves>,
+    saves: Arc<CheckpointTracker>,
 }
 
 enum Source {
-    Own(Place),
-    Cluster(Gathered),
+    Own(StreamSlot),
+    Cluster(ClusterBackup),
 }
 
 impl Node {
-    /// Takes a backup to be sent, of the whole cluster if the node belongs to one; `None` while another one is. Blocks for as long as a flush takes.
+    /// Takes a backup for streaming, of the whole cluster if the node belongs to one. Returns `None` if
+    /// another backup is being sent. Blocks for the duration of a flush.
     ///
     /// # Errors
-    /// [`Error::NotNow`] if it could not be whole: the message says why.
+    /// [`Error::NotNow`], with the reason, if the backup would be incomplete.
     pub fn backup(&self) -> Result<Option<Backup>> {
         self.backup_without(&HashSet::new())
     }
 
-    /// As [`Node::backup`], for a receiver that has the files with these hashes: their bytes are left out.
+    /// Like [`Node::backup`], but omits the contents of the files with these hashes, which the receiver
+    /// already has.
     pub fn backup_without(&self, held: &HashSet<u128>) -> Result<Option<Backup>> {
         self.take_backup(held, false)
     }
@@ -66,7 +68,7 @@ impl Node {
                 (page, Source::Cluster(gathered))
             }
             Some((_, ReplicationMode::Standalone)) | None => {
-                let Some(index) = Place::take(&inner.saves) else { return Ok(None) };
+                let Some(index) = StreamSlot::take(&inner.saves) else { return Ok(None) };
                 (checkpoint(inner, &index.dir, None)?, Source::Own(index))
             }
         };
@@ -80,17 +82,19 @@ impl Node {
 }
 
 impl Backup {
-    /// Bytes of the whole stream.
+    /// Returns the length of the whole stream in bytes.
     pub fn stream_bytes(&self) -> u64 {
         self.page.sent_bytes() + self.head.as_ref().map_or(0, |head| head.len() as u64)
     }
 
-    /// The next piece of the stream, at most 256 KiB but for the page itself; `None` at its end. Reads from the disk, or asks other nodes.
+    /// Returns the next piece of the stream, or `None` at its end. The first piece is the manifest; each
+    /// later one is at most 256 KiB. Reads from the disk or from other nodes.
     pub fn next_piece(&mut self) -> Result<Option<Bytes>> {
         let Some(piece) = self.read()? else { return Ok(None) };
         self.left_bytes = self.left_bytes.saturating_sub(piece.len() as u64);
-        // A caller that knows the length does not ask again after the last piece.
-        // A partial backup must not silence the alert about the age of the last backup.
+        // Record the backup as sent now, because a caller that knows the length does not ask again after the
+        // last piece. Skip a partial backup, which must not silence the alert about the age of the last
+        // backup.
         if self.left_bytes == 0 && self.page.missing().is_empty() {
             self.saves.sent(self.page.taken_ms);
         }

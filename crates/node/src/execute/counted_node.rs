@@ -1,8 +1,8 @@
 //! A test node that counts the entries examined by its commands.
 
-use super::elements::LOOKED_AT;
+use super::collections::elements::LOOKED_AT;
+use crate::execute::disk::prefetch::Prefetch;
 use crate::node::{Node, NodeParts};
-use crate::prefetch::Prefetch;
 use crate::session::{Request, Session};
 use crate::settings::NodeSettings;
 use kvorum_catalog::namespace::NamespaceId;

@@ -1,19 +1,19 @@
 //! Evaluates requests, individually or as a transaction. The logic is the same on every execution path: a
 //! [`Site`] provides what they read, and a [`CommitSite`] stores their changes.
 
-use super::cache_miss::Needs;
+use super::command::CommandEnv;
+use super::disk::cache_miss::Needs;
 use super::idempotency::IdempotencyRecord;
 use super::overlay::Change;
-use super::site::{Isolation, Site};
+use super::site::{ExecutionServices, Isolation, Site};
 use super::view::BufferView;
-use crate::limits::{check_size, effects_bytes};
 use crate::session::Request;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, ShardId};
 use kvorum_model::{DataFn, Effects, ErrorReply, Reply, Run, Stop};
 
-/// A site that also stores changes: a standalone node writes a batch, the leader of a shard
-/// proposes items.
+/// An execution context that also stores changes: a standalone node writes a batch, and the leader of a shard
+/// proposes log entries.
 pub(crate) trait CommitSite<'r>: Site + Sized {
     /// Starts a request and returns the time against which its keys' expiry is checked.
     fn begin(&mut self, request: &Request<'r>, at: usize) -> u64;
@@ -29,7 +29,7 @@ pub(crate) trait CommitSite<'r>: Site + Sized {
     /// Deletes all keys of a namespace, for a request outside a transaction.
     fn clear(evaluation: &mut Evaluation<'_, 'r, Self>, namespace: NamespaceId) -> Result<(), Stop>;
 
-    /// Stores the record of the last request with its effects.
+    /// Stores the idempotency record of the last request together with that request's effects.
     fn remember(&mut self, shard: ShardId, record: IdempotencyRecord);
 
     /// Atomically stores a transaction's changes, which are in the overlay, together with its idempotency
@@ -43,9 +43,9 @@ pub(crate) trait CommitSite<'r>: Site + Sized {
 /// A request that was evaluated outside a transaction.
 pub(crate) struct Ended<'e, 'r> {
     pub(super) request: &'e Request<'r>,
-    /// The request's index.
+    /// The request's index among those being evaluated.
     pub(super) at: usize,
-    /// Whether no later request reads its changes.
+    /// Whether no later request reads this request's changes.
     pub(super) last: bool,
     pub(super) has_idempotency_key: bool,
 }
@@ -66,7 +66,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     pub(crate) fn step(&mut self, request: &Request<'r>, at: usize, last: bool) -> Result<Reply, Needs> {
         let view = &mut self.view;
         (view.namespace, view.index, view.is_write) = (request.namespace, at, request.spec.is_write());
-        view.goes_on = !last;
+        view.has_next_command = !last;
         view.now_ms = view.site.begin(request, at);
         let is_apart = view.isolation == Isolation::Each;
         let has_idempotency_key = is_apart && self.idempotency_key.is_some_and(|(of, _)| of == at);
@@ -86,13 +86,13 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             Err(Stop::WouldRead) => return Err(self.view.take_needs(Some(request))),
         };
         if !is_apart {
-            self.hold();
+            self.add_to_overlay();
             return Ok(reply);
         }
         let reply = S::finish(self, &Ended { request, at, last, has_idempotency_key }, reply)?;
         if has_idempotency_key
             && !self.effects.is_empty()
-            && let Some((shard, record)) = self.record(std::slice::from_ref(request), &reply)
+            && let Some((shard, record)) = self.record(std::slice::from_ref(request), &[], &reply)
         {
             self.view.site.remember(shard, record);
         }
@@ -101,7 +101,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
 
     /// Evaluates a data command. The caller stores its effects.
     fn data(&mut self, run: DataFn, request: &Request<'r>, has_idempotency_key: bool) -> Result<Reply, Stop> {
-        if has_idempotency_key && let Some(reply) = self.remembered(std::slice::from_ref(request))? {
+        if has_idempotency_key && let Some(reply) = self.remembered(std::slice::from_ref(request), &[])? {
             self.effects.clear();
             return Ok(reply);
         }
@@ -109,19 +109,12 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             request.spec.check_available(request.args)?;
         }
         let (view, effects) = (&self.view, &mut self.effects);
-        let mut reply = kvorum_model::evaluate(run, request.args, view, view.now_ms, effects)?;
-        if let Some(notices) = view.tools.pubsub.notices(view.namespace, !effects.is_empty()) {
-            reply = notices.add_to(reply, (request.spec, request.args), view, view.now_ms, effects)?;
-        }
-        if !effects.is_empty() {
-            let namespaces = view.tools.namespaces;
-            let fits = namespaces.take_space(view.namespace, request.spec, || effects_bytes(effects));
-            fits.map_err(|full| Stop::Error(full.error_reply()))?;
-        }
+        let ExecutionServices { pubsub, namespaces, limits, .. } = view.services;
+        let env = CommandEnv { namespace: view.namespace, now_ms: view.now_ms, pubsub, namespaces, limits };
+        let reply = env.evaluate(run, request.spec, request.args, view, effects)?;
         view.settle_incarnations(effects)?;
-        check_size(view.tools.limits, effects)?;
         let command = (request.namespace, request.spec, request.args);
-        view.tools.accesses.note(view.now_ms, command, || reply.value_bytes());
+        view.services.accesses.note(view.now_ms, command, || reply.value_bytes());
         Ok(reply)
     }
 
@@ -130,14 +123,14 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             Run::Keyspace(kind) => self.keyspace(kind, request),
             Run::Answer(answer) => Ok(answer(request.args)?),
             _ => {
-                let text = format!("ERR {} concerns the connection, not the data", request.spec.name);
+                let text = format!("ERR {} is a connection command, not a data command", request.spec.name);
                 Err(ErrorReply::new(text).into())
             }
         }
     }
 
     /// Keeps the last request's effects for the end of the transaction.
-    fn hold(&mut self) {
+    fn add_to_overlay(&mut self) {
         let BufferView { overlay, site, namespace, .. } = &mut self.view;
         if self.effects.clears_all() {
             overlay.clear(*namespace);

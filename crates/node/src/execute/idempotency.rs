@@ -2,25 +2,26 @@
 //! with their changes and supplies the reply to a retry with the same key. A shard keeps the record for
 //! [`IDEMPOTENCY_MS`], so a retry must arrive within that time.
 
-use super::cache_miss::Needs;
+use super::disk::cache_miss::Needs;
 use super::evaluation::{CommitSite, Evaluation};
 use super::site::Read;
+use super::transaction::WatchedKey;
 use super::view::stop;
-use crate::codec::{Reader, reply};
+use crate::base::codec::{Reader, reply};
 use crate::session::Request;
 use bytes::{BufMut, Bytes, BytesMut};
-use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::{KeyKind, shard_of};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_engine::{Cached, Found, View};
-use kvorum_model::{ErrorReply, Reply, Stop, gone_since};
+use kvorum_model::{ErrorReply, Reply, Stop, expired_since};
 use xxhash_rust::xxh3::Xxh3;
 
-/// How long a shard remembers a request, in milliseconds of its time.
+/// How long a shard keeps an idempotency record, in milliseconds of the shard's time.
 pub(crate) const IDEMPOTENCY_MS: u64 = 600_000;
 
-/// The retention for keys that the server generates. It is shorter because the server retries for only a few
-/// seconds and generates a key for every pop.
+/// The retention of records whose idempotency keys the server generates, in milliseconds. It is shorter
+/// because the server retries for only a few seconds and generates an idempotency key for every pop.
 const OWN_MS: u64 = 60_000;
 
 /// The prefix of the idempotency keys that the server generates.
@@ -29,13 +30,13 @@ pub const OWN_KEYS: &[u8] = b"kvorum:";
 /// The idempotency record of a request.
 #[derive(Debug, Clone)]
 pub(crate) struct IdempotencyRecord {
-    /// Its key in the tree.
+    /// The record's key in the tree.
     pub(crate) key: Vec<u8>,
     pub(crate) value: Vec<u8>,
     pub(crate) expires_at: u64,
 }
 
-/// The key of a record in the tree.
+/// Returns the tree key of the record for the idempotency key `id`.
 pub(crate) fn idempotency_record_key(id: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(id.len() + 1);
     key.push(KeyKind::Request as u8);
@@ -48,23 +49,34 @@ pub(super) fn index(requests: &[Request<'_>]) -> Option<usize> {
     requests.iter().position(|request| request.spec.is_write())
 }
 
+/// Returns the reply in an idempotency record, or `None` if the record was not stored for `requests`.
+pub(crate) fn recorded_reply(record: &Bytes, requests: &[Request<'_>]) -> Option<Reply> {
+    decode(record, fingerprint(requests))
+}
+
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Returns the reply of an earlier execution of these requests, or `None` if there was none or they have
     /// no idempotency key.
-    pub(super) fn remembered(&mut self, requests: &[Request<'_>]) -> Result<Option<Reply>, Stop> {
+    pub(super) fn remembered(
+        &mut self,
+        requests: &[Request<'_>],
+        watched: &[WatchedKey<'_>],
+    ) -> Result<Option<Reply>, Stop> {
         let Some((_, key)) = self.idempotency_key else { return Ok(None) };
         if requests.iter().any(|request| request.namespace.mode() == Mode::Available) {
             return Err(ErrorReply::new("ERR request ids need a strong namespace").into());
         }
-        let Some((namespace, first)) = self.place(requests) else { return Ok(None) };
+        let Some((namespace, first)) = self.place(requests, watched) else { return Ok(None) };
         let view = &self.view;
         let Some(tree) = view.site.tree(namespace, first) else { return Ok(None) };
         let found = match tree.get_cached(key, &View::newest()) {
             Ok(Cached::Ready(found)) => found,
             Ok(Cached::WouldRead) => {
-                let fetched = view.fetched.record.as_ref().filter(|(_, interest)| {
-                    let fetching = view.site.fetching(namespace, first);
-                    fetching.is_some_and(|fetching| fetching.is_newest(&interest.key, interest.mark))
+                let fetched = view.fetched.record.as_ref().filter(|(_, pending_read)| {
+                    let pending_reads = view.site.pending_reads(namespace, first);
+                    pending_reads.is_some_and(|pending_reads| {
+                        pending_reads.is_newest(&pending_read.key, pending_read.mark)
+                    })
                 });
                 let Some((found, _)) = fetched else {
                     return Err(view.lacks(Needs::Record(shard_of(namespace, first), key.to_vec())));
@@ -73,10 +85,10 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             }
             Err(error) => return Err(stop(error)),
         };
-        let is_over = |found: &Found| gone_since(found.expires_at, view.now_ms).is_some();
+        let is_over = |found: &Found| expired_since(found.expires_at, view.now_ms).is_some();
         let Some(found) = found.filter(|found| found.is_value() && !is_over(found)) else { return Ok(None) };
-        view.site.rest_on(Read::Record { version: found.version, sequence: found.sequence });
-        match decode(&found.value, fingerprint(requests)) {
+        view.site.depend_on(Read::Record { version: found.version, sequence: found.sequence });
+        match recorded_reply(&found.value, requests) {
             Some(reply) => Ok(Some(reply)),
             None => Err(ErrorReply::new("ERR the request id was used for another command").into()),
         }
@@ -87,25 +99,38 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     pub(super) fn record(
         &self,
         requests: &[Request<'_>],
+        watched: &[WatchedKey<'_>],
         reply: &Reply,
     ) -> Option<(ShardId, IdempotencyRecord)> {
         let (_, key) = self.idempotency_key?;
-        let (namespace, first) = self.place(requests)?;
+        let (namespace, first) = self.place(requests, watched)?;
         let value = encode(fingerprint(requests), reply);
         let is_own = key.get(1..).is_some_and(|id| id.starts_with(OWN_KEYS));
         let expires_at = self.view.now_ms.saturating_add(if is_own { OWN_MS } else { IDEMPOTENCY_MS });
         Some((shard_of(namespace, first), IdempotencyRecord { key: key.to_vec(), value, expires_at }))
     }
 
-    /// Returns the key whose shard stores the record: the requests' first key. Requests without keys get a
-    /// record only if they are confined to one shard.
-    fn place<'q>(&self, requests: &[Request<'q>]) -> Option<(NamespaceId, &'q [u8])> {
+    /// Returns the key whose shard stores the record: the requests' first key. The empty key stands in for a
+    /// script that declares none, and for other requests without keys if they are confined to one shard.
+    fn place<'q>(
+        &self,
+        requests: &[Request<'q>],
+        watched: &[WatchedKey<'q>],
+    ) -> Option<(NamespaceId, &'q [u8])> {
         let first = |request: &Request<'q>| {
             request.spec.keys_of(request.args).next().map(|key| (request.namespace, key))
         };
         let any = || {
-            let request = requests.first().filter(|_| self.view.site.one_shard().is_some())?;
-            Some((request.namespace, &b""[..]))
+            let script =
+                requests.iter().find(|request| request.spec.runs_scripts() && request.spec.is_write());
+            let request =
+                script.or_else(|| requests.first().filter(|_| self.view.site.led_group().is_some()))?;
+            // A transaction without keys of its own runs in the replica group of its watched keys, and can
+            // store its record only there.
+            let is_elsewhere =
+                |(group, _): (ShardRange, _)| !group.contains(shard_of(request.namespace, b""));
+            let watched = watched.first().filter(|_| self.view.site.led_group().is_some_and(is_elsewhere));
+            Some((request.namespace, watched.map_or(&b""[..], |(_, key, _)| key)))
         };
         requests.iter().find_map(first).or_else(any)
     }
@@ -161,7 +186,7 @@ mod tests {
     use kvorum_model::{Args, resolve};
 
     #[test]
-    fn a_record_knows_its_command() {
+    fn a_record_matches_only_the_fingerprint_of_its_command() {
         let of = |words: &[&[u8]]| {
             let args = Args::new(words);
             fingerprint(&[Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }])

@@ -1,407 +1,44 @@
-//! Executing the commands of a connection's input buffer: in order, on the calling thread, without
-//! waiting for a disk.
+//! Evaluates commands on this node's data. The files in this directory are shared by the two execution sites,
+//! [`standalone`] and [`leader`].
 
-mod cache_miss;
-mod candidates;
-mod chunked;
-mod code;
+mod collections;
+mod command;
 #[cfg(test)]
 mod counted_node;
-mod direct_reads;
-mod direct_writes;
-pub(crate) mod early_loads;
-mod elements;
+pub(crate) mod disk;
 mod evaluation;
-mod front;
-pub(crate) mod group;
-mod guard;
 mod idempotency;
-mod local;
-mod long_scripts;
-mod multi_shard;
+pub(crate) mod keyspace;
+pub(crate) mod leader;
 mod overlay;
-mod partly;
-mod plan;
-mod rank_scan;
-mod ranks;
-mod read_ahead;
-mod scan;
 mod script;
-mod script_keys;
 mod seeds;
 mod site;
 mod snapshot_view;
-mod speculation;
-mod strings;
+pub(crate) mod standalone;
 mod transaction;
-mod tree_elements;
 mod view;
-mod window_scan;
 
-pub(crate) use cache_miss::{Needs, Source};
-pub(crate) use code::{KnownCode, find_script};
-pub(crate) use guard::Bound;
-pub use guard::ScriptGuard;
+pub(crate) use collections::rank_scan::RankScan;
+pub(crate) use collections::tree_elements::{WantedElements, add_element};
+pub(crate) use collections::window_scan::WindowScan;
+pub(crate) use disk::cache_miss::{Needs, Source};
 pub use idempotency::OWN_KEYS;
-pub(crate) use idempotency::{IdempotencyRecord, idempotency_record_key};
-pub(crate) use local::{FROM_ONE, LocalEvaluation};
-pub(crate) use long_scripts::LongScripts;
-pub use long_scripts::RunningCode;
-pub(crate) use multi_shard::{NotAlone, Proposed, add as add_effect};
-pub(crate) use partly::Partly;
-pub(crate) use plan::Plan;
-pub(crate) use rank_scan::RankScan;
-pub(crate) use scan::{KEEPS_CHANGING, SCANS_MAX};
+pub(crate) use idempotency::{IdempotencyRecord, idempotency_record_key, recorded_reply};
+pub(crate) use keyspace::scan::{KEEPS_CHANGING, SCANS_MAX};
+pub(crate) use script::code::{CodeRegistry, find_script};
+pub(crate) use script::guard::RestrictedRequests;
+pub use script::guard::ScriptGuard;
+pub(crate) use script::long_scripts::LongScripts;
+pub use script::long_scripts::RunningCode;
+pub(crate) use script::speculation::{LongScript, SpeculationResult};
 pub(crate) use seeds::{Seeds, seed_of};
-pub(crate) use site::{AllSeen, Isolation, Tools};
+pub(crate) use site::{ExecutionServices, Isolation, KeyspaceSnapshot};
 pub(crate) use snapshot_view::SnapshotView;
-pub(crate) use speculation::{LongScript, Speculated};
-pub use strings::{StringForm, StringsRead};
-pub(crate) use transaction::Transacted;
-pub(crate) use tree_elements::{WantedElements, add_element};
-pub(crate) use window_scan::WindowScan;
-
-use crate::limits::REPLIES_BYTES;
-use crate::local_store::LocalStore;
-use crate::prefetch::{Fetched, Prefetch, Work};
-use crate::session::{Progress, Request, Session};
-use crate::standalone::StandaloneGuard;
-use kvorum_catalog::Commit;
-use kvorum_engine::{Durability, Sequence};
-use kvorum_model::{Group, Reply};
-use std::sync::Arc;
-use strings::Written;
-
-/// The maximum number of requests evaluated under one acquisition of the latches. More take several rounds,
-/// so that other connections can proceed.
-const ROUND_REQUESTS_MAX: usize = 512;
-
-/// The size of values after which `read_strings` returns to its caller.
-const STRINGS_BYTES: u64 = 128 << 10;
-
-/// Executes requests in standalone mode, up to the first that cannot run in that mode.
-pub(crate) fn execute(
-    local: &Arc<LocalStore>,
-    session: &mut Session,
-    requests: &[Request<'_>],
-    replies: &mut Vec<Reply>,
-    hold: &StandaloneGuard<'_>,
-) -> Progress {
-    execute_by(local, session, requests, replies, hold, true)
-}
-
-/// Writes the replies to the leading requests straight into `buffer`, as far as the [fast path](direct_reads)
-/// allows.
-pub(crate) fn read_strings(
-    local: &LocalStore,
-    session: &mut Session,
-    requests: &[Request<'_>],
-    (buffer, form): (&mut Vec<u8>, &StringForm),
-    hold: &StandaloneGuard<'_>,
-) -> StringsRead {
-    let (mut written, mut capacity) = (Written::new(buffer, form), STRINGS_BYTES);
-    let (answered, sequence, durability) =
-        direct_reads::answer(local, session, requests, &mut written, hold, &mut capacity);
-    session.written.sequence = session.written.sequence.max(sequence);
-    StringsRead { answered, found: written.found, commit: commit(local, sequence, durability) }
-}
-
-/// Like [`execute`]. With `is_direct`, the leading requests use the fast paths for [reads](direct_reads) and
-/// [writes](direct_writes) where possible.
-fn execute_by(
-    local: &Arc<LocalStore>,
-    session: &mut Session,
-    requests: &[Request<'_>],
-    replies: &mut Vec<Reply>,
-    hold: &StandaloneGuard<'_>,
-    is_direct: bool,
-) -> Progress {
-    let mut progress = Progress::default();
-    let mut rests_on = (0, Durability::Buffered);
-    let mut capacity = REPLIES_BYTES;
-    if is_direct {
-        (progress.executed, rests_on) =
-            execute_directly(local, session, requests, replies, hold, &mut capacity);
-    }
-    while progress.executed < requests.len()
-        && progress.blocked.is_none()
-        && !progress.elsewhere
-        && capacity > 0
-    {
-        let rest = requests.get(progress.executed..).unwrap_or_default();
-        // A request with an idempotency key gets a round of its own.
-        let requests_max = match session.request_id.as_ref().and_then(|_| idempotency::index(rest)) {
-            Some(before) => before.max(1),
-            None => ROUND_REQUESTS_MAX,
-        };
-        let round = rest.get(..requests_max).unwrap_or(rest);
-        let long = round.iter().position(|request| chunked::is_cut(local, session, request));
-        let (sequence, durability) = match (long, round.first()) {
-            (Some(0), Some(first)) => {
-                chunked::execute_piece(local, session, first, replies, hold, &mut progress, &mut capacity)
-            }
-            _ => {
-                let round = round.get(..long.unwrap_or(round.len())).unwrap_or(round);
-                execute_round(local, session, round, replies, hold, &mut progress, &mut capacity)
-            }
-        };
-        rests_on = (rests_on.0.max(sequence), rests_on.1.max(durability));
-    }
-    let (sequence, durability) = rests_on;
-    session.written.sequence = session.written.sequence.max(sequence);
-    progress.commit = commit(local, sequence, durability);
-    progress
-}
-
-/// Executes the leading requests that need no evaluation. Returns their number and the dependencies of their
-/// replies.
-fn execute_directly(
-    local: &LocalStore,
-    session: &Session,
-    requests: &[Request<'_>],
-    replies: &mut Vec<Reply>,
-    hold: &StandaloneGuard<'_>,
-    capacity: &mut u64,
-) -> (usize, (Sequence, Durability)) {
-    let (mut executed, mut rests_on) = (0, (0, Durability::Buffered));
-    loop {
-        let before = executed;
-        for is_write in [false, true] {
-            let rest = requests.get(executed..).unwrap_or_default();
-            let (count, sequence, durability) = match is_write {
-                false => direct_reads::answer(local, session, rest, replies, hold, capacity),
-                true => direct_writes::write(local, session, rest, replies, hold),
-            };
-            executed += count;
-            rests_on = (rests_on.0.max(sequence), rests_on.1.max(durability));
-            if *capacity == 0 {
-                return (executed, rests_on);
-            }
-        }
-        if executed == before || executed == requests.len() {
-            return (executed, rests_on);
-        }
-    }
-}
-
-/// Executes one round. Returns the sequence that the replies depend on, and the durability that it must
-/// reach.
-fn execute_round(
-    local: &Arc<LocalStore>,
-    session: &mut Session,
-    requests: &[Request<'_>],
-    replies: &mut Vec<Reply>,
-    hold: &StandaloneGuard<'_>,
-    progress: &mut Progress,
-    capacity: &mut u64,
-) -> (Sequence, Durability) {
-    let mut fetched = std::mem::take(&mut session.fetched);
-    if let Some(error) = fetched.error.take() {
-        replies.push(error.reply());
-        progress.executed += 1;
-        return (0, Durability::Buffered);
-    }
-    session.reads_elements |= fetched.latched;
-    let latched = fetched.latched || session.reads_elements && requests.iter().any(concerns_collection);
-    let latched = if latched { Isolation::All } else { Isolation::Each };
-    let mut plan = Plan::of(local, session.consistency.durability, requests, latched, Some(hold));
-    let work = plan.work.take();
-    if fetched.all_shards {
-        plan.latch_namespaces(requests);
-    }
-    let request_id = session.request_id.take_if(|_| idempotency::index(requests) == Some(0));
-    let key = request_id.as_deref().map(idempotency_record_key);
-    let seeds = Seeds::from(fetched.seed);
-    let ready = requests.get(..plan.ready).unwrap_or_default();
-    let reads = || ready.iter().filter(|request| !request.spec.is_write());
-    // Prefetch before taking the latches, for which other connections may be waiting.
-    early_loads::load(&local.store, || reads().flat_map(|request| request.spec.keys_of(request.args)));
-    early_loads::load_to_write(local, ready, &plan);
-    let mut evaluation =
-        LocalEvaluation::local(local, &plan, Isolation::Each, (&fetched, &seeds), key.as_deref());
-    let first = replies.len();
-    let (mut executed, mut needs) = (ready.len(), None);
-    for (at, request) in ready.iter().enumerate() {
-        match evaluation.step(request, at, at + 1 == ready.len()) {
-            Ok(reply) => replies.push(reply),
-            Err(what) => {
-                (executed, needs) = (at, Some(what));
-                break;
-            }
-        }
-        *capacity = capacity.saturating_sub(replies.last().map_or(0, Reply::value_bytes));
-        if *capacity == 0 {
-            executed = at + 1;
-            break;
-        }
-    }
-    let is_cut = executed < ready.len();
-    if let Err(capacity) = evaluation.write(executed) {
-        needs = Some(Needs::Capacity(capacity));
-    }
-    evaluation.correct(replies.get_mut(first..).unwrap_or_default());
-    if let Some(Needs::Capacity(capacity)) = &needs {
-        executed = capacity.from;
-        replies.truncate(first + executed);
-    }
-    let rests_on = evaluation.rests_on();
-    let needed = needs.map(|needs| evaluation.work(needs, ready.get(executed..).unwrap_or_default()));
-    // Release the latches first: dropping fetched data acquires them.
-    drop(evaluation);
-    if let Some(work) = needed {
-        // What was fetched belongs to the first request, which may still need it.
-        let mut had = if executed == 0 { fetched } else { Fetched::default() };
-        had.seed = seeds.first(executed);
-        let has_work = !matches!(work, Work::AllShards | Work::Latches);
-        let prefetch = Prefetch::new(local, work, had);
-        if has_work {
-            progress.blocked = Some(prefetch);
-        } else {
-            // The next round takes the latches.
-            session.fetched = prefetch.run();
-        }
-    } else if !is_cut {
-        progress.blocked = work.map(|work| Prefetch::new(local, work, Fetched::default()));
-        progress.elsewhere = plan.elsewhere;
-    }
-    if executed == 0 {
-        session.request_id = session.request_id.take().or(request_id);
-    }
-    progress.executed += executed;
-    rests_on
-}
-
-fn concerns_collection(request: &Request<'_>) -> bool {
-    matches!(request.spec.group, Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::Geo)
-}
-
-/// Returns a commit that resolves when `sequence` reaches `durability`, or `None` if it already has.
-pub(crate) fn commit(local: &LocalStore, sequence: Sequence, durability: Durability) -> Option<Commit> {
-    (sequence > local.store.acknowledged(durability)).then(|| Commit::new(&local.store, sequence, durability))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::{Node, NodeParts};
-    use crate::settings::NodeSettings;
-    use kvorum_catalog::keys::shard_of;
-    use kvorum_catalog::namespace::NamespaceId;
-    use kvorum_catalog::op_id::{epoch_of, serial_of};
-    use kvorum_catalog::testing::TestClock;
-    use kvorum_engine::Parts;
-    use kvorum_engine::fs::sim::SimFs;
-    use kvorum_model::{Args, resolve};
-    use std::sync::Arc;
-
-    fn version_after_set(node: &Node, session: &mut Session) -> u64 {
-        let args = Args::new(&[b"SETV", b"key", b"value"]);
-        let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
-        let mut replies = Vec::new();
-        while replies.is_empty() {
-            if let Some(prefetch) = node.execute(session, &[request], &mut replies).blocked {
-                session.resume(prefetch.run());
-            }
-        }
-        let [Reply::Bulk(version)] = &replies[..] else { panic!("{replies:?}") };
-        std::str::from_utf8(version).unwrap().parse().unwrap()
-    }
-
-    #[test]
-    fn a_shard_out_of_serials_takes_the_next_epoch() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let open = || {
-            let parts = NodeParts { background_threads: false, ..NodeParts::real().unwrap() };
-            Node::open_with(NodeSettings::new(dir.path().join("data")), parts).unwrap()
-        };
-        let node = open();
-        let mut session = Session::new();
-        let first = version_after_set(&node, &mut session);
-        let shard = shard_of(NamespaceId::ZERO, b"key");
-        node.inner.shard(shard).unwrap().latch().exhaust();
-        let next = version_after_set(&node, &mut session);
-        assert_eq!((epoch_of(next), serial_of(next)), (epoch_of(first) + 1, 1));
-        assert_eq!(version_after_set(&node, &mut session), next + 1);
-        node.shutdown().unwrap();
-        drop(node);
-        let again = version_after_set(&open(), &mut session);
-        assert_eq!(epoch_of(again), epoch_of(first) + 2, "no epoch comes twice");
-    }
-
-    #[test]
-    fn a_request_with_an_id_is_executed_once_also_after_a_restart() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let open = || {
-            let parts = NodeParts { background_threads: false, ..NodeParts::real().unwrap() };
-            Node::open_with(NodeSettings::new(dir.path().join("data")), parts).unwrap()
-        };
-        let run = |node: &Node, id: Option<&'static str>, lines: &[&[&[u8]]]| {
-            let mut session = Session::new();
-            session.request_id = id.map(bytes::Bytes::from);
-            let requests: Vec<Request<'_>> = lines
-                .iter()
-                .map(|words| {
-                    let args = Args::new(words);
-                    Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
-                })
-                .collect();
-            let mut replies = Vec::new();
-            while replies.len() < requests.len() {
-                let progress = node.execute(&mut session, &requests[replies.len()..], &mut replies);
-                if let Some(prefetch) = progress.blocked {
-                    session.resume(prefetch.run());
-                }
-                if let Some(commit) = progress.commit {
-                    commit.wait().unwrap();
-                }
-            }
-            assert!(session.request_id.is_none(), "it names one request");
-            replies
-        };
-        let incr: &[&[u8]] = &[b"INCR", b"n"];
-        let number = Reply::Integer;
-        let node = open();
-        assert_eq!(run(&node, Some("a"), &[&[b"GET", b"n"], incr, incr]), [Reply::Nil, number(1), number(2)]);
-        assert_eq!(run(&node, Some("a"), &[incr]), [number(1)]);
-        assert!(run(&node, Some("a"), &[&[b"INCRBY", b"n", b"1"]])[0].is_error());
-        node.shutdown().unwrap();
-        drop(node);
-        let node = open();
-        assert_eq!(run(&node, Some("a"), &[incr, incr]), [number(1), number(3)]);
-        assert_eq!(run(&node, Some("b"), &[incr]), [number(4)]);
-    }
-
-    #[test]
-    fn an_interest_ends_with_its_request() {
-        let open = |fs: &SimFs| {
-            let mut settings = NodeSettings::new("/data");
-            settings.memory_bytes = 8 << 20;
-            let storage = Parts::new(Arc::new(fs.clone()), TestClock::at(1_780_000_000_000));
-            Node::open_with(settings, NodeParts { storage, seed: 1, background_threads: false }).unwrap()
-        };
-        let fs = SimFs::new(1);
-        let node = open(&fs);
-        version_after_set(&node, &mut Session::new());
-        node.flush().unwrap();
-        node.shutdown().unwrap();
-        // Restart the node to empty its cache.
-        let fs = fs.after_kill();
-        let node = open(&fs);
-        fs.set_cold_reads(1);
-        let shard = node.inner.shard(shard_of(NamespaceId::ZERO, b"key")).unwrap();
-        let block = |session: &mut Session| {
-            let args = Args::new(&[b"APPEND", b"key", b"!"]);
-            let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
-            let blocked = node.execute(session, &[request], &mut Vec::new()).blocked;
-            assert!(!shard.latch().fetching.is_empty());
-            blocked.expect("the key is not in memory")
-        };
-        drop(block(&mut Session::new()));
-        assert!(shard.latch().fetching.is_empty(), "dropped before it ran");
-        let mut session = Session::new();
-        let prefetch = block(&mut session);
-        session.resume(prefetch.run());
-        version_after_set(&node, &mut session);
-        assert!(shard.latch().fetching.is_empty(), "used, or of no use");
-    }
-}
+pub(crate) use standalone::chunk_progress::ChunkProgress;
+pub(crate) use standalone::local::LocalEvaluation;
+pub(crate) use standalone::multi_shard::{Proposed, add as add_effect};
+pub(crate) use standalone::plan::Plan;
+pub use standalone::strings::{StringEncoding, StringsRead};
+pub(crate) use standalone::{commit, execute, read_strings};
+pub(crate) use transaction::TransactionResult;

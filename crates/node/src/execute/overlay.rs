@@ -1,21 +1,22 @@
 //! The changes made by the commands of one buffer that may not be in the trees yet.
 
+use crate::base::limits::effect_bytes;
 use hashbrown::HashTable;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::{Effect, ElementChanges};
+use kvorum_model::{Effect, ElementChanges, WRITE_OVERHEAD_BYTES};
 use std::hash::BuildHasher;
 
 /// Up to this number of changes, lookups use a linear search.
 const SCANNED_MAX: usize = 8;
 
-/// Initial capacity of the index.
+/// The initial capacity of the hash index over the keys that a pipeline has changed.
 const FIRST_INDEXED: usize = 56;
 
 /// One key's newest change.
 pub(crate) struct Change<'r> {
     pub(crate) namespace: NamespaceId,
-    /// The op id or timestamp that it has, or (in a transaction) will have.
+    /// The version (log position or timestamp) that the change has, or in a transaction will have.
     pub(crate) version: u64,
     pub(crate) effect: Effect<'r>,
     /// The shard whose tree gets the change with the next batch, unless a later command replaces it. `None`
@@ -23,37 +24,40 @@ pub(crate) struct Change<'r> {
     pub(crate) waits_for: Option<ShardId>,
 }
 
-/// The changes of a buffer: of each key the newest one. Borrows keys and values from the buffer.
+/// The newest change that a pipeline has made to each key, so that its later commands see it before it is
+/// stored. Borrows keys and values from the input buffer.
 #[derive(Default)]
 pub(crate) struct Overlay<'r> {
     changes: Vec<Change<'r>>,
+    /// The total size of `changes` in a write batch, in bytes.
+    change_bytes: u64,
     index: HashTable<u32>,
     hasher: foldhash::fast::FixedState,
     /// The namespaces that were cleared. Only the keys in `changes` exist in them.
     cleared: Vec<NamespaceId>,
-    /// The changes to expanded collections.
+    /// The changes to the elements of expanded collections, which store each element as a separate entry.
     elements: Vec<(NamespaceId, ElementChanges<'r>)>,
 }
 
 /// The result of an overlay lookup.
-pub(crate) enum Seen<'o, 'r> {
+pub(crate) enum OverlayLookup<'o, 'r> {
     /// The key is not in the overlay: read the tree.
     Nothing,
-    /// Its namespace was cleared and it was not written since.
+    /// The key is absent: its namespace was cleared, and the key was not written since.
     Cleared,
     /// The key's newest change.
     Change(&'o Change<'r>),
 }
 
 impl<'r> Overlay<'r> {
-    pub(crate) fn get(&self, namespace: NamespaceId, key: &[u8]) -> Seen<'_, 'r> {
+    pub(crate) fn get(&self, namespace: NamespaceId, key: &[u8]) -> OverlayLookup<'_, 'r> {
         if self.changes.is_empty() && self.cleared.is_empty() {
-            return Seen::Nothing;
+            return OverlayLookup::Nothing;
         }
         match self.place(namespace, key).and_then(|place| self.changes.get(place)) {
-            Some(change) => Seen::Change(change),
-            None if self.is_cleared(namespace) => Seen::Cleared,
-            None => Seen::Nothing,
+            Some(change) => OverlayLookup::Change(change),
+            None if self.is_cleared(namespace) => OverlayLookup::Cleared,
+            None => OverlayLookup::Nothing,
         }
     }
 
@@ -66,7 +70,9 @@ impl<'r> Overlay<'r> {
     /// Adds a change, and returns the key's previous change that it replaces.
     pub(crate) fn set(&mut self, change: Change<'r>) -> Option<Change<'r>> {
         let (namespace, key) = (change.namespace, change.effect.key());
+        self.change_bytes += effect_bytes(&change.effect);
         if let Some(former) = self.place(namespace, key).and_then(|place| self.changes.get_mut(place)) {
+            self.change_bytes -= effect_bytes(&former.effect);
             return Some(std::mem::replace(former, change));
         }
         self.changes.push(change);
@@ -78,12 +84,13 @@ impl<'r> Overlay<'r> {
         None
     }
 
-    /// Returns the changes that wait for a batch, each with its shard, and marks them as no longer waiting.
+    /// Returns the changes that have yet to be added to a write batch, each with its shard, and marks them as
+    /// added.
     pub(crate) fn take_waiting(&mut self) -> impl Iterator<Item = (ShardId, &Change<'r>)> {
         self.changes.iter_mut().filter_map(|change| Some((change.waits_for.take()?, &*change)))
     }
 
-    /// Adds changes in expanded collections.
+    /// Adds the changes in `later`, which affect collection elements that are stored as separate entries.
     pub(crate) fn extend_elements(&mut self, namespace: NamespaceId, later: &ElementChanges<'r>) {
         if later.is_empty() {
             return;
@@ -99,22 +106,24 @@ impl<'r> Overlay<'r> {
         self.elements.clear();
     }
 
-    /// Returns the changes to the expanded collections of a namespace.
+    /// Returns a namespace's changes to collection elements that are stored as separate entries.
     pub(crate) fn elements(&self, namespace: NamespaceId) -> Option<&ElementChanges<'r>> {
         self.elements.iter().find(|(of, _)| *of == namespace).map(|(_, changes)| changes)
     }
 
-    /// Returns the changes to the expanded collections of all namespaces.
+    /// Returns, for each namespace, the changes to collection elements that are stored as separate entries.
     pub(crate) fn all_elements(&self) -> &[(NamespaceId, ElementChanges<'r>)] {
         &self.elements
     }
 
-    /// Shows the namespace as empty.
+    /// Records that `namespace` was cleared, so that later commands see it as empty, and drops its earlier
+    /// changes.
     pub(crate) fn clear(&mut self, namespace: NamespaceId) {
         if !self.is_cleared(namespace) {
             self.cleared.push(namespace);
         }
         self.changes.retain(|change| change.namespace != namespace);
+        self.change_bytes = self.changes.iter().map(|change| effect_bytes(&change.effect)).sum();
         self.elements.retain(|(of, _)| *of != namespace);
         self.index.clear();
         if self.changes.len() > SCANNED_MAX {
@@ -125,9 +134,21 @@ impl<'r> Overlay<'r> {
     /// Drops all changes.
     pub(crate) fn reset(&mut self) {
         self.changes.clear();
+        self.change_bytes = 0;
         self.index.clear();
         self.cleared.clear();
         self.elements.clear();
+    }
+
+    /// Returns the size of all changes in a write batch, in bytes.
+    pub(crate) fn batch_bytes(&self) -> u64 {
+        self.change_bytes + self.elements.iter().map(|(_, changes)| changes.batch_bytes()).sum::<u64>()
+    }
+
+    /// Returns the size of the changed keys and values, which is a lower bound for any encoding of them.
+    pub(crate) fn content_bytes(&self) -> u64 {
+        let elements: usize = self.elements.iter().map(|(_, changes)| changes.len()).sum();
+        self.batch_bytes() - (self.changes.len() + elements) as u64 * WRITE_OVERHEAD_BYTES
     }
 
     /// Returns whether the overlay has no changes.
@@ -198,9 +219,9 @@ mod tests {
     const KEYS: &[u8] = b"abcdefghijklmnopqrstuvwxyz";
 
     #[test]
-    fn the_newest_change_of_each_key() {
+    fn the_overlay_keeps_the_newest_change_of_each_key() {
         let mut overlay = Overlay::default();
-        assert!(matches!(overlay.get(NamespaceId::ZERO, b"a"), Seen::Nothing));
+        assert!(matches!(overlay.get(NamespaceId::ZERO, b"a"), OverlayLookup::Nothing));
         for round in 0..3 {
             for (at, key) in KEYS.chunks(1).enumerate() {
                 overlay.set(delete(key, (round * 100 + at) as u64));
@@ -213,17 +234,19 @@ mod tests {
     }
 
     #[test]
-    fn a_clear_hides_its_namespace_alone() {
+    fn a_clear_hides_only_its_own_namespace() {
         let mut overlay = Overlay::default();
         for (at, key) in KEYS.chunks(1).enumerate() {
             let namespace = if at % 2 == 0 { NamespaceId::ZERO } else { NamespaceId::numbered(1).unwrap() };
             overlay.set(Change { namespace, ..delete(key, 1) });
         }
         overlay.clear(NamespaceId::ZERO);
-        assert!(matches!(overlay.get(NamespaceId::ZERO, b"a"), Seen::Cleared));
+        assert!(matches!(overlay.get(NamespaceId::ZERO, b"a"), OverlayLookup::Cleared));
         assert_eq!(overlay.changes().len(), KEYS.len() / 2);
         assert_eq!(overlay.version(NamespaceId::numbered(1).unwrap(), b"b"), Some(1));
         overlay.set(delete(b"a", 2));
-        assert!(matches!(overlay.get(NamespaceId::ZERO, b"a"), Seen::Change(change) if change.version == 2));
+        assert!(
+            matches!(overlay.get(NamespaceId::ZERO, b"a"), OverlayLookup::Change(change) if change.version == 2)
+        );
     }
 }

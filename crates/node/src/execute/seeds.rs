@@ -1,7 +1,7 @@
 //! Random seeds for commands such as `SPOP` and `HRANDFIELD`. Each command gets a seed that stays the same
 //! when it is evaluated again after a disk read.
 
-use crate::cursor::Cursors;
+use crate::cache::cursor::Cursors;
 use parking_lot::Mutex;
 use std::cell::Cell;
 use xxhash_rust::xxh3::xxh3_64;
@@ -23,7 +23,8 @@ impl Seeds {
         seed_of(first, index)
     }
 
-    /// Returns the base for the commands from `index` on, or `None` if no seed has been drawn.
+    /// Returns the value from which the random seeds of the commands from `index` on derive, or `None` if no
+    /// seed has been drawn.
     pub(crate) fn first(&self, index: usize) -> Option<u64> {
         self.0.get().map(|first| first.wrapping_add(index as u64))
     }

@@ -1,17 +1,17 @@
 //! Abstracts where commands are executed, as far as their reads are concerned. A standalone node reads what
 //! it has written. The leader of a shard also reads items that may still be cancelled, and must track which.
 
-use super::code::KnownCode;
-use crate::candidates::Candidates;
-use crate::cursor::Cursors;
-use crate::expired::ExpiredKeys;
-use crate::fetching::Fetching;
-use crate::hot_keys::Accesses;
-use crate::limits::Limits;
+use super::script::code::CodeRegistry;
+use crate::base::limits::Limits;
+use crate::cache::candidates::Candidates;
+use crate::cache::cursor::Cursors;
+use crate::cache::ranks::Ranks;
+use crate::counters::expired::ExpiredKeys;
+use crate::counters::hot_keys::AccessSampler;
 use crate::namespaces::Table;
+use crate::namespaces::pending_reads::PendingReads;
 use crate::pubsub::PubSub;
-use crate::ranks::Ranks;
-use kvorum_catalog::ShardId;
+use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::{Sequence, Tree};
 use kvorum_model::Label;
@@ -23,60 +23,62 @@ use parking_lot::Mutex;
 pub(crate) enum Isolation {
     /// Each request is independent. A single-key read needs no latch.
     Each,
-    /// All requests are atomic. Nothing that they touch may change meanwhile.
+    /// The requests are executed as one transaction. Nothing that they touch may change meanwhile.
     All,
 }
 
 /// The services that commands need on every execution path.
 #[derive(Clone, Copy)]
-pub(crate) struct Tools<'n> {
+pub(crate) struct ExecutionServices<'n> {
     pub(crate) limits: &'n Limits,
-    pub(crate) code: &'n KnownCode,
+    pub(crate) code: &'n CodeRegistry,
     pub(crate) pubsub: &'n PubSub,
-    /// Also provides the random generator for seeds.
+    /// The node's cache of `SCAN` cursors, which also holds the random generator for the commands' seeds.
     pub(crate) cursors: &'n Mutex<Cursors>,
-    pub(crate) accesses: &'n Accesses,
+    pub(crate) accesses: &'n AccessSampler,
     pub(crate) namespaces: &'n Table,
     pub(crate) ranks: &'n Ranks,
     pub(crate) candidates: &'n Candidates,
     pub(crate) expired: &'n ExpiredKeys,
-    /// Whether the data directory's format supports elements of expanded collections.
-    pub(crate) takes_elements: bool,
+    /// Whether the data directory's format supports storing each element of a collection as a separate entry.
+    pub(crate) supports_elements: bool,
 }
 
-/// The state in which all keys were read.
+/// The state of a namespace at the moment when a command read all of its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct AllSeen {
+pub(crate) struct KeyspaceSnapshot {
     /// The snapshot's sequence. No later write was seen.
     pub(crate) as_of: Sequence,
-    /// The reply may be sent once this is durable.
-    pub(crate) rests_on: Sequence,
-    /// The latest expiry that hid a key.
+    /// The write-ahead log sequence that must be durable before the reply is sent.
+    pub(crate) depends_on: Sequence,
+    /// The latest expiry time among the keys that were skipped as expired.
     pub(crate) expired: Option<u64>,
-    /// On a leader: the op id of the shard's next item at that time.
+    /// On a leader: the op id (log position) of the shard's next log entry when the keys were read.
     pub(crate) next: Option<OpId>,
 }
 
-/// A read dependency of a command. The reply may be sent once it is final.
+/// Something that a command has read. Its reply may be sent only once that can no longer be lost or rolled
+/// back.
 pub(crate) enum Read<'s> {
     /// The newest entry of a key in its tree.
     Entry { version: u64, sequence: Sequence, is_value: bool },
     /// The absence of any entry for a key.
     NoEntry,
-    /// The record of the request itself, which was executed before.
+    /// The request's own idempotency record, which shows that it was executed before.
     Record { version: u64, sequence: Sequence },
-    /// A change made by the same buffer, with its version, or `None` for a clear of the namespace.
+    /// The command read a change made earlier in the same pipeline. Holds the change's version, or `None` for
+    /// a clear of the namespace.
     Own(Option<u64>),
     /// The absence of something that expired at this time.
     Expired(u64),
-    /// All keys.
-    AllKeys(&'s AllSeen),
+    /// The command read all keys of the namespace, in this state.
+    AllKeys(&'s KeyspaceSnapshot),
 }
 
 /// Provides the trees that commands read, and tracks the dependencies of their replies.
 pub(crate) trait Site {
-    /// On the leader of a shard, where all keys belong to that shard, returns the shard and its next op id.
-    fn one_shard(&self) -> Option<(ShardId, OpId)>;
+    /// On the leader of a replica group, which all keys belong to, returns the group's shards and its next op id.
+    fn led_group(&self) -> Option<(ShardRange, OpId)>;
 
     /// The tree of a key; `None` if its namespace was never written to.
     fn tree(&self, namespace: NamespaceId, key: &[u8]) -> Option<&Tree>;
@@ -84,21 +86,21 @@ pub(crate) trait Site {
     /// The number of a key's shard.
     fn shard(&self, namespace: NamespaceId, key: &[u8]) -> u16;
 
-    /// Which keys of a key's shard are being read from the disk; `None` if the shard is not
-    /// latched.
-    fn fetching(&self, namespace: NamespaceId, key: &[u8]) -> Option<&Fetching>;
+    /// Returns the disk reads in progress in a key's shard, or `None` if the shard is not latched.
+    fn pending_reads(&self, namespace: NamespaceId, key: &[u8]) -> Option<&PendingReads>;
 
     /// Records a dependency of the command's reply.
-    fn rest_on(&self, read: Read<'_>);
+    fn depend_on(&self, read: Read<'_>);
 
     /// Returns the version that a write of the key will get. `rewritten_at` is the version of its last write
     /// in the same buffer.
     fn next_version(&self, namespace: NamespaceId, key: &[u8], rewritten_at: Option<u64>) -> u64;
 
-    /// Returns the version up to which the key's tree may never have received tombstones.
+    /// Returns the version up to which deletes may have left no tombstone in the key's tree, as when the tree
+    /// was installed from files whose tombstones were already purged.
     fn without_tombstones(&self, namespace: NamespaceId, key: &[u8]) -> u64;
 
-    /// Whether the command has read something that is in flight.
+    /// Returns `Label::New` if the command has read an uncommitted write, and otherwise `Label::Stable`.
     fn label(&self) -> Label;
 
     /// Returns whether a script may access a key, or all keys if `key` is `None`.
@@ -107,6 +109,7 @@ pub(crate) trait Site {
     /// Returns whether a script can get the latches of additional shards.
     fn can_hold_all(&self) -> bool;
 
-    /// Whether no key has changed since all were read. The shards of the namespace are latched.
-    fn is_current(&self, namespace: NamespaceId, seen: &AllSeen) -> bool;
+    /// Returns whether no key of the namespace has changed since `seen` was taken. The shards of the
+    /// namespace must be latched.
+    fn is_current(&self, namespace: NamespaceId, seen: &KeyspaceSnapshot) -> bool;
 }

@@ -7,7 +7,8 @@ use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::{Direction, Found, FoundKind, FoundVersion, Sequence, Snapshot, Tree, View as TreeView};
 use kvorum_model::{
-    ElementKey, ElementRange, ErrorReply, Meta, PackedLimits, Record, Stop, View, Visit, gone_since, rest_of,
+    ElementKey, ElementRange, ErrorReply, Meta, PackedLimits, Record, Stop, View, Visit, expired_since,
+    rest_of,
 };
 use std::cell::Cell;
 
@@ -15,13 +16,13 @@ use std::cell::Cell;
 pub(crate) struct SnapshotView<'s> {
     local: &'s LocalStore,
     snapshot: &'s Snapshot,
-    /// A replica's tree, or `None` for the shard's tree.
+    /// The tree of the replica to read from. With `None`, the current tree of each key's shard is used.
     tree: Option<&'s Tree>,
     namespace: NamespaceId,
     now_ms: u64,
     /// The highest log sequence of the keys read.
     sequence: Cell<Sequence>,
-    /// The latest expiry that has hidden something.
+    /// The latest expiry time among the data that was skipped as expired.
     expired: Cell<Option<u64>>,
 }
 
@@ -44,7 +45,7 @@ impl<'s> SnapshotView<'s> {
         self.sequence.get()
     }
 
-    /// The latest expiry that has hidden something.
+    /// Returns the latest expiry time among the data that was skipped as expired.
     pub(crate) fn expired(&self) -> Option<u64> {
         self.expired.get()
     }
@@ -57,14 +58,14 @@ impl<'s> SnapshotView<'s> {
         self.tree.or_else(|| self.local.tree(shard_of(self.namespace, key)))
     }
 
-    fn hide(&self, gone_since: u64) {
-        self.expired.set(self.expired.get().max(Some(gone_since)));
+    fn hide(&self, expired_since: u64) {
+        self.expired.set(self.expired.get().max(Some(expired_since)));
     }
 
     /// Returns whether an entry is a live value, and records its sequence and expiry.
     fn is_there(&self, sequence: Sequence, kind: FoundKind, expires_at: Option<u64>) -> bool {
         self.sequence.set(self.sequence.get().max(sequence));
-        let gone = gone_since(expires_at, self.now_ms);
+        let gone = expired_since(expires_at, self.now_ms);
         gone.into_iter().for_each(|at| self.hide(at));
         kind == FoundKind::Value && gone.is_none()
     }
@@ -95,7 +96,7 @@ impl View for SnapshotView<'_> {
     }
 
     fn note_expired(&self, last_ms: u64) {
-        gone_since(Some(last_ms), self.now_ms).into_iter().for_each(|at| self.hide(at));
+        expired_since(Some(last_ms), self.now_ms).into_iter().for_each(|at| self.hide(at));
     }
 
     fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
@@ -126,7 +127,8 @@ impl View for SnapshotView<'_> {
         shard_of(self.namespace, key).index
     }
 
-    /// The version is not known yet. Commands that return it are refused.
+    /// Returns 0, because the version of a write is not known while a snapshot is read. Commands that would
+    /// return it are refused.
     fn next_version(&self, _key: &[u8]) -> u64 {
         0
     }

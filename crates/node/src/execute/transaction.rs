@@ -1,24 +1,25 @@
 //! Evaluates transactions and records the state of watched keys.
 
-use super::cache_miss::{Capacity, Needs};
+use super::disk::cache_miss::{Capacity, Needs};
 use super::evaluation::{CommitSite, Evaluation};
 use super::idempotency::IdempotencyRecord;
+use crate::base::watched::{Presence, Watch};
 use crate::session::Request;
-use crate::watched::{Presence, Watch};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, ShardId};
 use kvorum_model::{ErrorReply, Reply, Stop};
 
 /// The outcome of a transaction.
 #[derive(Debug)]
-pub(crate) enum Transacted {
+pub(crate) enum TransactionResult {
     /// Executed: a reply for each request.
     Done(Vec<Reply>),
     /// Not executed: a watched key has changed.
     Changed,
-    /// Certainly not executed.
+    /// The transaction was refused with this error and certainly not executed.
     Refused(Error),
-    /// Not executed yet: the request at this index needs something first.
+    /// Not executed yet: the request at this index must first wait for what `Needs` describes, such as a disk
+    /// read or a latch.
     Blocked(usize, Needs),
 }
 
@@ -27,54 +28,77 @@ pub(crate) type WatchedKey<'w> = (NamespaceId, &'w [u8], Watch);
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Executes requests atomically, unless a watched key has changed.
-    pub(crate) fn transaction(&mut self, requests: &[Request<'r>], watched: &[WatchedKey<'_>]) -> Transacted {
-        match self.remembered(requests) {
+    pub(crate) fn transaction(
+        &mut self,
+        requests: &[Request<'r>],
+        watched: &[WatchedKey<'_>],
+    ) -> TransactionResult {
+        match self.remembered(requests, watched) {
             Ok(None) => {}
-            Ok(Some(Reply::Array(replies))) => return self.store(None, Transacted::Done(replies)),
+            Ok(Some(Reply::Array(replies))) => return self.store(None, TransactionResult::Done(replies)),
             Ok(Some(_)) => {
                 let text = "the request id was used for another command";
-                return Transacted::Refused(Error::Invalid(text.into()));
+                return TransactionResult::Refused(Error::Invalid(text.into()));
             }
-            Err(Stop::Error(error)) => return Transacted::Refused(Error::Invalid(without_code(&error))),
-            Err(Stop::WouldRead) => return Transacted::Blocked(requests.len(), self.view.take_needs(None)),
+            Err(Stop::Error(error)) => {
+                return TransactionResult::Refused(Error::Invalid(without_code(&error)));
+            }
+            Err(Stop::WouldRead) => {
+                return TransactionResult::Blocked(requests.len(), self.view.take_needs(None));
+            }
         }
         for (namespace, key, watch) in watched {
             match self.presence(*namespace, key) {
                 Ok(now) if watch.holds(now) => {}
-                // The outcome may depend on an expiry, whose time must be stored.
-                Ok(_) => return self.store(None, Transacted::Changed),
-                Err(Stop::Error(error)) => return Transacted::Refused(Error::Storage(without_code(&error))),
+                // A watched key may count as changed because it has expired. Go through `store`, which
+                // persists the time that such an expiry relied on.
+                Ok(_) => return self.store(None, TransactionResult::Changed),
+                Err(Stop::Error(error)) => {
+                    return TransactionResult::Refused(Error::Storage(without_code(&error)));
+                }
                 Err(Stop::WouldRead) => {
                     let keys = watched.iter().map(|(namespace, key, _)| (*namespace, key.to_vec())).collect();
-                    return Transacted::Blocked(requests.len(), self.needs_versions(keys));
+                    return TransactionResult::Blocked(requests.len(), self.needs_versions(keys));
                 }
             }
         }
         let mut replies = Vec::with_capacity(requests.len());
-        let (mut bytes, bytes_max) = (0, self.view.tools.limits.reply_bytes_max);
+        let (mut bytes, bytes_max) = (0, self.view.services.limits.reply_bytes_max);
+        let written_max = self.view.services.limits.batch_bytes_max;
         for (at, request) in requests.iter().enumerate() {
             match self.step(request, at, false) {
                 Ok(reply) => replies.push(reply),
-                Err(needs) => return Transacted::Blocked(at, needs),
+                Err(needs) => return TransactionResult::Blocked(at, needs),
+            }
+            if self.view.overlay.content_bytes() > written_max {
+                let text =
+                    format!("the transaction is over the limit of {written_max} bytes (an eighth of memory)");
+                return TransactionResult::Refused(Error::TooLarge(text));
             }
             bytes += replies.last().map_or(0, Reply::value_bytes);
             if bytes > bytes_max {
                 let error = ErrorReply::long_reply(bytes_max);
-                return Transacted::Refused(Error::TooLarge(without_code(&error)));
+                return TransactionResult::Refused(Error::TooLarge(without_code(&error)));
             }
         }
         let is_remembered = self.idempotency_key.is_some() && !self.view.overlay.is_empty();
         let reply = is_remembered.then(|| Reply::Array(replies.clone()));
-        let record = reply.and_then(|reply| self.record(requests, &reply));
-        self.store(record, Transacted::Done(replies))
+        let record = reply.and_then(|reply| self.record(requests, watched, &reply));
+        self.store(record, TransactionResult::Done(replies))
     }
 
     /// Stores the changes and returns `outcome`, or the reason why they could not be stored.
-    fn store(&mut self, record: Option<(ShardId, IdempotencyRecord)>, outcome: Transacted) -> Transacted {
+    fn store(
+        &mut self,
+        record: Option<(ShardId, IdempotencyRecord)>,
+        outcome: TransactionResult,
+    ) -> TransactionResult {
         let Err(error) = S::store(self, record) else { return outcome };
         match self.view.may_wait(&error) {
-            Some(retry_after) => Transacted::Blocked(0, Needs::Capacity(Capacity { from: 0, retry_after })),
-            None => Transacted::Refused(error),
+            Some(retry_after) => {
+                TransactionResult::Blocked(0, Needs::Capacity(Capacity { from: 0, retry_after }))
+            }
+            None => TransactionResult::Refused(error),
         }
     }
 
@@ -87,7 +111,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         let mut watches = Vec::with_capacity(keys.len());
         for key in keys {
             match self.presence(namespace, key) {
-                // The watch of an absent key starts at the next op id of its shard.
+                // An absent key has no version to compare later, so the watch records the version of the
+                // shard's next write. Any write of the key from that version on counts as a change.
                 Ok(now) => watches.push(Watch::begin(now, self.view.site.next_version(namespace, key, None))),
                 Err(Stop::Error(error)) => return Err(Error::Storage(without_code(&error))),
                 Err(Stop::WouldRead) => {
@@ -100,14 +125,15 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         Ok(Ok(watches))
     }
 
-    /// Returns whether a key exists and, if not, since when. The overlay must have no changes.
+    /// Returns the version of a key or, if it is absent, the version since which it has been absent. The
+    /// overlay of uncommitted changes must be empty.
     fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {
         self.view.namespace = namespace;
         self.view.presence(key)
     }
 
     fn needs_versions(&mut self, keys: Vec<(NamespaceId, Vec<u8>)>) -> Needs {
-        // Discard the recorded need, which is one of `keys`.
+        // Discard the missing key that the view has recorded, because `keys` includes it.
         self.view.take_needs(None);
         Needs::Keys { keys, with_values: false }
     }

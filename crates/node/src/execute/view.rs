@@ -1,18 +1,18 @@
 //! The view of a command: the overlay of its buffer, then the newest state of the trees, then the data
 //! prefetched from disk.
 
-use super::cache_miss::Needs;
-use super::overlay::{Overlay, Seen};
-use super::read_ahead::ReadAhead;
-use super::script::{self, Latched, Surroundings};
-use super::script_keys::concerns_all;
+use super::collections::read_ahead::ReadAhead;
+use super::collections::tree_elements::WantedElements;
+use super::disk::cache_miss::Needs;
+use super::overlay::{Overlay, OverlayLookup};
+use super::script::script_keys::multi_shard_error;
+use super::script::speculation::{LongScript, check_speculation};
+use super::script::{self, ScriptEnv, SpeculationHooks};
 use super::seeds::Seeds;
-use super::site::{AllSeen, Isolation, Read, Site, Tools};
-use super::speculation::{LongScript, check_speculation};
-use super::tree_elements::WantedElements;
-use crate::prefetch::{Fetched, FetchedKey, version_of};
+use super::site::{ExecutionServices, Isolation, KeyspaceSnapshot, Read, Site};
+use crate::base::watched::Presence;
+use crate::execute::disk::prefetch::{Fetched, FetchedKey, version_of};
 use crate::session::Request;
-use crate::watched::Presence;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
@@ -20,7 +20,8 @@ use kvorum_catalog::{CAPACITY_WAIT_MAX, Error};
 use kvorum_engine::{Cached, Found, FoundKind, FoundVersion, Tree, View as TreeView};
 use kvorum_model::{
     Anchor, Effect, Effects, ElementKey, ElementRange, ErrorReply, Label, Meta, PackedLimits, Record, Reply,
-    ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, Visit, WholeRead, Window, gone_since,
+    ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, Visit, WholeRead, Window, WriteLimits,
+    expired_since,
 };
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use std::time::Duration;
 /// The view of the command under evaluation.
 pub(crate) struct BufferView<'f, 'r, S> {
     pub(crate) site: S,
-    pub(super) tools: Tools<'f>,
+    pub(super) services: ExecutionServices<'f>,
     pub(super) isolation: Isolation,
     /// The changes of the preceding commands.
     pub(super) overlay: Overlay<'r>,
@@ -37,30 +38,31 @@ pub(crate) struct BufferView<'f, 'r, S> {
     pub(super) seeds: &'f Seeds,
     /// The namespace of the command's keys.
     pub(super) namespace: NamespaceId,
-    /// Its time, Unix milliseconds.
+    /// The time against which the command checks expiry, in Unix milliseconds.
     pub(super) now_ms: u64,
-    /// Whether it may write what it reads.
+    /// Whether the command may write the keys that it reads.
     pub(super) is_write: bool,
     /// The command's index among the requests.
     pub(super) index: usize,
-    pub(super) lacks: RefCell<Lacks>,
-    /// The number of new incarnations so far. An incarnation's number and its item's op id together are
-    /// unique.
+    pub(super) lacks: RefCell<MissingData>,
+    /// The number of ids assigned so far to new large collections. A collection's number and the op id (log
+    /// position) of the write that creates it are unique together.
     pub(super) incarnations: Cell<u16>,
-    /// The number of tombstones skipped in ranges that are not by score.
+    /// The approximate number of tombstones skipped while scanning collection elements. `SPOP` uses it to
+    /// decide when rewriting a set is cheaper than skipping its popped members.
     pub(super) crossed: Cell<u64>,
-    /// Whether commands of the same buffer follow.
-    pub(super) goes_on: bool,
+    /// Whether more commands follow this one in the same pipeline or transaction.
+    pub(super) has_next_command: bool,
     pub(super) read_ahead: Cell<Option<ReadAhead>>,
 }
 
 /// The missing data that prevented a command from being evaluated.
 #[derive(Default)]
-pub(super) struct Lacks {
+pub(super) struct MissingData {
     keys: Vec<(NamespaceId, Vec<u8>)>,
     with_values: bool,
     elements: Vec<WantedElements>,
-    /// A need other than keys and elements.
+    /// Any other prerequisite of the command, besides keys and elements from disk.
     other: Option<Needs>,
 }
 
@@ -120,7 +122,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             },
             Err(error) => return Err(stop(error)),
         };
-        self.site.rest_on(match found.as_ref().map(E::version) {
+        self.site.depend_on(match found.as_ref().map(E::version) {
             Some(FoundVersion { version, sequence, kind, .. }) => {
                 Read::Entry { version, sequence, is_value: kind == FoundKind::Value }
             }
@@ -136,7 +138,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         if kind == FoundKind::Tombstone || self.has_expired(key, version, expires_at) {
             return Ok(None);
         }
-        // In an available namespace the tag is `from`, and all values are strings.
+        // In an available namespace the stored tag holds the replica count, not the type, and all values are
+        // strings.
         let tag = if self.namespace.mode() == Mode::Available { TAG_STRING } else { tag };
         Ok(Some((found, Meta { version, expires_at, tag })))
     }
@@ -145,14 +148,14 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// read.
     fn own(&self, key: &[u8]) -> Option<Option<(Meta, &Value<'_>)>> {
         let change = match self.overlay.get(self.namespace, key) {
-            Seen::Nothing => return None,
-            Seen::Cleared => {
-                self.site.rest_on(Read::Own(None));
+            OverlayLookup::Nothing => return None,
+            OverlayLookup::Cleared => {
+                self.site.depend_on(Read::Own(None));
                 return Some(None);
             }
-            Seen::Change(change) => change,
+            OverlayLookup::Change(change) => change,
         };
-        self.site.rest_on(Read::Own(Some(change.version)));
+        self.site.depend_on(Read::Own(Some(change.version)));
         Some(match &change.effect {
             Effect::Put { value, expires_at, tag, .. } if !self.is_expired(*expires_at) => {
                 Some((Meta { version: change.version, expires_at: *expires_at, tag: *tag }, value))
@@ -163,8 +166,8 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     /// Returns whether `expires_at` has passed, and if so records the reply's dependency on it.
     fn is_expired(&self, expires_at: Option<u64>) -> bool {
-        let Some(expires_at) = gone_since(expires_at, self.now_ms) else { return false };
-        self.site.rest_on(Read::Expired(expires_at));
+        let Some(expires_at) = expired_since(expires_at, self.now_ms) else { return false };
+        self.site.depend_on(Read::Expired(expires_at));
         true
     }
 
@@ -172,7 +175,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     fn has_expired(&self, key: &[u8], version: u64, expires_at: Option<u64>) -> bool {
         let has_expired = self.is_expired(expires_at);
         if has_expired {
-            self.tools.expired.found(shard_of(self.namespace, key), key, version);
+            self.services.expired.found(shard_of(self.namespace, key), key, version);
         }
         has_expired
     }
@@ -180,8 +183,9 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Returns the prefetched record of the key, if it is still the newest.
     fn fetched(&self, key: &[u8], with_value: bool) -> Option<&FetchedKey> {
         let found = self.fetched.get(self.namespace, key, with_value)?;
-        let fetching = || self.site.fetching(self.namespace, key);
-        let is_newest = |mark| fetching().is_some_and(|fetching| fetching.is_newest(key, mark));
+        let pending_reads = || self.site.pending_reads(self.namespace, key);
+        let is_newest =
+            |mark| pending_reads().is_some_and(|pending_reads| pending_reads.is_newest(key, mark));
         found.mark.is_none_or(is_newest).then_some(found)
     }
 
@@ -203,10 +207,10 @@ impl<S: Site> BufferView<'_, '_, S> {
         Stop::WouldRead
     }
 
-    /// Takes the recorded needs. All keys of the request are included, even those that it has not accessed
-    /// yet.
+    /// Returns and resets what the blocked command was found to need, such as keys from disk. If it needs
+    /// keys, all keys of the request are included, even those that it has not accessed yet.
     pub(super) fn take_needs(&mut self, request: Option<&Request<'_>>) -> Needs {
-        let Lacks { mut keys, with_values, elements, other } = std::mem::take(self.lacks.get_mut());
+        let MissingData { mut keys, with_values, elements, other } = std::mem::take(self.lacks.get_mut());
         if other.is_none() && !elements.is_empty() {
             return Needs::Elements(elements);
         }
@@ -228,7 +232,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         {
             return Ok(Presence::Version(found.version));
         }
-        // Read this after the key: the watermark rises before a tombstone is dropped.
+        // Read the watermark of dropped tombstones after the key, because it rises before a tombstone is
+        // dropped.
         let dropped = self.site.tree(self.namespace, key).map_or(0, Tree::dropped_tombstones);
         let never_came = self.site.without_tombstones(self.namespace, key);
         Ok(Presence::AbsentSince(found.map_or(0, |found| found.version).max(dropped).max(never_came)))
@@ -251,23 +256,25 @@ impl<S: Site> BufferView<'_, '_, S> {
         if self.site.can_hold_all() && !self.fetched.all_shards {
             return Err(self.lacks(Needs::AllShards));
         }
-        Err(key.map_or_else(concerns_all, script::elsewhere))
+        Err(key.map_or_else(multi_shard_error, script::elsewhere))
     }
 
-    /// Returns whether the keyspace is unchanged since a script read it, and if so records the reply's
-    /// dependency.
-    fn holds(&self, seen: &AllSeen) -> Result<bool, Stop> {
+    /// Returns whether the keyspace is unchanged since a script read it, and if so records that the reply
+    /// depends on all keys.
+    fn holds(&self, seen: &KeyspaceSnapshot) -> Result<bool, Stop> {
         self.reaches(None)?;
         let is_current = self.site.is_current(self.namespace, seen);
         if is_current {
-            self.site.rest_on(Read::AllKeys(seen));
+            self.site.depend_on(Read::AllKeys(seen));
         }
         Ok(is_current)
     }
 
-    /// Requests the speculative execution of a script, if that can succeed.
+    /// Requests that a long script be executed speculatively: without latches, with its reads validated
+    /// afterwards. Returns an error instead if that cannot succeed.
     fn postpone(&self, script: LongScript) -> Stop {
-        // A transaction's changes are not in the trees yet.
+        // A speculative script reads directly from the trees, so it would miss the earlier writes of its
+        // transaction, which are not stored there yet.
         let is_apart = self.isolation == Isolation::Each || self.overlay.is_empty();
         match check_speculation(&script, is_apart, self.fetched.speculations) {
             Ok(()) => self.lacks(Needs::Script(Arc::new(script))),
@@ -344,19 +351,23 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn anchored_every(&self) -> Option<usize> {
-        usize::try_from(self.tools.ranks.every()?).ok()
+        usize::try_from(self.services.ranks.every()?).ok()
     }
 
     fn packed_limits(&self) -> Option<PackedLimits> {
-        self.tools.limits.packed
+        self.services.limits.packed
     }
 
     fn shard(&self, key: &[u8]) -> u16 {
         self.site.shard(self.namespace, key)
     }
 
+    fn write_limits(&self) -> WriteLimits {
+        self.services.limits.of_writes()
+    }
+
     fn reply_bytes_max(&self) -> u64 {
-        self.tools.limits.reply_bytes_max
+        self.services.limits.reply_bytes_max
     }
 
     fn has_all_slots(&self) -> Result<bool, Stop> {
@@ -367,7 +378,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn seed(&self) -> u64 {
-        self.seeds.of(self.index, self.tools.cursors)
+        self.seeds.of(self.index, self.services.cursors)
     }
 
     fn next_version(&self, key: &[u8]) -> u64 {
@@ -379,11 +390,11 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
-        Ok(self.tools.accesses.of(self.now_ms, self.namespace, key))
+        Ok(self.services.accesses.of(self.now_ms, self.namespace, key))
     }
 
     fn is_due(&self, key: &[u8]) -> Result<bool, Stop> {
-        if !matches!(self.overlay.get(self.namespace, key), Seen::Nothing) {
+        if !matches!(self.overlay.get(self.namespace, key), OverlayLookup::Nothing) {
             return Ok(false);
         }
         let found = self.newest::<FoundVersion>(key)?.filter(|found| found.kind == FoundKind::Value);
@@ -411,26 +422,26 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         now_ms: u64,
         effects: &mut Effects<'_>,
     ) -> Result<Reply, Stop> {
-        let latched = Latched {
+        let latched = SpeculationHooks {
             namespace: self.namespace,
-            shard: self.site.one_shard().map(|(shard, _)| shard),
-            next: self.site.one_shard().map(|(_, next)| next),
+            shards: self.site.led_group().map(|(shards, _)| shards),
+            next: self.site.led_group().map(|(_, next)| next),
             speculated: self.fetched.speculated.as_deref(),
             holds: &|seen| self.holds(seen),
             postpone: &|script| self.postpone(script),
         };
-        let surroundings = Surroundings {
+        let env = ScriptEnv {
             view: self,
             reaches: &|key| self.reaches(Some(key)),
             reaches_all: &|| self.reaches(None),
-            code: self.tools.code,
-            pubsub: self.tools.pubsub,
+            code: self.services.code,
+            pubsub: self.services.pubsub,
             namespace: self.namespace,
-            limits: *self.tools.limits,
-            namespaces: self.tools.namespaces,
+            limits: *self.services.limits,
+            namespaces: self.services.namespaces,
             all_keys: None,
             latched: Some(latched),
         };
-        script::run(&surroundings, script, now_ms, effects)
+        script::run(&env, script, now_ms, effects)
     }
 }

@@ -1,6 +1,7 @@
-//! The libraries that a node knows, ready to be called.
+//! A node's cache of function libraries, indexed for calls.
 
-use kvorum_catalog::functions::Libraries;
+use super::broadcast::Unacknowledged;
+use kvorum_catalog::functions::{FunctionsChange, Libraries};
 use kvorum_control::Control;
 use kvorum_script::FunctionLibrary;
 use parking_lot::{Mutex, RwLock};
@@ -8,28 +9,29 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// The libraries of functions of a node.
+/// The function libraries of a node.
 #[derive(Default)]
 pub(crate) struct Functions {
-    known: RwLock<Arc<Known>>,
-    /// Held by who changes them.
+    known: RwLock<Arc<LibrarySnapshot>>,
+    /// Serialises changes to the function libraries.
     changing: Mutex<()>,
-    /// The version that stands in the store.
+    /// The version of the function libraries that is persisted in the store.
     noted: AtomicU64,
-    /// Of a node of a cluster: its map says what there is.
+    /// Set on a node of a cluster, where the cluster map is the source of truth.
     control: OnceLock<Control>,
+    unacknowledged: Mutex<Unacknowledged>,
 }
 
-/// The libraries as they were at one moment.
+/// An immutable snapshot of the libraries.
 #[derive(Default)]
-pub(crate) struct Known {
+pub(crate) struct LibrarySnapshot {
     libraries: Libraries,
-    /// By the name in lower case: the library that has registered it, and the name as it has.
+    /// Maps a function's lowercase name to its library and its name as registered.
     functions: HashMap<String, (Arc<FunctionLibrary>, Arc<str>)>,
 }
 
-impl Known {
-    fn of(libraries: Libraries) -> Known {
+impl LibrarySnapshot {
+    fn of(libraries: Libraries) -> LibrarySnapshot {
         let mut functions = HashMap::new();
         for (name, row) in &libraries.rows {
             let library = match FunctionLibrary::new(row.text.clone()) {
@@ -37,7 +39,7 @@ impl Known {
                 Err(error) => {
                     tracing::error!(
                         event = "function_library_unreadable",
-                        "the library of functions {name} can't be read any more: {error}"
+                        "the function library {name} can no longer be loaded: {error}"
                     );
                     continue;
                 }
@@ -47,7 +49,7 @@ impl Known {
                 functions.insert(function.name.to_ascii_lowercase(), found);
             }
         }
-        Known { libraries, functions }
+        LibrarySnapshot { libraries, functions }
     }
 
     pub(crate) fn libraries(&self) -> &Libraries {
@@ -56,39 +58,52 @@ impl Known {
 }
 
 impl Functions {
-    /// As the store has them.
+    /// Creates the cache from the libraries in the store.
     pub(crate) fn new(libraries: Libraries) -> Functions {
         let noted = AtomicU64::new(libraries.version);
-        Functions { known: RwLock::new(Arc::new(Known::of(libraries))), noted, ..Functions::default() }
+        Functions {
+            known: RwLock::new(Arc::new(LibrarySnapshot::of(libraries))),
+            noted,
+            ..Functions::default()
+        }
     }
 
-    /// From here on the map of a cluster says what there is.
+    /// Makes the cluster map the source of the libraries from now on.
     pub(crate) fn follow(&self, control: Control) {
         let _ = self.control.set(control);
     }
 
-    /// The newest libraries that this node knows.
-    pub(crate) fn newest(&self) -> Arc<Known> {
+    /// Returns the newest libraries that this node knows.
+    pub(crate) fn newest(&self) -> Arc<LibrarySnapshot> {
         let known = Arc::clone(&self.known.read());
         let Some(map) = self.control.get().map(Control::map) else { return known };
-        // After a start the map may be behind the store for a moment.
+        // Keep the cached libraries unless the cluster map has newer ones. Just after a start, the map may be
+        // older than the libraries loaded from the store.
         if map.functions.version <= known.libraries.version {
             return known;
         }
         let mut known = self.known.write();
         if map.functions.version > known.libraries.version {
-            *known = Arc::new(Known::of(map.functions.clone()));
+            self.unacknowledged.lock().add_differences(&known.libraries, &map.functions);
+            *known = Arc::new(LibrarySnapshot::of(map.functions.clone()));
         }
         Arc::clone(&known)
     }
 
-    /// The function of this name, in whatever case: its library, and its name there.
+    /// Calls [`Unacknowledged::acknowledge`] with the newest libraries.
+    pub(super) fn acknowledge(&self, change: &FunctionsChange) -> bool {
+        let known = self.newest();
+        self.unacknowledged.lock().acknowledge(change, &known.libraries)
+    }
+
+    /// Looks up a function, ignoring case. Returns its library and its name as registered.
     pub(crate) fn find(&self, name: &[u8]) -> Option<(Arc<FunctionLibrary>, Arc<str>)> {
         let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
         self.newest().functions.get(&name).cloned()
     }
 
-    /// Changes them, one change after the other. `make` makes the new ones durable before it answers them. Blocks.
+    /// Replaces the libraries with the result of `make`, which must make them durable before it returns.
+    /// Changes are serialised. Blocks.
     pub(super) fn change(
         &self,
         make: impl FnOnce(&Libraries) -> kvorum_catalog::Result<Libraries>,
@@ -97,12 +112,12 @@ impl Functions {
         let known = Arc::clone(&self.known.read());
         let libraries = make(&known.libraries)?;
         self.note(libraries.version);
-        *self.known.write() = Arc::new(Known::of(libraries));
+        *self.known.write() = Arc::new(LibrarySnapshot::of(libraries));
         Ok(())
     }
 
-    /// Whether this version stands in the store, or a newer one.
-    pub(crate) fn is_noted(&self, version: u64) -> bool {
+    /// Returns whether this version or a newer one is persisted in the store.
+    pub(crate) fn is_stored(&self, version: u64) -> bool {
         self.noted.load(Relaxed) >= version
     }
 

@@ -1,15 +1,15 @@
-//! Namespaces of a cluster: the control plane decides, and every node follows its map.
+//! Changes namespaces in a cluster: the control plane decides, and every node applies the resulting map.
 
 use super::{NamespaceChange, NamespaceInfo, NamespaceSettings, Namespaces, info, used_database};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Applied, Change, Control, ControlError, Map};
 use std::time::Duration;
 
-/// How long the map of this node may lag behind a change that the control plane has made.
+/// The timeout for this node to apply a change that the control plane has committed.
 const FOLLOW_WITHIN: Duration = Duration::from_secs(5);
 
-/// How often it is looked whether the node has done what its map says.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How often to check whether this node has applied a namespace change that the control plane has committed.
+const CHECK_EVERY: Duration = Duration::from_millis(5);
 
 impl Namespaces {
     pub(super) async fn agree_on_new(
@@ -30,10 +30,10 @@ impl Namespaces {
         self.follow(control, id, |map| map.namespaces.contains_key(&id)).await?;
         let made = self.node.inner.namespaces.get(id);
         made.map(info)
-            .ok_or_else(|| Error::Unknown(format!("{name} was made, but this node does not know it yet")))
+            .ok_or_else(|| Error::Unknown(format!("{name} was created, but this node does not know it yet")))
     }
 
-    /// Makes a numbered database anew in the whole cluster.
+    /// Recreates a numbered database in the whole cluster.
     pub(super) async fn agree_on_database(
         &self,
         control: &Control,
@@ -42,7 +42,7 @@ impl Namespaces {
         also_used: bool,
     ) -> Result<NamespaceInfo> {
         if let Some(why) = control.needs_update(2) {
-            return Err(Error::NotNow(format!("a database can't be made anew yet: {why}")));
+            return Err(Error::NotNow(format!("a database cannot be recreated yet: {why}")));
         }
         let is_used = |map: &Map| {
             let id = map.namespace(name);
@@ -53,12 +53,12 @@ impl Namespaces {
         }
         let change = Change::NewDatabase { name: name.to_owned(), settings, also_used };
         let Applied::Namespace(id) = agree(control, change).await? else {
-            return Err(Error::Unknown(format!("the control plane did not say what became of {name}")));
+            return Err(Error::Unknown(format!("the control plane returned no result for {name}")));
         };
         self.follow(control, id, |map| map.namespaces.contains_key(&id)).await?;
         let made = self.node.inner.namespaces.get(id);
         made.map(info)
-            .ok_or_else(|| Error::Unknown(format!("{name} was made, but this node does not know it yet")))
+            .ok_or_else(|| Error::Unknown(format!("{name} was created, but this node does not know it yet")))
     }
 
     pub(super) async fn agree_on_settings(
@@ -70,7 +70,7 @@ impl Namespaces {
         let id = find(control, name)?;
         let map = control.map();
         let row = map.namespaces.get(&id).ok_or_else(|| Error::NoNamespace(name.to_owned()))?;
-        // Refusals use the texts of the node, not of the control plane.
+        // Validate locally first, so that errors have the node's texts rather than the control plane's.
         row.settings.with(&changes)?;
         agree(control, Change::SetNamespace { id, changes: changes.clone() }).await?;
         let is_set = |map: &Map| {
@@ -88,22 +88,22 @@ impl Namespaces {
         self.follow(control, id, |map| map.namespaces.get(&id).is_none_or(|row| row.dropped)).await
     }
 
-    /// Waits until this node's map is as it must be, and its own table as the map.
+    /// Waits until this node's map satisfies `is_so` and its namespace table matches the map.
     async fn follow(&self, control: &Control, id: u16, mut is_so: impl FnMut(&Map) -> bool) -> Result<()> {
         let follow = async {
             let mut maps = control.changes();
-            // An error says that the node ends: the time runs out then.
+            // An error means that the node is shutting down, in which case the timeout expires.
             let _ = maps.wait_for(|map| is_so(map)).await;
-            let mut looks = tokio::time::interval(LOOK_EVERY);
-            while !self.is_as_the_map(&control.map(), id) {
+            let mut looks = tokio::time::interval(CHECK_EVERY);
+            while !self.matches_map(&control.map(), id) {
                 looks.tick().await;
             }
         };
-        let late = |_| Error::Unknown("the change was made, but this node does not follow it yet".to_owned());
+        let late = |_| Error::Unknown("the change was made, but this node has not applied it yet".to_owned());
         tokio::time::timeout(FOLLOW_WITHIN, follow).await.map_err(late)
     }
 
-    fn is_as_the_map(&self, map: &Map, id: u16) -> bool {
+    fn matches_map(&self, map: &Map, id: u16) -> bool {
         let here = self.node.inner.namespaces.get(id).filter(|here| !here.is_dropped());
         match (map.namespaces.get(&id).filter(|row| !row.dropped), here) {
             (Some(row), Some(here)) => row.settings == here.settings() && row.name == here.name(),

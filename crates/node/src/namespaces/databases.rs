@@ -1,17 +1,17 @@
-//! Which namespaces the numbered databases are now. One that was made anew has another id and another number of shards under the same
-//! number, so handles of before are exchanged here, without a lock.
+//! Maps database numbers to their current namespaces. A recreated database keeps its number but has a new id
+//! and shard count, so stale handles are translated here, without a lock.
 
 use kvorum_catalog::namespace::{NamespaceId, STRONG_NAMESPACES, numbered};
 use std::sync::atomic::{AtomicU32, Ordering::*};
 
-/// The databases of `SELECT` with a number.
+/// The numbered databases of `SELECT`.
 pub(crate) struct Databases {
-    /// Of each number the id and, in the lower half, the number of shards.
+    /// For each number, the id in the upper 16 bits and the shard count in the lower 16 bits.
     now: [AtomicU32; STRONG_NAMESPACES as usize],
 }
 
 impl Default for Databases {
-    /// Those of the start.
+    /// Returns the databases of a new store.
     fn default() -> Databases {
         let databases = Databases { now: std::array::from_fn(|_| AtomicU32::new(0)) };
         numbered().for_each(|database| databases.set(database));
@@ -20,7 +20,8 @@ impl Default for Databases {
 }
 
 impl Databases {
-    /// The namespace that has the number of this one now; the same for one without a number.
+    /// Returns the namespace that currently has the same database number. A namespace without a number is
+    /// returned unchanged.
     pub(crate) fn current(&self, namespace: NamespaceId) -> NamespaceId {
         let Some(number) = namespace.number() else { return namespace };
         self.now.get(usize::from(number)).map_or(namespace, |now| {
@@ -29,12 +30,12 @@ impl Databases {
         })
     }
 
-    /// All of them, by number: those that `FLUSHALL` clears.
+    /// Returns all numbered databases in order. `FLUSHALL` clears these.
     pub(crate) fn all(&self) -> impl Iterator<Item = NamespaceId> {
         numbered().map(|database| self.current(database))
     }
 
-    /// From now on this one has its number.
+    /// Makes `database` the current namespace for its number.
     pub(super) fn set(&self, database: NamespaceId) {
         let place = database.number().and_then(|number| self.now.get(usize::from(number)));
         if let Some(place) = place {
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_handle_of_before_leads_to_the_database_of_now() {
+    fn an_old_id_resolves_to_the_recreated_database() {
         let databases = Databases::default();
         let five = NamespaceId::numbered(5).unwrap();
         assert_eq!(databases.current(five), five);

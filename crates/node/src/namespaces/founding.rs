@@ -1,4 +1,4 @@
-//! What the first map of a new cluster says of namespaces.
+//! The namespaces in the first map of a new cluster.
 
 use super::{Namespace, Table};
 use kvorum_catalog::namespace::{BUILT_IN, Mode, numbered};
@@ -6,7 +6,8 @@ use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_control::NamespaceRow;
 use std::collections::BTreeMap;
 
-/// The namespaces of the founder's store. `database_shards`: the numbered databases, which hold nothing yet, get so many shards.
+/// Returns the map rows for the namespaces of the founding node's store. If `database_shards` is set, the
+/// numbered databases, which must still be empty, get that number of shards.
 pub(crate) fn founding_rows(table: &Table, database_shards: Option<u16>) -> BTreeMap<u16, NamespaceRow> {
     let row = |namespace: &Namespace| NamespaceRow {
         name: namespace.name(),
@@ -20,13 +21,13 @@ pub(crate) fn founding_rows(table: &Table, database_shards: Option<u16>) -> BTre
         let next = rows.last_key_value().map_or(0, |(last, _)| *last).max(BUILT_IN - 1) + 1;
         let others = table.databases().all().filter(|database| database.shards() != shards);
         for (id, before) in (next..).zip(others) {
-            // With the same settings otherwise.
+            // Move the database to a new id with the new shard count, keeping its other settings.
             let Some(row) = rows.remove(&before.id()) else { continue };
             let settings = NamespaceSettings { shards, ..row.settings };
             rows.insert(id, NamespaceRow { settings, ..row });
         }
     }
-    // Nodes that come later have them under their first ids: these are gone.
+    // Nodes that join later have the databases under their original ids, so mark unused ids as dropped.
     for (id, name) in numbered().map(|database| (database.id(), database.id().to_string())) {
         let settings = NamespaceSettings::new(Mode::Strong);
         rows.entry(id).or_insert(NamespaceRow { name, settings, active: false, dropped: true });

@@ -1,9 +1,12 @@
-//! Making, changing and dropping namespaces.
+//! Creates, changes and drops namespaces.
 
 mod agreed;
 mod databases;
 mod founding;
+pub(crate) mod pending_reads;
+pub(crate) mod shard;
 mod space;
+pub(crate) mod standalone;
 mod table;
 mod usage;
 
@@ -12,7 +15,7 @@ pub(crate) use founding::founding_rows;
 pub(crate) use table::{Namespace, Table};
 pub(crate) use usage::LocalShare;
 
-use crate::consistency::{Consistency, InForce, NODES, Quorum};
+use crate::base::consistency::{Consistency, EffectiveConsistency, NODES, Quorum};
 use crate::local_store::LocalStore;
 use crate::node::Node;
 use kvorum_catalog::namespace::{Mode, NamespaceId, STRONG_NAMESPACES, database_number};
@@ -26,67 +29,77 @@ use kvorum_engine::{Batch, Durability};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NamespaceInfo {
-    /// Its handle.
+    /// The namespace's handle.
     pub id: NamespaceId,
-    /// Its name.
+    /// The namespace's name.
     pub name: String,
-    /// Its settings.
+    /// The namespace's settings.
     pub settings: NamespaceSettings,
 }
 
-/// The namespaces of a node; from [`Node::namespaces`](crate::Node::namespaces).
+/// A handle for managing a node's namespaces, returned by [`Node::namespaces`](crate::Node::namespaces).
 #[derive(Clone)]
 pub struct Namespaces {
     node: Node,
 }
 
 impl Node {
-    /// The namespace that has the number of this one now: a numbered database can be made anew. The same for one without a number.
+    /// Returns the namespace that currently has the same database number, which changes when a database is
+    /// recreated. A namespace without a number is returned unchanged.
     pub fn current(&self, namespace: NamespaceId) -> NamespaceId {
         self.inner.namespaces.databases().current(namespace)
     }
 
-    /// Its namespaces, to list, make, change and drop them.
+    /// Returns a handle to list, create, change and drop namespaces.
     pub fn namespaces(&self) -> Namespaces {
         Namespaces { node: self.clone() }
     }
 
-    /// What is in force in a namespace for a connection that has asked for this.
+    /// Returns the effective consistency settings in a namespace for a connection that has requested `asked`.
     ///
     /// # Errors
-    /// [`Error::NoNamespace`]; [`Error::Invalid`] if so many replicas can't be asked.
-    pub fn in_force(&self, namespace: NamespaceId, asked: &Consistency) -> Result<InForce> {
+    /// [`Error::NoNamespace`]; [`Error::Invalid`] if the quorum needs more replicas than there are.
+    pub fn effective_consistency(
+        &self,
+        namespace: NamespaceId,
+        asked: &Consistency,
+    ) -> Result<EffectiveConsistency> {
         let kept = self.inner.namespaces.get(namespace.id()).filter(|kept| !kept.is_dropped());
         let kept =
-            kept.ok_or_else(|| Error::NoNamespace(format!("of the id {} any more", namespace.id())))?;
+            kept.ok_or_else(|| Error::NoNamespace(format!("with the id {} any more", namespace.id())))?;
         let settings = kept.settings();
-        // Checked in strong namespaces too: the connection may go on to an available one.
+        // Validate the quorum in strong namespaces too, because the connection may switch to an available
+        // one.
         let nodes = self.inner.cluster.get().map_or(NODES, |cluster| cluster.available.nodes().max(NODES));
         let quorum = Quorum { ack: asked.ack, from: asked.from }.resolve(nodes, settings.replication)?;
         let (read, quorum) = match namespace.mode() {
             Mode::Strong => (Some(asked.read.unwrap_or(settings.read)), None),
             Mode::Available => (None, Some(quorum)),
         };
-        Ok(InForce { read, quorum, durability: kept.durability(asked.durability, self.durability()) })
+        Ok(EffectiveConsistency {
+            read,
+            quorum,
+            durability: kept.durability(asked.durability, self.durability()),
+        })
     }
 }
 
 impl Namespaces {
-    /// All of them, in the order in which they were made.
+    /// Returns all namespaces: the numbered databases first, then the others in order of creation.
     pub fn list(&self) -> Vec<NamespaceInfo> {
         self.node.inner.namespaces.all().map(info).collect()
     }
 
-    /// The one of this name.
+    /// Returns the namespace with this name.
     pub fn get(&self, name: &[u8]) -> Option<NamespaceInfo> {
         self.node.inner.namespaces.named(name).map(info)
     }
 
-    /// Makes a namespace, durably. A numbered database is there already: one that was never used is made anew with these settings, so that it can have another
-    /// number of shards.
+    /// Creates a namespace durably. Numbered databases always exist; an unused one is recreated with these
+    /// settings, which allows a different number of shards.
     ///
     /// # Errors
-    /// [`Error::Exists`]; [`Error::Invalid`] for a name or settings that can't be, and at a limit.
+    /// [`Error::Exists`]; [`Error::Invalid`] if the name or the settings are invalid, or a limit is reached.
     pub async fn create(&self, name: &str, settings: NamespaceSettings) -> Result<NamespaceInfo> {
         settings.check()?;
         if name.bytes().all(|byte| byte.is_ascii_digit()) && !name.is_empty() {
@@ -100,10 +113,10 @@ impl Namespaces {
         blocking(move || node.inner.create_namespace(&name, &settings)).await
     }
 
-    /// Changes settings of a namespace, durably.
+    /// Changes the settings of a namespace durably.
     ///
     /// # Errors
-    /// [`Error::NoNamespace`]; [`Error::Invalid`] for settings that can't be.
+    /// [`Error::NoNamespace`]; [`Error::Invalid`] if the settings are invalid.
     pub async fn set(&self, name: &str, changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
         if let Some(cluster) = self.node.inner.cluster.get() {
             return self.agree_on_settings(&cluster.control, name, changes).await;
@@ -112,7 +125,8 @@ impl Namespaces {
         blocking(move || node.inner.change_namespace(&name, &changes)).await
     }
 
-    /// Makes a numbered database anew. `also_used`: with all that is in it deleted.
+    /// Recreates a numbered database. With `also_used`, a database that has been used is recreated too, which
+    /// deletes its keys.
     async fn create_database(
         &self,
         name: &str,
@@ -122,11 +136,11 @@ impl Namespaces {
         if database_number(name).is_none() {
             let last = STRONG_NAMESPACES - 1;
             return Err(Error::Invalid(format!(
-                "{name:?} can't be a namespace's name: those with a number are the databases 0 to {last}"
+                "{name:?} is not a valid namespace name: numbers are reserved for the databases 0 to {last}"
             )));
         }
         if settings.mode != Mode::Strong {
-            return Err(Error::Invalid(format!("{name} is a numbered database: those are strong")));
+            return Err(Error::Invalid(format!("{name} is a numbered database, which must be strong")));
         }
         if !also_used && self.get(name.as_bytes()).is_some_and(|info| info.settings == settings) {
             return Err(Error::Exists(name.to_owned()));
@@ -138,11 +152,12 @@ impl Namespaces {
         blocking(move || node.inner.create_database(&name, &settings, also_used)).await
     }
 
-    /// Drops a namespace with all that is in it, durably. Its name can be given to another one; connections that are in it find it gone. The name
-    /// of a numbered database stays: it keeps its settings, holds nothing, and can be made anew with others.
+    /// Durably drops a namespace and all its data. The name can be reused, and connections that have selected
+    /// the namespace find it gone. A numbered database is emptied instead: it keeps its name and settings,
+    /// and can be recreated with other settings.
     ///
     /// # Errors
-    /// [`Error::NoNamespace`]; [`Error::Invalid`] for the available one that is there from the start.
+    /// [`Error::NoNamespace`]; [`Error::Invalid`] for the built-in available namespace.
     pub async fn drop(&self, name: &str) -> Result<()> {
         if let Some(database) = self.get(name.as_bytes()).filter(|info| info.id.number().is_some()) {
             return self.create_database(name, database.settings, true).await.map(drop);
@@ -159,8 +174,8 @@ fn info(namespace: &Namespace) -> NamespaceInfo {
     NamespaceInfo { id: namespace.id, name: namespace.name(), settings: namespace.settings() }
 }
 
-/// A node without a cluster decides by itself; in a cluster the control plane does, and the nodes
-/// follow its map by `install` and `remove`.
+/// A node without a cluster changes namespaces directly. In a cluster the control plane decides, and the
+/// nodes apply its map with `install` and `remove`.
 impl LocalStore {
     fn create_namespace(&self, name: &str, settings: &NamespaceSettings) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
@@ -168,6 +183,7 @@ impl LocalStore {
             return Err(Error::Exists(name.to_owned()));
         }
         self.namespaces.check_capacity(settings.shards)?;
+        self.check_version(settings)?;
         let id = self.system.next_namespace()?;
         self.install(id, name, settings).map(info)
     }
@@ -180,11 +196,12 @@ impl LocalStore {
     ) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
         let before = self.find_namespace(name)?;
-        // It gets its trees under the same lock.
+        // Trees are created under the same lock, so this check cannot race with the first write.
         if !also_used && before.has_trees() {
             return Err(Error::NotNow(used_database(name)));
         }
         self.namespaces.check_capacity(settings.shards)?;
+        self.check_version(settings)?;
         let id = self.system.next_namespace()?;
         self.replace(before.id.id(), id, name, settings).map(info)
     }
@@ -193,6 +210,7 @@ impl LocalStore {
         let _one = self.changing_namespaces.lock();
         let namespace = self.find_namespace(name)?;
         let settings = namespace.settings().with(changes)?;
+        self.check_version(&settings)?;
         self.install(namespace.id.id(), name, &settings).map(info)
     }
 
@@ -200,27 +218,33 @@ impl LocalStore {
         let _one = self.changing_namespaces.lock();
         let id = self.find_namespace(name)?.id;
         if id.is_built_in() {
-            return Err(Error::Invalid(format!("{name} is there from the start, and can't be dropped")));
+            return Err(Error::Invalid(format!("{name} is a built-in namespace and cannot be dropped")));
         }
         self.remove(id.id())
+    }
+
+    /// Fails if the version of a store without a cluster does not allow these settings.
+    fn check_version(&self, settings: &NamespaceSettings) -> Result<()> {
+        settings.feature().map_or(Ok(()), |feature| feature.check(self.version()))
     }
 
     fn find_namespace(&self, name: &str) -> Result<&Namespace> {
         self.namespaces.named(name.as_bytes()).ok_or_else(|| Error::NoNamespace(name.to_owned()))
     }
 
-    /// Notes a namespace in the store, then shows it; or the change of one. The caller holds `changing_namespaces`.
+    /// Persists a new or changed namespace and then makes it visible. The caller must hold
+    /// `changing_namespaces`.
     pub(crate) fn install(&self, id: u16, name: &str, settings: &NamespaceSettings) -> Result<&Namespace> {
         let mut batch = Batch::new();
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
-        self.write_patiently(&batch, Durability::Synced)?.wait()?;
+        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id, name, settings.events);
         Ok(namespace)
     }
 
-    /// Notes in the store, at one moment, that a numbered database has another id, then shows that, and drops the trees of the one before. The caller
-    /// holds `changing_namespaces`.
+    /// Atomically persists that a numbered database has a new id, makes that visible, and drops the trees of
+    /// the old id. The caller must hold `changing_namespaces`.
     pub(crate) fn replace(
         &self,
         before: u16,
@@ -231,7 +255,7 @@ impl LocalStore {
         let mut batch = Batch::new();
         self.system.put_namespace(&mut batch, before, &Row::Dropped);
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
-        self.write_patiently(&batch, Durability::Synced)?.wait()?;
+        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id, name, settings.events);
         self.pubsub.forget(before);
@@ -239,21 +263,21 @@ impl LocalStore {
         Ok(namespace)
     }
 
-    /// Notes in the store that a namespace is gone, then drops its trees; after a crash in between they are dropped at the next start. The
-    /// caller holds `changing_namespaces`, without which no trees are made.
+    /// Persists that a namespace is dropped and then drops its trees. After a crash in between, the next
+    /// start drops them. The caller must hold `changing_namespaces`, which prevents the creation of trees.
     pub(crate) fn remove(&self, id: u16) -> Result<()> {
         let mut batch = Batch::new();
         self.system.put_namespace(&mut batch, id, &Row::Dropped);
-        self.write_patiently(&batch, Durability::Synced)?.wait()?;
+        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
         self.namespaces.remove(id);
         self.pubsub.forget(id);
         table::drop_trees(&self.store, id)
     }
 }
 
-/// Why a numbered database is not made anew.
+/// Returns the error text for an attempt to recreate a database that has been used.
 fn used_database(name: &str) -> String {
     format!(
-        "database {name} has been used, and is not made anew as long as it may hold keys: `NAMESPACE DROP {name}` deletes all that is in it"
+        "database {name} has been used, and cannot be recreated while it may hold keys: `NAMESPACE DROP {name}` deletes all its data"
     )
 }

@@ -14,25 +14,27 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Of a namespace without a largest size.
+/// The value that stands for the remaining space of a namespace without a `max-size` limit.
 const UNLIMITED: i64 = i64::MAX;
 
-/// How often the memtables of a full namespace are flushed at most: small tables cost compactions.
+/// The minimum interval between flushes of a full namespace. Small tables cause extra compactions.
 const FLUSHED_EVERY: Duration = Duration::from_secs(3);
 
-/// A write triggers a measurement only if the previous one found at least `max-size` divided by this free.
-/// That bounds the cost of measurements per byte written, and a full namespace refuses without any.
+/// A write triggers a measurement of its namespace only if the previous one found at least `max-size /
+/// REMEASURE_DIVISOR` bytes free. That bounds the cost of measurements per byte written, and a full namespace
+/// refuses writes without measuring.
 const REMEASURE_DIVISOR: u64 = 16;
 
-/// The space of a namespace.
+/// The space accounting of a namespace.
 pub(super) struct Space {
-    /// Bytes that it may still take; below zero it has more than it may.
+    /// The balance: the number of bytes that may still be written. Negative if the namespace is over its
+    /// limit.
     left: AtomicI64,
-    /// Whether the log says that it is full.
-    is_told: AtomicBool,
-    /// When its memtables were flushed for it last, on the node's monotonic clock.
+    /// Whether the namespace was last logged as full.
+    is_logged_full: AtomicBool,
+    /// The time of the last flush for reclaiming space, on the node's monotonic clock.
     flushed_ms: AtomicU64,
-    /// Locked during a measurement.
+    /// The state for measuring the namespace's size. Locked during a measurement.
     meter: Mutex<UsageMeter>,
     /// The result of the last measurement, readable while the next one runs.
     usage: Mutex<Usage>,
@@ -42,7 +44,7 @@ impl Default for Space {
     fn default() -> Space {
         Space {
             left: AtomicI64::new(UNLIMITED),
-            is_told: AtomicBool::default(),
+            is_logged_full: AtomicBool::default(),
             flushed_ms: AtomicU64::default(),
             meter: Mutex::default(),
             usage: Mutex::default(),
@@ -51,7 +53,7 @@ impl Default for Space {
 }
 
 impl Space {
-    /// Another largest size; how much there is stays as it is known.
+    /// Changes the limit, keeping the known usage.
     pub(super) fn limit(&self, former: Option<u64>, bytes_max: Option<u64>) {
         let Some(bytes_max) = bytes_max.map(signed) else { return self.left.store(UNLIMITED, Relaxed) };
         match former.map(signed) {
@@ -78,12 +80,13 @@ fn signed(bytes: u64) -> i64 {
 }
 
 impl Namespace {
-    /// Whether it may become as large as the disk allows.
+    /// Returns whether the namespace has no `max-size`.
     pub(crate) fn is_unlimited(&self) -> bool {
         self.space.left.load(Relaxed) == UNLIMITED
     }
 
-    /// Takes so many bytes of the space that is left.
+    /// Subtracts `bytes` from the space left under the namespace's `max-size`, or fails if the namespace is
+    /// full.
     pub(crate) fn take_space(&self, bytes: u64) -> Result<()> {
         let left = self.space.left.load(Relaxed);
         if left == UNLIMITED {
@@ -103,10 +106,12 @@ impl Namespace {
         Ok(())
     }
 
-    /// Checks whether the writes that exhausted the balance only replaced other data.
+    /// Measures the namespace after writes have used up its allowance under `max-size`, and returns whether
+    /// there is space after all, because those writes only replaced other data.
     ///
-    /// This blocks the writer for one bounded count. It happens only if all free space was written between
-    /// two periodic measurements, so in practice the namespace is small and its data is in memory.
+    /// This blocks the writer for one bounded count of the live data. It happens only if all free space was
+    /// written between two periodic measurements, so in practice the namespace is small and its data is in
+    /// memory.
     fn has_space_after_measuring(&self, bytes_max: u64) -> bool {
         let had_space =
             |usage: Usage| bytes_max.saturating_sub(usage.charged_bytes()) >= bytes_max / REMEASURE_DIVISOR;
@@ -120,12 +125,14 @@ impl Namespace {
             return balance > 0;
         }
         let usage = meter.measure(self, bytes_max);
-        // If the trees have not changed, the charged writes are in a batch that is not applied yet.
+        // If the trees have not changed, the writes that used up the space are in a batch that is not applied
+        // yet. The measurement misses them, so it must not be used to correct the remaining space.
         !usage.is_unchanged_since(&earlier) && self.correct_balance(balance, usage, bytes_max)
     }
 
-    /// Replaces `balance`, which was read before `usage` was measured, and keeps what was charged since.
-    /// Returns whether `usage` is below the limit.
+    /// Corrects the remaining space to match `usage`. `balance` is the remaining space as read before the
+    /// measurement; writes that were charged since then stay charged. Returns whether `usage` is below the
+    /// limit.
     fn correct_balance(&self, balance: i64, usage: Usage, bytes_max: u64) -> bool {
         let free = signed(bytes_max) - signed(usage.charged_bytes());
         if balance != UNLIMITED {
@@ -135,13 +142,13 @@ impl Namespace {
         free > 0
     }
 
-    /// Adds `bytes` to the balance, unless the limit has been lifted.
+    /// Adds `bytes` to the space left under the namespace's `max-size`, unless that limit has been lifted.
     fn adjust_space(&self, bytes: i64) {
         let add = |left: i64| (left != UNLIMITED).then(|| left.saturating_add(bytes).min(UNLIMITED - 1));
         let _ = self.space.left.fetch_update(Relaxed, Relaxed, add);
     }
 
-    /// Another node has written so many bytes, and this one stores them, too.
+    /// Charges a write of `bytes` that another node has replicated to this one.
     pub(crate) fn note_written(&self, bytes: usize) {
         if self.space.left.load(Relaxed) != UNLIMITED {
             self.space.left.fetch_sub(signed(bytes as u64), Relaxed);
@@ -158,19 +165,19 @@ impl Namespace {
         let usage = meter.measure(self, bytes_max);
         let is_full = !self.correct_balance(balance, usage, bytes_max);
         drop(meter);
-        if space.is_told.swap(is_full, Relaxed) != is_full {
+        if space.is_logged_full.swap(is_full, Relaxed) != is_full {
             let name = self.name();
             if is_full {
                 tracing::warn!(
                     event = "namespace_full",
                     namespace = name,
-                    "the namespace {name} has reached its max-size: only deletes are carried out there"
+                    "the namespace {name} has reached its max-size: it accepts only deletes"
                 );
             } else {
                 tracing::info!(
                     event = "namespace_writable",
                     namespace = name,
-                    "the namespace {name} takes writes again"
+                    "the namespace {name} accepts writes again"
                 );
             }
         }
@@ -186,7 +193,8 @@ impl Namespace {
 }
 
 impl Table {
-    /// Refuses a command that changes so many bytes, if it is one that may need more space and its namespace is full.
+    /// Charges a command's `bytes` to its namespace if the command can increase the size. Fails if the
+    /// namespace is full.
     pub(crate) fn take_space(
         &self,
         namespace: NamespaceId,

@@ -1,13 +1,14 @@
-//! The namespaces of a node. They are found without a lock, because every command looks them up: a place is filled once, and stays.
+//! The namespace table of a node. Every command looks up a namespace, so lookups by id take no lock: each
+//! slot is filled once and never changes.
 
 use super::databases::Databases;
 use super::space::Space;
-use crate::shard::Shard;
+use crate::namespaces::shard::Shard;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::namespace::{NamespaceId, database_number};
 use kvorum_catalog::namespace_row::Row;
-use kvorum_catalog::settings::{Conflicts, NAMESPACES_MAX, NamespaceSettings, SHARDS_IN_ALL_MAX};
+use kvorum_catalog::settings::{Conflicts, NAMESPACES_MAX, NamespaceSettings, TOTAL_SHARDS_MAX};
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Durability, Store};
 use parking_lot::RwLock;
@@ -15,37 +16,37 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::*};
 
-/// The places of the table come in rows of so many.
+/// The number of namespaces in one block of the namespace table. Blocks are allocated on demand.
 const ROW: usize = 64;
 
-/// A row of the table.
-type Places = Box<[OnceLock<Namespace>]>;
+/// A block of `ROW` namespace slots, which are allocated together.
+type SlotRow = Box<[OnceLock<Namespace>]>;
 
 /// All namespaces, by id.
 pub(crate) struct Table {
-    /// The first row, which holds nearly all that are ever used.
-    first: Places,
-    rows: Box<[OnceLock<Places>]>,
+    /// The first block of the namespace table, which is the only one that most nodes ever need.
+    first: SlotRow,
+    rows: Box<[OnceLock<SlotRow>]>,
     names: RwLock<BTreeMap<String, u16>>,
     databases: Databases,
 }
 
-/// A namespace.
+/// This node's state for a namespace: a set of keys with its own settings and shards, like a Redis database.
 pub(crate) struct Namespace {
     pub(crate) id: NamespaceId,
     shards: Box<[Shard]>,
     dropped: AtomicBool,
-    /// In a cluster: whether the map has its shards.
+    /// Whether the cluster map has the namespace's shards.
     in_use: AtomicBool,
-    /// The least that a write must survive, as a number; [`NODES_OWN`] without a setting.
+    /// The minimum durability class as a number, or [`NODE_DEFAULT`] if none is set.
     durability: AtomicU8,
     keeps_siblings: AtomicBool,
     pub(super) space: Space,
     described: RwLock<(String, NamespaceSettings)>,
 }
 
-/// In [`Namespace::durability`]: what the node is set to.
-const NODES_OWN: u8 = u8::MAX;
+/// The value of [`Namespace::durability`] that selects the node's default.
+const NODE_DEFAULT: u8 = u8::MAX;
 
 impl Namespace {
     pub(crate) fn name(&self) -> String {
@@ -60,32 +61,33 @@ impl Namespace {
         self.dropped.load(Acquire)
     }
 
-    /// Whether the cluster's map has its shards, as far as this node has looked.
+    /// Returns whether this node has seen the namespace's shards in the cluster map.
     pub(crate) fn is_in_use(&self) -> bool {
         self.in_use.load(Acquire)
     }
 
-    /// The cluster's map has its shards. Answers whether that is news.
+    /// Records that the cluster map has the namespace's shards. Returns `true` the first time.
     pub(crate) fn set_in_use(&self) -> bool {
         !self.in_use.swap(true, AcqRel)
     }
 
-    /// Whether it has trees: it was written to.
+    /// Returns whether the namespace has trees, which are created by the first write.
     pub(crate) fn has_trees(&self) -> bool {
         self.shards.last().is_some_and(|shard| shard.tree.get().is_some())
     }
 
-    /// Whether it keeps what was written at the same time.
+    /// Returns whether the namespace keeps the values that lose against a concurrent write.
     pub(crate) fn keeps_siblings(&self) -> bool {
         self.keeps_siblings.load(Relaxed)
     }
 
-    /// Its shards, in order.
+    /// Returns the shards in order.
     pub(crate) fn shards(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
         (0..).zip(&self.shards).map(|(index, shard)| (ShardId { namespace: self.id.id(), index }, shard))
     }
 
-    /// What a write must survive: what the connection asked for, else what the node is set to; and what the namespace asks for at least.
+    /// Returns the durability class for a write: the stronger of the connection's request and the namespace's
+    /// minimum, or the node's default if neither is set.
     pub(crate) fn durability(&self, asked: Option<Durability>, node: Durability) -> Durability {
         let own = match self.durability.load(Relaxed) {
             0 => Some(Durability::Buffered),
@@ -97,7 +99,7 @@ impl Namespace {
     }
 
     fn describe(&self, name: &str, settings: &NamespaceSettings) {
-        let own = settings.durability.map_or(NODES_OWN, |durability| durability as u8);
+        let own = settings.durability.map_or(NODE_DEFAULT, |durability| durability as u8);
         self.durability.store(own, Relaxed);
         self.keeps_siblings.store(settings.conflicts == Conflicts::Keep, Relaxed);
         let mut described = self.described.write();
@@ -107,8 +109,7 @@ impl Namespace {
 }
 
 impl Table {
-    /// The table as the store has it; with the trees that are there. Writers continue in this
-    /// epoch.
+    /// Loads the table from the store's rows and attaches the existing trees. Writers continue in `epoch`.
     pub(crate) fn open(store: &Store, rows: &BTreeMap<u16, Row>, epoch: u64) -> Result<Table> {
         let table = Table {
             first: places(),
@@ -132,30 +133,30 @@ impl Table {
         Ok(table)
     }
 
-    /// The namespace of an id, also if it was dropped while this node ran.
+    /// Returns the namespace with this id, even if it has been dropped since this node started.
     pub(crate) fn get(&self, id: u16) -> Option<&Namespace> {
         let (row, index) = (usize::from(id) / ROW, usize::from(id) % ROW);
         let places = if row == 0 { &self.first } else { self.rows.get(row)?.get()? };
         places.get(index)?.get()
     }
 
-    /// A shard of a namespace that was not dropped before this node was started.
+    /// Returns a shard, even if its namespace has been dropped since this node started.
     pub(crate) fn shard(&self, id: ShardId) -> Option<&Shard> {
         self.get(id.namespace)?.shards.get(usize::from(id.index))
     }
 
-    /// The namespace of a name.
+    /// Returns the namespace with this name.
     pub(crate) fn named(&self, name: &[u8]) -> Option<&Namespace> {
         let id = *self.names.read().get(std::str::from_utf8(name).ok()?)?;
         self.get(id)
     }
 
-    /// The databases of `SELECT` with a number.
+    /// Returns the numbered databases of `SELECT`.
     pub(crate) fn databases(&self) -> &Databases {
         &self.databases
     }
 
-    /// All that are there: those with a number first, the others by id.
+    /// Returns all existing namespaces: the numbered databases first, then the others by id.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Namespace> {
         let ids: Vec<u16> = self.names.read().values().copied().collect();
         let mut all: Vec<&Namespace> = ids.into_iter().filter_map(|id| self.get(id)).collect();
@@ -163,25 +164,24 @@ impl Table {
         all.into_iter()
     }
 
-    /// Whether one more fits.
+    /// Fails if another namespace with `shards` shards would exceed a limit.
     pub(crate) fn check_capacity(&self, shards: u16) -> Result<()> {
         let (count, used) = self
             .all()
             .fold((0, 0), |(count, used), namespace| (count + 1, used + u32::from(namespace.id.shards())));
         if count >= NAMESPACES_MAX {
-            return Err(Error::Invalid(format!(
-                "there are {NAMESPACES_MAX} namespaces, more are not possible"
-            )));
+            return Err(Error::Invalid(format!("the limit of {NAMESPACES_MAX} namespaces is reached")));
         }
-        if used + u32::from(shards) > SHARDS_IN_ALL_MAX {
+        if used + u32::from(shards) > TOTAL_SHARDS_MAX {
             return Err(Error::Invalid(format!(
-                "all namespaces have {used} shards, {shards} more would be over the limit of {SHARDS_IN_ALL_MAX}"
+                "all namespaces have {used} shards, {shards} more would be over the limit of {TOTAL_SHARDS_MAX}"
             )));
         }
         Ok(())
     }
 
-    /// Adds a namespace, or changes its description. A numbered database takes the place of the one that had its number, which is gone from then on.
+    /// Adds a namespace or updates its name and settings. A numbered database replaces the previous one with
+    /// its number, which is marked as dropped.
     pub(crate) fn add(
         &self,
         id: u16,
@@ -196,23 +196,24 @@ impl Table {
             _ => self.rows.get(row).map(|row| row.get_or_init(places)),
         };
         let Some(index) = row.and_then(|row| row.get(index)) else {
-            return wrong("its id has no place");
+            return wrong("its id is out of range");
         };
         let mut names = self.names.write();
         let before = names.get(name).copied().filter(|before| *before != id);
-        // The later one has the higher id.
+        // A recreated database has a higher id than its predecessor.
         if before.is_some_and(|before| before > id || database_number(name).is_none()) {
-            return wrong("another one has the name");
+            return wrong("its name is already in use");
         }
         let namespace = index.get_or_init(|| Namespace {
             id: NamespaceId::named(id, name, settings.mode, settings.shards),
             shards: (0..settings.shards).map(|_| Shard::new(epoch)).collect(),
             dropped: AtomicBool::new(false),
             in_use: AtomicBool::new(false),
-            durability: AtomicU8::new(NODES_OWN),
+            durability: AtomicU8::new(NODE_DEFAULT),
             keeps_siblings: AtomicBool::new(false),
             space: Space::default(),
-            // `describe` follows, and compares the two.
+            // Start without a size limit, because `describe` below adjusts the space balance by the
+            // difference between the old and the new limit.
             described: RwLock::new((
                 name.to_owned(),
                 NamespaceSettings { bytes_max: None, ..settings.clone() },
@@ -222,7 +223,7 @@ impl Table {
             || namespace.id.mode() != settings.mode
             || namespace.id.shards() != settings.shards
         {
-            return wrong("it was another one before");
+            return wrong("its id belonged to another namespace");
         }
         namespace.describe(name, settings);
         names.retain(|_, other| *other != id);
@@ -234,7 +235,7 @@ impl Table {
         Ok(namespace)
     }
 
-    /// Takes the namespace out: its name is free, its id is refused.
+    /// Marks a namespace as dropped. Its name becomes free, and requests with its id are refused.
     pub(crate) fn remove(&self, id: u16) {
         if let Some(namespace) = self.get(id) {
             namespace.dropped.store(true, Release);
@@ -243,11 +244,11 @@ impl Table {
     }
 }
 
-fn places() -> Places {
+fn places() -> SlotRow {
     (0..ROW).map(|_| OnceLock::new()).collect()
 }
 
-/// Drops the trees of a namespace, all at once.
+/// Drops all trees of a namespace atomically.
 pub(crate) fn drop_trees(store: &Store, id: u16) -> Result<()> {
     let prefix = format!("n{id}/");
     let names = store.tree_names();

@@ -7,11 +7,12 @@ use super::Namespace;
 use kvorum_engine::{CountBudget, Tree};
 use std::time::Duration;
 
-/// The work that one count may do. A larger namespace is charged with its stored size. The number of entries
-/// allows for several seconds of history under a high write rate.
+/// The work allowed for one count of a namespace's live data. For a larger namespace, the stored size counts
+/// towards `max-size` instead. The number of entries allows for several seconds of history under a high write
+/// rate.
 const COUNT_BUDGET: CountBudget = CountBudget { keys: 500_000, entries: 4_000_000 };
 
-/// How long a namespace is not counted again after a count was given up.
+/// How long to wait before counting a namespace's live data again after a count was given up.
 const COUNT_BACKOFF: Duration = Duration::from_secs(30);
 
 /// The part of one copy of a namespace that this node stores.
@@ -19,7 +20,7 @@ const COUNT_BACKOFF: Duration = Duration::from_secs(30);
 pub(crate) struct LocalShare {
     /// Indexes of the shards that have no replica on this node, in ascending order.
     pub(crate) absent_shards: Vec<u16>,
-    /// The other shards hold `part / whole` of a copy.
+    /// The shards that this node stores hold the fraction `part / whole` of one copy of the namespace.
     pub(crate) part: u64,
     pub(crate) whole: u64,
 }
@@ -40,7 +41,7 @@ impl LocalShare {
 /// The size of one copy of a namespace.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
-    /// The size of its memtables, tables and blob files.
+    /// The size of the namespace's memtables, tables and blob files.
     pub(super) stored_bytes: u64,
     /// The size without garbage, if that was counted. At most `stored_bytes`.
     pub(super) live_bytes: Option<u64>,
@@ -54,7 +55,8 @@ impl Usage {
         self.live_bytes.unwrap_or(self.stored_bytes)
     }
 
-    /// Whether the trees are evidently the same in both measurements.
+    /// Returns whether both measurements found the same size and number of entries, in which case the trees
+    /// are assumed to be unchanged.
     pub(super) fn is_unchanged_since(&self, earlier: &Usage) -> bool {
         (self.stored_bytes, self.entries) == (earlier.stored_bytes, earlier.entries)
     }
@@ -96,7 +98,8 @@ impl UsageMeter {
     }
 }
 
-/// Returns `None` if the trees have too many entries or cannot be read.
+/// Returns the total size of the live entries in `trees`, or `None` if the trees have too many entries for
+/// `COUNT_BUDGET` or cannot be read.
 fn count_live_bytes(trees: &[&Tree]) -> Option<u64> {
     let mut budget = COUNT_BUDGET;
     let count = |tree: &&Tree| {

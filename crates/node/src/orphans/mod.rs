@@ -1,10 +1,12 @@
-//! The orphan sweep. A `SET` over a large collection reads nothing, and expiry runs no command: both leave its elements behind, under an incarnation
-//! that no metadata entry names any more. The sweep finds it by its owner record, and writes a purge marker.
+//! The orphan sweep. A `SET` that overwrites a large collection reads nothing, and expiry runs no command.
+//! Both leave the elements behind, under an incarnation that no metadata entry refers to. The sweep finds
+//! such incarnations by their owner records and writes purge markers for them.
 //!
-//! On its way it notes hashes with fields that are due: `REAP` removes these.
+//! It also collects hashes with expired fields, which `REAP` then removes.
 //!
-//! A standalone node sweeps all shards of its strong namespaces, a replicated one those that it leads. It reads without latches, a few owner
-//! records at a time, and looks again under the latch, in memory only: what is not there waits for the next round.
+//! A standalone node sweeps all shards of its strong namespaces, and a replicated node those that it leads.
+//! The sweep reads a few owner records at a time without latches, and then rechecks each orphan under the
+//! latch, in memory only. An orphan whose entries are not in memory is left for the next round.
 
 mod entries;
 mod orphan;
@@ -13,7 +15,7 @@ mod purged;
 mod tests;
 mod write;
 
-pub(crate) use purged::Purged;
+pub(crate) use purged::PurgeFilter;
 
 use crate::local_store::LocalStore;
 use crate::runtime::Cluster;
@@ -27,49 +29,56 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// All owner records are read once in this time. A round takes about half of it, so that none is forgotten for ten minutes.
+/// The interval between full sweeps for orphans (collection elements that no key refers to). A sweep takes
+/// about half of the interval, so that every orphan is found within ten minutes.
 const ROUND: Duration = Duration::from_secs(300);
 
-/// Steps of a round, one a second.
+/// The number of steps in one full sweep for orphans (collection elements that no key refers to). One step
+/// runs per second.
 const STEPS: u64 = 150;
 
-/// Owner records that a step reads at least, and in one go.
+/// The minimum number of owner records, which map a large collection's id back to its key, that one step of
+/// the sweep checks. `PAGE_RECORDS` is the maximum number that are read at a time.
 const STEP_RECORDS_MIN: u64 = 64;
 const PAGE_RECORDS: u64 = 64;
 
-/// Hashes with due fields that are noted at most. Others come with the next round.
+/// The maximum number of Redis hashes with expired fields that are queued for cleanup. Any others are found
+/// again by the next sweep.
 const NOTED_MAX: usize = 4_096;
 
-/// What the sweep knows between its steps.
+/// The state that the sweep for orphans (collection elements that no key refers to) keeps between its steps.
 #[derive(Default)]
 pub(crate) struct OrphanSweep {
-    /// Held during a step.
+    /// The progress of the current sweep for unreferenced collection elements. Locked during a step.
     round: Mutex<Round>,
     purged: AtomicU64,
-    /// Hashes with fields that are due.
+    /// The keys of the Redis hashes in which the sweep has found expired fields.
     with_due_fields: Mutex<Vec<(NamespaceId, Bytes)>>,
 }
 
 #[derive(Default)]
 struct Round {
-    /// When it began; `None`: there was none yet.
+    /// When the latest sweep over all shards began; `None` before the first one.
     began: Option<Duration>,
-    /// The shard that is next, and the last owner record that was read of it; `None`: the round is over.
+    /// The position at which the sweep resumes: a shard, and the key of the last record checked in it. `None`
+    /// if the sweep is complete.
     next: Option<(ShardId, Option<Vec<u8>>)>,
 }
 
 impl OrphanSweep {
-    /// Incarnations that were purged because nothing named them.
+    /// Returns the number of orphans (large collections that no key refers to any more) that have been
+    /// purged.
     pub(crate) fn purged(&self) -> u64 {
         self.purged.load(Relaxed)
     }
 
-    /// Hashes that were found with fields that are due, since the last call.
+    /// Returns the hashes with expired fields that were found since the last call.
     pub(crate) fn take_with_due_fields(&self) -> Vec<(NamespaceId, Bytes)> {
         std::mem::take(&mut *self.with_due_fields.lock())
     }
 
-    /// Looks through all owner records now. Answers how many incarnations it has purged. Blocks.
+    /// Runs a complete sweep now, and returns the number of orphans (large collections that no key refers to
+    /// any more) that it purged. Blocks.
     pub(crate) fn whole_round(&self, local: &LocalStore, cluster: Option<&Arc<Cluster>>) -> Result<u64> {
         let mut round = self.round.lock();
         let before = self.purged();
@@ -78,11 +87,13 @@ impl OrphanSweep {
         Ok(self.purged() - before)
     }
 
-    /// One step, if it is time for one. Blocks.
+    /// Runs one step of the sweep for orphans (collection elements that no key refers to) if one is due.
+    /// Blocks.
     pub(crate) fn step(&self, local: &LocalStore, cluster: Option<&Arc<Cluster>>) -> Result<()> {
-        // Elements that came from other nodes, as items or files, need the format that the first of its own would have asked for.
-        if !local.tools().takes_elements && collections(local).next().is_some() {
-            local.take_elements()?;
+        // This node may have received large collections through replication without ever creating one. They
+        // require the same on-disk format version as locally written ones, so raise it now.
+        if !local.services().supports_elements && collections(local).next().is_some() {
+            local.enable_elements()?;
         }
         let now = local.clock.monotonic();
         let mut round = self.round.lock();
@@ -96,7 +107,7 @@ impl OrphanSweep {
         self.sweep(&mut round, (records / STEPS).max(STEP_RECORDS_MIN), local, cluster)
     }
 
-    /// Reads so many owner records from where the round is, or to its end.
+    /// Continues the sweep for unreferenced collection elements, checking up to `records` collections.
     fn sweep(
         &self,
         round: &mut Round,
@@ -123,7 +134,7 @@ impl OrphanSweep {
                 records -= page.len() as u64;
                 after = Some(last.record.to_vec());
                 let (orphans, with_due_fields) =
-                    orphan::among(tree, &local.store.snapshot(), page, local.time.now())?;
+                    orphan::find_orphans(tree, &local.store.snapshot(), page, local.time.now())?;
                 if let Some(namespace) = local.namespaces.get(shard.namespace)
                     && !with_due_fields.is_empty()
                 {
@@ -141,7 +152,8 @@ impl OrphanSweep {
     }
 }
 
-/// The shards that have owner records, in order.
+/// Returns, in order, the shards that contain owner records. Every collection that is stored as one entry per
+/// element has such a record, which maps its id back to its key.
 fn collections(local: &LocalStore) -> impl Iterator<Item = (ShardId, &Tree)> {
     let strong = local.namespaces.all().filter(|namespace| namespace.id.mode() == Mode::Strong);
     let mut shards: Vec<_> = strong.flat_map(|namespace| local.trees(namespace.id)).collect();
@@ -150,10 +162,11 @@ fn collections(local: &LocalStore) -> impl Iterator<Item = (ShardId, &Tree)> {
     shards.into_iter()
 }
 
-/// Whether this node sweeps a shard.
+/// Returns whether this node is responsible for purging a shard's unreferenced collection elements: it is the
+/// shard's leader, or serves the shard in standalone mode.
 fn is_responsible(local: &LocalStore, cluster: Option<&Arc<Cluster>>, shard: ShardId) -> bool {
-    if let Some(hold) = local.standalone() {
-        return local.namespaces.get(shard.namespace).is_some_and(|namespace| hold.covers(namespace));
+    if let Some(guard) = local.standalone() {
+        return local.namespaces.get(shard.namespace).is_some_and(|namespace| guard.covers(namespace));
     }
     cluster.and_then(|cluster| cluster.with_replica(shard, |replica, _, _| replica.leads())) == Some(true)
 }

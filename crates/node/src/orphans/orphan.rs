@@ -1,8 +1,10 @@
-//! Decides which incarnations are orphans.
+//! Finds orphans: large collections whose elements are still stored as separate entries although no key
+//! refers to them any more.
 //!
-//! A purge is replicated and cannot be undone, so one wrong read must not cause it. An incarnation is an orphan
-//! only if a lookup of its key says so, a scan of the same snapshot finds the same entry, that entry is not older
-//! than the owner record, and another lookup under the latch agrees.
+//! Purging the elements is replicated and cannot be undone, so one wrong read must not cause it. Each such
+//! collection has an owner record, which maps its id to its key. The collection is an orphan only if a lookup
+//! shows that the key no longer refers to it, a scan of the same snapshot finds the same entry, that entry is
+//! not older than the owner record, and another lookup under the shard's latch agrees.
 
 use super::entries::{OWNER, key, may_be_expanded, names};
 use bytes::Bytes;
@@ -11,120 +13,126 @@ use kvorum_catalog::keys::{KeyKind, end_of_prefix, user_key};
 use kvorum_engine::{
     Cached, Direction, Found, FoundKind, FoundVersion, ScanLimit, Scanned, Snapshot, Tree, Version, View,
 };
-use kvorum_model::{TAG_HASH, fields_due_from, gone_since};
+use kvorum_model::{TAG_HASH, earliest_field_expiry, expired_since};
 use std::ops::Bound;
 
-/// A key that expired is kept for so long: its last answers may be in flight still.
+/// The grace period after a key has expired, because replies that read it may still be in flight.
 const EXPIRED_FOR_MS: u64 = 60_000;
 
-/// Elements that are counted. With more a collection fills tables, which are looked through in any case.
+/// The maximum number of elements that are counted to estimate the size of a collection that is to be purged.
+/// A larger collection fills whole tables, which compaction examines in any case.
 const COUNTED_MAX: u64 = 16 << 10;
 const UNCOUNTED: u64 = u32::MAX as u64;
 
-/// An owner record.
-pub(super) struct Owned {
-    /// Its key in the tree.
+/// A stored record that maps the id of a large collection back to the user key that it was created under.
+pub(super) struct OwnerRecord {
+    /// The tree key of the record that maps a collection's id to its user key.
     pub(super) record: Bytes,
-    /// The key that the incarnation belongs to.
+    /// The user key that the collection belongs to.
     owner: Bytes,
-    /// The record's version. The key's metadata entry was written with it.
+    /// The version of this record. The metadata entry under the collection's key was written together with
+    /// it.
     version: Version,
 }
 
-/// An incarnation that nothing names, as it was when it was read.
+/// A large collection whose elements are garbage: no key referred to them when they were read.
 pub(super) struct Orphan {
-    pub(super) owned: Owned,
-    /// About how many entries its elements take.
+    pub(super) owned: OwnerRecord,
+    /// The approximate number of entries that the orphaned collection's elements occupy.
     pub(super) entries: u64,
 }
 
-/// What became of the collection that an owner record was written for.
+/// Whether the stored elements of a large collection are still in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
-    /// Its key names it.
-    Lives,
-    /// It is a hash with fields that are due.
+enum CollectionState {
+    /// The collection is live: its key still refers to these elements.
+    Live,
+    /// The collection is a live hash with expired fields.
     HasDueFields,
-    /// Nothing names it.
+    /// No key refers to these elements any more.
     IsOrphan,
 }
 
-impl Owned {
+impl OwnerRecord {
     pub(super) fn incarnation(&self) -> &[u8] {
         self.record.get(1..).unwrap_or_default()
     }
 
-    /// What the metadata entry of its owner says. `None`: that can't be said now.
-    fn fate(&self, now_ms: u64, look: &Look<'_>) -> Result<Option<Fate>> {
+    /// Determines whether the collection is live or orphaned, from the metadata entry under its user key.
+    /// Returns `None` if that is not possible now.
+    fn fate(&self, now_ms: u64, look: &Lookups<'_>) -> Result<Option<CollectionState>> {
         let metadata = user_key(&self.owner);
-        // Without the value, which may be a long string.
+        // Read only the version first, because the value may be a long string.
         let version = match (look.version)(&metadata)? {
             None => return Ok(None),
             Some(version) => version,
         };
         let is_gone = |found: &FoundVersion| {
-            let expired = gone_since(found.expires_at, now_ms.saturating_sub(EXPIRED_FOR_MS)).is_some();
+            let expired = expired_since(found.expires_at, now_ms.saturating_sub(EXPIRED_FOR_MS)).is_some();
             found.kind == FoundKind::Tombstone || expired || !may_be_expanded(found.tag)
         };
         if version.as_ref().is_none_or(is_gone) {
-            return Ok(Some(Fate::IsOrphan));
+            return Ok(Some(CollectionState::IsOrphan));
         }
         let Some(found) = (look.value)(&metadata)? else { return Ok(None) };
         let Some(found) = found.filter(|found| names(&found.value, self.incarnation())) else {
-            return Ok(Some(Fate::IsOrphan));
+            return Ok(Some(CollectionState::IsOrphan));
         };
         let is_hash = version.is_some_and(|version| version.tag == TAG_HASH);
-        let has_due = is_hash && fields_due_from(&found.value).is_some_and(|at| at < now_ms);
-        Ok(Some(if has_due { Fate::HasDueFields } else { Fate::Lives }))
+        let has_due = is_hash && earliest_field_expiry(&found.value).is_some_and(|at| at < now_ms);
+        Ok(Some(if has_due { CollectionState::HasDueFields } else { CollectionState::Live }))
     }
 }
 
-/// Looks up an entry; `None`: what was found can't be relied on now.
+/// A function that looks up an entry. The outer `None` means that no reliable result is available now.
 type Lookup<'l, T> = &'l dyn Fn(&[u8]) -> Result<Option<Option<T>>>;
 
-struct Look<'l> {
+struct Lookups<'l> {
     version: Lookup<'l, FoundVersion>,
     value: Lookup<'l, Found>,
 }
 
-/// Owner records behind one, in order. Blocks.
-pub(super) fn page(tree: &Tree, after: Option<&[u8]>, records: u64) -> Result<Vec<Owned>> {
+/// Returns up to `records` owner records, which map the id of a large collection to its user key, in key
+/// order after the key `after`. May block on the disk.
+pub(super) fn page(tree: &Tree, after: Option<&[u8]>, records: u64) -> Result<Vec<OwnerRecord>> {
     let first = [OWNER];
     let low = after.map_or(Bound::Included(&first[..]), Bound::Excluded);
     let range = tree.range((low, Bound::Excluded(&[OWNER + 1][..])), &View::newest(), Direction::Forward)?;
     let owned = |entry: kvorum_engine::Result<(Bytes, Found)>| {
         let (record, found) = entry?;
-        Ok(Owned { record, owner: found.value, version: found.version })
+        Ok(OwnerRecord { record, owner: found.value, version: found.version })
     };
     range.take(usize::try_from(records).unwrap_or(usize::MAX)).map(owned).collect()
 }
 
-/// Returns the orphans among these owner records, and the keys of hashes with fields that are due. Blocks.
-pub(super) fn among(
+/// Checks the collections in `page`. Returns the orphans, to whose elements no key refers any more, and the
+/// keys of hashes with expired fields. May block on the disk.
+pub(super) fn find_orphans(
     tree: &Tree,
     snapshot: &Snapshot,
-    page: Vec<Owned>,
+    page: Vec<OwnerRecord>,
     now_ms: u64,
 ) -> Result<(Vec<Orphan>, Vec<Bytes>)> {
     let view = View::newest().of(snapshot);
-    let look = Look {
+    let look = Lookups {
         version: &|key| Ok(Some(tree.version_of(key, &view)?)),
         value: &|key| Ok(Some(tree.get(key, &view)?)),
     };
     let (mut orphans, mut with_due_fields) = (Vec::new(), Vec::new());
     for owned in page {
         match owned.fate(now_ms, &look)? {
-            Some(Fate::IsOrphan) => orphans.extend(confirm(tree, &view, owned)?),
-            Some(Fate::HasDueFields) => with_due_fields.push(owned.owner),
-            Some(Fate::Lives) | None => {}
+            Some(CollectionState::IsOrphan) => orphans.extend(confirm(tree, &view, owned)?),
+            Some(CollectionState::HasDueFields) => with_due_fields.push(owned.owner),
+            Some(CollectionState::Live) | None => {}
         }
     }
     Ok((orphans, with_due_fields))
 }
 
-/// Asks a scan for a second opinion. Unlike a lookup it merges all tables, and relies on neither filters nor
-/// late bits.
-fn confirm(tree: &Tree, view: &View<'_>, owned: Owned) -> Result<Option<Orphan>> {
+/// Confirms with a scan that no key refers to a collection's elements. Unlike a lookup, a scan merges all
+/// tables, and relies neither on Bloom filters nor on the flags that tell a lookup whether an older table may
+/// hold a higher version.
+fn confirm(tree: &Tree, view: &View<'_>, owned: OwnerRecord) -> Result<Option<Orphan>> {
     let metadata = user_key(&owned.owner);
     let looked_up = tree.version_of(&metadata, view)?;
     let mut scan =
@@ -149,21 +157,25 @@ fn confirm(tree: &Tree, view: &View<'_>, owned: Owned) -> Result<Option<Orphan>>
     Ok(Some(Orphan { owned, entries }))
 }
 
-/// Whether a lookup and a scan of a metadata entry agree with each other and with the owner record's version.
+/// Returns whether a lookup and a scan of a collection's key found the same version, and that version is not
+/// older than `owner_version`, the version of the record that maps the collection's id to that key. Two reads
+/// that both find no value also agree.
 fn reads_agree(looked_up: Option<FoundVersion>, scanned: Option<Version>, owner_version: Version) -> bool {
     let value = looked_up.filter(|found| found.kind == FoundKind::Value).map(|found| found.version);
     value == scanned && value.is_none_or(|version| version >= owner_version)
 }
 
-/// Whether it is an orphan still. Asked under the latch: reads memory only. `is_final`: whether the entry of a version can't be taken back.
-pub(super) fn is_still(
+/// Returns whether the elements of `orphan` are still garbage, because no key refers to them. Runs under the
+/// shard's latch, so it reads only from memory. `is_final` returns whether the write with a given version can
+/// no longer be rolled back.
+pub(super) fn is_still_orphan(
     tree: &Tree,
     orphan: &Orphan,
     now_ms: u64,
     is_final: &dyn Fn(u64) -> bool,
 ) -> Result<bool> {
     let view = View::newest();
-    let look = Look {
+    let look = Lookups {
         version: &|key| match tree.version_of_cached(key, &view)? {
             Cached::Ready(found) => Ok(Some(found).filter(|f| f.is_none_or(|f| is_final(f.version)))),
             Cached::WouldRead => Ok(None),
@@ -174,12 +186,14 @@ pub(super) fn is_still(
         },
     };
     let Some(Some(record)) = (look.value)(&orphan.owned.record)? else { return Ok(false) };
-    // `RENAME` gives it to another key.
+    // `RENAME` may have moved the collection to another key since it was found. Its elements are then live
+    // although the old key is gone, so check that the record still maps the collection's id to the same key.
     let is_same = record.is_value() && record.value == orphan.owned.owner && is_final(record.version);
-    Ok(is_same && orphan.owned.fate(now_ms, &look)? == Some(Fate::IsOrphan))
+    Ok(is_same && orphan.owned.fate(now_ms, &look)? == Some(CollectionState::IsOrphan))
 }
 
-/// About how many elements an incarnation has.
+/// Returns the approximate number of elements stored under the collection id `incarnation`, or `UNCOUNTED` if
+/// the scan reaches its limit.
 fn elements(tree: &Tree, incarnation: &[u8]) -> Result<u64> {
     let first = key(KeyKind::Element, incarnation);
     let end = end_of_prefix(&first).unwrap_or_default();

@@ -1,29 +1,33 @@
-//! What purge markers cover, for those who compare replicas: each replica drops it in its own time.
+//! Identifies the entries that are covered by purge markers, the range deletions that let compaction drop a
+//! collection's elements. Comparisons of replicas must ignore these entries, because each replica drops them
+//! at a different time.
 
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::PURGE_KEYS;
 use kvorum_engine::{Direction, PurgeRange, Tree, View};
 
-/// Tells the entries that purge markers cover, and the markers. Keys must rise.
-pub(crate) struct Purged {
-    /// By where they begin, the last first.
+/// A filter that matches purge markers and the entries that they cover. Keys must be queried in ascending
+/// order.
+pub(crate) struct PurgeFilter {
+    /// The purged key ranges that the iteration has not reached yet, in descending order of their start.
     coming: Vec<PurgeRange>,
     active: Vec<PurgeRange>,
 }
 
-impl Purged {
-    /// As a view sees it. Blocks.
-    pub(crate) fn read(tree: &Tree, view: &View<'_>) -> Result<Purged> {
+impl PurgeFilter {
+    /// Builds the filter from the purge markers (range deletions) that are visible in `view`. May block on
+    /// the disk.
+    pub(crate) fn read(tree: &Tree, view: &View<'_>) -> Result<PurgeFilter> {
         let mut coming = Vec::new();
         for entry in tree.prefix(&[PURGE_KEYS.marker], view, Direction::Forward)? {
             let (key, found) = entry?;
             coming.extend(PURGE_KEYS.range(&key, found.version, &found.value));
         }
         coming.reverse();
-        Ok(Purged { coming, active: Vec::new() })
+        Ok(PurgeFilter { coming, active: Vec::new() })
     }
 
-    /// Whether an entry is a marker or covered by one.
+    /// Returns whether an entry is a purge marker or is covered by one.
     pub(crate) fn has(&mut self, key: &[u8], version: u64) -> bool {
         if key.starts_with(&[PURGE_KEYS.marker]) {
             return true;

@@ -1,4 +1,5 @@
-//! The sweep over entries as commands on large collections leave them.
+//! Tests of the orphan sweep, which purges the leftover elements of large collections whose key was
+//! overwritten or has expired. The tests write entries like those that commands on large collections write.
 
 use super::entries::{OWNER, key};
 use crate::session::{Request, Session};
@@ -36,7 +37,8 @@ fn incarnation(number: u8) -> [u8; 10] {
     [0, 0, 0, 0, 0, 0, 0, 9, 0, number]
 }
 
-/// A set with so many elements, under an incarnation of its own.
+/// Writes a set of `ELEMENTS` elements, stored as one entry per element. Its unique id (incarnation) is
+/// derived from `number`.
 fn expand(node: &Node, name: &str, number: u8, attributes: Attributes) {
     let (inner, shard) = (&*node.inner, shard_of(NamespaceId::ZERO, name.as_bytes()));
     let tree = inner.tree(shard).unwrap();
@@ -54,8 +56,8 @@ fn expand(node: &Node, name: &str, number: u8, attributes: Attributes) {
     writer.taken(inner.store.write(&batch, Durability::Buffered).unwrap().sequence());
 }
 
-/// Which collections have an entry of this kind.
-fn with(node: &Node, kind: u8) -> Vec<u8> {
+/// Returns the `number` that was passed to `expand` for each collection that has an entry of the given kind.
+fn incarnations_with(node: &Node, kind: u8) -> Vec<u8> {
     let mut numbers = Vec::new();
     for (_, tree) in node.inner.trees(NamespaceId::ZERO) {
         for entry in tree.prefix(&[kind], &View::newest(), Direction::Forward).unwrap() {
@@ -70,7 +72,7 @@ fn with(node: &Node, kind: u8) -> Vec<u8> {
 }
 
 #[test]
-fn only_what_no_key_leads_to_is_purged() {
+fn only_collections_that_no_key_refers_to_are_purged() {
     let (_dir, node) = open();
     let set = Attributes { expires_at: None, tag: TAG_SET };
     let expired = |ago_ms| Attributes { expires_at: Some(node.now_ms() - ago_ms), ..set };
@@ -81,16 +83,17 @@ fn only_what_no_key_leads_to_is_purged() {
     expand(&node, "just expired", 4, expired(20_000));
     expand(&node, "made anew", 5, set);
     expand(&node, "made anew", 6, set);
-    // A string may hold the bytes of a metadata entry.
+    // A string whose bytes look like a collection's metadata entry must not keep the elements alive.
     expand(&node, "a string", 7, Attributes { expires_at: None, tag: TAG_STRING });
     assert_eq!(node.sweep_orphans().unwrap(), 4);
-    assert_eq!(with(&node, PURGE_KEYS.marker), [2, 3, 5, 7]);
-    assert_eq!(with(&node, OWNER), [1, 4, 6]);
+    assert_eq!(incarnations_with(&node, PURGE_KEYS.marker), [2, 3, 5, 7]);
+    assert_eq!(incarnations_with(&node, OWNER), [1, 4, 6]);
     assert_eq!((node.sweep_orphans().unwrap(), node.stats().orphans_purged), (0, 4), "each is purged once");
 }
 
-/// A misordered store answered a lookup with the packed list that the key had held before it grew, and the
-/// sweep purged the live list on all replicas.
+/// Regression: a store with misordered tables returned an outdated value of a key, from when its list was
+/// still small enough to be stored in that one value. The sweep concluded that the key had been overwritten,
+/// and purged the live list's elements on all replicas.
 #[test]
 fn a_value_that_is_older_than_the_owner_record_purges_nothing() {
     let (_dir, node) = open();
@@ -98,17 +101,21 @@ fn a_value_that_is_older_than_the_owner_record_purges_nothing() {
     let shard = shard_of(NamespaceId::ZERO, b"list");
     let (tree, key) = (node.inner.tree(shard).unwrap(), user_key(b"list"));
     expand(&node, "list", 1, Attributes { expires_at: None, tag: TAG_SET });
-    // Without the newer metadata entry every read finds the packed one.
+    // Undo the newer write of the key, so that every read finds the older value that `RPUSH` wrote.
     let mut batch = Batch::new();
     batch.retract(tree, &key, tree.version_of(&key, &View::newest()).unwrap().unwrap().version);
     drop(node.inner.store.write(&batch, Durability::Buffered).unwrap());
     assert_eq!(node.sweep_orphans().unwrap(), 0);
-    assert_eq!((with(&node, OWNER), with(&node, PURGE_KEYS.marker)), (vec![1], vec![]));
+    assert_eq!(
+        (incarnations_with(&node, OWNER), incarnations_with(&node, PURGE_KEYS.marker)),
+        (vec![1], vec![])
+    );
 }
 
-/// Fields that expire write nothing: without the sweep those of a hash that is not written to would stay for ever.
+/// Expiry of a field causes no write. Without the sweep, the expired fields of a hash that is never written
+/// again would stay on disk forever.
 #[test]
-fn hashes_with_due_fields_are_found() {
+fn hashes_with_expired_fields_are_found() {
     let (_dir, node) = open();
     for (line, freed) in [("HSETEX due PX 1 FIELDS 1 a 1", true), ("HSETEX later EX 100 FIELDS 1 a 1", false)]
     {
@@ -127,13 +134,13 @@ fn hashes_with_due_fields_are_found() {
     assert_eq!(node.hashes_with_due_fields(), []);
 }
 
-/// The sweep reads a few records at a time: it must go on where it was, in each shard.
+/// The sweep reads a few records per step, and must resume at the right position in each shard.
 #[test]
-fn a_round_of_small_steps_misses_none() {
+fn an_incremental_sweep_misses_no_orphan() {
     let (_dir, node) = open();
     let set = Attributes { expires_at: None, tag: TAG_SET };
     (0..150).for_each(|number| expand(&node, &format!("key {number}"), number, set));
-    // Every third is made anew.
+    // Recreate every third key.
     (0..50).for_each(|number| expand(&node, &format!("key {}", number * 3), 150 + number, set));
     let purged = || node.stats().orphans_purged;
     let steps = (0..).take_while(|_| {
@@ -146,7 +153,7 @@ fn a_round_of_small_steps_misses_none() {
 }
 
 #[test]
-fn elements_are_no_keys() {
+fn elements_are_not_counted_as_keys() {
     let (_dir, node) = open();
     let set = Attributes { expires_at: None, tag: TAG_SET };
     expand(&node, "large", 1, set);

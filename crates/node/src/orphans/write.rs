@@ -1,7 +1,9 @@
-//! Purge markers for orphans: written under the latch of their shard, as any command's changes are.
+//! Purges orphans: large collections to whose elements no key refers any more. Each gets a purge marker, a
+//! range deletion that lets compaction drop the elements. The markers are written under the shard's latch,
+//! like the writes of any command.
 
 use super::entries::key;
-use super::orphan::{Orphan, is_still};
+use super::orphan::{Orphan, is_still_orphan};
 use crate::local_store::LocalStore;
 use crate::runtime::Cluster;
 use kvorum_catalog::keys::KeyKind;
@@ -10,7 +12,8 @@ use kvorum_engine::{Attributes, Batch, Durability, Error as EngineError, PurgeKe
 use kvorum_replica::{Draft, WriteSet};
 use std::sync::Arc;
 
-/// Purges those that are orphans still; answers how many.
+/// Purges the elements of the collections in `orphans` to which still no key refers, and returns the number
+/// of these collections.
 pub(super) fn purge(
     local: &LocalStore,
     cluster: Option<&Arc<Cluster>>,
@@ -18,17 +21,18 @@ pub(super) fn purge(
     orphans: &[Orphan],
 ) -> Result<u64> {
     match (local.standalone(), cluster) {
-        (Some(_hold), _) => purge_alone(local, shard, orphans),
+        (Some(_guard), _) => purge_standalone(local, shard, orphans),
         (None, Some(cluster)) => purge_as_leader(local, cluster, shard, orphans),
         (None, None) => Ok(0),
     }
 }
 
-fn purge_alone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> Result<u64> {
+fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> Result<u64> {
     let (Some(latched), Some(tree)) = (local.shard(shard), local.tree(shard)) else { return Ok(0) };
     let mut writer = latched.latch();
     if writer.is_exhausted() {
-        // The next command begins another epoch.
+        // Each write needs a serial number within the shard's current epoch, and these are nearly used up.
+        // Skip the purge; the next command starts a new epoch, which resets them.
         return Ok(0);
     }
     let now_ms = local.time.now();
@@ -43,7 +47,7 @@ fn purge_alone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> Result
         batch.put(tree, &marker, version, &value, Attributes::default());
         batch.delete(tree, &orphan.owned.record, version, Attributes::default());
     }
-    // What has expired must stay so after a restart, whatever the clock says then.
+    // Persist the time, so that expired keys stay expired after a restart even if the clock goes back.
     local.system.put_time(&mut batch, now_ms);
     match local.store.write(&batch, local.durability()) {
         Ok(commit) => {
@@ -69,17 +73,22 @@ fn purge_as_leader(
         return refused(error);
     }
     let purged = cluster.with_replica(shard, |replica, now, out| {
-        // What a clear hides is there again if it is cancelled.
+        // Purge nothing while a clear of the shard is uncommitted: it makes keys look deleted, but they
+        // reappear if it is cancelled.
         if !replica.leads() || replica.capacity().is_err() || replica.pending_clear().is_some() {
             return Ok(0);
         }
+        let (Some(tree), Some(offset)) = (replica.tree(shard), replica.group().shards.offset(shard)) else {
+            return Ok(0);
+        };
         let wall_ms = local.time.now();
         let now_ms = replica.time_ms(wall_ms);
-        let still = still(replica.tree(), orphans, now_ms, &|version| !replica.is_pending(version))?;
+        let still = still(tree, orphans, now_ms, &|version| !replica.is_pending(version))?;
         if still.is_empty() {
             return Ok(0);
         }
         let mut writes = WriteSet::new();
+        writes.in_shard(offset);
         for orphan in &still {
             let (marker, value) = marker(orphan);
             writes.put(&marker, &value, Attributes::default());
@@ -106,7 +115,7 @@ fn still<'o>(
 ) -> Result<Vec<&'o Orphan>> {
     let mut still = Vec::new();
     for orphan in orphans {
-        if is_still(tree, orphan, now_ms, is_final)? {
+        if is_still_orphan(tree, orphan, now_ms, is_final)? {
             still.push(orphan);
         }
     }
@@ -117,7 +126,8 @@ fn marker(orphan: &Orphan) -> (Vec<u8>, Vec<u8>) {
     (key(KeyKind::Purge, orphan.owned.incarnation()), PurgeKeys::value(orphan.entries, None))
 }
 
-/// A store that takes no writes now does later: the next round finds the same.
+/// Treats a transient write error as nothing having been purged, because the next periodic sweep finds the
+/// same unreferenced collections again.
 fn refused(error: EngineError) -> Result<u64> {
     match error {
         EngineError::Busy { .. } | EngineError::DiskFull { .. } => Ok(0),

@@ -9,13 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicU16};
 /// The enabled events, with flags that let commands skip the details while there are none.
 #[derive(Default)]
 pub(super) struct EnabledEvents {
-    /// Whether any change has to be published.
+    /// Whether changes of keys have to be published, for keyspace notifications, client-side caching or
+    /// blocked clients.
     pub(super) is_any: AtomicBool,
     /// Whether lookups of missing keys have to be published.
     pub(super) is_missed: AtomicBool,
-    /// Serialises the computation of the flags.
+    /// Serialises the recomputation of the flags that say which keyspace events must be published.
     pub(super) reviewing: Mutex<()>,
-    /// Whether clients of any node cache values.
+    /// Whether any node has clients that use client-side caching.
     pub(super) is_cached: AtomicBool,
     /// Whether clients of any node wait for elements of lists or sorted sets.
     pub(super) is_awaited: AtomicBool,

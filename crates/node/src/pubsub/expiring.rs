@@ -12,17 +12,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Node {
-    /// Whether there are subscriptions for which [`expired_keys`](Node::expired_keys) has to be
+    /// Returns whether there are subscriptions for which [`expired_keys`](Node::expired_keys) has to be
     /// called.
-    pub fn tells_of_keys(&self) -> bool {
+    pub fn publishes_key_changes(&self) -> bool {
         self.inner.pubsub.is_enabled()
     }
 
-    /// Keys that have expired since the last call, if a client has subscribed to notifications.
-    /// `REAP` deletes them and publishes the events. Blocks while it scans all keys, if that is
-    /// necessary.
+    /// Returns up to 1,000 keys that have expired and were not returned before. Keys are tracked only in
+    /// namespaces that have expiry events enabled, or while clients cache values. `REAP` deletes them and
+    /// publishes the events. Blocks if it has to scan all keys.
     ///
-    /// # Errors The store could not be read.
+    /// # Errors
+    /// Fails if the store cannot be read.
     pub fn expired_keys(&self) -> Result<Vec<(NamespaceId, Bytes)>> {
         let inner = &*self.inner;
         let (pubsub, now_ms) = (&inner.pubsub, inner.time.now());
@@ -33,12 +34,13 @@ impl Node {
         Ok(pubsub.due.take(now_ms).into_iter().filter_map(named).collect())
     }
 
-    /// Scans the keys again if the queue is incomplete. `false`: no client needs them.
+    /// Scans the keys again if the queue is incomplete. Returns `false` if no namespace needs tracking.
     fn refresh_expiring(&self, now_ms: u64) -> Result<bool> {
         let inner = &*self.inner;
         let pubsub = &inner.pubsub;
         let is_told = |id: &NamespaceId| {
-            let tells = |events: EventClasses| events.tell_expired() || events.tell_fields();
+            let tells =
+                |events: EventClasses| events.reports_expired_keys() || events.reports_expired_fields();
             pubsub.events_of(*id).is_some_and(|(_, events)| pubsub.is_cached() || tells(events))
         };
         let namespaces: Vec<_> =
@@ -71,7 +73,7 @@ impl Node {
         let snapshot = inner.store.snapshot();
         for namespace in &scope.namespaces {
             let Some((name, events)) = inner.pubsub.events_of(*namespace) else { continue };
-            let tells_all = inner.pubsub.is_cached() || events.tell_expired();
+            let tells_all = inner.pubsub.is_cached() || events.reports_expired_keys();
             let is_led =
                 |index: u16| scope.led.as_ref().is_none_or(|led| led.contains(&(name.to_string(), index)));
             for (_, tree) in inner.trees(*namespace).filter(|(shard, _)| is_led(shard.index)) {

@@ -18,42 +18,43 @@ const KEYS_BYTES_MAX: usize = 16 << 20;
 /// Estimated overhead of a key in bytes.
 const KEY_OVERHEAD_BYTES: usize = 96;
 
-/// Keys that are returned at once.
+/// The maximum number of expired keys that are taken from the queue at a time.
 const AT_ONCE: usize = 1_000;
 
-/// How long a scan stays valid.
+/// How long the result of a scan for keys that expire soon stays valid.
 const GOOD_FOR_MS: u64 = 600_000;
 
-/// Interval of the check which shards this node leads, which takes a while if there are many.
+/// The interval for checking which shards this node leads, which is slow if there are many.
 const CHECK_EVERY_MS: u64 = 1_000;
 
 /// A new scan starts this long before the end of the tracked period.
 const AHEAD_MS: u64 = 10_000;
 
-/// The keys that a scan covers.
+/// The namespaces and shards that a scan for keys that expire soon covers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Scope {
     pub(super) namespaces: Vec<NamespaceId>,
-    /// The shards that this node leads: namespace and index. `None`: it is standalone.
+    /// The namespace and index of each shard that this node leads; `None` if it is standalone.
     pub(super) led: Option<BTreeSet<(String, u16)>>,
 }
 
 /// The keys that expire next.
 #[derive(Default)]
-pub(crate) struct ExpiryQueue(Mutex<Known>);
+pub(crate) struct ExpiryQueue(Mutex<QueueState>);
 
 #[derive(Default)]
-struct Known {
-    /// Last millisecond of the key's life, database, key.
+struct QueueState {
+    /// The tracked keys in order of expiry, as (last millisecond in which the key exists, namespace name,
+    /// key).
     keys: BTreeSet<(u64, Arc<str>, Bytes)>,
     bytes: usize,
     /// All keys that expire before this time are in `keys`.
     until: u64,
     /// Time of the last scan; 0: none yet.
     read_at: u64,
-    /// Time of the last check of the scope.
+    /// The time of the last check of which namespaces and shards must be tracked.
     checked_at: u64,
-    /// The scope of the last scan.
+    /// The namespaces and shards that the last scan for expiring keys covered.
     scope: Scope,
 }
 
@@ -76,20 +77,22 @@ impl ExpiryQueue {
 
     /// Removes all keys and stops tracking.
     pub(super) fn clear(&self) {
-        *self.0.lock() = Known::default();
+        *self.0.lock() = QueueState::default();
     }
 
-    /// Whether the scope has been checked within the interval.
+    /// Returns whether the set of namespaces and shards to track was checked within the last
+    /// `CHECK_EVERY_MS`.
     pub(super) fn is_scope_fresh(&self, now_ms: u64) -> bool {
         self.0.lock().checked_at + CHECK_EVERY_MS > now_ms
     }
 
-    /// Makes the next call check the scope again.
+    /// Forces a new check of the scope (the keys that a scan must cover), even if the last check was recent.
     pub(super) fn invalidate_scope(&self) {
         self.0.lock().checked_at = 0;
     }
 
-    /// Whether the last scan is still valid for this scope.
+    /// Returns whether the last scan for expiring keys is still valid for the namespaces and shards in
+    /// `scope`.
     pub(super) fn is_complete(&self, scope: &Scope, now_ms: u64) -> bool {
         let mut known = self.0.lock();
         known.checked_at = now_ms;
@@ -122,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_come_out_when_they_have_expired_and_the_latest_are_left_out() {
+    fn keys_are_returned_once_expired_and_the_latest_are_evicted_when_full() {
         let (due, zero) = (ExpiryQueue::default(), Arc::<str>::from("0"));
         for at in [30, 10, 20] {
             due.add(&zero, format!("k{at}").as_bytes(), at);

@@ -11,6 +11,7 @@
 mod enabled_events;
 mod expiring;
 mod expiry_queue;
+mod group_streams;
 mod names;
 mod node;
 mod notifications;
@@ -20,7 +21,7 @@ mod tests;
 pub(crate) mod wire;
 
 pub use names::Topic;
-pub(crate) use propagation::Part;
+pub(crate) use propagation::ListPart;
 
 use bytes::Bytes;
 use enabled_events::EnabledEvents;
@@ -36,7 +37,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use wire::List;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Messages are distributed over lanes by hash. The number is higher than that of the lanes.
+/// The modulus that maps a channel's hash to a lane number. It is higher than the actual number of lanes.
 const LANES: u64 = 64;
 
 /// A client with subscriptions.
@@ -49,12 +50,14 @@ pub trait Subscriber: Send + Sync {
 /// The subscriptions at this node and at the others.
 #[derive(Default)]
 pub struct PubSub {
-    /// Locked before the state in `propagation`.
+    /// The subscriptions of this node and of its peers. Lock order: before the state in `propagation`, which
+    /// tracks what was sent to the peers.
     subscriptions: RwLock<Subscriptions>,
     propagation: Propagation,
     enabled: EnabledEvents,
     due: expiry_queue::ExpiryQueue,
-    /// Nodes that missed the invalidation of a written key, although their clients may have copies.
+    pub(crate) group_streams: group_streams::GroupStreams,
+    /// Nodes that missed the invalidation of a written key, although their clients may have cached it.
     missed: Mutex<BTreeSet<StoreId>>,
     lost: AtomicU64,
 }
@@ -63,16 +66,16 @@ pub struct PubSub {
 struct Subscriptions {
     /// This node's subscribers by id. Each name has at least one.
     own: Names<HashMap<u64, Arc<dyn Subscriber>>>,
-    others: BTreeMap<StoreId, Other>,
+    others: BTreeMap<StoreId, PeerSubscriptions>,
 }
 
 /// The subscriptions that another node has reported.
 #[derive(Default)]
-struct Other {
-    /// The number of the current list; parts of other lists are refused.
+struct PeerSubscriptions {
+    /// The id of the peer's current subscription list. Updates that belong to another list are refused.
     list: u64,
     is_up: bool,
-    /// Number of subscribers per name; never zero.
+    /// The peer's number of subscribers for each channel or pattern; never zero.
     names: Names<u64>,
 }
 
@@ -91,7 +94,7 @@ pub struct PubSubStats {
 }
 
 impl PubSub {
-    /// `epoch`: that of the store, which increases with every start.
+    /// Creates the registry. `epoch` is the store's epoch, which increases with every start.
     pub(crate) fn new(epoch: u64) -> PubSub {
         PubSub { propagation: Propagation::new(epoch << 32), ..PubSub::default() }
     }
@@ -131,7 +134,7 @@ impl PubSub {
         self.propagation.known().await;
     }
 
-    /// The number of subscriptions that would receive a message, on all nodes.
+    /// Returns the number of subscriptions on all nodes that would receive a message.
     pub fn receivers(&self, publication: &Publication) -> i64 {
         let subscriptions = self.subscriptions.read();
         let own: usize = subscriptions.own.reached_by(publication).map(|(_, of_name)| of_name.len()).sum();
@@ -139,7 +142,7 @@ impl PubSub {
         i64::try_from(own as u64 + others).unwrap_or(i64::MAX)
     }
 
-    /// The number of subscribers of a name, on all nodes.
+    /// Returns the number of subscribers of a name on all nodes.
     pub fn subscribers(&self, topic: Topic, name: &[u8]) -> i64 {
         let subscriptions = self.subscriptions.read();
         let own = subscriptions.own.of(topic).get(name).map_or(0, HashMap::len);
@@ -148,14 +151,25 @@ impl PubSub {
         i64::try_from(own as u64 + others).unwrap_or(i64::MAX)
     }
 
-    /// The names with subscribers on any node.
+    /// Returns the number of subscribers of a name on this node.
+    pub fn own_subscribers(&self, topic: Topic, name: &[u8]) -> usize {
+        self.subscriptions.read().own.of(topic).get(name).map_or(0, HashMap::len)
+    }
+
+    /// Returns the names with subscribers on this node.
+    pub fn own_names(&self, topic: Topic) -> BTreeSet<Bytes> {
+        self.subscriptions.read().own.of(topic).keys().cloned().collect()
+    }
+
+    /// Returns the names with subscribers on any node.
     pub fn names(&self, topic: Topic) -> BTreeSet<Bytes> {
         let subscriptions = self.subscriptions.read();
         let others = subscriptions.within_reach().flat_map(|(_, other)| other.names.of(topic).keys());
         subscriptions.own.of(topic).keys().chain(others).cloned().collect()
     }
 
-    /// The subscriptions of this node's clients to channels and patterns: kind, name, and id of the subscriber.
+    /// Returns the kind, name and subscriber id of each channel or pattern subscription of this node's
+    /// clients.
     pub fn own_subscriptions(&self) -> Vec<(Topic, Bytes, u64)> {
         let subscriptions = self.subscriptions.read();
         let of_topic = |topic| {
@@ -165,7 +179,7 @@ impl PubSub {
         [Topic::Channel, Topic::Pattern, Topic::ShardChannel].into_iter().flat_map(of_topic).collect()
     }
 
-    /// Statistics of this node's own clients.
+    /// Returns statistics for this node's own clients.
     pub fn stats(&self) -> PubSubStats {
         let subscriptions = self.subscriptions.read();
         let count = |topic| subscriptions.own.of(topic).len();
@@ -182,7 +196,7 @@ impl PubSub {
         self.subscriptions.read().deliver(publication);
     }
 
-    /// Sends a message to all nodes with subscribers, except one.
+    /// Sends a message to all nodes with subscribers, other than `except`.
     fn publish(
         &self,
         publication: &Publication,
@@ -207,7 +221,8 @@ impl PubSub {
         }
     }
 
-    /// The nodes that missed invalidations, and a message for them that invalidates all copies.
+    /// Takes the nodes that missed invalidations, and returns them with a message that invalidates all cached
+    /// keys.
     pub(crate) fn take_missed(&self) -> (BTreeSet<StoreId>, Bytes) {
         (std::mem::take(&mut self.missed.lock()), wire::encode_message(&Publication::any_written()))
     }
@@ -230,9 +245,9 @@ impl PubSub {
         let mut subscriptions = self.subscriptions.write();
         let other = subscriptions.others.entry(from).or_default();
         if list.is_first {
-            *other = Other { list: list.number, is_up: true, names: Names::default() };
+            *other = PeerSubscriptions { list: list.number, is_up: true, names: Names::default() };
         } else if other.list != list.number {
-            return Err("the beginning of the list has not come".into());
+            return Err("the first part of the list is missing".into());
         }
         for (topic, name, subscribers) in list.entries {
             let names = other.names.of_mut(topic);
@@ -247,12 +262,12 @@ impl PubSub {
         Ok(Bytes::new())
     }
 
-    /// Whether a node understands messages, which it shows by reporting its own subscriptions.
+    /// Returns whether a node supports pub/sub messages, which it shows by reporting its own subscriptions.
     pub(crate) fn is_understood_by(&self, store: StoreId) -> bool {
         self.subscriptions.read().others.contains_key(&store)
     }
 
-    /// Another node has become reachable or unreachable. Its subscriptions are kept until it
+    /// Records that another node has become reachable or unreachable. Its subscriptions are kept until it
     /// reports new ones, because these may have arrived before this call.
     pub(crate) fn reach(&self, store: StoreId, up: bool) {
         let mut subscriptions = self.subscriptions.write();
@@ -262,8 +277,9 @@ impl PubSub {
         self.propagation.reach(store, up, subscriptions.own.all());
         drop(subscriptions);
         self.review();
-        // Invalidations from this node may have been lost.
-        self.invalidate_own_copies();
+        // Invalidations from `store` may have been lost along with its connection, so the caches of this
+        // node's clients may be out of date.
+        self.invalidate_client_caches();
     }
 
     /// Resolves when there may be changes to send to other nodes.
@@ -271,30 +287,31 @@ impl PubSub {
         self.propagation.some().await;
     }
 
-    /// Retries nodes that have refused a part.
+    /// Lets subscription updates be sent again to the nodes that have refused one.
     pub(crate) fn retry_refused(&self) {
         self.propagation.retry_refused();
     }
 
-    /// The parts to be sent now.
-    pub(crate) fn parts(&self) -> Vec<Part> {
+    /// Returns the parts of subscription lists that are ready to be sent.
+    pub(crate) fn parts(&self) -> Vec<ListPart> {
         let subscriptions = self.subscriptions.read();
         let subscribers = |topic, name: &Bytes| subscriptions.own.of(topic).get(name).map_or(0, HashMap::len);
         self.propagation.parts(|topic, name| subscribers(topic, name) as u64)
     }
 
-    /// Handles the reply to a part.
-    pub(crate) fn confirm(&self, part: &Part, answer: &Result<Bytes, CallError>) {
+    /// Handles another node's reply to a part of this node's subscription list.
+    pub(crate) fn confirm(&self, part: &ListPart, answer: &Result<Bytes, CallError>) {
         self.propagation.done(part, answer, self.subscriptions.read().own.all());
         if part.is_first && answer.is_ok() {
-            // Until now the other node did not know that there are copies here.
-            self.invalidate_own_copies();
+            // The other node has only now learned of this node's subscriptions, so it sent no invalidations
+            // for earlier writes.
+            self.invalidate_client_caches();
         }
     }
 }
 
 impl Subscriptions {
-    fn within_reach(&self) -> impl Iterator<Item = (&StoreId, &Other)> {
+    fn within_reach(&self) -> impl Iterator<Item = (&StoreId, &PeerSubscriptions)> {
         self.others.iter().filter(|(_, other)| other.is_up)
     }
 
@@ -306,7 +323,7 @@ impl Subscriptions {
     }
 }
 
-impl Other {
+impl PeerSubscriptions {
     fn receivers(&self, publication: &Publication) -> u64 {
         self.names.reached_by(publication).map(|(_, subscribers)| subscribers).sum()
     }

@@ -1,4 +1,4 @@
-//! Names with subscriptions.
+//! The kinds of subscriptions, and a map keyed by the subscribed channels and patterns.
 
 use bytes::Bytes;
 use kvorum_model::{Audience, Case, Publication, glob_match};
@@ -13,10 +13,11 @@ pub enum Topic {
     Pattern,
     /// A shard channel: a separate set of names, which patterns do not match.
     ShardChannel,
-    /// Written keys: the subscription of a node, under an empty name, while its clients cache
-    /// values.
+    /// A node's subscription to all written keys. It has an empty name and exists while the node has clients
+    /// that use client-side caching.
     Written,
-    /// Lists and sorted sets that were written: a node's subscription, under an empty name, while its clients wait for elements.
+    /// A node's subscription to writes of lists and sorted sets. It has an empty name and exists while the
+    /// node has clients that are blocked waiting for elements.
     Awaited,
 }
 
@@ -59,12 +60,12 @@ impl<T> Names<T> {
         }
     }
 
-    /// All names.
+    /// Returns all names.
     pub(super) fn all(&self) -> impl Iterator<Item = (Topic, &Bytes)> {
         Topic::ALL.into_iter().flat_map(|topic| self.of(topic).keys().map(move |name| (topic, name)))
     }
 
-    /// The values of the names that match a message; with the pattern, if the name is one.
+    /// Returns the values of the names that match a message, each with its pattern if the name is a pattern.
     pub(super) fn reached_by<'n>(
         &'n self,
         publication: &'n Publication,

@@ -7,32 +7,32 @@ use kvorum_sync::StoreId;
 use kvorum_transport::{Channel, NotSent};
 
 impl Node {
-    /// The subscriptions.
+    /// Returns the node's subscription registry.
     pub fn pubsub(&self) -> &PubSub {
         &self.inner.pubsub
     }
 
-    /// Sends an invalidation to all nodes except one, `asked`, which gets it with the reply.
-    /// Returns the message for that node, marked so that it is not sent again. Other messages are
-    /// returned as they are.
-    pub(crate) fn tell_copies(&self, asked: StoreId, publication: Publication) -> Publication {
-        if publication.audience != Audience::Caches || publication.is_told() {
+    /// Sends a client-side cache invalidation to all nodes except `asked`, which forwarded the write and gets
+    /// the invalidation with its reply. Returns the message for that node, marked so that it is not sent
+    /// again. Other messages are returned as they are.
+    pub(crate) fn send_invalidation(&self, asked: StoreId, publication: Publication) -> Publication {
+        if publication.audience != Audience::Caches || publication.is_propagated() {
             return publication;
         }
         self.inner.pubsub.deliver(publication.clone());
         self.send(&publication, Some(asked));
-        // An invalidation of all keys is not marked: the message itself says that it concerns all
-        // keys, so it is sent twice instead.
-        if publication.is_any_written() { publication } else { publication.told() }
+        // An invalidation of all keys is not marked as propagated, because the mark would change the content
+        // by which it is recognized. It is sent twice instead.
+        if publication.is_any_written() { publication } else { publication.propagated() }
     }
 
-    /// Publishes a message to the subscribers on all nodes. An invalidation goes to the other nodes
-    /// only.
+    /// Publishes a message to the subscribers on all nodes. A client-side cache invalidation goes to the
+    /// other nodes only.
     pub fn publish(&self, publication: Publication) {
         if publication.audience != Audience::Caches {
             self.send(&publication, None);
             self.inner.pubsub.deliver(publication);
-        } else if !publication.is_told() {
+        } else if !publication.is_propagated() {
             self.send(&publication, None);
         }
     }

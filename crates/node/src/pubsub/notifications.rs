@@ -2,7 +2,7 @@
 
 use super::{PubSub, Topic};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_model::{EventClasses, Listeners, Notices, Publication};
+use kvorum_model::{EventClasses, Listeners, NotificationSettings, Publication};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -24,7 +24,8 @@ impl PubSub {
         self.review();
     }
 
-    /// The events enabled for a database. Numbered ones share the setting of database 0.
+    /// Returns the name and the enabled events of a database. Numbered databases also use the setting of
+    /// database 0.
     pub(super) fn events_of(&self, id: NamespaceId) -> Option<(Arc<str>, EventClasses)> {
         let namespaces = self.enabled.namespaces.read();
         let (name, own) = namespaces.get(&id.id())?;
@@ -32,9 +33,11 @@ impl PubSub {
         Some((Arc::clone(name), shared.map_or(*own, |(_, shared)| own.with(*shared))))
     }
 
-    /// What a command on a namespace's keys has to publish. `changes`: whether it has changed any.
-    pub(crate) fn notices(&self, id: NamespaceId, changes: bool) -> Option<Notices<'_>> {
-        // Most commands only read, and should not pay for events of writes.
+    /// Returns the notifications that a command in this namespace has to publish. `changes` is whether it
+    /// changed any key.
+    pub(crate) fn notices(&self, id: NamespaceId, changes: bool) -> Option<NotificationSettings<'_>> {
+        // Check one flag first, so that commands that only read, which are the majority, do not pay for
+        // notifications that are enabled only for writes.
         let wanted = if changes { &self.enabled.is_any } else { &self.enabled.is_missed };
         if !wanted.load(Relaxed) {
             return None;
@@ -43,27 +46,34 @@ impl PubSub {
         let is_awaited = self.enabled.is_awaited.load(Relaxed);
         let is_wanted = |classes: EventClasses| is_cached || is_awaited || classes.is_on();
         let (database, classes) = self.events_of(id).filter(|(_, classes)| is_wanted(*classes))?;
-        Some(Notices { classes, database, is_cached, is_awaited, listeners: self })
+        Some(NotificationSettings { classes, database, is_cached, is_awaited, listeners: self })
     }
 
-    /// Whether clients of any node cache values.
+    /// Returns the notifications for an event of the generic class, if the namespace has that class enabled.
+    pub fn generic_event(&self, id: NamespaceId, event: &'static str, key: &[u8]) -> Vec<Publication> {
+        self.notices(id, true).map(|notices| notices.generic_event(event, key)).unwrap_or_default()
+    }
+
+    /// Returns whether any node has clients that use client-side caching.
     pub(super) fn is_cached(&self) -> bool {
         self.enabled.is_cached.load(Relaxed)
     }
 
-    /// Whether writes must be published: clients of any node cache values or wait for elements.
-    pub fn is_followed(&self) -> bool {
+    /// Returns whether writes must be published because clients of any node cache values or wait for
+    /// elements.
+    pub fn publishes_writes(&self) -> bool {
         self.is_cached() || self.enabled.is_awaited.load(Relaxed)
     }
 
-    /// Recomputes the flags after a change of subscriptions or settings.
+    /// Recomputes the flags that say which keyspace events must be published, after a change of subscriptions
+    /// or settings.
     pub(super) fn review(&self) {
         // Serialised, so that the last call, which sees the newest state, determines the result.
         let _one = self.enabled.reviewing.lock();
         let is_cached = self.subscribers(Topic::Written, b"") > 0;
         let is_awaited = self.subscribers(Topic::Awaited, b"") > 0;
         let is_told = self.enabled.namespaces.read().values().any(|(_, events)| events.is_on());
-        let is_missed = self.enabled.namespaces.read().values().any(|(_, events)| events.tell_missed());
+        let is_missed = self.enabled.namespaces.read().values().any(|(_, events)| events.reports_misses());
         self.enabled.is_missed.store(is_missed, Relaxed);
         self.enabled.is_cached.store(is_cached, Relaxed);
         self.enabled.is_awaited.store(is_awaited, Relaxed);
@@ -75,23 +85,27 @@ impl PubSub {
         }
     }
 
-    /// Whether changes of keys have to be published at all.
+    /// Returns whether changes of keys have to be published at all.
     pub(super) fn is_enabled(&self) -> bool {
         self.enabled.is_any.load(Relaxed)
     }
 
-    /// Invalidates all copies of this node's own clients, and wakes those that wait for elements,
-    /// because publications may have been lost.
-    pub(crate) fn invalidate_own_copies(&self) {
-        if self.is_followed() {
+    /// Invalidates the caches of all of this node's clients and wakes those that wait for elements, because
+    /// publications may have been lost.
+    pub(crate) fn invalidate_client_caches(&self) {
+        if self.publishes_writes() {
             self.deliver(Publication::any_written());
         }
     }
 }
 
 impl Listeners for PubSub {
-    fn is_heard(&self, publication: &Publication) -> bool {
+    fn has_subscribers(&self, publication: &Publication) -> bool {
         self.receivers(publication) > 0
+    }
+
+    fn may_have_group_readers(&self, key: &[u8]) -> bool {
+        self.group_streams.contains(key)
     }
 
     fn will_expire(&self, database: &Arc<str>, key: &[u8], expires_at: u64) {

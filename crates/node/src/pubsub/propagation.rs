@@ -1,7 +1,7 @@
 //! Propagates this node's subscriptions to the other nodes.
 //!
-//! A peer that becomes reachable gets a complete list, then the changes. If it refuses a part, a
-//! new list starts.
+//! A peer that becomes reachable gets a complete list of the subscriptions, in one or more messages, and from
+//! then on only the changes. If it refuses a message, the complete list is sent again.
 
 use super::names::Topic;
 use super::wire::{Entry, List};
@@ -13,18 +13,19 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Approximate size of one part of a list in bytes.
+/// The approximate size in bytes of one message with which this node sends its subscriptions to a peer.
 const PART_BYTES: usize = 1 << 20;
 
-/// Overhead of a name in a list in bytes.
+/// The overhead in bytes per channel or pattern in a subscription update.
 const NAME_BYTES: usize = 16;
 
-/// How long a new subscriber waits for the other nodes.
+/// The maximum time that a new subscriber waits for the other nodes to confirm that they know of its
+/// subscription.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Propagation {
-    state: Mutex<Pending>,
+    state: Mutex<PropagationState>,
     /// Notified when there are changes to send.
     some: Notify,
     /// Notified when a peer has confirmed changes or become unreachable.
@@ -32,50 +33,52 @@ pub(super) struct Propagation {
 }
 
 #[derive(Default)]
-struct Pending {
-    /// Number of changes so far.
+struct PropagationState {
+    /// The number of changes to this node's subscriptions so far.
     changes: u64,
-    /// The number of the last list; each number is used once.
+    /// The number of the last subscription list that was started. Each number is used once.
     lists: u64,
     peers: BTreeMap<StoreId, Peer>,
 }
 
-/// A reachable node.
+/// The progress of sending this node's subscriptions to one reachable node.
 struct Peer {
-    /// The number of its current list.
+    /// The number of the subscription list that is being sent to this peer.
     list: u64,
-    /// Whether it has confirmed the first part of the list.
+    /// Whether the peer has confirmed the first message of this node's subscription list.
     has_begun: bool,
-    /// Names whose present number of subscribers it does not have.
+    /// The channels and patterns whose current number of subscribers the peer does not have yet.
     unknown: HashSet<(Topic, Bytes)>,
-    /// All changes up to this one are confirmed.
+    /// The peer has confirmed all subscription changes up to this number.
     knows: u64,
-    /// Whether a part is in flight. The next one is sent after its confirmation.
+    /// Whether a subscription update is in flight to the peer. The next one is sent after its confirmation.
     is_asked: bool,
-    /// Set after a refusal until the next retry. No subscriber waits for such a peer: nodes of
-    /// earlier releases refuse every part.
+    /// Set from the peer's refusal of a subscription update until the next retry. No subscriber waits for
+    /// such a peer: nodes of earlier releases refuse every update.
     is_resting: bool,
 }
 
-/// A part of a list, to be sent to a peer.
-pub(crate) struct Part {
+/// One message of this node's subscription list, to be sent to a peer.
+pub(crate) struct ListPart {
     pub(crate) to: StoreId,
     pub(crate) body: Bytes,
-    /// Whether this is the first part of its list.
+    /// Whether this message starts a new subscription list.
     pub(super) is_first: bool,
     list: u64,
-    /// With this part, the peer has all changes up to this one.
+    /// Once this message is confirmed, the peer has all subscription changes up to this number.
     knows: Option<u64>,
 }
 
 impl Propagation {
-    /// `start`: higher than the number of any earlier list of this node.
+    /// Creates the state for sending subscriptions to peers. `start` must be higher than the number of any
+    /// subscription list that this node has sent before.
     pub(super) fn new(start: u64) -> Propagation {
-        let state = Mutex::new(Pending { lists: start, ..Pending::default() });
+        let state = Mutex::new(PropagationState { lists: start, ..PropagationState::default() });
         Propagation { state, ..Propagation::default() }
     }
 
-    /// Records a change in the number of a name's subscribers.
+    /// Records a change in the number of subscribers of a channel or pattern, which must be sent to all
+    /// peers.
     pub(super) fn change(&self, topic: Topic, name: &Bytes) {
         let mut state = self.state.lock();
         state.changes += 1;
@@ -87,7 +90,8 @@ impl Propagation {
         }
     }
 
-    /// A node has become reachable or unreachable. `all`: the names for the list.
+    /// Records that a node has become reachable or unreachable. A node that becomes reachable is sent a
+    /// complete list of this node's subscriptions, whose channels and patterns `all` yields.
     pub(super) fn reach<'n>(&self, store: StoreId, up: bool, all: impl Iterator<Item = (Topic, &'n Bytes)>) {
         let mut state = self.state.lock();
         state.peers.remove(&store);
@@ -113,14 +117,14 @@ impl Propagation {
         self.some.notified().await;
     }
 
-    /// Retries peers that have refused a part.
+    /// Lets subscription updates be sent again to the peers that have refused one.
     pub(super) fn retry_refused(&self) {
         self.state.lock().peers.values_mut().for_each(|peer| peer.is_resting = false);
     }
 
-    /// The next part for each peer that needs one. `subscribers` returns the present number for a
-    /// name.
-    pub(super) fn parts(&self, subscribers: impl Fn(Topic, &Bytes) -> u64) -> Vec<Part> {
+    /// Returns the next subscription update for each peer that needs one. `subscribers` returns the current
+    /// count for a name.
+    pub(super) fn parts(&self, subscribers: impl Fn(Topic, &Bytes) -> u64) -> Vec<ListPart> {
         let mut state = self.state.lock();
         let changes = state.changes;
         let wanting = state.peers.iter_mut().filter(|(_, peer)| peer.wants_more());
@@ -129,21 +133,22 @@ impl Propagation {
             let entries = peer.next_entries(&subscribers);
             let list = List { number: peer.list, is_first: !peer.has_begun, entries };
             let knows = peer.unknown.is_empty().then_some(changes);
-            Part { to: *to, is_first: list.is_first, body: list.encode(), list: peer.list, knows }
+            ListPart { to: *to, is_first: list.is_first, body: list.encode(), list: peer.list, knows }
         };
         wanting.map(part).collect()
     }
 
-    /// Handles the reply to a part. `all`: the names for a new list, in case of a refusal.
+    /// Handles a peer's reply to a subscription update. After a refusal the whole list is sent again, with
+    /// the names that `all` yields.
     pub(super) fn done<'n>(
         &self,
-        part: &Part,
+        part: &ListPart,
         answer: &Result<Bytes, CallError>,
         all: impl Iterator<Item = (Topic, &'n Bytes)>,
     ) {
         let mut state = self.state.lock();
-        let Pending { lists, peers, .. } = &mut *state;
-        // A new list may have started in the meantime.
+        let PropagationState { lists, peers, .. } = &mut *state;
+        // Ignore the reply if this node has meanwhile started to send the peer a new subscription list.
         let Some(peer) = peers.get_mut(&part.to).filter(|peer| peer.list == part.list) else { return };
         peer.is_asked = false;
         if answer.is_ok() {
@@ -172,7 +177,7 @@ impl Propagation {
             }
         };
         if tokio::time::timeout(KNOWN_WITHIN, known).await.is_err() {
-            tracing::debug!("a node within reach does not know of a new subscriber yet");
+            tracing::debug!("a reachable node does not know of a new subscriber yet");
         }
     }
 }
@@ -182,7 +187,8 @@ impl Peer {
         !self.is_asked && !self.is_resting && (!self.has_begun || !self.unknown.is_empty())
     }
 
-    /// Moves names into the next part, up to its size.
+    /// Moves the channels and patterns whose subscriber counts the peer does not know yet into the next
+    /// subscription update, up to `PART_BYTES`.
     fn next_entries(&mut self, subscribers: &impl Fn(Topic, &Bytes) -> u64) -> Vec<Entry> {
         let mut bytes = 0;
         let has_room = |(_, name): &(Topic, Bytes)| {

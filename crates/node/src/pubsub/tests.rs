@@ -12,7 +12,7 @@ impl Subscriber for Recorder {
 }
 
 impl Recorder {
-    fn heard(&self) -> Vec<String> {
+    fn take_messages(&self) -> Vec<String> {
         let line = |(pattern, message): (Option<Bytes>, Bytes)| {
             let pattern = pattern.map(|pattern| format!("{} ", pattern.escape_ascii())).unwrap_or_default();
             format!("{pattern}{}", message.escape_ascii())
@@ -44,8 +44,8 @@ impl Pair {
         self.nodes[1].reach(STORES[0], up);
     }
 
-    /// Exchanges all pending parts.
-    fn tell(&self) {
+    /// Exchanges all pending parts of the subscription lists.
+    fn exchange_lists(&self) {
         for (at, node) in self.nodes.iter().enumerate() {
             loop {
                 let parts = node.parts();
@@ -60,7 +60,7 @@ impl Pair {
         }
     }
 
-    /// Publishes at a node; returns to how many other nodes the message was sent.
+    /// Publishes on node `at`. Returns the number of other nodes that the message was sent to.
     fn publish(&self, at: usize, publication: Publication) -> usize {
         let sent = Mutex::new(0);
         self.nodes[at].publish(&publication, None, |_, _, body| {
@@ -74,67 +74,67 @@ impl Pair {
 }
 
 #[test]
-fn a_message_goes_to_names_and_patterns_and_not_to_shard_channels() {
-    let (pubsub, ear) = (PubSub::default(), Arc::new(Recorder::default()));
+fn a_message_reaches_channel_and_pattern_subscribers_but_not_shard_channels() {
+    let (pubsub, recorder) = (PubSub::default(), Arc::new(Recorder::default()));
     for (topic, name) in [
         (Topic::Channel, "news.1"),
         (Topic::Pattern, "news.*"),
         (Topic::Pattern, "x"),
         (Topic::ShardChannel, "news.1"),
     ] {
-        pubsub.subscribe(topic, &name.into(), 1, Arc::clone(&ear) as _);
+        pubsub.subscribe(topic, &name.into(), 1, Arc::clone(&recorder) as _);
     }
     assert_eq!(pubsub.receivers(&publication("news.1", "a")), 2);
     pubsub.deliver(publication("news.1", "a"));
-    assert_eq!(ear.heard(), ["a", "news.* a"]);
+    assert_eq!(recorder.take_messages(), ["a", "news.* a"]);
     pubsub.deliver(Publication { audience: Audience::ShardChannel, ..publication("news.1", "b") });
-    assert_eq!(ear.heard(), ["b"]);
+    assert_eq!(recorder.take_messages(), ["b"]);
     pubsub.unsubscribe(Topic::Pattern, &"news.*".into(), 1);
     pubsub.deliver(publication("news.2", "c"));
-    assert_eq!((ear.heard(), pubsub.stats().patterns, pubsub.stats().lost), (Vec::new(), 1, 0));
+    assert_eq!((recorder.take_messages(), pubsub.stats().patterns, pubsub.stats().lost), (Vec::new(), 1, 0));
 }
 
 #[test]
-fn other_nodes_get_what_their_clients_listen_to_and_nothing_else() {
-    let (pair, ear) = (Pair::new(), Arc::new(Recorder::default()));
-    pair.nodes[1].subscribe(Topic::Channel, &"a".into(), 1, Arc::clone(&ear) as _);
+fn messages_are_sent_only_to_nodes_with_subscribers() {
+    let (pair, recorder) = (Pair::new(), Arc::new(Recorder::default()));
+    pair.nodes[1].subscribe(Topic::Channel, &"a".into(), 1, Arc::clone(&recorder) as _);
     assert_eq!(pair.publish(0, publication("a", "early")), 0, "no subscription was reported");
-    pair.tell();
+    pair.exchange_lists();
     assert_eq!(pair.nodes[0].receivers(&publication("a", "")), 1);
     assert_eq!(pair.nodes[0].names(Topic::Channel).len(), 1);
     assert_eq!([pair.publish(0, publication("a", "1")), pair.publish(0, publication("b", "2"))], [1, 0]);
-    assert_eq!(ear.heard(), ["1"]);
+    assert_eq!(recorder.take_messages(), ["1"]);
     pair.nodes[1].unsubscribe(Topic::Channel, &"a".into(), 1);
-    pair.tell();
+    pair.exchange_lists();
     assert_eq!(pair.publish(0, publication("a", "late")), 0);
 }
 
 #[test]
-fn a_node_that_was_away_learns_everything_anew() {
-    let (pair, ear) = (Pair::new(), Arc::new(Recorder::default()));
+fn a_reconnected_node_receives_the_full_subscription_list() {
+    let (pair, recorder) = (Pair::new(), Arc::new(Recorder::default()));
     for name in ["a", "b"] {
-        pair.nodes[1].subscribe(Topic::Channel, &name.into(), 1, Arc::clone(&ear) as _);
+        pair.nodes[1].subscribe(Topic::Channel, &name.into(), 1, Arc::clone(&recorder) as _);
     }
-    pair.tell();
+    pair.exchange_lists();
     pair.reach(false);
     assert_eq!(pair.nodes[0].receivers(&publication("a", "")), 0, "it is out of reach");
     pair.nodes[1].unsubscribe(Topic::Channel, &"a".into(), 1);
-    pair.nodes[1].subscribe(Topic::Channel, &"c".into(), 1, ear);
+    pair.nodes[1].subscribe(Topic::Channel, &"c".into(), 1, recorder);
     pair.reach(true);
-    pair.tell();
+    pair.exchange_lists();
     let names: Vec<Bytes> = pair.nodes[0].names(Topic::Channel).into_iter().collect();
     assert_eq!(names, ["b", "c"]);
 }
 
-/// Regression: the end of the former session was reported after the new session had delivered its
-/// list, which must not be lost by that.
+/// Regression: the end of the previous session was reported after the new session had delivered its
+/// subscription list. That list must not be discarded.
 #[test]
-fn a_list_that_comes_before_the_word_of_the_break_counts() {
-    let (pair, ear) = (Pair::new(), Arc::new(Recorder::default()));
-    pair.nodes[1].subscribe(Topic::Channel, &"a".into(), 1, ear);
+fn a_subscription_list_survives_a_late_disconnect_notification() {
+    let (pair, recorder) = (Pair::new(), Arc::new(Recorder::default()));
+    pair.nodes[1].subscribe(Topic::Channel, &"a".into(), 1, recorder);
     pair.nodes[1].reach(STORES[0], false);
     pair.nodes[1].reach(STORES[0], true);
-    pair.tell();
+    pair.exchange_lists();
     pair.nodes[0].reach(STORES[1], false);
     pair.nodes[0].reach(STORES[1], true);
     assert_eq!(pair.nodes[0].receivers(&publication("a", "")), 1);
@@ -142,9 +142,9 @@ fn a_list_that_comes_before_the_word_of_the_break_counts() {
 
 #[tokio::test(start_paused = true)]
 async fn no_subscriber_waits_for_a_node_of_an_earlier_release() {
-    let (pubsub, ear) = (PubSub::new(1), Arc::new(Recorder::default()));
+    let (pubsub, recorder) = (PubSub::new(1), Arc::new(Recorder::default()));
     pubsub.reach(STORES[1], true);
-    pubsub.subscribe(Topic::Channel, &"a".into(), 1, ear);
+    pubsub.subscribe(Topic::Channel, &"a".into(), 1, recorder);
     let begun = tokio::time::Instant::now();
     let refuses = async {
         for part in pubsub.parts() {
@@ -160,12 +160,12 @@ async fn no_subscriber_waits_for_a_node_of_an_earlier_release() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_subscription_waits_for_the_other_nodes_but_not_for_ever() {
-    let (pair, ear) = (Pair::new(), Arc::new(Recorder::default()));
-    pair.nodes[0].subscribe(Topic::Channel, &"a".into(), 1, ear);
+async fn a_subscription_waits_for_the_other_nodes_with_a_timeout() {
+    let (pair, recorder) = (Pair::new(), Arc::new(Recorder::default()));
+    pair.nodes[0].subscribe(Topic::Channel, &"a".into(), 1, recorder);
     let begun = tokio::time::Instant::now();
     pair.nodes[0].known().await;
     assert_eq!(begun.elapsed().as_secs(), 1, "the other one hears nothing");
-    tokio::join!(pair.nodes[0].known(), async { pair.tell() });
+    tokio::join!(pair.nodes[0].known(), async { pair.exchange_lists() });
     assert_eq!(begun.elapsed().as_secs(), 1);
 }

@@ -1,7 +1,7 @@
-//! What nodes tell each other for publish/subscribe, on the `Forward` channel.
+//! The encoding of publish/subscribe traffic between nodes, on the `Forward` channel.
 //!
 //! ```text
-//! list    := version 3 (1) · number (8) · whether it begins here (1) · entries to the end        a call
+//! list    := version 3 (1) · number (8) · is first part (1) · entries to the end                 a call
 //! entry   := topic (1) · subscribers (8) · name: length (4) · bytes
 //! message := version 1 (1) · audience (1) · channel: length (4) · bytes · content to the end    a message
 //! ```
@@ -9,27 +9,28 @@
 //! Nodes of earlier releases refuse calls of version 3, and so are never sent a message.
 
 use super::names::Topic;
-use crate::codec::{Bad, Reader, put_bytes};
+use crate::base::codec::{DecodeError, Reader, put_bytes};
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_model::{Audience, Publication};
 
 const LIST_VERSION: u8 = 3;
 const MESSAGE_VERSION: u8 = 1;
 
-/// A name and its number of subscribers at the sending node; zero: none any more.
+/// A name and its number of subscribers on the sending node. Zero removes the name.
 pub(super) type Entry = (Topic, Bytes, u64);
 
 /// A part of a node's list of subscriptions.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct List {
-    /// The number of the list, equal in all its parts.
+    /// The id of the subscription list, which is the same in all messages that carry it.
     pub(super) number: u64,
-    /// Whether this part replaces everything reported before.
+    /// Whether this message starts a new list, which replaces all subscriptions that the node reported
+    /// before.
     pub(super) is_first: bool,
     pub(super) entries: Vec<Entry>,
 }
 
-/// Whether the body of a call contains such a list.
+/// Returns whether the body of a call is a list of subscriptions.
 pub(crate) fn is_list(body: &[u8]) -> bool {
     body.first() == Some(&LIST_VERSION)
 }
@@ -48,17 +49,17 @@ impl List {
         to.freeze()
     }
 
-    pub(crate) fn decode(body: Bytes) -> Result<List, Bad> {
+    pub(crate) fn decode(body: Bytes) -> Result<List, DecodeError> {
         let mut from = Reader::new(body);
         if from.byte()? != LIST_VERSION {
-            return Err(Bad("a list of subscriptions"));
+            return Err(DecodeError("a list of subscriptions"));
         }
         let (number, is_first) = (from.number()?, from.flag()?);
         let mut entries = Vec::new();
         while !from.is_done() {
-            let topic = Topic::ALL.get(usize::from(from.byte()?)).copied().ok_or(Bad("a topic"))?;
+            let topic = Topic::ALL.get(usize::from(from.byte()?)).copied().ok_or(DecodeError("a topic"))?;
             let subscribers = from.number()?;
-            // A copy, so that the whole message can be freed.
+            // Copy the name, so that it does not keep the whole message in memory.
             entries.push((topic, Bytes::copy_from_slice(&from.bytes()?), subscribers));
         }
         Ok(List { number, is_first, entries })
@@ -74,12 +75,12 @@ pub(super) fn encode_message(publication: &Publication) -> Bytes {
     to.freeze()
 }
 
-pub(crate) fn decode_message(body: &Bytes) -> Result<Publication, Bad> {
+pub(crate) fn decode_message(body: &Bytes) -> Result<Publication, DecodeError> {
     let mut from = Reader::new(body.clone());
     if from.byte()? != MESSAGE_VERSION {
-        return Err(Bad("version 1 of a message"));
+        return Err(DecodeError("version 1 of a message"));
     }
-    let audience = Audience::ALL.get(usize::from(from.byte()?)).copied().ok_or(Bad("an audience"))?;
+    let audience = Audience::ALL.get(usize::from(from.byte()?)).copied().ok_or(DecodeError("an audience"))?;
     let channel = from.bytes()?;
     let message = body.get(body.len() - from.left()..).unwrap_or_default();
     Ok(Publication {
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_is_heard() {
+    fn lists_and_publications_round_trip() {
         let entries = vec![
             (Topic::Channel, Bytes::from_static(b"news"), 3),
             (Topic::Pattern, Bytes::from_static(b"n*"), 1),
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_list_is_none_or_has_fewer_names() {
+    fn a_truncated_list_is_rejected_or_has_fewer_names() {
         let entries = vec![(Topic::Channel, Bytes::from_static(b"ab"), 1), (Topic::Pattern, Bytes::new(), 1)];
         let body = List { number: 7, is_first: false, entries }.encode();
         let told: Vec<usize> = (0..body.len())

@@ -5,6 +5,7 @@
 //! any of it must come back as a new store.
 
 mod replace_store;
+pub(crate) mod replica_digest;
 mod scrub;
 
 pub(crate) use replace_store::{Replacement, request_if_needed};

@@ -17,14 +17,17 @@ use std::time::Duration;
 
 /// The directory that keeps the last store that was set aside.
 const KEPT: &str = "damaged";
-/// Its name while files are moved into it. A start that finds it finishes the move.
+/// The name of the `damaged` directory while files are moved into it. A start that finds it finishes the
+/// move.
 const MOVING: &str = "damaged.tmp";
 /// Written by a running node that wants its next start to replace the store. It contains the reason.
 const REQUEST: &str = "REPLACE";
-/// Left in place: the lock, and the mount point of a file system.
+/// The directory entries that stay in place when a store is set aside, including the lock file and a mount
+/// point's `lost+found`.
 const STAYING: [&str; 5] = [KEPT, MOVING, known_peers::FILE, "LOCK", "lost+found"];
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// How often a store that can still be opened asks. After that it serves again.
+/// How many times the other nodes are asked for permission to replace a store that can still be opened.
+/// Without permission, the node then resumes serving from that store.
 const REQUEST_TRIES: usize = 10;
 
 /// The replacement of the store of a node that has other nodes in its cluster.
@@ -36,7 +39,7 @@ pub(crate) struct Replacement<'a> {
 }
 
 impl<'a> Replacement<'a> {
-    /// `None` if there are no other nodes that could give the data back.
+    /// Returns `None` if there are no other nodes that could give the data back.
     pub(crate) fn of(fs: &'a dyn Fs, settings: &'a NodeSettings) -> Option<Replacement<'a>> {
         let cluster = settings.cluster.as_ref()?;
         let peers = known_peers::read(fs, &settings.data_dir, cluster);
@@ -82,7 +85,7 @@ impl<'a> Replacement<'a> {
             if obstacle != logged {
                 tracing::error!(
                     event = "store_damaged",
-                    "{why}. This node replaces its store as soon as the others can do without it ({obstacle}): start the other nodes, or see `kvorum cluster status` there"
+                    "{why}. This node replaces its store as soon as the cluster no longer depends on it ({obstacle}): start the other nodes, or see `kvorum cluster status` there"
                 );
                 logged = obstacle;
             }
@@ -91,7 +94,8 @@ impl<'a> Replacement<'a> {
         Ok(false)
     }
 
-    /// The data directory is finished last, because its unfinished move makes the next start repeat everything.
+    /// Moves the store's files aside. The data directory is finished last, because its unfinished move makes
+    /// the next start repeat everything.
     fn set_aside(&self) -> Result<()> {
         let dir = &self.settings.data_dir;
         let lock = dir.join("LOCK");

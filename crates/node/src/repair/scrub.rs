@@ -1,15 +1,15 @@
 //! The background scrub: reads all files at a limited rate, so that damage is found while other copies are still good.
 
+use crate::base::worker::Pause;
 use crate::settings::NodeSettings;
-use crate::worker::Pause;
 use kvorum_engine::{Clock, Store};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node that has just started has more urgent reads.
+/// The delay before the first scrub. A node that has just started has more urgent reads.
 const FIRST_AFTER: Duration = Duration::from_secs(30);
-/// From the end of one scrub to the start of the next.
+/// The time from the end of one scrub to the start of the next.
 const EVERY: Duration = Duration::from_secs(24 * 3600);
 const EVERY_UNDER_STRESS: Duration = Duration::from_secs(3);
 

@@ -1,20 +1,20 @@
 //! Routers for work that has no session to report wait times and lost replies to.
 
 use super::router::Router;
+use crate::base::waits::Waits;
 use crate::node::Node;
 use crate::runtime::Cluster;
-use crate::waits::Waits;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The bookkeeping of such a router, which is discarded with the work.
+/// The wait times and the lost-reply flag for a router that has no session. They are discarded with the work.
 #[derive(Default)]
-pub(super) struct Detached {
+pub(super) struct DetachedRouting {
     lost_answer: AtomicBool,
     waits: Waits,
 }
 
-impl Detached {
+impl DetachedRouting {
     pub(super) fn router<'n>(&'n self, node: &'n Node, cluster: &'n Arc<Cluster>) -> Router<'n> {
         Router { node, cluster, own_shards: false, lost_answer: &self.lost_answer, waits: &self.waits }
     }

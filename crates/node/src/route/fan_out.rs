@@ -1,12 +1,13 @@
-//! The first attempt at a buffer's parts: all parts that one node leads are sent to it in a single request.
+//! The first attempt at a pipeline that was split by group: the commands for all groups that one node leads
+//! are sent to it in a single request.
 
-use super::batcher;
-use super::forward_batch::{self, ForwardBatch};
-use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
-use super::retry::{Setback, TIMEOUT_MS};
+use super::leader::batcher;
+use super::retry::{RetryReason, TIMEOUT_MS};
 use super::router::{ANSWER_WITHIN, ReadOptions, Router};
-use super::split::Part;
-use crate::limits::ASK_BYTES_MAX;
+use super::split::ShardPart;
+use super::wire::forward_batch::{self, ForwardBatch};
+use super::wire::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
+use crate::base::limits::FORWARD_BYTES_MAX;
 use crate::runtime::{now, with_data};
 use bytes::Bytes;
 use kvorum_catalog::tasks::{Boxed, join};
@@ -16,27 +17,27 @@ use kvorum_transport::{CallError, Channel};
 use smallvec::SmallVec;
 use std::time::Duration;
 
-/// A node and the indexes of its parts.
-type Asked = (StoreId, SmallVec<[usize; 8]>);
+/// A node, and the indexes of the per-group command lists whose groups it leads.
+type LeaderParts = (StoreId, SmallVec<[usize; 8]>);
 
 impl Router<'_> {
-    /// Sends each part once to the leader of its shard and returns the outcomes. Returns an empty list if the
-    /// parts must be tried individually, because a leader is unknown, a request has an idempotency key, or
+    /// Sends each group's commands once to its leader and returns the outcomes. Returns an empty list if the
+    /// groups must be tried individually, because a leader is unknown, a request has an idempotency key, or
     /// followers may serve reads.
-    pub(super) async fn first_answers(
+    pub(super) async fn first_attempt(
         &self,
-        parts: &[Part<'_>],
+        parts: &[ShardPart<'_>],
         options: ReadOptions<'_>,
-    ) -> Vec<Option<Result<ForwardReply, Setback>>> {
+    ) -> Vec<Option<Result<ForwardReply, RetryReason>>> {
         let Some(nodes) = self.by_leader(parts, options) else { return Vec::new() };
-        let mut all: Vec<Option<Result<ForwardReply, Setback>>> = parts.iter().map(|_| None).collect();
-        let mut place = |(_, places): &Asked, answers: Result<Vec<ForwardReply>, Setback>| {
+        let mut all: Vec<Option<Result<ForwardReply, RetryReason>>> = parts.iter().map(|_| None).collect();
+        let mut place = |(_, places): &LeaderParts, answers: Result<Vec<ForwardReply>, RetryReason>| {
             let mut answers = answers.map(Vec::into_iter);
             for index in places {
                 let Some(slot) = all.get_mut(*index) else { continue };
                 *slot = Some(match &mut answers {
-                    Ok(answers) => answers.next().ok_or(Setback::Lost),
-                    Err(setback) => Err(*setback),
+                    Ok(answers) => answers.next().ok_or(RetryReason::Lost),
+                    Err(retry_reason) => Err(*retry_reason),
                 });
             }
         };
@@ -53,9 +54,9 @@ impl Router<'_> {
 
     async fn ask_leader(
         &self,
-        (to, places): &Asked,
-        parts: &[Part<'_>],
-    ) -> Result<Vec<ForwardReply>, Setback> {
+        (to, places): &LeaderParts,
+        parts: &[ShardPart<'_>],
+    ) -> Result<Vec<ForwardReply>, RetryReason> {
         let of_node = || places.iter().filter_map(|index| parts.get(*index));
         if *to == self.cluster.me {
             let asked = forward_batch::for_own_node(TIMEOUT_MS as u32, &of_node());
@@ -66,37 +67,42 @@ impl Router<'_> {
         }
     }
 
-    /// Encodes the request for these parts, with this node's epoch confirmation for their reads.
+    /// Encodes the commands of these groups as one request. For reads it includes the epoch that this node's
+    /// replica follows, which confirms the leader.
     fn encode_for<'p, 'r: 'p>(
         &self,
         to: StoreId,
-        parts: impl Iterator<Item = &'p Part<'r>> + Clone,
+        parts: impl Iterator<Item = &'p ShardPart<'r>> + Clone,
     ) -> Bytes {
         let map = self.cluster.control.map();
         let knows_epochs =
-            map.nodes.get(&to).is_some_and(|row| row.info.speaks() >= forward_batch::EPOCHS_SINCE);
-        let epoch_of = |part: &Part<'_>| {
+            map.nodes.get(&to).is_some_and(|row| row.info.protocol_version() >= forward_batch::EPOCHS_SINCE);
+        let epoch_of = |part: &ShardPart<'_>| {
             let reads = part.pieces.iter().any(|piece| !piece.spec.is_write());
             let confirmation = if reads { self.cluster.confirmation(part.shard) } else { None };
             confirmation.map_or(Epoch::ZERO, |confirmation| confirmation.epoch)
         };
-        let epoch_of: &dyn Fn(&Part<'_>) -> Epoch = &epoch_of;
+        let epoch_of: &dyn Fn(&ShardPart<'_>) -> Epoch = &epoch_of;
         forward_batch::encode(TIMEOUT_MS as u32, parts, knows_epochs.then_some(epoch_of))
     }
 
-    fn by_leader(&self, parts: &[Part<'_>], options: ReadOptions<'_>) -> Option<SmallVec<[Asked; 4]>> {
+    fn by_leader(
+        &self,
+        parts: &[ShardPart<'_>],
+        options: ReadOptions<'_>,
+    ) -> Option<SmallVec<[LeaderParts; 4]>> {
         if options.id.is_some() {
             return None;
         }
         let map = self.cluster.control.map();
-        let mut nodes: SmallVec<[Asked; 4]> = SmallVec::new();
+        let mut nodes: SmallVec<[LeaderParts; 4]> = SmallVec::new();
         for (index, part) in parts.iter().enumerate() {
             let at_leader = options.read == ReadMode::Leader
                 || part.pieces.iter().any(|piece| piece.spec.is_write() || piece.spec.runs_scripts());
             if !at_leader || part.pieces.len() > COMMANDS_MAX {
                 return None;
             }
-            let (_, leader) = map.shards.get(&part.shard)?.manager()?;
+            let (_, leader) = map.group_of(part.shard)?.1.manager()?;
             match nodes.iter_mut().find(|(node, _)| *node == leader) {
                 Some((_, places)) => places.push(index),
                 None => nodes.push((leader, SmallVec::from_slice(&[index]))),
@@ -105,9 +111,9 @@ impl Router<'_> {
         Some(nodes)
     }
 
-    async fn execute_here(&self, asked: ForwardBatch) -> Result<Vec<ForwardReply>, Setback> {
+    async fn execute_here(&self, asked: ForwardBatch) -> Result<Vec<ForwardReply>, RetryReason> {
         // If the node is shutting down, the outcome is unknown.
-        let answers = batcher::execute(self.node, self.cluster.me, asked).await.ok_or(Setback::Lost)?;
+        let answers = batcher::execute(self.node, self.cluster.me, asked).await.ok_or(RetryReason::Lost)?;
         if let Some(executed_at) = answers.executed_at {
             self.waits.committed(executed_at, answers.read_micros);
         }
@@ -117,13 +123,14 @@ impl Router<'_> {
     async fn ask_node(
         &self,
         to: StoreId,
-        parts: &[Part<'_>],
+        parts: &[ShardPart<'_>],
         places: &[usize],
         body: Bytes,
-    ) -> Result<Vec<ForwardReply>, Setback> {
-        if body.len() > ASK_BYTES_MAX {
-            // The parts fit when they are retried individually.
-            return Err(Setback::NotSent);
+    ) -> Result<Vec<ForwardReply>, RetryReason> {
+        if body.len() > FORWARD_BYTES_MAX {
+            // The batch is too large for one message. Each group's commands fit when they are retried
+            // separately.
+            return Err(RetryReason::NotSent);
         }
         let first = places.first().and_then(|index| parts.get(*index));
         let lane = first.map_or(Lane::Data(0), |part| with_data(part.shard));
@@ -133,20 +140,21 @@ impl Router<'_> {
         let called = self.cluster.transport.call(to, lane, Channel::Forward, body, within).await;
         self.waits.forwarded(begun);
         match called {
-            Ok(body) => forward_batch::decode_answers(body, places.len()).map_err(|expected| {
+            Ok(body) => forward_batch::decode_replies(body, places.len()).map_err(|expected| {
                 let from = self.cluster.control.name(to);
-                tracing::warn!(from, ?expected, "an answer for forwarded commands makes no sense");
-                Setback::Lost
+                tracing::warn!(from, ?expected, "malformed response to forwarded commands");
+                RetryReason::Lost
             }),
-            Err(CallError::NotSent(_)) => Err(Setback::NotSent),
-            Err(CallError::Lost(_)) => Err(Setback::Lost),
-            // A refusal means the command was not executed.
-            Err(CallError::Refused(_)) => Err(Setback::NotHere(None)),
+            Err(CallError::NotSent(_)) => Err(RetryReason::NotSent),
+            Err(CallError::Lost(_)) => Err(RetryReason::Lost),
+            // The other node refused the call without executing anything, so the commands can safely be
+            // retried.
+            Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),
         }
     }
 }
 
-/// Returns whether every command of a part has a final outcome.
-pub(super) fn is_whole(part: &Part<'_>, all: &[CommandOutcome]) -> bool {
+/// Returns whether every command for one group has a final outcome.
+pub(super) fn is_whole(part: &ShardPart<'_>, all: &[CommandOutcome]) -> bool {
     all.len() == part.pieces.len() && !all.contains(&CommandOutcome::Again)
 }

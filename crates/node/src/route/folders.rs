@@ -1,16 +1,15 @@
 //! Folder listings of a namespace, across the nodes that have its shards.
 
-use super::detached::Detached;
-use super::forward_codec::{CommandOutcome, ForwardReply, Work};
-use super::retry::Kind;
+use super::detached::DetachedRouting;
 use super::router::Router;
-use super::scan::strange;
+use super::scan::unexpected_reply;
 use super::single_member::ExecutionSite;
+use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use crate::available;
 use crate::execute::commit;
-use crate::folders::{FolderPage, FolderQuery, Part};
+use crate::execute::keyspace::folders::{FolderPage, FolderQuery, ShardListing};
+use crate::execute::keyspace::walk::Walk;
 use crate::node::Node;
-use crate::walk::Walk;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Sequence, Snapshot};
@@ -37,10 +36,10 @@ impl Node {
             // The namespace has no shards yet, and a listing should not create them.
             return Ok(FolderPage::default());
         }
-        let detached = Detached::default();
+        let detached = DetachedRouting::default();
         let router = detached.router(self, cluster);
         loop {
-            match router.way(namespace).await {
+            match router.execution_site(namespace).await {
                 ExecutionSite::None(error) => return Err(error),
                 ExecutionSite::Members if namespace.mode() == Mode::Available => {
                     let found = available::folders(self, &cluster.available, namespace, query).await;
@@ -48,7 +47,7 @@ impl Node {
                 }
                 ExecutionSite::Members => return router.folders(namespace, query).await,
                 ExecutionSite::Standalone => {
-                    let snapshot = self.inner.standalone().map(|_hold| self.inner.store.snapshot());
+                    let snapshot = self.inner.standalone().map(|_guard| self.inner.store.snapshot());
                     if let Some(snapshot) = snapshot {
                         return self.own_folders(namespace, query, snapshot).await;
                     }
@@ -67,8 +66,8 @@ impl Node {
         let (node, query) = (self.clone(), query.clone());
         let reading = tokio::task::spawn_blocking(move || node.read_folders(namespace, &query, &snapshot));
         let read = reading.await.unwrap_or_else(|error| Err(Error::Storage(error.to_string())));
-        let (page, rests_on) = read.map_err(|error| error.error_reply())?;
-        if let Some(commit) = commit(&self.inner.local, rests_on, self.durability()) {
+        let (page, depends_on) = read.map_err(|error| error.error_reply())?;
+        if let Some(commit) = commit(&self.inner.local, depends_on, self.durability()) {
             commit.durable().await.map_err(|error| error.error_reply())?;
         }
         Ok(page)
@@ -99,18 +98,20 @@ impl Router<'_> {
     async fn folders(&self, namespace: NamespaceId, query: &FolderQuery) -> Result<FolderPage, ErrorReply> {
         let work = Work::Folders(query.clone());
         let mut parts = Vec::new();
-        for (shard, asked) in self.ask_all(&[namespace], Kind::Read, &work).await {
+        for (shard, asked) in self.ask_each_shard(namespace, &work).await {
             let answer = self.read(shard, asked)?;
-            let said = match &answer {
+            let outcome = match &answer {
                 ForwardReply::CommandOutcome { all, .. } => all.first(),
                 _ => None,
             };
-            match said {
+            match outcome {
                 Some(CommandOutcome::Reply(Reply::Error(error))) => return Err(error.clone()),
                 Some(CommandOutcome::Reply(reply)) => {
-                    parts.push(Part::of_reply(reply.clone()).ok_or_else(|| strange(&answer))?);
+                    parts.push(
+                        ShardListing::of_reply(reply.clone()).ok_or_else(|| unexpected_reply(&answer))?,
+                    );
                 }
-                _ => return Err(strange(&answer)),
+                _ => return Err(unexpected_reply(&answer)),
             }
         }
         Ok(query.merge(parts))

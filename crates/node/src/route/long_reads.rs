@@ -1,14 +1,14 @@
-//! Paged replies from the leader of a shard. The leader starts the reply and builds each page when the
+//! Paged replies from the leader of a group. The leader starts the reply and builds each page when the
 //! gateway node requests it.
 
-use super::detached::Detached;
-use super::forward_codec::{CommandOutcome, ForwardReply, Work};
-use super::leader_executor::LeaderExecutor;
-use super::retry::{Kind, TIMEOUT_MS};
-use super::router::{Asked, resolved};
-use super::shard_scan::pending;
-use crate::execute::group::Rests;
-use crate::long_pages::{LongRequest, Pages, State, blocking};
+use super::detached::DetachedRouting;
+use super::leader::leader_executor::LeaderExecutor;
+use super::leader::shard_scan::pending;
+use super::retry::{RetrySafety, TIMEOUT_MS};
+use super::router::{ShardResponse, resolved};
+use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
+use crate::execute::disk::long_pages::{LongRequest, Pages, State, blocking};
+use crate::execute::leader::ReadDependencies;
 use crate::node::Node;
 use crate::runtime::now;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use kvorum_model::{Args, Reply};
 use kvorum_sync::StoreId;
 use std::sync::Arc;
 
-/// A handle to the rest of a reply, which is held by the node that led the shard when the reply started.
+/// A handle to the rest of a reply, which is held by the node that led the group when the reply started.
 pub(crate) struct RemoteRead {
     node: Node,
     at: StoreId,
@@ -29,7 +29,7 @@ pub(crate) struct RemoteRead {
 
 /// A page from the leader, with the leader's id, the id of the open reply, the total number of elements, and
 /// the number left after this page.
-struct Part {
+struct RemotePage {
     at: StoreId,
     id: u64,
     all: usize,
@@ -37,7 +37,7 @@ struct Part {
     page: Reply,
 }
 
-impl Part {
+impl RemotePage {
     fn into_answer(self) -> ForwardReply {
         let count = |count: usize| Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX));
         let ids = [self.at.0, self.id].map(|id| Reply::Integer(id.cast_signed()));
@@ -47,8 +47,8 @@ impl Part {
     }
 
     /// Decodes a page. Returns `None` if the command must be executed normally.
-    fn of(answer: ForwardReply) -> Result<Option<Part>> {
-        let wrong = || Error::Storage("a page of another node makes no sense".into());
+    fn of(answer: ForwardReply) -> Result<Option<RemotePage>> {
+        let wrong = || Error::Storage("another node sent a malformed page".into());
         let ForwardReply::CommandOutcome { all, .. } = answer else { return Err(wrong()) };
         let words = match all.into_iter().next() {
             Some(CommandOutcome::Reply(Reply::Array(words))) => words,
@@ -65,7 +65,7 @@ impl Part {
         };
         let count = |count: i64| usize::try_from(count).map_err(|_| wrong());
         let (at, id) = (StoreId(at.cast_unsigned()), id.cast_unsigned());
-        Ok(Some(Part { at, id, all: count(all)?, left: count(left)?, page }))
+        Ok(Some(RemotePage { at, id, all: count(all)?, left: count(left)?, page }))
     }
 }
 
@@ -80,15 +80,15 @@ impl Node {
             return Ok(None);
         };
         let (namespace, shard) = (asked.namespace, shard_of(asked.namespace, key));
-        let detached = Detached::default();
+        let detached = DetachedRouting::default();
         let router = detached.router(self, cluster);
         let work = Work::LongRead(asked.words.clone());
-        let part = match router.ask(shard, namespace, Kind::Read, &work, None).await {
-            Asked::ForwardReply(answer) => Part::of(answer)?,
-            // For example, the leader runs an earlier release.
-            Asked::Refused(_) | Asked::Unknown => None,
+        let part = match router.ask(shard.into(), namespace, RetrySafety::Read, &work, None).await {
+            ShardResponse::ForwardReply(answer) => RemotePage::of(answer)?,
+            // Fall back to normal execution. The leader may run an earlier release that has no paged replies.
+            ShardResponse::Refused(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups => None,
         };
-        Ok(part.map(|Part { at, id, all, left, page }| {
+        Ok(part.map(|RemotePage { at, id, all, left, page }| {
             (all, page, RemoteRead { node: self.clone(), at, shard, id, left })
         }))
     }
@@ -100,27 +100,28 @@ impl RemoteRead {
         self.left
     }
 
-    /// The next page.
+    /// Fetches the next page of the reply from the node that holds it.
     pub(crate) async fn next(&mut self) -> Result<Reply> {
-        let lost = || Error::Storage("the node that makes a long reply can't be reached".into());
+        let lost = || Error::Storage("the node that holds the rest of the reply cannot be reached".into());
         let cluster = self.node.inner.cluster.get().ok_or_else(lost)?;
         let answer = if self.at == cluster.me {
             next_page(&self.node, self.id).await
         } else {
-            let detached = Detached::default();
+            let detached = DetachedRouting::default();
             let router = detached.router(&self.node, cluster);
             let until = now().after_micros(TIMEOUT_MS.saturating_mul(1000));
             let work: Work<Bytes> = Work::NextPage(self.id);
             router.forward(self.at, self.shard, work, None, until).await.map_err(|_| lost())?
         };
-        let part = Part::of(answer)?.ok_or_else(lost)?;
+        let part = RemotePage::of(answer)?.ok_or_else(lost)?;
         self.left = part.left;
         Ok(part.page)
     }
 }
 
 impl LeaderExecutor<'_> {
-    /// Starts a paged reply on the newest state of the shard, and returns once all of that state is final.
+    /// Starts a paged reply on the newest state of the group, and returns once all writes in that state are
+    /// committed.
     pub(super) async fn begin_long(&self, words: &[Bytes]) -> ForwardReply {
         let whole = || ForwardReply::one(0, CommandOutcome::Reply(Reply::Nil));
         let list: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
@@ -128,13 +129,18 @@ impl LeaderExecutor<'_> {
         let asked = spec.and_then(|spec| LongRequest::of(self.namespace, spec, Args::new(&list)));
         let Some(asked) = asked else { return whole() };
         let local = Arc::clone(&self.node.inner.local);
-        let looked = self.at_leader(|replica, fetching, turn, out| {
-            let rests = Rests { wanted: true, ops: pending(replica)?, ..Rests::default() };
+        let looked = self.at_leader(|replica, pending_reads, turn, out| {
+            let dependencies =
+                ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
             let now_ms = replica.time_ms(local.time.now());
-            let (snapshot, tree) = (local.store.snapshot(), Some(replica.tree().clone()));
+            let (snapshot, tree) = (local.store.snapshot(), replica.tree(self.shard).cloned());
             let state = State { local: Arc::clone(&local), snapshot, tree, now_ms };
             let last_time_ms = replica.item_time_ms(now_ms);
-            Ok((state, last_time_ms, self.submit(replica, fetching, Vec::new(), rests, None, turn, out)))
+            Ok((
+                state,
+                last_time_ms,
+                self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
+            ))
         });
         let (state, last_time_ms, in_flight) = match looked {
             Ok(looked) => looked,
@@ -157,7 +163,7 @@ impl LeaderExecutor<'_> {
             }
         }
         for wait in completions {
-            if !self.settle(wait).await.are_reads_kept() {
+            if !self.settle(wait).await.are_reads_confirmed() {
                 return ForwardReply::one(0, CommandOutcome::Again);
             }
         }
@@ -166,23 +172,23 @@ impl LeaderExecutor<'_> {
         if left > 0 && !self.node.inner.open_reads.keep(now, id, pages) {
             return ForwardReply::Refused("BUSY too many long replies are being read from this node".into());
         }
-        Part { at, id, all, left, page }.into_answer()
+        RemotePage { at, id, all, left, page }.into_answer()
     }
 }
 
 /// Returns the next page of a reply that this node holds, for another node or a local client.
 pub(super) async fn next_page(node: &Node, id: u64) -> ForwardReply {
-    let gone = || ForwardReply::Refused("ERR the rest of this reply was given up".to_owned());
+    let gone = || ForwardReply::Refused("ERR the rest of this reply was discarded".to_owned());
     let (open, clock) = (&node.inner.open_reads, &node.inner.clock);
     let Some(mut pages) = open.take(id) else { return gone() };
     let Ok((page, pages)) = blocking(move || (pages.next(), pages)).await else { return gone() };
     let Some(cluster) = node.inner.cluster.get() else { return gone() };
     let left = pages.left();
     if left > 0 {
-        open.go_on(clock.monotonic(), id, pages);
+        open.put_back(clock.monotonic(), id, pages);
     }
     match page {
-        Ok(page) => Part { at: cluster.me, id, all: 0, left, page }.into_answer(),
+        Ok(page) => RemotePage { at: cluster.me, id, all: 0, left, page }.into_answer(),
         Err(error) => ForwardReply::Refused(error.resp()),
     }
 }

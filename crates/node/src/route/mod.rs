@@ -1,41 +1,40 @@
-//! Any node takes any command: this module finds the shards of its keys and their leaders, and
+//! Any node takes any command: this module finds the groups of its keys and their leaders, and
 //! retries while there is no leader.
 
-mod batcher;
 mod detached;
 mod dispatch;
+mod driver;
 mod fan_out;
 mod folders;
-mod follower_reads;
-mod forward_batch;
-mod forward_codec;
-mod in_flight;
-mod inbound;
-mod leader_executor;
+mod key_list;
+mod layout;
+mod leader;
+pub(crate) mod long_read;
 mod long_reads;
 mod overtaken;
 mod partial_replies;
-mod pipeline;
+mod recall;
+mod reroute;
 mod retry;
 mod router;
 mod scan;
 mod scripts;
-mod shard_scan;
 mod single_member;
 mod split;
+mod transactions;
 mod wait;
-mod waiting;
+mod wire;
 
-pub use dispatch::Served;
-pub use follower_reads::STALE_AGE_MAX_MS;
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use forward_batch::decode as decode_asks;
-#[cfg(test)]
-pub(crate) use forward_codec::tests::corpus;
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use forward_codec::{decode_answer, decode_ask};
-pub(crate) use inbound::answer;
+pub use driver::Caller;
+pub use leader::follower_reads::STALE_AGE_MAX_MS;
+pub(crate) use leader::inbound::answer;
+pub(crate) use leader::waiting::Batcher;
 pub(crate) use long_reads::RemoteRead;
 pub(crate) use partial_replies::PartialReplies;
 pub use wait::Held;
-pub(crate) use waiting::Batcher;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use wire::forward_batch::decode as decode_batch;
+#[cfg(test)]
+pub(crate) use wire::forward_codec::tests::corpus;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use wire::forward_codec::{decode_reply, decode_request};

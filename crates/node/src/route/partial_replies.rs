@@ -1,17 +1,21 @@
 //! Flow control for requests whose replies are large in total. The known replies are sent in order, and the
 //! rest are requested after the client has read them.
 
-use super::forward_codec::CommandOutcome;
-use super::split::{Merging, Part, Parts};
-use crate::limits::REPLIES_BYTES;
+use super::layout::Layout;
+use super::split::{ReplyMerger, ShardPart, SplitRequests};
+use super::wire::forward_codec::CommandOutcome;
+use crate::base::limits::REPLIES_BYTES;
 use crate::session::Request;
 use kvorum_catalog::ShardId;
 use kvorum_model::Reply;
 
-/// Requests without a reply, some of which were executed before others that precede them.
+/// The state of the requests whose replies have not been returned yet. Groups progress independently, so some
+/// of these requests may have been executed before earlier ones.
 pub(crate) struct PartialReplies {
-    merging: Merging,
-    /// How many of their pieces each shard has executed.
+    /// The groups by which the requests were split. They must be split in the same way until all are answered.
+    pub(super) layout: Layout,
+    merging: ReplyMerger,
+    /// The number of pieces (commands, or their per-group portions) that each group has executed.
     done: Vec<(ShardId, usize)>,
     /// The number of requests to execute next.
     at_once: usize,
@@ -28,12 +32,13 @@ impl PartialReplies {
         self.merging.bytes()
     }
 
-    /// Returns the parts to execute next, with the replies and progress so far.
+    /// Returns the per-group command lists to execute next, with the replies and progress so far.
     pub(super) fn resume<'r>(
         self,
         requests: &[Request<'r>],
-    ) -> (Vec<Part<'r>>, Merging, Vec<(ShardId, usize)>) {
-        let mut parts = Parts::of(requests.get(..self.at_once).unwrap_or(requests)).parts;
+    ) -> (Vec<ShardPart<'r>>, ReplyMerger, Vec<(ShardId, usize)>) {
+        let mut parts =
+            SplitRequests::of(&self.layout, requests.get(..self.at_once).unwrap_or(requests)).parts;
         for part in &mut parts {
             let done = self.done.iter().find(|(shard, _)| *shard == part.shard).map_or(0, |(_, done)| *done);
             part.pieces.drain(..done.min(part.pieces.len()));
@@ -45,8 +50,9 @@ impl PartialReplies {
     /// Takes the leading replies that are known, and returns the remaining state if any. `mean_bytes` is the
     /// mean size of the latest replies.
     pub(super) fn tell(
+        layout: Layout,
         requests: &[Request<'_>],
-        mut merging: Merging,
+        mut merging: ReplyMerger,
         mut done: Vec<(ShardId, usize)>,
         mean_bytes: u64,
     ) -> (Vec<Reply>, Option<PartialReplies>) {
@@ -54,18 +60,18 @@ impl PartialReplies {
         if merging.len() == 0 {
             return (replies, None);
         }
-        for part in Parts::of(requests.get(..replies.len()).unwrap_or_default()).parts {
+        for part in SplitRequests::of(&layout, requests.get(..replies.len()).unwrap_or_default()).parts {
             for (_, done) in done.iter_mut().filter(|(shard, _)| *shard == part.shard) {
                 *done = done.saturating_sub(part.pieces.len());
             }
         }
         let capacity = REPLIES_BYTES.saturating_sub(merging.bytes());
         let at_once = usize::try_from(capacity / mean_bytes.max(1)).unwrap_or(usize::MAX).max(1);
-        (replies, Some(PartialReplies { merging, done, at_once }))
+        (replies, Some(PartialReplies { layout, merging, done, at_once }))
     }
 }
 
-/// Records that a shard has executed `pieces` more pieces.
+/// Records that a group has executed `pieces` more commands, or per-group portions of commands.
 pub(super) fn note(done: &mut Vec<(ShardId, usize)>, shard: ShardId, pieces: usize) {
     match done.iter_mut().find(|(other, _)| *other == shard) {
         Some((_, done)) => *done += pieces,
@@ -74,8 +80,8 @@ pub(super) fn note(done: &mut Vec<(ShardId, usize)>, shard: ShardId, pieces: usi
 }
 
 /// Returns the total size of the replies in `all`, in bytes.
-pub(super) fn said_bytes(all: &[CommandOutcome]) -> u64 {
-    let bytes = |said: &CommandOutcome| match said {
+pub(super) fn outcome_bytes(all: &[CommandOutcome]) -> u64 {
+    let bytes = |outcome: &CommandOutcome| match outcome {
         CommandOutcome::Reply(reply) => reply.value_bytes(),
         CommandOutcome::Again | CommandOutcome::Unknown => 0,
     };

@@ -7,7 +7,7 @@
 
 use kvorum_sync::StoreId;
 
-/// How long a command waits for its shard to accept it before it fails as not executed.
+/// How long a command waits for its group to accept it before it fails as not executed.
 pub(crate) const TIMEOUT_MS: u64 = 5_000;
 
 /// The bounds of the exponential backoff between attempts, in milliseconds.
@@ -20,12 +20,13 @@ const HINTS_MAX: u32 = 3;
 
 /// Why an attempt produced no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Setback {
-    /// The shard has no leader, as far as is known.
+pub(crate) enum RetryReason {
+    /// The group has no leader, as far as is known.
     NoLeader,
     /// The node is not the leader. Holds the leader, if the node knows it.
     NotHere(Option<StoreId>),
-    /// Certainly not executed: there was no capacity, or the item or a read's dependency was cancelled.
+    /// The request was certainly not executed: there was no capacity, or its log entry or one that it read
+    /// was cancelled.
     Again,
     /// The request certainly did not leave this node.
     NotSent,
@@ -35,42 +36,42 @@ pub(crate) enum Setback {
 
 /// The decision after a failed attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum RetryDecision {
     /// Send the request to this node immediately.
     Send(StoreId),
     /// Check the cluster map again after this many milliseconds, or when it changes.
     Pause(u64),
-    /// Give up: certainly not executed.
+    /// Give up: the request was certainly not executed.
     Refuse,
-    /// Give up: it may have been executed.
+    /// Give up: the request may have been executed.
     Unknown,
 }
 
 /// Whether a request can safely be retried after a lost reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// Safe: the request only reads.
+pub(crate) enum RetrySafety {
+    /// A retry is safe, because the request only reads.
     Read,
-    /// Safe: the shard remembers the request's idempotency key. But the final error must not claim that it
+    /// Safe: the group remembers the request's idempotency key. But the final error must not claim that it
     /// was not executed.
     IdempotencyKey,
-    /// Unsafe: a retry could execute a write twice.
+    /// A retry is unsafe, because it could execute a write twice.
     Write,
 }
 
-/// The retry state of one part of a buffer.
+/// The retry state of the commands that a pipeline sends to one group.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     deadline_ms: u64,
-    kind: Kind,
-    /// Something may have been executed, and only a further try can show it.
+    kind: RetrySafety,
+    /// Whether an earlier attempt may have been executed, which only another attempt can reveal.
     may_be_done: bool,
     pause_ms: u64,
     hints: u32,
 }
 
 impl Attempt {
-    pub(crate) fn new(now_ms: u64, timeout_ms: u64, kind: Kind) -> Attempt {
+    pub(crate) fn new(now_ms: u64, timeout_ms: u64, kind: RetrySafety) -> Attempt {
         Attempt {
             deadline_ms: now_ms.saturating_add(timeout_ms),
             kind,
@@ -82,7 +83,12 @@ impl Attempt {
 
     /// Returns whether a retry reveals the outcome of a write, because it has an idempotency key.
     pub(crate) fn is_remembered(&self) -> bool {
-        self.kind == Kind::IdempotencyKey
+        self.kind == RetrySafety::IdempotencyKey
+    }
+
+    /// Returns whether an earlier attempt may have been executed.
+    pub(crate) fn may_be_done(&self) -> bool {
+        self.may_be_done
     }
 
     /// Returns the time left until the deadline, in milliseconds.
@@ -90,39 +96,39 @@ impl Attempt {
         self.deadline_ms.saturating_sub(now_ms)
     }
 
-    /// Resets the backoff after some commands of the part got replies.
+    /// Resets the backoff after some of the commands got replies.
     pub(crate) fn advanced(&mut self) {
         (self.pause_ms, self.hints) = (PAUSE_MIN_MS, 0);
     }
 
-    /// The writes are settled: what is left only reads.
+    /// Treats further attempts as reads, because the outcome of all writes is known.
     pub(crate) fn only_reads(&mut self) {
-        self.kind = Kind::Read;
+        self.kind = RetrySafety::Read;
         self.may_be_done = false;
     }
 
     /// Decides what to do after a failed attempt.
-    pub(crate) fn next(&mut self, now_ms: u64, setback: Setback) -> Next {
-        if setback == Setback::Lost {
+    pub(crate) fn next(&mut self, now_ms: u64, retry_reason: RetryReason) -> RetryDecision {
+        if retry_reason == RetryReason::Lost {
             match self.kind {
-                Kind::Read => {}
-                Kind::IdempotencyKey => self.may_be_done = true,
-                Kind::Write => return Next::Unknown,
+                RetrySafety::Read => {}
+                RetrySafety::IdempotencyKey => self.may_be_done = true,
+                RetrySafety::Write => return RetryDecision::Unknown,
             }
         }
         if now_ms >= self.deadline_ms {
-            return if self.may_be_done { Next::Unknown } else { Next::Refuse };
+            return if self.may_be_done { RetryDecision::Unknown } else { RetryDecision::Refuse };
         }
-        if let Setback::NotHere(Some(leader)) = setback
+        if let RetryReason::NotHere(Some(leader)) = retry_reason
             && self.hints < HINTS_MAX
         {
             self.hints += 1;
-            return Next::Send(leader);
+            return RetryDecision::Send(leader);
         }
         self.hints = 0;
         let pause_ms = self.pause_ms.min(self.deadline_ms - now_ms);
         self.pause_ms = (self.pause_ms * 2).min(PAUSE_MAX_MS);
-        Next::Pause(pause_ms)
+        RetryDecision::Pause(pause_ms)
     }
 }
 
@@ -134,71 +140,83 @@ mod tests {
     const B: StoreId = StoreId(2);
 
     /// Retries until the policy gives up, and returns the time and the decision.
-    fn give_up(attempt: &mut Attempt, setback: Setback) -> (u64, Next) {
+    fn give_up(attempt: &mut Attempt, retry_reason: RetryReason) -> (u64, RetryDecision) {
         let mut now_ms = 1000;
         loop {
-            match attempt.next(now_ms, setback) {
-                Next::Pause(pause_ms) => now_ms += pause_ms,
-                Next::Send(_) => now_ms += 1,
+            match attempt.next(now_ms, retry_reason) {
+                RetryDecision::Pause(pause_ms) => now_ms += pause_ms,
+                RetryDecision::Send(_) => now_ms += 1,
                 end => return (now_ms, end),
             }
         }
     }
 
     #[test]
-    fn what_was_surely_not_executed_is_tried_until_the_deadline() {
-        for setback in [Setback::NoLeader, Setback::Again, Setback::NotSent, Setback::NotHere(None)] {
-            for kind in [Kind::Read, Kind::IdempotencyKey, Kind::Write] {
+    fn a_request_that_was_definitely_not_executed_is_retried_until_the_deadline() {
+        for retry_reason in
+            [RetryReason::NoLeader, RetryReason::Again, RetryReason::NotSent, RetryReason::NotHere(None)]
+        {
+            for kind in [RetrySafety::Read, RetrySafety::IdempotencyKey, RetrySafety::Write] {
                 let mut attempt = Attempt::new(1000, TIMEOUT_MS, kind);
                 let end = 1000 + TIMEOUT_MS;
-                assert_eq!(give_up(&mut attempt, setback), (end, Next::Refuse), "{setback:?}");
+                assert_eq!(
+                    give_up(&mut attempt, retry_reason),
+                    (end, RetryDecision::Refuse),
+                    "{retry_reason:?}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_write_that_may_have_left_is_never_sent_again() {
-        let mut attempt = Attempt::new(1000, 500, Kind::Write);
-        assert!(matches!(attempt.next(1000, Setback::NoLeader), Next::Pause(_)));
-        assert_eq!(attempt.next(1001, Setback::Lost), Next::Unknown);
+    fn a_write_that_may_have_been_sent_is_never_retried() {
+        let mut attempt = Attempt::new(1000, 500, RetrySafety::Write);
+        assert!(matches!(attempt.next(1000, RetryReason::NoLeader), RetryDecision::Pause(_)));
+        assert_eq!(attempt.next(1001, RetryReason::Lost), RetryDecision::Unknown);
         attempt.only_reads();
-        assert!(matches!(attempt.next(1002, Setback::Lost), Next::Pause(_)), "the reads beside it are");
+        assert!(
+            matches!(attempt.next(1002, RetryReason::Lost), RetryDecision::Pause(_)),
+            "the reads beside it are"
+        );
     }
 
     #[test]
-    fn what_can_do_no_harm_is_sent_again_but_in_the_end_not_called_undone() {
-        for (kind, end) in [(Kind::Read, Next::Refuse), (Kind::IdempotencyKey, Next::Unknown)] {
+    fn idempotent_requests_are_retried_and_a_lost_write_ends_as_unknown() {
+        for (kind, end) in [
+            (RetrySafety::Read, RetryDecision::Refuse),
+            (RetrySafety::IdempotencyKey, RetryDecision::Unknown),
+        ] {
             let mut attempt = Attempt::new(1000, 500, kind);
-            assert!(matches!(attempt.next(1000, Setback::Lost), Next::Pause(_)));
+            assert!(matches!(attempt.next(1000, RetryReason::Lost), RetryDecision::Pause(_)));
             // The later attempts were not sent, but the first may have arrived.
-            assert_eq!(give_up(&mut attempt, Setback::NoLeader), (1500, end));
+            assert_eq!(give_up(&mut attempt, RetryReason::NoLeader), (1500, end));
         }
     }
 
     #[test]
-    fn two_nodes_that_name_each_other_are_not_asked_in_circles() {
-        let mut attempt = Attempt::new(0, 10_000, Kind::Read);
+    fn a_redirect_loop_between_two_nodes_is_bounded() {
+        let mut attempt = Attempt::new(0, 10_000, RetrySafety::Read);
         let mut asked = Vec::new();
         for step in 0..20 {
             let (from, to) = if step % 2 == 0 { (A, B) } else { (B, A) };
-            match attempt.next(step, Setback::NotHere(Some(to))) {
-                Next::Send(leader) => asked.push((from, leader)),
-                Next::Pause(_) => break,
+            match attempt.next(step, RetryReason::NotHere(Some(to))) {
+                RetryDecision::Send(leader) => asked.push((from, leader)),
+                RetryDecision::Pause(_) => break,
                 end => panic!("{end:?}"),
             }
         }
         assert_eq!(asked.len(), HINTS_MAX as usize);
         assert!(
-            matches!(attempt.next(30, Setback::NotHere(Some(A))), Next::Send(A)),
+            matches!(attempt.next(30, RetryReason::NotHere(Some(A))), RetryDecision::Send(A)),
             "after a pause they are heard again"
         );
     }
 
     #[test]
-    fn pauses_grow_and_start_anew_after_an_advance() {
-        let mut attempt = Attempt::new(0, 100_000, Kind::Write);
-        let pause = |attempt: &mut Attempt| match attempt.next(0, Setback::Again) {
-            Next::Pause(pause_ms) => pause_ms,
+    fn backoff_grows_and_resets_after_progress() {
+        let mut attempt = Attempt::new(0, 100_000, RetrySafety::Write);
+        let pause = |attempt: &mut Attempt| match attempt.next(0, RetryReason::Again) {
+            RetryDecision::Pause(pause_ms) => pause_ms,
             next => panic!("{next:?}"),
         };
         let pauses: Vec<_> = (0..8).map(|_| pause(&mut attempt)).collect();

@@ -1,33 +1,36 @@
-//! Routes the commands of a buffer: splits them by shard, sends each part to the shard's leader, retries
+//! Routes the commands of a buffer: splits them by group, sends each part to the group's leader, retries
 //! where that is safe, and returns the replies in order.
 
 use super::fan_out::is_whole;
-use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply, Work, decode_answer, encode_ask};
-use super::leader_executor::LeaderExecutor;
+use super::leader::leader_executor::LeaderExecutor;
+use super::leader::shard_scan::ShardScan;
 use super::long_reads::next_page;
-use super::partial_replies::{self, PartialReplies, said_bytes};
-use super::retry::{Attempt, Kind, Next, Setback, TIMEOUT_MS};
-use super::shard_scan::ShardScan;
-use super::split::{Part, Parts, Piece};
-use crate::cursor::Cursor;
-use crate::execute::group::Command;
-use crate::limits::ASK_BYTES_MAX;
-use crate::limits::REPLIES_BYTES;
+use super::partial_replies::{self, PartialReplies, outcome_bytes};
+use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
+use super::split::{Piece, ShardPart, SplitRequests};
+use super::wire::forward_codec::{
+    COMMANDS_MAX, CommandOutcome, ForwardReply, Work, decode_reply, encode_request,
+};
+use crate::base::limits::FORWARD_BYTES_MAX;
+use crate::base::limits::REPLIES_BYTES;
+use crate::base::waits::Waits;
+use crate::base::watched::decode_watches;
+use crate::cache::cursor::Cursor;
+use crate::execute::leader::Command;
 use crate::node::Node;
 use crate::runtime::{Cluster, now, with_data};
 use crate::session::{Request, Session};
-use crate::waits::Waits;
-use crate::watched::heard;
 use bytes::Bytes;
 use kvorum_catalog::Error;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::words::ReadMode;
+use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::Change;
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_sync::{Moment, OpId, StoreId};
 use kvorum_transport::{CallError, Channel, FRAME_BYTES_MAX};
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -38,7 +41,7 @@ pub(super) const ANSWER_WITHIN: Duration = Duration::from_millis(TIMEOUT_MS);
 /// The error with which a node refuses a request type that only later releases know.
 const UNKNOWN_WORK: &str = "forwarded commands lack a kind of work";
 
-/// Routes for one node.
+/// Routes requests from this node to the leaders of their groups.
 #[derive(Clone, Copy)]
 pub(super) struct Router<'n> {
     pub(super) node: &'n Node,
@@ -58,28 +61,35 @@ pub(super) struct ReadOptions<'w> {
     pub(super) read: ReadMode,
     /// The index of the request that has an idempotency key, and that key.
     pub(super) id: Option<(usize, &'w [u8])>,
-    /// Raised to the age of stale reads, in milliseconds.
+    /// An output: the maximum age of the stale reads that were served, in milliseconds.
     pub(super) age_ms: &'w AtomicU64,
-    /// Bytes of the replies so far.
+    /// The total size in bytes of the replies received so far.
     pub(super) replied: &'w AtomicU64,
 }
 
 impl ReadOptions<'_> {
     /// Returns whether the replies so far should be sent before more is executed. Never true with an
     /// idempotency key, which applies to the whole call.
-    fn has_enough(&self) -> bool {
+    pub(super) fn has_enough(&self) -> bool {
         self.id.is_none() && self.replied.load(Relaxed) >= REPLIES_BYTES
     }
 }
 
-/// The result of a request to a shard, after retries.
-pub(super) enum Asked {
+/// The result of a request to a group, after retries.
+pub(super) enum ShardResponse {
     ForwardReply(ForwardReply),
-    /// Certainly not executed.
+    /// The request failed with this error and was certainly not executed.
     Refused(ErrorReply),
-    /// It may have been executed.
+    /// The request may or may not have been executed.
     Unknown,
+    /// The request was certainly not executed, because its shards are not in one replica group, or no longer
+    /// are.
+    SeveralGroups,
 }
+
+/// The outcomes of the commands that were routed to one replica group, and the highest log position that they
+/// wrote in each group. There are several groups if that group was split meanwhile.
+pub(super) type PartResult = (Vec<CommandOutcome>, SmallVec<[(ShardId, u64); 1]>);
 
 impl Router<'_> {
     /// Executes requests that have keys or that need no data. If the replies are large in total, returns only
@@ -91,59 +101,69 @@ impl Router<'_> {
         options: ReadOptions<'_>,
         session: &mut Session,
     ) -> Vec<Reply> {
+        let mut recalled = None;
+        if let Some((at, id)) = options.id
+            && let Some(request) = requests.get(at).filter(|request| self.needs_recall(request, id))
+        {
+            let recall: Boxed<'_, _> = Box::pin(self.recall_command(request, id));
+            recalled = recall.await.map(|reply| (at, reply));
+        }
         let former = session.partial_replies.take();
         let is_new = former.is_none();
+        let layout = former.as_ref().map_or_else(|| self.layout(), |former| former.layout.clone());
         let (parts, mut merging, mut done) = match former {
             Some(partial_replies) => partial_replies.resume(requests),
             None => {
-                let Parts { parts, merging } = Parts::of(requests);
-                (parts, merging, Vec::new())
+                let mut split = SplitRequests::of(&layout, requests);
+                recalled.into_iter().for_each(|(at, reply)| split.answer(at, reply));
+                (split.parts, split.merging, Vec::new())
             }
         };
         merging.reply_bytes_max = self.node.inner.limits.reply_bytes_max;
         let all = self.run(&parts, requests, options).await;
         let is_whole =
-            |(part, (said, _)): (&Part<'_>, &(Vec<CommandOutcome>, u64))| said.len() == part.pieces.len();
+            |(part, (outcomes, _)): (&ShardPart<'_>, &PartResult)| outcomes.len() == part.pieces.len();
         let is_done = is_new && parts.iter().zip(&all).all(is_whole);
         let mut pieces = 0;
-        for (part, (said, last)) in parts.iter().zip(all) {
-            session.written.note(part.shard, last);
+        for (part, (outcomes, written)) in parts.iter().zip(all) {
+            written.into_iter().for_each(|(shard, last)| session.written.note(shard, last));
             if !is_done {
-                partial_replies::note(&mut done, part.shard, said.len());
-                pieces += said.len() as u64;
+                partial_replies::note(&mut done, part.shard, outcomes.len());
+                pieces += outcomes.len() as u64;
             }
-            for (piece, said) in part.pieces.iter().zip(said) {
-                merging.add(piece, said, || self.refusal(part.shard));
+            for (piece, outcomes) in part.pieces.iter().zip(outcomes) {
+                merging.add(piece, outcomes, || self.refusal(part.shard));
             }
         }
         if is_done {
             return merging.into_replies();
         }
         let mean_bytes = options.replied.load(Relaxed) / pieces.max(1);
-        let (replies, rest) = PartialReplies::tell(requests, merging, done, mean_bytes);
+        let (replies, rest) = PartialReplies::tell(layout, requests, merging, done, mean_bytes);
         session.partial_replies = rest;
         replies
     }
 
-    /// Executes all parts concurrently, each to completion or until the replies are large in total.
+    /// Executes the commands of all groups concurrently, each group's to completion or until the replies are
+    /// large in total.
     async fn run(
         &self,
-        parts: &[Part<'_>],
+        parts: &[ShardPart<'_>],
         requests: &[Request<'_>],
         options: ReadOptions<'_>,
-    ) -> Vec<(Vec<CommandOutcome>, u64)> {
-        let mut first = self.first_answers(parts, options).await.into_iter();
+    ) -> Vec<PartResult> {
+        let mut first = self.first_attempt(parts, options).await.into_iter();
         let mut outcomes = Vec::with_capacity(parts.len());
-        // The first attempt nearly always completes every part.
+        // The first attempt nearly always completes the commands of every group.
         let mut retries: Vec<Boxed<'_, _>> = Vec::new();
         for (at, part) in parts.iter().enumerate() {
             match first.next().flatten() {
                 Some(Ok(ForwardReply::CommandOutcome { all, last })) if is_whole(part, &all) => {
-                    options.replied.fetch_add(said_bytes(&all), Relaxed);
-                    outcomes.push((all, last));
+                    options.replied.fetch_add(outcome_bytes(&all), Relaxed);
+                    outcomes.push((all, smallvec::smallvec![(part.shard, last)]));
                 }
                 first => {
-                    outcomes.push((Vec::new(), 0));
+                    outcomes.push(PartResult::default());
                     let Some(namespace) = namespace_of(part, requests) else { continue };
                     retries.push(Box::pin(
                         async move { (at, self.part(part, namespace, options, first).await) },
@@ -157,29 +177,28 @@ impl Router<'_> {
         outcomes
     }
 
-    /// Executes a part, continuing from the first attempt if there was one. Returns the outcomes of its
-    /// pieces and the highest op id written, or zero. Trailing outcomes are omitted if the replies are large
-    /// in total.
+    /// Executes one group's commands, continuing from the first attempt if there was one. Returns their
+    /// outcomes and the highest op id written, or zero. Trailing outcomes are omitted if the replies are
+    /// large in total.
     async fn part(
         &self,
-        part: &Part<'_>,
+        part: &ShardPart<'_>,
         namespace: NamespaceId,
         options: ReadOptions<'_>,
-        mut first: Option<Result<ForwardReply, Setback>>,
-    ) -> (Vec<CommandOutcome>, u64) {
-        let mut said = vec![CommandOutcome::Again; part.pieces.len()];
+        mut first: Option<Result<ForwardReply, RetryReason>>,
+    ) -> PartResult {
+        let mut outcomes = vec![CommandOutcome::Again; part.pieces.len()];
         let mut left: Vec<usize> = (0..part.pieces.len()).collect();
         let is_write = |at: &usize| part.pieces.get(*at).is_some_and(|piece| piece.spec.is_write());
         let id_at = options.id.map(|(at, _)| at);
         let has_id = |at: &usize| id_at.is_some() && part.pieces.get(*at).map(|piece| piece.at) == id_at;
-        let kind_of = |left: &[usize]| match left.iter().filter(|at| is_write(at)).count() {
-            0 => Kind::Read,
-            1 if left.iter().any(has_id) => Kind::IdempotencyKey,
-            _ => Kind::Write,
-        };
-        let mut attempt = Attempt::new(millis(), TIMEOUT_MS, kind_of(&left));
+        let mut attempt = Attempt::new(millis(), TIMEOUT_MS, retry_safety(part, id_at));
         let (mut hint, mut wrote) = (None, 0);
         while !left.is_empty() {
+            if first.is_none() && self.is_split(part) {
+                let rest = (namespace, &left[..], attempt.may_be_done());
+                return Box::pin(self.finish_in_new_groups(part, rest, options, (outcomes, wrote))).await;
+            }
             let now_left = at_once(part, &left);
             let pieces: Vec<&Piece<'_>> = now_left.iter().filter_map(|at| part.pieces.get(*at)).collect();
             let list: Vec<Command<'_>> = pieces.iter().map(|piece| (piece.spec, piece.args())).collect();
@@ -191,50 +210,50 @@ impl Router<'_> {
                     self.try_commands(part.shard, namespace, &list, (options, id), hint.take(), until).await
                 }
             };
-            let setback = match tried {
+            let retry_reason = match tried {
                 Ok(ForwardReply::CommandOutcome { mut all, last }) if all.len() == list.len() => {
-                    let setback = ask_again(&mut all, attempt.is_remembered());
+                    let retry_reason = mark_for_retry(&mut all, attempt.is_remembered());
                     wrote = wrote.max(last);
-                    options.replied.fetch_add(said_bytes(&all), Relaxed);
-                    now_left.iter().zip(all).for_each(|(at, one)| set(&mut said, *at, one));
+                    options.replied.fetch_add(outcome_bytes(&all), Relaxed);
+                    now_left.iter().zip(all).for_each(|(at, one)| set(&mut outcomes, *at, one));
                     let before = left.len();
-                    left.retain(|at| said.get(*at) == Some(&CommandOutcome::Again));
+                    left.retain(|at| outcomes.get(*at) == Some(&CommandOutcome::Again));
                     if left.len() < before {
                         attempt.advanced();
                     }
                     let from = part.pieces.len() - left.len();
                     if options.has_enough() && left.first().is_some_and(|first| *first == from) {
-                        said.truncate(from);
+                        outcomes.truncate(from);
                         break;
                     }
-                    setback
+                    retry_reason
                 }
-                Ok(ForwardReply::NotHere(leader)) => Setback::NotHere(leader),
+                Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
                 Ok(ForwardReply::Refused(text)) => {
                     let refused = CommandOutcome::Reply(Reply::Error(ErrorReply::new(text)));
-                    left.drain(..).for_each(|at| set(&mut said, at, refused.clone()));
+                    left.drain(..).for_each(|at| set(&mut outcomes, at, refused.clone()));
                     break;
                 }
-                Ok(_) => Setback::Lost,
-                Err(setback) => setback,
+                Ok(_) => RetryReason::Lost,
+                Err(retry_reason) => retry_reason,
             };
-            super::overtaken::fail(part, setback, &mut left, &mut said);
+            super::overtaken::fail(part, retry_reason, &mut left, &mut outcomes);
             if left.is_empty() {
                 break;
             }
-            match attempt.next(millis(), self.noted(setback)) {
-                Next::Send(leader) => hint = Some(leader),
-                Next::Pause(pause_ms) => self.pause(pause_ms).await,
-                Next::Refuse => break,
-                Next::Unknown => {
+            match attempt.next(millis(), self.noted(retry_reason)) {
+                RetryDecision::Send(leader) => hint = Some(leader),
+                RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
+                RetryDecision::Refuse => break,
+                RetryDecision::Unknown => {
                     let writes = left.iter().filter(|at| is_write(at));
-                    writes.for_each(|at| set(&mut said, *at, CommandOutcome::Unknown));
+                    writes.for_each(|at| set(&mut outcomes, *at, CommandOutcome::Unknown));
                     left.retain(|at| !is_write(at));
                     attempt.only_reads();
                 }
             }
         }
-        (said, wrote)
+        (outcomes, smallvec::smallvec![(part.shard, wrote)])
     }
 
     /// Makes one attempt, locally or on another node.
@@ -246,7 +265,7 @@ impl Router<'_> {
         (options, id): (ReadOptions<'_>, Option<&[u8]>),
         hint: Option<StoreId>,
         until: Moment,
-    ) -> Result<ForwardReply, Setback> {
+    ) -> Result<ForwardReply, RetryReason> {
         let (node, cluster, waits) = (self.node, self.cluster, Some(self.waits));
         let here = LeaderExecutor { node, cluster, shard, namespace, until, waits, confirmation: None };
         // A follower cannot know in advance which keys a script reads.
@@ -267,32 +286,38 @@ impl Router<'_> {
         self.forward(to, shard, Work::Commands(commands), id, until).await
     }
 
-    /// Sends a request to the leader of a shard, retrying until it has a result.
+    /// Sends a request to the leader of a group, retrying until it has a result.
     pub(super) async fn ask(
         &self,
-        shard: ShardId,
+        shards: ShardRange,
         namespace: NamespaceId,
-        kind: Kind,
+        kind: RetrySafety,
         work: &Work<Bytes>,
         id: Option<&[u8]>,
-    ) -> Asked {
-        self.ask_within(TIMEOUT_MS, shard, namespace, kind, work, id).await
+    ) -> ShardResponse {
+        self.ask_within(TIMEOUT_MS, shards, namespace, kind, work, id).await
     }
 
-    /// As [`Router::ask`], with another timeout in milliseconds, which is the time limit of the
-    /// work, too.
+    /// Like [`Router::ask`], but with a timeout of `timeout_ms`, which also limits the work on the leader.
     pub(super) async fn ask_within(
         &self,
         timeout_ms: u64,
-        shard: ShardId,
+        shards: ShardRange,
         namespace: NamespaceId,
-        kind: Kind,
+        kind: RetrySafety,
         work: &Work<Bytes>,
         id: Option<&[u8]>,
-    ) -> Asked {
+    ) -> ShardResponse {
         let mut attempt = Attempt::new(millis(), timeout_ms, kind);
-        let mut hint = None;
+        let (shard, mut hint) = (shards.first, None);
         loop {
+            if !self.layout().is_one_group(shards) {
+                return if attempt.may_be_done() {
+                    ShardResponse::Unknown
+                } else {
+                    ShardResponse::SeveralGroups
+                };
+            }
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));
             let tried = async {
                 let to = self.leader(shard, hint.take()).await?;
@@ -304,33 +329,36 @@ impl Router<'_> {
                 }
                 self.forward(to, shard, work.clone(), id, until).await
             };
-            let setback = match tried.await {
-                Ok(ForwardReply::NotHere(leader)) => Setback::NotHere(leader),
-                Ok(ForwardReply::Refused(text)) => return Asked::Refused(ErrorReply::new(text)),
+            let retry_reason = match tried.await {
+                Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
+                Ok(ForwardReply::Refused(text)) => return ShardResponse::Refused(ErrorReply::new(text)),
                 Ok(ForwardReply::CommandOutcome { last, all }) => match all.into_iter().next() {
-                    Some(CommandOutcome::Unknown) => Setback::Lost,
-                    Some(CommandOutcome::Again) | None => Setback::Again,
+                    Some(CommandOutcome::Unknown) => RetryReason::Lost,
+                    Some(CommandOutcome::Again) | None => RetryReason::Again,
                     Some(reply) => {
-                        return Asked::ForwardReply(ForwardReply::CommandOutcome { last, all: vec![reply] });
+                        return ShardResponse::ForwardReply(ForwardReply::CommandOutcome {
+                            last,
+                            all: vec![reply],
+                        });
                     }
                 },
-                Ok(answer) => return Asked::ForwardReply(answer),
-                Err(setback) => setback,
+                Ok(answer) => return ShardResponse::ForwardReply(answer),
+                Err(retry_reason) => retry_reason,
             };
-            match attempt.next(millis(), self.noted(setback)) {
-                Next::Send(leader) => hint = Some(leader),
-                Next::Pause(pause_ms) => self.pause(pause_ms).await,
-                Next::Refuse => return Asked::Refused(self.refusal(shard)),
-                Next::Unknown => return Asked::Unknown,
+            match attempt.next(millis(), self.noted(retry_reason)) {
+                RetryDecision::Send(leader) => hint = Some(leader),
+                RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
+                RetryDecision::Refuse => return ShardResponse::Refused(self.refusal(shard)),
+                RetryDecision::Unknown => return ShardResponse::Unknown,
             }
         }
     }
 
-    fn noted(&self, setback: Setback) -> Setback {
-        if setback == Setback::Lost {
+    fn noted(&self, retry_reason: RetryReason) -> RetryReason {
+        if retry_reason == RetryReason::Lost {
             self.lost_answer.store(true, Relaxed);
         }
-        setback
+        retry_reason
     }
 
     pub(super) async fn forward<B: AsRef<[u8]>>(
@@ -340,13 +368,13 @@ impl Router<'_> {
         work: Work<B>,
         id: Option<&[u8]>,
         until: Moment,
-    ) -> Result<ForwardReply, Setback> {
+    ) -> Result<ForwardReply, RetryReason> {
         let left = Duration::from_micros(until.micros_since(now())).min(ANSWER_WITHIN);
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        let body = encode_ask(shard, timeout_ms, id, &work);
+        let body = encode_request(shard, timeout_ms, id, &work);
         if body.len() > FRAME_BYTES_MAX {
             let text = format!(
-                "{} bytes are asked of another node at once, and {FRAME_BYTES_MAX} are the most",
+                "request of {} bytes is over the limit of {FRAME_BYTES_MAX} for a message between nodes",
                 body.len()
             );
             return Ok(ForwardReply::Refused(Error::TooLarge(text).resp()));
@@ -357,46 +385,49 @@ impl Router<'_> {
         let called = self.cluster.transport.call(to, with_data(shard), Channel::Forward, body, within).await;
         self.waits.forwarded(begun);
         match called {
-            Ok(body) => decode_answer(body).map_err(|expected| {
+            Ok(body) => decode_reply(body).map_err(|expected| {
                 let from = self.cluster.control.name(to);
-                tracing::warn!(from, ?expected, "an answer for forwarded commands makes no sense");
-                Setback::Lost
+                tracing::warn!(from, ?expected, "malformed response to forwarded commands");
+                RetryReason::Lost
             }),
-            Err(CallError::NotSent(_)) => Err(Setback::NotSent),
-            Err(CallError::Lost(_)) => Err(Setback::Lost),
+            Err(CallError::NotSent(_)) => Err(RetryReason::NotSent),
+            Err(CallError::Lost(_)) => Err(RetryReason::Lost),
             Err(CallError::Refused(why)) if why == UNKNOWN_WORK => {
                 let name = self.cluster.control.name(to);
-                let text =
-                    format!("ERR the node {name} runs an earlier release, which can't do this: update it");
+                let text = format!(
+                    "ERR the node {name} runs an earlier release, which does not support this request: update it"
+                );
                 Ok(ForwardReply::Refused(text))
             }
             // A refusal means the command was not executed.
-            Err(CallError::Refused(_)) => Err(Setback::NotHere(None)),
+            Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),
         }
     }
 
-    /// The shard's leader in the cluster map; if there is none, requests one.
-    pub(super) async fn leader(&self, shard: ShardId, hint: Option<StoreId>) -> Result<StoreId, Setback> {
+    /// The group's leader in the cluster map; if there is none, requests one.
+    pub(super) async fn leader(&self, shard: ShardId, hint: Option<StoreId>) -> Result<StoreId, RetryReason> {
         if let Some(leader) = hint {
             return Ok(leader);
         }
         let map = self.cluster.control.map();
-        if let Some(row) = map.shards.get(&shard) {
-            return row.manager().map(|(_, manager)| manager).ok_or(Setback::NoLeader);
+        if let Some((_, row)) = map.group_of(shard) {
+            return row.manager().map(|(_, manager)| manager).ok_or(RetryReason::NoLeader);
         }
         let unused = map.namespaces.get(&shard.namespace).is_some_and(|row| !row.active && !row.dropped);
         if unused {
-            // First use of the namespace. A timeout here is treated like a missing leader.
+            // A namespace gets its replicas on first use, so ask the control plane to assign them. The caller
+            // retries as for a missing leader, also if this request times out.
             let change = Change::Activate { id: shard.namespace };
             let told = tokio::time::timeout(ANSWER_WITHIN, self.cluster.control.change(change)).await;
             if let Ok(Err(error)) = told {
-                tracing::debug!(%error, "a namespace could not be brought into use yet");
+                tracing::debug!(%error, "could not activate a namespace yet");
             }
         }
-        Err(Setback::NoLeader)
+        Err(RetryReason::NoLeader)
     }
 
-    /// Waits for `pause_ms`, or until leadership may have changed or capacity is available.
+    /// Waits for `pause_ms` before a retry, or until a group's leader may have changed or a leader can accept
+    /// more writes.
     pub(super) async fn pause(&self, pause_ms: u64) {
         let begun = now();
         let mut maps = self.cluster.control.changes();
@@ -411,21 +442,23 @@ impl Router<'_> {
 
     /// Returns the error for a request that timed out and was certainly not executed.
     pub(super) fn refusal(&self, shard: ShardId) -> ErrorReply {
-        let namespace = self.cluster.control.map().namespace_name(shard.namespace);
+        let map = self.cluster.control.map();
+        let (namespace, shards) = (map.namespace_name(shard.namespace), self.layout().group(shard));
+        let noun = if shards.count == 1 { "shard" } else { "shards" };
         ErrorReply::new(format!(
-            "TRYAGAIN shard {} of namespace {namespace} took no command within {TIMEOUT_MS} ms: nothing was executed",
-            shard.index
+            "TRYAGAIN {noun} {shards} of namespace {namespace} accepted no command within {TIMEOUT_MS} ms: nothing was executed"
         ))
     }
 }
 
-/// Executes a shard request on this node's replica.
+/// Executes a request on this node's replica.
 pub(super) async fn execute(
     here: &LeaderExecutor<'_>,
     work: &Work<Bytes>,
     id: Option<&[u8]>,
 ) -> ForwardReply {
     let bad = |error: ErrorReply| ForwardReply::Refused(error.text().to_owned());
+    let from_here = |count: u16| ShardRange { first: here.shard, count };
     match work {
         Work::Commands(commands) => {
             let words: Vec<Vec<&[u8]>> =
@@ -439,12 +472,20 @@ pub(super) async fn execute(
             let words: Vec<Vec<&[u8]>> =
                 commands.iter().map(|words| words.iter().map(Bytes::as_ref).collect()).collect();
             match resolved(&words) {
-                Ok(list) => here.transaction(&list, &heard(watched), id).await,
+                Ok(list) => here.transaction(&list, &decode_watches(watched), id).await,
                 Err(error) => bad(error),
             }
         }
         Work::Versions(keys) => here.watch(&keys.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await,
-        Work::Clear => here.clear().await,
+        Work::Clear => here.clear(here.shard.into()).await,
+        Work::ClearShards(count) => here.clear(from_here(*count)).await,
+        Work::CountShards(count) => here.scan_shards(from_here(*count), ShardScan::Count).await,
+        Work::KeysOfShards(count, pattern) => {
+            here.scan_shards(from_here(*count), ShardScan::Keys(pattern.clone())).await
+        }
+        Work::RecordsOfShards(count, id) => {
+            here.scan_shards(from_here(*count), ShardScan::Records(id.clone())).await
+        }
         Work::Page { after, looked_at_max, pattern, type_name } => {
             let (after, pattern, type_name) = (after.clone(), pattern.clone(), type_name.clone());
             here.scan(ShardScan::Page { after, looked_at_max: *looked_at_max, pattern, type_name }).await
@@ -459,8 +500,8 @@ pub(super) async fn execute(
             here.scan(ShardScan::RandomKey { seed }).await
         }
         Work::Held { op, wanted } => here.held(OpId::from_version(*op), *wanted).await,
-        Work::Behind(cursor) => match Cursor::of(*cursor) {
-            Ok(cursor) => here.scan(ShardScan::Behind(cursor)).await,
+        Work::ResolveCursor(cursor) => match Cursor::of(*cursor) {
+            Ok(cursor) => here.scan(ShardScan::ResolveCursor(cursor)).await,
             Err(error) => bad(error),
         },
         Work::Scan(_) => ForwardReply::Refused("ERR invalid cursor".to_owned()),
@@ -475,34 +516,44 @@ pub(super) fn resolved<'w>(words: &'w [Vec<&'w [u8]>]) -> Result<Vec<Command<'w>
     words.iter().map(one).collect()
 }
 
-/// Returns as many of the pieces in `left` as fit in one message, and at least one.
-fn at_once(part: &Part<'_>, left: &[usize]) -> Vec<usize> {
+/// Returns whether the commands of `part` may be sent again. `id_at` is the index of the request that has an
+/// idempotency key.
+fn retry_safety(part: &ShardPart<'_>, id_at: Option<usize>) -> RetrySafety {
+    match part.pieces.iter().filter(|piece| piece.spec.is_write()).count() {
+        0 => RetrySafety::Read,
+        1 if part.pieces.iter().any(|piece| Some(piece.at) == id_at) => RetrySafety::IdempotencyKey,
+        _ => RetrySafety::Write,
+    }
+}
+
+/// Returns as many of the command indexes in `left` as fit in one message, and at least one.
+fn at_once(part: &ShardPart<'_>, left: &[usize]) -> Vec<usize> {
     let mut bytes = 0;
     let fits = |at: &&usize| {
         let is_first = bytes == 0;
         bytes += part.pieces.get(**at).map_or(0, |piece| piece.words.iter().map(|word| word.len()).sum()) + 1;
-        is_first || bytes <= ASK_BYTES_MAX
+        is_first || bytes <= FORWARD_BYTES_MAX
     };
     left.iter().take(COMMANDS_MAX).take_while(fits).copied().collect()
 }
 
 /// Returns the retry reason for these outcomes. With an idempotency key, unknown outcomes are marked for a
 /// retry.
-fn ask_again(all: &mut [CommandOutcome], is_remembered: bool) -> Setback {
+fn mark_for_retry(all: &mut [CommandOutcome], is_remembered: bool) -> RetryReason {
     let unknown = all.iter_mut().filter(|one| is_remembered && **one == CommandOutcome::Unknown);
     match unknown.map(|one| *one = CommandOutcome::Again).count() {
-        0 => Setback::Again,
-        _ => Setback::Lost,
+        0 => RetryReason::Again,
+        _ => RetryReason::Lost,
     }
 }
 
-fn set<T>(said: &mut [T], at: usize, one: T) {
-    if let Some(index) = said.get_mut(at) {
+pub(super) fn set<T>(outcomes: &mut [T], at: usize, one: T) {
+    if let Some(index) = outcomes.get_mut(at) {
         *index = one;
     }
 }
 
-fn namespace_of(part: &Part<'_>, requests: &[Request<'_>]) -> Option<NamespaceId> {
+fn namespace_of(part: &ShardPart<'_>, requests: &[Request<'_>]) -> Option<NamespaceId> {
     requests.get(part.pieces.first()?.at).map(|request| request.namespace)
 }
 

@@ -1,19 +1,20 @@
 //! Commands over all shards of a namespace: `SCAN`, `KEYS`, `DBSIZE`, `FLUSHDB`, `FLUSHALL`.
 
-use super::forward_codec::{CommandOutcome, ForwardReply, Work};
-use super::retry::Kind;
-use super::router::{Asked, Router};
-use crate::cursor::{Cursor, Place};
-use crate::keyspace::SCAN_COUNT_MAX;
+use super::retry::RetrySafety;
+use super::router::{Router, ShardResponse};
+use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
+use crate::cache::cursor::{Cursor, ScanPosition};
+use crate::execute::keyspace::SCAN_COUNT_MAX;
+use crate::execute::keyspace::walk::{KEY_OVERHEAD_BYTES, too_many_keys};
 use crate::session::{Request, Written};
-use crate::walk::{KEY_OVERHEAD_BYTES, too_many_keys};
 use bytes::Bytes;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::random_key::weighted_start;
 use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_model::{Args, ErrorReply, Keyspace, Reply, ScanOptions, check_flush};
+use std::collections::VecDeque;
 
 /// The maximum number of shards that one `SCAN` call reads.
 const SCAN_SHARDS_MAX: usize = 16;
@@ -48,52 +49,101 @@ impl Router<'_> {
         done.unwrap_or_else(Reply::Error)
     }
 
-    /// Sends a request to all shards of the namespaces, and returns the results in shard order.
-    pub(super) async fn ask_all(
+    /// Sends a request to each shard of a namespace, and returns the results in shard order.
+    pub(super) async fn ask_each_shard(
         &self,
-        namespaces: &[NamespaceId],
-        kind: Kind,
+        namespace: NamespaceId,
         work: &Work<Bytes>,
-    ) -> Vec<(ShardId, Asked)> {
-        let all = namespaces
-            .iter()
-            .flat_map(|namespace| ShardId::all_of(*namespace).map(|shard| (*namespace, shard)));
-        let (namespaces, shards): (Vec<NamespaceId>, Vec<ShardId>) =
-            all.filter(|(_, shard)| self.is_wanted(*shard)).unzip();
-        let asks = namespaces.iter().zip(&shards).map(|(namespace, shard)| {
-            Box::pin(self.ask(*shard, *namespace, kind, work, None)) as Boxed<'_, Asked>
-        });
-        let answers = join(asks.collect()).await;
+    ) -> Vec<(ShardId, ShardResponse)> {
+        let shards: Vec<ShardId> =
+            ShardId::all_of(namespace).filter(|shard| self.is_wanted(*shard)).collect();
+        let ask = |shard: &ShardId| -> Boxed<'_, _> {
+            Box::pin(self.ask((*shard).into(), namespace, RetrySafety::Read, work, None))
+        };
+        let answers = join(shards.iter().map(ask).collect()).await;
         shards.into_iter().zip(answers).collect()
     }
 
-    /// Whether a command over all keys looks at this shard.
+    /// Sends one request to each replica group of the namespaces, and returns the results. `work` makes the
+    /// request for a number of shards.
+    async fn ask_each_group(
+        &self,
+        namespaces: &[NamespaceId],
+        kind: RetrySafety,
+        work: impl Fn(u16) -> Work<Bytes> + Sync,
+    ) -> Vec<(ShardRange, ShardResponse)> {
+        let mut left: Vec<_> =
+            namespaces.iter().map(|namespace| (*namespace, ShardRange::all_of(*namespace))).collect();
+        let mut all = Vec::new();
+        while !left.is_empty() {
+            let groups = left.drain(..).flat_map(|(namespace, shards)| {
+                self.wanted_groups(shards).into_iter().map(move |group| (namespace, group))
+            });
+            let groups: Vec<_> = groups.collect();
+            let work = &work;
+            let ask = |&(namespace, group): &(NamespaceId, ShardRange)| -> Boxed<'_, _> {
+                Box::pin(async move { self.ask(group, namespace, kind, &work(group.count), None).await })
+            };
+            let answers = join(groups.iter().map(ask).collect()).await;
+            for ((namespace, group), answer) in groups.into_iter().zip(answers) {
+                match answer {
+                    // The replica group was split meanwhile, so its shards must be queried again.
+                    ShardResponse::SeveralGroups => left.push((namespace, group)),
+                    answer => all.push((group, answer)),
+                }
+            }
+        }
+        all
+    }
+
+    /// Divides `shards` by replica group. With `own_shards`, leaves out the groups that this node does not
+    /// lead.
+    fn wanted_groups(&self, shards: ShardRange) -> Vec<ShardRange> {
+        let mut groups = self.layout().divide(shards);
+        groups.retain(|group| self.is_wanted(group.first));
+        groups
+    }
+
+    /// Returns whether a command over all keys covers this shard. With `own_shards`, it covers only the
+    /// shards that this node leads.
     fn is_wanted(&self, shard: ShardId) -> bool {
         let map = self.cluster.control.map();
-        let leader = map.shards.get(&shard).and_then(|row| row.manager());
+        let leader = map.group_of(shard).and_then(|(_, row)| row.manager());
         !self.own_shards || leader.is_some_and(|(_, leader)| leader == self.cluster.me)
     }
 
     async fn count(&self, namespace: NamespaceId) -> Outcome {
         let mut sum = 0;
-        for (shard, asked) in self.ask_all(&[namespace], Kind::Read, &Work::Count).await {
-            match self.read(shard, asked)? {
+        // Use `Work::Count` for a group with one shard, because earlier releases do not know
+        // `Work::CountShards`.
+        let work = |shards| if shards == 1 { Work::Count } else { Work::CountShards(shards) };
+        for (group, asked) in self.ask_each_group(&[namespace], RetrySafety::Read, work).await {
+            match self.read(group.first, asked)? {
                 ForwardReply::Count(count) => sum += count,
-                answer => return Err(strange(&answer)),
+                answer => return Err(unexpected_reply(&answer)),
             }
         }
         Ok(Reply::Integer(i64::try_from(sum).unwrap_or(i64::MAX)))
     }
 
     async fn keys(&self, namespace: NamespaceId, pattern: &[u8]) -> Outcome {
-        let work = Work::Keys(Bytes::copy_from_slice(pattern));
+        let pattern = Bytes::copy_from_slice(pattern);
         let (mut all, mut bytes, bytes_max) = (Vec::new(), 0, self.node.inner.limits.reply_bytes_max);
-        // Query the shards sequentially, so that an oversized list fails before all of it has arrived.
-        for shard in ShardId::all_of(namespace).filter(|shard| self.is_wanted(*shard)) {
-            let asked = self.ask(shard, namespace, Kind::Read, &work, None).await;
-            let keys = match self.read(shard, asked)? {
+        // Query the groups sequentially, so that an oversized list fails before all of it has arrived.
+        let mut left = VecDeque::from(self.wanted_groups(ShardRange::all_of(namespace)));
+        while let Some(group) = left.pop_front() {
+            let work = match group.count {
+                1 => Work::Keys(pattern.clone()),
+                shards => Work::KeysOfShards(shards, pattern.clone()),
+            };
+            let asked = self.ask(group, namespace, RetrySafety::Read, &work, None).await;
+            if matches!(asked, ShardResponse::SeveralGroups) {
+                left.extend(self.wanted_groups(group));
+                continue;
+            }
+            let keys = match self.read(group.first, asked)? {
                 ForwardReply::Page { keys, .. } => keys,
-                answer => return Err(strange(&answer)),
+                answer => return Err(unexpected_reply(&answer)),
             };
             bytes += keys.iter().map(|key| (key.len() + KEY_OVERHEAD_BYTES) as u64).sum::<u64>();
             if bytes > bytes_max {
@@ -119,34 +169,35 @@ impl Router<'_> {
         let start = weighted_start(&weights, &mut fastrand::Rng::with_seed(inner.cursors.lock().draw()));
         let (before, from) = shards.split_at(start);
         for shard in from.iter().chain(before) {
-            let asked = self.ask(*shard, namespace, Kind::Read, &Work::RandomKey, None).await;
+            let asked = self.ask((*shard).into(), namespace, RetrySafety::Read, &Work::RandomKey, None).await;
             match self.read(*shard, asked)? {
                 ForwardReply::Page { keys, .. } => {
                     if let Some(key) = keys.into_iter().next() {
                         return Ok(Reply::Bulk(key));
                     }
                 }
-                answer => return Err(strange(&answer)),
+                answer => return Err(unexpected_reply(&answer)),
             }
         }
         Ok(Reply::Nil)
     }
 
-    pub(super) fn read(&self, shard: ShardId, asked: Asked) -> Result<ForwardReply, ErrorReply> {
+    pub(super) fn read(&self, shard: ShardId, asked: ShardResponse) -> Result<ForwardReply, ErrorReply> {
         match asked {
-            Asked::ForwardReply(answer) => Ok(answer),
-            Asked::Refused(error) => Err(error),
-            Asked::Unknown => Err(self.refusal(shard)),
+            ShardResponse::ForwardReply(answer) => Ok(answer),
+            ShardResponse::Refused(error) => Err(error),
+            ShardResponse::Unknown | ShardResponse::SeveralGroups => Err(self.refusal(shard)),
         }
     }
 
-    /// Clears namespaces with one item per shard. Unused namespaces have nothing to clear.
+    /// Deletes all keys of the namespaces, with one log item per replica group. Unused namespaces have
+    /// nothing to clear.
     async fn clear(&self, namespaces: &[NamespaceId], written: &mut Written) -> Outcome {
         let map = self.cluster.control.map();
         if let Some(available) = namespaces.iter().find(|namespace| namespace.mode() == Mode::Available) {
             let name = map.namespaces.get(&available.id()).map_or_else(String::new, |row| row.name.clone());
             let remedy = if available.is_built_in() { "" } else { ": drop and create it" };
-            let text = format!("ERR {name} is an available namespace, which can't be flushed{remedy}");
+            let text = format!("ERR {name} is an available namespace, which cannot be flushed{remedy}");
             return Err(ErrorReply::new(text));
         }
         let is_used = |namespace: &&NamespaceId| {
@@ -154,21 +205,22 @@ impl Router<'_> {
         };
         let used: Vec<NamespaceId> = namespaces.iter().filter(is_used).copied().collect();
         let (mut cleared, mut unknown, mut refused) = (0, Vec::new(), None);
-        for (shard, asked) in self.ask_all(&used, Kind::Write, &Work::Clear).await {
+        let work = |shards| if shards == 1 { Work::Clear } else { Work::ClearShards(shards) };
+        for (group, asked) in self.ask_each_group(&used, RetrySafety::Write, work).await {
             match asked {
-                Asked::ForwardReply(ForwardReply::CommandOutcome { all, last })
+                ShardResponse::ForwardReply(ForwardReply::CommandOutcome { all, last })
                     if matches!(all.as_slice(), [CommandOutcome::Reply(Reply::Ok)]) =>
                 {
-                    written.note(shard, last);
+                    written.note(group.first, last);
                     cleared += 1;
                 }
-                Asked::Refused(error) => {
+                ShardResponse::Refused(error) => {
                     refused = Some(error);
-                    unknown.push(shard);
+                    unknown.push(group);
                 }
-                Asked::ForwardReply(_) | Asked::Unknown => {
+                ShardResponse::ForwardReply(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups => {
                     cleared += 1;
-                    unknown.push(shard);
+                    unknown.push(group);
                 }
             }
         }
@@ -177,9 +229,9 @@ impl Router<'_> {
             Some(error) if cleared == 0 => Err(error),
             _ => {
                 let names: Vec<String> =
-                    unknown.iter().map(|shard| format!("{}/{}", shard.namespace, shard.index)).collect();
+                    unknown.iter().map(|group| format!("{}/{group}", group.first.namespace)).collect();
                 let text = format!(
-                    "UNKNOWN whether all is cleared: it is not known of the shards {} (namespace/place)",
+                    "UNKNOWN the flush may be incomplete: the shards {} (namespace/index) did not confirm it",
                     names.join(" ")
                 );
                 Err(ErrorReply::new(text))
@@ -209,14 +261,14 @@ impl Router<'_> {
                 pattern: owned(options.pattern),
                 type_name: owned(options.type_name),
             };
-            let asked = self.ask(shard, namespace, Kind::Read, &work, None).await;
+            let asked = self.ask(shard.into(), namespace, RetrySafety::Read, &work, None).await;
             match self.read(shard, asked)? {
                 ForwardReply::Page { next, keys: page } => {
                     keys.extend(page.into_iter().map(Reply::Bulk));
                     index.after = next;
                     index.shard += u16::from(index.after.is_none());
                 }
-                answer => return Err(strange(&answer)),
+                answer => return Err(unexpected_reply(&answer)),
             }
             if index.after.is_some() {
                 break;
@@ -227,23 +279,25 @@ impl Router<'_> {
         Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(keys)]))
     }
 
-    /// Resolves a cursor to a scan position. If another node issued the cursor, the shard's leader remembers
+    /// Resolves a cursor to a scan position. If another node issued the cursor, the group's leader remembers
     /// it or searches for it.
-    async fn index(&self, namespace: NamespaceId, cursor: Cursor) -> Result<Place, ErrorReply> {
+    async fn index(&self, namespace: NamespaceId, cursor: Cursor) -> Result<ScanPosition, ErrorReply> {
         let shard = ShardId { namespace: namespace.id(), index: cursor.shard };
         let known = self.node.inner.cursors.lock().key(shard, cursor);
         if known.is_some() || cursor.is_at_start() || cursor.shard >= namespace.shards() {
-            return Ok(Place { shard: cursor.shard, after: known });
+            return Ok(ScanPosition { shard: cursor.shard, after: known });
         }
-        let asked = self.ask(shard, namespace, Kind::Read, &Work::Behind(cursor.number()), None).await;
+        let asked = self
+            .ask(shard.into(), namespace, RetrySafety::Read, &Work::ResolveCursor(cursor.number()), None)
+            .await;
         match self.read(shard, asked)? {
-            ForwardReply::Page { next, .. } => Ok(Place { shard: cursor.shard, after: next }),
-            answer => Err(strange(&answer)),
+            ForwardReply::Page { next, .. } => Ok(ScanPosition { shard: cursor.shard, after: next }),
+            answer => Err(unexpected_reply(&answer)),
         }
     }
 }
 
-pub(super) fn strange(answer: &ForwardReply) -> ErrorReply {
-    tracing::warn!(?answer, "an answer to another question");
-    ErrorReply::new("ERR the nodes of this cluster do not agree on what was asked")
+pub(super) fn unexpected_reply(answer: &ForwardReply) -> ErrorReply {
+    tracing::warn!(?answer, "the response does not match the request");
+    ErrorReply::new("ERR the nodes of this cluster do not agree on the request type")
 }

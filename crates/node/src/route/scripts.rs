@@ -1,4 +1,4 @@
-//! The node's script cache, and the rewriting of `EVALSHA` for the shard that executes it.
+//! The node's script cache, and the rewriting of `EVALSHA` for the group that executes it.
 
 use crate::execute::{RunningCode, find_script};
 use crate::node::Node;
@@ -7,12 +7,13 @@ use kvorum_model::{Args, CommandSpec, ErrorReply, ScriptName, lookup};
 use kvorum_script::{Digest, Script};
 use std::sync::Arc;
 
-/// The requests that name a script by digest, with their scripts. The text is sent to the shard, whose leader
+/// The requests that name a script by digest, with their scripts. The text is sent to the group, whose leader
 /// may not know the script.
-pub(super) struct Spelled(Vec<(usize, &'static CommandSpec, Arc<Script>)>);
+pub(super) struct ResolvedScripts(Vec<(usize, &'static CommandSpec, Arc<Script>)>);
 
-impl Spelled {
-    /// Returns the words of those requests with script texts in place of digests.
+impl ResolvedScripts {
+    /// Returns the name and arguments of each request that names a script by digest, with the script's text
+    /// in place of the digest.
     pub(super) fn words<'w>(&'w self, requests: &[Request<'w>]) -> Vec<Vec<&'w [u8]>> {
         let words = |(at, spec, script): &'w (usize, &'static CommandSpec, Arc<Script>)| {
             let mut words = vec![spec.name.as_bytes(), script.text()];
@@ -73,25 +74,26 @@ impl Node {
 
     /// Looks up the scripts that requests name by digest, and caches those given as text, which clients will
     /// later name by digest. Returns `None` if no request needs rewriting.
-    pub(super) fn spell_out(&self, requests: &[Request<'_>]) -> Option<Spelled> {
-        let mut spelled = Vec::new();
+    pub(super) fn resolve_scripts(&self, requests: &[Request<'_>]) -> Option<ResolvedScripts> {
+        let mut resolved_scripts = Vec::new();
         for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.spec.runs_scripts()) {
             let by_text = match request.spec.name {
                 "evalsha" => "eval",
                 "evalsha_ro" => "eval_ro",
-                // All nodes know the functions.
+                // Function calls need no rewriting, because all nodes know all functions.
                 "fcall" | "fcall_ro" => continue,
                 _ => {
-                    // The shard's leader returns the error.
+                    // Cache the script, and ignore a compile error: the group's leader reports it to the
+                    // client.
                     let _ = find_script(&self.inner.scripts.scripts, ScriptName::Text(request.args.at(1)));
                     continue;
                 }
             };
             // A script that is unknown here may be known to the leader.
             let script = find_script(&self.inner.scripts.scripts, ScriptName::Digest(request.args.at(1)));
-            spelled
+            resolved_scripts
                 .extend(script.ok().zip(lookup(by_text.as_bytes())).map(|(script, spec)| (at, spec, script)));
         }
-        (!spelled.is_empty()).then_some(Spelled(spelled))
+        (!resolved_scripts.is_empty()).then_some(ResolvedScripts(resolved_scripts))
     }
 }

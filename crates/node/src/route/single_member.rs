@@ -1,28 +1,26 @@
 //! Execution without other nodes: all commands in standalone mode, and atomic multi-shard commands when this
 //! node has the only replica of each shard.
 
-use super::dispatch::Served;
-use super::retry::{Attempt, Kind, Next, Setback, TIMEOUT_MS};
+use super::driver::drive_to_commit;
+use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
 use super::router::{Router, millis};
-use crate::execute::NotAlone;
+use crate::execute::standalone::transaction::transaction_as_sole_replica;
+use crate::namespaces::standalone::ReplicationMode;
 use crate::namespaces::{Databases, Namespace};
-use crate::session::{Outcome, Request, Session, Transaction, Watched};
-use crate::standalone::ReplicationMode;
-use crate::transaction::transaction_of_groups;
-use kvorum_catalog::Error;
-use kvorum_catalog::ShardId;
+use crate::session::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
+use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_model::{ErrorReply, Keyspace, Run};
 
 /// Which nodes have replicas of a set of shards.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Members {
-    /// Only this node.
+    /// Only this node has replicas of the shards.
     Us,
-    /// Other nodes as well.
+    /// Other nodes have replicas of the shards as well.
     Others,
-    /// Not known yet.
+    /// It is not known yet which nodes have replicas of the shards.
     None,
 }
 
@@ -30,9 +28,9 @@ enum Members {
 pub(super) enum ExecutionSite {
     /// On this node, in standalone mode. The mode may change before execution starts.
     Standalone,
-    /// On the replicas of the shards.
+    /// The commands are executed through the replicas of their shards.
     Members,
-    /// The site was still unknown at the deadline. Nothing was executed.
+    /// The node could not determine before the deadline where to execute the commands. Nothing was executed.
     None(ErrorReply),
 }
 
@@ -58,40 +56,44 @@ pub(super) fn shards_of(databases: &Databases, requests: &[Request<'_>], watched
 impl Router<'_> {
     /// Where the commands of a namespace are executed. Waits until that is known, and activates the
     /// namespace at its first use.
-    pub(super) async fn way(&self, namespace: NamespaceId) -> ExecutionSite {
-        let mut attempt = Attempt::new(millis(), TIMEOUT_MS, Kind::Read);
+    pub(super) async fn execution_site(&self, namespace: NamespaceId) -> ExecutionSite {
+        let mut attempt = Attempt::new(millis(), TIMEOUT_MS, RetrySafety::Read);
         let first = ShardId { namespace: namespace.id(), index: 0 };
         loop {
-            let kept = self.node.inner.namespaces.get(namespace.id());
+            let namespace_entry = self.node.inner.namespaces.get(namespace.id());
             match self.cluster.standalone.replication_mode() {
                 _ if namespace.mode() == Mode::Available => return ExecutionSite::Members,
                 ReplicationMode::Replicated => return ExecutionSite::Members,
-                // The command fails there because the namespace was dropped.
-                _ if kept.is_none_or(Namespace::is_dropped) => return ExecutionSite::Standalone,
-                ReplicationMode::Standalone if kept.is_some_and(Namespace::is_in_use) => {
+                // The namespace was dropped. Standalone execution reports that error.
+                _ if namespace_entry.is_none_or(Namespace::is_dropped) => return ExecutionSite::Standalone,
+                ReplicationMode::Standalone if namespace_entry.is_some_and(Namespace::is_in_use) => {
                     return ExecutionSite::Standalone;
                 }
                 ReplicationMode::Standalone => _ = Box::pin(self.leader(first, None)).await,
                 ReplicationMode::Unknown => {}
             }
-            match attempt.next(millis(), Setback::NoLeader) {
-                Next::Pause(pause_ms) => self.pause(pause_ms).await,
-                Next::Send(_) | Next::Refuse | Next::Unknown => {
+            match attempt.next(millis(), RetryReason::NoLeader) {
+                RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
+                RetryDecision::Send(_) | RetryDecision::Refuse | RetryDecision::Unknown => {
                     return ExecutionSite::None(self.refusal(first));
                 }
             }
         }
     }
 
-    /// Like [`Router::way`], for all namespaces of a transaction. The result is standalone only if all of
+    /// Like [`Router::execution_site`], for all namespaces of a transaction. The result is standalone only if all of
     /// them are.
-    pub(super) async fn way_of_all(&self, requests: &[Request<'_>], watched: &Watched) -> ExecutionSite {
+    pub(super) async fn execution_site_of_all(
+        &self,
+        requests: &[Request<'_>],
+        watched: &Watched,
+    ) -> ExecutionSite {
         let touched = requests.iter().filter(|request| !matches!(request.spec.run, Run::Answer(_)));
         let touched = touched.map(|request| request.namespace);
         let watched = watched.keys.iter().map(|(namespace, _, _)| *namespace);
         let mut all = ExecutionSite::Members;
         for namespace in touched.chain(watched).filter(|namespace| namespace.mode() == Mode::Strong) {
-            match self.way(namespace).await {
+            match self.execution_site(namespace).await {
                 ExecutionSite::Standalone => all = ExecutionSite::Standalone,
                 other => return other,
             }
@@ -99,15 +101,18 @@ impl Router<'_> {
         all
     }
 
-    /// Whether a request is to be executed over several shards, and no other node is known to have
-    /// any of them.
+    /// Returns whether a request spans several replica groups, none of which is known to have a replica on another
+    /// node.
     pub(super) fn spans_own(&self, request: &Request<'_>) -> bool {
         if !matches!(request.spec.run, Run::Data(_)) {
             return false;
         }
         let mut shards = request.spec.keys_of(request.args).map(|key| shard_of(request.namespace, key));
         let Some(first) = shards.next() else { return false };
-        let Some(_) = shards.find(|shard| *shard != first) else { return false };
+        let used = shards.fold(ShardRange::from(first), |used, shard| used.join(shard.into()));
+        if used.count == 1 || self.layout().is_one_group(used) {
+            return false;
+        }
         let databases = self.node.inner.namespaces.databases();
         let all = shards_of(databases, std::slice::from_ref(request), &Watched::new());
         self.members(&all) != Members::Others
@@ -117,7 +122,7 @@ impl Router<'_> {
         let (map, me) = (self.cluster.control.map(), self.cluster.me);
         let mut members = Members::Us;
         for shard in shards {
-            match map.shards.get(shard) {
+            match map.group_of(*shard).map(|(_, row)| row) {
                 Some(row) if row.members().as_slice() != [me] || row.acting().as_slice() != [me] => {
                     return Members::Others;
                 }
@@ -133,80 +138,45 @@ impl Router<'_> {
         session: &mut Session,
         requests: &[Request<'_>],
         watched: &Watched,
-    ) -> Result<Transaction, NotAlone> {
+    ) -> Step<Transaction> {
         let mut carry_out = |shard, out| self.cluster.execute_effects(shard, out);
-        transaction_of_groups(&self.node.inner.local, session, requests, watched, &mut carry_out)
+        transaction_as_sole_replica(&self.node.inner.local, session, requests, watched, &mut carry_out)
     }
 
     /// Executes requests atomically, or returns `None` if other nodes have replicas of these shards.
-    pub(super) async fn execute_alone(
+    pub(super) async fn execute_as_sole_replica(
         &self,
         session: &mut Session,
         requests: &[Request<'_>],
         watched: &Watched,
         shards: &[ShardId],
-    ) -> Option<Served> {
-        let mut attempt = Attempt::new(millis(), TIMEOUT_MS, Kind::Read);
+    ) -> Option<TransactionOutcome> {
+        let mut attempt = Attempt::new(millis(), TIMEOUT_MS, RetrySafety::Read);
         loop {
             match self.members(shards) {
                 Members::Others => return None,
                 Members::None => {
                     for shard in shards {
-                        // Activates a namespace at its first use.
+                        // Called for its side effect: asking for a leader activates a namespace at its first
+                        // use.
                         let _ = self.leader(*shard, None).await;
                     }
                 }
                 Members::Us => {
-                    // This fails under the latches if the node does not lead yet, or the shards are about to
-                    // get other replicas.
-                    if let Ok(done) = self.execute_own(session, requests, watched) {
-                        match settle(session, done).await {
-                            Some(served) => return Some(served),
-                            None => continue,
-                        }
+                    // The attempt fails if it finds, under the latches, that this node does not lead yet or
+                    // that the shards are about to get other replicas.
+                    let attempt = |session: &mut Session| self.execute_own(session, requests, watched);
+                    if let Some(outcome) = drive_to_commit(session, attempt).await {
+                        return Some(outcome);
                     }
                 }
             }
-            match attempt.next(millis(), Setback::NoLeader) {
-                Next::Pause(pause_ms) => self.pause(pause_ms).await,
-                Next::Send(_) | Next::Refuse | Next::Unknown => {
-                    return Some(Served::Error(self.refusal(*shards.first()?)));
+            match attempt.next(millis(), RetryReason::NoLeader) {
+                RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
+                RetryDecision::Send(_) | RetryDecision::Refuse | RetryDecision::Unknown => {
+                    return Some(TransactionOutcome::Error(self.refusal(*shards.first()?)));
                 }
             }
         }
-    }
-}
-
-/// Waits until the outcome may be sent. Returns `None` if missing data was read and the transaction must be
-/// retried.
-pub(super) async fn settle(session: &mut Session, done: Transaction) -> Option<Served> {
-    let served = match done.outcome {
-        Outcome::Done(replies) => Served::Done(replies),
-        Outcome::Changed => Served::Changed,
-        Outcome::Refused(error) => Served::Error(error_reply(&error)),
-        // The caller has checked that.
-        Outcome::Elsewhere => return None,
-        Outcome::Blocked(prefetch) => {
-            return match tokio::task::spawn_blocking(move || prefetch.run()).await {
-                Ok(fetched) => {
-                    session.resume(fetched);
-                    None
-                }
-                Err(error) => Some(Served::Error(error_reply(&Error::Storage(error.to_string())))),
-            };
-        }
-    };
-    if let Some(commit) = done.commit
-        && let Err(error) = commit.durable().await
-    {
-        return Some(Served::Error(error_reply(&error)));
-    }
-    Some(served)
-}
-
-fn error_reply(error: &Error) -> ErrorReply {
-    match error.reply() {
-        Reply::Error(error) => error,
-        _ => ErrorReply::new(error.resp()),
     }
 }

@@ -1,24 +1,25 @@
-//! Splits the commands of a buffer into one part per shard, and merges the parts' replies.
+//! Splits the commands of a buffer into one part per group, and merges the parts' replies.
 
-use super::forward_codec::CommandOutcome;
-use crate::limits::KEYS_AS_ONE_MAX;
+use super::layout::{Layout, without_keys};
+use super::wire::forward_codec::CommandOutcome;
+use crate::base::limits::ATOMIC_KEYS_MAX;
 use crate::session::Request;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_model::{
     Args, CommandSpec, Effects, ErrorReply, Publication, Record, Reply, Run, Stop, View, evaluate,
 };
 use smallvec::SmallVec;
 
-/// A command, or the portion of it that concerns one shard.
+/// A command, or the portion of it that concerns one group.
 #[derive(Debug, Clone)]
 pub(crate) struct Piece<'r> {
-    /// The index of its request.
+    /// The index of the client request that this command, or portion of a command, comes from.
     pub(crate) at: usize,
     pub(crate) spec: &'static CommandSpec,
     pub(crate) words: SmallVec<[&'r [u8]; 4]>,
-    /// The indexes of its keys among those of the request. Empty if the piece is the whole request.
+    /// The indexes of this portion's keys among the keys of the client's request. Empty if the request was
+    /// not split.
     keys: SmallVec<[usize; 4]>,
 }
 
@@ -28,23 +29,27 @@ impl Piece<'_> {
     }
 }
 
-/// The pieces for one shard, in buffer order.
+/// The commands, or portions of commands, for one group, in the order in which the client sent them.
 #[derive(Debug)]
-pub(crate) struct Part<'r> {
+pub(crate) struct ShardPart<'r> {
+    /// The first shard of the replica group.
     pub(crate) shard: ShardId,
+    /// The number of shards in the group.
+    pub(crate) shards: u16,
     pub(crate) pieces: SmallVec<[Piece<'r>; 2]>,
 }
 
-/// A buffer's commands, split by shard.
+/// The commands of a pipeline, split by replica group.
 #[derive(Debug)]
-pub(crate) struct Parts<'r> {
-    pub(crate) parts: Vec<Part<'r>>,
-    pub(crate) merging: Merging,
+pub(crate) struct SplitRequests<'r> {
+    pub(crate) parts: Vec<ShardPart<'r>>,
+    pub(crate) merging: ReplyMerger,
 }
 
-/// The replies of a buffer as far as they are known.
+/// Collects the replies to a pipeline of requests, and merges the partial replies of requests that were split
+/// over several replica groups.
 #[derive(Debug)]
-pub(crate) struct Merging {
+pub(crate) struct ReplyMerger {
     slots: Vec<Slot>,
     /// The limit on the total size of the values in one reply.
     pub(crate) reply_bytes_max: u64,
@@ -52,10 +57,10 @@ pub(crate) struct Merging {
 
 #[derive(Debug)]
 enum Slot {
-    /// A request that goes to one shard as it is, or was answered.
+    /// A request that was not split over groups, with its reply once that is known.
     Whole(Option<Reply>),
-    /// A request that was split. `missing` is the number of pieces without an outcome, and `done` says
-    /// whether something was written.
+    /// A request that was split into several commands. `missing` is the number of those without an outcome,
+    /// and `done` says whether something was written.
     Cut { missing: usize, merged: Merged, failed: Option<Failure>, done: bool, messages: Vec<Publication> },
 }
 
@@ -70,7 +75,7 @@ enum Merged {
 #[derive(Debug)]
 enum Failure {
     Error(ErrorReply),
-    /// A piece was certainly not executed.
+    /// The portion of the request for one of its groups was certainly not executed.
     NotDone(ErrorReply),
     Unknown(ErrorReply),
 }
@@ -94,41 +99,54 @@ fn cut_of(spec: &CommandSpec) -> Cut {
     }
 }
 
-impl<'r> Parts<'r> {
-    /// Splits requests by shard. Those that need no data get their replies immediately.
-    pub(crate) fn of(requests: &[Request<'r>]) -> Parts<'r> {
-        let merging = Merging { slots: Vec::with_capacity(requests.len()), reply_bytes_max: u64::MAX };
-        let shards = requests.first().map_or(0, |first| first.namespace.shards().into());
-        let mut parts = Parts { parts: Vec::with_capacity(requests.len().min(shards)), merging };
+/// Returns whether a command is divided into one command per replica group if its keys are in several.
+pub(crate) fn is_divisible(spec: &CommandSpec) -> bool {
+    cut_of(spec) != Cut::Never
+}
+
+impl<'r> SplitRequests<'r> {
+    /// Splits requests by group. Those that need no data get their replies immediately.
+    pub(crate) fn of(layout: &Layout, requests: &[Request<'r>]) -> SplitRequests<'r> {
+        let merging = ReplyMerger { slots: Vec::with_capacity(requests.len()), reply_bytes_max: u64::MAX };
+        let mut parts = SplitRequests { parts: Vec::new(), merging };
         for (at, request) in requests.iter().enumerate() {
-            let slot = parts.add(at, request);
+            let slot = parts.add(layout, at, request);
             parts.merging.slots.push(slot);
         }
         parts
     }
 
-    fn add(&mut self, at: usize, request: &Request<'r>) -> Slot {
+    /// Gives the request at index `at` its reply, so that no group executes it.
+    pub(crate) fn answer(&mut self, at: usize, reply: Reply) {
+        self.parts.iter_mut().for_each(|part| part.pieces.retain(|piece| piece.at != at));
+        self.parts.retain(|part| !part.pieces.is_empty());
+        if let Some(slot) = self.merging.slots.get_mut(at) {
+            *slot = Slot::Whole(Some(reply));
+        }
+    }
+
+    fn add(&mut self, layout: &Layout, at: usize, request: &Request<'r>) -> Slot {
         if let Run::Answer(answer) = request.spec.run {
             return Slot::Whole(Some(answer(request.args).unwrap_or_else(Reply::Error)));
         }
-        let mut shards: SmallVec<[ShardId; 4]> = SmallVec::new();
+        let mut shards: SmallVec<[ShardRange; 4]> = SmallVec::new();
         for key in request.spec.keys_of(request.args) {
-            shards.push(shard_of(request.namespace, key));
+            shards.push(layout.group(shard_of(request.namespace, key)));
         }
         if shards.is_empty() && request.spec.runs_scripts() {
-            shards.push(without_keys(request.namespace));
+            shards.push(layout.group(without_keys(request.namespace)));
         }
         let Some(first) = shards.first().copied() else {
             return Slot::Whole(Some(without_key(request)));
         };
-        let is_long = shards.len() > KEYS_AS_ONE_MAX && cut_of(request.spec) != Cut::Never;
+        let is_long = shards.len() > ATOMIC_KEYS_MAX && is_divisible(request.spec);
         if !is_long && shards.iter().all(|shard| *shard == first) {
             let words = SmallVec::from_slice(request.args.words());
             self.push(first, Piece { at, spec: request.spec, words, keys: SmallVec::new() });
             return Slot::Whole(None);
         }
         let merged = match cut_of(request.spec) {
-            Cut::Never => return Slot::Whole(Some(Reply::Error(cross_shard()))),
+            Cut::Never => return Slot::Whole(Some(Reply::Error(cross_group(layout, first.first.namespace)))),
             Cut::Sum => Merged::Sum(0),
             Cut::List => Merged::List(vec![Reply::Nil; shards.len()], 0),
         };
@@ -140,18 +158,19 @@ impl<'r> Parts<'r> {
         Slot::Cut { missing, merged, failed: None, done: false, messages: Vec::new() }
     }
 
-    /// Adds a key to the request's piece for its shard, and returns whether a new piece was created.
+    /// Adds a key to the portion of its request that goes to the key's group, and returns whether that
+    /// portion had to be created.
     fn add_key(
         &mut self,
         at: usize,
         request: &Request<'r>,
-        shard: ShardId,
+        shard: ShardRange,
         number: usize,
         key: &'r [u8],
     ) -> bool {
-        let part = self.parts.iter_mut().find(|part| part.shard == shard);
+        let part = self.parts.iter_mut().find(|part| part.shard == shard.first);
         let last = part.and_then(|part| part.pieces.last_mut());
-        if let Some(piece) = last.filter(|piece| piece.at == at && piece.keys.len() < KEYS_AS_ONE_MAX) {
+        if let Some(piece) = last.filter(|piece| piece.at == at && piece.keys.len() < ATOMIC_KEYS_MAX) {
             piece.words.push(key);
             piece.keys.push(number);
             return false;
@@ -161,43 +180,43 @@ impl<'r> Parts<'r> {
         true
     }
 
-    fn push(&mut self, shard: ShardId, piece: Piece<'r>) {
+    fn push(&mut self, ShardRange { first: shard, count }: ShardRange, piece: Piece<'r>) {
         match self.parts.iter_mut().find(|part| part.shard == shard) {
             Some(part) => part.pieces.push(piece),
-            None => self.parts.push(Part { shard, pieces: smallvec::smallvec![piece] }),
+            None => self.parts.push(ShardPart { shard, shards: count, pieces: smallvec::smallvec![piece] }),
         }
     }
 }
 
-impl Merging {
-    /// Records the outcome of a piece. `Again` is final here: `refusal` supplies the error that says it was
-    /// not executed.
+impl ReplyMerger {
+    /// Records the outcome of `piece`, a command or its portion for one replica group. An outcome that asks
+    /// for a retry (`Again`) is final here: `refusal` supplies the error that says it was not executed.
     pub(crate) fn add(
         &mut self,
         piece: &Piece<'_>,
-        mut said: CommandOutcome,
+        mut outcome: CommandOutcome,
         refusal: impl FnOnce() -> ErrorReply,
     ) {
         let unknown = || unknown(piece.spec);
         let Some(slot) = self.slots.get_mut(piece.at) else { return };
         let (missing, merged, failed, done) = match slot {
             Slot::Whole(reply) => {
-                *reply = Some(match said {
-                    CommandOutcome::Reply(said) => said,
+                *reply = Some(match outcome {
+                    CommandOutcome::Reply(outcome) => outcome,
                     CommandOutcome::Again => Reply::Error(refusal()),
                     CommandOutcome::Unknown => Reply::Error(unknown()),
                 });
                 return;
             }
             Slot::Cut { missing, merged, failed, done, messages } => {
-                if let CommandOutcome::Reply(reply) = &mut said {
+                if let CommandOutcome::Reply(reply) = &mut outcome {
                     reply.take_messages(messages);
                 }
                 (missing, merged, failed, done)
             }
         };
         *missing = missing.saturating_sub(1);
-        let failure = match (said, merged) {
+        let failure = match (outcome, merged) {
             (CommandOutcome::Reply(Reply::Integer(number)), Merged::Sum(sum)) => {
                 *sum += number;
                 *done |= piece.spec.is_write();
@@ -221,7 +240,7 @@ impl Merging {
             }
             (CommandOutcome::Reply(Reply::Error(error)), _) => Failure::Error(error),
             (CommandOutcome::Reply(_), _) => Failure::Error(ErrorReply::new(format!(
-                "ERR the nodes of this cluster do not agree on what {} answers",
+                "ERR the nodes of this cluster do not agree on the reply type of {}",
                 piece.spec.name
             ))),
             (CommandOutcome::Again, _) => Failure::NotDone(refusal()),
@@ -276,7 +295,7 @@ impl Slot {
     }
 
     fn merged(self) -> Reply {
-        let no_reply = || Reply::Error(ErrorReply::new("UNKNOWN nothing came back for this command"));
+        let no_reply = || Reply::Error(ErrorReply::new("UNKNOWN no reply was received for this command"));
         match self {
             Slot::Whole(reply) => reply.unwrap_or_else(no_reply),
             Slot::Cut { missing: 1.., failed: None, .. } => no_reply(),
@@ -285,7 +304,8 @@ impl Slot {
             Slot::Cut {
                 failed: Some(Failure::NotDone(error) | Failure::Error(error)), done: true, ..
             } => {
-                let text = format!("UNKNOWN executed for a part of the keys; of others: {error}");
+                let text =
+                    format!("UNKNOWN executed for only some of the keys; the others failed with: {error}");
                 Reply::Error(ErrorReply::new(text))
             }
             Slot::Cut { failed: Some(Failure::NotDone(error) | Failure::Error(error)), .. } => {
@@ -295,12 +315,6 @@ impl Slot {
             Slot::Cut { merged: Merged::List(list, _), .. } => Reply::Array(list),
         }
     }
-}
-
-/// Returns the shard that executes a script without keys. In a single-shard namespace the script may use any
-/// key.
-pub(crate) fn without_keys(namespace: NamespaceId) -> ShardId {
-    shard_of(namespace, b"")
 }
 
 /// Returns the reply to a command that names no key, which is usually an argument error.
@@ -334,15 +348,18 @@ impl View for NoKeys {
     }
 }
 
-/// Returns the error for an atomic operation that spans several shards.
-pub(crate) fn cross_shard() -> ErrorReply {
-    ErrorReply::new("CROSSSLOT Keys in request don't hash to the same shard, and this is to be done as one")
+/// Returns the error for an atomic operation that spans several replica groups of a namespace.
+pub(crate) fn cross_group(layout: &Layout, namespace: u16) -> ErrorReply {
+    ErrorReply::new(format!(
+        "CROSSSLOT Keys in request are in different replica groups, and an atomic operation needs one: give the keys a common {{tag}}, or run `{}`",
+        layout.remedy(namespace)
+    ))
 }
 
 /// The error of a command whose outcome is unknown.
 pub(crate) fn unknown(spec: &CommandSpec) -> ErrorReply {
     ErrorReply::new(format!(
-        "UNKNOWN the outcome of {} is not known: it may have been executed, or may yet be",
+        "UNKNOWN the outcome of {} is not known: it may have been executed, or may still be",
         spec.name
     ))
 }

@@ -2,12 +2,12 @@ use super::*;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::resolve;
 
-/// Keys of three shards: `a…`, `b…`, `c…` by their tags.
+/// Returns the shard of a key. The hash tags `{a}`, `{b}` and `{c}` map to three different shards.
 fn shard(key: &str) -> ShardId {
     shard_of(NamespaceId::ZERO, key.as_bytes())
 }
 
-fn cut<'r>(commands: &'r [Vec<&'r [u8]>]) -> Parts<'r> {
+fn split_commands<'r>(commands: &'r [Vec<&'r [u8]>]) -> SplitRequests<'r> {
     let requests: Vec<Request<'r>> = commands
         .iter()
         .map(|words| {
@@ -15,14 +15,14 @@ fn cut<'r>(commands: &'r [Vec<&'r [u8]>]) -> Parts<'r> {
             Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
         })
         .collect();
-    Parts::of(&requests)
+    SplitRequests::of(&Default::default(), &requests)
 }
 
 fn words(text: &'static str) -> Vec<&'static [u8]> {
     text.split(' ').map(str::as_bytes).collect()
 }
 
-fn shown(part: &Part<'_>) -> Vec<String> {
+fn shown(part: &ShardPart<'_>) -> Vec<String> {
     let show = |piece: &Piece<'_>| {
         let words: Vec<_> = piece.words.iter().map(|word| String::from_utf8_lossy(word)).collect();
         format!("{}: {}", piece.at, words.join(" "))
@@ -34,9 +34,10 @@ fn refusal() -> ErrorReply {
     ErrorReply::new("TRYAGAIN no leader")
 }
 
-/// Lets `execute` answer every piece, the parts in reverse, and puts the replies together.
-fn merge(parts: Parts<'_>, execute: impl Fn(&Piece<'_>) -> CommandOutcome) -> Vec<Reply> {
-    let Parts { parts, mut merging } = parts;
+/// Calls `execute` for every per-group portion of the requests, visiting the replica groups in reverse order,
+/// and merges the replies.
+fn merge(parts: SplitRequests<'_>, execute: impl Fn(&Piece<'_>) -> CommandOutcome) -> Vec<Reply> {
+    let SplitRequests { parts, mut merging } = parts;
     for part in parts.iter().rev() {
         for piece in &part.pieces {
             merging.add(piece, execute(piece), refusal);
@@ -54,7 +55,7 @@ fn each_shard_gets_its_commands_in_order() {
         words("PING"),
         words("MSET {a}1 x {a}2 y"),
     ];
-    let parts = cut(&commands);
+    let parts = split_commands(&commands);
     assert_ne!(shard("{a}1"), shard("{b}1"));
     assert_eq!(parts.parts.len(), 2);
     assert_eq!(parts.parts[0].shard, shard("{a}1"));
@@ -66,10 +67,10 @@ fn each_shard_gets_its_commands_in_order() {
 }
 
 #[test]
-fn reads_and_deletes_of_several_shards_are_cut_and_put_together() {
+fn reads_and_deletes_over_several_shards_are_split_and_merged() {
     let commands =
         [words("MGET {a}1 {b}1 {a}2 {c}1 {a}1"), words("DEL {a}1 {b}1 {b}2"), words("EXISTS {a}1 {a}2")];
-    let parts = cut(&commands);
+    let parts = split_commands(&commands);
     assert_eq!(shown(&parts.parts[0]), ["0: MGET {a}1 {a}2 {a}1", "1: DEL {a}1", "2: EXISTS {a}1 {a}2"]);
     assert_eq!(shown(&parts.parts[1]), ["0: MGET {b}1", "1: DEL {b}1 {b}2"]);
     let replies = merge(parts, |piece| {
@@ -84,23 +85,23 @@ fn reads_and_deletes_of_several_shards_are_cut_and_put_together() {
     assert_eq!(replies[1..], [Reply::Integer(3), Reply::Integer(2)]);
 }
 
-// One command of very many keys held a shard until its end.
+// Regression: a single command with very many keys blocked a shard until it had finished.
 #[test]
-fn a_long_command_comes_in_pieces() {
-    let keys: Vec<String> = (0..=2 * KEYS_AS_ONE_MAX).map(|key| format!("{{a}}{key}")).collect();
+fn a_command_with_many_keys_is_split_into_pieces() {
+    let keys: Vec<String> = (0..=2 * ATOMIC_KEYS_MAX).map(|key| format!("{{a}}{key}")).collect();
     let mut words: Vec<&[u8]> = vec![b"DEL"];
     words.extend(keys.iter().map(String::as_bytes));
     let commands = [words];
-    let parts = cut(&commands);
+    let parts = split_commands(&commands);
     assert_eq!((parts.parts.len(), parts.parts[0].pieces.len()), (1, 3));
     let replies = merge(parts, |piece| CommandOutcome::Reply(Reply::count(piece.args().from(1).len())));
     assert_eq!(replies, [Reply::count(keys.len())]);
 }
 
 #[test]
-fn what_is_to_be_done_as_one_is_refused_over_shards() {
+fn atomic_commands_over_several_shards_are_refused() {
     let commands = [words("MSET {a}1 x {b}1 y"), words("MSETNX {a}1 x {b}1 y"), words("GET {a}1")];
-    let parts = cut(&commands);
+    let parts = split_commands(&commands);
     assert_eq!(parts.parts.len(), 1, "the others go on");
     let replies = merge(parts, |_| CommandOutcome::Reply(Reply::Nil));
     assert!(matches!(&replies[0], Reply::Error(error) if error.code() == "CROSSSLOT"));
@@ -109,9 +110,13 @@ fn what_is_to_be_done_as_one_is_refused_over_shards() {
 }
 
 #[test]
-fn a_delete_done_in_part_is_not_called_undone() {
+fn a_partially_executed_delete_has_an_unknown_outcome() {
     let commands = [words("DEL {a}1 {b}1")];
-    let code = |execute: &dyn Fn(&Piece<'_>) -> CommandOutcome| match &merge(cut(&commands), execute)[0] {
+    let code = |execute: &dyn Fn(&Piece<'_>) -> CommandOutcome| match &merge(
+        split_commands(&commands),
+        execute,
+    )[0]
+    {
         Reply::Error(error) => error.code().to_owned(),
         reply => format!("{reply:?}"),
     };
@@ -129,18 +134,19 @@ fn a_delete_done_in_part_is_not_called_undone() {
     assert_eq!(code(&|piece| if is_a(piece) { one() } else { busy() }), "UNKNOWN", "clients repeat it");
     assert_eq!(code(&|_| busy()), "BUSY");
     let reads = [words("MGET {a}1 {b}1")];
-    let half = merge(cut(&reads), |piece| match is_a(piece) {
+    let half = merge(split_commands(&reads), |piece| match is_a(piece) {
         true => CommandOutcome::Reply(Reply::Array(vec![Reply::Nil])),
         false => CommandOutcome::Again,
     });
     assert!(matches!(&half[0], Reply::Error(error) if error.code() == "TRYAGAIN"), "a read changes nothing");
 }
 
-// The router answered that the command names no key, whatever was wrong with its words.
+// Regression: the router replied that the command has no key, regardless of what was wrong with its
+// arguments.
 #[test]
-fn a_command_without_a_key_says_itself_what_is_wrong() {
+fn a_command_with_an_invalid_key_count_returns_its_own_error() {
     let commands = [words("SINTERCARD x {a}1"), words("SINTERCARD 3 {a}1 {a}2"), words("SINTERCARD 1 {a}1")];
-    let parts = cut(&commands);
+    let parts = split_commands(&commands);
     assert_eq!(parts.parts.len(), 1);
     let replies = merge(parts, |_| CommandOutcome::Reply(Reply::Integer(1)));
     let text = |reply: &Reply| match reply {

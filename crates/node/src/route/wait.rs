@@ -1,9 +1,9 @@
 //! `WAIT` and `WAITAOF`: count the replicas that have a connection's writes.
 
-use super::detached::Detached;
-use super::forward_codec::{ForwardReply, Work};
-use super::retry::{Kind, TIMEOUT_MS};
-use super::router::{Asked, Router, millis};
+use super::detached::DetachedRouting;
+use super::retry::{RetrySafety, TIMEOUT_MS};
+use super::router::{Router, ShardResponse, millis};
+use super::wire::forward_codec::{ForwardReply, Work};
 use crate::node::Node;
 use crate::runtime::Cluster;
 use crate::session::Session;
@@ -21,9 +21,9 @@ const PAUSE_MS: u64 = 50;
 /// knows the outcome of.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Held {
-    /// Whether the shards' leaders, or the standalone node, have the writes.
+    /// Whether the groups' leaders, or the standalone node, have the writes.
     pub local: bool,
-    /// The minimum number of other replicas per shard that have the writes.
+    /// The minimum number of other replicas per group that have the writes.
     pub replicas: u64,
 }
 
@@ -32,7 +32,7 @@ impl Node {
     /// limit), and returns the replicas that have them. A standalone node has no replicas and waits for none.
     pub async fn held(&self, session: &Session, wanted: Held, within: Option<Duration>) -> Held {
         let Some(cluster) = self.inner.cluster.get() else {
-            return self.held_alone(session, wanted.local, within).await;
+            return self.held_standalone(session, wanted.local, within).await;
         };
         let deadline = within
             .map(|within| millis().saturating_add(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)));
@@ -45,7 +45,8 @@ impl Node {
     }
 
     /// Handles a connection that wrote while this node was standalone. While the shards are not replicated,
-    /// returns the local state once it suffices or the time is up. Returns `None` once they are replicated.
+    /// returns the local state once it satisfies `wanted` or the deadline has passed. Returns `None` once
+    /// they are replicated.
     async fn held_until_replicated(
         &self,
         cluster: &Arc<Cluster>,
@@ -54,10 +55,10 @@ impl Node {
         within: Option<Duration>,
         deadline_ms: Option<u64>,
     ) -> Option<Held> {
-        let detached = Detached::default();
+        let detached = DetachedRouting::default();
         let router = detached.router(self, cluster);
         while cluster.transferred.get().is_none() {
-            let held = self.held_alone(session, wanted.local, within).await;
+            let held = self.held_standalone(session, wanted.local, within).await;
             let is_enough = wanted.replicas == 0 && (held.local || !wanted.local);
             if is_enough || deadline_ms.is_some_and(|deadline| millis() >= deadline) {
                 return Some(held);
@@ -69,16 +70,16 @@ impl Node {
 
     /// The replicas that have the connection's writes now.
     pub async fn held_now(&self, session: &Session) -> Held {
-        // With nothing wanted, this waits only for the leaders' replies.
+        // No replicas are required, so this waits only for the leaders to report which ones have the writes.
         self.held(session, Held::default(), Some(Duration::from_millis(TIMEOUT_MS))).await
     }
 
     /// Whether a standalone node has the connection's writes on its device now.
-    pub fn is_held_alone(&self, session: &Session) -> bool {
+    fn is_held_standalone(&self, session: &Session) -> bool {
         self.inner.store.acknowledged(Durability::Synced) >= session.written.sequence
     }
 
-    async fn held_alone(&self, session: &Session, wants_local: bool, within: Option<Duration>) -> Held {
+    async fn held_standalone(&self, session: &Session, wants_local: bool, within: Option<Duration>) -> Held {
         let sequence = session.written.sequence;
         if wants_local && let Some(commit) = crate::execute::commit(&self.inner, sequence, Durability::Synced)
         {
@@ -88,7 +89,7 @@ impl Node {
                 None => Some(commit.durable().await),
             };
         }
-        Held { local: self.is_held_alone(session), replicas: 0 }
+        Held { local: self.is_held_standalone(session), replicas: 0 }
     }
 
     async fn held_by_all(
@@ -98,7 +99,7 @@ impl Node {
         wanted: Held,
         deadline_ms: Option<u64>,
     ) -> Held {
-        let detached = Detached::default();
+        let detached = DetachedRouting::default();
         let router = detached.router(self, cluster);
         let others = usize::try_from(wanted.replicas).unwrap_or(usize::MAX);
         let wanted = Holders { leader: wanted.local, others };
@@ -116,7 +117,7 @@ impl Node {
             })
             .collect();
         let mut all = join(asks).await.into_iter().flatten();
-        // Without writes every replica has everything: the Redis protocol counts them all then.
+        // If the connection has written nothing, `WAIT` counts every reachable node as having its writes.
         let Some(first) = all.next() else { return Held { local: true, replicas: router.others() } };
         let least = all.fold(first, |least, held| Holders {
             leader: least.leader && held.leader,
@@ -138,13 +139,27 @@ impl Router<'_> {
     ) -> Option<Holders> {
         let mut last = Holders::default();
         loop {
-            let kept = self.node.inner.namespaces.get(shard.namespace).filter(|kept| !kept.is_dropped())?;
+            let namespace_entry = self
+                .node
+                .inner
+                .namespaces
+                .get(shard.namespace)
+                .filter(|namespace_entry| !namespace_entry.is_dropped())?;
             let left = deadline_ms.map_or(TIMEOUT_MS, |deadline| deadline.saturating_sub(millis()));
             let work = Work::Held { op, wanted };
             // Repeat the request periodically, because the leader may change.
-            let asked = self.ask_within(left.min(TIMEOUT_MS), shard, kept.id, Kind::Read, &work, None).await;
+            let asked = self
+                .ask_within(
+                    left.min(TIMEOUT_MS),
+                    shard.into(),
+                    namespace_entry.id,
+                    RetrySafety::Read,
+                    &work,
+                    None,
+                )
+                .await;
             match asked {
-                Asked::ForwardReply(ForwardReply::Held(held)) => last = held,
+                ShardResponse::ForwardReply(ForwardReply::Held(held)) => last = held,
                 // An immediate retry would get the same result.
                 _ => self.pause(PAUSE_MS.min(left)).await,
             }
@@ -155,7 +170,7 @@ impl Router<'_> {
         }
     }
 
-    /// The other nodes that can be reached.
+    /// Returns the number of other nodes that are reachable.
     fn others(&self) -> u64 {
         let map = self.cluster.control.map();
         map.nodes.keys().filter(|store| self.cluster.transport.is_up(**store)).count() as u64

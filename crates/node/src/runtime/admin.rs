@@ -1,4 +1,5 @@
-//! What operators do with the nodes of a cluster. Any node takes it: the map decides, and the nodes follow it.
+//! Operator actions on the nodes of a cluster. Any node accepts them: they change the cluster map, which all
+//! nodes then follow.
 
 use super::status::state_word;
 use super::{Cluster, NodeStatus};
@@ -9,36 +10,39 @@ use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The map may change while it is being changed: nodes go down and come up.
+/// The number of attempts at a state change, which can conflict with nodes going down and coming up.
 const TRIES: usize = 8;
 
-/// Nodes that are taken for running and not heard are waited for so long before it is judged whether one can go: in a rush a heartbeat may be late.
-const HEARD_WITHIN: Duration = Duration::from_secs(3);
+/// How long to wait for silent nodes that the map considers running, before deciding whether a node can be
+/// removed. Heartbeats can be late under load.
+const HEARTBEAT_WAIT: Duration = Duration::from_secs(3);
 
-/// No event says that a node is reachable again: that is checked as often as heartbeats are sent.
-const LOOK_EVERY: Duration = Duration::from_millis(150);
+/// The polling interval for reachability, for which there is no event. It equals the heartbeat interval.
+const CHECK_EVERY: Duration = Duration::from_millis(150);
 
-/// How long the control plane may take to decide: an election goes into it. People wait for the answer.
+/// The timeout for a decision of the control plane. It allows for one election, and is short because an
+/// operator is waiting.
 const DECIDED_WITHIN: Duration = Duration::from_secs(4);
 
-/// How long this node may take to see what was decided.
+/// The timeout for a decision to appear in this node's map.
 const SEEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// The nodes of a node's cluster.
+/// A handle for administering the nodes of a cluster.
 pub struct Nodes {
-    /// `None`: the node is without a cluster.
+    /// The node's cluster runtime, or `None` if the node has no cluster.
     pub(crate) cluster: Option<Arc<Cluster>>,
 }
 
 impl Nodes {
-    /// Drains a node: it transfers its leadership, with no outcome left unknown, and is not named
-    /// leader again, also after restarts, until [`Nodes::end_drain`]. It keeps its replicas, and
-    /// serves. Shards without another possible leader stay. Does not wait for the end of that: see
-    /// [`NodeStatus::leads`]. Draining twice changes nothing.
+    /// Drains a node. It transfers its leadership without leaving any outcome unknown, and is not nominated
+    /// again, even after a restart, until [`Nodes::end_drain`]. It keeps its replicas and continues to serve
+    /// clients. Groups without another possible leader stay on it. Returns without waiting for the transfers:
+    /// see [`NodeStatus::leads`]. Idempotent.
     ///
     /// # Errors
-    /// [`Error::NoNode`]; [`Error::NotNow`] for one that is being removed, or without a cluster; [`Error::Unknown`] without a majority of the
-    /// control plane: it may be done yet.
+    /// [`Error::NoNode`]; [`Error::NotNow`] if the node is being removed or there is no cluster;
+    /// [`Error::Unknown`] if the control plane has no majority, in which case the change may still take
+    /// effect.
     pub async fn drain(&self, name: &str) -> Result<NodeStatus> {
         let cluster = self.cluster()?;
         cluster
@@ -46,23 +50,24 @@ impl Nodes {
             .await
     }
 
-    /// A node that drains may lead again. Changes nothing of one that does not drain.
+    /// Allows a draining node to lead again. Has no effect on a node that is not draining.
     ///
     /// # Errors
-    /// As of [`Nodes::drain`].
+    /// The same as for [`Nodes::drain`].
     pub async fn end_drain(&self, name: &str) -> Result<NodeStatus> {
         let cluster = self.cluster()?;
         cluster.set_state(name, NodeState::Up, |state| state == NodeState::Draining).await
     }
 
-    /// Decommissions a node for good: it transfers its leadership, then its data, leaves the voter
-    /// set, and is removed from the cluster map. The others then accept nothing from it, and it
-    /// does not start on its data again. Does not wait for the end of that: see
-    /// [`NodeStatus::leaving`]. This can't be undone. Decommissioning twice changes nothing.
+    /// Decommissions a node permanently. It transfers its leadership and then its data, leaves the voter set,
+    /// and is removed from the cluster map. The other nodes then reject it, and it refuses to start with its
+    /// old data. Returns without waiting for completion: see [`NodeStatus::leaving`]. This is idempotent and
+    /// cannot be undone.
     ///
     /// # Errors
-    /// [`Error::NoNode`]; [`Error::NotNow`] for the last node, for one that is not heard, or where too few others are; [`Error::Unknown`] without a
-    /// majority of the control plane: it may be done yet.
+    /// [`Error::NoNode`]; [`Error::NotNow`] for the last node, for an unreachable node, or if too few other
+    /// nodes are reachable; [`Error::Unknown`] if the control plane has no majority, in which case the change
+    /// may still take effect.
     pub async fn remove(&self, name: &str) -> Result<Removal> {
         let cluster = self.cluster()?;
         let map = cluster.control.map();
@@ -73,7 +78,7 @@ impl Nodes {
         };
         let mut notes = Vec::new();
         if !map.is_leaving(store) {
-            cluster.hear_all().await;
+            cluster.wait_for_running_nodes().await;
             let is_reached = store == cluster.me || cluster.transport.is_up(store);
             notes = cluster.control.may_leave(store, is_reached).map_err(Error::NotNow)?;
         }
@@ -81,22 +86,24 @@ impl Nodes {
         Ok(Removal { node: cluster.set_state(name, NodeState::Leaving, stays).await?, notes })
     }
 
-    /// Removes a node at once that is gone for good: it transfers nothing. The notes say what may
-    /// be lost with it. This can't be undone, also not for the node.
+    /// Immediately removes a node that is permanently lost, without transferring anything from it. The notes
+    /// describe what may be lost with it. This cannot be undone, even if the node returns.
     ///
     /// # Errors
-    /// [`Error::NoNode`]; [`Error::NotNow`] for a node that runs, for the last one, and where the others are no majority without it; [`Error::Unknown`] without a
-    /// majority of the control plane: it may be done yet.
+    /// [`Error::NoNode`]; [`Error::NotNow`] for a running node, for the last node, or if the others have no
+    /// majority without it; [`Error::Unknown`] if the control plane has no majority, in which case the change
+    /// may still take effect.
     pub async fn remove_lost(&self, name: &str) -> Result<Removal> {
         let cluster = self.cluster()?;
         let store = store_named(&cluster.control.map(), name)?;
-        // One that runs may have been silent for a moment, on a busy machine or after a start.
-        cluster.hear_all().await;
-        let notes = cluster.control.lost_with(store).map_err(Error::NotNow)?;
+        // A running node can be silent for a moment, on a busy machine or just after a start.
+        cluster.wait_for_running_nodes().await;
+        let notes = cluster.control.check_forced_removal(store).map_err(Error::NotNow)?;
         Ok(Removal { node: cluster.set_state(name, NodeState::Left, |_| true).await?, notes })
     }
 
-    /// Succeeds if the control plane and every shard keep a majority of running, up-to-date replicas without this node.
+    /// Succeeds if the control plane and every group keep a majority of running, up-to-date replicas without
+    /// this node.
     ///
     /// # Errors
     /// [`Error::NoNode`]; [`Error::NotNow`] with the reasons why it may not stop.
@@ -118,7 +125,7 @@ impl Nodes {
     }
 
     /// Removes the lost nodes for good, and makes the surviving replicas the members of the control
-    /// plane and of the shards that have no majority without them. Acknowledged writes may be lost.
+    /// plane and of the groups that have no majority without them. Acknowledged writes may be lost.
     ///
     /// # Errors
     /// As [`Nodes::plan_recovery`]; [`Error::Unknown`] if it was not finished and has to be repeated.
@@ -130,26 +137,26 @@ impl Nodes {
     }
 
     fn cluster(&self) -> Result<&Arc<Cluster>> {
-        self.cluster.as_ref().ok_or_else(|| Error::NotNow("this node is alone".to_owned()))
+        self.cluster.as_ref().ok_or_else(|| Error::NotNow("this node is not part of a cluster".to_owned()))
     }
 }
 
-/// A node that is being removed.
+/// The result of a request to remove a node.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct Removal {
-    /// The node; `left` when that is over.
+    /// The status of the node. Its state is `left` once the removal is complete.
     pub node: NodeStatus,
-    /// What an operator should know of the nodes that stay.
+    /// Notes for the operator about the remaining nodes.
     pub notes: Vec<String>,
 }
 
 impl Cluster {
-    /// Waits until all nodes that are taken for running are heard, for a while.
-    async fn hear_all(&self) {
+    /// Waits for a limited time until all nodes that the map considers running are alive and connected.
+    async fn wait_for_running_nodes(&self) {
         let is_heard = |store: StoreId| self.control.is_alive(store) && self.transport.is_up(store);
         let all = async {
-            let mut looks = tokio::time::interval(LOOK_EVERY);
+            let mut looks = tokio::time::interval(CHECK_EVERY);
             loop {
                 looks.tick().await;
                 let map = self.control.map();
@@ -162,10 +169,11 @@ impl Cluster {
             }
         };
         // Nodes that are still silent are named by the checks that follow.
-        let _ = tokio::time::timeout(HEARD_WITHIN, all).await;
+        let _ = tokio::time::timeout(HEARTBEAT_WAIT, all).await;
     }
 
-    /// Brings a node into a state, from any of those that it may come `from`; one that is in another stays as it is.
+    /// Changes a node's state to `to` if its current state satisfies `from`, and otherwise leaves it
+    /// unchanged.
     async fn set_state(
         &self,
         name: &str,
@@ -177,7 +185,7 @@ impl Cluster {
             let before = self.control.map().state(store);
             if before == NodeState::Leaving && !matches!(to, NodeState::Leaving | NodeState::Left) {
                 return Err(Error::NotNow(format!(
-                    "the node `{name}` is being removed: that can't be stopped"
+                    "the node `{name}` is being removed, which cannot be cancelled"
                 )));
             }
             if before == to || !from(before) {
@@ -185,18 +193,18 @@ impl Cluster {
             }
             let change = self.control.change(Change::SetNode { store, from: before, to });
             let changed = tokio::time::timeout(DECIDED_WITHIN, change).await.unwrap_or_else(|_| {
-                let why = "more than half of the nodes that vote have to run: kvorum cluster status";
-                Err(ControlError::Unknown(format!("the cluster could not decide it in time: {why}")))
+                let why = "a majority of the voting nodes must be running: see kvorum cluster status";
+                Err(ControlError::Unknown(format!("the cluster could not commit the change in time: {why}")))
             });
             changed.map_err(control_error)?;
-            // Done, or the state was another one by then: the map says which.
+            // Either the change was applied or the state had changed already. The next map shows which.
             let mut maps = self.control.changes();
             let seen = maps.wait_for(|map| map.state(store) != before);
             let _ = tokio::time::timeout(SEEN_WITHIN, seen).await;
         }
         let state = state_word(to);
         Err(Error::NotNow(format!(
-            "the node `{name}` changes all the time: it is not {state} yet, try again"
+            "the node `{name}` keeps changing its state and is not {state} yet: try again"
         )))
     }
 
@@ -213,7 +221,7 @@ fn control_error(error: ControlError) -> Error {
     }
 }
 
-/// The node of this name; or an error that lists all names.
+/// Returns the store of the node with this name, or an error that lists all names.
 fn store_named(map: &Map, name: &str) -> Result<StoreId> {
     map.named(name).ok_or_else(|| no_node(map, name))
 }

@@ -1,20 +1,21 @@
 //! Converts a standalone node to replicated shards when a second node joins.
 
 use super::Cluster;
+use super::group_identity::group_of;
 use crate::local_store::LocalStore;
-use crate::standalone::ReplicationMode;
+use crate::namespaces::standalone::ReplicationMode;
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Map, Report};
 use kvorum_engine::{Batch, Durability};
 use kvorum_replica::ShardReplica;
-use kvorum_sync::Epoch;
+use kvorum_sync::{Epoch, OpId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Cluster {
-    /// Applies the map on a standalone node. Answers `false`, and does nothing, if the map has
-    /// another node now.
+    /// Applies the map on a standalone node. Returns `false`, and does nothing, if the map now has another
+    /// node.
     pub(super) fn run_standalone(&self, map: &Map) -> bool {
         if self.has_other_nodes(map) {
             return false;
@@ -27,8 +28,9 @@ impl Cluster {
                 is_news |= namespace.set_in_use();
             }
         }
-        for (shard, row) in &map.shards {
-            // It leads wherever it is named. No promise is needed for that: it is what every majority needs.
+        for (shard, row) in &map.groups {
+            // Report the pending nomination as successful at once: this node is a majority by itself, so it
+            // needs no other replica's promise.
             if let Some(last) = row.nomination.as_ref().filter(|last| !last.led) {
                 self.control.report(&Report::Led { shard: *shard, epoch: last.epoch });
             }
@@ -39,14 +41,16 @@ impl Cluster {
         true
     }
 
-    /// Whether another node may ever keep a shard. One that has left for good may have kept some.
+    /// Returns whether another node may ever have stored a shard. This includes nodes that have left.
     fn has_other_nodes(&self, map: &Map) -> bool {
         map.nodes.keys().any(|store| *store != self.me)
-            || map.shards.values().any(|row| row.everyone() != [self.me])
+            || map.groups.values().any(|row| row.all_replicas() != [self.me])
     }
 
-    /// The newest map, if members of groups do what it says; `None` while the node does it by itself, or there is no map. Blocks.
-    pub(super) fn grouped(&self, local: &LocalStore, map: &Map) -> Result<Option<Arc<Map>>> {
+    /// Decides whether the node is standalone or replicated, and converts its shards to replicated ones if
+    /// necessary. Returns the newest cluster map if the node is replicated, or `None` if it is standalone or
+    /// has no map. Blocks.
+    pub(super) fn map_if_replicated(&self, local: &LocalStore, map: &Map) -> Result<Option<Arc<Map>>> {
         match self.standalone.replication_mode() {
             ReplicationMode::Unknown if !map.is_founded() => return Ok(None),
             ReplicationMode::Unknown if !self.has_other_nodes(map) && !local.system.is_replicated()? => {
@@ -60,31 +64,37 @@ impl Cluster {
             }
             ReplicationMode::Replicated => {}
         }
-        // Of now: it has every shard that was written until the end.
+        // Reload the map, so that it has every shard that was written until standalone mode ended.
         let map = self.control.map();
         self.replicate_shards(local, &map)?;
         Ok(Some(map))
     }
 
-    /// What this node wrote alone becomes the groups': all of it at once, and durably, before any of their members does anything.
+    /// Converts all data written in standalone mode to replicated shards, atomically and durably, before any
+    /// replica starts.
     fn replicate_shards(&self, local: &LocalStore, map: &Map) -> Result<()> {
         if self.transferred.get().is_some() {
             return Ok(());
         }
         let mut shards = BTreeMap::new();
         let mut batch = Batch::new();
-        // Above all op ids that were used. The log has them before this, so they are durable with it.
+        // The new epoch is above all op ids used so far. Their writes precede this batch in the log, so they
+        // become durable with it.
         let epoch = local.system.next_epoch(&mut batch)?;
         let epoch = u32::try_from(epoch)
             .ok()
             .and_then(Epoch::new)
-            .ok_or_else(|| Error::Storage(format!("epoch {epoch} is none that groups could go on from")))?;
-        for (shard, row) in &map.shards {
+            .ok_or_else(|| Error::Storage(format!("epoch {epoch} is too high for replication")))?;
+        for (shard, row) in &map.groups {
             if row.members().as_slice() != [self.me] {
                 continue;
             }
-            let converted = ShardReplica::convert(&self.parts(*shard), epoch, local.time.now(), &mut batch)?;
-            shards.extend(converted.map(|op| (*shard, op)));
+            let group = group_of(*shard, row);
+            if let Some(op) = ShardReplica::convert(&self.parts(group), epoch, local.time.now(), &mut batch)?
+            {
+                shards.insert(*shard, op);
+                self.note_tombstones_known_after(group.shards, OpId::ZERO);
+            }
         }
         if !shards.is_empty() || !local.system.is_replicated()? {
             local.system.put_replicated(&mut batch);
@@ -94,7 +104,7 @@ impl Cluster {
             tracing::info!(
                 event = "became_replicated",
                 shards = shards.len(),
-                "what this node wrote alone is kept by groups from now on"
+                "the data written in standalone mode is now in replicated shards"
             );
         }
         let _ = self.transferred.set(shards);

@@ -6,10 +6,13 @@ use kvorum_sync::Moment;
 #[derive(Default)]
 pub(super) struct ShardSizes {
     pub(super) measured: Moment,
+    /// The number of shards that were measured.
+    pub(super) shards: usize,
     pub(super) bytes: Vec<(u16, u64)>,
 }
 
-/// The result of the last check for writers that this node cannot reach.
+/// The state of the periodic check that invalidates client-side caches when an unreachable node may have
+/// written keys without notifying this one.
 #[derive(Default)]
 pub(super) struct UnreachedWriters {
     pub(super) was_any_unreachable: bool,

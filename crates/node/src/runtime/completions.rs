@@ -1,5 +1,6 @@
-//! Requests that wait for answers of shards. A request takes a [`Completion`], and from it one [`Token`] for every answer that it expects; the tokens
-//! travel through the shards, and [`Completions::complete`] brings each answer back, from whatever thread.
+//! Matches results from groups to the requests that wait for them. A request creates a [`Completion`] and
+//! takes one [`Token`] from it for each expected result. The tokens pass through the groups, and
+//! [`Completions::complete`] delivers each result, from any thread.
 
 use kvorum_sync::Token;
 use parking_lot::Mutex;
@@ -10,43 +11,44 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
 
-/// Answers that may be awaited at one time. More requests than that are refused as busy.
+/// The maximum number of outstanding results. Further requests are refused as busy.
 const TOKENS_MAX: usize = 1 << 20;
 
-/// Tables that are locked apart from each other: a wait's tokens are all in one of them.
+/// The number of independently locked tables. All tokens of one completion are in the same table.
 const STRIPES: usize = 16;
 
 const STRIPE_TOKENS_MAX: usize = TOKENS_MAX / STRIPES;
 const STRIPE_BITS: u32 = STRIPES.trailing_zeros();
-const PLACE_BITS: u32 = STRIPE_TOKENS_MAX.trailing_zeros();
+const SLOT_BITS: u32 = STRIPE_TOKENS_MAX.trailing_zeros();
 
-/// What is left of a token beside stripe and place says which use of the place it was.
-const _: () = assert!(STRIPE_BITS + PLACE_BITS <= 32 && STRIPES.is_power_of_two());
+/// The stripe and the slot index must fit into the low half of a token. The high half holds the generation.
+const _: () = assert!(STRIPE_BITS + SLOT_BITS <= 32 && STRIPES.is_power_of_two());
 
-/// All requests of a node that wait for answers of type `A`. Cheap to clone.
+/// The requests of a node that wait for results of type `A`. Cheap to clone.
 pub(crate) struct Completions<A> {
     shared: Arc<Shared<A>>,
 }
 
 struct Shared<A> {
     stripes: [Mutex<Stripe<A>>; STRIPES],
-    /// Where the next wait goes.
+    /// A round-robin counter that selects the independently locked table in which the next waiting request is
+    /// registered.
     next: AtomicUsize,
 }
 
 struct Stripe<A> {
-    places: Vec<Place<A>>,
+    places: Vec<Slot<A>>,
     free: Vec<u32>,
 }
 
-struct Place<A> {
-    /// Which use of the place this is: answers to an earlier one are dropped.
-    use_number: u32,
-    /// Whose answer it is, and the how manieth of its owner.
+struct Slot<A> {
+    /// The generation of the slot. Results for an earlier generation are dropped.
+    generation: u32,
+    /// The completion that waits for the result, and the index of the result in it.
     owner: Option<(Arc<Owner<A>>, usize)>,
 }
 
-/// What a wait and the threads that answer it share.
+/// The state shared by a completion and the threads that deliver its results.
 struct Owner<A> {
     state: Mutex<State<A>>,
 }
@@ -57,8 +59,8 @@ struct State<A> {
     waker: Option<Waker>,
 }
 
-/// A request's wait: resolves to its answers, in the order in which their tokens were taken, when
-/// all are there. Dropped earlier, it drops the answers that are still to come.
+/// A future that resolves to all expected results, in the order in which their tokens were taken. If it is
+/// dropped earlier, the outstanding results are discarded.
 pub(crate) struct Completion<A> {
     shared: Arc<Shared<A>>,
     owner: Arc<Owner<A>>,
@@ -81,7 +83,7 @@ impl<A> Default for Completions<A> {
 }
 
 impl<A> Completions<A> {
-    /// A wait that expects nothing yet.
+    /// Creates a completion that expects no results yet.
     pub(crate) fn begin(&self) -> Completion<A> {
         let state = State { answers: SmallVec::new(), missing: 0, waker: None };
         Completion {
@@ -92,12 +94,11 @@ impl<A> Completions<A> {
         }
     }
 
-    /// Brings an answer to its waiting request; it is dropped if it came before or the request has
-    /// gone.
+    /// Delivers a result to its request. A duplicate, or a result for a request that is gone, is dropped.
     pub(crate) fn complete(&self, token: Token, answer: A) {
-        let (stripe, index, use_number) = parts(token);
+        let (stripe, index, generation) = parts(token);
         let Some(stripe) = self.shared.stripes.get(stripe) else { return };
-        let found = stripe.lock().take(index, use_number);
+        let found = stripe.lock().take(index, generation);
         if let Some((owner, number)) = found {
             owner.answer(number, answer);
         }
@@ -105,7 +106,8 @@ impl<A> Completions<A> {
 }
 
 impl<A> Completion<A> {
-    /// A token for one more answer; `None` if the node waits for as many as it may. To be taken before the wait is awaited.
+    /// Returns a token for one more result, or `None` if too many are outstanding. Must be called before the
+    /// completion is awaited.
     pub(crate) fn token(&mut self) -> Option<Token> {
         let number = {
             let mut state = self.owner.state.lock();
@@ -115,18 +117,18 @@ impl<A> Completion<A> {
         };
         let entry = (Arc::clone(&self.owner), number);
         let added = self.shared.stripes.get(self.stripe).and_then(|stripe| stripe.lock().add(entry));
-        let Some((index, use_number)) = added else {
+        let Some((index, generation)) = added else {
             let mut state = self.owner.state.lock();
             state.answers.pop();
             state.missing -= 1;
             return None;
         };
-        let token = join(self.stripe, index, use_number);
+        let token = join(self.stripe, index, generation);
         self.tokens.push(token);
         Some(token)
     }
 
-    /// Whether it expects no answer at all.
+    /// Returns whether no result is expected.
     pub(crate) fn is_empty(&self) -> bool {
         self.tokens.is_empty()
     }
@@ -156,9 +158,9 @@ impl<A> Drop for Completion<A> {
         }
         let Some(stripe) = self.shared.stripes.get(self.stripe) else { return };
         for token in &self.tokens {
-            let (_, index, use_number) = parts(*token);
-            // Outside of the lock: what an answer holds is dropped with its owner.
-            let forgotten = stripe.lock().take(index, use_number);
+            let (_, index, generation) = parts(*token);
+            // Drop outside the lock, because dropping the owner also drops the results that it holds.
+            let forgotten = stripe.lock().take(index, generation);
             drop(forgotten);
         }
     }
@@ -180,38 +182,38 @@ impl<A> Owner<A> {
 }
 
 impl<A> Stripe<A> {
-    /// Answers the place and the number of its use.
+    /// Allocates a slot and returns its index and generation.
     fn add(&mut self, entry: (Arc<Owner<A>>, usize)) -> Option<(u32, u32)> {
         if let Some(free) = self.free.pop() {
             let index = self.places.get_mut(free as usize)?;
             index.owner = Some(entry);
-            return Some((free, index.use_number));
+            return Some((free, index.generation));
         }
         if self.places.len() == STRIPE_TOKENS_MAX {
             return None;
         }
-        self.places.push(Place { use_number: 1, owner: Some(entry) });
+        self.places.push(Slot { generation: 1, owner: Some(entry) });
         Some(((self.places.len() - 1) as u32, 1))
     }
 
-    fn take(&mut self, at: u32, use_number: u32) -> Option<(Arc<Owner<A>>, usize)> {
-        let index = self.places.get_mut(at as usize).filter(|index| index.use_number == use_number)?;
+    fn take(&mut self, at: u32, generation: u32) -> Option<(Arc<Owner<A>>, usize)> {
+        let index = self.places.get_mut(at as usize).filter(|index| index.generation == generation)?;
         let owner = index.owner.take()?;
-        index.use_number = index.use_number.wrapping_add(1);
+        index.generation = index.generation.wrapping_add(1);
         self.free.push(at);
         Some(owner)
     }
 }
 
-/// Use of the place (32 bits) · stripe · place in it.
-fn join(stripe: usize, index: u32, use_number: u32) -> Token {
-    Token((u64::from(use_number) << 32) | ((stripe as u64) << PLACE_BITS) | u64::from(index))
+/// Packs a token: generation (32 bits) · stripe · slot index.
+fn join(stripe: usize, index: u32, generation: u32) -> Token {
+    Token((u64::from(generation) << 32) | ((stripe as u64) << SLOT_BITS) | u64::from(index))
 }
 
 fn parts(token: Token) -> (usize, u32, u32) {
     let low = token.0 as u32;
-    let stripe = (low >> PLACE_BITS) as usize;
-    (stripe, low & ((1 << PLACE_BITS) - 1), (token.0 >> 32) as u32)
+    let stripe = (low >> SLOT_BITS) as usize;
+    (stripe, low & ((1 << SLOT_BITS) - 1), (token.0 >> 32) as u32)
 }
 
 #[cfg(test)]
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_come_in_the_order_of_their_tokens_and_wake_once() {
+    fn results_arrive_in_token_order_and_wake_the_waiter_once() {
         let (completions, count) = (Completions::default(), Arc::new(Count(AtomicUsize::new(0))));
         let mut wait = completions.begin();
         let tokens = [wait.token().unwrap(), wait.token().unwrap(), wait.token().unwrap()];
@@ -256,12 +258,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_a_dropped_wait_reaches_no_other_waiter() {
+    fn a_result_for_a_dropped_wait_reaches_no_other_waiter() {
         let (completions, count) = (Completions::default(), Arc::new(Count(AtomicUsize::new(0))));
         let dropped = wait_of_one(&completions);
         let stale = dropped.tokens[0];
         drop(dropped);
-        // Waits go round all stripes: one of these takes the place that was freed.
+        // Waiters are spread round robin over the independently locked tables (stripes), so one of these
+        // reuses the freed slot.
         let mut others: Vec<_> = (0..STRIPES).map(|_| completions.begin()).collect();
         let tokens: Vec<_> = others.iter_mut().map(|wait| wait.token().unwrap()).collect();
         assert!(tokens.iter().any(|token| token.0 as u32 == stale.0 as u32), "the place is used again");
@@ -284,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_answer_while_the_owner_waits() {
+    fn other_threads_complete_tokens_while_the_owner_waits() {
         let completions = Completions::default();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         for _ in 0..200 {

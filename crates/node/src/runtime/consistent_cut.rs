@@ -1,8 +1,9 @@
-//! A consistent cut through all strong shards of a cluster, for a backup: first all leaders pause,
-//! then each puts a mark into its log and continues.
+//! A consistent cut through all replica groups of a cluster, for a backup. First all leaders pause, then each
+//! appends a mark to its log and resumes.
 //!
-//! A write that is at or below its shard's mark was proposed before the last leader paused, so whatever its client had seen acknowledged before is at or
-//! below the marks of the other shards. That a mark was committed shows that its leader had no successor when it paused.
+//! A write at or below its group's mark was proposed before the last leader paused, so every write that its
+//! client had seen acknowledged is at or below the marks of the other groups. The commit of a mark proves
+//! that its leader had no successor when it paused.
 
 use super::Cluster;
 use kvorum_catalog::ShardId;
@@ -13,17 +14,19 @@ use kvorum_sync::{Moment, OpId, Token};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long shards wait at most for the mark that ends their pause: clients wait with them, and are not refused before far more time is over.
+/// The maximum time for which a group's writes stay paused for a backup. Clients wait meanwhile; their
+/// timeout is much longer.
 const PAUSE_MICROS_MAX: u64 = 1_000_000;
 
-/// How long a mark may take to be committed.
+/// The timeout for committing the empty log entry that marks a backup's position in a group.
 const MARKED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long the history behind a mark is kept, in case its release gets lost.
+/// How long a group retains its data as of a backup's log position if the request to release it is lost.
 const HISTORY_MICROS: u64 = 600_000_000;
 
 impl Cluster {
-    /// All shards that are led here take no writes until they are marked, for a second at most.
+    /// Pauses writes on all groups that this node leads until `mark_shards` is called, for at most one
+    /// second.
     pub(crate) fn pause_shards(self: &Arc<Self>) {
         let until = boot_time::now().after_micros(PAUSE_MICROS_MAX);
         for shard in self.open_shards() {
@@ -31,8 +34,9 @@ impl Cluster {
         }
     }
 
-    /// Marks all shards that are led here, and lets them take writes again. Answers them with the op ids of their marks; `None`: it was not paused until
-    /// then, or does not lead for sure.
+    /// Resumes all groups that this node leads, and appends to each an empty log entry that marks the
+    /// backup's position. Returns each shard with the op id of that entry, or with `None` if its pause had
+    /// expired or its leadership could not be confirmed.
     pub(crate) async fn mark_shards(self: &Arc<Self>, wall_ms: u64) -> Vec<(ShardId, Option<OpId>)> {
         let mut marked = Vec::new();
         self.with_outbound(|| {
@@ -41,27 +45,28 @@ impl Cluster {
                 let token = wait.token();
                 let mark = |replica: &mut ShardReplica, now, out: &mut Outbox| {
                     let op = self.mark(replica, token, wall_ms, now, out);
-                    matches!(replica.role(), ReplicaRole::Leading { .. }).then_some(op)
+                    matches!(replica.role(), ReplicaRole::Leading { .. })
+                        .then_some((replica.group().shards, op))
                 };
-                if let Some(op) = self.with_replica(shard, mark).flatten() {
-                    marked.push((shard, op, wait));
+                if let Some((shards, op)) = self.with_replica(shard, mark).flatten() {
+                    marked.push((shards, op, wait));
                 }
             }
         });
         let until = tokio::time::Instant::now() + MARKED_WITHIN;
         let mut answers = Vec::with_capacity(marked.len());
-        for (shard, op, wait) in marked {
+        for (shards, op, wait) in marked {
             let done = match op {
                 Some(_) => tokio::time::timeout_at(until, wait).await.unwrap_or_default(),
                 None => Vec::new(),
             };
             let is_committed = matches!(done.as_slice(), [(_, Done::Committed)]);
-            answers.push((shard, op.filter(|_| is_committed)));
+            answers.extend(shards.iter().map(|shard| (shard, op.filter(|_| is_committed))));
         }
         answers
     }
 
-    /// An item that writes nothing.
+    /// Resumes a replica and proposes an empty log entry that marks the backup's position.
     fn mark(
         &self,
         replica: &mut ShardReplica,

@@ -1,4 +1,4 @@
-//! The control plane's door to the transport.
+//! Connects the control plane to the transport.
 
 use bytes::Bytes;
 use kvorum_control::{ClusterId, LinkError, Links, Pending};
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The control plane's view of the transport.
 pub(crate) struct ControlLinks {
     transport: Transport,
-    /// What this node says of itself.
+    /// The identity that this node presents to its peers.
     identity: Mutex<Identity>,
 }
 

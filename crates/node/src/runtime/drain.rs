@@ -1,4 +1,5 @@
-//! What a node leads goes to others, with nothing left unknown: at its end, and when an operator wants it to lead nothing.
+//! Graceful transfer of leadership, which leaves no write with an unknown outcome. Used at shutdown and when
+//! an operator drains the node.
 
 use super::Cluster;
 use kvorum_catalog::ShardId;
@@ -8,12 +9,13 @@ use kvorum_sync::{StepDown, StoreId};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the others may take to take over: a few elections of the control plane. Then it ends all the same.
+/// The time that other nodes get to take over: a few elections of the control plane. After that the node
+/// shuts down anyway.
 const DRAIN_WITHIN: Duration = Duration::from_secs(6);
 
 impl Cluster {
-    /// Transfers this node's leadership, and waits until others lead. Shards without another
-    /// possible leader stay. Blocks.
+    /// Transfers this node's leadership and blocks until other nodes lead. Groups without another possible
+    /// leader are skipped.
     pub(crate) fn drain(self: &Arc<Self>) {
         let map = self.control.map();
         let shards: Vec<ShardId> = self
@@ -27,9 +29,10 @@ impl Cluster {
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_time().build() else { return };
         let mut changes = self.control.changes();
         let transferred = async {
-            // Others may shut down meanwhile, and then there is no transfer target to wait for.
+            // Other nodes may shut down meanwhile, so stop waiting for a group once no node could take over
+            // its leadership.
             while shards.iter().any(|shard| self.leads(*shard) && self.has_transfer_target(&map, *shard)) {
-                // A new nomination is what deposes: the map says so a little earlier.
+                // A replica is deposed by a new nomination, which appears in the map slightly earlier.
                 let _ = tokio::time::timeout(Duration::from_millis(20), changes.changed()).await;
             }
         };
@@ -37,7 +40,7 @@ impl Cluster {
         if done.is_err() {
             tracing::warn!(
                 event = "leaders_not_transferred",
-                "leadership of all shards was not transferred within {} s: writes in flight may end unknown",
+                "leadership of all shards was not transferred within {} s: writes in flight may have an unknown outcome",
                 DRAIN_WITHIN.as_secs()
             );
         }
@@ -54,20 +57,21 @@ impl Cluster {
         })
     }
 
-    /// Transfers the leadership of every shard that another staying, reachable node could lead, if
-    /// the map says that this node is to lead nothing. What is in flight is settled first.
+    /// If the map marks this node as draining or leaving, transfers the leadership of every group that
+    /// another reachable, staying node could lead. Writes in flight are completed first.
     pub(super) fn retire(self: &Arc<Self>, map: &Map) {
         let state = map.state(self.me);
         if !matches!(state, NodeState::Draining | NodeState::Leaving) {
             return;
         }
         let stays = |store: &StoreId| {
-            map.state(*store).reluctance() < state.reluctance() && self.transport.is_up(*store)
+            map.state(*store).leader_rank() < state.leader_rank() && self.transport.is_up(*store)
         };
         let has_stayer = |shard: &ShardId| {
-            let row = map.shards.get(shard).filter(|row| row.is_led());
+            let row = map.groups.get(shard).filter(|row| row.is_led());
             row.is_some_and(|row| {
-                // Nominated are those of both lists.
+                // Only a node that is in both the acting replica set and the group's member list can be
+                // nominated as leader.
                 row.acting().as_slice().iter().any(|store| stays(store) && row.members().contains(*store))
             })
         };
@@ -80,22 +84,22 @@ impl Cluster {
         }
     }
 
-    /// Whether another member could lead whose store takes writes.
-    pub(crate) fn has_emptier(&self, shard: ShardId) -> bool {
+    /// Returns whether leadership can be transferred and another member's store accepts writes.
+    pub(crate) fn has_writable_successor(&self, shard: ShardId) -> bool {
         let map = self.control.map();
-        let members = map.shards.get(&shard).map(|row| row.acting().as_slice()).unwrap_or_default();
+        let members = map.groups.get(&shard).map(|row| row.acting().as_slice()).unwrap_or_default();
         let mut others = members.iter().filter(|store| **store != self.me);
         self.has_transfer_target(&map, shard) && others.any(|store| self.control.takes_writes(*store))
     }
 
-    /// Whether a majority of the shard's members would be left without this node.
+    /// Returns whether the other reachable members of the group form a majority.
     pub(super) fn has_transfer_target(&self, map: &Map, shard: ShardId) -> bool {
         self.lacks_for_majority(map, shard) == 0
     }
 
-    /// How many members a majority needs beyond the other ones that can be reached.
+    /// Returns how many members the other reachable members are short of a majority.
     fn lacks_for_majority(&self, map: &Map, shard: ShardId) -> usize {
-        let Some(row) = map.shards.get(&shard) else { return usize::MAX };
+        let Some(row) = map.groups.get(&shard) else { return usize::MAX };
         let members = row.acting();
         let others =
             members.as_slice().iter().filter(|store| **store != self.me && self.transport.is_up(**store));

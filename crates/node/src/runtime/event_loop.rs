@@ -1,4 +1,4 @@
-//! The runtime's own thread: ticks of busy shards, changes of the map, peers that connect and
+//! The event loop of the cluster runtime: ticks of busy groups, changes of the map, peers that connect and
 //! disconnect, and health checks.
 
 use super::Cluster;
@@ -13,34 +13,34 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// How often it looks around: what is repeated while it holds must be repeated well within the life of a report.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// The interval of the health checks. It must be well below the lifetime of the reports that they renew.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
 
-/// How long it waits before it tries again to do what the map asks and the store refused.
+/// The delay before retrying after the store failed to apply the cluster map.
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// How long another node may take to hear of subscriptions.
-const HEARD_WITHIN: Duration = Duration::from_secs(1);
+/// The timeout for sending subscriptions to another node.
+const SUBSCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// After how long it is tried again to tell them to a node that has not heard.
-const TELL_AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// The interval for resending subscriptions to nodes that have not confirmed them.
+const RESEND_AFTER: Duration = Duration::from_millis(500);
 
-/// Peers that connected or disconnected, still to be reported to the replicas. As many as there are
-/// nodes at most.
+/// Peers that have connected or disconnected and are yet to be reported to the replicas. At most one entry
+/// per node.
 #[derive(Default)]
-pub(super) struct Reached {
-    news: Mutex<BTreeMap<StoreId, News>>,
+pub(super) struct PeerEvents {
+    news: Mutex<BTreeMap<StoreId, PeerEvent>>,
     some: Notify,
 }
 
 #[derive(Default, Clone, Copy)]
-struct News {
-    /// Something in flight may have been lost, also if the peer is back by now.
+struct PeerEvent {
+    /// Whether messages in flight may have been lost, even if the peer has reconnected since.
     lost: bool,
     up: bool,
 }
 
-impl Reached {
+impl PeerEvents {
     pub(super) fn add(&self, store: StoreId, up: bool) {
         let mut news = self.news.lock();
         let of_store = news.entry(store).or_default();
@@ -50,7 +50,7 @@ impl Reached {
         self.some.notify_one();
     }
 
-    async fn next(&self) -> BTreeMap<StoreId, News> {
+    async fn next(&self) -> BTreeMap<StoreId, PeerEvent> {
         loop {
             let news = std::mem::take(&mut *self.news.lock());
             if !news.is_empty() {
@@ -61,11 +61,12 @@ impl Reached {
     }
 }
 
-/// Runs until the node ends.
+/// Runs the cluster runtime's event loop until the node stops: replica ticks, cluster map changes, peer
+/// events, health checks and the propagation of subscriptions.
 pub(super) async fn run(cluster: Arc<Cluster>, local: Weak<LocalStore>) {
     let mut stopped = cluster.stopped.subscribe();
     let ends = async move {
-        // An error says that the sender is gone, and with it the node.
+        // An error means that the sender, and with it the node, has been dropped.
         let _ = stopped.wait_for(|stopped| *stopped).await;
     };
     tokio::select! {
@@ -76,7 +77,7 @@ pub(super) async fn run(cluster: Arc<Cluster>, local: Weak<LocalStore>) {
         () = peers(&cluster) => {}
         () = reconcile(&cluster, &local) => {}
         () = look(&cluster) => {}
-        () = tell_subscriptions(&cluster) => {}
+        () = propagate_subscriptions(&cluster) => {}
     }
 }
 
@@ -93,7 +94,7 @@ async fn follow(cluster: &Arc<Cluster>) {
 
 async fn peers(cluster: &Arc<Cluster>) {
     loop {
-        for (store, News { lost, up }) in cluster.reached.next().await {
+        for (store, PeerEvent { lost, up }) in cluster.reached.next().await {
             if lost {
                 cluster.notify_peers(store, false);
             }
@@ -104,7 +105,8 @@ async fn peers(cluster: &Arc<Cluster>) {
     }
 }
 
-/// Opening and closing waits for the disk: apart from the thread on which time passes.
+/// Applies the cluster map on a blocking thread, because opening and closing replicas waits for the disk and
+/// must not delay ticks.
 async fn reconcile(cluster: &Arc<Cluster>, local: &Weak<LocalStore>) {
     loop {
         cluster.reconcile.notified().await;
@@ -112,30 +114,27 @@ async fn reconcile(cluster: &Arc<Cluster>, local: &Weak<LocalStore>) {
         let (cluster, local) = (Arc::clone(cluster), Weak::clone(local));
         let done = tokio::task::spawn_blocking(move || {
             OWN_THREAD.set(true);
-            local.upgrade().map_or(Ok(()), |local| cluster.make_true(&local, &cluster.control.map()))
+            local.upgrade().map_or(Ok(()), |local| cluster.apply_map_blocking(&local, &cluster.control.map()))
         });
         if let Ok(Err(error)) = done.await {
-            tracing::error!(
-                event = "map_not_followed",
-                "what the cluster map asks of this node can't be done yet: {error}"
-            );
-            // The store may take writes again later, and the map need not change for that.
+            tracing::error!(event = "map_not_followed", "cannot apply the cluster map yet: {error}");
+            // The store may accept writes again without any change of the map.
             tokio::time::sleep(TRY_AGAIN_AFTER).await;
             again.reconcile.notify_one();
         }
     }
 }
 
-/// Tells the other nodes what this node's clients have subscribed to.
-async fn tell_subscriptions(cluster: &Arc<Cluster>) {
+/// Sends the subscriptions of this node's clients to the other nodes.
+async fn propagate_subscriptions(cluster: &Arc<Cluster>) {
     let (pubsub, transport) = (&cluster.pubsub, &cluster.transport);
-    // Sessions that began before this node could hear of it.
+    // Catch up on the connections that were established before this node could be notified.
     for peer in transport.stats().peers.iter().filter(|peer| peer.up) {
         pubsub.reach(peer.store, true);
     }
-    let mut again = tokio::time::interval(TELL_AGAIN_AFTER);
+    let mut again = tokio::time::interval(RESEND_AFTER);
     again.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    // Each node is told by itself: one that does not answer holds up no other.
+    // Call the nodes concurrently, so that an unresponsive one delays no other.
     let mut calls = JoinSet::new();
     loop {
         tokio::select! {
@@ -145,7 +144,8 @@ async fn tell_subscriptions(cluster: &Arc<Cluster>) {
                 let (missed, everything) = pubsub.take_missed();
                 for store in missed {
                     let sent = transport.send(store, Lane::Data(0), Channel::Forward, everything.clone());
-                    // A node that can't be reached drops its copies by itself.
+                    // Retry a failed send later, unless the node is unreachable: such a node invalidates its
+                    // clients' caches by itself.
                     if matches!(sent, Err(reason) if reason != NotSent::Down) {
                         pubsub.add_missed(store);
                     }
@@ -155,14 +155,14 @@ async fn tell_subscriptions(cluster: &Arc<Cluster>) {
         }
         for part in pubsub.parts() {
             let body = part.body.clone();
-            let call = transport.call(part.to, Lane::Data(0), Channel::Forward, body, HEARD_WITHIN);
+            let call = transport.call(part.to, Lane::Data(0), Channel::Forward, body, SUBSCRIPTIONS_TIMEOUT);
             calls.spawn(async move { (part, call.await) });
         }
     }
 }
 
 async fn look(cluster: &Arc<Cluster>) {
-    let mut interval = tokio::time::interval(LOOK_EVERY);
+    let mut interval = tokio::time::interval(CHECK_EVERY);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;

@@ -1,10 +1,9 @@
-//! Group commit: the log is written and synced for all shards of a replicated node by one thread at
-//! a time, the commit leader, which then notifies each shard. Meanwhile the records of the next
-//! group gather.
+//! Group commit for all replicas of a replicated node. One thread at a time, the commit leader, writes and
+//! syncs the log and then notifies each replica. Meanwhile the records of the next group accumulate.
 //!
-//! While the disk is quick, the leader is a thread that wrote some of the records, after it has
-//! executed all that is ready: it need not wake another one, and what comes while it syncs makes
-//! one group. With a slow disk only the log's own thread waits.
+//! While the disk is fast, the leader is one of the threads that wrote the records, after it has executed all
+//! its ready work. This saves a wakeup, and whatever arrives during the sync forms the next group. With a
+//! slow disk, only the dedicated log thread waits for syncs.
 
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
@@ -14,24 +13,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Up to how long groups may have taken lately, on average, for threads with other work to sync the log, in microseconds. Where more threads want to run
-/// than can, that is the device's own time and several waits for the processor.
+/// The highest average group latency, in microseconds, at which threads with other work still sync the log.
+/// On an oversubscribed CPU, this covers the device's latency plus several scheduling delays.
 const QUICK_MICROS_MAX: u64 = 2000;
 
-/// The shards with records that are not known to be durable yet.
+/// Tracks the replicas with records that are not yet known to be durable.
 #[derive(Default)]
 pub(crate) struct GroupCommit {
     state: Mutex<State>,
     changed: Condvar,
-    /// How long groups took lately, in microseconds: a slow one shows at once, and fades.
+    /// The recent latency of a group commit in microseconds. It rises immediately after a slow one and then
+    /// decays.
     sync_micros: AtomicU64,
-    /// The same on average, for which one slow group says little.
+    /// The moving average of the group commit latency, on which a single slow sync has little effect.
     mean_micros: AtomicU64,
 }
 
 #[derive(Default)]
 struct State {
-    /// For each shard its last record. As many as there are shards at most.
+    /// The sequence of each replica's last record.
     in_flight: BTreeMap<ShardId, Sequence>,
     highest: Sequence,
     leader: Leader,
@@ -41,42 +41,44 @@ struct State {
 /// The commit leader of the records in flight.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Leader {
-    /// There are none.
+    /// No records are in flight.
     #[default]
     Vacant,
-    /// The log's own thread, which has been woken.
+    /// The dedicated log thread has been woken to write and sync the log.
     Own,
-    /// The holder of the [`CommitLeader`].
+    /// The commit leader is the thread that holds the [`CommitLeader`] guard.
     Promised,
-    /// A thread syncs, and will sync the next ones as well.
+    /// A thread is syncing, and will arrange the sync of the next group too.
     Leading,
 }
 
-/// The commit leader: it has to write and sync the log soon. Dropped, it is left to the log's own thread.
-#[must_use = "others rely on it"]
+/// The obligation to write and sync the log soon. Dropping it passes the obligation to the log thread.
+#[must_use = "other writers wait for this sync"]
 pub(crate) struct CommitLeader {
     group_commit: Arc<GroupCommit>,
     done: bool,
 }
 
-/// What came of a group.
+/// The outcome of a group commit.
 pub(crate) enum Committed<'p> {
-    /// Everything up to the sequence is durable: these shards are to be notified.
+    /// Everything up to the sequence is durable, and these replicas must be notified.
     Durable(&'p [ShardId], Sequence),
-    /// The log failed: nothing becomes durable any more. Which of what was written is on disk shows when the store is opened again.
+    /// The log has failed, so nothing more becomes durable. Which records reached the disk is known only
+    /// after the store is reopened.
     Failed(kvorum_engine::Error),
 }
 
 impl GroupCommit {
-    /// Shards wrote records at these sequences and are to be notified when they are durable.
+    /// Registers records that replicas have written at these sequences. The replicas are notified when the
+    /// records are durable.
     pub(crate) fn wrote(&self, records: &[(ShardId, Sequence)]) {
         if self.add(records, Leader::Own) {
             self.changed.notify_one();
         }
     }
 
-    /// As [`GroupCommit::wrote`], on a thread that may sync the log itself as long as that is
-    /// quick. Makes it the commit leader, unless there is one already.
+    /// Like [`GroupCommit::wrote`], for a thread that can sync the log itself. The caller becomes the commit
+    /// leader if syncs are fast and there is no leader yet.
     pub(crate) fn wrote_here(self: &Arc<Self>, records: &[(ShardId, Sequence)]) -> Option<CommitLeader> {
         if self.is_quick() {
             let begins = self.add(records, Leader::Promised);
@@ -90,7 +92,7 @@ impl GroupCommit {
         self.mean_micros.load(Relaxed) <= QUICK_MICROS_MAX
     }
 
-    /// Whether the records in flight had no commit leader: it is `leader` from here on.
+    /// Registers the records. If there was no commit leader, appoints `leader` and returns `true`.
     fn add(&self, records: &[(ShardId, Sequence)], leader: Leader) -> bool {
         if records.is_empty() {
             return false;
@@ -108,14 +110,14 @@ impl GroupCommit {
         is_vacant
     }
 
-    /// Ends [`GroupCommit::run`] after the group in hand.
+    /// Makes [`GroupCommit::run`] return after the group commit in progress.
     pub(crate) fn stop(&self) {
         self.state.lock().stopped = true;
         self.changed.notify_all();
     }
 
-    /// Syncs group after group until it is stopped. `tell` gets the outcome of each group, the
-    /// shards in order.
+    /// Runs one group commit after another until stopped. `tell` receives the outcome of each, with the
+    /// affected replicas in order.
     pub(crate) fn run(&self, store: &Store, tell: &mut dyn FnMut(Committed<'_>)) {
         let mut shards = Vec::new();
         while let Some(target) = self.next() {
@@ -124,7 +126,7 @@ impl GroupCommit {
         }
     }
 
-    /// Makes one group durable, up to this sequence at least.
+    /// Runs one group commit, which makes the write-ahead log durable at least up to `target`.
     fn group(
         &self,
         store: &Store,
@@ -149,7 +151,8 @@ impl GroupCommit {
         }
     }
 
-    /// A group is done. Whether there are records in flight: `next` sees to them.
+    /// Finishes a group commit. Returns whether more log records wait for a sync, in which case `next`
+    /// becomes responsible for it.
     fn end(&self, next: Leader) -> bool {
         let mut state = self.state.lock();
         let more = !state.in_flight.is_empty() && !state.stopped;
@@ -157,8 +160,8 @@ impl GroupCommit {
         more
     }
 
-    /// How long it took lately to make a group durable, in microseconds; 0 before the first one. To be asked now and then, a few times a second: while
-    /// there is nothing to make durable, what was slow once fades.
+    /// Returns the recent latency of a group commit in microseconds, or 0 before the first one. Meant to be
+    /// called a few times per second: while nothing is in flight, each call decays the value.
     pub(crate) fn sync_micros(&self) -> u64 {
         if !self.state.lock().in_flight.is_empty() {
             return self.sync_micros.load(Relaxed);
@@ -167,16 +170,17 @@ impl GroupCommit {
         self.sync_micros.fetch_update(Relaxed, Relaxed, |before| Some(faded(before))).unwrap_or_default()
     }
 
-    /// Records how long a group took. Only the commit leader reports it.
+    /// Records the latency of a group commit. Only the thread that synced the log calls this.
     fn took(&self, micros: u64) {
         let mean = |before: u64| (before * 7 + micros) / 8;
         let seen = |before: u64| if micros > before { micros } else { mean(before) };
-        // The closures always answer.
+        // The updates cannot fail, because the closures never return `None`.
         let _ = self.sync_micros.fetch_update(Relaxed, Relaxed, |before| Some(seen(before)));
         let _ = self.mean_micros.fetch_update(Relaxed, Relaxed, |before| Some(mean(before)));
     }
 
-    /// Waits for something to do: the sequence that must become durable. `None`: stopped.
+    /// Waits until the log thread has to sync, and returns the log sequence that must become durable, or
+    /// `None` once stopped.
     fn next(&self) -> Option<Sequence> {
         let mut state = self.state.lock();
         while state.leader != Leader::Own && !state.stopped {
@@ -189,7 +193,8 @@ impl GroupCommit {
         Some(state.highest)
     }
 
-    /// The thread that promised to lead begins.
+    /// Starts a group commit on the thread that holds the `CommitLeader`. Returns the log sequence that must
+    /// become durable, or `None` once stopped.
     fn begin(&self) -> Option<Sequence> {
         let mut state = self.state.lock();
         if state.stopped {
@@ -199,7 +204,8 @@ impl GroupCommit {
         Some(state.highest)
     }
 
-    /// The shards with records in flight: all are notified, and those with later records stay.
+    /// Adds all replicas with records in flight to `shards`, and keeps tracking those with records after
+    /// `synced`.
     fn take(&self, synced: Sequence, shards: &mut Vec<ShardId>) {
         let mut state = self.state.lock();
         state.in_flight.retain(|shard, last| {
@@ -210,8 +216,8 @@ impl GroupCommit {
 }
 
 impl CommitLeader {
-    /// Writes and syncs the log for all records in flight, on this thread, and notifies their
-    /// shards. Makes it the commit leader again, if more came meanwhile.
+    /// Writes and syncs the log for all records in flight on this thread, and notifies their replicas. The
+    /// caller remains the commit leader if more records have arrived and syncs are still fast.
     pub(crate) fn lead(mut self, store: &Store, tell: &mut dyn FnMut(Committed<'_>)) -> Option<CommitLeader> {
         let target = self.group_commit.begin()?;
         self.group_commit.group(store, target, &mut Vec::new(), tell);
@@ -237,7 +243,7 @@ mod tests {
     use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
     use kvorum_engine::{Attributes, Batch, Tree, TreeSettings};
 
-    /// One group as slow as that is enough.
+    /// A single group commit with this latency makes the disk count as slow.
     const SLOW_MICROS: u64 = QUICK_MICROS_MAX * 9;
 
     fn open(fs: &SimFs) -> (Store, Tree) {
@@ -259,8 +265,8 @@ mod tests {
         group_commit.wrote(&[(second, write(&store, &tree, 2))]);
         let mut told = Vec::new();
         let mut later = 0;
-        group_commit.run(&store, &mut |pumped| {
-            let Committed::Durable(shards, synced) = pumped else { panic!("the log failed") };
+        group_commit.run(&store, &mut |committed| {
+            let Committed::Durable(shards, synced) = committed else { panic!("the log failed") };
             assert_eq!(synced, store.synced());
             told.push(shards.to_vec());
             if told.len() == 1 {
@@ -290,16 +296,16 @@ mod tests {
         assert!(group_commit.wrote_here(&[(second, write(&store, &tree, 2))]).is_none(), "one is enough");
         group_commit.wrote(&[(second, write(&store, &tree, 3))]);
         let mut told = Vec::new();
-        let commit_leader = commit_leader.lead(&store, &mut |pumped| {
-            let Committed::Durable(shards, synced) = pumped else { panic!("the log failed") };
+        let commit_leader = commit_leader.lead(&store, &mut |committed| {
+            let Committed::Durable(shards, synced) = committed else { panic!("the log failed") };
             told.push((shards.to_vec(), synced));
             assert!(
                 group_commit.wrote_here(&[(first, write(&store, &tree, 4))]).is_none(),
                 "this thread syncs already"
             );
         });
-        let last = commit_leader.unwrap().lead(&store, &mut |pumped| {
-            let Committed::Durable(shards, synced) = pumped else { panic!("the log failed") };
+        let last = commit_leader.unwrap().lead(&store, &mut |committed| {
+            let Committed::Durable(shards, synced) = committed else { panic!("the log failed") };
             told.push((shards.to_vec(), synced));
         });
         assert!(last.is_none(), "nothing is left");
@@ -361,8 +367,8 @@ mod tests {
         let group_commit = GroupCommit::default();
         fs.inject(Fault::once(Operation::Sync, "wal"));
         group_commit.wrote(&[(shard_id(3), write(&store, &tree, 1))]);
-        group_commit.run(&store, &mut |pumped| {
-            let Committed::Failed(error) = pumped else { panic!("a failed sync made something durable") };
+        group_commit.run(&store, &mut |committed| {
+            let Committed::Failed(error) = committed else { panic!("a failed sync made something durable") };
             assert!(matches!(error, kvorum_engine::Error::Poisoned { .. }), "{error}");
             group_commit.stop();
         });

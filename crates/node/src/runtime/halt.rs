@@ -1,20 +1,20 @@
-//! Why a store takes no writes.
+//! Detects why a store refuses writes.
 
 use kvorum_engine::Store;
 use kvorum_engine::fs::Fs;
 use kvorum_sync::StepDown;
 
-/// Why the store takes no writes.
+/// The reason why the store refuses writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Halt {
-    /// A write or sync failed: for good, until the node is started again.
+    /// A write or sync has failed. This lasts until the node is restarted.
     Poisoned(String),
-    /// The disk is full: until there is space.
+    /// The disk is full. This lasts until space is freed.
     DiskFull(String),
 }
 
 impl Halt {
-    /// Why a store takes no writes now, if so.
+    /// Returns the reason why the store currently refuses writes, if it does.
     pub(crate) fn of(store: &Store, fs: &dyn Fs) -> Option<Halt> {
         match store.admission() {
             Ok(()) | Err(kvorum_engine::Error::Busy { .. }) => short_of_space(store, fs),
@@ -38,7 +38,8 @@ impl Halt {
     }
 }
 
-/// The store checks its device only now and then, by what it wrote: a leader must know at once.
+/// Checks the free disk space directly. The store checks it only occasionally, depending on how much it has
+/// written, but a leader must know immediately.
 fn short_of_space(store: &Store, fs: &dyn Fs) -> Option<Halt> {
     let (path, reserve) = (store.path(), store.settings().disk_reserve_bytes);
     let free = fs.free_bytes(path).ok().filter(|free| *free < reserve)?;

@@ -2,18 +2,18 @@
 
 use super::{Cluster, Halt};
 use kvorum_catalog::ShardId;
-use kvorum_control::{Report, ShardRow};
+use kvorum_control::{GroupRow, Report};
 use kvorum_replica::{Outbox, ReplicaInput, ReplicaRole};
 use kvorum_sync::{Ask, StepDown, StoreId};
 use std::sync::Arc;
 
 impl Cluster {
-    /// The shards that have a member here.
+    /// Returns the first shard of each group that has an open replica on this node.
     pub(crate) fn open_shards(&self) -> Vec<ShardId> {
-        self.open.lock().iter().copied().collect()
+        self.open.lock().keys().copied().collect()
     }
 
-    /// Notifies all replicas that a node can be reached, or can't any more.
+    /// Notifies all replicas that a node has become reachable or unreachable.
     pub(super) fn notify_peers(self: &Arc<Self>, store: StoreId, reachable: bool) {
         self.with_outbound(|| {
             for shard in self.open_shards() {
@@ -22,7 +22,7 @@ impl Cluster {
         });
     }
 
-    /// Ticks busy shards. Those that are busy still stay in the list.
+    /// Ticks the given groups and removes those that have become idle from the list.
     pub(super) fn tick_all(self: &Arc<Self>, shards: &mut Vec<ShardId>) {
         self.with_outbound(|| shards.retain(|shard| self.tick(*shard)));
     }
@@ -37,19 +37,20 @@ impl Cluster {
                 !replica.is_idle()
             });
             if !is_busy {
-                index.rests();
+                index.stop_ticking();
             }
             is_busy
         };
-        self.do_all(shard, out);
+        self.execute_outputs(shard, out);
         is_busy
     }
 
-    /// Repeats what holds still, and looks how the store is.
+    /// Checks the store and renews the reports to the control plane that still apply.
     pub(super) fn check_health(self: &Arc<Self>) {
-        self.look_at_store();
+        self.check_store();
         self.notify_refused();
-        self.tell_led();
+        self.check_closed_jobs();
+        self.log_led_shards();
         if self.holds_nominations() {
             self.follow();
         }
@@ -71,14 +72,15 @@ impl Cluster {
             if let Some(report) = self.unresponsive_leader(shard) {
                 self.control.report(&report);
             }
-            let learners = map.shards.get(&shard).filter(|row| !row.learners.as_slice().is_empty());
+            let learners = map.groups.get(&shard).filter(|row| !row.learners.as_slice().is_empty());
             if let Some(row) = learners {
-                self.look_at_learners(shard, row);
+                self.report_ready_learners(shard, row);
             }
         }
     }
 
-    /// The report of a member whose leader can't be reached: it is to be repeated while that holds.
+    /// Returns a report if the replica cannot reach its leader. It must be repeated for as long as that
+    /// lasts.
     fn unresponsive_leader(&self, shard: ShardId) -> Option<Report> {
         let writer = self.table.shard(shard)?.latch();
         let replica = writer.replica.as_deref()?;
@@ -87,7 +89,7 @@ impl Cluster {
         is_alone.then_some(Report::LeaderMissing { shard, epoch, at })
     }
 
-    fn look_at_learners(&self, shard: ShardId, row: &ShardRow) {
+    fn report_ready_learners(&self, shard: ShardId, row: &GroupRow) {
         let Some(index) = self.table.shard(shard) else { return };
         let writer = index.latch();
         let Some(replica) = writer.replica.as_deref() else { return };
@@ -97,7 +99,7 @@ impl Cluster {
         }
     }
 
-    /// A replica is halted, because the store refused its record.
+    /// Handles a replica that has halted because the store refused its record.
     pub(super) fn halted(self: &Arc<Self>, shard: ShardId, error: &kvorum_engine::Error) {
         let name = self.name_of_shard(shard);
         tracing::warn!(
@@ -105,7 +107,7 @@ impl Cluster {
             shard = name,
             "the store refused a record of the shard {name}, whose replica is halted here: {error}"
         );
-        self.still.lock().insert(shard);
+        self.halted_shards.lock().insert(shard);
         let found = match error {
             kvorum_engine::Error::DiskFull { .. } => Some(Halt::DiskFull(error.to_string())),
             kvorum_engine::Error::Poisoned { .. } => Some(Halt::Poisoned(error.to_string())),
@@ -116,28 +118,28 @@ impl Cluster {
         }
     }
 
-    fn look_at_store(self: &Arc<Self>) {
+    fn check_store(self: &Arc<Self>) {
         let found = Halt::of(&self.store, &*self.fs);
         let takes_writes = found.is_none();
         self.set_halt(found);
         self.step_down();
-        let still: Vec<ShardId> = self.still.lock().iter().copied().collect();
-        if still.is_empty() {
+        let halted_shards: Vec<ShardId> = self.halted_shards.lock().iter().copied().collect();
+        if halted_shards.is_empty() {
             return;
         }
         if takes_writes {
-            // Opened again from what is durable, as after a crash.
-            for shard in still {
+            // Reopen the replicas from their durable state, as after a crash.
+            for shard in halted_shards {
                 self.close_replica(shard);
             }
             self.reconcile.notify_one();
             return;
         }
-        // They can't speak for themselves.
+        // Halted replicas cannot ask to step down, so ask on their behalf.
         let map = self.control.map();
         let why = self.halt.lock().as_ref().map_or(StepDown::Poisoned, Halt::step_down);
-        for shard in still {
-            if let Some((above, manager)) = map.shards.get(&shard).and_then(ShardRow::manager)
+        for shard in halted_shards {
+            if let Some((above, manager)) = map.groups.get(&shard).and_then(GroupRow::manager)
                 && manager == self.me
             {
                 self.control.report(&Report::Wants { shard, above, why: Ask::StepDown(why) });
@@ -145,7 +147,7 @@ impl Cluster {
         }
     }
 
-    /// The store takes no writes, or takes them again: what others can lead they are to lead.
+    /// Records whether the store refuses writes. If it has begun to, transfers leadership where possible.
     pub(super) fn set_halt(self: &Arc<Self>, found: Option<Halt>) {
         let halts = found.is_some();
         {
@@ -160,15 +162,15 @@ impl Cluster {
         }
     }
 
-    /// Asks for other leaders as long as the store takes no writes. Shards without a transfer
-    /// target, or that did not lead yet, ask again later.
+    /// Asks for other leaders while the store refuses writes. Groups that have no transfer target, or do not
+    /// lead yet, are retried by the next health check.
     fn step_down(self: &Arc<Self>) {
         let Some(why) = self.halt.lock().as_ref().map(Halt::step_down) else { return };
         let map = self.control.map();
         for shard in self.open_shards() {
-            // Where all devices are full, one replica has to accept what deletes.
+            // If all disks are full, one replica has to keep leading in order to accept deletes.
             let has_better = match why {
-                StepDown::DiskFull => self.has_emptier(shard),
+                StepDown::DiskFull => self.has_writable_successor(shard),
                 _ => self.has_transfer_target(&map, shard),
             };
             if has_better {

@@ -1,4 +1,4 @@
-//! What arrives from other nodes, and to whom it goes.
+//! Dispatches messages and calls from other nodes.
 
 use super::Cluster;
 use crate::pubsub::wire::is_list;
@@ -8,20 +8,20 @@ use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, Handler, Identity, Pending};
 use std::sync::{Arc, OnceLock, Weak};
 
-/// Receives what the transport takes in. It exists before the node's part in the cluster does: what
-/// comes too early is lost, as on any network.
+/// The handler for the transport. It is created before the cluster runtime, and messages that arrive in
+/// between are dropped like lost packets.
 pub(super) struct Inbound<A> {
     me: StoreId,
     cluster: OnceLock<Weak<Cluster>>,
     answering: A,
 }
 
-/// Answers other nodes that ask for commands, or for a part of a backup: both need the whole node.
-pub(crate) trait Answering: Send + Sync + 'static {
-    /// Executes forwarded commands. An error says that none was looked at.
+/// Handles the calls that need access to the whole node: forwarded commands and backup requests.
+pub(crate) trait NodeHandler: Send + Sync + 'static {
+    /// Executes forwarded commands. An error means that none of them was executed.
     fn forwarded(&self, from: StoreId, body: Bytes) -> Pending<Result<Bytes, String>>;
 
-    /// Takes part in a backup of the cluster.
+    /// Handles a request that belongs to a backup of the cluster.
     fn backup(&self, from: StoreId, body: Bytes) -> Pending<Result<Bytes, String>>;
 }
 
@@ -39,7 +39,7 @@ impl<A> Inbound<A> {
     }
 }
 
-impl<A: Answering> Handler for Inbound<A> {
+impl<A: NodeHandler> Handler for Inbound<A> {
     fn message(&self, from: StoreId, lane: Lane, channel: Channel, body: Bytes) {
         let Some(cluster) = self.cluster() else { return };
         match channel {
@@ -49,7 +49,7 @@ impl<A: Answering> Handler for Inbound<A> {
             Channel::Forward => {
                 if let Err(reason) = cluster.pubsub.receive_message(&body) {
                     let from = cluster.control.name(from);
-                    tracing::warn!(from, reason, "a message for subscribers makes no sense: dropped");
+                    tracing::warn!(from, reason, "dropped a malformed pub/sub message");
                 }
             }
         }
@@ -60,7 +60,8 @@ impl<A: Answering> Handler for Inbound<A> {
         match channel {
             Channel::Control => Box::pin(async move { cluster.control.handle_call(from, &body).await }),
             Channel::Forward if is_list(&body) => {
-                // At once: the parts of a list count in their order.
+                // Process the call synchronously, because the messages of a subscription list must be applied
+                // in order.
                 let heard = cluster.pubsub.receive_list(from, body);
                 Box::pin(async move { heard })
             }
@@ -72,7 +73,7 @@ impl<A: Answering> Handler for Inbound<A> {
 
     fn non_peer_call(&self, _: &Identity, channel: Channel, body: Bytes) -> Pending<Result<Bytes, String>> {
         let Some(cluster) = self.cluster() else {
-            let answer = kvorum_control::answer_early(self.me, &body);
+            let answer = kvorum_control::answer_while_starting(self.me, &body);
             return Box::pin(async move { answer });
         };
         match channel {
@@ -102,7 +103,7 @@ impl<A: Answering> Handler for Inbound<A> {
         let Err(Error::Busy { retry_after }) = cluster.store.admission() else { return None };
         let capacity = cluster.store.room();
         Some(Box::pin(async move {
-            // The slowing of writes ends by the clock, too.
+            // Write throttling can also end by the passage of time, without a notification.
             let _ = tokio::time::timeout(retry_after, capacity).await;
         }))
     }

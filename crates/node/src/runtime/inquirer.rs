@@ -1,4 +1,4 @@
-//! Asks other nodes a question on behalf of a node that has no usable store.
+//! Queries other nodes on behalf of a node that has no usable store.
 
 use super::control_links::ControlLinks;
 use super::inbound::refuse;
@@ -17,10 +17,10 @@ pub(crate) struct Inquirer {
     runtime: Runtime,
 }
 
-/// Takes part in nothing.
-struct Absent;
+/// A handler that ignores all messages and refuses all calls.
+struct RefusingHandler;
 
-impl Handler for Absent {
+impl Handler for RefusingHandler {
     fn message(&self, _: StoreId, _: Lane, _: Channel, _: Bytes) {}
 
     fn call(&self, _: StoreId, _: Channel, _: Bytes) -> Pending<Result<Bytes, String>> {
@@ -46,14 +46,15 @@ impl Inquirer {
             transport_settings(settings, store.0),
             socket,
             identity.clone(),
-            std::sync::Arc::new(Absent),
+            std::sync::Arc::new(RefusingHandler),
         );
         let links = ControlLinks::new(transport.map_err(|error| failed(&error))?, identity);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         Ok(Inquirer { name, links, runtime: runtime.map_err(|error| failed(&error))? })
     }
 
-    /// Whether one of the nodes confirms that the cluster can do without this node's store; otherwise why not. Blocks.
+    /// Succeeds if one of the nodes confirms that the cluster can do without this node's store. Otherwise
+    /// returns the reasons. Blocks.
     pub(crate) fn may_be_replaced(&self, addresses: &[String]) -> Result<(), String> {
         let mut obstacles = Vec::new();
         for address in addresses {

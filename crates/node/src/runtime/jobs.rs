@@ -1,17 +1,18 @@
-//! Work of the shards that waits for the disk: reading pieces of a transfer, taking them in. A few threads, so that no transfer keeps a shard's
-//! latch or the log's thread waiting.
+//! A small thread pool for replicas' work that waits for the disk: reading and ingesting the chunks of a data
+//! transfer between replicas. It keeps transfers from blocking a group's latch or the log thread.
 
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// Jobs that wait at most. Each transfer has a few pieces in flight: more only come where very many shards are rebuilt at one time.
+/// The maximum number of queued jobs. Each data transfer between replicas has only a few chunks in flight, so
+/// this is reached only if very many replica groups are rebuilt at once.
 const JOBS_WAITING_MAX: usize = 4096;
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// The threads and their queue. Dropped, it finishes the running jobs and drops the others.
+/// The thread pool and its queue. Dropping it finishes the running jobs and discards the queued ones.
 pub(crate) struct Jobs {
     queue: Arc<Queue>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -42,7 +43,7 @@ impl Jobs {
         Ok(jobs)
     }
 
-    /// Hands a job to the threads, which do `work` with it. Gives the job back if too many wait, or the threads have ended.
+    /// Queues `job` to be processed by `work`. Returns the job if the queue is full or the pool has stopped.
     pub(crate) fn run<J: Send + 'static>(
         &self,
         job: J,
@@ -58,7 +59,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// Ends the threads and waits for them. A thread that ends them itself is not waited for.
+    /// Stops the threads and joins all of them except the calling thread.
     pub(crate) fn stop(&self) {
         {
             let mut state = self.queue.state.lock();
@@ -106,13 +107,13 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn jobs_run_side_by_side() {
+    fn jobs_run_concurrently() {
         let jobs = Jobs::start(2).unwrap();
         let (first, from_first) = mpsc::channel();
         let (second, from_second) = mpsc::channel();
         let done = Arc::new(Mutex::new(Vec::new()));
         let (one, two) = (Arc::clone(&done), Arc::clone(&done));
-        // Each waits for the other: on one thread neither would end.
+        // The jobs wait for each other, so on a single thread neither would finish.
         let first_job = move |()| {
             first.send(()).unwrap();
             from_second.recv().unwrap();
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded() {
+    fn the_job_queue_is_bounded() {
         let jobs = Jobs::start(1).unwrap();
         let (hold, held) = mpsc::channel::<()>();
         let (begun, begins) = mpsc::channel();

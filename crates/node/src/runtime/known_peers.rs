@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 pub(crate) const FILE: &str = "PEERS";
-/// Enough for the most nodes that a cluster can have, with the longest addresses.
+/// The maximum size of the `PEERS` file: enough for the largest possible cluster with the longest addresses.
 const BYTES_MAX: usize = 256 << 10;
 
-/// The addresses in the file and those in the settings. It is empty without the file, because the
-/// store then never had other nodes.
+/// Returns the addresses in the file and in the settings. The result is empty if the file is missing, because
+/// the store has then never had peers.
 pub(crate) fn read(fs: &dyn Fs, dir: &Path, settings: &ClusterSettings) -> Vec<String> {
     let Ok(file) = fs.open(&dir.join(FILE), false) else { return Vec::new() };
     let mut bytes = vec![0; BYTES_MAX];

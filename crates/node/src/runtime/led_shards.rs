@@ -1,21 +1,22 @@
-//! One log line for the shards that this node began to lead at about the same time: after the failure of another node these are many.
+//! Combines leadership gains that happen at about the same time into one log line. After the failure of
+//! another node there can be many.
 
 use super::Cluster;
 use kvorum_catalog::ShardId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// Shards that a line names.
+/// The maximum number of groups named in a line.
 const NAMED_MAX: usize = 8;
 
-/// What is still to be logged.
+/// The newly led groups that have not been logged yet.
 #[derive(Default)]
-pub(super) struct LedShards(Mutex<Led>);
+pub(super) struct LedShards(Mutex<UnloggedShards>);
 
 #[derive(Default)]
-struct Led {
+struct UnloggedShards {
     new: BTreeSet<ShardId>,
-    /// How many there were at the last look.
+    /// The number of newly led replica groups that were waiting to be logged at the last check.
     seen: usize,
 }
 
@@ -24,7 +25,8 @@ impl LedShards {
         self.0.lock().new.insert(shard);
     }
 
-    /// All of them, once no more have come since the last look.
+    /// Takes the newly led replica groups for logging. Returns none if more were added since the last check,
+    /// so that they end up in one line.
     fn take(&self) -> BTreeSet<ShardId> {
         let mut led = self.0.lock();
         let is_complete = led.seen == led.new.len();
@@ -34,20 +36,23 @@ impl LedShards {
 }
 
 impl Cluster {
-    /// Logs which shards this node has begun to lead.
-    pub(super) fn tell_led(&self) {
-        let led = self.led.take();
+    /// Logs which groups this node has begun to lead.
+    pub(super) fn log_led_shards(&self) {
+        let map = self.control.map();
+        // Some of the groups may have been merged since.
+        let led: BTreeSet<ShardId> =
+            self.led.take().into_iter().filter(|shard| map.groups.contains_key(shard)).collect();
         let names: Vec<_> = led.iter().take(NAMED_MAX).map(|shard| self.name_of_shard(*shard)).collect();
         let named = names.join(", ");
         match led.len() {
             0 => {}
-            1 => tracing::info!(event = "leader_changed", shard = named, "leads the shard {named} now"),
+            1 => tracing::info!(event = "leader_changed", shard = named, "leads the group {named} now"),
             all => {
                 let rest = if all > NAMED_MAX { ", …" } else { "" };
                 tracing::info!(
                     event = "leader_changed",
                     shard = named,
-                    "leads {all} more shards now: {named}{rest}"
+                    "leads {all} more groups now: {named}{rest}"
                 );
             }
         }
@@ -59,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_that_come_together_are_told_together() {
+    fn shards_added_in_quick_succession_are_reported_together() {
         let led = LedShards::default();
         let shard = |index| ShardId { namespace: 0, index };
         assert!(led.take().is_empty());

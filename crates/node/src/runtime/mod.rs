@@ -1,11 +1,12 @@
-//! What joins transport, control plane and the members of shards into a node of a cluster: threads, queues and clocks. It decides nothing.
+//! The cluster runtime: the threads, queues and timers that connect the transport, the control plane and the
+//! replicas of a node. It makes no protocol decisions.
 //!
 //! ```text
-//! peer-control              signs of life, promises       ─┐
-//! net-N                     commands, data of other nodes  ├─► a shard's member, one step under its latch ─► frames, answers, records, jobs
-//! shards                    ticks, the map, peers          │
-//! transfer-N                slow work that a member asked ─┤
-//! log                       records that became durable   ─┘
+//! peer-control  heartbeats, promises             ─┐
+//! net-N         commands, data from other nodes   ├─► one step of a replica ─► frames, results,
+//! shards        ticks, map changes, peer events   │   under its latch          log records, jobs
+//! transfer-N    results of disk-bound jobs        │
+//! log           records that became durable      ─┘
 //! ```
 
 mod admin;
@@ -17,6 +18,8 @@ mod control_links;
 mod drain;
 mod event_loop;
 mod group_commit;
+mod group_identity;
+mod group_status;
 mod halt;
 mod health_checks;
 mod inbound;
@@ -24,6 +27,7 @@ mod inquirer;
 mod jobs;
 pub(crate) mod known_peers;
 mod led_shards;
+mod open_replicas;
 mod outbound;
 mod own_thread;
 mod reconcile;
@@ -40,8 +44,9 @@ pub use admin::{Nodes, Removal};
 pub(crate) use completions::{Completion, Completions};
 #[cfg(test)]
 pub(crate) use control_links::ControlLinks;
+pub use group_status::GroupStatus;
 pub(crate) use halt::Halt;
-pub(crate) use inbound::{Answering, refuse};
+pub(crate) use inbound::{NodeHandler, refuse};
 pub(crate) use inquirer::Inquirer;
 pub(crate) use kvorum_catalog::boot_time::now;
 pub(crate) use outbound::with_data;
@@ -49,17 +54,17 @@ pub(crate) use start::store_id;
 pub use status::{ClusterStatus, LeavingStatus, NodeStatus, ReplicaStatus, ShardStatus, TransferStatus};
 
 use crate::namespaces::Table;
+use crate::namespaces::standalone::StandaloneMode;
 use crate::pubsub::PubSub;
-use crate::standalone::StandaloneMode;
-use event_loop::Reached;
+use event_loop::PeerEvents;
 use group_commit::GroupCommit;
 use jobs::Jobs;
-use kvorum_catalog::ShardId;
+use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::Control;
 use kvorum_engine::Store;
 use kvorum_engine::fs::Fs;
 use kvorum_leaderless::LeaderlessService;
-use kvorum_replica::{Done, HardStates, JobDone, ReplicaConfig};
+use kvorum_replica::{Done, Group, HardStates, JobDone, ReplicaConfig, RunningJobs};
 use kvorum_sync::{OpId, StoreId};
 use kvorum_transport::Transport;
 use led_shards::LedShards;
@@ -71,7 +76,7 @@ use std::thread::JoinHandle;
 use ticks::Ticks;
 use tokio::sync::{Notify, watch};
 
-/// A node's part in its cluster.
+/// The cluster runtime of a node.
 pub(crate) struct Cluster {
     pub(crate) me: StoreId,
     config: ReplicaConfig,
@@ -81,49 +86,55 @@ pub(crate) struct Cluster {
     rows: HardStates,
     pub(crate) transport: Transport,
     pub(crate) control: Control,
-    /// Whether it keeps all of them by itself.
+    /// Tracks whether this node is standalone or replicated.
     pub(crate) standalone: Arc<StandaloneMode>,
-    /// What it wrote alone, up to which op id, by shard. Set when groups have it.
+    /// The last op id that each shard wrote in standalone mode. Set once the shards have become replicated.
     pub(crate) transferred: OnceLock<BTreeMap<ShardId, OpId>>,
-    /// Its part in available namespaces.
+    /// The leaderless replication service for available namespaces.
     pub(crate) available: Arc<LeaderlessService>,
     pub(crate) pubsub: Arc<PubSub>,
-    /// Requests that wait for answers of members.
+    /// The requests that wait for results from replicas.
     pub(crate) completions: Completions<Done>,
-    /// Notified when a replica has capacity again, shows more, began to lead, or leads no more.
+    /// Notified when a replica regains capacity, makes more writes visible, or gains or loses leadership.
     pub(crate) moved: Notify,
     group_commit: Arc<GroupCommit>,
     ticks: Ticks,
     jobs: Jobs,
-    /// Jobs that did not fit into the queue, to be reported to their replicas. A few of each shard
-    /// at most.
+    /// Jobs that did not fit into the queue, to be reported to their replicas. At most a few per group.
     refused: Mutex<Vec<(ShardId, Box<JobDone>)>>,
-    /// Shards with a member here.
-    open: Mutex<BTreeSet<ShardId>>,
-    /// Shards whose replicas are halted, because the store refused their records.
-    still: Mutex<BTreeSet<ShardId>>,
-    /// Shards that others keep, of which nothing is here any more.
-    left: Mutex<BTreeSet<ShardId>>,
-    told: Mutex<reconcile::Told>,
-    /// The version of the libraries of functions that was noted in the store, in this life.
-    functions_noted: AtomicU64,
-    /// The version of the users that is in the store.
+    /// The groups with an open replica on this node, by their first shard.
+    open: Mutex<BTreeMap<ShardId, Group>>,
+    /// Groups whose replicas are halted, because the store refused their records.
+    halted_shards: Mutex<BTreeSet<ShardId>>,
+    /// The disk jobs of closed replicas that may still be running.
+    closed_jobs: Mutex<Vec<(ShardRange, RunningJobs)>>,
+    /// For shards without an open replica, the op id after which their trees have every tombstone. Without it,
+    /// a split, a merge or the end of standalone mode would abort each transaction that watches an absent key.
+    tombstones_known_after: Mutex<BTreeMap<ShardId, OpId>>,
+    /// The groups that are placed on other nodes and whose local data has been removed, by their first shard.
+    left: Mutex<BTreeMap<ShardId, Group>>,
+    told: Mutex<reconcile::DeliveredToReplicas>,
+    /// The version of the function libraries that this process has persisted in the store.
+    functions_stored: AtomicU64,
+    /// The version of the users that is persisted in the store.
     users_stored: AtomicU64,
+    /// The cluster version that this process has persisted in the store.
+    version_stored: std::sync::atomic::AtomicU16,
     following: Mutex<()>,
     halt: Mutex<Option<Halt>>,
     clock: Arc<dyn kvorum_engine::Clock>,
-    running_syncs: Arc<crate::measured_fs::RunningSyncs>,
+    running_syncs: Arc<crate::counters::measured_fs::RunningSyncs>,
     shard_sizes: Mutex<check_state::ShardSizes>,
     /// The addresses in the file of known peers.
     known_peers: Mutex<Option<Vec<String>>>,
     unreached_writers: Mutex<check_state::UnreachedWriters>,
     /// Set once this node has held all its replicas. Later moves of replicas do not make it unready.
     has_caught_up: std::sync::atomic::AtomicBool,
-    reached: Reached,
+    reached: PeerEvents,
     led: LedShards,
     reconcile: Notify,
     stopped: watch::Sender<bool>,
-    /// Tells when the control plane has ended.
+    /// Disconnects when the control plane has stopped.
     control_ended: Mutex<mpsc::Receiver<()>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }

@@ -1,6 +1,6 @@
-//! The outbound messages of a thread. A thread works in batches: a frame that came, a group that
-//! became durable, the commands that were ready. What replicas send to other nodes meanwhile goes
-//! out at the end of the batch, in one frame for each lane; then local waiters are woken.
+//! Per-thread batching of replica outputs. A batch covers one received frame, one group commit, or the
+//! commands that were ready. Messages to other nodes are sent at the end of the batch, in one frame per lane,
+//! and then local waiters are woken.
 
 use super::Cluster;
 use super::group_commit::CommitLeader;
@@ -13,19 +13,20 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// A frame goes out as soon as it is that long.
+/// A frame is sent early once it reaches this size.
 const FRAME_BYTES: usize = 256 << 10;
 
-/// What is wanted and was not done yet.
+/// The outputs of replicas, such as messages to other nodes, that a thread collects in order to process them
+/// together.
 struct Outbound {
-    /// Whose members want it. Tests have many nodes on one thread.
+    /// The node whose replicas produced the outputs. Tests run several nodes on one thread.
     me: StoreId,
     /// Whether this thread carries data and commands, see [`Cluster::with_outbound_data`].
     with_data: bool,
     frames: Vec<Frame>,
     written: Vec<(ShardId, Sequence)>,
     done: Vec<(Token, Done)>,
-    /// A replica has capacity again, shows more, began to lead, or leads no more.
+    /// Whether a replica regained capacity, made more writes visible, or gained or lost leadership.
     moved: bool,
 }
 
@@ -39,10 +40,10 @@ thread_local! {
     static TURN: RefCell<Option<Outbound>> = const { RefCell::new(None) };
 }
 
-/// Ends the turn also if what is done in it panics.
-struct Ending<'c>(&'c Arc<Cluster>);
+/// Flushes the batch on drop, so that it also ends on a panic.
+struct FlushGuard<'c>(&'c Arc<Cluster>);
 
-impl Drop for Ending<'_> {
+impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
         if let Some(turn) = TURN.take() {
             self.0.flush_outbound(turn);
@@ -51,19 +52,19 @@ impl Drop for Ending<'_> {
 }
 
 impl Cluster {
-    /// Does something in one turn, or in the one that this thread is in. It must not wait.
+    /// Runs `work` in this thread's current batch, or in a new one if there is none. `work` must not block.
     pub(crate) fn with_outbound<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
-        self.has_outbound(false, work)
+        self.in_outbound_batch(false, work)
     }
 
-    /// As [`Cluster::with_outbound`], on a thread that carries data and commands: small messages go
-    /// with the data instead of waking another thread, and this thread syncs the log afterwards, as
-    /// long as that is quick.
+    /// Like [`Cluster::with_outbound`], for a thread that executes commands and handles replicated data.
+    /// Small messages use the peer connection for data (the data lane) instead of waking another thread, and
+    /// this thread syncs the log afterwards, provided that syncs are fast.
     pub(crate) fn with_outbound_data<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
-        self.has_outbound(true, work)
+        self.in_outbound_batch(true, work)
     }
 
-    fn has_outbound<T>(self: &Arc<Self>, with_data: bool, work: impl FnOnce() -> T) -> T {
+    fn in_outbound_batch<T>(self: &Arc<Self>, with_data: bool, work: impl FnOnce() -> T) -> T {
         let begins = TURN.with_borrow_mut(|turn| {
             let begins = turn.is_none();
             if begins {
@@ -71,11 +72,12 @@ impl Cluster {
             }
             begins
         });
-        let _ending = begins.then(|| Ending(self));
+        let _ending = begins.then(|| FlushGuard(self));
         work()
     }
 
-    /// What a member wants: done at the end of the turn that this thread is in, else at once.
+    /// Adds a replica's outputs to this thread's current batch, or processes them immediately if there is
+    /// none.
     pub(super) fn want(
         self: &Arc<Self>,
         shard: ShardId,
@@ -106,7 +108,7 @@ impl Cluster {
     }
 
     fn flush_outbound(self: &Arc<Self>, turn: Outbound) {
-        // What others wait for comes first.
+        // Send first, because other nodes are waiting for the frames.
         turn.frames.into_iter().for_each(|frame| self.send_frame(frame));
         if turn.with_data {
             let commit_leader = self.group_commit.wrote_here(&turn.written);
@@ -122,23 +124,27 @@ impl Cluster {
         }
     }
 
-    /// Syncs the log on this thread, once it has seen to all that is ready: what that writes is in the same group.
+    /// Syncs the log on this thread after its other ready tasks have run, so that their writes join the same
+    /// group.
     fn sync_soon(self: &Arc<Self>, commit_leader: CommitLeader) {
-        // Without a runtime the log's own thread does it.
+        // Outside an async runtime, return and drop `commit_leader`, which passes the duty to sync to the
+        // dedicated log thread.
         let Ok(runtime) = Handle::try_current() else { return };
         let cluster = Arc::clone(self);
         runtime.spawn(async move {
             let mut commit_leader = Some(commit_leader);
             while let Some(now) = commit_leader {
                 gather(|| cluster.store.visible()).await;
-                // The lanes gather for as long. Their frames leave first, so that followers sync at the same time.
+                // While `gather` was yielding, the tasks that write to peer connections were collecting
+                // messages too. Yield once more to let them send first, so that the followers sync in
+                // parallel with this node.
                 tokio::task::yield_now().await;
-                commit_leader = now.lead(&cluster.store, &mut |pumped| cluster.pumped(&pumped));
+                commit_leader = now.lead(&cluster.store, &mut |committed| cluster.committed(&committed));
             }
         });
     }
 
-    /// What is not sent is lost as on any network: the protocol repeats it.
+    /// Sends a frame. A failure is treated as packet loss, which the protocol handles by retransmitting.
     fn send_frame(&self, Frame { to, lane, bytes }: Frame) {
         let _ = self.transport.send(to, lane, Channel::Shard, bytes.into());
     }
@@ -155,7 +161,7 @@ impl Outbound {
             let at = self.frame(send.to, self.lane(shard, send));
             let same = last.take().filter(|(before, _, _)| is_same_write(before, send));
             let range = match same {
-                // A write goes to all followers alike: it is put into bytes once.
+                // All followers get the same write, so encode it only once.
                 Some((_, from, range)) => self.copy(from, range, at),
                 None => {
                     let Some(frame) = self.frames.get_mut(at) else { return };
@@ -172,9 +178,9 @@ impl Outbound {
         }
     }
 
-    /// The lane of a message. Acknowledgements, and rounds that confirm reads, share the lane of
-    /// commands: with data they need no wakeup of their own. Rounds that the clock repeats take the
-    /// control lane, which nothing holds up, and so do the answers to them.
+    /// Returns the peer connection (lane) for a message. Acknowledgements and read confirmation rounds share
+    /// the data lane, where they need no separate wakeup. Rounds that a timer repeats, and the replies to
+    /// them, use the control lane, which is never congested.
     fn lane(&self, shard: ShardId, send: &Send) -> Lane {
         match (send.lane, &send.message.message) {
             (Lane::Control, Message::Ack { .. }) => with_data(shard),
@@ -186,7 +192,8 @@ impl Outbound {
         }
     }
 
-    /// The frame for a node: all data of a turn for it goes over one lane, that of the first.
+    /// Returns the index of the frame for a node, creating it if needed. All data that a batch sends to one
+    /// node uses the lane of the first message.
     fn frame(&mut self, to: StoreId, lane: Lane) -> usize {
         let is_data = |lane: Lane| lane != Lane::Control;
         let goes = |frame: &Frame| frame.to == to && is_data(frame.lane) == is_data(lane);
@@ -204,13 +211,14 @@ impl Outbound {
     }
 }
 
-/// The lane of what a shard's clients and replicas wait for: that of this thread, which then gets the answers, too.
+/// Returns the peer connection (lane) for latency-sensitive messages of a replica group. This thread's own
+/// lane is preferred, because the replies then arrive on this thread too.
 pub(crate) fn with_data(shard: ShardId) -> Lane {
-    // Else any of them; the shards are spread.
+    // A thread without a peer connection (lane) of its own spreads the replica groups over the data lanes.
     own_lane().unwrap_or(Lane::Data((shard.index % 64) as u8))
 }
 
-/// Whether two sends of one step carry the same write, of the same item, for two followers.
+/// Returns whether two sends of one step carry the same write to different followers.
 fn is_same_write(one: &Send, other: &Send) -> bool {
     let (
         Message::Write { item, commit_index, .. },
@@ -219,7 +227,7 @@ fn is_same_write(one: &Send, other: &Send) -> bool {
     else {
         return false;
     };
-    // An op id names one item for ever.
+    // Comparing op ids (epoch and serial number) suffices, because one is never reused for another log entry.
     let is_same_item = item.op == of_other.op && commit_index == at_other && one.to != other.to;
     let (payload, of_other) = (&one.message.payload, &other.message.payload);
     is_same_item && std::ptr::eq(payload.as_ptr(), of_other.as_ptr()) && payload.len() == of_other.len()

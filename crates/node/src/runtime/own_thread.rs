@@ -1,4 +1,4 @@
-//! Marks the threads of the runtime: one of them must not wait for the others' end.
+//! Marks the threads of the cluster runtime, which must not join each other.
 
 use std::cell::Cell;
 

@@ -1,22 +1,25 @@
-//! The members of this node's shards: one step each under its latch, then what they want is carried out.
+//! Drives this node's replicas. Each step runs under the group's latch, and its outputs are processed
+//! afterwards.
 
 use super::Cluster;
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
 use kvorum_control::Report;
-use kvorum_replica::{ControlReport, Job, Outbox, ReplicaInput, ShardReplica, wire};
+use kvorum_replica::{ControlReport, Group, Job, Outbox, ReplicaInput, ShardReplica, Trees, wire};
 use kvorum_sync::{Alarm, Confirmation, Lane, Message, Moment, StoreId};
 use std::sync::Arc;
 
 impl Cluster {
-    /// Takes in what the members of another node have to say.
+    /// Delivers a frame of messages from another node's replicas.
     pub(super) fn deliver(self: &Arc<Self>, from: StoreId, lane: Lane, body: &Bytes) {
         let step_all = || {
             for message in wire::messages(body) {
                 match message.and_then(|bytes| wire::decode(&bytes)) {
                     Ok((shard, message)) => {
-                        // What this node leads of the namespace has that much less space from now on, not only when it is measured.
+                        // Count the replicated write towards the namespace's size now, so that the shards
+                        // which this node leads in the namespace see the reduced space before the next
+                        // measurement.
                         if matches!(message.message, Message::Write { .. })
                             && let Some(namespace) = self.table.get(shard.namespace)
                         {
@@ -26,7 +29,7 @@ impl Cluster {
                     }
                     Err(expected) => {
                         let from = self.control.name(from);
-                        tracing::warn!(from, ?expected, "a message for a shard that makes no sense: dropped");
+                        tracing::warn!(from, ?expected, "dropped a malformed shard message");
                     }
                 }
             }
@@ -37,49 +40,54 @@ impl Cluster {
         }
     }
 
-    /// Steps the member of a shard and carries out what it wants. Nothing happens if there is none: it is not open yet, or not here any more.
+    /// Steps a group's replica and processes its outputs. Does nothing if the replica is not open yet or has
+    /// been removed.
     pub(crate) fn step(self: &Arc<Self>, shard: ShardId, input: ReplicaInput) {
         self.with_replica(shard, |replica, now, out| replica.step(now, input, out));
     }
 
-    /// Does something with the member of a shard under its latch, then carries out what it wants. `None` without a member.
+    /// Runs `work` on a group's replica under its latch, then processes the outputs. Returns `None` if this
+    /// node has no replica.
     pub(crate) fn with_replica<T>(
         self: &Arc<Self>,
         shard: ShardId,
         work: impl FnOnce(&mut ShardReplica, Moment, &mut Outbox) -> T,
     ) -> Option<T> {
-        let index = self.table.shard(shard)?;
+        let (first, index) = self.table.first_of_group(shard)?;
         let mut out = Outbox::default();
         let answer = {
             let mut writer = index.latch();
-            work(writer.replica.as_deref_mut()?, boot_time::now(), &mut out)
+            let replica =
+                writer.replica.as_deref_mut().filter(|replica| replica.group().shards.contains(shard))?;
+            work(replica, boot_time::now(), &mut out)
         };
-        self.execute_effects(shard, out);
+        self.execute_effects(first, out);
         Some(answer)
     }
 
-    /// The word of this node's replica of a shard for a read that has come to this node and goes to the leader.
+    /// Returns the local replica's confirmation of which leader it follows, for a read that arrived at this
+    /// node and is being forwarded to that leader. The confirmation can save the leader a quorum round.
     pub(crate) fn confirmation(&self, shard: ShardId) -> Option<Confirmation> {
-        self.table.shard(shard)?.latch().replica.as_deref()?.confirmation()
+        self.table.read_replica(shard, ShardReplica::confirmation)?
     }
 
-    /// Whether there is a member of the shard.
-    pub(super) fn has_replica(&self, shard: ShardId) -> bool {
-        self.open.lock().contains(&shard)
+    /// Returns whether this node has an open replica of exactly this group.
+    pub(super) fn has_replica(&self, group: Group) -> bool {
+        self.open.lock().get(&group.shards.first) == Some(&group)
     }
 
-    /// Carries out what a member wants, after its latch was given back.
+    /// Processes a replica's outputs. Must be called after its latch has been released.
     pub(crate) fn execute_effects(self: &Arc<Self>, shard: ShardId, out: Outbox) {
-        if self.table.shard(shard).is_some_and(crate::shard::Shard::begins_to_tick) {
+        if self.table.shard(shard).is_some_and(crate::namespaces::shard::Shard::start_ticking) {
             self.ticks.add(shard);
         }
-        self.do_all(shard, out);
+        self.execute_outputs(shard, out);
     }
 
-    /// As [`Cluster::execute_effects`], for a caller that knows whether the shard is busy.
-    pub(super) fn do_all(self: &Arc<Self>, shard: ShardId, out: Outbox) {
-        if let (Some(tree), Some(index)) = (&out.tree, self.table.shard(shard)) {
-            index.tree.replace(tree);
+    /// Like [`Cluster::execute_effects`], but the caller is responsible for scheduling the group's ticks.
+    pub(super) fn execute_outputs(self: &Arc<Self>, shard: ShardId, out: Outbox) {
+        if let Some(trees) = &out.trees {
+            self.publish_trees(shard, trees);
         }
         let moved = out.capacity || out.led || out.deposed || out.visible.is_some();
         self.want(shard, &out.sends, out.written, out.done, moved);
@@ -89,6 +97,7 @@ impl Cluster {
         for report in out.reports {
             self.control.report(&match report {
                 ControlReport::Led { epoch } => Report::Led { shard, epoch },
+                ControlReport::Sealed { epoch } => Report::Sealed { shard, epoch },
                 ControlReport::Wants { above, why } => Report::Wants { shard, above, why },
                 ControlReport::LeaderMissing { epoch, at } => Report::LeaderMissing { shard, epoch, at },
             });
@@ -98,7 +107,7 @@ impl Cluster {
             let name = self.name_of_shard(shard);
             tracing::warn!(
                 shard = name,
-                "the shard {name} is committed here up to {applied}, but its new leader lacks that"
+                "the shard {name} is committed here up to {applied}, but its new leader lacks those writes"
             );
             self.control.mark_diverged();
         }
@@ -111,10 +120,19 @@ impl Cluster {
         }
     }
 
-    /// The display name of a shard, as in `kvorum cluster status --shards`.
+    /// Returns the display name of the replica group of a shard, as in `kvorum cluster status --shards`.
     pub(super) fn name_of_shard(&self, shard: ShardId) -> String {
-        let namespace = self.table.get(shard.namespace).map(|namespace| namespace.name());
-        format!("{}/{}", namespace.unwrap_or_else(|| shard.namespace.to_string()), shard.index)
+        self.control.map().group_name(shard)
+    }
+
+    /// Makes a replica's trees the current ones of the shards from `first` on, for readers that hold no latch.
+    pub(super) fn publish_trees(&self, first: ShardId, trees: &Trees) {
+        for (index, tree) in (first.index..).zip(trees.as_slice()) {
+            self.table
+                .shard(ShardId { index, ..first })
+                .into_iter()
+                .for_each(|shard| shard.tree.replace(tree));
+        }
     }
 
     fn log_alarm(&self, shard: ShardId, alarm: Alarm) {
@@ -123,22 +141,23 @@ impl Cluster {
             Alarm::Digests(op) => tracing::error!(
                 event = "replica_differs",
                 shard,
-                "the shard {shard}: its replicas differ at {op}, and no majority says which is right: kvorum cluster verify"
+                "the shard {shard}: its replicas differ at {op}, and no majority agrees: run kvorum cluster verify"
             ),
             Alarm::Quarantined(store, op) => {
                 let node = self.control.name(store);
                 tracing::error!(
                     event = "replica_differs",
                     shard,
-                    "the shard {shard}: the replica of {node} differs from the others at {op}, and is made anew"
+                    "the shard {shard}: the replica of {node} differs from the others at {op}, and is being rebuilt"
                 );
             }
-            // The leader soon names a newer target. A replica that stays behind is listed as a problem.
-            Alarm::NoSource => tracing::debug!(shard, "no replica could serve a transfer; it is tried again"),
+            // Not worth a warning: the leader soon names a newer transfer target, and a replica that stays
+            // behind is listed as a problem.
+            Alarm::NoSource => tracing::debug!(shard, "no replica could serve a transfer; retrying"),
         }
     }
 
-    /// Hands a job to the threads for slow work; its end is the member's next input.
+    /// Submits a job to the thread pool. Its result is fed back to the replica as an input.
     fn begin(self: &Arc<Self>, shard: ShardId, job: Job) {
         let cluster = Arc::clone(self);
         let refused = self.jobs.run(job, move |job| {
@@ -146,8 +165,8 @@ impl Cluster {
             cluster.step(shard, ReplicaInput::JobDone(Box::new(done)));
         });
         if let Err(job) = refused {
-            // Reported later: a replica that asks again at once would be refused at once, in
-            // endless recursion.
+            // Report the refusal later. The replica would resubmit the job immediately and be refused again,
+            // recursing without end.
             self.refused.lock().push((shard, Box::new(job.refuse())));
         }
     }

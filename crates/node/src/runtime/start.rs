@@ -1,9 +1,9 @@
-//! How a node's part in its cluster begins, and how it ends.
+//! Starts and stops the cluster runtime of a node.
 
 use super::control_links::ControlLinks;
 use super::group_commit::Committed;
 use super::halt::Halt;
-use super::inbound::{Answering, Inbound};
+use super::inbound::{Inbound, NodeHandler};
 use super::jobs::Jobs;
 use super::own_thread::OWN_THREAD;
 use super::{Cluster, event_loop};
@@ -28,36 +28,38 @@ use std::thread::JoinHandle;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 
-/// Data lanes to each node at most. With more threads than that some share a lane.
+/// The maximum number of data lanes to each node. Additional threads share lanes.
 const LANES_MAX: u8 = 16;
 
-/// Threads for the slow work of members.
+/// The number of threads for the replicas' disk-bound jobs.
 const JOB_THREADS: usize = 2;
 
-/// The store's id as the protocols have it.
+/// Converts a store's id to the short form that the protocols use.
 pub(crate) fn store_id(id: [u8; 16]) -> StoreId {
     let (first, _) = id.split_first_chunk().unwrap_or((&[0; 8], &[]));
     StoreId(u64::from_le_bytes(*first))
 }
 
-/// Whether the store has a part in a cluster by now, and whether it has data. Refuses a store that can't be brought into this one.
-fn what_is_there(local: &LocalStore, settings: &ClusterSettings) -> Result<(bool, bool)> {
+/// Returns whether the store already has cluster state, and whether it has data. Fails if the store cannot
+/// join this cluster.
+fn inspect_store(local: &LocalStore, settings: &ClusterSettings) -> Result<(bool, bool)> {
     refuse_removed(local)?;
-    let begun = kvorum_control::has_something(&local.store)?;
+    let begun = kvorum_control::has_cluster_state(&local.store)?;
     let own = [SYSTEM_TREE, CONTROL_TREE, HINTS_TREE];
     let has_trees = local.store.tree_names().iter().any(|name| !own.contains(&&**name));
-    // Its users would be others than those of the cluster.
+    // Users count as data, because they would conflict with the cluster's users.
     let has_data = has_trees || !local.users.newest().is_untouched();
     if !begun && has_data && settings.bootstrap != Bootstrap::Alone {
         return Err(Error::Invalid(format!(
-            "{} has data, which can't be brought into a cluster of others: start it alone with --peer and let them join, or begin with an empty folder",
+            "{} has data, so it cannot join other nodes: start it by itself with --peer and let them join, or start with an empty directory",
             local.settings.data_dir.display()
         )));
     }
     Ok((begun, has_data))
 }
 
-/// A lane for each thread, so that what it sends and what comes back need no other one.
+/// Returns the number of data lanes: one per thread, so that requests and their replies involve no other
+/// thread.
 fn lanes(threads: usize) -> u8 {
     let default = TransportSettings::default().lanes;
     u8::try_from(threads).unwrap_or(LANES_MAX).clamp(default, LANES_MAX)
@@ -76,14 +78,15 @@ pub(super) fn transport_settings(settings: &ClusterSettings, seed: u64) -> Trans
 }
 
 impl Cluster {
-    /// Begins to listen, to speak, and to do what the map says. Does not wait for there to be a map.
+    /// Starts the transport, the control plane and the threads that apply the cluster map. Does not wait for
+    /// a map.
     pub(crate) fn start(
         local: &Arc<LocalStore>,
         settings: &ClusterSettings,
         synced_at_open: u64,
-        answering: impl Answering,
+        answering: impl NodeHandler,
     ) -> Result<Arc<Cluster>> {
-        let (begun, has_data) = what_is_there(local, settings)?;
+        let (begun, has_data) = inspect_store(local, settings)?;
         let (me, mut random) = (store_id(local.store_id), [0; 16]);
         getrandom::fill(&mut random).map_err(|error| failed("no random bytes", &io::Error::other(error)))?;
         let boot = u128::from_le_bytes(random) as u64;
@@ -102,7 +105,7 @@ impl Cluster {
             .map_err(|error| Error::Invalid(error.to_string()))?;
         let stopped = watch::Sender::new(false);
         let control_links = ControlLinks::new(transport.clone(), identity);
-        // What holds something stays as it is.
+        // Only an empty store takes the configured number of shards; existing data keeps its layout.
         let bootstrap = bootstrap(local, settings, begun);
         let is_founder =
             !begun && !has_data && matches!(bootstrap, ControlBootstrap::Alone | ControlBootstrap::Peers(_));
@@ -134,7 +137,7 @@ impl Cluster {
             transferred: Default::default(),
             available,
             pubsub: Arc::clone(&local.pubsub),
-            config: member_config(local),
+            config: replica_config(local),
             table: Arc::clone(&local.namespaces),
             store: local.store.clone(),
             fs: Arc::clone(&local.fs),
@@ -148,10 +151,13 @@ impl Cluster {
             jobs: Jobs::start(JOB_THREADS).map_err(|error| failed("threads", &error))?,
             refused: Mutex::default(),
             open: Mutex::default(),
-            still: Mutex::default(),
+            version_stored: std::sync::atomic::AtomicU16::new(0),
+            closed_jobs: Mutex::default(),
+            tombstones_known_after: Mutex::default(),
+            halted_shards: Mutex::default(),
             left: Mutex::default(),
             told: Mutex::default(),
-            functions_noted: Default::default(),
+            functions_stored: Default::default(),
             users_stored: Default::default(),
             following: Mutex::default(),
             halt: Mutex::default(),
@@ -174,7 +180,7 @@ impl Cluster {
         let cluster = Arc::clone(self);
         let group_commit = move || {
             let store = cluster.store.clone();
-            cluster.group_commit.run(&store, &mut |pumped| cluster.pumped(&pumped));
+            cluster.group_commit.run(&store, &mut |committed| cluster.committed(&committed));
         };
         let runtime = own_runtime()?;
         let (cluster, local) = (Arc::clone(self), Arc::downgrade(local));
@@ -187,7 +193,7 @@ impl Cluster {
             let _tasks = handle.enter();
             settling.run_durable_replies(&store);
         };
-        // Apart from the shards: comparing replicas reads much.
+        // Use a separate thread from the replicas, because comparing replicas reads a lot of data.
         let repair = move || {
             runtime.block_on(async move {
                 tokio::select! {
@@ -209,8 +215,8 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn pumped(self: &Arc<Self>, pumped: &Committed<'_>) {
-        match pumped {
+    pub(super) fn committed(self: &Arc<Self>, committed: &Committed<'_>) {
+        match committed {
             Committed::Durable(shards, synced) => {
                 self.with_outbound(|| {
                     shards.iter().for_each(|shard| self.step(*shard, ReplicaInput::Durable(*synced)));
@@ -221,14 +227,15 @@ impl Cluster {
         }
     }
 
-    /// Ends all threads and connections, without handing anything over: see [`Cluster::drain`]. Waits for their end, unless it is one of them
-    /// that ends them: the last handle of the node may have been its own.
+    /// Stops all threads and closes all connections without transferring leadership (see [`Cluster::drain`]).
+    /// Joins the threads unless the caller is one of them, which happens when such a thread drops the last
+    /// handle of the node.
     pub(crate) fn stop(&self) {
         if self.stopped.send_replace(true) {
             return;
         }
         if !OWN_THREAD.get() {
-            // It ends by itself, before its thread does.
+            // Let the control plane shut down before its thread is stopped.
             let _ = self.control_ended.lock().recv();
         }
         self.transport.stop();
@@ -244,10 +251,10 @@ impl Cluster {
     }
 }
 
-/// A store that has left its cluster for good is over.
+/// Fails if the store has been permanently removed from its cluster.
 fn refuse_removed(local: &LocalStore) -> Result<()> {
-    let removed =
-        kvorum_control::was_removed(&local.store).map_err(|error| failed("what it belonged to", &error))?;
+    let removed = kvorum_control::was_removed(&local.store)
+        .map_err(|error| failed("reading its cluster membership", &error))?;
     let folder = local.settings.data_dir.display();
     removed.map_or(Ok(()), |why| Err(Error::Invalid(format!("{folder}: {why}"))))
 }
@@ -257,18 +264,20 @@ fn tls(files: &PeerTls) -> TlsSettings {
     TlsSettings { certificate_file, key_file, authority_file }
 }
 
-fn member_config(local: &LocalStore) -> ReplicaConfig {
+fn replica_config(local: &LocalStore) -> ReplicaConfig {
     let mut config = ReplicaConfig::for_memory(local.settings.memory_bytes);
     config.core.time_lead_ms = Time::lead_ms(local.settings.max_clock_skew_ms);
     if local.settings.stress {
-        // A replica that is away for a few seconds then needs a transfer of files, in many pieces.
+        // With these small limits, a replica that is down for a few seconds needs a file transfer in many
+        // pieces.
         (config.core.retain_items, config.core.small_gap_items) = (8, 16);
         (config.tombstone_micros, config.piece_bytes) = (1_000_000, 8 << 10);
     }
     config
 }
 
-/// A new store beside a list of known peers replaces one that was set aside, and must never found a cluster of its own.
+/// Chooses the bootstrap mode. A new store that finds a file of known peers is the replacement for a damaged
+/// or rolled-back store, so it must rejoin those peers and never create a cluster of its own.
 fn bootstrap(local: &LocalStore, settings: &ClusterSettings, begun: bool) -> ControlBootstrap {
     let peers = super::known_peers::read(&*local.fs, &local.settings.data_dir, settings);
     match &settings.bootstrap {
@@ -304,6 +313,7 @@ fn control_parts(
         http: settings.http.clone(),
         epoch: u32::try_from(local.epoch).ok().and_then(Epoch::new).unwrap_or_default(),
         protocol: PROTOCOL,
+        founding_version: local.founding_version,
         ..NodeInfo::default()
     };
     ControlParts {
@@ -316,6 +326,7 @@ fn control_parts(
         info,
         bootstrap,
         zone: settings.zone.clone(),
+        sentinel: settings.sentinel.clone(),
         synced_at_open,
         stress: local.settings.stress,
         replaces: settings.replaces,
@@ -325,8 +336,9 @@ fn control_parts(
     }
 }
 
-/// Starts the control plane on the thread of the control lanes: apart from shards and slow disks, which must not look like a dead node, and no other thread is
-/// woken for a heartbeat. Answers what tells of its end, too.
+/// Starts the control plane on the thread of the control lanes. There a busy replica or a slow disk cannot
+/// make the node look dead, and a heartbeat wakes no other thread. Also returns a channel that disconnects
+/// when the control plane has stopped.
 fn start_control(
     parts: ControlParts,
     thread: &Handle,
@@ -336,7 +348,8 @@ fn start_control(
     let (running, ended) = mpsc::channel();
     thread.spawn(async move {
         OWN_THREAD.set(true);
-        // Dropped with the task, also if the thread ends before it.
+        // This sender is dropped with the task, which signals that the control plane has stopped, even if the
+        // thread exits before the task completes.
         let _running: mpsc::Sender<()> = running;
         let control = match Control::start(parts).await {
             Ok(control) => control,
@@ -353,9 +366,9 @@ fn start_control(
     Ok((control?, ended))
 }
 
-/// A runtime for one of the node's threads. The last clone of the node may be dropped on a blocking
-/// thread of this runtime; then the runtime's thread is not joined, because it waits for that
-/// thread.
+/// Builds an async runtime for one of the node's threads. The last clone of the node may be dropped on a
+/// blocking thread of this runtime. The runtime's thread is not joined in that case, because it waits for the
+/// blocking thread.
 fn own_runtime() -> Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_all().max_blocking_threads(1).on_thread_start(|| OWN_THREAD.set(true));
@@ -372,5 +385,5 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<JoinHandle<(
 }
 
 fn failed(what: &str, error: &io::Error) -> Error {
-    Error::Storage(format!("the node can't be one of a cluster: {what}: {error}"))
+    Error::Storage(format!("cannot start the node in a cluster: {what}: {error}"))
 }

@@ -1,14 +1,16 @@
-//! What a node knows of its cluster, for people and their tools.
+//! The status of the cluster as one node sees it, for operators and their tools.
 
 use super::Cluster;
-use crate::standalone::ReplicationMode;
+use super::group_status::{GroupStatus, list_groups};
+use crate::namespaces::standalone::ReplicationMode;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::problem::Problem;
-use kvorum_control::{ControlStatus, Health, Leaving, Map, NodeRow, NodeState, ShardRow, Transfer};
+use kvorum_control::Upgrade;
+use kvorum_control::{ControlStatus, GroupRow, Health, Leaving, Map, NodeRow, NodeState, Transfer};
 use kvorum_replica::{self as shard, ReplicaRole};
 use kvorum_sync::{OpId, StoreId};
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// A cluster as one of its nodes sees it.
@@ -17,15 +19,15 @@ use std::sync::atomic::Ordering::Relaxed;
 pub struct ClusterStatus {
     /// The cluster's id; all zeros before there is a map.
     pub cluster: String,
-    /// The version of the map; it rises with every change.
+    /// The version of the map, which increases with every change.
     pub version: u64,
-    /// The id of the node that says this.
+    /// The id of the reporting node.
     pub me: String,
-    /// The node that leads the control plane, if one does.
+    /// The leader of the control plane, if there is one.
     pub control: Option<String>,
-    /// Why this node takes no writes, if so: a failed write or sync, a full disk.
+    /// Why this node refuses writes, if it does: a failed write or sync, or a full disk.
     pub halted: Option<String>,
-    /// Why this node is not part of the cluster yet, or can't be.
+    /// Why this node has not joined the cluster yet, or cannot join it.
     pub trouble: Option<String>,
     /// Whether the nodes' clocks differ while no majority of them agrees.
     pub clocks_differ: bool,
@@ -39,126 +41,136 @@ pub struct ClusterStatus {
     pub zones_at_risk: Vec<[String; 2]>,
     /// The replicas that are being sent from one node to another.
     pub transfers: Vec<TransferStatus>,
-    /// All nodes that have not left, by name.
+    /// All nodes that have not left, sorted by name.
     pub nodes: Vec<NodeStatus>,
     /// All shards of namespaces in use, in order.
     pub shards: Vec<ShardStatus>,
+    /// The replica groups that these shards belong to, in order.
+    pub groups: Vec<GroupStatus>,
+    /// The cluster version and the releases of the nodes.
+    pub upgrade: Upgrade,
 }
 
-/// A replica on its way to another node.
+/// A replica that is being sent to another node.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct TransferStatus {
-    /// The namespace and the index of the shard, such as `orders/3`.
+    /// The name of the replica group, such as `orders/3` or `orders/0-15`.
     pub shard: String,
     /// The name of the sending node.
     pub from: String,
     /// The name of the receiving node.
     pub to: String,
-    /// Bytes sent so far.
+    /// The number of bytes of the replica that have been sent so far.
     pub sent_bytes: u64,
-    /// An estimate of the bytes that remain. A transfer of recent changes ends sooner.
+    /// An estimate of the bytes that remain to be sent. A transfer of only the recent changes ends sooner.
     pub left_bytes: u64,
-    /// The time for these at the rate so far; `None` before the first byte.
+    /// The remaining time at the average rate so far; `None` before the first byte.
     pub left_seconds: Option<u64>,
 }
 
-/// A node.
+/// The status of a node.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct NodeStatus {
-    /// The id of its store.
+    /// The id of the node's store.
     pub id: String,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its zone; empty if it has none, or if it has not been heard since this node started.
+    /// The node's zone; empty if it has none, or has sent no heartbeat since the reporting node started.
     pub zone: String,
-    /// Where other nodes reach it.
+    /// The address for other nodes.
     pub peer: String,
-    /// Its RESP door; empty: none.
+    /// The address of the RESP listener; empty if there is none.
     pub resp: String,
-    /// Its door for cluster clients; empty: none.
+    /// The address of the listener for Redis Cluster clients; empty if there is none.
     pub resp_cluster: String,
-    /// Its HTTP door; empty: none.
+    /// The address of the HTTP listener; empty if there is none.
     pub http: String,
-    /// `up`; `down`: it can't be reached; `read-only`: its store takes no writes; `draining`: it is to lead nothing; `leaving`: it is being removed;
-    /// `left`: it was.
+    /// One of `up`, `down` (unreachable), `read-only` (its store refuses writes), `draining` (giving up all
+    /// leadership), `leaving` (being removed) and `left` (removed).
     pub state: &'static str,
-    /// Whether it votes in the control plane.
+    /// Whether the node is a voter of the control plane.
     pub votes: bool,
-    /// Whether the node that says this has a connection to it; it has one to itself.
+    /// Whether the reporting node has a connection to this node. Always true for the reporting node itself.
     pub reachable: bool,
-    /// By how many milliseconds its wall clock is ahead of that of most nodes; `None`: not known.
+    /// How many milliseconds the node's wall clock is ahead of the majority's; `None` if unknown.
     pub clock_ahead_ms: Option<i64>,
-    /// Whether its clock is wrong: it is to lead nothing until that is set right.
+    /// Whether the node's clock is wrong. Such a node should lead no shards until its clock is corrected.
     pub clock_wrong: bool,
-    /// Shards of which it has a complete replica.
+    /// The number of shards of which the node has a complete replica.
     pub members: usize,
-    /// Shards that it leads, or is named to lead.
+    /// The number of shards that the node leads or is nominated to lead.
     pub leads: usize,
-    /// What there is still to do, if it is being removed.
+    /// The remaining work, if the node is being removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leaving: Option<LeavingStatus>,
 }
 
-/// What there is still to do until a node is removed.
+/// The work that remains before a node is removed.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct LeavingStatus {
-    /// Shards of strong namespaces that it keeps still.
+    /// The number of shards of strong namespaces that the node still stores.
     pub shards: usize,
-    /// Slots of available namespaces that it has not handed off; `None`: it has not reported yet.
+    /// The number of slots of available namespaces that the node has not handed off; `None` before its first
+    /// report.
     pub slots: Option<u64>,
-    /// What an operator has to do, if anything.
+    /// The action that an operator has to take, if any.
     pub waits: Option<String>,
 }
 
-/// A shard.
+/// The status of a shard.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct ShardStatus {
-    /// The name of its namespace.
+    /// The name of the shard's namespace.
     pub namespace: String,
-    /// Its place in it.
+    /// The index of the shard in its namespace.
     #[serde(rename = "place")]
     pub index: u16,
-    /// The epoch of the last nomination.
+    /// The name of the replica group whose state the other fields show, such as `orders/0-15`.
+    pub group: String,
+    /// The epoch (leader term) in which the control plane last nominated a leader for the shard.
     pub epoch: u32,
-    /// The node that was nominated last.
+    /// The node that the control plane last nominated to lead the shard.
     pub leader: Option<String>,
-    /// Whether it leads, as far as this node can see: it can be reached, takes writes, and so does a majority of the members.
+    /// Whether the nominated node leads, as far as the reporting node can see: both it and a majority of the
+    /// members are reachable and accept writes.
     pub led: bool,
-    /// The nodes that keep it, by name. A store that has left keeps nothing any more, but counts
-    /// until the shard's members are changed: it is listed by its id, because its name may be that
-    /// of the node that replaced it.
+    /// The names of the nodes that store the shard. A store that has left holds no data, but counts until the
+    /// group's membership is changed. It is listed by id, because the node that replaced it may have the same
+    /// name.
     pub members: Vec<String>,
-    /// How many of them can be reached, take writes, and are not waiting for a transfer.
+    /// The number of members that are reachable, accept writes and are not waiting for a transfer.
     pub replicas: usize,
-    /// How many there should be.
+    /// The target number of replicas.
     pub wanted: usize,
-    /// The nodes that are being caught up, to keep it.
+    /// The nodes that are catching up in order to become members.
     pub learners: Vec<String>,
-    /// What the node that says this has of it.
+    /// The reporting node's replica of the shard.
     pub here: Option<ReplicaStatus>,
 }
 
-/// What a node has of a shard.
+/// The status of a node's replica of a shard.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct ReplicaStatus {
-    /// `leader`, `manager`, `follower`, `standalone` (its leader is silent), `halted` (the store refused a record).
+    /// One of `leader`, `manager` (chosen to lead, and still collecting promises from the others), `follower`,
+    /// `alone` (its leader is unresponsive) and `halted` (the store refused a record).
     pub role: &'static str,
-    /// Everything up to here is final and held: epoch and serial.
+    /// The applied index, as epoch and serial number. All items up to it are committed, and durable on this
+    /// node.
     pub checkpoint: String,
-    /// Everything up to here is committed, as far as is known here.
+    /// The commit index, as far as this replica knows it.
     pub committed: String,
-    /// Items above the applied index that are here.
+    /// The number of log entries after the applied index that this replica has.
     pub tail: usize,
-    /// Whether it can answer reads: its data is not being rebuilt or filled in.
+    /// Whether the replica can serve reads, which it cannot while its data is being rebuilt or filled in.
     pub readable: bool,
-    /// Transfers to other members that it serves.
+    /// The number of transfers that the replica is sending to other members.
     pub serving: usize,
-    /// Whether data for it is in flight.
+    /// Whether the replica is receiving a transfer of data from another replica, in order to catch up.
     pub receiving: bool,
 }
 
@@ -183,7 +195,7 @@ impl From<shard::ReplicaStatus> for ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    /// Of a node that keeps all shards by itself: whatever it has taken is committed.
+    /// Returns the status of a shard on a standalone node, where every accepted write is committed.
     fn standalone(last: OpId) -> ReplicaStatus {
         ReplicaStatus {
             role: "leader",
@@ -198,7 +210,7 @@ impl ReplicaStatus {
 }
 
 impl Cluster {
-    /// What this node knows of its cluster.
+    /// Returns the status of the cluster as this node sees it.
     pub(crate) fn status(&self) -> ClusterStatus {
         let map = self.control.map();
         let control = self.control.status();
@@ -208,6 +220,9 @@ impl Cluster {
         let mut nodes = self.nodes_of(&map, &control, &health);
         nodes.retain(|node| node.state != state_word(NodeState::Left));
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        let of_group =
+            |(first, row): (&ShardId, &GroupRow)| self.shard_status(&map, (&writable, &health), *first, row);
+        let (groups, shards) = list_groups(&map, map.groups.iter().map(of_group));
         ClusterStatus {
             cluster: map.cluster.to_string(),
             version: map.version,
@@ -227,11 +242,9 @@ impl Cluster {
             clocks_differ: self.control.clocks().is_undecided(),
             halted: self.halt.lock().as_ref().map(|halt| halt.reason().to_owned()),
             nodes,
-            shards: map
-                .shards
-                .iter()
-                .map(|(shard, row)| self.shard_status(&map, (&writable, &health), *shard, row))
-                .collect(),
+            shards,
+            groups,
+            upgrade: self.control.upgrade(),
         }
     }
 
@@ -247,7 +260,7 @@ impl Cluster {
         missing
     }
 
-    /// What is wrong with the other nodes that can be reached, by their own word.
+    /// Returns the problems that the other reachable nodes report about themselves.
     pub(crate) fn problems_of_others(&self) -> Vec<Problem> {
         let of = |(store, node): (&StoreId, &kvorum_control::NodeStatus)| {
             let is_heard = *store != self.me && self.transport.is_up(*store);
@@ -261,7 +274,7 @@ impl Cluster {
         self.control.status().nodes.iter().flat_map(of).collect()
     }
 
-    /// The nodes that this one can reach, and whose stores take writes: only these serve.
+    /// Returns the reachable nodes whose stores accept writes. Only these can serve requests.
     fn writable(&self, control: &ControlStatus) -> BTreeSet<StoreId> {
         let takes_writes = |(store, node): &(&StoreId, &kvorum_control::NodeStatus)| {
             if **store == self.me {
@@ -273,7 +286,7 @@ impl Cluster {
         control.nodes.iter().filter(takes_writes).map(|(store, _)| *store).collect()
     }
 
-    /// What this node knows of a node that the map has, also if it has left.
+    /// Returns the status of a node in the map, even if it has left.
     pub(super) fn status_of(&self, store: StoreId) -> Option<NodeStatus> {
         let control = self.control.status();
         let id = id(store);
@@ -281,14 +294,17 @@ impl Cluster {
     }
 
     fn nodes_of(&self, map: &Map, control: &ControlStatus, health: &Health) -> Vec<NodeStatus> {
-        let (mut kept, managed) = (std::collections::BTreeMap::new(), map.managed());
-        for (shard, row) in &map.shards {
+        let (mut kept, mut managed) = (BTreeMap::new(), BTreeMap::new());
+        for (shard, row) in &map.groups {
             let complete = row
                 .acting()
                 .as_slice()
                 .iter()
                 .filter(|store| !health.incomplete.contains(&(*shard, **store)));
-            complete.for_each(|store| *kept.entry(*store).or_insert(0) += 1);
+            complete.for_each(|store| *kept.entry(*store).or_insert(0) += usize::from(row.shards));
+            row.manager()
+                .into_iter()
+                .for_each(|(_, store)| *managed.entry(store).or_insert(0) += usize::from(row.shards));
         }
         let clocks = self.control.clocks();
         let wrong = clocks.off();
@@ -328,7 +344,7 @@ impl Cluster {
         map: &Map,
         (writable, health): (&BTreeSet<StoreId>, &Health),
         shard: ShardId,
-        row: &ShardRow,
+        row: &GroupRow,
     ) -> ShardStatus {
         let names = |stores: &[StoreId]| stores.iter().map(|store| name_of(map, *store)).collect();
         let namespace = map.namespaces.get(&shard.namespace);
@@ -338,13 +354,14 @@ impl Cluster {
         let replicas = acting.as_slice().iter().filter(counts).count();
         let leads = |store: StoreId| {
             let role = here.as_ref().map(|replica| replica.role);
-            // A member of this node knows better than the map, which is behind: after a restart of all nodes, above all.
+            // The local replica is more up to date than the map, especially after a restart of all nodes.
             let is_heard = if store == self.me { role == Some("leader") } else { role != Some("alone") };
             is_heard && writable.contains(&store)
         };
         ShardStatus {
             namespace: namespace.map(|row| row.name.clone()).unwrap_or_default(),
             index: shard.index,
+            group: map.group_name(shard),
             epoch: row.register.epoch().get(),
             leader: row.manager().map(|(_, store)| name_of(map, store)),
             led: row.is_led()
@@ -374,7 +391,7 @@ fn transfer_status(map: &Map, from: StoreId, transfer: &Transfer) -> TransferSta
     let Transfer { shard, to, sent_bytes, total_bytes, millis } = *transfer;
     let left_bytes = total_bytes.saturating_sub(sent_bytes);
     TransferStatus {
-        shard: format!("{}/{}", map.namespace_name(shard.namespace), shard.index),
+        shard: map.group_name(shard),
         from: name_of(map, from),
         to: name_of(map, to),
         sent_bytes,
@@ -386,10 +403,10 @@ fn transfer_status(map: &Map, from: StoreId, transfer: &Transfer) -> TransferSta
     }
 }
 
-/// Of a node that can't be reached, whether the map knows that or not.
+/// The state of an unreachable node, whether or not the map reflects that yet.
 const DOWN: &str = "down";
 
-/// Of a node that serves reads at most.
+/// The state of a node that can only serve reads.
 const READ_ONLY: &str = "read-only";
 
 pub(super) fn state_word(state: NodeState) -> &'static str {
@@ -406,7 +423,7 @@ fn id(store: StoreId) -> String {
     format!("{:016x}", store.0)
 }
 
-/// The node's name; the store's id if it has left or the map does not know it any more.
+/// Returns the node's name, or the store's id if the node has left or is no longer in the map.
 fn name_of(map: &Map, store: StoreId) -> String {
     let row = map.nodes.get(&store).filter(|row| row.state != NodeState::Left);
     row.map_or_else(|| id(store), |row| row.info.name.clone())
@@ -416,12 +433,11 @@ fn name_of(map: &Map, store: StoreId) -> String {
 mod tests {
     use super::*;
     use kvorum_control::{Applied, Change, NodeInfo};
-    use std::collections::BTreeMap;
 
-    /// The status called a removed store by the name of the node that had replaced it. All shards
-    /// seemed to have three replicas, although the new store had none yet.
+    /// Regression test: a removed store was listed under the name of the node that had replaced it. All
+    /// shards seemed to have three replicas, although the new store had none yet.
     #[test]
-    fn a_store_that_was_replaced_is_not_called_by_the_name_of_the_new_one() {
+    fn a_replaced_store_is_shown_by_its_id_and_not_by_its_old_name() {
         let info =
             |name: &str| NodeInfo { name: name.into(), peer: format!("{name}:1"), ..NodeInfo::default() };
         let mut map = Map::default();

@@ -1,4 +1,5 @@
-//! Time for the shards that have something in flight. Idle shards are not ticked; with none busy nothing wakes up at all.
+//! Periodic ticks for groups with work in flight. Idle groups are not ticked, and the timer does not run
+//! while all groups are idle.
 
 use kvorum_catalog::ShardId;
 use parking_lot::Mutex;
@@ -7,11 +8,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
-/// How often a busy shard gets a tick: half of the shortest time-out of the protocol. At each one its followers may hear of the commit index, which costs as much as
-/// a few commands.
+/// The tick interval of a busy group: half of the protocol's shortest timeout. Each tick may send the commit
+/// index to the followers, which costs as much as a few commands.
 const EVERY: Duration = Duration::from_millis(10);
 
-/// The shards that are not idle.
+/// The set of groups that are not idle.
 #[derive(Default)]
 pub(crate) struct Ticks {
     busy: Mutex<BTreeSet<ShardId>>,
@@ -19,7 +20,7 @@ pub(crate) struct Ticks {
 }
 
 impl Ticks {
-    /// A shard has something in flight: it is ticked until it says otherwise.
+    /// Registers a group that has work in flight. It is ticked until it becomes idle.
     pub(crate) fn add(&self, shard: ShardId) {
         let mut busy = self.busy.lock();
         let was_empty = busy.is_empty();
@@ -30,7 +31,7 @@ impl Ticks {
         }
     }
 
-    /// Ticks the busy shards for ever; `tick` leaves those in the list that are still busy.
+    /// Ticks the busy groups forever. `tick` must remove the groups that have become idle from the list.
     pub(crate) async fn run(&self, mut tick: impl FnMut(&mut Vec<ShardId>)) {
         let mut interval = tokio::time::interval(EVERY);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -41,7 +42,7 @@ impl Ticks {
             }
             interval.tick().await;
             shards.clear();
-            // Taken out before they are ticked: a shard that becomes busy again meanwhile is added again.
+            // Empty the set before ticking, so that a group that becomes busy again meanwhile is not lost.
             shards.extend(std::mem::take(&mut *self.busy.lock()));
             tick(&mut shards);
             self.busy.lock().extend(shards.drain(..));
@@ -69,7 +70,7 @@ mod tests {
                     if ticked.borrow().len() == 2 {
                         ticks.add(second);
                     }
-                    // The first one has enough after two.
+                    // The first shard becomes idle after two ticks.
                     *shard == second || ticked.borrow().len() < 2
                 });
             });

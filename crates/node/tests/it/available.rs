@@ -41,7 +41,7 @@ fn put_get_delete() {
 }
 
 #[test]
-fn ranges_run_in_key_order_over_all_shards() {
+fn ranges_are_sorted_by_key_across_all_shards() {
     let world = World::new();
     let entity = world.open().entity();
     wait(async {
@@ -63,7 +63,7 @@ fn ranges_run_in_key_order_over_all_shards() {
 }
 
 #[test]
-fn a_range_reads_one_moment() {
+fn a_range_reads_a_consistent_snapshot() {
     let world = World::new();
     let entity = world.open().entity();
     wait(async {
@@ -85,7 +85,7 @@ fn a_range_reads_one_moment() {
 }
 
 #[test]
-fn a_long_run_raises_the_bound() {
+fn versions_keep_increasing_as_time_advances() {
     let world = World::new();
     let node = world.open();
     wait(async {

@@ -1,6 +1,7 @@
-//! Backups over a disk that loses power at any operation: there whole, or not at all.
+//! Backups on a disk that can lose power at any operation: a backup is either complete or absent.
 //!
-//! `SEED=7 cargo test -p kvorum-node --test it backup` begins with another device, `STEP=1` breaks off at every operation.
+//! `SEED=7 cargo test -p kvorum-node --test it backup` uses another seed for the simulated disk, and `STEP=1`
+//! interrupts at every operation.
 
 use crate::support::{Client, TestClock, Words, try_open};
 use kvorum_catalog::keys::store_settings;
@@ -34,7 +35,7 @@ fn value(key: usize) -> String {
     format!("{key}").repeat(if key == 3 { 6000 } else { 40 })
 }
 
-/// A device with a node on it that has stored something.
+/// Creates a simulated disk and a node that has stored some keys on it.
 fn begin(clock: &Arc<TestClock>) -> (SimFs, Node) {
     let fs = SimFs::new(number("SEED", 1));
     let node = try_open(&settings(DATA), clock, Arc::new(fs.clone())).unwrap();
@@ -54,13 +55,13 @@ fn stream(node: &Node) -> Vec<u8> {
     bytes
 }
 
-/// Into a folder that holds nothing yet.
+/// Receives a backup into an empty directory.
 fn receive(fs: &SimFs, stream: &[u8], target: &Path) -> kvorum_node::Result<Page> {
     backup::receive(fs, &mut &stream[..], target, &Held::default(), &mut |_| ())
 }
 
-/// Whether a node in `data` has all that was stored; `Err` if it does not open.
-fn has_all(data: &str, clock: &Arc<TestClock>, fs: &SimFs) -> kvorum_node::Result<bool> {
+/// Returns whether a node opened on `data` has all stored keys, or `Err` if it does not open.
+fn has_all_keys(data: &str, clock: &Arc<TestClock>, fs: &SimFs) -> kvorum_node::Result<bool> {
     let node = try_open(&settings(data), clock, Arc::new(fs.clone()))?;
     let mut client = Client::new(&node);
     let commands: Vec<Words> =
@@ -74,8 +75,8 @@ fn parts(clock: &Arc<TestClock>, fs: &SimFs) -> NodeParts {
     NodeParts { storage, seed: 8, background_threads: false }
 }
 
-/// Runs `work` on copies of a device, broken off at one operation after the other; `check` looks at what the next life finds, and at whether
-/// the work was done.
+/// Runs `work` on copies of a disk, interrupting it at a later operation each time. `check` receives the disk
+/// as a restart would find it, whether the work completed, and the number of the operation.
 fn at_every_operation(
     start: &SimFs,
     work: &mut dyn FnMut(&SimFs) -> bool,
@@ -101,7 +102,7 @@ fn at_every_operation(
 }
 
 #[test]
-fn a_backup_is_received_whole_or_not_at_all() {
+fn a_backup_is_received_atomically() {
     let clock = TestClock::new();
     let (_, node) = begin(&clock);
     let bytes = stream(&node);
@@ -125,7 +126,7 @@ fn a_backup_is_received_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_backup_takes_the_place_of_an_earlier_one_whole_or_not_at_all() {
+fn a_backup_replaces_an_earlier_one_atomically() {
     let clock = TestClock::new();
     let (_, node) = begin(&clock);
     let (start, target) = (SimFs::new(number("SEED", 1)), Path::new("/backups/one"));
@@ -156,7 +157,7 @@ fn a_backup_takes_the_place_of_an_earlier_one_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_restore_is_served_whole_or_not_at_all() {
+fn an_interrupted_restore_is_never_served_partially() {
     let clock = TestClock::new();
     let (fs, node) = begin(&clock);
     let source = Path::new("/backup");
@@ -167,14 +168,16 @@ fn a_restore_is_served_whole_or_not_at_all() {
         &fs,
         &mut |fs| restore(&parts(&clock, fs), source, Path::new(data), &mut |_| ()).is_ok(),
         &mut |fs, done, at| {
-            // Served at once, it has all or nothing; and nothing only where the restore may simply be run again.
-            let served = has_all(data, &clock, &fs.copy());
+            // A node started on the directory has all keys or none, and none only if the restore can simply
+            // be run again.
+            let served = has_all_keys(data, &clock, &fs.copy());
             let again = fs.copy();
             let repeated = restore(&parts(&clock, &again), source, Path::new(data), &mut |_| ()).is_ok();
             match served {
                 Ok(true) => assert!(!repeated, "broken off at {at}: a store was overwritten"),
                 Ok(false) => {
-                    // A restore that was killed was served as an empty store: it may be only where nothing shows that there was one.
+                    // Regression: an interrupted restore was served as an empty store. That is allowed only
+                    // if the restore left no trace.
                     let left = fs.list(Path::new(data)).unwrap_or_default();
                     assert!(repeated && !done && left.is_empty(), "broken off at {at}: {left:?} is served");
                 }
@@ -185,7 +188,7 @@ fn a_restore_is_served_whole_or_not_at_all() {
             }
             if repeated {
                 unfinished += 1;
-                assert!(has_all(data, &clock, &again).unwrap(), "broken off at {at}");
+                assert!(has_all_keys(data, &clock, &again).unwrap(), "broken off at {at}");
             }
         },
     );
@@ -194,10 +197,10 @@ fn a_restore_is_served_whole_or_not_at_all() {
     assert!(error.to_string().contains("belongs to a backup"), "{error}");
 }
 
-/// The page of an old checkpoint was removed before its files, but the removal was not durable.
-/// After a power failure the page was there and its files were not.
+/// Regression: the manifest of an old checkpoint was removed before its files, but the removal was not
+/// durable. After a power failure the manifest existed and its files did not.
 #[test]
-fn a_checkpoint_stays_until_the_next_one_is_whole() {
+fn a_checkpoint_is_kept_until_the_next_one_is_complete() {
     let clock = TestClock::new();
     let (fs, node) = begin(&clock);
     assert!(node.save().unwrap());
@@ -211,7 +214,7 @@ fn a_checkpoint_stays_until_the_next_one_is_whole() {
             node.save().is_ok()
         },
         &mut |fs, _, at| {
-            assert!(has_all(DATA, &clock, fs).unwrap(), "broken off at {at}");
+            assert!(has_all_keys(DATA, &clock, fs).unwrap(), "broken off at {at}");
             opened += 1;
             let all = fs.list(Path::new("/data/checkpoints")).unwrap();
             let dirs = all.iter().map(|entry| Path::new("/data/checkpoints").join(&entry.name));
@@ -227,19 +230,19 @@ fn a_checkpoint_stays_until_the_next_one_is_whole() {
 }
 
 #[test]
-fn a_store_that_lost_its_epoch_begins_far_above_all_that_it_can_have_given() {
+fn a_store_that_lost_its_epoch_restarts_far_above_all_earlier_epochs() {
     let clock = TestClock::new();
     let (fs, node) = begin(&clock);
     let epoch = node.stats().epoch;
     node.shutdown().unwrap();
     drop(node);
-    // As a salvage leaves it whose damage took the state of the store itself.
+    // Simulate a salvage after damage that destroyed the store's system tree.
     let store = Store::open(DATA, store_settings(), parts(&clock, &fs).storage).unwrap();
     assert!(store.drop_tree("sys").unwrap());
     store.close().unwrap();
     drop(store);
-    backup::make_own(&parts(&clock, &fs), Path::new(DATA)).unwrap();
-    assert!(has_all(DATA, &clock, &fs).unwrap());
+    backup::assign_new_identity(&parts(&clock, &fs), Path::new(DATA)).unwrap();
+    assert!(has_all_keys(DATA, &clock, &fs).unwrap());
     let node = try_open(&settings(DATA), &clock, Arc::new(fs)).unwrap();
     assert!(node.stats().epoch > epoch + (1 << 20), "{}", node.stats().epoch);
     let mut client = Client::new(&node);

@@ -1,28 +1,29 @@
-//! A node that keeps everything alone, until others join it: nothing of what it did is lost or done twice, and from then on groups do it.
+//! A standalone node that other nodes join: no write is lost or applied twice, and replica groups handle all
+//! later writes.
 
 use crate::cluster::{count, number_at};
 use crate::world::{Client, TIMEOUT, World, code, list, run, text};
 use kvorum_model::{Args, Reply, resolve};
 use kvorum_node::{
-    Bootstrap, ClusterStatus, Durability, Held, Mode, NamespaceSettings, Node, PeerListener, Request, Served,
-    Session, Watched,
+    Bootstrap, ClusterStatus, Durability, Held, Mode, NamespaceSettings, Node, PeerListener, Request,
+    Session, TransactionOutcome, Watched,
 };
 use kvorum_node::{NamespaceId, Progress};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 impl World {
-    /// One more node joins the first one.
+    /// Starts another node, which joins through the first one.
     pub(crate) fn grow(&mut self) {
         let listener = PeerListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let number = self.nodes.len();
         self.addresses.push(listener.address());
         let join = Bootstrap::Join(self.addresses[0].to_string());
-        let node = self.open_as(number, listener, join);
+        let node = self.open_with(number, listener, join);
         self.nodes.push(Some(node));
     }
 
-    /// Waits until all shards are led and have so many members.
+    /// Waits until every shard has a leader and exactly `members` replicas.
     async fn members(&self, members: usize) {
         for node in self.nodes.iter().flatten() {
             let whole = |status: &ClusterStatus| {
@@ -38,25 +39,26 @@ impl World {
     }
 }
 
-/// Moves between two keys of different shards as one, until that is refused because others keep them, too. Answers how often it did, and how
-/// often it does not know.
+/// Moves a unit between two keys in different shards atomically, until that is refused because the shards are
+/// replicated. Returns the number of successful moves and the number of unknown outcomes.
 async fn shift(mut client: Client) -> (i64, i64) {
     let (mut shifted, mut unknown) = (0, 0);
     loop {
         match client.exec("DECR x:a · INCR x:b", &Watched::new()).await {
-            Served::Done(replies) => {
+            TransactionOutcome::Done(replies) => {
                 assert_eq!(replies.len(), 2);
                 shifted += 1;
             }
-            Served::Error(error) if error.code() == "CROSSSLOT" => return (shifted, unknown),
-            Served::Error(error) if error.code() == "UNKNOWN" => unknown += 1,
-            Served::Error(error) => assert_eq!(error.code(), "TRYAGAIN"),
-            Served::Changed => panic!("nothing is watched"),
+            TransactionOutcome::Error(error) if error.code() == "CROSSSLOT" => return (shifted, unknown),
+            TransactionOutcome::Error(error) if error.code() == "UNKNOWN" => unknown += 1,
+            TransactionOutcome::Error(error) => assert_eq!(error.code(), "TRYAGAIN"),
+            TransactionOutcome::Changed => panic!("nothing is watched"),
         }
     }
 }
 
-/// Executes under ids, each twice. Answers how many.
+/// Sends each request twice with the same idempotency key, until stopped. Returns the number of distinct
+/// requests.
 async fn once(mut client: Client, stop: Arc<AtomicBool>) -> usize {
     let mut round = 0;
     while !stop.load(SeqCst) {
@@ -75,13 +77,13 @@ async fn once(mut client: Client, stop: Arc<AtomicBool>) -> usize {
 }
 
 #[test]
-fn nothing_is_lost_or_done_twice_when_others_join_under_load() {
+fn no_write_is_lost_or_duplicated_when_nodes_join_under_load() {
     run(async {
-        let mut world = World::of(1).await;
+        let mut world = World::of(1).await.split().await;
         let mut client = world.client(0);
         assert_ne!(shard("x:a"), shard("x:b"));
         let both = client.exec("SET x:a 0 · SET x:b 0 · SET old 1 · SET e v PX 1", &Watched::new()).await;
-        assert!(matches!(both, Served::Done(_)), "{both:?}");
+        assert!(matches!(both, TransactionOutcome::Done(_)), "{both:?}");
         while client.call("GET e").await != Reply::Nil {}
         let versions = [text(&client.call("SETV v 1").await), text(&client.call("SETV u 1").await)];
         let (kept, changed) = (client.watch("old").await, client.watch("v").await);
@@ -98,9 +100,9 @@ fn nothing_is_lost_or_done_twice_when_others_join_under_load() {
         let before = number_at(&mut client, "n3").await;
         while number_at(&mut client, "n3").await < before + 20 {}
         stop.store(true, SeqCst);
-        let mut told = [(0, 0); 4];
+        let mut outcomes = [(0, 0); 4];
         for counting in counting {
-            for (sum, own) in told.iter_mut().zip(counting.await.unwrap()) {
+            for (sum, own) in outcomes.iter_mut().zip(counting.await.unwrap()) {
                 *sum = (sum.0 + own.0, sum.1 + own.1);
             }
         }
@@ -110,19 +112,17 @@ fn nothing_is_lost_or_done_twice_when_others_join_under_load() {
             (shifted, unknown) = (shifted + own.0, unknown + own.1);
         }
         let named = naming.await.unwrap();
-        // What was written last before the groups, too.
+        // The last writes from before the transition are replicated too.
         let all = Held { local: true, replicas: 2 };
         assert_eq!(client.node.held(&client.session, all, Some(TIMEOUT)).await, all);
-        // Whichever node has it now.
+        // Every node returns the same data, whichever of them leads now.
         drop(client);
-        let mut lost = false;
         for at in [1, 2, 0] {
             let mut client = world.client(at);
-            for (counter, (acknowledged, unknown)) in told.into_iter().enumerate() {
+            for (counter, (acknowledged, unknown)) in outcomes.into_iter().enumerate() {
                 let count = number_at(&mut client, &format!("n{counter}")).await;
-                lost |= !(acknowledged..=acknowledged + unknown).contains(&count);
+                assert!((acknowledged..=acknowledged + unknown).contains(&count), "{outcomes:?}");
             }
-            assert!(!lost, "{told:?}");
             let (from, to) = (number_at(&mut client, "x:a").await, number_at(&mut client, "x:b").await);
             assert!(from + to == 0 && (shifted..=shifted + unknown).contains(&to), "{from} {to}: {shifted}");
             assert!(shifted > 0);
@@ -133,15 +133,21 @@ fn nothing_is_lost_or_done_twice_when_others_join_under_load() {
         }
         let mut other = world.client(1);
         let crossing = other.exec("SET x:a 1 · SET x:b 2", &Watched::new()).await;
-        assert!(matches!(&crossing, Served::Error(error) if error.code() == "CROSSSLOT"), "{crossing:?}");
+        assert!(
+            matches!(&crossing, TransactionOutcome::Error(error) if error.code() == "CROSSSLOT"),
+            "{crossing:?}"
+        );
         assert_eq!(other.call(&format!("SET v 2 IFVERSION {}", versions[0])).await, Reply::Ok);
         let new = text(&other.call("SETV u 2").await);
         let [new, old] = [&new, &versions[1]].map(|version| version.parse::<u64>().unwrap());
         assert!(new > old, "versions rise");
         let done = other.exec("GET old", &kept).await;
-        assert!(matches!(&done, Served::Done(replies) if replies[..] == [Reply::bulk("1")]), "{done:?}");
+        assert!(
+            matches!(&done, TransactionOutcome::Done(replies) if replies[..] == [Reply::bulk("1")]),
+            "{done:?}"
+        );
         let done = other.exec("GET v", &changed).await;
-        assert!(matches!(done, Served::Changed), "{done:?}");
+        assert!(matches!(done, TransactionOutcome::Changed), "{done:?}");
     });
 }
 
@@ -189,7 +195,7 @@ fn execute(node: &Node, line: &str) -> Progress {
 }
 
 #[test]
-fn a_write_of_a_cluster_of_one_waits_for_no_more_than_its_class() {
+fn a_write_in_a_cluster_of_one_waits_only_for_its_durability_class() {
     run(async {
         let mut world = World::of(1).await;
         let mut client = world.client(0);
@@ -219,13 +225,13 @@ fn a_write_of_a_cluster_of_one_waits_for_no_more_than_its_class() {
     });
 }
 
-/// What concerns several shards is one wherever one node is the only member of their groups.
+/// Commands over several shards are atomic if the same node is the only replica of all of them.
 #[test]
-fn shards_of_the_same_single_member_are_written_as_one() {
+fn shards_with_the_same_single_replica_are_written_atomically() {
     run(async {
         let world = World::of(2).await;
         let mut single = NamespaceSettings::new(Mode::Strong);
-        (single.replication, single.shards) = (Some(1), 64);
+        (single.replication, single.shards, single.groups) = (Some(1), 64, Some(16));
         let made = world.node(0).namespaces().create("single", single).await.unwrap();
         let mut client = world.client(0);
         client.namespace = made.id;
@@ -252,7 +258,7 @@ fn shards_of_the_same_single_member_are_written_as_one() {
         assert_eq!(client.call(&format!("MSET {a} 0 {b} 0 {c} 0")).await, Reply::Ok);
         let watched = client.watch(c).await;
         let movers: Vec<_> =
-            (0..2).map(|_| tokio::spawn(between(world.client(0), made.id, mine.clone()))).collect();
+            (0..2).map(|_| tokio::spawn(transfer_between(world.client(0), made.id, mine.clone()))).collect();
         while movers.iter().any(|mover| !mover.is_finished()) {
             let both = client.call(&format!("MGET {a} {b}")).await;
             let both: Vec<i64> = list(&both).iter().map(|each| text(each).parse().unwrap()).collect();
@@ -263,25 +269,50 @@ fn shards_of_the_same_single_member_are_written_as_one() {
         }
         assert_eq!(client.call(&format!("GET {b}")).await, Reply::bulk("100"));
         let done = client.exec(&format!("INCR {a} · SET {b} x"), &watched).await;
-        assert!(matches!(&done, Served::Done(replies) if replies.len() == 2), "{done:?}");
+        assert!(matches!(&done, TransactionOutcome::Done(replies) if replies.len() == 2), "{done:?}");
         client.call(&format!("INCR {c}")).await;
         let changed = client.exec(&format!("INCR {a} · SET {b} y"), &watched).await;
-        assert!(matches!(changed, Served::Changed), "{changed:?}");
+        assert!(matches!(changed, TransactionOutcome::Changed), "{changed:?}");
         for _ in 0..2 {
             client.session.request_id = Some("id".into());
             let done = client.exec(&format!("INCR {c} · INCR {a}"), &Watched::new()).await;
             let expected = [Reply::Integer(2), Reply::Integer(-98)];
-            assert!(matches!(&done, Served::Done(replies) if replies[..] == expected), "{done:?}");
+            assert!(
+                matches!(&done, TransactionOutcome::Done(replies) if replies[..] == expected),
+                "{done:?}"
+            );
         }
         let crossing = client.exec(&format!("INCR {a} · SET {far} x"), &Watched::new()).await;
-        assert!(matches!(&crossing, Served::Error(error) if error.code() == "CROSSSLOT"), "{crossing:?}");
+        assert!(
+            matches!(&crossing, TransactionOutcome::Error(error) if error.code() == "CROSSSLOT"),
+            "{crossing:?}"
+        );
     });
 }
 
-async fn between(mut client: Client, namespace: NamespaceId, keys: Vec<String>) {
+async fn transfer_between(mut client: Client, namespace: NamespaceId, keys: Vec<String>) {
     client.namespace = namespace;
     for _ in 0..50 {
         let done = client.exec(&format!("DECR {} · INCR {}", keys[0], keys[1]), &Watched::new()).await;
-        assert!(matches!(&done, Served::Done(replies) if replies.len() == 2), "{done:?}");
+        assert!(matches!(&done, TransactionOutcome::Done(replies) if replies.len() == 2), "{done:?}");
     }
+}
+
+/// Regression test: the end of standalone mode aborted every transaction that watched an absent key. The job
+/// queue arq takes that as proof that its job exists already, and drops it.
+#[test]
+fn a_watch_on_an_absent_key_survives_the_join_of_a_second_node() {
+    run(async {
+        let mut world = World::of(1).await;
+        let mut client = world.client(0);
+        client.call("SET other 1").await;
+        let (untouched, touched) = (client.watch("a").await, client.watch("b").await);
+        client.call("SET b 1").await;
+        assert_eq!(client.call("DEL b").await, Reply::Integer(1));
+        world.grow();
+        world.members(2).await;
+        let outcome = client.exec("SET a 1", &untouched).await;
+        assert!(matches!(outcome, TransactionOutcome::Done(_)), "{outcome:?}");
+        assert!(matches!(client.exec("SET b 2", &touched).await, TransactionOutcome::Changed));
+    });
 }

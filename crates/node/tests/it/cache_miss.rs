@@ -1,4 +1,4 @@
-//! Data that lies on disk, under a cache too small for it.
+//! Data on disk that does not fit in the cache.
 
 use crate::support::{Client, World, try_open};
 use kvorum_engine::fs::sim::SimFs;
@@ -6,7 +6,7 @@ use kvorum_model::Reply;
 use kvorum_node::Node;
 use std::sync::Arc;
 
-/// A node with little memory and far more data, most of it on disk.
+/// Opens a node with far more data than memory, most of it on disk.
 fn cold(world: &mut World, keys: usize, value_bytes: usize) -> Node {
     world.settings.memory_bytes = 1 << 20;
     world.settings.max_value_bytes = Some(64 << 10);
@@ -34,7 +34,7 @@ fn value(i: usize, bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn every_command_ends_however_small_the_cache() {
+fn every_command_finishes_however_small_the_cache_is() {
     let mut world = World::new();
     let node = cold(&mut world, 150, 40_000);
     let mut client = Client::new(&node);
@@ -47,7 +47,7 @@ fn every_command_ends_however_small_the_cache() {
     for (i, found) in values.iter().enumerate() {
         assert_eq!(*found, Reply::bulk(value(i, 40_000)), "{i}");
     }
-    // Commands that read and write, in one buffer.
+    // Pipeline read-modify-write commands on the same keys.
     let appends: Vec<_> =
         all.iter().map(|key| vec![b"APPEND".to_vec(), key.clone(), b"!".to_vec()]).collect();
     assert!(client.pipeline(&appends[..20]).iter().all(|reply| *reply == Reply::Integer(40_001)));
@@ -63,7 +63,7 @@ fn every_command_ends_however_small_the_cache() {
 }
 
 #[test]
-fn what_was_fetched_gives_way_to_a_newer_write() {
+fn a_newer_write_invalidates_prefetched_data() {
     let mut world = World::new();
     let node = cold(&mut world, 150, 40_000);
     let words: [&[u8]; 3] = [b"APPEND", b"key:7", b"!"];
@@ -73,7 +73,7 @@ fn what_was_fetched_gives_way_to_a_newer_write() {
     let progress = node.execute(&mut client.session, &[request], &mut replies);
     let prefetch = progress.blocked.expect("key:7 is cold");
     let fetched = prefetch.run();
-    // Written, flushed and out of the cache before the command continues.
+    // Overwrite the key, flush it and evict it from the cache before the command resumes.
     let mut other = Client::new(&node);
     other.run("SET key:7 new");
     node.flush().unwrap();
@@ -92,9 +92,10 @@ fn what_was_fetched_gives_way_to_a_newer_write() {
     assert_eq!(client.get(b"key:7"), Some(b"new!".to_vec()));
 }
 
-// Each round read one key from the disk: a SORT of many elements took as many rounds.
+// Regression: each prefetch read a single key from disk, so a `SORT` needed as many prefetches as it had
+// elements.
 #[test]
-fn all_keys_that_a_command_makes_are_read_together() {
+fn all_keys_that_a_command_computes_are_prefetched_together() {
     let (world, fs) = (World::new(), SimFs::new(1));
     let node = try_open(&world.settings, &world.clock, Arc::new(fs.clone())).unwrap();
     let mut client = Client::new(&node);
@@ -106,7 +107,7 @@ fn all_keys_that_a_command_makes_are_read_together() {
     client.run(&format!("RPUSH {{k}} {}", elements.join(" ")));
     node.flush().unwrap();
     node.shutdown().unwrap();
-    // Another start has nothing in its cache.
+    // Restart to get an empty cache.
     let fs = fs.after_kill();
     let node = try_open(&world.settings, &world.clock, Arc::new(fs.clone())).unwrap();
     fs.set_cold_reads(1);
@@ -114,6 +115,6 @@ fn all_keys_that_a_command_makes_are_read_together() {
     let sorted = client.text("SORT {k} BY {k}:weight:* GET {k}:of:*->name");
     let expected: Vec<String> = elements.iter().rev().map(|element| format!("n{element}")).collect();
     assert_eq!(sorted, format!("[{}]", expected.join(" ")));
-    // The list, the weights, the names.
+    // At most one prefetch each for the list, the weights and the names.
     assert!((1..=3).contains(&client.fetches), "{} rounds", client.fetches);
 }

@@ -30,9 +30,10 @@ fn few_keys_are_counted_exactly() {
     assert_eq!(census(&node).keys, 0);
 }
 
-/// Some were written once, some often and in other tables, and of others there is a tombstone left.
+/// Checks the key count estimate when some keys are written once, some are overwritten in other tables, and
+/// others leave only a tombstone.
 #[test]
-fn the_estimate_for_many_keys_is_about_right() {
+fn the_estimate_for_many_keys_is_accurate_to_five_percent() {
     let world = World::new();
     let node = world.open();
     let mut client = Client::new(&node);

@@ -1,17 +1,17 @@
-//! Three nodes in one process: any of them takes any command.
+//! Three nodes in one process, any of which accepts any command.
 
 use crate::world::{Client, TIMEOUT, World, code, list, number, request, run, text, words};
 use kvorum_model::Reply;
-use kvorum_node::{Held, NamespaceId, ReadMode, STALE_AGE_MAX_MS, Served, Watched};
+use kvorum_node::{Held, NamespaceId, ReadMode, STALE_AGE_MAX_MS, TransactionOutcome, Watched};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 #[test]
-fn any_node_takes_any_command() {
+fn any_node_accepts_any_command() {
     run(async {
-        let world = World::new().await;
+        let world = World::new().await.split().await;
         for at in 0..3 {
             let (mut here, mut there) = (world.client(at), world.client((at + 1) % 3));
             strings(&mut here, &mut there).await;
@@ -28,7 +28,8 @@ fn any_node_takes_any_command() {
     });
 }
 
-/// What `SETV` answers to so many connections of a node that write at one moment, each the key that is said for it.
+/// Sends `SETV` concurrently on `CONNECTIONS` connections of a node, with the key that `key` returns for each
+/// connection. Returns the distinct versions.
 async fn versions(world: &World, node: usize, key: impl Fn(usize) -> String) -> BTreeSet<String> {
     let write = |number: usize| {
         let (mut client, line) = (world.client(node), format!("SETV {} x", key(number)));
@@ -45,7 +46,7 @@ async fn versions(world: &World, node: usize, key: impl Fn(usize) -> String) -> 
 const CONNECTIONS: usize = 8;
 
 #[test]
-fn what_is_ready_at_one_moment_makes_one_item_and_each_write_of_a_key_its_own() {
+fn concurrent_writes_share_an_item_unless_they_write_the_same_key() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let world = World::new().await;
@@ -54,7 +55,9 @@ fn what_is_ready_at_one_moment_makes_one_item_and_each_write_of_a_key_its_own() 
             items.push(versions(&world, node, |number| format!("{{tag}}{number}")).await.len());
             assert_eq!(versions(&world, node, |_| "{tag}".into()).await.len(), CONNECTIONS);
         }
-        // At the leader: commands of another node may come in any number of batches.
+        // On at least one node, the concurrent writes to different keys of one slot all share one log entry,
+        // and so one version. This is guaranteed only on the leader: forwarded commands may arrive in any
+        // number of batches.
         assert!(items.contains(&1), "{items:?}");
     });
 }
@@ -130,8 +133,8 @@ async fn collections(here: &mut Client, there: &mut Client) {
     let watched = there.watch("{c}u").await;
     let done = here.exec("HINCRBY {c}h a 1 · SPOP {c}u · EXISTS {c}u", &Watched::new()).await;
     let expected = [number(2), bulk("x"), number(0)];
-    assert!(matches!(&done, Served::Done(replies) if replies[..] == expected), "{done:?}");
-    assert!(matches!(there.exec("HLEN {c}h", &watched).await, Served::Changed));
+    assert!(matches!(&done, TransactionOutcome::Done(replies) if replies[..] == expected), "{done:?}");
+    assert!(matches!(there.exec("HLEN {c}h", &watched).await, TransactionOutcome::Changed));
     assert_eq!(there.call("RPUSH {c}l 2 1").await, number(2));
     assert_eq!(here.call("SORT {c}l STORE {c}m").await, number(2));
     assert_eq!(there.call("LRANGE {c}m 0 -1").await, Reply::Array(vec![bulk("1"), bulk("2")]));
@@ -150,7 +153,8 @@ async fn collections(here: &mut Client, there: &mut Client) {
     assert_eq!(there.call(&format!("DEL {}", all.join(" "))).await, number(7));
 }
 
-/// What followers answer by themselves only if they know all keys of it, and with dice of their own.
+/// Checks collection reads on followers. A follower serves a read locally only if it knows all keys that the
+/// read accesses, and uses its own random numbers.
 async fn collections_at_followers(here: &mut Client, there: &mut Client) {
     let members: Vec<String> = (0..50).map(|number| number.to_string()).collect();
     assert_eq!(here.call(&format!("SADD {{c}}s {}", members.join(" "))).await, Reply::Integer(50));
@@ -175,18 +179,18 @@ async fn transactions(here: &mut Client, there: &mut Client) {
     let none = Watched::new();
     let done = here.exec("SET {m}a 1 · INCR {m}a · GET {m}a · SET {m}b x", &none).await;
     let expected = [Reply::Ok, Reply::Integer(2), Reply::bulk("2"), Reply::Ok];
-    assert!(matches!(&done, Served::Done(replies) if replies[..] == expected), "{done:?}");
+    assert!(matches!(&done, TransactionOutcome::Done(replies) if replies[..] == expected), "{done:?}");
     let watched = there.watch("{m}a").await;
     here.call("SET {m}b y").await;
     let unchanged = there.exec("APPEND {m}a !", &watched).await;
     assert!(
-        matches!(&unchanged, Served::Done(replies) if replies[..] == [Reply::Integer(2)]),
+        matches!(&unchanged, TransactionOutcome::Done(replies) if replies[..] == [Reply::Integer(2)]),
         "{unchanged:?}"
     );
     let changed = here.exec("DEL {m}a", &watched).await;
-    assert!(matches!(changed, Served::Changed), "{changed:?}");
+    assert!(matches!(changed, TransactionOutcome::Changed), "{changed:?}");
     let over = here.exec("SET a 1 · SET b 2", &none).await;
-    assert!(matches!(&over, Served::Error(error) if error.code() == "CROSSSLOT"), "{over:?}");
+    assert!(matches!(&over, TransactionOutcome::Error(error) if error.code() == "CROSSSLOT"), "{over:?}");
     assert_eq!(there.call("MGET {m}a {m}b").await, Reply::Array(vec![Reply::bulk("2!"), Reply::bulk("y")]));
     assert_eq!(there.call("DEL {m}a {m}b").await, Reply::Integer(2));
 }
@@ -205,7 +209,7 @@ async fn over_all_keys(here: &mut Client, there: &mut Client) {
     assert_eq!(keys.len(), 60);
     let (mut found, mut cursor, mut call) = (BTreeSet::new(), "0".to_owned(), 0);
     loop {
-        // Whichever connection asks.
+        // Alternate between the two connections.
         let client = if call % 2 == 0 { &mut *here } else { &mut *there };
         let page = client.call(&format!("SCAN {cursor} COUNT 7 MATCH key:*")).await;
         let [next, keys] = list(&page) else { panic!("{page:?}") };
@@ -239,7 +243,7 @@ async fn reads(here: &mut Client, there: &mut Client) {
         assert_eq!(there.call("GET r").await, Reply::bulk(round.to_string()));
     }
     for client in [&mut *here, &mut *there] {
-        // From whichever member: what it says of its age is at most what the mode allows.
+        // Whichever replica serves the read, the reported age is within the limit of the mode.
         client.session.consistency.read = Some(ReadMode::Stale);
         let reply = client.call("GETV r").await;
         let label = text(&list(&reply)[2]);
@@ -250,8 +254,8 @@ async fn reads(here: &mut Client, there: &mut Client) {
             }
             None => assert_eq!((label.as_str(), client.session.age_ms), ("stable", 0), "the leader's answer"),
         }
-        // Expiry is judged by the shard's time, not by a follower's clock: no follower treats a key
-        // as expired before the leader does.
+        // Expiry is decided by the shard's time, not by a follower's clock, so no follower treats a key as
+        // expired before the leader does.
         client.session.consistency.read = None;
         client.call("SET e v PX 5000000").await;
         client.session.consistency.read = Some(ReadMode::Follower);
@@ -277,11 +281,11 @@ async fn names(here: &mut Client, there: &mut Client) {
         client.session.request_id = Some("whole".into());
         let done = client.exec("INCR once · INCR once", &Watched::new()).await;
         assert!(
-            matches!(&done, Served::Done(replies) if replies[..] == [2, 3].map(Reply::Integer)),
+            matches!(&done, TransactionOutcome::Done(replies) if replies[..] == [2, 3].map(Reply::Integer)),
             "{done:?}"
         );
     }
-    // Together with what it remembers of them.
+    // `FLUSHDB` removes the idempotency records along with the keys.
     assert_eq!(here.call("FLUSHDB").await, Reply::Ok);
 }
 
@@ -293,7 +297,7 @@ async fn replicas(here: &mut Client, there: &mut Client) {
         client.exec("INCR {w}a · SET {w}b x", &Watched::new()).await;
         assert_eq!(client.node.held(&client.session, all, Some(TIMEOUT)).await, all);
         assert_eq!(client.node.held_now(&client.session).await, all);
-        // There is no third one: the time it waits is over.
+        // There is no third follower, so the wait times out.
         let too_many = Held { replicas: 3, ..all };
         assert_eq!(client.node.held(&client.session, too_many, Some(Duration::from_millis(20))).await, all);
     }
@@ -311,10 +315,10 @@ async fn inactive(world: &World) {
     assert_eq!(other.call("GET other").await, Reply::bulk("x"));
 }
 
-/// Increments some counters until it is stopped; answers how often it succeeded, and how often the
-/// outcome is unknown.
+/// Increments four counters until stopped. Returns, for each counter, the number of successful increments and
+/// the number of unknown outcomes.
 pub(crate) async fn count(mut client: Client, stop: Arc<AtomicBool>) -> [(i64, i64); 4] {
-    let mut told = [(0, 0); 4];
+    let mut outcomes = [(0, 0); 4];
     let mut highest = [0; 4];
     while !stop.load(SeqCst) {
         let replies = client.all("INCR n0 · INCR n1 · INCR n2 · INCR n3 · INCR n0").await;
@@ -323,18 +327,18 @@ pub(crate) async fn count(mut client: Client, stop: Arc<AtomicBool>) -> [(i64, i
                 Reply::Integer(count) => {
                     assert!(*count > highest[counter], "a counter went back");
                     highest[counter] = *count;
-                    told[counter].0 += 1;
+                    outcomes[counter].0 += 1;
                 }
-                error if code(error) == "UNKNOWN" => told[counter].1 += 1,
+                error if code(error) == "UNKNOWN" => outcomes[counter].1 += 1,
                 error => assert_eq!(code(error), "TRYAGAIN"),
             }
         }
     }
-    told
+    outcomes
 }
 
 #[test]
-fn counters_count_what_was_acknowledged_though_a_leader_dies() {
+fn acknowledged_increments_survive_the_death_of_a_leader() {
     run(async {
         let mut world = World::new().await;
         let stop = Arc::new(AtomicBool::new(false));
@@ -344,8 +348,7 @@ fn counters_count_what_was_acknowledged_though_a_leader_dies() {
             .collect();
         let mut watcher = world.client(0);
         while number_at(&mut watcher, "n0").await < 100 {}
-        // It has no clients; it leads some of the counters' shards, with the third node's share of
-        // all.
+        // Kill a node that has no clients. It leads a third of all shards, including those of some counters.
         drop(world.nodes[2].take());
         let mut seen = Vec::new();
         for counter in 0..4 {
@@ -355,13 +358,13 @@ fn counters_count_what_was_acknowledged_though_a_leader_dies() {
             while number_at(&mut watcher, &format!("n{counter}")).await < before + 50 {}
         }
         stop.store(true, SeqCst);
-        let mut told = [(0, 0); 4];
+        let mut outcomes = [(0, 0); 4];
         for counting in counting {
-            for (sum, own) in told.iter_mut().zip(counting.await.unwrap()) {
+            for (sum, own) in outcomes.iter_mut().zip(counting.await.unwrap()) {
                 *sum = (sum.0 + own.0, sum.1 + own.1);
             }
         }
-        for (counter, (acknowledged, unknown)) in told.into_iter().enumerate() {
+        for (counter, (acknowledged, unknown)) in outcomes.into_iter().enumerate() {
             let count = number_at(&mut watcher, &format!("n{counter}")).await;
             assert!(
                 (acknowledged..=acknowledged + unknown).contains(&count),
@@ -382,7 +385,7 @@ pub(crate) async fn number_at(client: &mut Client, key: &str) -> i64 {
 }
 
 #[test]
-fn transactions_of_all_nodes_are_atomic() {
+fn transactions_through_any_node_are_atomic() {
     run(async {
         let world = World::new().await;
         let stop = Arc::new(AtomicBool::new(false));
@@ -410,14 +413,13 @@ async fn shift(mut client: Client, stop: Arc<AtomicBool>) -> i64 {
     while client.call("EXISTS {x}a").await == Reply::Integer(0) {}
     while !stop.load(SeqCst) {
         let done = client.exec("DECR {x}a · INCR {x}b", &Watched::new()).await;
-        assert!(matches!(&done, Served::Done(replies) if replies.len() == 2), "{done:?}");
+        assert!(matches!(&done, TransactionOutcome::Done(replies) if replies.len() == 2), "{done:?}");
         shifted += 1;
     }
     shifted
 }
 
-/// Polls a buffer's execution once, as far as it comes without waiting, and drops it: a connection
-/// that is lost after it sent a write.
+/// Polls the execution of a buffer once and drops it, like a connection that is lost after sending a write.
 async fn send_and_leave(client: &mut Client, line: &str) {
     let words = words(line);
     let requests = [request(client.namespace, &words)];
@@ -446,13 +448,14 @@ fn a_retry_finds_the_first_outcome_at_any_leader() {
                 assert_eq!(once(&world, (round + 1) % 3, round).await, Reply::Integer(1));
             }
         }
-        // A third of the shards gets another leader, and some of the writes were never asked about before.
+        // Stop a node, so that a third of the shards get a new leader. Only every second write has been
+        // retried so far.
         drop(world.nodes[2].take());
         for round in 0..30 {
             for at in 0..2 {
                 let mut reply = once(&world, at, round).await;
-                // Until there is a leader again; what may have been executed is retried with the
-                // same idempotency key.
+                // Retry until there is a leader again. A request that may have been executed is retried with
+                // the same idempotency key.
                 while matches!(&reply, Reply::Error(error) if ["UNKNOWN", "TRYAGAIN"].contains(&error.code()))
                 {
                     reply = once(&world, at, round).await;
@@ -464,7 +467,7 @@ fn a_retry_finds_the_first_outcome_at_any_leader() {
     });
 }
 
-/// Counts up, each time under a new idempotency key, and stops when it is told to.
+/// Increments a counter, each time with a new idempotency key, until `stop` is set.
 async fn count_up(mut client: Client, writer: usize, stop: Arc<AtomicBool>, done: Arc<AtomicUsize>) {
     for round in 1.. {
         let reply = loop {
@@ -483,9 +486,9 @@ async fn count_up(mut client: Client, writer: usize, stop: Arc<AtomicBool>, done
     }
 }
 
-/// Writes that are in flight when a node ends have an outcome, and each is executed once.
+/// Writes that are in flight when a node stops get a definite outcome, and each is executed once.
 #[test]
-fn the_next_leader_knows_what_became_of_a_request_with_an_idempotency_key() {
+fn the_next_leader_knows_the_outcome_of_a_request_with_an_idempotency_key() {
     run(async {
         let mut world = World::new().await;
         for ends in [2, 1] {

@@ -6,10 +6,10 @@ use kvorum_model::Reply;
 use kvorum_node::backup::{self, receive, restore};
 use kvorum_node::{
     Bootstrap, ClusterSettings, ClusterStatus, Held, NamespaceId, Node, NodeParts, NodeSettings,
-    PeerListener, Served, Watched,
+    PeerListener, TransactionOutcome, Watched,
 };
 
-/// What concerns several shards is one where one node is the only member of them all.
+/// Commands over several shards are atomic if the same node is the only replica of all of them.
 #[test]
 fn a_cluster_of_one_serves_commands_over_several_shards_like_a_standalone_node() {
     run(async {
@@ -26,10 +26,10 @@ fn a_cluster_of_one_serves_commands_over_several_shards_like_a_standalone_node()
         let watched = client.watch("e").await;
         let done = client.exec("SET b x · INCR a · DBSIZE · APPEND b y · GET b", &watched).await;
         let expected = [Reply::Ok, number(3), number(4), number(2), Reply::bulk("xy")];
-        assert!(matches!(&done, Served::Done(replies) if replies[..] == expected), "{done:?}");
+        assert!(matches!(&done, TransactionOutcome::Done(replies) if replies[..] == expected), "{done:?}");
         client.call("INCR e").await;
         let changed = client.exec("SET a 0 · SET b 0", &watched).await;
-        assert!(matches!(changed, Served::Changed), "{changed:?}");
+        assert!(matches!(changed, TransactionOutcome::Changed), "{changed:?}");
         client.session.request_id = Some("once".into());
         let first = client.exec("INCR a · INCR d", &none).await;
         client.session.request_id = Some("once".into());
@@ -39,15 +39,15 @@ fn a_cluster_of_one_serves_commands_over_several_shards_like_a_standalone_node()
         let done = client.exec("FLUSHDB · SET f 1 · KEYS * · RANDOMKEY · MSET g 2 h 3", &none).await;
         let expected =
             [Reply::Ok, Reply::Ok, Reply::Array(vec![Reply::bulk("f")]), Reply::bulk("f"), Reply::Ok];
-        assert!(matches!(&done, Served::Done(replies) if replies[..] == expected), "{done:?}");
+        assert!(matches!(&done, TransactionOutcome::Done(replies) if replies[..] == expected), "{done:?}");
         let scan = client.exec("SCAN 0 · SET a 1", &none).await;
-        assert!(matches!(&scan, Served::Error(error) if error.code() == "CROSSSLOT"), "{scan:?}");
+        assert!(matches!(&scan, TransactionOutcome::Error(error) if error.code() == "CROSSSLOT"), "{scan:?}");
         let inactive = NamespaceId::numbered(9).unwrap();
         client.namespace = inactive;
         assert_eq!(client.call("MSET one 1 two 2").await, Reply::Ok, "the namespace was not used before");
         let local = Held { local: true, replicas: 0 };
         assert_eq!(client.node.held(&client.session, local, Some(TIMEOUT)).await, local);
-        // What was acknowledged is there after a restart, whole.
+        // All acknowledged writes survive a restart.
         drop(client);
         world.restart(0);
         let mut client = world.client(0);
@@ -60,7 +60,7 @@ fn a_cluster_of_one_serves_commands_over_several_shards_like_a_standalone_node()
     });
 }
 
-/// Moves money between two accounts of different shards, some of the time through transactions that read first.
+/// Transfers money in transactions between random accounts in different shards.
 async fn transfer(mut client: Client, seed: u64, rounds: usize) {
     let mut dice = fastrand::Rng::with_seed(seed);
     for _ in 0..rounds {
@@ -68,7 +68,7 @@ async fn transfer(mut client: Client, seed: u64, rounds: usize) {
         let amount = dice.u8(1..9);
         let lines = format!("DECRBY account:{from} {amount} · INCRBY account:{to} {amount}");
         let done = client.exec(&lines, &Watched::new()).await;
-        assert!(matches!(&done, Served::Done(_)), "{done:?}");
+        assert!(matches!(&done, TransactionOutcome::Done(_)), "{done:?}");
     }
 }
 
@@ -92,10 +92,10 @@ fn no_client_sees_half_of_a_command_over_several_shards() {
     });
 }
 
-/// A restored backup still had the replica states, the promises and the Raft log of its old
-/// cluster. As a cluster of its own it never got a leader.
+/// Regression: a restored backup still had the replica states, the promises and the Raft log of its old
+/// cluster. Started as a new cluster, it never elected a leader.
 #[test]
-fn a_restored_backup_of_a_member_is_a_store_of_its_own() {
+fn a_restored_backup_of_a_member_is_independent_of_its_cluster() {
     run(async {
         let world = World::of(1).await;
         let mut client = world.client(0);
@@ -111,7 +111,8 @@ fn a_restored_backup_of_a_member_is_a_store_of_its_own() {
         let (source, data) = (world.dir.path().join("backup"), world.dir.path().join("restored"));
         receive(&StdFs, &mut &bytes[..], &source, &backup::Held::default(), &mut |_| ()).unwrap();
         restore(&NodeParts::real().unwrap(), &source, &data, &mut |_| ()).unwrap();
-        // The original continues. This one knows nothing of its cluster, and may found another.
+        // The original node keeps running. The restored node knows nothing of that cluster, and can bootstrap
+        // a new one.
         let listener = PeerListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let mut settings = NodeSettings::new(data);
         settings.memory_bytes = 16 << 20;

@@ -4,7 +4,7 @@ use crate::support::{self, Client, Words, World, copy};
 use crate::world::{self, run};
 use kvorum_engine::{Clock, SystemClock};
 use kvorum_model::{PackedLimits, Reply};
-use kvorum_node::{Durability, Node, RankSettings, Served, Watched};
+use kvorum_node::{Durability, Node, RankSettings, TransactionOutcome, Watched};
 
 fn limits(elements_max: usize) -> Option<PackedLimits> {
     Some(PackedLimits { bytes_max: 1024, elements_max })
@@ -12,7 +12,7 @@ fn limits(elements_max: usize) -> Option<PackedLimits> {
 
 const KEYS: [&str; 4] = ["{k}a", "{k}b", "b", "c"];
 
-/// A command on lists, or one on whatever there is.
+/// Returns a random list command, or a generic command that works on any type.
 fn command(dice: &mut fastrand::Rng) -> String {
     let [key, other] = [(); 2].map(|()| *dice.choice(&KEYS[..]).unwrap());
     let element = dice.u8(0..20);
@@ -45,7 +45,7 @@ fn command(dice: &mut fastrand::Rng) -> String {
     }
 }
 
-/// A command on long lists, which lose and get elements in their middle.
+/// Returns a random command on long lists, including insertions and removals in the middle.
 fn command_on_long_lists(dice: &mut fastrand::Rng) -> String {
     let key = ["{k}l0", "{k}l1"][dice.usize(0..2)];
     let (element, rank) = (dice.u16(0..900), dice.i64(-900..900));
@@ -73,7 +73,8 @@ fn command_on_long_lists(dice: &mut fastrand::Rng) -> String {
     }
 }
 
-/// A command on a hash, set or sorted set. Only replies whose order is the same in both encodings are asked for.
+/// Returns a random command on a hash, set or sorted set. Uses only commands whose replies have the same
+/// order in both encodings.
 fn command_on_members(dice: &mut fastrand::Rng) -> String {
     let [hash, set, sorted] = ["h", "s", "z"].map(|kind| format!("{{k}}{kind}{}", dice.u8(0..2)));
     let member = dice.u16(0..300);
@@ -111,7 +112,7 @@ fn command_on_members(dice: &mut fastrand::Rng) -> String {
     }
 }
 
-/// A command on a part of a long string, or on fields of a hash that expire by themselves.
+/// Returns a random command on a part of a long string, or on hash fields that have their own expiry.
 fn command_on_parts(dice: &mut fastrand::Rng) -> String {
     let [text, hash] = ["t", "x"].map(|kind| format!("{{k}}{kind}{}", dice.u8(0..2)));
     let place = 2_048 * dice.usize(0..50) + dice.usize(0..3);
@@ -139,7 +140,8 @@ fn command_on_parts(dice: &mut fastrand::Rng) -> String {
     }
 }
 
-/// A command on sorted sets, of which two are long, and one has equal scores.
+/// Returns a random command on one of three sorted sets: two long ones, and one in which all scores are
+/// equal.
 fn command_on_sorted_sets(dice: &mut fastrand::Rng) -> String {
     let key = ["{k}z0", "{k}z1", "{k}names"][dice.usize(0..3)];
     let score = |dice: &mut fastrand::Rng| if key == "{k}names" { 0 } else { dice.i16(-99..900) };
@@ -180,7 +182,8 @@ fn command_on_sorted_sets(dice: &mut fastrand::Rng) -> String {
     }
 }
 
-/// Adds a member and removes it, and the other way round. Needs no white space.
+/// Adds and then removes one member, and removes and then adds another. Remains valid with all white space
+/// stripped.
 const SORTED_SCRIPT: &str = "
     redis.call('ZADD',KEYS[1],0,ARGV[1])
     redis.call('ZREM',KEYS[1],ARGV[1],ARGV[2])
@@ -191,7 +194,7 @@ const SORTED_SCRIPT: &str = "
         redis.call('ZCOUNT',KEYS[1],0,300)
     }";
 
-/// A script whose second command sees what the first has done.
+/// A script in which each command must see the effects of the previous ones.
 const SCRIPT: &str = "
     local length = redis.call('RPUSH', KEYS[1], unpack(ARGV))
     redis.call('LMOVE', KEYS[1], KEYS[2], 'LEFT', 'LEFT')
@@ -206,7 +209,8 @@ fn script(dice: &mut fastrand::Rng) -> Words {
     words.into_iter().chain((0..dice.usize(1..20)).map(|number| number.to_string().into_bytes())).collect()
 }
 
-/// What a node answers to the commands of a seed, some of them in transactions and scripts, while its data goes to the disk now and then.
+/// Runs the random commands of a seed on a new node and returns the replies. Some commands run in
+/// transactions and scripts, and the node is occasionally flushed or restarted.
 fn replies(
     seed: u64,
     (packed, ranks): (Option<PackedLimits>, RankSettings),
@@ -260,9 +264,9 @@ fn replies_do_not_depend_on_the_encoding_in_memory_or_on_disk() {
     }
 }
 
-/// What is remembered of sorted sets may be forgotten at any time, and is of no other state than that of their elements.
+/// The caches of sorted sets may be evicted at any time, and must always match the state of the elements.
 #[test]
-fn replies_do_not_depend_on_what_is_remembered_of_sorted_sets() {
+fn replies_do_not_depend_on_the_caches_of_sorted_sets() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
@@ -284,9 +288,9 @@ fn lengths(node: &Node, key: &str) -> (Reply, usize) {
     (length.clone(), elements.len())
 }
 
-/// A crash finds a list and its metadata entry as of one moment.
+/// After a crash, a list's elements and its metadata entry are consistent with each other.
 #[test]
-fn a_queue_survives_a_kill_whole() {
+fn a_list_is_consistent_after_a_kill() {
     let mut world = World::new();
     world.settings.packed = limits(3);
     world.settings.durability = Durability::Written;
@@ -314,9 +318,10 @@ fn a_queue_survives_a_kill_whole() {
     }
 }
 
-/// The same of a list that has lost and got elements in its middle: its runs are of that moment, too.
+/// A list that was changed in the middle (a sparse list) records which ranges of positions are occupied.
+/// After a crash, those ranges are consistent with its elements and its metadata.
 #[test]
-fn a_list_with_gaps_survives_a_kill_whole() {
+fn a_sparse_list_is_consistent_after_a_kill() {
     let mut world = World::new();
     world.settings.packed = limits(3);
     world.settings.durability = Durability::Written;
@@ -348,7 +353,7 @@ fn a_list_with_gaps_survives_a_kill_whole() {
 }
 
 #[test]
-fn a_changed_list_stops_a_transaction() {
+fn a_change_to_a_watched_list_aborts_a_transaction() {
     let mut world = World::new();
     world.settings.packed = limits(0);
     let node = world.open();
@@ -365,7 +370,7 @@ fn a_changed_list_stops_a_transaction() {
 
 #[test]
 #[ignore = "prints figures: --ignored --nocapture"]
-fn how_long_pushes_and_pops_of_a_long_list_take() {
+fn measure_pushes_and_pops_of_a_long_list() {
     const TIMES: u32 = 50;
     let clock = SystemClock::new();
     for (name, packed) in [("packed", None), ("expanded", Some(PackedLimits::default()))] {
@@ -388,7 +393,8 @@ fn how_long_pushes_and_pops_of_a_long_list_take() {
     }
 }
 
-/// A leader knows nothing of what another one has popped, and what it remembers of its own earlier time is of another state.
+/// A new leader does not know what the previous one popped, and anything that it cached in an earlier epoch
+/// is stale.
 #[test]
 fn members_are_popped_in_order_whichever_node_leads() {
     run(async {
@@ -418,7 +424,7 @@ fn members_are_popped_in_order_whichever_node_leads() {
 }
 
 #[test]
-fn replicas_have_the_elements() {
+fn elements_of_expanded_collections_are_replicated() {
     run(async {
         let mut world = world::World::with(3, limits(3)).await;
         let none = Watched::new();
@@ -429,22 +435,23 @@ fn replicas_have_the_elements() {
         let all =
             |range: std::ops::Range<u8>| Reply::Array(range.map(|n| Reply::bulk(n.to_string())).collect());
         assert_eq!(replies, [Reply::bulk("1"), Reply::bulk("9"), all(2..9), Reply::Ok]);
-        let Served::Done(replies) =
+        let TransactionOutcome::Done(replies) =
             client.exec("RPUSH {q}c 9 10 · LRANGE {q}c -2 -1 · LPOP {q}c", &none).await
         else {
             panic!("not executed")
         };
         assert_eq!(replies, [Reply::Integer(9), all(9..11), Reply::bulk("2")]);
-        // The leaders of its shards are others now.
+        // The restart moves the leadership of the node's shards to other nodes.
         drop(client);
         world.restart(0);
         assert_eq!(world.client(1).call("LRANGE {q}c 0 -1").await, all(3..11));
     });
 }
 
-/// A list that one leader has left with gaps is found by ranks, and changed further, by the next ones.
+/// Later leaders can index and modify a list that an earlier leader changed in the middle, which left gaps
+/// between its positions (a sparse list).
 #[test]
-fn lists_with_gaps_are_the_same_whichever_node_leads() {
+fn sparse_lists_are_the_same_whichever_node_leads() {
     run(async {
         let mut world = world::World::with(3, limits(3)).await;
         let mut plain: Vec<String> = (0..1_000).map(|number| number.to_string()).collect();

@@ -1,10 +1,10 @@
-//! Pipelines of commands: in order, on top of each other, over all shards.
+//! Pipelines: commands run in order, see the effects of earlier ones, and may span all shards.
 
 use crate::support::{Client, World, show};
 use kvorum_model::Reply;
 
 #[test]
-fn a_pipeline_sees_what_it_wrote() {
+fn a_pipeline_sees_its_own_writes() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     let text = "SET a 1; GET a; INCR a; INCR a; GET a; APPEND a 0; STRLEN a; DEL a; GET a; INCR a; EXISTS a a b; TYPE a";
@@ -13,7 +13,7 @@ fn a_pipeline_sees_what_it_wrote() {
 }
 
 #[test]
-fn commands_over_shards_are_one() {
+fn multi_key_commands_work_across_shards() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     let keys: Vec<_> = (0..100).map(|i| format!("k{i}")).collect();
@@ -26,7 +26,7 @@ fn commands_over_shards_are_one() {
 }
 
 #[test]
-fn namespaces_are_apart() {
+fn namespaces_are_isolated() {
     let world = World::new();
     let node = world.open();
     let (mut zero, mut one) = (Client::new(&node), Client::of(&node, "1"));
@@ -38,7 +38,7 @@ fn namespaces_are_apart() {
 }
 
 #[test]
-fn a_flush_in_a_pipeline() {
+fn a_flush_takes_effect_in_the_middle_of_a_pipeline() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     assert_eq!(
@@ -46,16 +46,17 @@ fn a_flush_in_a_pipeline() {
         "OK OK nil OK 2 1 2 [b a]"
     );
     assert_eq!(client.text("GET a; GET b"), "1 2");
-    // Of a namespace that was never written to.
+    // Flush a namespace that was never written to.
     assert_eq!(Client::of(&client.node, "9").text("FLUSHDB; DBSIZE"), "OK 0");
 }
 
 #[test]
-fn an_item_takes_each_key_once() {
+fn an_item_contains_each_key_once() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     client.run("SET warm up");
-    // One buffer, one shard: the first three writes are one item, the next write of a key opens another.
+    // Writes to one shard in one pipeline share a log entry (item), and so a version, until a key is written
+    // a second time. Here the first three writes form one item.
     let replies = client.run("SETV {t}a 1; SETV {t}b 1; SETV {t}c 1; SETV {t}a 2; SETV {t}b 2; SETV {t}b 3");
     let versions: Vec<u64> = replies.iter().map(|reply| show(reply).parse().unwrap()).collect();
     let first = versions[0];
@@ -64,7 +65,7 @@ fn an_item_takes_each_key_once() {
         [client.version("{t}a"), client.version("{t}b"), client.version("{t}c")],
         [first + 1, first + 2, first]
     );
-    // The next buffer opens an item.
+    // The next pipeline starts a new log entry, and so gets the next version.
     assert_eq!(client.text("SETV {t}c 4"), (first + 3).to_string());
 }
 
@@ -84,7 +85,7 @@ fn conditions_on_versions() {
 }
 
 #[test]
-fn what_is_too_large_is_refused_alone() {
+fn an_oversized_command_fails_without_affecting_its_pipeline() {
     let mut world = World::new();
     world.settings.memory_bytes = 8 << 20;
     let mut client = Client::new(&world.open());
@@ -107,8 +108,27 @@ fn what_is_too_large_is_refused_alone() {
     assert_eq!(client.text("EXISTS b c d"), "0");
 }
 
+/// Regression: a transaction was measured only at its end, with all its values in memory, and a script kept the
+/// writes from before it reached the limit.
 #[test]
-fn many_small_values_in_one_command() {
+fn a_transaction_or_script_stops_at_the_write_limit() {
+    let mut world = World::new();
+    world.settings.memory_bytes = 8 << 20;
+    let mut client = Client::new(&world.open());
+    let words = |line: &str| line.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
+    assert_eq!(client.text("SETRANGE k 599999 x"), "600000");
+    let refused = client.try_exec(&["BITOP NOT a k", "BITOP NOT b k", "DEL b"].map(words)).unwrap_err();
+    assert!(refused.text().contains("the transaction is over the limit of"), "{refused}");
+    let script = "EVAL redis.call('BITOP','NOT','a','k');redis.pcall('BITOP','NOT','b','k') 0";
+    let refused = show(&client.pipeline(&[words(script)])[0]);
+    assert!(refused.starts_with("-ERR script aborted without changes: it writes more than"), "{refused}");
+    assert_eq!(client.text("EXISTS a b"), "0");
+    // Only the last write of a key counts.
+    assert!(client.try_exec(&["BITOP NOT a k"; 3].map(words)).is_ok());
+}
+
+#[test]
+fn one_command_can_write_many_small_values() {
     let mut world = World::new();
     world.settings.memory_bytes = 8 << 20;
     let mut client = Client::new(&world.open());
@@ -118,7 +138,7 @@ fn many_small_values_in_one_command() {
 }
 
 #[test]
-fn a_reply_has_a_limit() {
+fn a_reply_over_the_size_limit_is_refused() {
     let mut world = World::new();
     world.settings.memory_bytes = 8 << 20;
     let mut client = Client::new(&world.open());
@@ -136,12 +156,12 @@ fn a_reply_has_a_limit() {
 }
 
 #[test]
-fn a_buffer_larger_than_a_batch() {
+fn a_buffer_may_be_larger_than_a_batch() {
     let mut world = World::new();
     world.settings.memory_bytes = 8 << 20;
     let mut client = Client::new(&world.open());
     let value = vec![b'v'; 100_000];
-    // About as much as the write buffers hold.
+    // Write about as much data as the write buffers hold.
     let sets: Vec<_> =
         (0..20).map(|i| vec![b"SET".to_vec(), format!("k{i}").into_bytes(), value.clone()]).collect();
     assert!(client.pipeline(&sets).iter().all(|reply| *reply == Reply::Ok));
@@ -151,7 +171,7 @@ fn a_buffer_larger_than_a_batch() {
 }
 
 #[test]
-fn figures() {
+fn stats_report_the_store_id_and_the_keys_of_each_namespace() {
     let world = World::new();
     let node = world.open();
     let mut client = Client::of(&node, "3");
@@ -161,4 +181,19 @@ fn figures() {
     let names: Vec<_> =
         stats.namespaces.iter().map(|each| (each.name.as_str(), each.keys_estimate)).collect();
     assert_eq!(names, [("3", 2)]);
+}
+
+/// Regression test: the early check of a transaction's size assumed the largest overhead for each write, and
+/// refused transactions that the store accepts.
+#[test]
+fn a_transaction_can_write_many_small_values() {
+    let mut world = World::new();
+    world.settings.memory_bytes = 8 << 20;
+    let mut client = Client::new(&world.open());
+    let mset = |command: usize| {
+        let pairs = (0..1000).flat_map(|key| [format!("{command}:{key}").into_bytes(), b"v".to_vec()]);
+        std::iter::once(b"MSET".to_vec()).chain(pairs).collect::<Vec<_>>()
+    };
+    client.try_exec(&(0..28).map(mset).collect::<Vec<_>>()).unwrap();
+    assert_eq!(client.text("DBSIZE"), "28000");
 }

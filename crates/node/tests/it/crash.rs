@@ -1,6 +1,7 @@
-//! Power failures and kills at any operation of the disk, by seed: what was acknowledged is there, nothing is there by half, no op id comes twice.
+//! Seeded power failures and kills at any disk operation. Acknowledged writes survive, no write is applied
+//! partially, and no op id is used twice.
 //!
-//! `SEED=7 cargo test -p kvorum-node --test it crash` repeats one run, `SEEDS=1000` runs more of them.
+//! `SEED=7 cargo test -p kvorum-node --test it crash` repeats one run, and `SEEDS=1000` runs more seeds.
 
 use crate::support::{Client, TestClock, Words, show, try_open};
 use kvorum_engine::fs::sim::SimFs;
@@ -9,7 +10,7 @@ use kvorum_node::{Durability, Node, NodeSettings};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The state that a client believes in.
+/// The model: the keys and values that a client expects.
 type State = BTreeMap<String, String>;
 
 #[derive(Debug, Clone)]
@@ -55,7 +56,7 @@ impl Command {
         words.into_iter().map(String::into_bytes).collect()
     }
 
-    /// What it does and answers.
+    /// Applies the command to the model and returns the expected reply.
     fn apply(&self, state: &mut State) -> String {
         match self {
             Command::Set(at, value) => {
@@ -102,7 +103,8 @@ struct World {
     /// All states that the next start may find.
     possible: Vec<State>,
     highest_version: u64,
-    /// Buffers that were acknowledged, and ends in the middle of one.
+    /// The number of command pipelines that were acknowledged; `broken` counts those that a crash
+    /// interrupted.
     acknowledged: usize,
     broken: usize,
     trace: String,
@@ -128,8 +130,8 @@ impl World {
         }
     }
 
-    /// A start, some work, and an end of whatever kind.
-    fn live(&mut self) {
+    /// Starts the node, checks its data, runs commands, and ends with a kill or a power failure.
+    fn run_until_crash(&mut self) {
         let end = self.fs.operations() + self.dice.u64(1..400);
         self.fs.off_at(end);
         self.fs.set_cold_reads(self.dice.u64(0..4));
@@ -174,7 +176,7 @@ impl World {
             );
             self.highest_version = version;
         } else {
-            // Written in part, perhaps: the key is in no model state.
+            // The `SETV` may have been stored without the `DEL`, and no model state has its key yet.
             let state = self.possible[0].clone();
             self.possible
                 .push(State::from_iter(state.into_iter().chain([("version".to_owned(), "1".to_owned())])));
@@ -194,12 +196,12 @@ impl World {
                 expected.push(command.apply(&mut state));
                 states.push(state);
             }
-            let as_one = self.dice.u8(0..4) == 0;
-            let replies = if as_one {
+            let is_transaction = self.dice.u8(0..4) == 0;
+            let replies = if is_transaction {
                 states = vec![states[0].clone(), states[states.len() - 1].clone()];
                 client.try_exec(&words).map(|replies| replies.unwrap())
             } else {
-                client.try_pipeline(&words)
+                client.try_pipeline(&words).map_err(|error| error.error_reply())
             };
             let whole = replies.is_ok_and(|replies| {
                 let texts: Vec<_> = replies.iter().map(show).collect();
@@ -226,7 +228,7 @@ impl World {
 }
 
 #[test]
-fn lives_that_end_at_any_operation() {
+fn acknowledged_writes_survive_a_crash_at_any_disk_operation() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seeds = match number("SEED") {
         Some(seed) => seed..seed + 1,
@@ -237,7 +239,7 @@ fn lives_that_end_at_any_operation() {
         println!("SEED={seed}");
         let mut world = World::new(seed);
         for _ in 0..6 {
-            world.live();
+            world.run_until_crash();
         }
         acknowledged += world.acknowledged;
         broken += world.broken;

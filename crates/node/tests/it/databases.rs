@@ -1,4 +1,4 @@
-//! Numbered databases that are made anew, with another number of shards.
+//! Numbered databases that are recreated with a different number of shards.
 
 use crate::available::wait;
 use crate::support::{Client, World};
@@ -10,7 +10,7 @@ fn shards(shards: u16) -> NamespaceSettings {
     NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) }
 }
 
-fn made(node: &Node, name: &str, count: u16) -> Result<NamespaceInfo> {
+fn recreate(node: &Node, name: &str, count: u16) -> Result<NamespaceInfo> {
     wait(node.namespaces().create(name, shards(count)))
 }
 
@@ -20,14 +20,14 @@ fn shards_of(node: &Node) -> Vec<u16> {
 }
 
 #[test]
-fn a_database_that_was_never_used_gets_other_shards() {
+fn an_unused_database_can_be_recreated_with_another_shard_count() {
     let world = World::new();
     let node = world.open();
     let before = node.namespace(b"5").unwrap();
-    let anew = made(&node, "5", 1).unwrap();
+    let anew = recreate(&node, "5", 1).unwrap();
     assert_eq!((anew.id.number(), anew.id.shards()), (Some(5), 1));
     assert_eq!([node.namespace(b"5"), Some(node.current(before))], [Some(anew.id); 2]);
-    let again = made(&node, "5", 1).unwrap_err();
+    let again = recreate(&node, "5", 1).unwrap_err();
     assert!(matches!(again, Error::Exists(_)), "{again}");
     Client::of(&node, "5").run("MSET a 1 b 2");
     Client::of(&node, "6").run("SET a 6");
@@ -45,11 +45,11 @@ fn a_database_that_was_never_used_gets_other_shards() {
 }
 
 #[test]
-fn a_database_that_was_used_is_made_anew_only_after_it_was_dropped() {
+fn a_used_database_can_be_recreated_only_after_it_is_dropped() {
     let world = World::new();
     let node = world.open();
     Client::of(&node, "5").run("SET a 1");
-    let refused = made(&node, "5", 1).unwrap_err().resp();
+    let refused = recreate(&node, "5", 1).unwrap_err().resp();
     assert!(
         refused.starts_with("ERR database 5 has been used") && refused.contains("NAMESPACE DROP 5"),
         "{refused}"
@@ -57,7 +57,7 @@ fn a_database_that_was_used_is_made_anew_only_after_it_was_dropped() {
     assert_eq!(Client::of(&node, "5").text("GET a"), "1");
     wait(node.namespaces().drop("5")).unwrap();
     assert_eq!(shards_of(&node), [16; 16], "what was dropped keeps its settings");
-    made(&node, "5", 1).unwrap();
+    recreate(&node, "5", 1).unwrap();
     assert_eq!(Client::of(&node, "5").text("GET a; DBSIZE"), "nil 0");
     for (name, settings) in
         [("5", NamespaceSettings::new(Mode::Available)), ("16", shards(1)), ("05", shards(1))]
@@ -84,7 +84,7 @@ fn a_new_node_can_have_databases_of_one_shard() {
 }
 
 #[test]
-fn all_nodes_of_a_cluster_follow_and_nodes_that_join_later_too() {
+fn a_recreated_database_reaches_all_nodes_including_those_that_join_later() {
     run(async {
         let mut world = world::World::with_databases(2, 1).await;
         let both = |node: &Node| [node.namespace(b"0").unwrap(), node.namespace(b"5").unwrap()];
@@ -96,7 +96,7 @@ fn all_nodes_of_a_cluster_follow_and_nodes_that_join_later_too() {
         let mut client = world.client(1);
         client.namespace = known[0];
         assert_eq!(client.call("MSET a 1 b 2 c 3 d 4").await, Reply::Ok);
-        // Keys of different slots: one leader has them all.
+        // The keys are in different slots, but in the same shard.
         assert_eq!(client.call("RENAME a e").await, Reply::Ok);
         client.namespace = known[1];
         let namespaces = world.node(1).namespaces();

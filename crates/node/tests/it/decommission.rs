@@ -1,5 +1,6 @@
-//! Nodes that are to rest, or to go.
+//! Draining and decommissioning of nodes.
 
+use crate::cluster_fixture::SECRET;
 use crate::world::{Client, TIMEOUT, World, code, run};
 use kvorum_model::Reply;
 use kvorum_node::{
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use tokio::task::JoinHandle;
 
-/// Waits until a node sees the cluster so.
+/// Waits until the cluster status on `node` satisfies `condition`.
 async fn until(node: &Node, what: &str, condition: impl FnMut(&ClusterStatus) -> bool) {
     if tokio::time::timeout(TIMEOUT, node.cluster_until(condition)).await.is_err() {
         panic!("not in time: {what}: {:#?}", node.cluster_status());
@@ -29,8 +30,8 @@ fn all_led(status: &ClusterStatus) -> bool {
     status.shards.iter().all(|shard| shard.led)
 }
 
-/// Counts in many shards until it is stopped; no outcome may be unknown. Answers how often it
-/// counted.
+/// Increments counters in many shards until stopped, and fails on an unknown outcome. The task returns the
+/// number of increments.
 fn count(mut client: Client, stop: &Arc<AtomicBool>) -> JoinHandle<i64> {
     let stop = Arc::clone(stop);
     tokio::spawn(async move {
@@ -56,9 +57,9 @@ async fn counted(client: &mut Client) -> i64 {
 }
 
 #[test]
-fn a_draining_node_transfers_leadership_without_unknown_outcomes_and_leads_nothing_until_that_ends() {
+fn a_draining_node_transfers_leadership_without_unknown_outcomes() {
     run(async {
-        let mut world = World::of(3).await;
+        let mut world = World::of(3).await.split().await;
         until(world.node(0), "all lead something", |status| status.nodes.iter().all(|node| node.leads > 0))
             .await;
         let stop = Arc::new(AtomicBool::new(false));
@@ -94,19 +95,21 @@ fn a_draining_node_transfers_leadership_without_unknown_outcomes_and_leads_nothi
     });
 }
 
-/// Opens a node on a folder of the world, on a port of its own.
+/// Opens a node on a new port, with its data in the given subdirectory of the test's directory.
 fn open(world: &World, folder: &str, name: &str) -> Result<Node, Error> {
     open_through(world, 0, folder, name)
 }
 
-/// As [`open`], entering by another node than the first.
+/// Like [`open`], but joins through node `through` instead of the first node.
 fn open_through(world: &World, through: usize, folder: &str, name: &str) -> Result<Node, Error> {
     let mut settings = NodeSettings::new(world.dir.path().join(folder));
     settings.memory_bytes = 16 << 20;
     let listener = PeerListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let mut cluster = ClusterSettings::new(name, listener);
     cluster.bootstrap = Bootstrap::Join(world.addresses[through].to_string());
-    // A folder of another name is that of a new node, which comes from another address.
+    cluster.secret = Some(SECRET.to_vec());
+    // A directory that is not named after the node belongs to a replacement node, which has a different
+    // address.
     cluster.replaces = folder != name;
     settings.cluster = Some(cluster);
     Node::open(settings)
@@ -122,7 +125,7 @@ async fn removed(node: &Node) -> String {
     told.unwrap_or_else(|_| panic!("it does not learn that it was removed: {:#?}", node.cluster_status()))
 }
 
-/// How many nodes have each entry on their own disks.
+/// Returns, for each key, the number of nodes that store it locally.
 async fn copies(world: &World) -> BTreeMap<String, usize> {
     let mut copies = BTreeMap::new();
     for node in world.nodes.iter().flatten() {
@@ -137,13 +140,13 @@ async fn copies(world: &World) -> BTreeMap<String, usize> {
 
 const TWO: Quorum = Quorum { ack: Some(2), from: Some(2) };
 
-/// The Raft leader of the control plane gave up its vote and continued to lead, as openraft allows,
-/// but could not commit anything: the cluster map did not change any more.
+/// Regression: the Raft leader of the control plane gave up its vote and continued to lead, as openraft
+/// allows, but could not commit anything. The cluster map stopped changing.
 #[test]
-fn a_node_that_is_removed_under_load_takes_nothing_with_it() {
+fn removing_a_node_under_load_loses_no_data() {
     run(async {
-        let mut world = World::of(4).await;
-        // The leader of the control plane has most to transfer.
+        let mut world = World::with_spread_shards(4).await;
+        // Remove the leader of the control plane, which has the most responsibilities to transfer.
         until(world.node(0), "the log has a leader", |status| status.control.is_some()).await;
         let leader = world.node(0).cluster_status().unwrap().control;
         let gone = (0..4).find(|at| Some(format!("n{at}")) == leader).unwrap();
@@ -169,7 +172,7 @@ fn a_node_that_is_removed_under_load_takes_nothing_with_it() {
             "{error}"
         );
         let why = removed(world.node(gone)).await;
-        assert!(why.contains(&format!("`{name}`")) && why.contains("empty data folder"), "{why}");
+        assert!(why.contains(&format!("`{name}`")) && why.contains("empty data directory"), "{why}");
         stop_there.store(true, SeqCst);
         until(world.node(stay[1]), "it is gone", |status| row(status, &name).is_none() && all_led(status))
             .await;
@@ -193,7 +196,7 @@ fn a_node_that_is_removed_under_load_takes_nothing_with_it() {
             let key = format!("e{number}");
             let read = async {
                 loop {
-                    // Not before the new keeper knows that it has all.
+                    // The read fails until the new replica knows that it has all entries.
                     if let Ok(found) = world.node(stay[number % 3]).entity().get(key.as_bytes(), TWO).await {
                         break found;
                     }
@@ -211,7 +214,7 @@ fn a_node_that_is_removed_under_load_takes_nothing_with_it() {
 }
 
 #[test]
-fn a_store_that_was_replaced_while_it_was_down_learns_of_it_and_does_not_start_again() {
+fn a_store_that_was_replaced_while_down_detects_it_and_refuses_to_restart() {
     run(async {
         let mut world = World::of(3).await;
         shut_down(&mut world, 2).await;
@@ -220,27 +223,31 @@ fn a_store_that_was_replaced_while_it_was_down_learns_of_it_and_does_not_start_a
         let new = open(&world, "anew", "n2").unwrap();
         until(&new, "it has the place", |status| row(status, "n2").is_some_and(|node| node.id == status.me))
             .await;
-        let old = open(&world, "n2", "n2").unwrap();
-        removed(&old).await;
-        tokio::task::spawn_blocking(move || old.shutdown()).await.unwrap().unwrap();
-        assert!(open(&world, "n2", "n2").err().unwrap().to_string().contains("removed from its cluster"));
+        // The replaced node is refused twice: its first start learns of the removal from the other nodes, and
+        // the second finds it recorded in its store.
+        for _ in 0..2 {
+            assert!(open(&world, "n2", "n2").err().unwrap().to_string().contains("removed from its cluster"));
+        }
     });
 }
 
-/// Such a node stayed in the cluster for ever, unless another one took its place.
+/// Regression: a permanently lost node stayed in the cluster forever, unless another node replaced it.
 #[test]
-fn a_node_that_is_gone_for_good_is_taken_out_and_the_others_keep_all() {
+fn a_lost_node_can_be_removed_without_losing_replicated_data() {
     run(async {
-        let mut world = World::of(4).await;
+        let mut world = World::with_spread_shards(4).await;
         for number in 0..32 {
             assert_eq!(world.client(0).call(&format!("SET kept:{number} v")).await, Reply::Ok);
         }
         let refused = world.node(0).nodes().remove_lost("n3").await.unwrap_err();
-        assert!(matches!(refused, Error::NotNow(_)) && refused.to_string().contains("runs"), "{refused}");
+        assert!(
+            matches!(refused, Error::NotNow(_)) && refused.to_string().contains("is running"),
+            "{refused}"
+        );
         shut_down(&mut world, 3).await;
         let is_down = |status: &ClusterStatus| row(status, "n3").is_some_and(|node| node.state == "down");
         until(world.node(0), "n3 is down", is_down).await;
-        // The leader of the control plane may notice it a little later.
+        // Retry, because the leader of the control plane may notice a little later that `n3` is down.
         let removal = loop {
             match world.node(0).nodes().remove_lost("n3").await {
                 Err(Error::NotNow(_)) => {}
@@ -257,20 +264,21 @@ fn a_node_that_is_gone_for_good_is_taken_out_and_the_others_keep_all() {
         for number in 0..32 {
             assert_eq!(world.client(2).call(&format!("GET kept:{number}")).await, Reply::bulk("v"));
         }
-        let old = open(&world, "n3", "n3").unwrap();
-        removed(&old).await;
-        tokio::task::spawn_blocking(move || old.shutdown()).await.unwrap().unwrap();
-        assert!(open(&world, "n3", "n3").err().unwrap().to_string().contains("removed from its cluster"));
+        // The removed node is refused twice: its first start learns of the removal from the other nodes, and
+        // the second finds it recorded in its store.
+        for _ in 0..2 {
+            assert!(open(&world, "n3", "n3").err().unwrap().to_string().contains("removed from its cluster"));
+        }
     });
 }
 
 #[test]
-fn there_are_only_the_nodes_that_there_are() {
+fn draining_an_unknown_node_fails_and_a_drained_only_node_keeps_serving() {
     run(async {
         let world = World::of(1).await;
         let error = world.node(0).nodes().drain("n7").await.unwrap_err();
         assert!(matches!(error, Error::NoNode(_)) && error.to_string().ends_with("there are n0"), "{error}");
-        // No other node could lead its shards: it continues.
+        // The only node keeps serving while it is drained, because no other node can lead its shards.
         assert_eq!(world.node(0).nodes().drain("n0").await.unwrap().state, "draining");
         assert_eq!(world.client(0).call("SET k v").await, Reply::Ok);
     });

@@ -16,7 +16,7 @@ fn node_with(fs: &SimFs, clock: &Arc<TestClock>) -> Node {
     try_open(&settings, clock, Arc::new(fs.clone())).unwrap()
 }
 
-/// Executes without waiting.
+/// Executes commands without waiting for their commit.
 fn execute(client: &mut Client, text: &str) -> (Vec<String>, Option<Commit>) {
     let commands = parse(text);
     let words: Vec<Vec<&[u8]>> =
@@ -29,7 +29,7 @@ fn execute(client: &mut Client, text: &str) -> (Vec<String>, Option<Commit>) {
 }
 
 #[test]
-fn no_answer_rests_on_a_write_that_can_be_lost() {
+fn a_reply_waits_until_the_writes_that_it_read_are_durable() {
     let node = node_on(&SimFs::new(1));
     let (mut writer, mut reader) = (Client::new(&node), Client::new(&node));
     writer.run("MSET a 1 b 1 other 1");
@@ -49,14 +49,14 @@ fn no_answer_rests_on_a_write_that_can_be_lost() {
         commit.unwrap().wait().unwrap();
         assert!(execute(&mut reader, read).1.is_none(), "`{read}` waits for nothing");
     }
-    // What is not read is not waited for.
+    // A read does not wait for writes to other keys.
     let (_, written) = execute(&mut writer, "SET a 3; SET x 1");
     assert!(execute(&mut reader, "GET unrelated{x}y").1.is_none());
     written.unwrap().wait().unwrap();
 }
 
 #[test]
-fn the_weakest_class_waits_for_nothing() {
+fn buffered_durability_waits_for_no_commit() {
     let node = node_on(&SimFs::new(1));
     Client::new(&node).run("SET warm up");
     node.set_durability(Durability::Buffered);
@@ -67,7 +67,7 @@ fn the_weakest_class_waits_for_nothing() {
 }
 
 #[test]
-fn a_failed_sync_is_an_unknown_outcome_and_then_a_refusal() {
+fn a_failed_sync_gives_an_unknown_outcome_and_later_writes_are_refused() {
     let fs = SimFs::new(1);
     let node = node_on(&fs);
     let mut client = Client::new(&node);
@@ -77,13 +77,13 @@ fn a_failed_sync_is_an_unknown_outcome_and_then_a_refusal() {
     assert!(matches!(error, Error::Unknown(_)), "{error:?}");
     assert!(error.resp().starts_with("UNKNOWN the outcome of the write is unknown: "), "{}", error.resp());
     let refused = client.text("SET a 3");
-    assert!(refused.starts_with("-MISCONF the store takes no writes until"), "{refused}");
-    // Reads go on, from what was acknowledged.
+    assert!(refused.starts_with("-MISCONF the store rejects writes until"), "{refused}");
+    // Reads continue, and return the acknowledged state.
     assert_eq!(client.text("GET a; MGET a b"), "1 [1 nil]");
     let error = client.try_exec(&parse("SET a 4; GET a")).unwrap_err();
-    assert!(matches!(error, Error::ReadOnly(_)), "{error:?}");
+    assert_eq!(error.code(), Error::ReadOnly(String::new()).error_reply().code(), "{error:?}");
     assert!(node.stats().poisoned.is_some());
-    // Only the next start can show its outcome.
+    // The outcome of the failed write is known only after a restart.
     drop((client, node));
     let value = Client::new(&node_on(&fs.after_kill())).text("GET a");
     assert!(["1", "2"].contains(&value.as_str()), "{value}");
@@ -114,14 +114,15 @@ fn a_full_disk_refuses_writes_and_recovers() {
     assert_eq!(client.text("GET a"), "1");
     fs.set_capacity(1 << 40);
     client.node.upkeep().unwrap();
-    // The store asks the device again once some time has passed.
+    // The store checks the free space again after a delay.
     clock.add(1000);
     assert_eq!(client.text("SET a 2; GET a"), "OK 2");
 }
 
-/// A command that found no place in the batch before it was stored though it had seen a write of that batch, which the full disk refused.
+/// Regression: a command that did not fit in the current batch was stored in the next one, although it had
+/// read a write of the first batch, which was refused because the disk was full.
 #[test]
-fn what_has_seen_a_refused_write_is_refused_too() {
+fn a_command_that_read_a_refused_write_is_refused_too() {
     let fs = SimFs::new(1);
     let node = node_on(&fs);
     let mut client = Client::new(&node);
@@ -141,7 +142,7 @@ fn what_has_seen_a_refused_write_is_refused_too() {
 }
 
 #[test]
-fn many_tasks_share_a_group() {
+fn concurrent_tasks_share_a_group_commit() {
     let fs = SimFs::new(1);
     let node = node_on(&fs);
     Client::new(&node).run("SET warm up");

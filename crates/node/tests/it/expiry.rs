@@ -8,14 +8,14 @@ fn expired_keys_are_invisible_at_once() {
     let mut client = Client::new(&world.open());
     assert_eq!(client.text("SET a 1 PX 100; SET b 2; PTTL a"), "OK OK 100");
     world.clock.add(100);
-    // It was to live for so long, and may have been set at the end of its first millisecond.
+    // The key must live for its full TTL, and may have been set at the very end of its first millisecond.
     assert_eq!(client.text("GET a; PTTL a"), "1 0");
     world.clock.add(1);
     assert_eq!(
         client.text("GET a; EXISTS a; TTL a; DBSIZE; KEYS *; GETV a; SCAN 0"),
         "nil 0 -2 1 [b] [nil 0 stable] [0 [b]]"
     );
-    // They count as absent for conditions too.
+    // Expired keys also count as absent in conditions.
     assert_eq!(client.text("SET a 3 NX; GET a"), "OK 3");
     assert_eq!(client.text("SET c 1 PX 5"), "OK");
     world.clock.add(6);
@@ -35,7 +35,8 @@ fn each_expired_key_is_counted_once() {
     assert_eq!(node.stats().expired_keys, 0, "nothing happens at that moment");
     client.run("MGET k0 k1 k2; GET k0; EXISTS k1; SET k0 3");
     assert_eq!(node.stats().expired_keys, 3, "reads find them");
-    // Flushes and compactions remove the others, once it is certain that the time has passed.
+    // Flushes and compactions remove the expired keys that no read has found, once it is certain that their
+    // expiry time has passed.
     world.clock.add(3_600_000);
     for _ in 0..2 {
         node.upkeep().unwrap();
@@ -49,29 +50,30 @@ fn each_expired_key_is_counted_once() {
 }
 
 #[test]
-fn time_follows_the_clock_back() {
+fn time_follows_large_but_not_small_backward_steps_of_the_clock() {
     let world = World::new();
     let node = world.open();
     let mut client = Client::new(&node);
     client.run("SET a 1 PX 100");
     world.clock.add(101);
     assert_eq!(client.text("GET a"), "nil");
-    // By as little as good clocks differ: what a client saw as expired stays so, also over a
-    // restart without a clean shutdown.
+    // After a step back within the normal clock skew, a key that a client saw as expired stays expired, even
+    // across a restart without a clean shutdown.
     world.clock.set(NOW - 500);
     assert_eq!(client.text("GET a"), "nil");
     drop((client, node));
     let node = world.open();
     let mut client = Client::new(&node);
     assert_eq!(client.text("GET a; SET b 1 PX 1; PTTL b"), "nil OK 1");
-    // A clock that was set back further was wrong before.
+    // A larger step back means that the clock was wrong before, so the new time is used.
     world.clock.set(NOW - 1_000_000);
     assert_eq!(client.text("GET a; PTTL a"), "1 1000100");
 }
 
-/// The time of a clock that had been ahead stood in the store, and was believed for good: keys vanished at once, and locks stayed for ever.
+/// Regression: a time from a clock that had been ahead was stored and trusted forever. New keys expired
+/// immediately, and locks never expired.
 #[test]
-fn a_clock_that_was_ahead_once_harms_no_later_life() {
+fn a_clock_that_was_once_ahead_does_not_affect_later_runs() {
     const DAY: u64 = 86_400_000;
     let world = World::new();
     world.clock.set(NOW + 30 * DAY);
@@ -98,7 +100,7 @@ fn a_clock_that_was_ahead_once_harms_no_later_life() {
 }
 
 #[test]
-fn a_count_that_missed_expired_keys_lasts() {
+fn keys_that_dbsize_saw_as_expired_stay_expired_after_a_restart() {
     let world = World::new();
     let node = world.open();
     let mut client = Client::new(&node);
@@ -111,7 +113,7 @@ fn a_count_that_missed_expired_keys_lasts() {
 }
 
 #[test]
-fn a_clean_end_notes_the_time() {
+fn a_clean_shutdown_records_the_time() {
     let world = World::new();
     let node = world.open();
     Client::new(&node).run("SET a 1 PX 100");

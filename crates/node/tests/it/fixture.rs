@@ -1,33 +1,34 @@
-//! A folder written by the first release opens, and everything is in it: tables, values apart from their keys, the log, both kinds of
-//! namespaces.
+//! A data directory written by the first release opens with all its data: tables, blob files, the write-ahead
+//! log, and both kinds of namespaces.
 //!
-//! To write it anew after a change of a format that is not released yet: `cargo test -p kvorum-node --test it fixture -- --ignored`.
+//! To regenerate it after changing a format that is not yet released, run `cargo test -p kvorum-node --test
+//! it fixture -- --ignored`.
 
 use crate::available::{ANY, wait};
 use crate::support::{Client, NOW, World, copy, open};
 use kvorum_node::NodeSettings;
 use std::path::{Path, PathBuf};
 
-fn folder() -> PathBuf {
+fn fixture_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/node-1")
 }
 
-/// Large enough to be stored apart from its key.
+/// Returns a value large enough to be stored in a blob file.
 fn large() -> String {
     (0..1000).map(|number| format!("{number:05}")).collect()
 }
 
 #[test]
 #[ignore = "writes the fixture"]
-fn write_it() {
+fn regenerate_the_fixture() {
     let mut world = World::new();
-    let _ = std::fs::remove_dir_all(folder());
-    world.settings.data_dir = folder();
+    let _ = std::fs::remove_dir_all(fixture_dir());
+    world.settings.data_dir = fixture_dir();
     let node = world.open();
     let mut client = Client::new(&node);
     client.run("MSET a 1 b 2 c 3; INCR a; DEL b; SET short lived PX 1000; SET long lived PX 1000000000");
     client.run(&format!("SET large {}", large()));
-    // These are in tables, what follows in the log alone.
+    // The writes so far end up in tables, and the following ones only in the log.
     node.flush().unwrap();
     client.run("SET c 4; SET d 5; DEL a");
     let mut seven = Client::of(&node, "7");
@@ -39,8 +40,8 @@ fn write_it() {
     });
     node.shutdown().unwrap();
     drop(node);
-    // Space that was reserved and not written is not worth keeping.
-    for entry in std::fs::read_dir(folder().join("wal")).unwrap() {
+    // Trim the preallocated, unwritten space to keep the fixture small.
+    for entry in std::fs::read_dir(fixture_dir().join("wal")).unwrap() {
         let path = entry.unwrap().path();
         let bytes = std::fs::read(&path).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
@@ -49,9 +50,9 @@ fn write_it() {
 }
 
 #[test]
-fn a_folder_of_the_first_release_opens() {
+fn a_data_directory_of_the_first_release_opens() {
     let world = World::new();
-    copy(&folder(), &world.settings.data_dir);
+    copy(&fixture_dir(), &world.settings.data_dir);
     world.clock.add(1001);
     let node = world.open();
     assert_eq!(node.stats().epoch, 2);
@@ -74,13 +75,14 @@ fn a_folder_of_the_first_release_opens() {
     assert_eq!(Client::new(&open(&settings, &world.clock)).text("GET d"), "6");
 }
 
-/// The first release believed the highest time that a store had seen: a folder that a clock had been ahead in once never expired anything right again.
+/// Regression: the first release trusted the highest time that a store had seen. Once a clock had been ahead,
+/// expiry never worked correctly again in that data directory.
 #[test]
-fn a_folder_of_the_first_release_with_a_time_to_come_heals_at_its_first_start() {
+fn a_future_time_stored_by_the_first_release_is_corrected_at_startup() {
     const DAY: u64 = 86_400_000;
     let world = World::new();
-    copy(&folder(), &world.settings.data_dir);
-    // Its time is that of a clock that was 30 days ahead.
+    copy(&fixture_dir(), &world.settings.data_dir);
+    // Set the clock back, so that the stored time is 30 days ahead.
     world.clock.set(NOW - 30 * DAY);
     let node = world.open();
     let mut client = Client::new(&node);

@@ -1,4 +1,4 @@
-//! Keys as folders.
+//! Listing of keys as a hierarchy of folders.
 
 use crate::support::{Client, World};
 use crate::world;
@@ -17,7 +17,7 @@ fn name(entry: &FolderEntry) -> String {
     String::from_utf8_lossy(entry.name()).into_owned() + kind
 }
 
-/// All pages together, and how many entries were looked at.
+/// Reads all pages. Returns the names, and the number of entries that were visited.
 async fn all(node: &Node, namespace: NamespaceId, mut query: FolderQuery) -> (Vec<String>, u64) {
     let (mut names, mut looked_at) = (Vec::new(), 0);
     loop {
@@ -41,7 +41,7 @@ fn a_folder_costs_one_seek_in_each_shard_however_many_keys_it_has() {
         let sets: Vec<_> = (0..KEYS).map(|key| format!("SET f{folder:02}:{key} v")).collect();
         client.run(&sets.join(";"));
     }
-    // So many in each shard that a seek is sooner behind them than single steps are.
+    // Put enough keys in each shard that seeking past them is faster than stepping over them.
     let sets: Vec<_> = (0..3000).map(|key| format!("SET f20:more:{key} v")).collect();
     client.run(&sets.join(";"));
     client.run("SET f07 top; RPUSH f07:list a; SET gone:1 v PX 1; SET zz v");

@@ -1,4 +1,4 @@
-//! A node over a real store.
+//! Integration tests of a node on a real store.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod support;
@@ -9,6 +9,7 @@ mod becomes_replicated;
 mod cache_miss;
 mod census;
 mod cluster;
+mod cluster_fixture;
 mod cluster_of_one;
 mod collections;
 mod commands;

@@ -1,4 +1,4 @@
-//! Namespaces are made, changed and dropped while the node runs.
+//! Namespaces are created, changed and dropped while the node runs.
 
 use crate::available::wait;
 use crate::support::{Client, World};
@@ -10,7 +10,7 @@ fn settings(text: &str) -> Vec<NamespaceChange> {
 }
 
 fn create(node: &Node, name: &str, text: &str) -> Result<NamespaceInfo> {
-    wait(node.namespaces().create(name, NamespaceSettings::made_of(&settings(text))?))
+    wait(node.namespaces().create(name, NamespaceSettings::from_changes(&settings(text))?))
 }
 
 fn names(node: &Node) -> Vec<String> {
@@ -18,7 +18,7 @@ fn names(node: &Node) -> Vec<String> {
 }
 
 #[test]
-fn a_namespace_is_made_used_changed_and_dropped() {
+fn a_namespace_is_created_used_changed_and_dropped() {
     let world = World::new();
     let node = world.open();
     assert!(node.namespace(b"users").is_none());
@@ -39,7 +39,7 @@ fn a_namespace_is_made_used_changed_and_dropped() {
     assert!(node.namespaces().get(b"users").is_none());
     let gone = "-ERR there is no namespace users any more: it was dropped";
     assert_eq!(users.text("GET e; SET e 2; DBSIZE"), format!("{gone} {gone} {gone}"));
-    assert_eq!(users.try_exec(&crate::support::parse("SET e 2")).unwrap_err().resp(), &gone[1..]);
+    assert_eq!(users.try_exec(&crate::support::parse("SET e 2")).unwrap_err().text(), &gone[1..]);
     let error = wait(node.namespaces().drop("users")).unwrap_err();
     assert!(matches!(error, Error::NoNamespace(_)), "{error}");
     let new = create(&node, "users", "").unwrap();
@@ -49,7 +49,7 @@ fn a_namespace_is_made_used_changed_and_dropped() {
 }
 
 #[test]
-fn they_are_there_after_a_restart() {
+fn namespaces_survive_a_restart() {
     let world = World::new();
     let node = world.open();
     create(&node, "one", "shards=1").unwrap();
@@ -87,20 +87,20 @@ fn they_are_there_after_a_restart() {
     assert_eq!(seen, 5);
     let mut free = Client::of(&node, "free");
     assert_eq!(free.text("GET k; INCR k"), "free -ERR needs a strong namespace");
-    assert!(free.text("FLUSHDB").ends_with("which can't be flushed: drop and create it"));
+    assert!(free.text("FLUSHDB").ends_with("which cannot be flushed: drop and create it"));
     let id = create(&node, "next", "").unwrap().id.id();
     assert_eq!(id, 21, "the id of the one that is gone does not come again");
 }
 
 #[test]
-fn what_a_crash_left_of_a_drop_is_dropped() {
+fn a_drop_interrupted_by_a_crash_is_completed_at_startup() {
     let world = World::new();
     let node = world.open();
     create(&node, "users", "").unwrap();
     Client::of(&node, "users").run("SET a 1");
     let trees = |node: &Node| node.stats().engine.iter().find(|(name, _)| *name == "trees").unwrap().1;
     let with = trees(&node);
-    // The crash: the row says that it is dropped, the trees are there.
+    // Simulate a crash after the namespace was recorded as dropped, but before its trees were removed.
     let copied = world.settings.data_dir.with_extension("copy");
     crate::support::copy(&world.settings.data_dir, &copied);
     wait(node.namespaces().drop("users")).unwrap();
@@ -122,14 +122,14 @@ fn what_a_crash_left_of_a_drop_is_dropped() {
 }
 
 #[test]
-fn limits_and_names() {
+fn invalid_names_and_too_many_shards_are_refused() {
     let world = World::new();
     let node = world.open();
     for name in ["16", "", "a b", "entity", "7"] {
         assert!(create(&node, name, "").is_err(), "{name:?}");
     }
     let error = wait(node.namespaces().drop("entity")).unwrap_err();
-    assert!(error.to_string().contains("there from the start"), "{error}");
+    assert!(error.to_string().contains("built-in namespace"), "{error}");
     for number in 0..23 {
         create(&node, &format!("n-{number}"), "shards=1024").unwrap();
     }
@@ -142,7 +142,7 @@ fn limits_and_names() {
 }
 
 #[test]
-fn a_namespace_can_ask_for_durability_and_a_connection_for_more() {
+fn the_stricter_durability_of_namespace_and_connection_applies() {
     let mut world = World::new();
     world.settings.durability = Durability::Buffered;
     let node = world.open();

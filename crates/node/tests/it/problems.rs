@@ -1,16 +1,16 @@
-//! What a node says is wrong with it.
+//! The problems that a node reports about itself.
 
 use crate::support::{TestClock, try_open};
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_node::{Node, NodeSettings, Severity};
 use std::sync::Arc;
 
-/// The code of what keeps a node from serving.
+/// Returns the code of the problem that makes the node unready, if any.
 fn unready(node: &Node) -> Option<String> {
     node.unready().map(|problem| problem.code.into_owned())
 }
 
-/// A node on a full disk was ready, and refused every write.
+/// Regression: a node with a full disk reported that it was ready, but refused every write.
 #[test]
 fn a_node_on_a_full_disk_is_not_ready_until_there_is_room() {
     let fs = SimFs::new(1);

@@ -1,4 +1,4 @@
-//! What a restart keeps, and what it never repeats.
+//! Restarts preserve data and never reuse op ids or versions.
 
 use crate::available::{ANY, wait};
 use crate::support::{Client, NOW, World, copy, open};
@@ -6,7 +6,7 @@ use kvorum_node::{Durability, NodeSettings};
 use std::collections::HashSet;
 
 #[test]
-fn everything_is_there_again() {
+fn data_and_versions_survive_a_restart() {
     let world = World::new();
     let node = world.open();
     let mut client = Client::new(&node);
@@ -47,7 +47,7 @@ fn epochs_rise_and_op_ids_never_repeat() {
 }
 
 #[test]
-fn a_copy_of_the_folder_of_a_running_node_holds_every_acknowledged_write() {
+fn a_copy_of_a_running_nodes_directory_holds_every_acknowledged_write() {
     let mut world = World::new();
     world.settings.durability = Durability::Synced;
     let node = world.open();
@@ -64,7 +64,7 @@ fn a_copy_of_the_folder_of_a_running_node_holds_every_acknowledged_write() {
 }
 
 #[test]
-fn after_the_end_writes_refuse_and_say_so() {
+fn writes_are_refused_after_shutdown() {
     let world = World::new();
     let node = world.open();
     let mut client = Client::new(&node);
@@ -73,7 +73,7 @@ fn after_the_end_writes_refuse_and_say_so() {
     let text = client.text("SET a 2");
     assert!(text.starts_with("-MISCONF "), "{text}");
     assert_eq!(client.text("GET a"), "1");
-    // On top of a write that never was.
+    // The pipelined `GET` saw the value of the refused `SET`, so it must fail too.
     let text = client.text("SET b 2; GET b");
     assert_eq!(text.matches("-MISCONF").count(), 2, "{text}");
 }
@@ -101,7 +101,7 @@ fn versions_rise_over_a_restart_with_the_clock_set_back() {
 }
 
 #[test]
-fn another_name() {
+fn the_entity_namespace_can_be_renamed() {
     let mut world = World::new();
     wait(world.open().entity().put(b"a", b"1", ANY)).unwrap();
     world.settings.entity_namespace = "things".into();

@@ -3,6 +3,7 @@
 use crate::support::{Client, World, show};
 use crate::world;
 use kvorum_model::Reply;
+use kvorum_node::{Step, Transaction, TransactionOutcome};
 use std::collections::HashSet;
 
 fn page(client: &mut Client, cursor: &str, options: &str) -> (String, Vec<String>) {
@@ -64,11 +65,11 @@ fn keys_present_throughout_are_returned_while_others_come_and_go() {
     }
 }
 
-/// Clients in JavaScript round larger numbers, and then ask for another place.
+/// The largest valid cursor. JavaScript clients round larger numbers, and would resume at the wrong position.
 const CURSOR_MAX: u64 = (1 << 53) - 1;
 
 #[test]
-fn cursors_are_good_on_every_connection_and_after_a_restart() {
+fn cursors_are_valid_on_every_connection_and_after_a_restart() {
     let world = World::new();
     let node = world.open();
     let mut client = Client::new(&node);
@@ -76,7 +77,7 @@ fn cursors_are_good_on_every_connection_and_after_a_restart() {
     let (cursor, first) = page(&mut client, "0", "COUNT 1");
     assert!((1..=CURSOR_MAX).contains(&cursor.parse::<u64>().unwrap()), "{cursor}");
     let mut other = Client::new(&node);
-    // A lost reply: the same cursor again gives the same page.
+    // After a lost reply, the same cursor returns the same page again.
     assert_eq!(page(&mut other, &cursor, "COUNT 1").1, page(&mut client, &cursor, "COUNT 1").1);
     drop((client, other, node));
     let node = world.open();
@@ -85,7 +86,7 @@ fn cursors_are_good_on_every_connection_and_after_a_restart() {
         (first, page(&mut client, &cursor, "").1),
         (vec!["{t}a".into()], vec!["{t}b".into(), "{t}c".into()])
     );
-    // The key behind which it continues may be gone, and with it its position.
+    // The key after which the scan resumes may have been deleted, and its position lost with it.
     client.run("DEL {t}a");
     drop((client, node));
     let node = world.open();
@@ -102,9 +103,9 @@ fn cursors_are_good_on_every_connection_and_after_a_restart() {
     assert_eq!(Client::new(&node).text(&format!("SCAN {CURSOR_MAX}")), "[0 []]");
 }
 
-/// A balancer gives each call to another node, and one of them has just been started.
+/// A load balancer sends each call to a different node, one of which has just restarted.
 #[test]
-fn a_scan_goes_on_at_any_node_while_keys_change() {
+fn a_scan_continues_on_any_node_while_keys_change() {
     world::run(async {
         let mut world = world::World::new().await;
         for key in 0..60 {
@@ -133,7 +134,7 @@ fn a_scan_goes_on_at_any_node_while_keys_change() {
 }
 
 #[test]
-fn a_scan_after_writes_in_the_same_pipeline() {
+fn a_scan_sees_earlier_writes_of_its_pipeline() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     assert_eq!(client.text("DBSIZE; KEYS *; SCAN 0"), "0 [] [0 []]");
@@ -144,7 +145,7 @@ fn a_scan_after_writes_in_the_same_pipeline() {
 }
 
 #[test]
-fn all_keys_inside_a_transaction() {
+fn keyspace_commands_see_earlier_writes_of_their_transaction() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     client.run("MSET a 1 b 2 c 3");
@@ -169,10 +170,9 @@ fn a_transaction_reads_all_keys_again_if_they_change() {
     let requests = words.map(|words| crate::support::request(client.namespace, words));
     let mut other = Client::new(&node);
     for round in 0.. {
-        let done = node.transaction(&mut client.session, &requests, &client.watched);
-        match done.outcome {
-            kvorum_node::Outcome::Blocked(prefetch) => client.session.resume(prefetch.run()),
-            kvorum_node::Outcome::Done(replies) => {
+        match node.transaction(&mut client.session, &requests, &client.watched) {
+            Step::Blocked(prefetch) => client.session.resume(prefetch.run()),
+            Step::Done(Transaction { outcome: TransactionOutcome::Done(replies), .. }) => {
                 assert_eq!(replies[1], Reply::Integer(3 + 3));
                 break;
             }
@@ -182,12 +182,12 @@ fn a_transaction_reads_all_keys_again_if_they_change() {
             other.run(&format!("SET other{round} 1"));
         }
     }
-    // Three changes, three times read again.
+    // Each of the three changes made the transaction read the keys again.
     assert_eq!(client.text("DBSIZE"), "6");
 }
 
 #[test]
-fn a_pattern_with_a_prefix_reads_only_what_begins_with_it() {
+fn a_pattern_with_a_literal_prefix_scans_only_that_prefix() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     let sets: Vec<_> = (0..300).map(|i| format!("SET a:{i} v; SET b:{i} v; SET c:{i} v")).collect();
@@ -221,7 +221,7 @@ fn a_pattern_with_a_prefix_reads_only_what_begins_with_it() {
 }
 
 #[test]
-fn a_random_key_is_one_that_is_there() {
+fn randomkey_returns_only_existing_keys() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     assert_eq!(client.run("RANDOMKEY")[0], Reply::Nil);

@@ -3,9 +3,9 @@
 use crate::support;
 use crate::world::{Client, TIMEOUT, World, code, list, request, run, text};
 use kvorum_model::Reply;
-use kvorum_node::{NamespaceId, Served, Session};
+use kvorum_node::{NamespaceId, Session, TransactionOutcome};
 
-/// Adds up the lengths of keys of which it gets the numbers, and notes the sum.
+/// Adds up the value lengths of a range of numbered keys, and stores the sum.
 const LENGTHS: &str = "
     local sum = 0
     for number = ARGV[1], ARGV[2] do
@@ -22,7 +22,7 @@ const MOVE: &str = "
 ";
 
 #[test]
-fn a_script_reads_from_the_disk_whatever_it_did_not_name() {
+fn a_script_can_read_undeclared_keys_from_disk() {
     let mut world = support::World::new();
     world.settings.memory_bytes = 1 << 20;
     world.settings.max_value_bytes = Some(64 << 10);
@@ -43,7 +43,7 @@ fn a_script_reads_from_the_disk_whatever_it_did_not_name() {
     assert!(client.fetches > 1, "not everything was in memory");
 }
 
-/// Removes jobs as BullMQ does: each has a few keys more, most of which were never there.
+/// Removes jobs as BullMQ does: each job has a few additional keys, most of which do not exist.
 const REMOVE: &str = "
     local removed = 0
     for number = 1, ARGV[1] do
@@ -53,7 +53,7 @@ const REMOVE: &str = "
     return removed
 ";
 
-// Regression: BullMQ could not remove 4,000 jobs at once, for a long script was allowed 10,000 keys.
+// Regression: BullMQ could not remove 4,000 jobs at once, because a long script was limited to 10,000 keys.
 #[test]
 fn a_long_script_removes_many_jobs() {
     const JOBS: usize = 3_500;
@@ -68,7 +68,7 @@ fn a_long_script_removes_many_jobs() {
     assert_eq!(client.get(b"{k}1"), None);
 }
 
-/// Takes long, and reads a key at its beginning.
+/// A long-running script that reads a key at its start.
 const LONG: &str = "
     local found = redis.call('GET', KEYS[1])
     for number = 1, 200000 do end
@@ -117,7 +117,7 @@ impl Client {
 #[test]
 fn any_node_runs_a_script_at_the_leader_of_its_keys() {
     run(async {
-        let mut world = World::new().await;
+        let mut world = World::new().await.split().await;
         for at in 0..3 {
             let (mut here, mut there) = (world.client(at), world.client((at + 1) % 3));
             here.call("DEL {q}a {q}b {q}c").await;
@@ -167,10 +167,10 @@ async fn transaction(client: &mut Client, digest: &str) {
     let line = format!("EVALSHA {digest} 3 {{q}}a {{q}}b {{q}}c · LLEN {{q}}a");
     // This node has not seen the script yet.
     let served = client.exec(&line, &kvorum_node::Watched::new()).await;
-    let Served::Done(replies) = served else { panic!("{served:?}") };
+    let TransactionOutcome::Done(replies) = served else { panic!("{served:?}") };
     assert_eq!(replies.len(), 2);
     client.node.load_script(MOVE.as_bytes()).unwrap();
-    let Served::Done(replies) = client.exec(&line, &kvorum_node::Watched::new()).await else {
+    let TransactionOutcome::Done(replies) = client.exec(&line, &kvorum_node::Watched::new()).await else {
         panic!("no replies");
     };
     assert_eq!(list(&Reply::Array(replies))[1], Reply::Integer(0));

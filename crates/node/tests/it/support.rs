@@ -1,11 +1,11 @@
-//! A node on a temporary folder, and a connection to it that does what the server does.
+//! A node in a temporary directory, and a client that drives it as the server does.
 
 use kvorum_engine::fs::{Fs, StdFs};
 use kvorum_engine::{Clock, Parts};
-use kvorum_model::{Args, Reply, resolve};
+use kvorum_model::{Args, ErrorReply, Reply, resolve};
 use kvorum_node::{
-    Commit, Durability, NamespaceId, Node, NodeParts, NodeSettings, Outcome, Request, Result, Session,
-    Watched,
+    Commit, Durability, NamespaceId, Node, NodeParts, NodeSettings, Request, Result, Session, Step,
+    TransactionOutcome, Watched,
 };
 use std::path::Path;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ impl Clock for TestClock {
     }
 }
 
-/// A folder with a clock, on which nodes are opened one after the other.
+/// A temporary directory and a clock, on which nodes are opened one after the other.
 pub(crate) struct World {
     _dir: TempDir,
     pub(crate) clock: Arc<TestClock>,
@@ -73,7 +73,7 @@ pub(crate) fn try_open(settings: &NodeSettings, clock: &Arc<TestClock>, fs: Arc<
     Node::open_with(settings.clone(), NodeParts { storage, seed: 7, background_threads: false })
 }
 
-/// A copy of a folder, as a crash of the process would leave it.
+/// Copies a data directory in the state in which a process crash would leave it.
 pub(crate) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -93,13 +93,13 @@ pub(crate) struct Client {
     pub(crate) namespace: NamespaceId,
     pub(crate) session: Session,
     pub(crate) watched: Watched,
-    /// How often something had to be fetched from the disk.
+    /// The number of prefetches from disk.
     pub(crate) fetches: usize,
 }
 
 pub(crate) type Words = Vec<Vec<u8>>;
 
-/// Commands from text: words by spaces, commands by `;`.
+/// Parses commands that are separated by `;`, with words separated by white space.
 pub(crate) fn parse(text: &str) -> Vec<Words> {
     let commands = text.split(';').map(str::trim).filter(|command| !command.is_empty());
     commands
@@ -122,12 +122,12 @@ impl Client {
         Client { namespace: node.namespace(namespace.as_bytes()).unwrap(), ..Client::new(node) }
     }
 
-    /// Executes a pipelined buffer, waits until it is durable, and answers the replies.
+    /// Executes a pipelined buffer, waits until it is durable, and returns the replies.
     pub(crate) fn pipeline(&mut self, commands: &[Words]) -> Vec<Reply> {
         self.try_pipeline(commands).unwrap()
     }
 
-    /// As `pipeline`; fails if it may not have become durable.
+    /// Like `pipeline`, but returns an error if the writes may not have become durable.
     pub(crate) fn try_pipeline(&mut self, commands: &[Words]) -> Result<Vec<Reply>> {
         let words: Vec<Vec<&[u8]>> =
             commands.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
@@ -152,7 +152,7 @@ impl Client {
         self.pipeline(&parse(text))
     }
 
-    /// The replies as text.
+    /// Executes commands and returns their replies as text.
     pub(crate) fn text(&mut self, commands: &str) -> String {
         self.run(commands).iter().map(show).collect::<Vec<_>>().join(" ")
     }
@@ -166,39 +166,42 @@ impl Client {
     }
 
     pub(crate) fn watch(&mut self, keys: &[&[u8]]) {
-        while let Some(prefetch) =
-            self.node.watch(&mut self.session, self.namespace, keys, &mut self.watched).unwrap()
-        {
-            self.fetches += 1;
-            self.session.resume(prefetch.run());
+        let (node, namespace, mut watched) =
+            (self.node.clone(), self.namespace, std::mem::take(&mut self.watched));
+        self.until_done(|session| node.watch(session, namespace, keys, &mut watched)).unwrap();
+        self.watched = watched;
+    }
+
+    /// Repeats `attempt` until its data is in memory.
+    fn until_done<T>(&mut self, mut attempt: impl FnMut(&mut Session) -> Step<T>) -> T {
+        loop {
+            match attempt(&mut self.session) {
+                Step::Done(done) => return done,
+                Step::Blocked(prefetch) => {
+                    self.fetches += 1;
+                    self.session.resume(prefetch.run());
+                }
+                Step::Elsewhere => panic!("a node without a cluster has no others"),
+            }
         }
     }
 
-    /// `EXEC` of these commands; `None` if a watched key has changed.
+    /// Executes the commands as a transaction. Returns `None` if a watched key has changed.
     pub(crate) fn exec(&mut self, text: &str) -> Option<Vec<Reply>> {
         self.try_exec(&parse(text)).unwrap()
     }
 
-    pub(crate) fn try_exec(&mut self, commands: &[Words]) -> Result<Option<Vec<Reply>>> {
+    pub(crate) fn try_exec(&mut self, commands: &[Words]) -> Result<Option<Vec<Reply>>, ErrorReply> {
         let words: Vec<Vec<&[u8]>> =
             commands.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
         let requests: Vec<_> = words.iter().map(|words| request(self.namespace, words)).collect();
-        loop {
-            let done = self.node.transaction(&mut self.session, &requests, &self.watched);
-            done.commit.map_or(Ok(()), Commit::wait)?;
-            let replies = match done.outcome {
-                Outcome::Done(replies) => Some(replies),
-                Outcome::Changed => None,
-                Outcome::Refused(error) => return Err(error),
-                Outcome::Elsewhere => panic!("a node without a cluster has no others"),
-                Outcome::Blocked(prefetch) => {
-                    self.fetches += 1;
-                    self.session.resume(prefetch.run());
-                    continue;
-                }
-            };
-            self.watched.clear();
-            return Ok(replies);
+        let (node, watched) = (self.node.clone(), std::mem::take(&mut self.watched));
+        let done = self.until_done(|session| node.transaction(session, &requests, &watched));
+        done.commit.map_or(Ok(()), Commit::wait).map_err(|error| error.error_reply())?;
+        match done.outcome {
+            TransactionOutcome::Done(replies) => Ok(Some(replies)),
+            TransactionOutcome::Changed => Ok(None),
+            TransactionOutcome::Error(error) => Err(error),
         }
     }
 
@@ -224,7 +227,7 @@ pub(crate) fn request<'a>(namespace: NamespaceId, words: &'a [&'a [u8]]) -> Requ
     Request { namespace, spec: resolve(args).unwrap(), args }
 }
 
-/// As a client sees it, who can't tell how the strings of a reply were kept.
+/// Converts packed strings to an ordinary array, which is what a client sees.
 pub(crate) fn unpacked(reply: Reply) -> Reply {
     match reply {
         Reply::Strings(strings) => strings.unpack(),
@@ -232,7 +235,7 @@ pub(crate) fn unpacked(reply: Reply) -> Reply {
     }
 }
 
-/// A reply in short.
+/// Formats a reply compactly.
 pub(crate) fn show(reply: &Reply) -> String {
     match reply {
         Reply::Ok => "OK".into(),

@@ -64,7 +64,7 @@ fn no_client_sees_half_of_a_command() {
 fn nothing_is_lost_while_flushes_and_compactions_run() {
     let mut world = World::new();
     world.settings.memory_bytes = 4 << 20;
-    // With threads of its own, and the machine's clock.
+    // Use background threads and the system clock.
     let node = Node::open(world.settings.clone()).unwrap();
     let value = |writer: usize, round: usize| format!("{writer}:{round}:{}", "v".repeat(700)).into_bytes();
     std::thread::scope(|scope| {
@@ -108,7 +108,7 @@ fn nothing_is_lost_while_flushes_and_compactions_run() {
     check(&Node::open(world.settings).unwrap());
 }
 
-/// The node itself waits for free write buffers and did not report that to the store, so the
+/// Regression: the node waited for free write buffers itself and did not report that to the store, so the
 /// longest pause in `INFO` and `/metrics` stayed 0.
 #[test]
 fn the_longest_delay_of_writers_is_reported() {

@@ -1,10 +1,10 @@
 //! `MULTI`/`EXEC` and `WATCH`.
 
 use crate::support::{Client, World, parse};
-use kvorum_node::{Durability, Outcome};
+use kvorum_node::{Durability, Step, TransactionOutcome};
 
 #[test]
-fn all_commands_on_top_of_each_other() {
+fn commands_of_a_transaction_see_earlier_effects() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     assert_eq!(
@@ -12,7 +12,7 @@ fn all_commands_on_top_of_each_other() {
         "OK 2 2 1 1 OK 2 xy"
     );
     assert_eq!(client.text("MGET a b"), "[1 xy]");
-    // One item in each shard: a key's last effect alone.
+    // A transaction is one item per shard, which holds only the last effect on each key.
     assert_eq!(client.exec_text("SET {t}a 1; SET {t}b 1; SET {t}a 2; INCR {t}a"), "OK OK OK 3");
     let version = client.version("{t}a");
     assert_eq!(client.version("{t}b"), version);
@@ -21,7 +21,7 @@ fn all_commands_on_top_of_each_other() {
 }
 
 #[test]
-fn an_error_of_one_command_is_its_own() {
+fn a_failing_command_does_not_abort_its_transaction() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     assert_eq!(
@@ -32,7 +32,7 @@ fn an_error_of_one_command_is_its_own() {
 }
 
 #[test]
-fn nothing_in_it_is_no_write() {
+fn a_transaction_without_effects_succeeds() {
     let world = World::new();
     let mut client = Client::new(&world.open());
     assert_eq!(client.exec_text(""), "");
@@ -40,7 +40,7 @@ fn nothing_in_it_is_no_write() {
 }
 
 #[test]
-fn a_watched_key_that_changed_stops_it() {
+fn a_change_to_a_watched_key_aborts_the_transaction() {
     let world = World::new();
     let node = world.open();
     let (mut client, mut other) = (Client::new(&node), Client::new(&node));
@@ -55,11 +55,11 @@ fn a_watched_key_that_changed_stops_it() {
     client.watch(&[b"a"]);
     other.run("SET b 1; GET a");
     assert_eq!(client.exec_text("SET a 9"), "OK");
-    // The own write counts too.
+    // A write by the watching connection itself also aborts its transaction.
     client.watch(&[b"a"]);
     client.run("SET a 10");
     assert_eq!(client.exec_text("SET a 11"), "changed");
-    // Absent, and absent still.
+    // A key that was absent and is still absent has not changed.
     client.watch(&[b"none"]);
     other.run("DEL none");
     assert_eq!(client.exec_text("SET none 1"), "OK");
@@ -78,7 +78,7 @@ fn a_watched_key_that_expires_counts_as_deleted() {
 }
 
 #[test]
-fn over_namespaces() {
+fn a_transaction_can_span_namespaces() {
     let world = World::new();
     let node = world.open();
     Client::of(&node, "1").run("SET warm up");
@@ -89,13 +89,15 @@ fn over_namespaces() {
     let (ns0, ns1) = (client.namespace, node.namespace(b"1").unwrap());
     let requests = [(ns0, zero), (ns1, one), (ns0, get), (ns1, get)]
         .map(|(ns, words)| crate::support::request(ns, words));
-    let done = node.transaction(&mut client.session, &requests, &client.watched);
-    let Outcome::Done(replies) = done.outcome else { panic!("not done") };
+    let Step::Done(done) = node.transaction(&mut client.session, &requests, &client.watched) else {
+        panic!("not done")
+    };
+    let TransactionOutcome::Done(replies) = done.outcome else { panic!("not done") };
     assert_eq!(replies.iter().map(crate::support::show).collect::<Vec<_>>(), ["OK", "OK", "0", "1"]);
 }
 
 #[test]
-fn it_is_one_batch() {
+fn a_transaction_stores_each_key_once() {
     let mut world = World::new();
     world.settings.durability = Durability::Buffered;
     let node = world.open();

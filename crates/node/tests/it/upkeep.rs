@@ -1,14 +1,14 @@
-//! What a node does by itself: threads that end with it, history and expired entries that go.
+//! Background maintenance: threads stop with the node, and old versions and expired entries are purged.
 
 use crate::available::{ANY, wait};
 use crate::support::{Client, World};
-use kvorum_node::{Durability, Node};
+use kvorum_node::{Durability, Node, NodeParts};
 
 fn entries(node: &Node) -> u64 {
     node.stats().namespaces.iter().map(|each| each.keys_estimate).sum()
 }
 
-/// Everything to tables, and all compaction that there is a reason for.
+/// Flushes the memtables and runs all pending compactions.
 fn settle(node: &Node) {
     node.flush().unwrap();
     for _ in 0..1000 {
@@ -29,7 +29,7 @@ fn a_standalone_node_keeps_no_history() {
         client.run(&sets.join(";"));
     }
     assert!(entries(&node) >= 1000);
-    // A floor is set once what it rests on is known to be durable: a round later.
+    // The GC watermark advances one round later, once the writes that it depends on are known to be durable.
     node.set_durability(Durability::Synced);
     client.run("SET k0 19");
     node.upkeep().unwrap();
@@ -41,7 +41,7 @@ fn a_standalone_node_keeps_no_history() {
 }
 
 #[test]
-fn upkeep_changes_nothing_that_can_be_seen() {
+fn upkeep_has_no_visible_effect() {
     let world = World::new();
     let node = world.open();
     let mut client = Client::new(&node);
@@ -56,14 +56,14 @@ fn upkeep_changes_nothing_that_can_be_seen() {
         if round % 20 == 0 {
             settle(&node);
         }
-        // Those of the last five seconds, the counter, and what is written again and again.
+        // Expect the keys of the last five seconds, plus the counter and the key that every round rewrites.
         let alive = (round + 1).min(50);
         assert_eq!(client.text("GET n; DBSIZE"), format!("{expected} {}", alive + 2), "round {round}");
     }
 }
 
 #[test]
-fn threads_end_with_the_node() {
+fn background_threads_stop_with_the_node() {
     let world = World::new();
     for round in 1..4 {
         let node = Node::open(world.settings.clone()).unwrap();
@@ -72,15 +72,27 @@ fn threads_end_with_the_node() {
         if round == 2 {
             node.shutdown().unwrap();
         }
-        // The next start finds the folder unlocked.
+        // The next start must find the data directory unlocked.
         drop(node);
     }
 }
 
 #[test]
-fn a_folder_in_use_is_refused() {
+fn a_data_directory_in_use_is_refused() {
     let world = World::new();
     let _node = world.open();
     let error = Node::open(world.settings).err().expect("opened twice");
     assert!(error.to_string().contains("in use"), "{error}");
+}
+
+/// Regression test: the first round of upkeep stored the history of the clock, which `INFO` then reported as
+/// a change since a checkpoint that had just been made.
+#[test]
+fn the_first_upkeep_is_not_a_change_since_the_last_checkpoint() {
+    let world = World::new();
+    let parts = NodeParts { background_threads: false, ..NodeParts::real().unwrap() };
+    let node = Node::open_with(world.settings, parts).unwrap();
+    assert!(node.save().unwrap());
+    node.upkeep().unwrap();
+    assert_eq!(node.stats().saves.changes, 0);
 }

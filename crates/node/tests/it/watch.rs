@@ -1,24 +1,24 @@
-//! `WATCH` of absent keys. They have no version to compare, and one that is created and deleted again between `WATCH` and `EXEC` once went unnoticed:
-//! a lost update.
+//! `WATCH` of absent keys, which have no version to compare. If such a key is created and deleted again
+//! between `WATCH` and `EXEC` without being noticed, an update is lost.
 
 use crate::support::{self, World};
 use crate::world::{self, Client, run};
 use kvorum_model::Reply;
-use kvorum_node::{Node, Served, Watched};
+use kvorum_node::{Node, TransactionOutcome, Watched};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// What happened to a key, as a model sees it.
+/// The model of a key.
 #[derive(Clone, Copy, Default)]
-struct Known {
-    /// Until when it is there, in Unix milliseconds; 0: deleted.
+struct KeyModel {
+    /// The time until which the key exists, in Unix milliseconds; 0 if it is deleted.
     until: u64,
     changes: u64,
 }
 
-impl Known {
+impl KeyModel {
     fn set(&mut self, until: u64) {
-        *self = Known { until, changes: self.changes + 1 };
+        *self = KeyModel { until, changes: self.changes + 1 };
     }
 
     fn delete(&mut self, now: u64) {
@@ -28,21 +28,21 @@ impl Known {
     }
 }
 
-/// A node, what should be in it, and a connection that watches.
+/// A node, the model of its keys, and a second connection that modifies them.
 struct History {
     world: World,
     node: Node,
     other: support::Client,
     now: u64,
-    keys: [Known; 4],
-    /// How often something happened after which a watched absent key may count as touched though it was not.
+    keys: [KeyModel; 4],
+    /// The number of events after which a watched absent key may be reported as changed although it was not.
     unsure: u64,
-    /// What was done since the last watch.
+    /// The steps since the last `WATCH`, for failure messages.
     done: Vec<String>,
 }
 
 impl History {
-    /// Something that another connection does, or the node by itself.
+    /// Performs a random step: a command on the other connection, a clock advance or a compaction.
     fn step(&mut self, dice: &mut fastrand::Rng) {
         let at = dice.usize(..KEYS.len());
         let (key, now) = (KEYS[at], self.now);
@@ -97,30 +97,30 @@ impl History {
         while self.node.run_background().unwrap() {}
     }
 
-    fn is_there(&self, at: usize) -> bool {
+    fn exists(&self, at: usize) -> bool {
         self.keys[at].until > self.now
     }
 }
 
 #[test]
-fn a_transaction_runs_if_and_only_if_its_watched_keys_stayed_as_they_were() {
+fn a_transaction_runs_if_and_only_if_its_watched_keys_are_unchanged() {
     let mut ran = [0; 2];
     for seed in 0..40 {
         let world = World::new();
         let node = world.open();
         let (mut client, other) = (support::Client::new(&node), support::Client::new(&node));
         let now = node.now_ms();
-        let (keys, done) = ([Known::default(); 4], Vec::new());
+        let (keys, done) = ([KeyModel::default(); 4], Vec::new());
         let mut history = History { world, node, other, now, keys, unsure: 0, done };
         let mut dice = fastrand::Rng::with_seed(seed);
         for round in 0..60 {
             let watched = [dice.usize(..4), dice.usize(..4)];
             client.watch(&watched.map(|at| KEYS[at].as_bytes()));
-            let before = watched.map(|at| (history.keys[at].changes, history.is_there(at)));
+            let before = watched.map(|at| (history.keys[at].changes, history.exists(at)));
             let unsure = history.unsure;
             history.done.clear();
             (0..dice.u8(..5)).for_each(|_| history.step(&mut dice));
-            let is_same = before == watched.map(|at| (history.keys[at].changes, history.is_there(at)));
+            let is_same = before == watched.map(|at| (history.keys[at].changes, history.exists(at)));
             let has_run = client.exec_text("SET {x} 1; INCR {y}") != "changed";
             assert!(is_same || !has_run, "seed {seed}, round {round}: an update is lost");
             let is_certain = history.unsure == unsure;
@@ -135,9 +135,10 @@ fn a_transaction_runs_if_and_only_if_its_watched_keys_stayed_as_they_were() {
     assert!(ran.iter().all(|times| *times > 300), "{ran:?}");
 }
 
-/// An absent key without writes must not be refused again and again because compaction runs.
+/// A transaction that watches an absent, unwritten key must not be aborted repeatedly because compaction
+/// runs.
 #[test]
-fn compaction_stops_no_transaction_by_what_it_dropped_before_the_watch() {
+fn purging_tombstones_older_than_the_watch_aborts_no_transaction() {
     let world = World::new();
     let node = world.open();
     let (mut client, other) = (support::Client::new(&node), support::Client::new(&node));
@@ -146,7 +147,7 @@ fn compaction_stops_no_transaction_by_what_it_dropped_before_the_watch() {
         world,
         node,
         other,
-        keys: [Known::default(); 4],
+        keys: [KeyModel::default(); 4],
         unsure: 0,
         done: Vec::new(),
     };
@@ -162,11 +163,11 @@ fn compaction_stops_no_transaction_by_what_it_dropped_before_the_watch() {
     }
 }
 
-/// What deletes a key that was just created.
+/// Commands that delete a key that was just created.
 const DELETIONS: [&str; 5] = ["DEL {w}k", "GETDEL {w}k", "PEXPIRE {w}k -1", "PEXPIRE {w}k 1", "FLUSHDB"];
 
 #[test]
-fn every_node_of_a_cluster_sees_what_came_and_went() {
+fn every_node_detects_a_watched_key_that_was_created_and_deleted() {
     run(async {
         let world = world::World::new().await;
         let (mut here, mut there) = (world.client(0), world.client(1));
@@ -174,21 +175,24 @@ fn every_node_of_a_cluster_sees_what_came_and_went() {
             let watched = here.watch("{w}k").await;
             there.call("SET {w}other 1").await;
             let unchanged = here.exec("SET {w}out 1", &watched).await;
-            assert!(matches!(unchanged, Served::Done(_)), "{unchanged:?}");
-            come_and_go(&mut there, deletion).await;
+            assert!(matches!(unchanged, TransactionOutcome::Done(_)), "{unchanged:?}");
+            create_and_delete(&mut there, deletion).await;
             for mut client in [world.client(0), world.client(1), world.client(2)] {
                 let changed = client.exec("SET {w}out 1", &watched).await;
-                assert!(matches!(changed, Served::Changed), "{deletion}: {changed:?}");
+                assert!(matches!(changed, TransactionOutcome::Changed), "{deletion}: {changed:?}");
             }
         }
         let mut absent = Watched::new();
         absent.expect(here.namespace, b"{w}k", 0);
         let done = here.exec("SET {w}out 1", &absent).await;
-        assert!(matches!(done, Served::Done(_)), "what must be absent is, whatever it was before: {done:?}");
+        assert!(
+            matches!(done, TransactionOutcome::Done(_)),
+            "what must be absent is, whatever it was before: {done:?}"
+        );
     });
 }
 
-async fn come_and_go(client: &mut Client, deletion: &str) {
+async fn create_and_delete(client: &mut Client, deletion: &str) {
     client.call("SET {w}k v").await;
     client.call(deletion).await;
     while client.call("GET {w}k").await != Reply::Nil {}

@@ -1,35 +1,37 @@
 //! The encoding of the payload of a transfer piece.
 //!
 //! ```text
-//! items   flags (1: the last piece) │ op id u64 · note (counted) · writes (counted) │ …
-//! delta   flags │ clears (count, versions) │ version u64 · write │ …
-//! files   flags (2: the list of files) │ [list: name (counted) · bytes varint] │ chunk │ …
-//!         chunk = file varint · offset varint · bytes (counted) · [1 · hash of the file u128 | 0]
+//! items   flags (1: the last piece) │ op id u64 · note (with length) · writes (with length) │ …
+//! delta   flags (4: each clear has a shard) │ clears (count, each [shard varint] · version u64) │ version u64 · write │ …
+//! files   flags (2: the list of files) │ [list: name (with length) · bytes varint] │ chunk │ …
+//!         name = [shard · "/"] · the name of the file
+//!         chunk = file varint · offset varint · bytes (with length) · [1 · hash of the file u128 | 0]
 //! ```
 
 use crate::bytes_in::{Expected, Reader, put_counted, put_u64, put_varint};
-use crate::write_set::{Payload, Write, push_write};
+use crate::write_set::{Payload, Write, push_write, read_shard};
 use bytes::Bytes;
 use kvorum_sync::{OpId, TransferKind};
 
 const LAST: u8 = 1;
 const LISTS: u8 = 2;
+const CLEARS_HAVE_SHARDS: u8 = 4;
 
-/// A builder for the payload of a piece.
+/// A builder for the payload of one piece (chunk) of a transfer between replicas.
 #[derive(Debug)]
-pub(super) struct PieceOut(Vec<u8>);
+pub(super) struct PieceBuilder(Vec<u8>);
 
-impl PieceOut {
-    pub(super) fn new() -> PieceOut {
-        PieceOut(vec![0])
+impl PieceBuilder {
+    pub(super) fn new() -> PieceBuilder {
+        PieceBuilder(vec![0])
     }
 
     /// Creates a builder with room for about `bytes` bytes. Growing the buffer incrementally would cost as
     /// much as reading the data.
-    pub(super) fn with_capacity(bytes: usize) -> PieceOut {
+    pub(super) fn with_capacity(bytes: usize) -> PieceBuilder {
         let mut piece = Vec::with_capacity(bytes + bytes / 16);
         piece.push(0);
-        PieceOut(piece)
+        PieceBuilder(piece)
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -42,9 +44,20 @@ impl PieceOut {
         put_counted(&mut self.0, payload.bytes());
     }
 
-    pub(super) fn clears(&mut self, clears: &[u64]) {
+    /// Adds the clears (tombstones for a whole shard) of a delta transfer, each as the shard's offset within
+    /// the replica group and a version.
+    pub(super) fn clears(&mut self, clears: &[(u16, u64)]) {
+        let has_shards = clears.iter().any(|(shard, _)| *shard > 0);
+        if has_shards {
+            self.flag(CLEARS_HAVE_SHARDS);
+        }
         put_varint(&mut self.0, clears.len() as u64);
-        clears.iter().for_each(|version| put_u64(&mut self.0, *version));
+        for (shard, version) in clears {
+            if has_shards {
+                put_varint(&mut self.0, u64::from(*shard));
+            }
+            put_u64(&mut self.0, *version);
+        }
     }
 
     pub(super) fn entry<B: AsRef<[u8]>>(&mut self, version: u64, write: &Write<B>) {
@@ -53,10 +66,11 @@ impl PieceOut {
     }
 
     /// Adds the list of files, which must precede all chunks.
-    pub(super) fn list<'f>(&mut self, files: impl ExactSizeIterator<Item = (&'f str, u64)>) {
+    pub(super) fn list<'f>(&mut self, files: impl ExactSizeIterator<Item = (u16, &'f str, u64)>) {
         self.flag(LISTS);
         put_varint(&mut self.0, files.len() as u64);
-        for (name, bytes) in files {
+        for (shard, name, bytes) in files {
+            let name = if shard == 0 { name.to_owned() } else { format!("{shard}/{name}") };
             put_counted(&mut self.0, name.as_bytes());
             put_varint(&mut self.0, bytes);
         }
@@ -93,30 +107,30 @@ pub(super) fn is_last(piece: &Bytes) -> bool {
     piece.first().is_some_and(|flags| flags & LAST != 0)
 }
 
-/// An item decoded from a piece.
-pub(super) struct ItemIn {
+/// A log item decoded from one piece (chunk) of a transfer.
+pub(super) struct ReceivedItem {
     pub(super) op: OpId,
     pub(super) note: Bytes,
     pub(super) payload: Payload,
 }
 
-pub(super) fn items(piece: &Bytes) -> Result<Vec<ItemIn>, Expected> {
+pub(super) fn items(piece: &Bytes) -> Result<Vec<ReceivedItem>, Expected> {
     let mut reader = begin(piece)?;
     let mut items = Vec::new();
     while !reader.is_done() {
         let op = reader.op("an op id")?;
         let note = reader.counted("a note")?;
         let payload = Payload::parse(reader.counted("writes")?)?;
-        items.push(ItemIn { op, note, payload });
+        items.push(ReceivedItem { op, note, payload });
     }
     Ok(items)
 }
 
-/// A change decoded from a piece of a delta.
+/// A change decoded from a delta transfer, which carries the newest version of each changed key.
 pub(super) enum Change<'p> {
-    /// A clear, which deletes everything up to this version. Clears precede all entries.
-    Clear(u64),
-    /// An entry with its version.
+    /// A clear: a tombstone for the whole shard at this version. In a transfer, clears precede all entries.
+    Clear { shard: u16, version: u64 },
+    /// The version of a changed key, and the put or delete at that version.
     Entry(u64, Write<&'p [u8]>),
 }
 
@@ -124,8 +138,12 @@ pub(super) enum Change<'p> {
 /// may be thousands of short entries.
 pub(super) fn delta(piece: &Bytes, mut each: impl FnMut(Change<'_>)) -> Result<(), Expected> {
     let mut reader = begin(piece)?;
-    let clears = reader.list(8, "clears", |reader| reader.u64("a version"))?;
-    clears.into_iter().for_each(|version| each(Change::Clear(version)));
+    let has_shards = piece.first().is_some_and(|flags| flags & CLEARS_HAVE_SHARDS != 0);
+    let clears = reader.list(8, "clears", |reader| {
+        let shard = if has_shards { read_shard(reader)? } else { 0 };
+        Ok(Change::Clear { shard, version: reader.u64("a version")? })
+    })?;
+    clears.into_iter().for_each(&mut each);
     while !reader.is_done() {
         let version = reader.u64("a version")?;
         each(Change::Entry(version, Write::borrow(&mut reader)?));
@@ -144,15 +162,24 @@ pub(super) struct Chunk {
 
 /// A decoded piece of a file transfer. The first piece also contains the list of all files.
 pub(super) struct FilesPiece {
-    pub(super) list: Option<Vec<(String, u64)>>,
+    pub(super) list: Option<Vec<ListedFile>>,
     pub(super) chunks: Vec<Chunk>,
+}
+
+/// A file of a transfer.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ListedFile {
+    /// The shard that the file belongs to, numbered from 0 within its replica group.
+    pub(super) shard: u16,
+    pub(super) name: String,
+    pub(super) bytes: u64,
 }
 
 pub(super) fn files(piece: &Bytes) -> Result<FilesPiece, Expected> {
     let mut reader = begin(piece)?;
     let lists = piece.first().is_some_and(|flags| flags & LISTS != 0);
     let list = match lists {
-        true => Some(reader.list(2, "files", |reader| Ok((name(reader)?, reader.varint("a length")?)))?),
+        true => Some(reader.list(2, "files", listed_file)?),
         false => None,
     };
     let mut chunks = Vec::new();
@@ -160,7 +187,7 @@ pub(super) fn files(piece: &Bytes) -> Result<FilesPiece, Expected> {
         let file = usize::try_from(reader.varint("a file")?).map_err(|_| "a file")?;
         let offset = reader.varint("an offset")?;
         let bytes = reader.counted("a part of a file")?;
-        let hash = match reader.flag("whether it ends the file")? {
+        let hash = match reader.flag("the end-of-file flag")? {
             true => Some(u128::from_le_bytes(reader.array("a hash")?)),
             false => None,
         };
@@ -169,43 +196,54 @@ pub(super) fn files(piece: &Bytes) -> Result<FilesPiece, Expected> {
     Ok(FilesPiece { list, chunks })
 }
 
-/// Checks that a piece can be decoded completely.
-pub(crate) fn check(way: TransferKind, piece: &Bytes) -> Result<(), Expected> {
-    match way {
-        TransferKind::Items => items(piece).map(drop),
-        TransferKind::Delta => delta(piece, |_| ()),
-        TransferKind::Files => files(piece).map(drop),
+/// Checks that a piece can be decoded completely, and is for a group of `shards` shards.
+pub(crate) fn check(transfer_kind: TransferKind, piece: &Bytes, shards: u16) -> Result<(), Expected> {
+    let mut fits = true;
+    match transfer_kind {
+        TransferKind::Items => fits = items(piece)?.iter().all(|item| item.payload.fits(shards)),
+        TransferKind::Delta => delta(piece, |change| match change {
+            Change::Clear { shard, .. } | Change::Entry(_, Write { shard, .. }) => fits &= shard < shards,
+        })?,
+        TransferKind::Files => fits = files(piece)?.list.iter().flatten().all(|file| file.shard < shards),
     }
+    if fits { Ok(()) } else { Err("shards of this group") }
 }
 
 fn begin(piece: &Bytes) -> Result<Reader<'_>, Expected> {
     let mut reader = Reader::new(piece);
-    if reader.u8("flags")? & !(LAST | LISTS) != 0 {
+    if reader.u8("flags")? & !(LAST | LISTS | CLEARS_HAVE_SHARDS) != 0 {
         return Err("known flags of a piece");
     }
     Ok(reader)
 }
 
-/// Reads the name of a tree's file. The stem must be a number, so that the name cannot refer to a path
+/// Reads an entry of the list of files. The stem of the name must be a number, so that the name cannot refer to a path
 /// outside the directory.
-fn name(reader: &mut Reader<'_>) -> Result<String, Expected> {
+fn listed_file(reader: &mut Reader<'_>) -> Result<ListedFile, Expected> {
     let bytes = reader.counted("a file's name")?;
     let name = std::str::from_utf8(&bytes).map_err(|_| "a file's name")?;
+    let (shard, name) = match name.split_once('/') {
+        Some((shard, name)) => (shard.parse().map_err(|_| "a shard")?, name),
+        None => (0, name),
+    };
     let stem = [".sst", ".blob", ".origin"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or_default();
     let is_number = !stem.is_empty() && stem.len() <= 20 && stem.bytes().all(|byte| byte.is_ascii_digit());
-    if is_number { Ok(name.to_owned()) } else { Err("the name of a table or blob file") }
+    if !is_number {
+        return Err("the name of a table or blob file");
+    }
+    Ok(ListedFile { shard, name: name.to_owned(), bytes: reader.varint("a length")? })
 }
 
 /// Returns a sample piece for each kind of transfer.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn one_of_each(payload: &Payload) -> [(TransferKind, Bytes); 3] {
-    let mut items = PieceOut::new();
+    let mut items = PieceBuilder::new();
     items.item(OpId::from_version(4), b"note", payload);
-    let mut delta = PieceOut::new();
-    delta.clears(&[3]);
+    let mut delta = PieceBuilder::new();
+    delta.clears(&[(0, 3), (2, 4)]);
     payload.writes().for_each(|write| delta.entry(9, &write));
-    let mut files = PieceOut::new();
-    files.list([("000000000007.sst", 3)].into_iter());
+    let mut files = PieceBuilder::new();
+    files.list([(2, "000000000007.sst", 3)].into_iter());
     files.chunk(0, 0, b"abc", Some(17));
     [
         (TransferKind::Items, items.finish(true)),
@@ -221,7 +259,7 @@ mod tests {
     use kvorum_engine::Attributes;
 
     #[test]
-    fn pieces_come_back_from_their_bytes() {
+    fn pieces_round_trip() {
         let mut writes = WriteSet::new();
         writes.put(b"k", b"v", Attributes::default());
         let payload = writes.finish();
@@ -232,22 +270,30 @@ mod tests {
 
         let (mut clears, mut entries) = (Vec::new(), Vec::new());
         let sort = |change: Change<'_>| match change {
-            Change::Clear(version) => clears.push(version),
+            Change::Clear { shard, version } => clears.push((shard, version)),
             Change::Entry(version, write) => entries.push((version, write.key.to_vec())),
         };
         delta(&of_delta, sort).unwrap();
-        assert_eq!((clears, entries), (vec![3], vec![(9, b"k".to_vec())]));
+        assert_eq!((clears, entries), (vec![(0, 3), (2, 4)], vec![(9, b"k".to_vec())]));
+
+        for (transfer_kind, piece) in [(TransferKind::Delta, &of_delta), (TransferKind::Files, &of_files)] {
+            assert_eq!(check(transfer_kind, piece, 3), Ok(()));
+            assert_eq!(check(transfer_kind, piece, 2), Err("shards of this group"));
+        }
 
         let back = files(&of_files).unwrap();
-        assert_eq!(back.list.unwrap(), [("000000000007.sst".to_owned(), 3)]);
+        assert_eq!(
+            back.list.unwrap(),
+            [ListedFile { shard: 2, name: "000000000007.sst".to_owned(), bytes: 3 }]
+        );
         assert_eq!((back.chunks[0].hash, &back.chunks[0].bytes[..]), (Some(17), &b"abc"[..]));
     }
 
     #[test]
-    fn names_lead_nowhere_else() {
-        for name in ["../7.sst", "7.txt", ".sst", "a.sst", "7.sst/"] {
-            let mut out = PieceOut::new();
-            out.list([(name, 3)].into_iter());
+    fn file_names_other_than_those_of_tables_and_blobs_are_rejected() {
+        for name in ["../7.sst", "7.txt", ".sst", "a.sst", "7.sst/", "1/../7.sst", "/7.sst"] {
+            let mut out = PieceBuilder::new();
+            out.list([(0, name, 3)].into_iter());
             assert!(files(&out.finish(false)).is_err(), "{name}");
         }
     }

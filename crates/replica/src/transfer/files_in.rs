@@ -1,32 +1,36 @@
 //! The receiving side of a file transfer. Files are written to a directory and hashed as they arrive, then
-//! ingested together into a new tree. That tree replaces the replica's tree with the record that advances the
-//! applied index, so until then the replica keeps all its data.
+//! ingested together into a new tree. The durable record that advances the applied index also switches the
+//! replica to that tree, so until then the replica keeps all its data.
 
-use super::chunk::{Chunk, FilesPiece};
-use super::{disk, remove_folder, write};
+use super::chunk::{Chunk, FilesPiece, ListedFile};
+use super::{disk, folder_of_tree, remove_folders, write};
+use crate::group::Trees;
 use crate::log_entry;
-use kvorum_catalog::Result;
+use kvorum_catalog::{Result, ShardRange};
 use kvorum_engine::fs::{File, Fs};
-use kvorum_engine::{Batch, Durability, Error, Store, Tree, TreeSettings};
+use kvorum_engine::{Batch, Durability, Error, Store};
 use kvorum_sync::{OpId, TransferId};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The approximate size of a batch that copies items, in bytes.
+/// The approximate size in bytes of each batch that copies the replica's newest log items into a tree built
+/// from transferred files.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// The files received in one transfer.
-pub(crate) struct FilesIn {
+pub(crate) struct IncomingFiles {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
     pub(crate) transfer: TransferId,
     pub(crate) ceiling: OpId,
-    /// The new tree into which the files are ingested.
-    pub(crate) tree: Tree,
+    /// The new trees into which the files are ingested.
+    pub(crate) trees: Trees,
     files: Vec<Incoming>,
 }
 
 struct Incoming {
+    /// The offset within the group of the shard whose tree the file belongs to.
+    shard: u16,
     path: PathBuf,
     length: u64,
     written: u64,
@@ -35,25 +39,36 @@ struct Incoming {
     done: bool,
 }
 
-impl FilesIn {
-    /// Creates the directory and the tree. Blocks.
+impl IncomingFiles {
+    /// Creates the directory that receives the files, and the empty tree into which they will be ingested.
+    /// Blocks.
     pub(super) fn begin(
         (fs, store): (&Arc<dyn Fs>, &Store),
-        (dir, name): (&Path, &str),
+        (dir, shards, suffix): (&Path, ShardRange, &str),
         (transfer, ceiling): (TransferId, OpId),
-    ) -> Result<FilesIn> {
-        fs.create_dir_all(dir).map_err(|error| disk::failed("create", dir, error))?;
-        let tree = store.tree(name, TreeSettings::with_history())?;
-        Ok(FilesIn { fs: Arc::clone(fs), dir: dir.to_owned(), transfer, ceiling, tree, files: Vec::new() })
+    ) -> Result<IncomingFiles> {
+        for dir in (0..shards.count).map(|shard| folder_of_tree(dir, shard)) {
+            fs.create_dir_all(&dir).map_err(|error| disk::failed("create", &dir, error))?;
+        }
+        let trees = Trees::create(store, shards, suffix)?;
+        Ok(IncomingFiles {
+            fs: Arc::clone(fs),
+            dir: dir.to_owned(),
+            transfer,
+            ceiling,
+            trees,
+            files: Vec::new(),
+        })
     }
 
-    /// Writes the chunks of a piece to their files. Blocks.
+    /// Writes the file chunks in one message of the transfer to their files. Blocks.
     pub(super) fn take(&mut self, piece: FilesPiece) -> Result<()> {
         let FilesPiece { list, chunks } = piece;
         if let Some(list) = list.filter(|_| self.files.is_empty()) {
-            let incoming = |(name, length): (String, u64)| Incoming {
-                path: self.dir.join(name),
-                length,
+            let incoming = |ListedFile { shard, name, bytes }| Incoming {
+                shard,
+                path: folder_of_tree(&self.dir, shard).join(name),
+                length: bytes,
                 written: 0,
                 file: None,
                 hasher: disk::Hasher::new(),
@@ -70,25 +85,28 @@ impl FilesIn {
         Ok(())
     }
 
-    /// Completes the transfer: ingests the files into the new tree, and copies the items above the ceiling
-    /// from the replica's tree `own`. Blocks.
-    pub(super) fn finish(&mut self, store: &Store, own: &Tree, tail: &[OpId]) -> Result<()> {
+    /// Completes the transfer: ingests the files into the new tree, and copies the items above the transfer's
+    /// target (the ceiling) from the replica's current tree `own`. Blocks.
+    pub(super) fn finish(&mut self, store: &Store, own: &Trees, tail: &[OpId]) -> Result<()> {
         if let Some(file) = self.files.iter().find(|file| !file.done) {
-            return Err(Error::Invalid(format!("{} did not come whole", file.path.display())).into());
+            return Err(Error::Invalid(format!("{} is incomplete", file.path.display())).into());
         }
-        self.fs.sync_dir(&self.dir).map_err(|error| disk::failed("sync", &self.dir, error))?;
-        let paths: Vec<&Path> = self.files.iter().map(|file| file.path.as_path()).collect();
-        self.tree.ingest(&paths, self.ceiling.version())?;
+        for (shard, tree) in self.trees.iter() {
+            let dir = folder_of_tree(&self.dir, shard);
+            self.fs.sync_dir(&dir).map_err(|error| disk::failed("sync", &dir, error))?;
+            let files = self.files.iter().filter(|file| file.shard == shard);
+            tree.ingest(&files.map(|file| file.path.as_path()).collect::<Vec<_>>(), self.ceiling.version())?;
+        }
         let snapshot = store.snapshot();
         let mut batch = Batch::new();
-        let notes = log_entry::of_items(own, tail)?;
+        let notes = log_entry::of_items(own.log(), tail)?;
         for op in tail {
-            let lacks = || Error::Invalid(format!("item {op} of the own tail can't be read back"));
+            let lacks = || Error::Invalid(format!("cannot read back item {op} of the local tail"));
             let bytes = notes.get(op).ok_or_else(lacks)?;
             let note = log_entry::decode(*op, bytes).map_err(|_| lacks())?;
             let payload = note.read_back(own, &snapshot)?.ok_or_else(lacks)?;
-            payload.add_to(&mut batch, &self.tree, *op);
-            batch.note(&self.tree, op.version(), bytes);
+            payload.add_to(&mut batch, &self.trees, *op);
+            batch.note(self.trees.log(), op.version(), bytes);
             if batch.bytes() >= BATCH_BYTES {
                 written(store, &std::mem::take(&mut batch))?;
             }
@@ -96,18 +114,18 @@ impl FilesIn {
         if !batch.is_empty() {
             written(store, &batch)?;
         }
-        remove_folder(&*self.fs, &self.dir)
+        remove_folders(&*self.fs, &self.dir, self.trees.as_slice().len())
     }
 
-    /// Removes the directory and the tree. Blocks.
+    /// Removes the received files and the trees that were being built from them. Blocks.
     pub(super) fn remove(&self, store: &Store) -> Result<()> {
-        store.drop_tree(&self.tree.name())?;
-        remove_folder(&*self.fs, &self.dir)
+        self.trees.remove(store)?;
+        remove_folders(&*self.fs, &self.dir, self.trees.as_slice().len())
     }
 }
 
-/// Writes `batch` without a sync. The record that installs the tree comes later in the log, so it cannot
-/// become durable without this batch.
+/// Writes `batch` without a sync. The record that switches the replica to the newly built tree comes later in
+/// the write-ahead log, so it cannot become durable without this batch.
 fn written(store: &Store, batch: &Batch) -> Result<()> {
     let _later = write(store, batch, Durability::Buffered)?;
     Ok(())
@@ -120,7 +138,7 @@ impl Incoming {
         if self.done || chunk.offset != self.written || end > self.length {
             let (offset, length) = (chunk.offset, self.length);
             return Err(Error::Invalid(format!(
-                "a part of {} at {offset} to {end}, of {length} bytes, does not follow {}",
+                "the chunk of {} from {offset} to {end} (file size {length}) does not continue at offset {}",
                 path.display(),
                 self.written
             ))

@@ -1,20 +1,22 @@
 //! The sending side of a file transfer. The tree's files are hard-linked into a separate directory and read
 //! chunk by chunk.
 
-use super::chunk::PieceOut;
-use super::{disk, remove_folder};
+use super::chunk::PieceBuilder;
+use super::{disk, folder_of_tree, remove_folders};
+use crate::group::Trees;
 use bytes::Bytes;
 use kvorum_catalog::Result;
-use kvorum_engine::Tree;
 use kvorum_engine::fs::{File, Fs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The files of a tree, as they were when the transfer began.
-pub(super) struct FilesOut {
+/// The files of a replica's trees, as they were when the transfer began.
+pub(super) struct OutgoingFiles {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
-    files: Vec<(PathBuf, u64)>,
+    shards: usize,
+    /// Each file with the offset of its shard within the group, and its length.
+    files: Vec<(u16, PathBuf, u64)>,
     /// The index of the current file. The next fields hold its handle, the read offset and the hash so far.
     at: usize,
     open: Option<Arc<dyn File>>,
@@ -23,27 +25,31 @@ pub(super) struct FilesOut {
     listed: bool,
 }
 
-impl FilesOut {
-    /// Links the files of the tree into `dir`. Blocks.
-    pub(super) fn export(fs: &Arc<dyn Fs>, tree: &Tree, dir: &Path) -> Result<FilesOut> {
-        // If the removal fails too, the directory is removed at the next start.
-        let files = tree.export(dir).inspect_err(|_| drop(remove_folder(&**fs, dir)))?.files;
+impl OutgoingFiles {
+    /// Links the files of each tree into a directory named after `dir`. Blocks.
+    pub(super) fn export(fs: &Arc<dyn Fs>, trees: &Trees, dir: &Path) -> Result<OutgoingFiles> {
+        let (shards, mut files) = (trees.as_slice().len(), Vec::new());
+        for (shard, tree) in trees.iter() {
+            // If linking a tree's files fails, remove the links made so far. If that fails too, they are
+            // removed at the next start.
+            let export = tree.export(folder_of_tree(dir, shard));
+            let export = export.inspect_err(|_| drop(remove_folders(&**fs, dir, shards)))?;
+            files.extend(export.files.into_iter().map(|(path, bytes)| (shard, path, bytes)));
+        }
         let (fs, dir) = (Arc::clone(fs), dir.to_owned());
         let hasher = disk::Hasher::new();
-        Ok(FilesOut { fs, dir, files, at: 0, open: None, offset: 0, hasher, listed: false })
+        Ok(OutgoingFiles { fs, dir, shards, files, at: 0, open: None, offset: 0, hasher, listed: false })
     }
 
-    /// Returns the next piece, and whether it is the last one. Blocks.
+    /// Reads the next chunk of the file transfer, of about `bytes` bytes. Returns it, and whether it is the
+    /// last one. Blocks.
     pub(super) fn next(&mut self, bytes: usize) -> Result<(Bytes, bool)> {
-        let mut out = PieceOut::new();
+        let mut out = PieceBuilder::new();
         if !self.listed {
             self.listed = true;
-            let name = |path: &'_ Path| {
-                path.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned()
-            };
-            let list: Vec<(String, u64)> =
-                self.files.iter().map(|(path, bytes)| (name(path), *bytes)).collect();
-            out.list(list.iter().map(|(name, bytes)| (name.as_str(), *bytes)));
+            out.list(self.files.iter().map(|(shard, path, bytes)| {
+                (*shard, path.file_name().and_then(|name| name.to_str()).unwrap_or_default(), *bytes)
+            }));
         }
         let mut buffer = vec![0; bytes];
         while out.bytes() < bytes && self.at < self.files.len() {
@@ -54,8 +60,8 @@ impl FilesOut {
         Ok((out.finish(last), last))
     }
 
-    fn chunk(&mut self, out: &mut PieceOut, buffer: &mut [u8]) -> Result<()> {
-        let Some((path, length)) = self.files.get(self.at) else { return Ok(()) };
+    fn chunk(&mut self, out: &mut PieceBuilder, buffer: &mut [u8]) -> Result<()> {
+        let Some((_, path, length)) = self.files.get(self.at) else { return Ok(()) };
         let file = match &self.open {
             Some(file) => Arc::clone(file),
             None => self.fs.open(path, false).map_err(|error| disk::failed("open", path, error))?,
@@ -76,8 +82,8 @@ impl FilesOut {
         Ok(())
     }
 
-    /// Removes the links. Blocks.
+    /// Removes the hard links to the trees' files that were created for the transfer. Blocks.
     pub(super) fn remove(&self) -> Result<()> {
-        remove_folder(&*self.fs, &self.dir)
+        remove_folders(&*self.fs, &self.dir, self.shards)
     }
 }

@@ -1,26 +1,26 @@
 //! The handling of incoming transfers: queues their pieces and issues one disk job at a time.
 
+use super::folder;
 use super::receive::{ReceiveJob, Received};
 use super::receiver::Work;
-use super::{MADE, folder};
 use crate::attachment::Attachment;
 use crate::jobs::Job;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
-use kvorum_catalog::keys::tree_name;
 use kvorum_sync::{Input, Message, Moment, OpId, TransferId, TransferKind};
 
 impl ShardReplica {
-    /// Stages a received piece, or queues it for storage.
+    /// Handles a received piece of a transfer. Committed data (`ceiling` is set) is queued for storage; other
+    /// data is buffered in memory until the new epoch is adopted.
     pub(crate) fn ingest(
         &mut self,
         (transfer, number): (TransferId, u64),
-        way: TransferKind,
+        transfer_kind: TransferKind,
         ceiling: Option<OpId>,
-        beside: &Attachment,
+        attached: &Attachment,
         out: &mut Outbox,
     ) {
-        let Attachment::Piece(payload) = beside else { return };
+        let Attachment::Piece(payload) = attached else { return };
         let payload = payload.clone();
         let Some(ceiling) = ceiling else {
             match self.receiver.stage(&payload, self.config.staged_bytes_max) {
@@ -34,7 +34,7 @@ impl ShardReplica {
             // transfer of committed data runs at a time.
             self.receiver.discard();
         }
-        match way {
+        match transfer_kind {
             TransferKind::Files => {
                 if self.receiver.current.is_none() {
                     self.receiver.current = Some(transfer);
@@ -43,71 +43,72 @@ impl ShardReplica {
                 self.receiver.add(Work::Files { transfer, number, payload });
             }
             TransferKind::Items | TransferKind::Delta => {
-                self.receiver.add(Work::Data { transfer, number, way, ceiling, payload });
+                self.receiver.add(Work::Data { transfer, number, transfer_kind, ceiling, payload });
             }
         }
     }
 
-    /// Issues the receiver's next job, unless one is running.
+    /// Issues the next disk job for incoming transfers, unless one is running.
     pub(crate) fn start_receiving(&mut self, out: &mut Outbox) {
         if self.receiver.busy {
             return;
         }
         if let Some(job) = self.receiver.refused.take() {
             self.receiver.busy = true;
-            out.jobs.push(Job::receive(job));
+            out.jobs.push(Job::receive(&self.issuer, job));
             return;
         }
         while let Some(work) = self.receiver.queue.pop_front() {
             if let Some(job) = self.receive_job(work) {
                 (self.receiver.busy, self.receiver.void) = (true, false);
-                out.jobs.push(Job::receive(job));
+                out.jobs.push(Job::receive(&self.issuer, job));
                 return;
             }
         }
     }
 
     fn receive_job(&mut self, work: Work) -> Option<ReceiveJob> {
-        let base = tree_name(self.shard);
-        let mut name = || {
+        let shards = self.group.shards;
+        let mut suffix = || {
             self.receiver.made += 1;
-            format!("{base}{MADE}{}", self.receiver.made)
+            self.receiver.made.to_string()
         };
         match work {
-            Work::Empty => Some(ReceiveJob::Empty { name: name() }),
+            Work::Empty => Some(ReceiveJob::Empty { shards, suffix: suffix() }),
             Work::Begin { transfer, ceiling } => {
-                let name = name();
+                let suffix = suffix();
                 let which = format!("in-{:x}-{}", transfer.nonce, transfer.number);
-                let dir = folder(self.store.path(), self.shard, &which);
-                Some(ReceiveJob::Begin { fs: self.fs.clone(), dir, name, transfer, ceiling })
+                let dir = folder(self.store.path(), shards.first, &which);
+                Some(ReceiveJob::Begin { fs: self.fs.clone(), dir, shards, suffix, transfer, ceiling })
             }
             Work::Files { transfer, number, payload } => {
                 // If the transfer's files are gone, it was cancelled, so skip the piece.
                 let files = self.receiver.files.take_if(|files| files.transfer == transfer)?;
                 let tail = self.tail.keys().copied().filter(|op| *op > files.ceiling).collect();
-                Some(ReceiveJob::Files { files, number, payload, own: self.tree.clone(), tail })
+                Some(ReceiveJob::Files { files, number, payload, own: self.trees.clone(), tail })
             }
-            Work::Data { transfer, number, way, ceiling, payload } => {
+            Work::Data { transfer, number, transfer_kind, ceiling, payload } => {
                 let own: Vec<OpId> = self.tail.keys().copied().collect();
-                let (tree, pieces) = (self.tree.clone(), self.receiver.following(transfer, number, payload));
-                Some(ReceiveJob::Data { tree, transfer, way, ceiling, pieces, own })
+                let (trees, pieces) =
+                    (self.trees.clone(), self.receiver.following(transfer, number, payload));
+                Some(ReceiveJob::Data { trees, transfer, transfer_kind, ceiling, pieces, own })
             }
             Work::Discard(files) => Some(ReceiveJob::Discard(files)),
-            Work::Retire { old, new } => Some(ReceiveJob::Retire { base, old, new }),
+            Work::Retire { old, new } => Some(ReceiveJob::Retire { shards, old, new }),
         }
     }
 
-    /// Processes the result of a receiver job.
+    /// Processes the result of a disk job for an incoming transfer.
     pub(crate) fn received(&mut self, now: Moment, received: Received, out: &mut Outbox) {
         self.receiver.busy = false;
         match received {
             Received::Nothing => {}
             Received::Refused(job) => self.receiver.refused = Some(job),
-            Received::Empty(Ok(tree)) => self.started_over(&tree, out),
+            Received::Empty(Ok(trees)) => self.switch_to_empty_trees(&trees, out),
             Received::Empty(Err(error)) => self.halt(error, out),
             Received::Began { transfer, files } => match files {
                 Ok(files) if self.receiver.current == Some(transfer) => {
-                    self.receiver.filling = Some(files.tree.clone());
+                    self.receiver.filling = Some(files.trees.clone());
                     self.receiver.files = Some(files);
                 }
                 Ok(files) => self.receiver.add(Work::Discard(files)),
@@ -137,12 +138,14 @@ impl ShardReplica {
                 }
             }
             Received::Data { transfer, numbers, upto, result } => match result {
-                // Halt instead of switching sources: a transfer resumed elsewhere would not resend this data.
+                // The received data could not be stored. Halt the replica instead of fetching from another
+                // one, because a transfer that resumes there would not resend this data.
                 Err(error) if !self.receiver.void => self.halt(error, out),
                 Err(_) => {}
                 Ok(()) => {
                     if let Some(upto) = upto {
-                        // A delta contains only the newest version of each key, so its items are incomplete.
+                        // A delta transfer contains only the newest version of each key, so older log items
+                        // may lack some of their writes. Mark the history up to `upto` as unavailable.
                         self.row.floor = self.row.floor.max(upto);
                         self.shipped(now, (upto, OpId::ZERO), out);
                     }
@@ -154,8 +157,8 @@ impl ShardReplica {
         }
     }
 
-    /// Reports the GC watermarks that a transfer implies. Must precede the `Ingested` input for the last
-    /// piece.
+    /// Notifies the replication core that, after a transfer, the replica lacks history up to `floor` and
+    /// tombstones up to `gc_floor`. Must precede the `Ingested` input for the transfer's last piece.
     fn shipped(&mut self, now: Moment, (floor, gc_floor): (OpId, OpId), out: &mut Outbox) {
         self.feed(now, Input::GcWatermarks { floor, gc_floor }, Attachment::Nothing, out);
     }
@@ -163,9 +166,10 @@ impl ShardReplica {
     /// Handles received files that cannot be stored by switching to another source, which sends its files
     /// from the start.
     fn failed(&mut self, now: Moment, transfer: TransferId, why: &str, out: &mut Outbox) {
-        let (namespace, index) = (self.shard.namespace, self.shard.index);
-        tracing::warn!(namespace_id = namespace, index, why, "files of a transfer can't be stored here");
-        // Make the core switch sources as if the source had refused the transfer.
+        let (namespace, index) = (self.shard().namespace, self.shard().index);
+        tracing::warn!(namespace_id = namespace, index, why, "cannot store the files of a transfer");
+        // Make the replication core fetch the data from another replica, as if the current source had refused
+        // the transfer.
         let input = Input::Message { from: self.replica.id(), message: Message::CannotServe { transfer } };
         self.feed(now, input, Attachment::Nothing, out);
     }

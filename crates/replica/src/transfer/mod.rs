@@ -2,6 +2,7 @@
 //! data. Both block on the disk, so both run as jobs.
 
 mod chunk;
+mod delta_out;
 mod files_in;
 mod files_out;
 mod ingest;
@@ -16,19 +17,20 @@ pub(super) use chunk::check as check_piece;
 pub(super) use chunk::one_of_each;
 pub(super) use receive::{ReceiveJob, Received};
 pub(super) use receiver::{Receiver, Work};
-pub use sender::Sending;
-pub(super) use sender::Sources;
+pub(super) use sender::OutgoingTransfers;
+pub use sender::TransferProgress;
 pub(super) use source::{ReadPiece, Source, SourceFailed};
 
 use kvorum_catalog::Result;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::files as disk;
+use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Commit, Durability, Store};
 use std::path::{Path, PathBuf};
 
-/// Separates a shard's name from the number of a tree that is being built.
-pub(crate) const MADE: char = '~';
+/// In the name of a tree that is built to replace a shard's current one, separates the shard's name from the
+/// suffix that makes the name unique.
+pub(crate) const BUILD_SEPARATOR: char = '~';
 
 /// The subdirectory of a store that holds the files of running transfers.
 const FOLDER: &str = "transfers";
@@ -36,6 +38,21 @@ const FOLDER: &str = "transfers";
 /// Returns the directory for the files of one transfer of a shard.
 fn folder(store: &Path, shard: ShardId, which: &str) -> PathBuf {
     store.join(FOLDER).join(format!("{}-{which}", stem(shard)))
+}
+
+/// Returns the directory for one tree's files, given the directory of the transfer and the offset of the tree's
+/// shard within the group.
+fn folder_of_tree(transfer: &Path, shard: u16) -> PathBuf {
+    let mut name = transfer.as_os_str().to_owned();
+    if shard > 0 {
+        name.push(format!("-{shard}"));
+    }
+    name.into()
+}
+
+/// Removes the directories of a transfer for a group of `shards` shards. Blocks.
+fn remove_folders(fs: &dyn Fs, transfer: &Path, shards: usize) -> Result<()> {
+    (0..).take(shards).try_for_each(|shard| remove_folder(fs, &folder_of_tree(transfer, shard)))
 }
 
 fn stem(shard: ShardId) -> String {
@@ -51,14 +68,14 @@ fn write(store: &Store, batch: &Batch, durability: Durability) -> kvorum_engine:
     }
 }
 
-/// Removes the files that earlier runs left from a shard's transfers. Blocks.
-pub(super) fn clean_up(fs: &dyn Fs, store: &Path, shard: ShardId) -> Result<()> {
+/// Removes the files that earlier runs left from the transfers of these shards. Blocks.
+pub(super) fn clean_up(fs: &dyn Fs, store: &Path, shards: ShardRange) -> Result<()> {
     let root = store.join(FOLDER);
-    let own = format!("{}-", stem(shard));
+    let is_own = |name: &str| shards.iter().any(|shard| name.starts_with(&format!("{}-", stem(shard))));
     for entry in disk::list(fs, &root)? {
-        // The prefix ends in a dash, so that it does not match a shard whose index starts with the same
-        // digits.
-        if entry.is_dir && entry.name.starts_with(&own) {
+        // `is_own` matches a shard's directory name up to a dash, so that shard 1 does not match the
+        // directories of shard 10.
+        if entry.is_dir && is_own(&entry.name) {
             remove_folder(fs, &root.join(&entry.name))?;
         }
     }

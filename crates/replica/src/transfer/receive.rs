@@ -1,12 +1,15 @@
-//! The jobs of a receiver.
+//! The disk jobs of a replica that receives a transfer.
 
 use super::chunk::{self, Change, is_last};
-use super::files_in::FilesIn;
+use super::files_in::IncomingFiles;
 use super::write;
+use crate::group::Trees;
 use crate::log_entry::{self, Origin};
 use bytes::Bytes;
+use kvorum_catalog::ShardRange;
+use kvorum_catalog::keys::tree_name;
 use kvorum_engine::fs::Fs;
-use kvorum_engine::{Batch, Durability, Error, Store, Tree, TreeSettings};
+use kvorum_engine::{Batch, Durability, Error, Store};
 use kvorum_sync::{OpId, TransferId, TransferKind};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -14,62 +17,69 @@ use std::sync::Arc;
 
 /// A [`super::Work`] item together with everything needed to run it as a job.
 pub(crate) enum ReceiveJob {
-    /// Creates an empty tree.
+    /// Creates an empty tree for each shard of a replica that is being rebuilt.
     Empty {
-        /// The tree's name.
-        name: String,
+        /// The shards of the replica's group.
+        shards: ShardRange,
+        /// The suffix that makes the names of the new trees unique.
+        suffix: String,
     },
     /// Creates the directory and the tree for a file transfer.
     Begin {
-        /// The file system that contains the directory.
+        /// The file system on which the received files are stored.
         fs: Arc<dyn Fs>,
-        /// The directory.
+        /// The directory in which the received files are stored.
         dir: PathBuf,
-        /// The tree's name.
-        name: String,
-        /// The transfer.
+        /// The shards of the replica's group.
+        shards: ShardRange,
+        /// The suffix that makes the names of the new trees unique.
+        suffix: String,
+        /// The id of the transfer that delivers the files.
         transfer: TransferId,
-        /// The version above which entries are dropped.
+        /// The op id up to which the transfer brings the replica. Received entries with higher versions are
+        /// dropped.
         ceiling: OpId,
     },
     /// Writes the chunks of one piece of a file transfer.
     Files {
         /// The files received so far.
-        files: Box<FilesIn>,
-        /// The number of the piece.
+        files: Box<IncomingFiles>,
+        /// The sequence number of this piece of data within its transfer.
         number: u64,
-        /// The piece's payload.
+        /// The encoded file chunks that the transfer's source sent in this piece.
         payload: Bytes,
-        /// The replica's current tree.
-        own: Tree,
-        /// The replica's items above the ceiling.
+        /// The replica's current trees, which the trees built from the received files will replace.
+        own: Trees,
+        /// The replica's own log items above the op id up to which the transfer brings it. They are copied
+        /// into the new tree.
         tail: Vec<OpId>,
     },
-    /// Stores items, or the entries of a delta.
+    /// Stores transferred log items, or the key versions of a delta transfer.
     Data {
-        /// The replica's tree.
-        tree: Tree,
-        /// The transfer.
+        /// The replica's trees, to which the received data is written.
+        trees: Trees,
+        /// The id of the transfer that delivered the data.
         transfer: TransferId,
-        /// The kind of transfer.
-        way: TransferKind,
-        /// The version above which entries are dropped.
+        /// Whether the transfer carries whole log items or a delta (the newest version of each changed key).
+        transfer_kind: TransferKind,
+        /// The op id up to which the transfer brings the replica. Received entries with higher versions are
+        /// dropped.
         ceiling: OpId,
         /// Consecutive pieces with their numbers. They are stored in one batch, so they need only one sync.
         pieces: Vec<(u64, Bytes)>,
-        /// The items in the replica's tail, which are left unchanged.
+        /// The replica's own log items above its applied index, which the transfer leaves unchanged.
         own: Vec<OpId>,
     },
     /// Removes files that are no longer needed.
-    Discard(Box<FilesIn>),
+    Discard(Box<IncomingFiles>),
     /// Drops a tree that has been replaced.
     Retire {
-        /// The name that the shard's tree must have.
-        base: String,
-        /// The replaced tree.
-        old: Tree,
-        /// The tree that replaced it.
-        new: Tree,
+        /// The shards of the replica's group, whose names the new trees must get.
+        shards: ShardRange,
+        /// The replica's previous trees, which are to be dropped.
+        old: Trees,
+        /// The trees that hold the replica's data from now on.
+        new: Trees,
     },
 }
 
@@ -78,37 +88,39 @@ pub(crate) enum Received {
     /// The job has no result to process.
     Nothing,
     /// The empty tree that was created.
-    Empty(kvorum_engine::Result<Tree>),
+    Empty(kvorum_engine::Result<Trees>),
     /// The result of preparing a file transfer.
     Began {
-        /// The transfer.
+        /// The id of the transfer for which the directory and the trees were created.
         transfer: TransferId,
         /// The destination of the files, or an error message.
-        files: Result<Box<FilesIn>, String>,
+        files: Result<Box<IncomingFiles>, String>,
     },
     /// The result of writing a piece of a file transfer.
     Files {
         /// The files received so far.
-        files: Box<FilesIn>,
-        /// The number of the piece.
+        files: Box<IncomingFiles>,
+        /// The sequence number, within its transfer, of the piece of data that was written.
         number: u64,
-        /// Whether the piece was the last one.
+        /// Whether the piece of data that was written is the last one of its transfer.
         last: bool,
-        /// The result of storing the piece.
+        /// The result of writing the received file chunks, with an error message on failure.
         result: Result<(), String>,
     },
     /// The result of storing items or a delta.
     Data {
-        /// The transfer.
+        /// The id of the transfer that delivered the stored data.
         transfer: TransferId,
-        /// The numbers of the pieces.
+        /// The sequence numbers, within their transfer, of the pieces of data that were stored.
         numbers: RangeInclusive<u64>,
-        /// Set after the last piece of a delta: the op id up to which the history is incomplete.
+        /// Set when a delta transfer has ended: the op id up to which the replica's history is incomplete,
+        /// because a delta carries only the newest version of each key.
         upto: Option<OpId>,
-        /// The result of storing the pieces.
+        /// The result of writing the received data to the store.
         result: kvorum_engine::Result<()>,
     },
-    /// The job queue was full.
+    /// The job was not run, because the queue of disk jobs was full. It is returned so that it can be
+    /// retried.
     Refused(ReceiveJob),
 }
 
@@ -116,9 +128,9 @@ impl ReceiveJob {
     /// Runs the job. Blocks.
     pub(crate) fn run(self, store: &Store) -> Received {
         match self {
-            ReceiveJob::Empty { name } => Received::Empty(store.tree(&name, TreeSettings::with_history())),
-            ReceiveJob::Begin { fs, dir, name, transfer, ceiling } => {
-                let files = FilesIn::begin((&fs, store), (&dir, &name), (transfer, ceiling));
+            ReceiveJob::Empty { shards, suffix } => Received::Empty(Trees::create(store, shards, &suffix)),
+            ReceiveJob::Begin { fs, dir, shards, suffix, transfer, ceiling } => {
+                let files = IncomingFiles::begin((&fs, store), (&dir, shards, &suffix), (transfer, ceiling));
                 Received::Began { transfer, files: files.map(Box::new).map_err(|error| error.to_string()) }
             }
             ReceiveJob::Files { mut files, number, payload, own, tail } => {
@@ -126,23 +138,23 @@ impl ReceiveJob {
                 let result = take_files(&mut files, store, &payload, (&own, &tail));
                 Received::Files { files, number, last, result }
             }
-            ReceiveJob::Data { tree, transfer, way, ceiling, pieces, own } => {
+            ReceiveJob::Data { trees, transfer, transfer_kind, ceiling, pieces, own } => {
                 let ends = pieces.last().is_some_and(|(_, payload)| is_last(payload));
-                let upto = (ends && way == TransferKind::Delta).then_some(ceiling);
-                let result = take_data(store, &tree, (way, ceiling), &pieces, &own);
+                let upto = (ends && transfer_kind == TransferKind::Delta).then_some(ceiling);
+                let result = take_data(store, &trees, (transfer_kind, ceiling), &pieces, &own);
                 let number = |piece: Option<&(u64, Bytes)>| piece.map_or(0, |(number, _)| *number);
                 let numbers = number(pieces.first())..=number(pieces.last());
                 Received::Data { transfer, numbers, upto, result }
             }
             ReceiveJob::Discard(files) => {
                 if let Err(error) = files.remove(store) {
-                    tracing::warn!(%error, "files of a broken transfer are left until the next start");
+                    tracing::warn!(%error, "cannot remove the files of a failed transfer until the next start");
                 }
                 Received::Nothing
             }
-            ReceiveJob::Retire { base, old, new } => {
-                if let Err(error) = retire(store, &base, &old, &new) {
-                    tracing::warn!(%error, tree = base, "a tree of no use is left until the next start");
+            ReceiveJob::Retire { shards, old, new } => {
+                if let Err(error) = retire(store, shards, &old, &new) {
+                    tracing::warn!(%error, tree = tree_name(shards.first), "cannot drop a replaced tree until the next start");
                 }
                 Received::Nothing
             }
@@ -151,10 +163,10 @@ impl ReceiveJob {
 }
 
 fn take_files(
-    files: &mut FilesIn,
+    files: &mut IncomingFiles,
     store: &Store,
     payload: &Bytes,
-    (own, tail): (&Tree, &[OpId]),
+    (own, tail): (&Trees, &[OpId]),
 ) -> Result<(), String> {
     let taken = files.take(chunk::files(payload)?);
     let done = taken.and_then(|()| if is_last(payload) { files.finish(store, own, tail) } else { Ok(()) });
@@ -163,20 +175,20 @@ fn take_files(
 
 fn take_data(
     store: &Store,
-    tree: &Tree,
-    (way, ceiling): (TransferKind, OpId),
+    trees: &Trees,
+    (transfer_kind, ceiling): (TransferKind, OpId),
     pieces: &[(u64, Bytes)],
     own: &[OpId],
 ) -> kvorum_engine::Result<()> {
     let mut floor = OpId::ZERO;
     loop {
-        let batch = data_batch(tree, (way, floor, ceiling), pieces, own)?;
+        let batch = data_batch(trees, (transfer_kind, floor, ceiling), pieces, own)?;
         if batch.is_empty() {
             return Ok(());
         }
         match write(store, &batch, Durability::Synced) {
-            // Items from the leader have meanwhile advanced the applied index, and with it the floor, past
-            // part of this data. The replica already has that part, so retry without it.
+            // Items from the leader have meanwhile advanced the applied index, and with it the GC watermark,
+            // past part of this data. The replica already has that part, so retry without it.
             Err(Error::BelowFloor { floor: risen, .. }) if risen > floor.version() => {
                 floor = OpId::from_version(risen);
             }
@@ -187,8 +199,8 @@ fn take_data(
 
 /// Builds a batch from the data in `pieces` that is above `floor` and at or below `ceiling`.
 fn data_batch(
-    tree: &Tree,
-    (way, floor, ceiling): (TransferKind, OpId, OpId),
+    trees: &Trees,
+    (transfer_kind, floor, ceiling): (TransferKind, OpId, OpId),
     pieces: &[(u64, Bytes)],
     own: &[OpId],
 ) -> kvorum_engine::Result<Batch> {
@@ -199,21 +211,24 @@ fn data_batch(
     let strange = |expected| Error::Invalid(format!("a piece of a transfer lacks {expected}"));
     let wanted = |version: u64| version > floor.version() && version <= ceiling.version();
     for (_, payload) in pieces {
-        if way == TransferKind::Items {
+        if transfer_kind == TransferKind::Items {
             for item in chunk::items(payload).map_err(strange)? {
                 if wanted(item.op.version()) && own.binary_search(&item.op).is_err() {
-                    item.payload.add_to(&mut batch, tree, item.op);
+                    item.payload.add_to(&mut batch, trees, item.op);
                     let note = log_entry::with_origin(&item.note, Origin::Shipped);
-                    batch.note(tree, item.op.version(), &note);
+                    batch.note(trees.log(), item.op.version(), &note);
                 }
             }
             continue;
         }
         let add = |change: Change<'_>| match change {
-            // The replica may already hold the item that cleared. The item's writes must survive,
-            // because the transfer can be abandoned before it has sent them again.
-            Change::Clear(version) if wanted(version) => batch.clear_below(tree, version),
-            Change::Entry(version, write) if wanted(version) => write.add_to(&mut batch, tree, version),
+            // The receiver may already have stored the log item that deleted all keys of the tree at this
+            // version. Delete only lower versions, so that the item's own writes survive: the transfer can be
+            // abandoned before it has sent them again.
+            Change::Clear { shard, version } if wanted(version) => {
+                trees.get(shard).into_iter().for_each(|tree| batch.clear_below(tree, version));
+            }
+            Change::Entry(version, write) if wanted(version) => write.add_to(&mut batch, trees, version),
             _ => {}
         };
         chunk::delta(payload, add).map_err(strange)?;
@@ -221,26 +236,28 @@ fn data_batch(
     Ok(batch)
 }
 
-/// Gives the shard's name `base` to the tree `new`, and drops the tree `old`.
-fn retire(store: &Store, base: &str, old: &Tree, new: &Tree) -> kvorum_engine::Result<()> {
-    let name = new.name();
-    if &*name != base {
-        store.swap_trees(base, &name)?;
+/// Renames each tree in `new` to the regular name of its shard, and drops the replaced trees `old`.
+fn retire(store: &Store, shards: ShardRange, old: &Trees, new: &Trees) -> kvorum_engine::Result<()> {
+    for (shard, tree) in shards.iter().zip(new.as_slice()) {
+        let (base, name) = (tree_name(shard), tree.name());
+        if *name != *base {
+            store.swap_trees(&base, &name)?;
+        }
     }
-    store.drop_tree(&old.name())?;
-    Ok(())
+    old.remove(store)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transfer::chunk::PieceOut;
+    use crate::transfer::chunk::PieceBuilder;
     use kvorum_catalog::testing::store_on;
     use kvorum_engine::fs::sim::SimFs;
-    use kvorum_engine::{Attributes, Direction, View};
+    use kvorum_engine::{Attributes, Direction, TreeSettings, View};
 
-    /// The first piece of a delta repeated the clear of an item that the replica held. The transfer
-    /// was then abandoned, and the replica had lost what the item wrote after its clear.
+    /// Regression: the first message of a delta transfer repeated the flush (deletion of all keys) of a log
+    /// item that the replica already held, which deleted what the item wrote after its flush. If the transfer
+    /// was then abandoned, those writes were lost.
     #[test]
     fn an_abandoned_delta_keeps_the_writes_of_an_item_that_cleared() {
         let (store, tree) = store_on(&SimFs::new(1), TreeSettings::with_history());
@@ -250,10 +267,11 @@ mod tests {
         item.put(&tree, b"with the clear", 5, b"v", Attributes::default());
         store.write(&item, Durability::Synced).unwrap().wait().unwrap();
 
-        let mut piece = PieceOut::new();
-        piece.clears(&[5]);
+        let mut piece = PieceBuilder::new();
+        piece.clears(&[(0, 5)]);
         let delta = (TransferKind::Delta, OpId::from_version(9));
-        take_data(&store, &tree, delta, &[(0, piece.finish(false))], &[]).unwrap();
+        take_data(&store, &Trees::new(vec![tree.clone()]).unwrap(), delta, &[(0, piece.finish(false))], &[])
+            .unwrap();
 
         let entries = tree.range(.., &View::newest(), Direction::Forward).unwrap();
         let keys: Vec<Bytes> = entries.map(|entry| entry.unwrap().0).collect();

@@ -1,57 +1,63 @@
-//! The state of a replica's incoming transfers. Jobs run one at a time and in order, and the receiver's
-//! credit bounds the queue.
+//! The state of a replica's incoming transfers. Jobs run one at a time and in order. The queue is bounded by
+//! the number of pieces that the receiver allows the source to send ahead (its credit).
 
 use super::chunk;
-use super::files_in::FilesIn;
+use super::files_in::IncomingFiles;
 use super::receive::ReceiveJob;
+use crate::group::Trees;
 use crate::write_set::Payload;
 use bytes::Bytes;
-use kvorum_engine::{Error, Sequence, Tree};
+use kvorum_engine::{Error, Sequence};
 use kvorum_sync::{OpId, TransferId, TransferKind};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Consecutive pieces are combined into one batch until they reach this size.
+/// Consecutive pieces of an incoming transfer are combined into one write batch until they reach this size.
 const AT_ONCE_BYTES: usize = 1 << 20;
 
-/// A unit of work in the receiver's queue.
+/// A unit of disk work that is queued at a replica that receives data from another replica.
 pub(crate) enum Work {
     /// Creates an empty tree for a replica that is rebuilding.
     Empty,
     /// Creates the directory and the tree for a file transfer.
     Begin { transfer: TransferId, ceiling: OpId },
-    /// Stores a piece of a file transfer.
+    /// Stores the file chunks from one message of a file transfer.
     Files { transfer: TransferId, number: u64, payload: Bytes },
-    /// Stores a piece that contains items or a delta.
-    Data { transfer: TransferId, number: u64, way: TransferKind, ceiling: OpId, payload: Bytes },
+    /// Stores one piece of a transfer that carries log items or a delta (the newest version of each changed
+    /// key).
+    Data { transfer: TransferId, number: u64, transfer_kind: TransferKind, ceiling: OpId, payload: Bytes },
     /// Removes files that are no longer needed.
-    Discard(Box<FilesIn>),
+    Discard(Box<IncomingFiles>),
     /// Drops a tree that has been replaced.
-    Retire { old: Tree, new: Tree },
+    Retire { old: Trees, new: Trees },
 }
 
 #[derive(Default)]
 pub(crate) struct Receiver {
     pub(super) queue: VecDeque<Work>,
     pub(super) busy: bool,
-    /// The files being received. Also `None` while a job owns them.
-    pub(super) files: Option<Box<FilesIn>>,
-    /// The transfer that the files belong to.
+    /// The files that are being received from another replica. `None` if there are none, or while a disk job
+    /// owns them.
+    pub(super) files: Option<Box<IncomingFiles>>,
+    /// The id of the file transfer that is currently being received.
     pub(super) current: Option<TransferId>,
     /// The tree that is being or has been built from the files. Items that the replica stores meanwhile are
     /// written to it too.
-    pub(super) filling: Option<Tree>,
+    pub(super) filling: Option<Trees>,
     /// The completely received files, waiting for the record that advances the applied index.
-    pub(super) built: Option<Box<FilesIn>>,
+    pub(super) built: Option<Box<IncomingFiles>>,
     installed_upto: OpId,
     staged: BTreeMap<OpId, Payload>,
     staged_bytes: usize,
-    /// Trees to be dropped once a sequence is durable.
-    retiring: VecDeque<(Sequence, Tree, Tree)>,
-    /// A job that was refused because the job queue was full. It is retried before all other work.
+    /// The replaced trees, each with its replacement and the write-ahead log sequence that must be durable
+    /// before the old tree is dropped.
+    retiring: VecDeque<(Sequence, Trees, Trees)>,
+    /// A disk job that was not run because the job queue was full. It is retried before all other work.
     pub(super) refused: Option<ReceiveJob>,
-    /// Whether the data that the running job stores is no longer needed.
+    /// Whether the transfer whose data the running disk job stores has been abandoned, so that an error of
+    /// the job can be ignored.
     pub(super) void: bool,
-    /// The number of trees and directories created since startup.
+    /// The number of trees created for rebuilds and file transfers since startup, used to give each a unique
+    /// name.
     pub(super) made: u64,
 }
 
@@ -60,8 +66,8 @@ impl Receiver {
         self.queue.push_back(work);
     }
 
-    /// Returns the given piece together with the queued pieces that follow it in the same transfer, so that
-    /// they need only one sync.
+    /// Returns the given piece (the data of one transfer message) together with the queued pieces that follow
+    /// it in the same transfer, so that they need only one sync.
     pub(super) fn following(
         &mut self,
         transfer: TransferId,
@@ -87,7 +93,7 @@ impl Receiver {
         self.busy || !self.queue.is_empty() || self.filling.is_some() || !self.staged.is_empty()
     }
 
-    pub(crate) fn filling(&self) -> Option<&Tree> {
+    pub(crate) fn filling(&self) -> Option<&Trees> {
         self.filling.as_ref()
     }
 
@@ -95,21 +101,23 @@ impl Receiver {
         self.installed_upto
     }
 
-    /// Returns the staged values of an item of the basis.
+    /// Returns the values of log item `op`, if they were fetched from another replica and buffered in memory
+    /// until this replica switches to the log of a new epoch.
     pub(crate) fn staged(&self, op: OpId) -> Option<Payload> {
         self.staged.get(&op).cloned()
     }
 
-    /// Takes the tree built from files, with its ceiling, if `applied` has reached that ceiling.
-    pub(crate) fn take_built(&mut self, applied: OpId) -> Option<(Tree, OpId)> {
+    /// Takes the tree built from transferred files, with the transfer's target op id (its ceiling), if
+    /// `applied` has reached that target.
+    pub(crate) fn take_built(&mut self, applied: OpId) -> Option<(Trees, OpId)> {
         let built = self.built.take_if(|built| built.ceiling <= applied)?;
         (self.filling, self.current) = (None, None);
         self.installed_upto = built.ceiling;
-        Some((built.tree.clone(), built.ceiling))
+        Some((built.trees.clone(), built.ceiling))
     }
 
     /// Schedules `old`, which `new` has replaced, to be dropped once `sequence` is durable.
-    pub(crate) fn retire(&mut self, sequence: Sequence, old: Tree, new: Tree) {
+    pub(crate) fn retire(&mut self, sequence: Sequence, old: Trees, new: Trees) {
         self.retiring.push_back((sequence, old, new));
     }
 
@@ -120,12 +128,13 @@ impl Receiver {
     }
 
     pub(crate) fn drop_transfer(&mut self, _transfer: TransferId) {
-        // The id can be ignored: the core drops all transfers of an adoption together, and runs no other
-        // transfer at the same time.
+        // The transfer id can be ignored: the replication state machine (`kvorum_sync`) cancels all transfers
+        // that fetch data for a new epoch together, and runs no other transfer at the same time.
         self.forget();
     }
 
-    /// Discards all staged, queued and partly received data.
+    /// Discards all transferred data that is not installed yet: log items buffered in memory, data queued for
+    /// the disk, and partly received files.
     pub(crate) fn forget(&mut self) {
         self.staged.clear();
         self.staged_bytes = 0;
@@ -168,11 +177,11 @@ mod tests {
     fn data(transfer: u64, number: u64, bytes: usize) -> Work {
         let transfer = TransferId { nonce: 1, number: transfer };
         let payload = Bytes::from(vec![0; bytes]);
-        Work::Data { transfer, number, way: TransferKind::Delta, ceiling: OpId::MAX, payload }
+        Work::Data { transfer, number, transfer_kind: TransferKind::Delta, ceiling: OpId::MAX, payload }
     }
 
     #[test]
-    fn pieces_of_one_transfer_that_wait_are_stored_together() {
+    fn queued_pieces_of_one_transfer_are_stored_together() {
         let mut receiver = Receiver::default();
         for work in [data(7, 3, 9), data(7, 4, AT_ONCE_BYTES), data(7, 5, 9), data(8, 0, 9), data(8, 1, 9)] {
             receiver.add(work);

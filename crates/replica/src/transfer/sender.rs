@@ -1,5 +1,5 @@
-//! The state of a replica's outgoing transfers. Each runs one job at a time and caches a few pieces for
-//! resending.
+//! The state of a replica's outgoing transfers, which send its data to other replicas in numbered chunks
+//! (pieces). Each transfer runs one disk job at a time and caches a few pieces for resending.
 
 use super::source::{ReadPiece, Source};
 use crate::jobs::Job;
@@ -11,21 +11,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The number of pieces cached for each transfer. A receiver never requests a piece that is further back than
-/// its credit.
+/// its credit, the number of pieces that it allows in flight.
 pub(super) const PIECES_KEPT: usize = 16;
 
-/// All outgoing transfers of a replica. The core bounds their number.
+/// All outgoing data transfers of a replica. The replication state machine (`kvorum-sync`) limits their
+/// number.
 #[derive(Default)]
-pub(crate) struct Sources {
+pub(crate) struct OutgoingTransfers {
     pub(super) serving: BTreeMap<TransferId, Serving>,
-    /// The sources of ended transfers whose hard links still have to be removed.
+    /// The readers of ended transfers whose hard links to table files still have to be removed.
     ended: Vec<Source>,
 }
 
 /// The progress of a transfer out of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sending {
-    /// The receiver.
+pub struct TransferProgress {
+    /// The store of the replica that receives the transfer.
     pub to: kvorum_sync::StoreId,
     /// The time at which the transfer started.
     pub began: kvorum_sync::Moment,
@@ -36,16 +37,17 @@ pub struct Sending {
 }
 
 pub(super) struct Serving {
-    /// The progress to report. `None` for a transfer of single items, and after the last piece.
-    pub(super) progress: Option<Sending>,
-    /// Set to make a queued job skip its read.
+    /// The progress to report. `None` for a transfer of individual log entries, and after the last chunk of
+    /// the transfer.
+    pub(super) progress: Option<TransferProgress>,
+    /// Set when the transfer is abandoned, so that a queued disk job skips its read.
     pub(super) abandoned: Arc<AtomicBool>,
-    /// The source, or `None` while a job owns it.
+    /// The reader of the transfer's data, or `None` while a disk job owns it.
     pub(super) source: Option<Box<Source>>,
     pub(super) needs: OpId,
     pub(super) wanted: VecDeque<u64>,
     pub(super) pieces: VecDeque<(u64, ReadPiece)>,
-    /// The number of pieces read so far.
+    /// The number of pieces of the transfer's data that have been read from disk so far.
     pub(super) read: u64,
     pub(super) ended: bool,
 }
@@ -56,22 +58,24 @@ impl Serving {
     }
 }
 
-impl Sources {
+impl OutgoingTransfers {
     pub(crate) fn len(&self) -> usize {
         self.serving.len()
     }
 
-    pub(crate) fn progress(&self) -> impl Iterator<Item = Sending> {
+    pub(crate) fn progress(&self) -> impl Iterator<Item = TransferProgress> {
         self.serving.values().filter(|serving| !serving.ended).filter_map(|serving| serving.progress)
     }
 
-    /// Returns the payload of a cached piece.
+    /// Returns the cached payload of piece `number` of an outgoing transfer, or empty bytes if it is not
+    /// cached.
     pub(crate) fn piece(&self, transfer: TransferId, number: u64) -> Bytes {
         let kept = self.serving.get(&transfer).and_then(|serving| serving.kept(number));
         kept.map(|piece| piece.payload.clone()).unwrap_or_default()
     }
 
-    /// Returns the op id that the tree's history floor must not pass.
+    /// Returns the lowest op id whose history an outgoing transfer still needs. The tree's GC watermark must
+    /// not pass it.
     pub(crate) fn lowest_needed(&self) -> OpId {
         self.serving.values().map(|serving| serving.needs).min().unwrap_or(OpId::MAX)
     }
@@ -93,14 +97,14 @@ impl Sources {
         }
     }
 
-    pub(super) fn start(&mut self, out: &mut Outbox) {
-        out.jobs.extend(self.ended.drain(..).map(Job::end));
+    pub(super) fn start(&mut self, issuer: &std::sync::Arc<()>, out: &mut Outbox) {
+        out.jobs.extend(self.ended.drain(..).map(|source| Job::end(issuer, source)));
         for (transfer, serving) in &mut self.serving {
             if serving.wanted.is_empty() || serving.ended {
                 continue;
             }
             if let Some(source) = serving.source.take() {
-                out.jobs.push(Job::read(*transfer, source));
+                out.jobs.push(Job::read(issuer, *transfer, source));
             }
         }
     }

@@ -1,9 +1,12 @@
-//! The handling of outgoing transfers: reads the pieces that receivers request.
+//! The handling of outgoing transfers. The data is sent in numbered pieces, which are read when the receiver
+//! requests them.
 
 use super::folder;
 use super::sender::{PIECES_KEPT, Serving};
 use super::source::{ReadPiece, Source, SourceFailed};
 use crate::attachment::Attachment;
+use crate::group::Trees;
+use crate::mutations::ReplicaRule;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use kvorum_sync::{Input, Moment, TransferId, TransferKind, Want};
@@ -11,31 +14,34 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 impl ShardReplica {
-    /// Handles a request for a piece, either from the cache or by queueing a read.
+    /// Handles a receiver's request for piece `number` of a transfer, either from the cache or by queueing a
+    /// disk read.
     pub(crate) fn read_piece(
         &mut self,
         now: Moment,
         (transfer, to): (TransferId, kvorum_sync::StoreId),
         number: u64,
-        way: TransferKind,
+        transfer_kind: TransferKind,
         want: Want,
         cursor: &Arc<[u8]>,
     ) {
         if !self.sources.serving.contains_key(&transfer) {
             let which = format!("out-{:x}-{}", transfer.nonce, transfer.number);
-            let dir = folder(self.store.path(), self.shard, &which);
-            let parts = (&self.fs, &self.store, &self.tree);
-            let source = Source::pin(parts, (way, want, cursor), dir, self.config.piece_bytes);
+            let dir = folder(self.store.path(), self.shard(), &which);
+            let parts = (&self.fs, &self.store, &self.trees_to_send());
+            let source = Source::pin(parts, (transfer_kind, want, cursor), dir, self.config.piece_bytes);
             let needs = source.needs();
-            // The history may have been purged since the core chose the kind of transfer.
+            // The history that the transfer needs may have been purged since the replication core chose the
+            // kind of transfer.
             if self.floors.history() > needs || number != 0 {
                 self.again.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
                 return;
             }
-            let stats = self.tree.stats();
-            let total_bytes = stats.memtable_bytes + stats.table_bytes + stats.blob_bytes;
+            let stats = self.trees.iter().map(|(_, tree)| tree.stats());
+            let total_bytes =
+                stats.map(|stats| stats.memtable_bytes + stats.table_bytes + stats.blob_bytes).sum();
             let serving = Serving {
-                progress: (way != TransferKind::Items).then_some(super::Sending {
+                progress: (transfer_kind != TransferKind::Items).then_some(super::TransferProgress {
                     to,
                     began: now,
                     sent_bytes: 0,
@@ -52,14 +58,24 @@ impl ShardReplica {
             self.sources.serving.insert(transfer, serving);
         }
         let Some(serving) = self.sources.serving.get_mut(&transfer) else { return };
-        // An ended serving only remains until its job returns. Its pieces must not be mistaken for those of a
-        // new serving.
+        // A transfer that has ended stays in the map only until its disk job returns. If the receiver
+        // requests the same transfer again, the cached pieces must not be mistaken for pieces of the new
+        // attempt.
         if let Some(piece) = serving.kept(number).filter(|_| !serving.ended) {
             self.again.push_back((piece_read(transfer, number, piece), Attachment::Nothing));
         } else if serving.ended || number < serving.read {
             self.again.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
         } else if !serving.wanted.contains(&number) {
             serving.wanted.push_back(number);
+        }
+    }
+
+    fn trees_to_send(&self) -> Trees {
+        match self.trees.as_slice() {
+            [others @ .., _] if !self.config.holds(ReplicaRule::TransferAllTrees) => {
+                Trees::new(others.to_vec()).unwrap_or_else(|_| self.trees.clone())
+            }
+            _ => self.trees.clone(),
         }
     }
 
@@ -95,8 +111,8 @@ impl ShardReplica {
                 input
             }
             Err(SourceFailed { floor, gc_floor, why }) => {
-                let (namespace, index) = (self.shard.namespace, self.shard.index);
-                tracing::info!(namespace_id = namespace, index, why, "a transfer can't be served from here");
+                let kvorum_catalog::ShardId { namespace, index } = self.group.shards.first;
+                tracing::info!(namespace_id = namespace, index, why, "this replica cannot serve a transfer");
                 serving.wanted.clear();
                 self.feed(now, Input::GcWatermarks { floor, gc_floor }, Attachment::Nothing, out);
                 Input::PieceFailed { transfer }
@@ -106,14 +122,14 @@ impl ShardReplica {
     }
 
     pub(crate) fn start_serving(&mut self, out: &mut Outbox) {
-        self.sources.start(out);
+        self.sources.start(&self.issuer, out);
     }
 }
 
 fn piece_read(transfer: TransferId, number: u64, piece: &ReadPiece) -> Input {
     let ReadPiece { items, cursor, last, .. } = piece;
-    // The list is empty because confirmed `doubtful` items are reported in `items` of the piece in which they
-    // were seen.
+    // The last piece carries an empty list of confirmed items. Each committed item that the receiver asked
+    // about has already been reported in `items` of the piece that contained it.
     let end = last.then(Vec::new);
     Input::PieceRead { transfer, number, items: items.clone(), cursor: Arc::clone(cursor), end }
 }
@@ -131,15 +147,15 @@ mod tests {
         let fs = SimFs::new(1);
         let (store, _) = store_on(&fs, TreeSettings::with_history());
         let (rows, config) = (HardStates::open(&store).unwrap(), ReplicaConfig::for_memory(8 << 20));
-        let (shard, me) = (shard_id(1), StoreId(1));
-        let parts = ReplicaParts { store, fs: Arc::new(fs), rows, shard, me, nonce: 1, config };
+        let (group, me) = (shard_id(1).into(), StoreId(1));
+        let parts = ReplicaParts { store, fs: Arc::new(fs), rows, group, me, nonce: 1, config };
         ShardReplica::open(parts, Moment(0), &mut Outbox::default()).unwrap()
     }
 
-    // Regression: a transfer that was requested again while the job of its ended serving was still running
-    // received the pieces cached by that serving.
+    // Regression: a transfer had ended at the source, but its disk job was still running. When the receiver
+    // requested the transfer again, it got the cached pieces of the ended attempt.
     #[test]
-    fn a_serving_that_has_ended_gives_out_no_piece() {
+    fn an_ended_transfer_serves_no_more_pieces() {
         let (mut replica, transfer) = (replica(), TransferId { nonce: 2, number: 1 });
         let ask = |replica: &mut ShardReplica, number| {
             let want = Want::Final { since: OpId::ZERO, upto: OpId::ZERO, doubtful: Vec::new() };

@@ -197,7 +197,7 @@ fn adopt(reader: &mut Reader<'_>) -> Read<Message> {
         Ok(BasisItem {
             item: item(reader)?,
             holders: ShortList::of(&stores(reader)?),
-            completed: reader.flag("whether it is completed")?,
+            completed: reader.flag("the completed flag")?,
         })
     })?;
     let basis_end = op(reader)?;
@@ -207,7 +207,7 @@ fn adopt(reader: &mut Reader<'_>) -> Read<Message> {
 }
 
 fn want(reader: &mut Reader<'_>) -> Read<Want> {
-    if reader.flag("what is wanted")? {
+    if reader.flag("the kind of request")? {
         Ok(Want::Final { since: op(reader)?, upto: op(reader)?, doubtful: ops(reader)? })
     } else {
         Ok(Want::Items(ops(reader)?))
@@ -221,17 +221,17 @@ fn cursor(reader: &mut Reader<'_>) -> Read<std::sync::Arc<[u8]>> {
 
 fn piece(reader: &mut Reader<'_>) -> Read<Message> {
     let (transfer, epoch, number) = (transfer(reader)?, epoch(reader)?, number(reader)?);
-    let way = match reader.u8("a way")? {
+    let transfer_kind = match reader.u8("a way")? {
         0 => TransferKind::Items,
         1 => TransferKind::Delta,
         2 => TransferKind::Files,
-        _ => return Err("a known way"),
+        _ => return Err("a known transfer kind"),
     };
     let (items, cursor) = (ops(reader)?, cursor(reader)?);
-    let end = if reader.flag("whether it ends")? { Some(ops(reader)?) } else { None };
-    Ok(Message::Piece(Box::new(Piece { transfer, epoch, number, way, items, cursor, end })))
+    let end = if reader.flag("the end flag")? { Some(ops(reader)?) } else { None };
+    Ok(Message::Piece(Box::new(Piece { transfer, epoch, number, transfer_kind, items, cursor, end })))
 }
 
 fn what(reader: &mut Reader<'_>) -> Read<ReadScope> {
-    if reader.flag("what is read")? { Ok(ReadScope::Range) } else { Ok(ReadScope::Keys(hashes(reader)?)) }
+    if reader.flag("the read scope")? { Ok(ReadScope::Range) } else { Ok(ReadScope::Keys(hashes(reader)?)) }
 }

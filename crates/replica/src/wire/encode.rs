@@ -105,7 +105,7 @@ fn rare(out: &mut Vec<u8>, message: &Message) {
             begin(out, kind::PONG, *epoch);
             put_varint(out, *round);
         }
-        // The frequent messages are encoded by `message`.
+        // The remaining, frequent kinds of message are encoded by the function `message`.
         _ => {}
     }
 }
@@ -257,9 +257,12 @@ fn put_fetch(out: &mut Vec<u8>, fetch: &Fetch) {
 /// Encodes `Preparing` as an empty piece with a number that no receiver expects, so that earlier releases
 /// ignore it.
 fn put_preparing(out: &mut Vec<u8>, transfer: TransferId) {
-    let (epoch, number, way) = (Epoch::ZERO, super::PREPARING, kvorum_sync::TransferKind::Items);
-    put_piece(out, &Piece { transfer, epoch, number, way, items: Vec::new(), cursor: [].into(), end: None });
-    // The payload: its flags, and no items.
+    let (epoch, number, transfer_kind) = (Epoch::ZERO, super::PREPARING, kvorum_sync::TransferKind::Items);
+    put_piece(
+        out,
+        &Piece { transfer, epoch, number, transfer_kind, items: Vec::new(), cursor: [].into(), end: None },
+    );
+    // Append an empty piece payload, which consists of a zero flags byte.
     out.push(0);
 }
 
@@ -268,7 +271,7 @@ fn put_piece(out: &mut Vec<u8>, piece: &Piece) {
     put_transfer(out, piece.transfer);
     put_epoch(out, piece.epoch);
     put_varint(out, piece.number);
-    out.push(way_number(piece.way));
+    out.push(transfer_kind_number(piece.transfer_kind));
     put_ops(out, &piece.items);
     put_counted(out, &piece.cursor);
     match &piece.end {
@@ -280,8 +283,8 @@ fn put_piece(out: &mut Vec<u8>, piece: &Piece) {
     }
 }
 
-fn way_number(way: TransferKind) -> u8 {
-    match way {
+fn transfer_kind_number(transfer_kind: TransferKind) -> u8 {
+    match transfer_kind {
         TransferKind::Items => 0,
         TransferKind::Delta => 1,
         TransferKind::Files => 2,

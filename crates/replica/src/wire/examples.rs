@@ -9,7 +9,7 @@ use kvorum_sync::{
     ReplicaState, ShortList, StoreId, TransferId, TransferKind, Want,
 };
 
-/// The shard that the messages are for.
+/// The first shard of the group that the messages are for.
 const SHARD: ShardId = ShardId { namespace: 0, index: 7 };
 
 /// A generator of random messages and their fields.
@@ -85,7 +85,7 @@ impl Draw {
         self.some(|draw| draw.0.u8(..)).into()
     }
 
-    fn way(&mut self) -> TransferKind {
+    fn transfer_kind(&mut self) -> TransferKind {
         [TransferKind::Items, TransferKind::Delta, TransferKind::Files][self.0.usize(..3)]
     }
 
@@ -160,7 +160,7 @@ impl Draw {
                 transfer: self.transfer(),
                 epoch,
                 number: self.u64(),
-                way: self.way(),
+                transfer_kind: self.transfer_kind(),
                 items: self.ops(),
                 cursor: self.bytes(),
                 end: self.0.bool().then(|| self.ops()),
@@ -198,7 +198,7 @@ pub(super) fn bytes_of(message: &ShardMessage) -> Bytes {
 pub(crate) fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut draw = Draw(fastrand::Rng::with_seed(14));
     let one = |kind| {
-        let message = ShardMessage { message: draw.message(kind), payload: Bytes::new() };
+        let message = ShardMessage::of(draw.message(kind));
         ("shard_message", format!("kind-{kind:02}"), bytes_of(&message).to_vec())
     };
     (kind::GATHER..=kind::QUARANTINE).map(one).collect()

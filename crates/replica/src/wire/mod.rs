@@ -1,9 +1,12 @@
-//! The wire format of the messages between the replicas of a shard.
+//! The wire format of the messages between the replicas of a group.
 //!
 //! ```text
 //! frame   = length u32 · message │ length u32 · message │ …
-//! message = namespace u16 · place u16 · kind u8 · the message's fields · what travels beside it (to the end)
+//! message = namespace u16 · shard index u16 · [origin u32] · kind u8 · the message's fields · payload (to the end)
 //! ```
+//!
+//! The shard is the first one of the replica group. The highest bit of its index is set if the origin of the
+//! group follows, which is left out if it is zero.
 //!
 //! Numbers are little endian, and counts are varints. The decoder does not trust its input: it never
 //! allocates a list that is longer than the remaining bytes can hold.
@@ -18,9 +21,14 @@ mod tests;
 use super::bytes_in::{Expected, Reader};
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
-use kvorum_sync::Message;
+use kvorum_sync::{Epoch, Message};
 
-/// The piece number that encodes [`Message::Preparing`].
+/// The bit of a message's shard index that is set if the group's origin follows: the epoch in which a split
+/// or merge created the group.
+const HAS_ORIGIN: u16 = 0x8000;
+
+/// The reserved piece number that encodes [`Message::Preparing`], a transfer source's notice that it is still
+/// reading the next piece of data.
 const PREPARING: u64 = u64::MAX;
 
 /// The size of the length prefix of each message in a frame.
@@ -31,14 +39,17 @@ const LENGTH_BYTES: usize = 4;
 pub struct ShardMessage {
     /// The protocol message.
     pub message: Message,
-    /// The payload, which is empty for all other kinds of message.
+    /// The writes of a `Write` message or the transferred data of a `Piece` message; empty for all other
+    /// messages.
     pub payload: Bytes,
+    /// The [origin](crate::Group::origin) of the sender's group. A replica of another group ignores the message.
+    pub origin: Epoch,
 }
 
 impl ShardMessage {
     /// Wraps a message that has no payload.
     pub fn of(message: Message) -> ShardMessage {
-        ShardMessage { message, payload: Bytes::new() }
+        ShardMessage { message, payload: Bytes::new(), origin: Epoch::ZERO }
     }
 
     /// Returns the approximate size in bytes.
@@ -74,14 +85,19 @@ mod kind {
     pub(super) const QUARANTINE: u8 = 23;
 }
 
-/// A size that covers a message without its payload in nearly all cases.
+/// The number of bytes that nearly always suffices for an encoded message, excluding its payload.
 const FIELDS_BYTES: usize = 128;
 
-/// Appends the encoding of a message for a replica of `shard` to `out`.
+/// Appends the encoding of a message for the group that begins at `shard` to `out`.
 pub fn encode(shard: ShardId, message: &ShardMessage, out: &mut Vec<u8>) {
     out.reserve(FIELDS_BYTES + message.payload.len());
     out.extend_from_slice(&shard.namespace.to_le_bytes());
-    out.extend_from_slice(&shard.index.to_le_bytes());
+    if message.origin == Epoch::ZERO {
+        out.extend_from_slice(&shard.index.to_le_bytes());
+    } else {
+        out.extend_from_slice(&(shard.index | HAS_ORIGIN).to_le_bytes());
+        out.extend_from_slice(&message.origin.get().to_le_bytes());
+    }
     encode::message(out, &message.message);
     out.extend_from_slice(&message.payload);
 }
@@ -114,26 +130,33 @@ pub fn messages(frame: &Bytes) -> impl Iterator<Item = Result<Bytes, Expected>> 
     })
 }
 
-/// Decodes a message and the shard that it is for.
+/// Decodes a message and the first shard of the group that it is for.
 ///
 /// # Errors
 /// Returns a description of what was expected but not found.
 pub fn decode(body: &Bytes) -> Result<(ShardId, ShardMessage), Expected> {
     let mut reader = Reader::new(body);
-    let shard = ShardId { namespace: reader.u16("a namespace")?, index: reader.u16("a place")? };
+    let (namespace, index) = (reader.u16("a namespace")?, reader.u16("a place")?);
+    let shard = ShardId { namespace, index: index & !HAS_ORIGIN };
+    let origin = match index & HAS_ORIGIN {
+        0 => Epoch::ZERO,
+        _ => {
+            Epoch::new(reader.u32("an origin")?).filter(|origin| *origin > Epoch::ZERO).ok_or("an origin")?
+        }
+    };
     let message = decode::message(&mut reader)?;
     if let Message::Piece(piece) = &message
         && piece.number == PREPARING
     {
         let message = Message::Preparing { transfer: piece.transfer };
-        return Ok((shard, ShardMessage { message, payload: Bytes::new() }));
+        return Ok((shard, ShardMessage { message, payload: Bytes::new(), origin }));
     }
     let payload = match message {
-        Message::Write { .. } | Message::Piece(_) => reader.bytes(reader.left(), "what is beside it")?,
+        Message::Write { .. } | Message::Piece(_) => reader.bytes(reader.left(), "the payload")?,
         _ => {
             reader.end()?;
             Bytes::new()
         }
     };
-    Ok((shard, ShardMessage { message, payload }))
+    Ok((shard, ShardMessage { message, payload, origin }))
 }

@@ -5,7 +5,7 @@ use kvorum_catalog::testing::shard_id;
 use kvorum_sync::Promise;
 
 #[test]
-fn messages_of_a_frame_come_back_in_order_and_a_cut_one_is_told() {
+fn a_frame_round_trips_in_order_and_truncation_is_reported() {
     let mut draw = Draw(fastrand::Rng::with_seed(14));
     let all: Vec<_> =
         (kind::GATHER..=kind::QUARANTINE).map(|kind| ShardMessage::of(draw.message(kind))).collect();
@@ -25,7 +25,7 @@ fn messages_of_a_frame_come_back_in_order_and_a_cut_one_is_told() {
 }
 
 #[test]
-fn every_message_comes_back_from_its_bytes() {
+fn every_message_round_trips() {
     let mut draw = Draw(fastrand::Rng::with_seed(11));
     for round in 0..200 {
         for kind in kind::GATHER..=kind::QUARANTINE {
@@ -34,16 +34,17 @@ fn every_message_comes_back_from_its_bytes() {
                 Message::Write { .. } | Message::Piece(_) => Bytes::from_static(b"beside"),
                 _ => Bytes::new(),
             };
-            let message = ShardMessage { message, payload };
+            let message = ShardMessage { message, payload, origin: Epoch::new(u32::from(kind % 3)).unwrap() };
             let bytes = bytes_of(&message);
-            assert_eq!(bytes[4], kind, "each kind is drawn");
+            let kind_at = if message.origin == Epoch::ZERO { 4 } else { 8 };
+            assert_eq!(bytes[kind_at], kind, "each kind is drawn");
             assert_eq!(decode(&bytes), Ok((shard_id(7), message)), "kind {kind}, round {round}");
         }
     }
 }
 
 #[test]
-fn cut_and_changed_messages_are_refused_or_read_but_never_panic() {
+fn truncated_and_corrupted_messages_never_panic() {
     let mut draw = Draw(fastrand::Rng::with_seed(12));
     for kind in kind::GATHER..=kind::QUARANTINE {
         for _ in 0..40 {
@@ -61,7 +62,7 @@ fn cut_and_changed_messages_are_refused_or_read_but_never_panic() {
 }
 
 #[test]
-fn data_of_any_bytes_is_refused_or_read_but_never_panics() {
+fn arbitrary_bytes_never_panic_a_decoder() {
     let mut draw = Draw(fastrand::Rng::with_seed(13));
     for _ in 0..20_000 {
         let bytes: Vec<u8> = (0..draw.0.usize(..80)).map(|_| draw.0.u8(..) >> draw.0.u8(..8)).collect();
@@ -82,7 +83,7 @@ fn a_list_that_is_longer_than_the_message_is_refused_before_memory_is_allocated(
 #[test]
 fn preparing_is_sent_as_a_piece_that_earlier_releases_ignore() {
     let transfer = kvorum_sync::TransferId { nonce: 3, number: 4 };
-    let message = ShardMessage { message: Message::Preparing { transfer }, payload: Bytes::new() };
+    let message = ShardMessage::of(Message::Preparing { transfer });
     let bytes = bytes_of(&message);
     assert_eq!(bytes[4], kind::PIECE);
     assert_eq!(decode(&bytes), Ok((shard_id(7), message)));

@@ -1,8 +1,8 @@
 //! A test client that records its writes and their outcomes, and checks the replicas against them.
 
-use super::node::{Shown, element_of};
+use super::node::{Key, Shown, element_of};
 use kvorum_engine::{Attributes, PurgeKeys};
-use kvorum_replica::{Done, PURGE_KEYS, WriteSet};
+use kvorum_replica::{Done, PURGE_KEYS, ShardRange, WriteSet};
 use kvorum_sync::{OpId, StoreId, Token};
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,11 +14,22 @@ enum Fate {
     Unknown,
 }
 
-/// One item's writes.
+/// The writes of one log item.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Written {
-    clear: bool,
-    keys: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// The indexes of the shards that are cleared first.
+    cleared: Vec<u16>,
+    keys: BTreeMap<Key, Option<Vec<u8>>>,
+}
+
+impl Written {
+    fn clears(&self, key: &Key) -> bool {
+        self.cleared.contains(&key.shard)
+    }
+
+    fn touches(&self, key: &Key) -> bool {
+        self.clears(key) || self.keys.contains_key(key)
+    }
 }
 
 #[derive(Debug)]
@@ -38,14 +49,27 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Generates a random write to be proposed at `leader`.
-    pub(crate) fn draw(&mut self, dice: &mut fastrand::Rng, leader: StoreId) -> (Token, Written, WriteSet) {
+    /// Generates a random write to `shards`, to be proposed at `leader`.
+    pub(crate) fn draw(
+        &mut self,
+        dice: &mut fastrand::Rng,
+        leader: StoreId,
+        shards: ShardRange,
+    ) -> (Token, Written, WriteSet) {
         self.tokens += 1;
         let token = Token(self.tokens);
         self.by_token.insert(token, (leader, None));
-        let mut written = Written { clear: dice.u8(..60) == 0, ..Written::default() };
+        let first = shards.first.index;
+        let any_shard =
+            |dice: &mut fastrand::Rng| if shards.count > 1 { dice.u16(first..shards.end()) } else { first };
+        let mut written = Written::default();
+        if dice.u8(..60) == 0 {
+            // Shards may be drawn twice, so that any subset of them is cleared.
+            written.cleared = shards.iter().map(|_| any_shard(dice)).collect();
+        }
         for _ in 0..dice.usize(0..4) {
-            let key = format!("\u{10}key-{}", dice.u8(..40)).into_bytes();
+            let name = format!("\u{10}key-{}", dice.u8(..40)).into();
+            let key = Key { shard: any_shard(dice), name };
             let length = match dice.u8(..32) {
                 0 if self.large > 0 => self.large,
                 0..4 => 600,
@@ -55,15 +79,15 @@ impl Client {
             written.keys.insert(key, (dice.u8(..5) > 0).then_some(value));
         }
         let mut writes = WriteSet::new();
-        if written.clear {
-            writes.clear();
-        }
-        for (key, value) in &written.keys {
+        written.cleared.iter().for_each(|shard| writes.in_shard(shard - first).clear());
+        for (Key { shard, name: key }, value) in &written.keys {
+            writes.in_shard(shard - first);
             match value {
                 Some(value) => writes.put(key, value, Attributes::default()),
                 None => writes.delete(key, Attributes::default()),
             }
-            // As for a large collection: the marker purges the elements of the key's earlier values.
+            // Store the value like a large collection: write a purge marker, which lets compaction drop the
+            // elements of the key's earlier values.
             let marker = [&[PURGE_KEYS.marker], &key[..], b"/"].concat();
             writes.put(&marker, &PurgeKeys::value(1, None), Attributes::default());
             if let Some(element) = value.as_ref().and_then(|value| element_of(key, value)) {
@@ -74,8 +98,8 @@ impl Client {
     }
 
     /// Records a write that was made in standalone mode, before the group existed.
-    pub(crate) fn wrote_alone(&mut self, op: OpId, key: &[u8], value: &[u8]) {
-        let written = Written { clear: false, keys: BTreeMap::from([(key.to_vec(), Some(value.to_vec()))]) };
+    pub(crate) fn wrote_alone(&mut self, op: OpId, key: Key, value: &[u8]) {
+        let written = Written { cleared: Vec::new(), keys: BTreeMap::from([(key, Some(value.to_vec()))]) };
         self.items.insert(op, Proposed { written, fate: Fate::Committed, leader: StoreId(0) });
     }
 
@@ -109,52 +133,57 @@ impl Client {
     }
 
     /// Describes the items that wrote `key` and their outcomes, for failure messages.
-    pub(crate) fn writers(&self, key: &[u8]) -> String {
-        let writes = |written: &Written| written.clear || written.keys.contains_key(key);
+    pub(crate) fn writers(&self, key: &Key) -> String {
         let of = |(op, item): (&OpId, &Proposed)| {
             let value = item.written.keys.get(key).map(Option::is_some);
-            format!("\n{} {op} {:?}, cleared {}, put {value:?}", op.version(), item.fate, item.written.clear)
+            format!(
+                "\n{} {op} {:?}, cleared {}, put {value:?}",
+                op.version(),
+                item.fate,
+                item.written.clears(key)
+            )
         };
         let lines: Vec<String> =
-            self.items.iter().filter(|(_, item)| writes(&item.written)).map(of).collect();
-        format!("{}{}", key.escape_ascii(), lines.concat())
+            self.items.iter().filter(|(_, item)| item.written.touches(key)).map(of).collect();
+        format!("{key:?}{}", lines.concat())
     }
 
     /// Asserts that `shown` contains every acknowledged write, no cancelled write, and nothing that no client
     /// wrote.
     pub(crate) fn check(&self, shown: &Shown) {
-        let found: BTreeMap<&[u8], (u64, &[u8])> =
-            shown.iter().map(|(key, version, value)| (&key[..], (*version, &value[..]))).collect();
+        let found: BTreeMap<&Key, (u64, &[u8])> =
+            shown.iter().map(|(key, version, value)| (key, (*version, &value[..]))).collect();
         for (key, (version, value)) in &found {
             let op = OpId::from_version(*version);
             let item = self.items.get(&op).unwrap_or_else(|| panic!("{op} was never proposed"));
             assert_ne!(item.fate, Fate::Cancelled, "{op} was cancelled and is there");
             let wrote = item.written.keys.get(*key).and_then(Option::as_deref);
-            assert_eq!(wrote, Some(*value), "{op} wrote something else to {}", key.escape_ascii());
+            assert_eq!(wrote, Some(*value), "{op} wrote something else to {key:?}");
         }
-        let mut newest: BTreeMap<&[u8], OpId> = BTreeMap::new();
-        let mut cleared = OpId::ZERO;
+        let mut newest: BTreeMap<&Key, OpId> = BTreeMap::new();
+        let mut cleared: BTreeMap<u16, OpId> = BTreeMap::new();
         for (op, item) in self.items.iter().filter(|(_, item)| item.fate == Fate::Committed) {
-            cleared = if item.written.clear { *op } else { cleared };
+            cleared.extend(item.written.cleared.iter().map(|shard| (*shard, *op)));
             item.written.keys.keys().for_each(|key| _ = newest.insert(key, *op));
         }
         for (key, op) in newest {
-            let deleted = self.items[&op].written.keys[key].is_none() || op < cleared;
-            // A later item with an unknown outcome may have deleted the key. If it wrote a value instead, the
-            // version shows that.
-            let unknown_later = self.items.range(op..).skip(1).any(|(_, item)| {
-                item.fate == Fate::Unknown && (item.written.clear || item.written.keys.contains_key(key))
-            });
-            let name = key.escape_ascii();
+            let deleted = self.items[&op].written.keys[key].is_none() || Some(&op) < cleared.get(&key.shard);
+            // A later item with an unknown outcome may have deleted the key. If that item wrote a value
+            // instead, the key's version reveals this.
+            let unknown_later = self
+                .items
+                .range(op..)
+                .skip(1)
+                .any(|(_, item)| item.fate == Fate::Unknown && item.written.touches(key));
             match found.get(key) {
                 Some((version, _)) => {
                     let seen = OpId::from_version(*version);
                     assert!(
                         seen >= op && (!deleted || seen > op),
-                        "{name} shows {seen}, but {op} was acknowledged"
+                        "{key:?} shows {seen}, but {op} was acknowledged"
                     );
                 }
-                None => assert!(deleted || unknown_later, "{name} is gone, but {op} was acknowledged"),
+                None => assert!(deleted || unknown_later, "{key:?} is gone, but {op} was acknowledged"),
             }
         }
     }

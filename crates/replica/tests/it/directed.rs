@@ -2,17 +2,19 @@
 
 use super::client::Client;
 use super::group::Group;
-use super::node::Node;
+use super::node::{Key, Node, group_of};
 use super::{check, heal, seeds};
-use bytes::Bytes;
+use kvorum_catalog::keys::tree_name;
 use kvorum_engine::fs::sim::{Fault, Operation};
 use kvorum_engine::{Attributes, Batch, Durability, TreeSettings};
-use kvorum_replica::{Done, Draft, Outbox, ReplicaInput, ReplicaRole, ShardMessage, ShardReplica, WriteSet};
+use kvorum_replica::{
+    Done, Draft, Outbox, ReplicaInput, ReplicaParts, ReplicaRole, ShardMessage, ShardReplica, WriteSet,
+};
 use kvorum_sync::{
     Epoch, Fetch, Holders, Membership, Message, Moment, OpId, StoreId, Token, TransferId, Want,
 };
 
-fn epoch(number: u32) -> Epoch {
+pub(crate) fn epoch(number: u32) -> Epoch {
     Epoch::new(number).unwrap()
 }
 
@@ -21,19 +23,19 @@ fn epoch(number: u32) -> Epoch {
 #[test]
 fn a_shard_that_was_written_in_standalone_mode_becomes_replicated() {
     for seed in seeds(12) {
-        let first = Node::new(StoreId(11), seed);
+        let first = Node::in_group(group_of(seed), StoreId(11), seed);
         let mut client = Client::default();
         {
             let parts = first.parts(1);
-            let tree = parts.store.tree("n0/s3", TreeSettings::with_history()).unwrap();
-            for serial in 1..40 {
+            for (serial, shard) in (1..40).zip(parts.group.shards.iter().cycle()) {
+                let tree = parts.store.tree(&tree_name(shard), TreeSettings::with_history()).unwrap();
                 let op = OpId::new(epoch(1), serial);
                 let (key, value) =
                     (format!("\u{10}key-{serial}"), format!("alone-{serial}-{}", "x".repeat(300)));
                 let mut batch = Batch::new();
                 batch.put(&tree, key.as_bytes(), op.version(), value.as_bytes(), Attributes::default());
                 parts.store.write(&batch, Durability::Synced).unwrap().wait().unwrap();
-                client.wrote_alone(op, key.as_bytes(), value.as_bytes());
+                client.wrote_alone(op, Key { shard: shard.index, name: key.into() }, value.as_bytes());
             }
             let mut batch = Batch::new();
             let converted = ShardReplica::convert(&parts, epoch(2), 1000, &mut batch).unwrap();
@@ -42,7 +44,7 @@ fn a_shard_that_was_written_in_standalone_mode_becomes_replicated() {
             let again = ShardReplica::convert(&parts, epoch(3), 2000, &mut Batch::new()).unwrap();
             assert_eq!(again, None, "there is a member already");
         }
-        let others = [12, 13].map(|id| Node::new(StoreId(id), seed ^ id));
+        let others = [12, 13].map(|id| Node::in_group(group_of(seed), StoreId(id), seed ^ id));
         let mut group = Group::of(seed, std::iter::once(first).chain(others).collect(), 1, client);
         for _ in 0..1500 {
             group.turn();
@@ -58,10 +60,10 @@ fn a_shard_that_was_written_in_standalone_mode_becomes_replicated() {
 }
 
 /// Regression: a leader with more memory can accept a batch that is larger than the other stores' limit.
-/// Rejecting it halted a member permanently, whether it arrived as an item, in the basis of the next epoch,
-/// or in a catch-up piece.
+/// Rejecting the batch halted a member permanently, whether it arrived by normal replication, during a leader
+/// change, or in a catch-up transfer.
 #[test]
-fn what_a_leader_accepted_is_taken_whatever_memory_the_others_have() {
+fn followers_store_an_accepted_item_regardless_of_their_memory_limit() {
     for seed in seeds(4) {
         let mut group = Group::new(seed);
         // Exceed the stores' batch limit of 1 MiB.
@@ -86,7 +88,7 @@ fn what_a_leader_accepted_is_taken_whatever_memory_the_others_have() {
 }
 
 #[test]
-fn a_member_that_holds_something_else_is_found_and_starts_over() {
+fn a_replica_with_divergent_data_is_detected_and_rebuilt() {
     for seed in seeds(12) {
         let mut group = Group::new(seed);
         group.healed = true;
@@ -108,7 +110,7 @@ fn a_member_that_holds_something_else_is_found_and_starts_over() {
 }
 
 /// Starts the only member of a group and steps it until it is the leader.
-fn lead(node: &mut Node) {
+pub(crate) fn lead(node: &mut Node) {
     let mut out = Outbox::default();
     node.start(1, 7, &mut out);
     let process = node.process.as_mut().unwrap();
@@ -154,8 +156,8 @@ fn a_replica_halts_when_the_store_refuses_a_record() {
     lead_again(&mut node);
 }
 
-/// A promise is one of the replica's own records. If it cannot be stored, the replica must not continue as if
-/// it had been.
+/// A replica that cannot store its promise to follow a new epoch (like a Raft vote) must halt, and not
+/// continue as if the promise were durable.
 #[test]
 fn a_replica_halts_when_the_store_refuses_its_promise() {
     let mut node = Node::new(StoreId(5), 3);
@@ -257,7 +259,7 @@ fn holders_of_an_item_are_reported_once_there_are_enough_or_at_the_deadline() {
 /// Regression: a reopened replica had lost its GC watermark. In response to a late message, it sent files for
 /// a target below the watermark, and the receiver lacked values although its digest was correct.
 #[test]
-fn a_member_that_was_opened_again_serves_nothing_whose_history_it_cut_before() {
+fn a_reopened_replica_does_not_serve_history_that_it_had_purged() {
     let mut node = Node::new(StoreId(5), 4);
     lead(&mut node);
     let mut out = Outbox::default();
@@ -281,23 +283,28 @@ fn a_member_that_was_opened_again_serves_nothing_whose_history_it_cut_before() {
     let mut out = Outbox::default();
     node.start(50_000_000, 8, &mut out);
     let process = node.process.as_mut().unwrap();
-    // The target is below the tree's history floor and the start is below its tombstone floor, so only a file
-    // transfer could serve this.
+    // `upto` is below the GC watermark for history and `since` is below the one for tombstones, so only a
+    // file transfer could serve this request.
     let want = Want::Final { since: OpId::ZERO, upto: OpId::new(epoch(1), 20), doubtful: Vec::new() };
     let transfer = TransferId { nonce: 1, number: 1 };
     let fetch = Fetch { transfer, epoch: epoch(1), want, next: 0, credit: 4, cursor: [].into() };
-    let message = ShardMessage { message: Message::Fetch(Box::new(fetch)), payload: Bytes::new() };
+    let message = ShardMessage::of(Message::Fetch(Box::new(fetch)));
     process.member.step(Moment(50_000_001), ReplicaInput::Message { from: StoreId(6), message }, &mut out);
     let answers: Vec<&Message> = out.sends.iter().map(|send| &send.message.message).collect();
     assert!(answers.contains(&&Message::CannotServe { transfer }), "{answers:?}");
     assert!(out.jobs.is_empty());
 }
 
+/// Returns the number of entries in the tree of each shard of the group.
+fn entries(parts: &ReplicaParts) -> impl Iterator<Item = u64> {
+    parts.group.shards.iter().map(|shard| parts.store.find_tree(&tree_name(shard)).unwrap().stats().entries)
+}
+
 /// Regression: the data of a shard that had moved to other nodes stayed on the disk.
 #[test]
 fn a_removed_replica_leaves_no_data_and_may_come_back() {
     for seed in seeds(6) {
-        let nodes = [11, 12, 13, 14].map(|id| Node::new(StoreId(id), seed ^ id)).into();
+        let nodes = [11, 12, 13, 14].map(|id| Node::in_group(group_of(seed), StoreId(id), seed ^ id)).into();
         let mut group = Group::of(seed, nodes, 3, Client::default());
         let all = group.target.clone();
         group.target.retain(|store| *store != StoreId(14));
@@ -321,13 +328,13 @@ fn a_removed_replica_leaves_no_data_and_may_come_back() {
                 !ShardReplica::destroy(&parts, Epoch::ZERO).unwrap(),
                 "seed {seed}: the map is from before it joined"
             );
-            assert!(parts.store.find_tree("n0/s3").unwrap().stats().entries > 0, "seed {seed}");
+            assert!(entries(&parts).all(|entries| entries > 0), "seed {seed}");
             assert!(ShardReplica::destroy(&parts, late).unwrap(), "seed {seed}");
         }
         group.nodes[gone].crash(true, u64::MAX);
         {
             let parts = group.nodes[gone].parts(92);
-            assert_eq!(parts.store.find_tree("n0/s3").unwrap().stats().entries, 0, "seed {seed}");
+            assert!(entries(&parts).all(|entries| entries == 0), "seed {seed}");
             let others = parts.store.tree_names().iter().filter(|name| name.contains('~')).count();
             assert_eq!(others, 0, "seed {seed}: nothing half-made stays");
             assert!(!ShardReplica::destroy(&parts, late).unwrap(), "seed {seed}: once is enough");
@@ -348,7 +355,7 @@ fn a_removed_replica_leaves_no_data_and_may_come_back() {
 /// Regression: reads that were waiting at a replica that halted or was closed got no reply until the request
 /// timed out.
 #[test]
-fn a_read_that_waits_when_the_member_halts_is_answered() {
+fn a_waiting_read_is_answered_when_the_replica_halts() {
     let mut node = Node::new(StoreId(5), 3);
     lead(&mut node);
     let process = node.process.as_mut().unwrap();

@@ -2,7 +2,7 @@
 //! and a minimal control plane. A seed determines the whole run.
 
 use super::client::Client;
-use super::node::{Node, SHARD};
+use super::node::{Node, group_of};
 use bytes::Bytes;
 use kvorum_engine::{Batch, Durability};
 use kvorum_replica::{ControlReport, Done, Draft, Outbox, ReplicaInput, ShardReplica, wire};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 /// Counts of the situations that a run encountered, so that a test can check that it exercised them.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Met {
+pub(crate) struct Coverage {
     pub(crate) items: usize,
     pub(crate) delta: usize,
     pub(crate) files: usize,
@@ -30,7 +30,7 @@ pub(crate) struct Group {
     pub(crate) now: u64,
     pub(crate) nodes: Vec<Node>,
     pub(crate) client: Client,
-    pub(crate) met: Met,
+    pub(crate) met: Coverage,
     pub(crate) healed: bool,
     /// The member whose next `Write` message gets a corrupted payload.
     pub(crate) spoils: Option<StoreId>,
@@ -44,11 +44,17 @@ pub(crate) struct Group {
     leader: Option<(Epoch, StoreId)>,
     wanted: Option<Epoch>,
     nominated_at: u64,
+    /// The first epoch in which the group is sealed (closed for a split or merge), or `None` if it is not
+    /// sealed.
+    sealed_in: Option<Epoch>,
+    /// For each member, the last epoch in which it reported that it has applied the whole log of the group,
+    /// after the group was closed (sealed) for a split or merge.
+    pub(crate) sealed_reports: BTreeMap<StoreId, Epoch>,
 }
 
 impl Group {
     pub(crate) fn new(seed: u64) -> Group {
-        let nodes = [11, 12, 13].map(|id| Node::new(StoreId(id), seed ^ id)).into();
+        let nodes = [11, 12, 13].map(|id| Node::in_group(group_of(seed), StoreId(id), seed ^ id)).into();
         Group::of(seed, nodes, 3, Client::default())
     }
 
@@ -60,7 +66,7 @@ impl Group {
             now: 1_000_000,
             nodes,
             client,
-            met: Met::default(),
+            met: Coverage::default(),
             healed: false,
             spoils: None,
             packets: BTreeMap::new(),
@@ -71,6 +77,8 @@ impl Group {
             leader: None,
             wanted: Some(Epoch::ZERO),
             nominated_at: 0,
+            sealed_in: None,
+            sealed_reports: BTreeMap::new(),
         };
         (0..group.nodes.len()).for_each(|at| group.start(at));
         group
@@ -86,6 +94,7 @@ impl Group {
         let mut out = Outbox::default();
         self.nodes[at].start(self.now, nonce, &mut out);
         self.carry_out(at, out);
+        self.deliver_seal(at);
         let id = self.nodes[at].id;
         self.tell_reachable(id, true);
         let others: Vec<StoreId> =
@@ -122,7 +131,7 @@ impl Group {
         let old = self.nodes[at].id;
         self.crash(at, true, 0);
         let id = StoreId(100 + self.draw());
-        let fresh = Node::new(id, self.dice.u64(..));
+        let fresh = Node::in_group(self.nodes[at].group, id, self.dice.u64(..));
         self.nodes[at] = fresh;
         self.target.retain(|store| *store != old);
         self.target.push(id);
@@ -166,10 +175,10 @@ impl Group {
                 send.message.payload = Bytes::from_static(b"\x00\x01\x00\x06\x10key-0\x07spoiled");
             }
             let mut body = Vec::new();
-            wire::encode(SHARD, &send.message, &mut body);
+            wire::encode(self.nodes[at].group.shards.first, &send.message, &mut body);
             self.post(from, send.to, &body.into());
         }
-        self.met.installed += usize::from(out.tree.is_some());
+        self.met.installed += usize::from(out.trees.is_some());
         for (token, done) in out.done {
             self.met.committed += usize::from(done == Done::Committed);
             self.met.cancelled += usize::from(done == Done::Cancelled);
@@ -189,7 +198,7 @@ impl Group {
 
     fn count(&mut self, message: &Message) {
         if let Message::Piece(piece) = message {
-            match piece.way {
+            match piece.transfer_kind {
                 TransferKind::Items => self.met.items += 1,
                 TransferKind::Delta => self.met.delta += 1,
                 TransferKind::Files => self.met.files += 1,
@@ -212,6 +221,7 @@ impl Group {
 
     fn hear(&mut self, from: StoreId, report: ControlReport) {
         match report {
+            ControlReport::Sealed { epoch } => _ = self.sealed_reports.insert(from, epoch),
             ControlReport::Led { epoch } => {
                 if self.register.led(epoch) {
                     self.leader = Some((epoch, from));
@@ -233,7 +243,7 @@ impl Group {
             let (from, to, body) = entry.remove();
             if let Some(at) = self.at(to) {
                 let (shard, message) = wire::decode(&body).unwrap();
-                assert_eq!(shard, SHARD);
+                assert_eq!(shard, self.nodes[at].group.shards.first);
                 self.step(at, ReplicaInput::Message { from, message });
             }
         }
@@ -333,6 +343,42 @@ impl Group {
         self.wanted = self.wanted.max(Some(self.register.epoch()));
     }
 
+    /// Makes the next epoch higher than `epoch`.
+    pub(crate) fn nominate_above(&mut self, epoch: Epoch) {
+        self.wanted = self.wanted.max(Some(epoch));
+    }
+
+    /// Returns the epoch of the last nomination.
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.register.epoch()
+    }
+
+    /// Closes (seals) the group, as before a split or merge, and asks for a new epoch. Returns the first
+    /// epoch in which the group is sealed.
+    pub(crate) fn seal(&mut self) -> Epoch {
+        let sealed_in = Epoch::new(self.epoch().get() + 1).unwrap();
+        self.sealed_in = Some(sealed_in);
+        (0..self.nodes.len()).for_each(|at| self.deliver_seal(at));
+        self.unsettle();
+        sealed_in
+    }
+
+    fn deliver_seal(&mut self, at: usize) {
+        let Some(process) = &mut self.nodes[at].process else { return };
+        let mut out = Outbox::default();
+        process.member.set_sealed(self.sealed_in.is_some(), &mut out);
+        self.carry_out(at, out);
+    }
+
+    /// Returns whether `store` has reported that it has applied the whole log in the latest epoch. Also
+    /// requires that this epoch has a leader and that the group is sealed (closed for a split or merge) in
+    /// it.
+    pub(crate) fn is_final(&self, store: StoreId) -> bool {
+        self.sealed_in.is_some_and(|sealed_in| sealed_in <= self.epoch())
+            && self.leader.is_some_and(|(epoch, _)| epoch == self.epoch())
+            && self.sealed_reports.get(&store) == Some(&self.epoch())
+    }
+
     /// Proposes a few items at the leader, in one batch.
     pub(crate) fn write(&mut self) {
         let Some(at) = self.leading() else { return };
@@ -345,7 +391,8 @@ impl Group {
             if process.member.capacity().is_err() || process.store.admission().is_err() {
                 break;
             }
-            let (token, written, writes) = self.client.draw(&mut self.dice, leader);
+            let (token, written, writes) =
+                self.client.draw(&mut self.dice, leader, process.member.group().shards);
             let draft = Draft { token: Some(token), wall_ms: self.now / 1000, writes, ..Draft::default() };
             let Ok(op) = process.member.propose(Moment(self.now), draft, &mut batch, &mut out) else { break };
             self.client.proposed(op, token, written);

@@ -1,6 +1,6 @@
 //! Replicas over the real engine, on machines that crash and lose power, with a network that loses,
 //! repeats and reorders. When the faults end, all replicas must converge, and nothing acknowledged
-//! may be lost.
+//! may be lost. The group has one shard if the seed is even, and three if it is odd.
 //!
 //! `SEED=7 cargo test -p kvorum-replica --test it` repeats one run, `SEEDS=1000` runs more of them.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -9,14 +9,15 @@ mod client;
 mod directed;
 mod group;
 mod node;
+mod regroup;
 
-use group::{Group, Met};
+use group::{Coverage, Group};
 use node::Shown;
 
 /// The default number of seeds, which is enough to exercise every kind of transfer.
 const SEEDS: u64 = 24;
 
-/// The number of turns with faults. The group must then converge within `TURNS_TO_HEAL_MAX` turns.
+/// The number of simulation steps with faults. The group must then converge within `TURNS_TO_HEAL_MAX` steps.
 const TURNS: usize = 2500;
 const TURNS_TO_HEAL_MAX: usize = 60_000;
 
@@ -31,8 +32,8 @@ fn seeds(default: u64) -> Vec<u64> {
 /// The fault rates of a run.
 #[derive(Clone, Copy)]
 struct Faults {
-    /// The average number of turns between crashes. The next two fields do the same for leader changes and
-    /// wiped disks.
+    /// The average number of simulation steps between crashes. The next two fields are the intervals between
+    /// leader changes and between wiped disks.
     crash: u32,
     unsettle: u32,
     wipe: u32,
@@ -40,7 +41,7 @@ struct Faults {
     down_max: u64,
 }
 
-fn run(seed: u64, faults: Faults) -> Met {
+fn run(seed: u64, faults: Faults) -> Coverage {
     let mut group = Group::new(seed);
     for _ in 0..TURNS {
         group.turn();
@@ -97,9 +98,11 @@ fn check(group: &Group) {
     group.client.check(&shown[0]);
 }
 
-fn run_all(name: &str, seeds: &[u64], faults: Faults) -> Met {
-    let mut met = Met::default();
+/// Runs all seeds. Returns the coverage of the groups of one shard, and that of the groups of three.
+fn run_all(name: &str, seeds: &[u64], faults: Faults) -> [Coverage; 2] {
+    let mut met = [Coverage::default(); 2];
     for seed in seeds {
+        let met = &mut met[usize::from(node::group_of(*seed).shards.count > 1)];
         let of_run = std::panic::catch_unwind(|| run(*seed, faults));
         let of_run =
             of_run.unwrap_or_else(|_| panic!("`SEED={seed} cargo test -p kvorum-replica --test it {name}`"));
@@ -117,16 +120,20 @@ fn run_all(name: &str, seeds: &[u64], faults: Faults) -> Met {
     met
 }
 
-/// Regression: a transfer that resumed at a second source sent the clears again, and they deleted the entries
-/// that the first source had sent at the clear's own version.
+/// Regression: a transfer that resumed at a second source resent the tombstones that clear the whole tree.
+/// They deleted the entries that the first source had already sent at the same version as such a tombstone.
 #[test]
 fn leaders_change_and_machines_crash() {
-    let seeds = seeds(SEEDS);
+    let mut seeds = seeds(SEEDS);
+    if seeds.len() as u64 == SEEDS {
+        // Few runs cancel a write. This one does so in a group of three shards.
+        seeds.push(49);
+    }
     let faults = Faults { crash: 200, unsettle: 400, wipe: 0, down_max: 60_000 };
     let met = run_all("leaders_change_and_machines_crash", &seeds, faults);
-    assert!(met.committed > 0);
+    assert!(met.iter().any(|met| met.committed > 0));
     if seeds.len() as u64 >= SEEDS {
-        assert!(met.cancelled > 0 && met.items > 0, "{met:?}");
+        assert!(met.iter().all(|met| met.cancelled > 0 && met.items > 0), "{met:?}");
     }
 }
 
@@ -136,8 +143,8 @@ fn a_replica_that_was_away_for_long_is_caught_up() {
     let faults = Faults { crash: 500, unsettle: 900, wipe: 0, down_max: 400_000 };
     let met = run_all("a_replica_that_was_away_for_long_is_caught_up", &seeds, faults);
     if seeds.len() as u64 >= SEEDS {
-        assert!(met.delta > 0 && met.files > 0 && met.installed > 0, "{met:?}");
-        assert!(met.restarts_while_receiving > 0, "{met:?}");
+        assert!(met.iter().all(|met| met.delta > 0 && met.files > 0 && met.installed > 0), "{met:?}");
+        assert!(met.iter().all(|met| met.restarts_while_receiving > 0), "{met:?}");
     }
 }
 
@@ -147,6 +154,6 @@ fn a_wiped_machine_comes_back_as_a_learner() {
     let faults = Faults { crash: 900, unsettle: 1500, wipe: 900, down_max: 60_000 };
     let met = run_all("a_wiped_machine_comes_back_as_a_learner", &seeds, faults);
     if seeds.len() as u64 >= SEEDS {
-        assert!(met.replaced > 0 && met.installed > 0, "{met:?}");
+        assert!(met.iter().all(|met| met.replaced > 0 && met.installed > 0), "{met:?}");
     }
 }

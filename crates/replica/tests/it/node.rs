@@ -5,8 +5,10 @@ use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
 use kvorum_catalog::testing::TestClock;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{Direction, Durability, Parts, Store, View};
-use kvorum_replica::{HardStates, Job, Outbox, ReplicaConfig, ReplicaParts, ShardId, ShardReplica};
-use kvorum_sync::{Moment, StoreId};
+use kvorum_replica::{
+    Group, HardStates, Job, Outbox, ReplicaConfig, ReplicaParts, ShardId, ShardRange, ShardReplica,
+};
+use kvorum_sync::{Epoch, Moment, StoreId};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -14,6 +16,12 @@ use std::sync::Arc;
 const NOW: u64 = 1_780_000_000_000;
 
 pub(crate) const SHARD: ShardId = ShardId { namespace: 0, index: 3 };
+
+/// Returns the replica group of a seeded run, which has three shards if the seed is odd.
+pub(crate) fn group_of(seed: u64) -> Group {
+    let count = if seed.is_multiple_of(2) { 1 } else { 3 };
+    Group { shards: ShardRange { first: SHARD, count }, origin: Epoch::ZERO }
+}
 
 /// The process that runs on a machine.
 pub(crate) struct Process {
@@ -29,11 +37,14 @@ pub(crate) struct Process {
 pub(crate) struct Node {
     pub(crate) id: StoreId,
     pub(crate) fs: SimFs,
+    /// The group whose replica the next process opens.
+    pub(crate) group: Group,
     pub(crate) process: Option<Process>,
     pub(crate) down_until: u64,
 }
 
-/// Returns settings with small limits, so that little data fills the windows and makes many pieces.
+/// Returns settings with small limits, so that little data reaches the limits on items in flight and a
+/// transfer needs many messages.
 pub(crate) fn config() -> ReplicaConfig {
     let mut config = ReplicaConfig::for_memory(8 << 20);
     config.core.window_items = 48;
@@ -54,7 +65,11 @@ pub(crate) fn config() -> ReplicaConfig {
 
 impl Node {
     pub(crate) fn new(id: StoreId, seed: u64) -> Node {
-        Node { id, fs: SimFs::new(seed), process: None, down_until: 0 }
+        Node::in_group(SHARD.into(), id, seed)
+    }
+
+    pub(crate) fn in_group(group: Group, id: StoreId, seed: u64) -> Node {
+        Node { id, fs: SimFs::new(seed), group, process: None, down_until: 0 }
     }
 
     /// Starts a process from the contents of the disk.
@@ -81,7 +96,7 @@ impl Node {
             rows: HardStates::open(&store).unwrap(),
             store,
             fs: Arc::new(self.fs.clone()),
-            shard: SHARD,
+            group: self.group,
             me: self.id,
             nonce,
             config: config(),
@@ -102,7 +117,14 @@ impl Node {
 }
 
 /// The entries visible at the applied index, as (key, version, value).
-pub(crate) type Shown = Vec<(Bytes, u64, Bytes)>;
+pub(crate) type Shown = Vec<(Key, u64, Bytes)>;
+
+/// A key with the index of its shard. The same tree key is used in all shards.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    pub(crate) shard: u16,
+    pub(crate) name: Bytes,
+}
 
 impl Process {
     pub(crate) fn sync(&mut self) -> u64 {
@@ -111,11 +133,16 @@ impl Process {
         self.store.synced()
     }
 
-    /// Returns the user keys at the applied index, and asserts that a lookup agrees with the scan and finds
-    /// each value's element. Markers and elements are omitted, because each replica drops purged ones at its
-    /// own pace.
+    /// Returns the user keys of all shards at the applied index.
     pub(crate) fn shown(&self) -> Shown {
-        let (tree, view) = (self.member.tree(), View::at(self.member.applied().op.version()));
+        self.member.group().shards.iter().flat_map(|shard| self.shown_in(shard)).collect()
+    }
+
+    /// Returns the user keys of one shard, and asserts that a lookup agrees with the scan and finds
+    /// the collection element written with each value. Purge markers and elements are omitted, because each
+    /// replica drops purged ones at its own pace.
+    fn shown_in(&self, shard: ShardId) -> Shown {
+        let (tree, view) = (self.member.tree(shard).unwrap(), View::at(self.member.applied().op.version()));
         let is_collection = |key: &[u8]| [PURGE_KEYS.marker, PURGE_KEYS.covered].contains(&key[0]);
         let mut shown = Shown::new();
         for entry in tree.range(.., &view, Direction::Forward).unwrap() {
@@ -128,13 +155,14 @@ impl Process {
                 let version = tree.get(&element, &view).unwrap().map(|element| element.version);
                 assert_eq!(version, Some(found.version), "the element of {key:?}");
             }
-            shown.push((key, found.version, found.value));
+            shown.push((Key { shard: shard.index, name: key }, found.version, found.value));
         }
         shown
     }
 }
 
-/// Returns the key of the element that is written with a value of the form `NUMBER:…`.
+/// The test client writes a collection element together with each value of the form `NUMBER:…`. Returns the
+/// key of that element, or `None` if `value` has another form.
 pub(crate) fn element_of(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     let number = &value[..value.iter().position(|byte| *byte == b':')?];
     Some([&[PURGE_KEYS.covered], key, b"/", number].concat())

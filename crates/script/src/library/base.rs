@@ -24,7 +24,8 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     let library = Library::new(lua, meter)?;
     library.function("check", |_, meter| meter.check())?;
     library.function("room", |_, meter| meter.room())?;
-    // The position of an error is known only until the stack is unwound.
+    // Record the script's source line when an error is raised, because it is lost once the Lua stack is
+    // unwound.
     library.function("failed", |arguments, meter| {
         let place = script_frame(arguments.lua);
         let place = place.and_then(|frame| Some(format!("{}:{}", frame.source, frame.line?)));

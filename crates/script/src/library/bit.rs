@@ -4,7 +4,8 @@ use crate::library::Library;
 use crate::raise::Arguments;
 use mlua::LuaString;
 
-/// Adding it moves the lowest 32 bits of a whole number to the lowest bits of the double.
+/// 2⁵² + 2⁵¹. Adding this constant to an integer-valued double moves the integer's lowest 32 bits to the
+/// lowest bits of the double's representation.
 const SHIFT: f64 = 6_755_399_441_055_744.0;
 
 /// Rounds an argument to an integer and returns its lowest 32 bits.

@@ -51,7 +51,7 @@ fn words(arguments: &MultiValue) -> Result<SmallVec<[Word; USUAL_WORDS]>, &'stat
     arguments.iter().map(word).collect()
 }
 
-/// `redis.call` and `redis.pcall`.
+/// Implements `redis.call`, which raises errors (`raises`), and `redis.pcall`, which returns them.
 fn command(Arguments { lua, values }: &Arguments<'_>, meter: &Meter, raises: bool) -> mlua::Result<Value> {
     meter.charge(CALL_STEPS)?;
     let outcome = match words(values) {
@@ -103,7 +103,7 @@ fn admitted(words: Args<'_>, is_read_only: bool) -> Result<&'static CommandSpec,
     Ok(command)
 }
 
-/// `redis.acl_check_cmd`.
+/// Implements `redis.acl_check_cmd`.
 fn allows(arguments: &MultiValue) -> mlua::Result<bool> {
     let words = words(arguments).map_err(raised)?;
     let words: SmallVec<[&[u8]; USUAL_WORDS]> = words.iter().map(Word::as_slice).collect();
@@ -114,7 +114,7 @@ fn allows(arguments: &MultiValue) -> mlua::Result<bool> {
     }
 }
 
-/// `redis.log`.
+/// Implements `redis.log`.
 fn log(lua: &Lua, line: &MultiValue) -> mlua::Result<()> {
     if line.len() < 2 {
         return Err(raised("redis.log() requires two arguments or more."));

@@ -2,7 +2,7 @@
 //! the JSON as text.
 
 use crate::library::Library;
-use crate::library::json_config::{Config, DEPTH_MAX, Invalid};
+use crate::library::json_config::{Config, DEPTH_MAX, InvalidNumbers};
 use crate::library::json_reader::Reader;
 use crate::meter::{Meter, Output};
 use crate::number::{LUA_DIGITS, general};
@@ -85,20 +85,20 @@ fn settings_functions(library: &Library<'_>, config: &Rc<Config>) -> mlua::Resul
         at_most(arguments, 1)?;
         if !arguments.lacks(1) {
             settings.invalid.set(match arguments.get(1) {
-                Some(Value::Boolean(false)) => Invalid::Refuse,
-                Some(Value::Boolean(true)) => Invalid::Write,
+                Some(Value::Boolean(false)) => InvalidNumbers::Refuse,
+                Some(Value::Boolean(true)) => InvalidNumbers::Write,
                 _ => match arguments.string(1)?.to_string_lossy().as_str() {
-                    "off" => Invalid::Refuse,
-                    "on" => Invalid::Write,
-                    "null" => Invalid::Null,
+                    "off" => InvalidNumbers::Refuse,
+                    "on" => InvalidNumbers::Write,
+                    "null" => InvalidNumbers::Null,
                     other => return Err(arguments.bad(1, &format!("invalid option '{other}'"))),
                 },
             });
         }
         Ok(match settings.invalid.get() {
-            Invalid::Refuse => Value::Boolean(false),
-            Invalid::Write => Value::Boolean(true),
-            Invalid::Null => Value::String(arguments.lua.create_string("null")?),
+            InvalidNumbers::Refuse => Value::Boolean(false),
+            InvalidNumbers::Write => Value::Boolean(true),
+            InvalidNumbers::Null => Value::String(arguments.lua.create_string("null")?),
         })
     })
 }
@@ -199,10 +199,10 @@ impl Writer<'_> {
     fn number(&mut self, number: f64, value: &Value) -> mlua::Result<()> {
         if !number.is_finite() {
             match self.config.invalid.get() {
-                Invalid::Refuse => return self.refuse(value, "must not be NaN or Inf"),
-                Invalid::Null => return self.output.extend(b"null"),
-                Invalid::Write if number.is_nan() => return self.output.extend(b"nan"),
-                Invalid::Write => {}
+                InvalidNumbers::Refuse => return self.refuse(value, "must not be NaN or Inf"),
+                InvalidNumbers::Null => return self.output.extend(b"null"),
+                InvalidNumbers::Write if number.is_nan() => return self.output.extend(b"nan"),
+                InvalidNumbers::Write => {}
             }
         }
         let digits = usize::try_from(self.config.precision.get()).unwrap_or(LUA_DIGITS);

@@ -7,7 +7,7 @@ pub(super) const DEPTH_MAX: i32 = 1_000;
 
 /// How to encode numbers that JSON cannot represent (NaN and infinity).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Invalid {
+pub(super) enum InvalidNumbers {
     Refuse,
     Write,
     Null,
@@ -22,7 +22,7 @@ pub(crate) struct Config {
     pub(super) sparse_safe: Cell<i32>,
     pub(super) encode_depth_max: Cell<i32>,
     pub(super) decode_depth_max: Cell<i32>,
-    pub(super) invalid: Cell<Invalid>,
+    pub(super) invalid: Cell<InvalidNumbers>,
     pub(super) reads_invalid: Cell<bool>,
     pub(super) keeps_buffer: Cell<bool>,
     pub(super) precision: Cell<i32>,
@@ -36,7 +36,7 @@ impl Default for Config {
             sparse_safe: Cell::new(10),
             encode_depth_max: Cell::new(DEPTH_MAX),
             decode_depth_max: Cell::new(DEPTH_MAX),
-            invalid: Cell::new(Invalid::Refuse),
+            invalid: Cell::new(InvalidNumbers::Refuse),
             reads_invalid: Cell::new(true),
             keeps_buffer: Cell::new(true),
             precision: Cell::new(14),

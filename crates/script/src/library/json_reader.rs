@@ -163,7 +163,7 @@ impl<'a> Reader<'a> {
             b',' => (Token::Comma, 1),
             b':' => (Token::Colon, 1),
             b'"' => return self.string(),
-            b'-' | b'0'..=b'9' if !self.config.reads_invalid.get() && is_no_json_number(rest) => {
+            b'-' | b'0'..=b'9' if !self.config.reads_invalid.get() && is_invalid_json_number(rest) => {
                 return Token::Wrong("invalid number");
             }
             b'-' | b'0'..=b'9' => return self.number(),
@@ -171,7 +171,7 @@ impl<'a> Reader<'a> {
             _ if rest.starts_with(b"false") => (Token::Boolean(false), 5),
             _ if rest.starts_with(b"null") => (Token::Null, 4),
             b'f' | b'i' | b'I' | b'n' | b'N' | b't' | b'+'
-                if self.config.reads_invalid.get() && is_no_json_number(rest) =>
+                if self.config.reads_invalid.get() && is_invalid_json_number(rest) =>
             {
                 return self.number();
             }
@@ -258,7 +258,7 @@ impl<'a> Reader<'a> {
 
 /// Returns whether the text starts with a number that C accepts but JSON does not, such as `+1`, `0x10`,
 /// `007`, `inf` or `nan`.
-fn is_no_json_number(text: &[u8]) -> bool {
+fn is_invalid_json_number(text: &[u8]) -> bool {
     if text.first() == Some(&b'+') {
         return true;
     }

@@ -9,6 +9,7 @@ pub(crate) mod json_config;
 mod json_reader;
 pub(crate) mod msgpack;
 mod msgpack_reader;
+pub(crate) mod os;
 pub(crate) mod packed;
 pub(crate) mod random;
 pub(crate) mod redis;
@@ -19,7 +20,8 @@ use crate::raise::Arguments;
 use mlua::{IntoLuaMulti, Lua, MultiValue, Table};
 use std::rc::Rc;
 
-/// Builds a table of functions that share the interpreter's meter.
+/// A builder for a Lua table of Rust functions, which all charge their cost to the running script's resource
+/// limits.
 pub(crate) struct Library<'l> {
     pub(crate) lua: &'l Lua,
     pub(crate) meter: &'l Rc<Meter>,

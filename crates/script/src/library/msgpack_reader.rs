@@ -8,7 +8,7 @@ use std::rc::Rc;
 /// The maximum nesting depth. Each level uses stack memory.
 const DEPTH_MAX: usize = 1_000;
 
-/// The maximum number of values that one call can return.
+/// The maximum number of values that one call of a `cmsgpack` unpack function can return.
 const VALUES_MAX: usize = 7_900;
 
 const TOO_MANY: &str =

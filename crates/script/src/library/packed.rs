@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 const INTEGER_BYTES_MAX: usize = 32;
 const ALIGNMENT_DEFAULT: usize = 8;
-/// The maximum number of values that one call can return.
+/// The maximum number of values that one `struct.unpack` call can return.
 const VALUES_MAX: usize = 7_900;
 
 /// A parser for a format string, with the current byte order and alignment.

@@ -1,4 +1,4 @@
-//! The table `redis`, with the functions that need no host.
+//! The Lua table `redis`, with those of its functions that need no access to the database.
 
 use crate::library::{Library, calls};
 use crate::raise::{Arguments, Raised};
@@ -7,8 +7,8 @@ use crate::script::sha1_hex;
 use mlua::{Table, Value};
 
 /// The Redis version whose scripting API is implemented.
-const REDIS_VERSION: &str = "7.2.4";
-const REDIS_VERSION_NUMBER: u32 = 0x0007_0204;
+const REDIS_VERSION: &str = "7.4.0";
+const REDIS_VERSION_NUMBER: u32 = 0x0007_0400;
 
 /// The levels of `redis.log` and the targets of `redis.set_repl`, with Redis' values.
 const CONSTANTS: [(&str, u32); 9] = [

@@ -15,7 +15,7 @@ const BYTES_PER_STEP: u64 = 64;
 /// The characters that have a special meaning in patterns.
 const SPECIAL: &[u8] = b"^$*+?.([%-";
 
-/// Replaces the functions in Lua's own table.
+/// Replaces the built-in functions in Lua's `string` table with versions that count their cost.
 pub(crate) fn open(library: &Library<'_>, protected_call: Function) -> mlua::Result<()> {
     library.function("find", |arguments, meter| find(arguments, meter, true))?;
     library.function("match", |arguments, meter| find(arguments, meter, false))?;
@@ -250,7 +250,7 @@ fn call_back(meter: &Meter, call: &Function, function: Value, arguments: Vec<Val
     match result {
         Value::Error(error) => Err(*error),
         Value::String(text) => {
-            // The message already includes its position.
+            // Propagate the error message unchanged, because it already includes the script's file and line.
             meter.carried.replace(Some(Value::String(text)));
             Err(Raised::Carried.into())
         }

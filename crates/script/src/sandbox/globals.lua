@@ -1,7 +1,7 @@
--- The globals of scripts. Lua 5.1 knows no read-only tables: scripts get empty tables that show what is behind them and refuse changes.
+-- The globals of scripts. Lua 5.1 has no read-only tables, so scripts get empty proxies that forward reads and refuse writes.
 --
--- `lua` holds Lua's own functions, `rust` ours; `behind` is the table of globals, `libraries` names the tables in it. `registering` is the
--- table `redis` of a library of functions while it loads.
+-- `lua` holds Lua's own functions, `rust` ours; `behind` is the real table of globals, `libraries` names the tables in it. `registering` is the
+-- table `redis` that a function library sees while it loads.
 local lua, rust, behind, libraries, registering = ...
 
 local type, select, error, tonumber = lua.type, lua.select, lua.error, lua.tonumber
@@ -11,7 +11,7 @@ local create, resume = lua.coroutine.create, lua.coroutine.resume
 local READ_ONLY = "Attempt to modify a readonly table"
 local UNPACKED_MAX = 7990
 
--- What scripts see → the table behind it.
+-- Maps each proxy to its real table.
 local hidden = {}
 local views = {}
 
@@ -33,7 +33,7 @@ local function missing(_, name)
   error("Script attempted to access nonexistent global variable '" .. name .. "'", 2)
 end
 
--- The message that C functions give for an argument that is no table, at the place of our function's caller.
+-- Raises the error that C functions raise for an argument that is not a table, at the position of the script's call.
 local function need_table(value, name)
   if type(value) ~= "table" then
     error("bad argument #1 to '" .. name .. "' (table expected, got " .. type(value) .. ")", 3)
@@ -91,7 +91,7 @@ function behind.unpack(t, from, to)
   if to < from then
     return
   end
-  -- Written so that it holds for what is not a number, too.
+  -- The condition is negated so that NaN is refused too.
   if not (to - from < UNPACKED_MAX and from > -2147483648 and to < 2147483647) then
     error("too many results to unpack", 2)
   end
@@ -103,7 +103,7 @@ local function outcome(fine, ...)
     return true, ...
   end
   if (...) == "not enough memory" then
-    -- Without garbage there may be enough to go on with.
+    -- Collecting garbage may free enough memory to continue.
     lua.collectgarbage()
   end
   return false, rust.caught((...))
@@ -123,7 +123,7 @@ local function handled(fine, ...)
   return fine, ...
 end
 
--- Lua 5.1 calls a handler again for each error in the handler, as deep as the stack goes: this one is called once.
+-- Lua 5.1 calls a handler again for each error in the handler, until the stack overflows. This wrapper calls it only once.
 local function once(handler)
   local called = false
   return function(raised)
@@ -141,7 +141,7 @@ function behind.xpcall(called, handler)
   end)))
 end
 
--- As `once(rust.failed)`, for every run, so that a run leaves no garbage.
+-- Like `once(rust.failed)`, but shared by all runs, so that a run creates no garbage.
 local has_failed = false
 local function failed(raised)
   if has_failed then
@@ -208,7 +208,7 @@ setmetatable(behind, { __index = missing })
 local globals = view(behind, view({ __index = missing }))
 behind._G = globals
 
--- The globals of a library of functions: while it loads, nothing but what registers them.
+-- The globals of a function library. While it loads, it sees only what it needs to register functions.
 local loading = setmetatable({ redis = view(setmetatable(registering, { __index = missing })) }, { __index = missing })
 local function library_globals()
   local metatable = { __index = loading, __newindex = refuse, __metatable = false }

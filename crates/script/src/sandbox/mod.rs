@@ -1,7 +1,7 @@
 //! A Lua state with the globals of Redis, and nothing else.
 
 use crate::functions;
-use crate::library::{Library, base, bit, json, msgpack, packed, random, redis, string};
+use crate::library::{Library, base, bit, json, msgpack, os, packed, random, redis, string};
 use crate::meter::{HOOK_INSTRUCTIONS, Meter};
 use crate::raise::SANDBOX_CHUNK;
 use mlua::chunk::ChunkMode;
@@ -30,10 +30,11 @@ const PLAIN: [&str; 14] = [
 const INNER: [&str; 8] =
     ["collectgarbage", "pcall", "xpcall", "rawget", "rawset", "setmetatable", "unpack", "coroutine"];
 
-const LIBRARIES: [&str; 9] =
-    ["string", "table", "math", "coroutine", "redis", "cjson", "cmsgpack", "struct", "bit"];
+const LIBRARIES: [&str; 10] =
+    ["string", "table", "math", "coroutine", "redis", "cjson", "cmsgpack", "struct", "bit", "os"];
 
-/// The number of free handles below which a state counts as broken.
+/// The number of free mlua handles (references from Rust to Lua values) below which a Lua state counts as
+/// broken.
 const SPARE_HANDLES: usize = 16;
 
 /// The parts of a Lua state that running a script needs.
@@ -127,5 +128,6 @@ fn add_libraries(lua: &Lua, meter: &Rc<Meter>, globals: &Table, pcall: Function)
     open("cmsgpack", msgpack::open)?;
     open("struct", packed::open)?;
     open("bit", bit::open)?;
+    open("os", os::open)?;
     open("redis", redis::open)
 }

@@ -47,12 +47,14 @@ impl Redis {
 /// Intentional differences from Redis: a substring of the snippet, and the reason.
 const DIFFERS: &[(&str, &str)] = &[
     ("'bbbbbbbbbbbbb', 65", "a missing argument is called nil there"),
+    ("type(os)", "Redis 7.4 added `os`"),
     ("echo', -0.0", "numbers are given to commands as by Redis 7.2"),
     ("echo', 0.1", "numbers are given to commands as by Redis 7.2"),
     ("echo', 1/3", "numbers are given to commands as by Redis 7.2"),
     ("echo', 2^6", "numbers are given to commands as by Redis 7.2"),
     ("echo', -2^63", "numbers are given to commands as by Redis 7.2"),
-    // Kvorum implements these functions in Lua, where a tail call replaces its caller's frame.
+    // Kvorum implements the functions in the following snippets in Lua, where a tail call replaces its
+    // caller's frame, so their errors have no line number.
     ("return coroutine.wrap(function() error", "the error names no line"),
     ("return coroutine.wrap(function() redis.call", "the error names no line"),
     ("return unpack()", "the error names no line"),

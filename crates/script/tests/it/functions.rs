@@ -47,7 +47,7 @@ fn functions_are_registered_in_both_forms() {
 }
 
 #[test]
-fn libraries_that_do_not_load_say_why() {
+fn libraries_that_fail_to_load_report_the_reason() {
     let mut bench = Bench::new();
     for (text, error) in [
         ("return 1", "ERR Missing library metadata"),
@@ -91,7 +91,7 @@ fn libraries_that_do_not_load_say_why() {
 // Regression test: `redis.call` was recreated for each run, so a reference that a library had kept failed in
 // the next run.
 #[test]
-fn a_kept_function_of_redis_calls_by_the_rules_of_the_present_run() {
+fn a_saved_redis_call_obeys_the_flags_of_the_current_function() {
     let mut bench = Bench::new();
     let text = "#!lua name=keeps\n
         local kept

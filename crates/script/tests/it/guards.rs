@@ -78,7 +78,7 @@ fn patterns_count_their_steps() {
 }
 
 #[test]
-fn loops_end_with_the_budget_whatever_is_around_them() {
+fn endless_loops_exhaust_the_budget_even_inside_pcall() {
     for text in [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
@@ -122,7 +122,7 @@ fn a_cache_miss_ends_the_script_at_once() {
 }
 
 #[test]
-fn memory_is_limited_and_the_next_script_has_it_again() {
+fn memory_is_limited_and_reclaimed_for_the_next_script() {
     for text in [
         "local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(100) .. i end",
         "local s = 'x' while true do s = s .. s end",
@@ -218,7 +218,7 @@ fn deep_nesting_is_refused() {
 }
 
 #[test]
-fn nothing_of_a_script_reaches_the_next_one() {
+fn no_state_leaks_from_one_script_to_the_next() {
     let mut bench = Bench::new();
     for text in [
         "leak = 1",
@@ -235,7 +235,8 @@ fn nothing_of_a_script_reaches_the_next_one() {
         let shown = bench.show(text);
         assert!(shown.contains("Attempt to modify a readonly table"), "{text}: {shown}");
     }
-    // Lua's built-in functions bypass the read-only protection.
+    // `table.insert` bypasses the read-only protection of global tables; the next script must not see what it
+    // wrote.
     bench.run("table.insert(math, 'leak') table.insert(_G, 'leak')");
     assert_eq!(bench.show("return {math[1], rawget(_G, 1)}"), "[]");
     bench.run("cjson.encode_max_depth(1) redis.setresp(3)");
@@ -247,11 +248,13 @@ fn nothing_of_a_script_reaches_the_next_one() {
 }
 
 #[test]
-fn functions_that_reach_out_are_missing() {
+fn globals_that_could_escape_the_sandbox_are_absent() {
     let mut bench = Bench::new();
+    let functions_of_os = "local all = {} for name in pairs(os) do all[#all + 1] = name end return all";
+    assert_eq!(bench.show(functions_of_os), "[\"clock\"]");
     for name in [
-        "getfenv", "setfenv", "print", "os", "io", "debug", "require", "module", "package", "newproxy",
-        "dofile", "loadfile",
+        "getfenv", "setfenv", "print", "io", "debug", "require", "module", "package", "newproxy", "dofile",
+        "loadfile",
     ] {
         assert_eq!(bench.show(&format!("return tostring(rawget(_G, '{name}'))")), "\"nil\"");
         let shown = bench.show(&format!("return {name}"));

@@ -12,9 +12,9 @@ pub(crate) const NOW_MS: u64 = 1_700_000_000_000;
 #[derive(Default)]
 pub(crate) struct Store {
     keys: HashMap<Vec<u8>, Vec<u8>>,
-    /// Number of commands before a read that needs the disk, once.
+    /// The number of commands that succeed before the host reports that data must be read from the disk.
     pub(crate) reads_before_miss: Option<usize>,
-    /// Number of checks after which the script is interrupted.
+    /// The number of calls of `Host::interrupted` after which the script is interrupted.
     pub(crate) checks_max: Option<usize>,
     pub(crate) asked: Cell<usize>,
     pub(crate) calls: usize,
@@ -78,7 +78,7 @@ impl Host for Store {
     }
 }
 
-/// An interpreter with its store.
+/// A test fixture: a Lua interpreter, and the in-memory keys that its scripts access.
 pub(crate) struct Bench {
     pub(crate) interpreter: Interpreter,
     pub(crate) store: Store,

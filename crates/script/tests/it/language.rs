@@ -136,7 +136,7 @@ fn the_same_seed_gives_the_same_numbers() {
 }
 
 #[test]
-fn libraries_keep_their_corner_cases() {
+fn libraries_match_redis_in_corner_cases() {
     check(&[
         ("return cjson.encode({})", "\"{}\""),
         ("return cjson.encode({1, nil, 3})", "\"[1,null,3]\""),

@@ -181,7 +181,7 @@ const JSON: &[&str] = &[
     "[[[[[[]]]]]]",
 ];
 
-/// Texts and patterns.
+/// The texts that the pattern-matching snippets search.
 const TEXTS: &[&str] = &[
     "",
     "a",
@@ -246,7 +246,7 @@ const SEARCHES: &[&str] = &[
     "(function() local r = {} for a, b in string.gmatch(T, P) do r[#r + 1] = tostring(a) .. '/' .. tostring(b) end return r end)()",
 ];
 
-/// Formats of `struct`, with data to read.
+/// Format strings for the `struct` library.
 const FORMATS: &[&str] = &[
     "b",
     "B",

@@ -1,44 +1,42 @@
 //! The commands that a user may run, both as the original rules and compiled to one bit per command.
 
+use super::absent_commands::is_known_to_redis;
 use super::key_access::OnlyKey;
 use kvorum_model::{Args, Categories, CommandSpec, find, table};
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::LazyLock;
 
-/// Commands that share the permission of another command, because they are extended forms of it.
-const ALIASES: [(&str, &str); 3] = [("getv", "get"), ("setv", "set"), ("delex", "del")];
-
 /// The numbering of commands: first the entries of the command table in order, then all subcommands.
-struct Numbers {
-    /// For each entry of the command table: its number (or that of the command whose permission it shares),
-    /// and its key access if it has exactly one key.
+struct CommandNumbers {
+    /// For each entry of the command table: its bit index in a user's set of allowed commands (or that of the
+    /// command whose permission it shares), and the permissions it needs on its key if it has exactly one.
     table: Vec<(usize, Option<OnlyKey>)>,
     subcommands: HashMap<&'static str, usize>,
     count: usize,
 }
 
-static NUMBERS: LazyLock<Numbers> = LazyLock::new(|| {
+static NUMBERS: LazyLock<CommandNumbers> = LazyLock::new(|| {
     let all = table();
     let names = all.iter().flat_map(|spec| spec.subcommands).map(|sub| sub.name);
     let subcommands: HashMap<_, _> = names.zip(all.len()..).collect();
     let alias = |(own, spec): (usize, &CommandSpec)| {
-        let other = ALIASES.iter().find(|(name, _)| *name == spec.name);
-        let number = other.and_then(|(_, other)| kvorum_model::place(other.as_bytes())).unwrap_or(own);
+        let number = spec.permitted_as.and_then(|other| kvorum_model::place(other.as_bytes())).unwrap_or(own);
         (number, OnlyKey::of(spec))
     };
     let table = all.iter().enumerate().map(alias).collect();
-    Numbers { table, count: all.len() + subcommands.len(), subcommands }
+    CommandNumbers { table, count: all.len() + subcommands.len(), subcommands }
 });
 
-/// Looks up a command that is an entry of the command table itself, as nearly all are. The index follows from
-/// its address.
+/// Returns the precomputed ACL data of a top-level command, or `None` for a subcommand. The index is computed
+/// from the address of `spec` within the command table.
 fn entry_of(spec: &'static CommandSpec) -> Option<&'static (usize, Option<OnlyKey>)> {
     let offset = std::ptr::from_ref(spec).addr().wrapping_sub(table().as_ptr().addr());
     NUMBERS.table.get(offset / size_of::<CommandSpec>())
 }
 
-/// Returns the number of a command, or `None` for a command that clients cannot name.
+/// Returns a command's bit index in a user's set of allowed commands, or `None` for a command that clients
+/// cannot name.
 fn number_of(spec: &'static CommandSpec) -> Option<usize> {
     match entry_of(spec) {
         Some((number, _)) => Some(*number),
@@ -46,7 +44,8 @@ fn number_of(spec: &'static CommandSpec) -> Option<usize> {
     }
 }
 
-/// Returns the number of a command and its access to its key, if it has exactly one key with these arguments.
+/// Returns a command's bit index in a user's set of allowed commands, and the permissions it needs on its
+/// key. Returns `None` unless the command has exactly one key with these arguments.
 pub(super) fn with_only_key(spec: &'static CommandSpec, args: Args<'_>) -> Option<(usize, u8)> {
     let (number, key) = entry_of(spec)?;
     Some((*number, key.as_ref()?.access(args)?))
@@ -87,7 +86,7 @@ impl CommandSet {
         self.has_number(number) || !self.first_arguments.is_empty() && self.has_first_argument(number, args)
     }
 
-    /// Whether the command with this number may be run whatever its arguments are.
+    /// Returns whether the command with bit index `number` may be run whatever its arguments are.
     pub(super) fn has_number(&self, number: usize) -> bool {
         self.bits.get(number / 64).is_some_and(|word| word >> (number % 64) & 1 == 1)
     }
@@ -101,11 +100,13 @@ impl CommandSet {
 }
 
 /// The target of a command rule.
-enum Named {
+enum RuleTarget {
     Command(&'static CommandSpec),
     /// A command, only with this first argument.
     FirstArgument(&'static CommandSpec, String),
     Category(Categories),
+    /// A command or category of Redis that Kvorum does not have.
+    Absent,
 }
 
 /// The reason why a command rule is invalid.
@@ -113,17 +114,24 @@ enum Named {
 pub(super) enum BadCommand {
     Unknown,
     Syntax,
-    /// `+config|get|x`.
+    /// The rule restricts the first argument of a subcommand, as in `+config|get|x`.
     FirstArgumentOfSubcommand,
 }
 
-fn parse(allowed: bool, name: &str) -> Result<Named, BadCommand> {
+fn parse(allowed: bool, name: &str) -> Result<RuleTarget, BadCommand> {
+    match find_target(allowed, name) {
+        Err(BadCommand::Unknown) if is_known_to_redis(allowed, name) => Ok(RuleTarget::Absent),
+        found => found,
+    }
+}
+
+fn find_target(allowed: bool, name: &str) -> Result<RuleTarget, BadCommand> {
     if let Some(category) = name.strip_prefix('@') {
-        return Categories::named(category.as_bytes()).map(Named::Category).ok_or(BadCommand::Unknown);
+        return Categories::named(category.as_bytes()).map(RuleTarget::Category).ok_or(BadCommand::Unknown);
     }
     let known = find(name.as_bytes());
     let Some((command, first)) = name.rsplit_once('|').filter(|_| allowed) else {
-        return known.map(Named::Command).ok_or(BadCommand::Unknown);
+        return known.map(RuleTarget::Command).ok_or(BadCommand::Unknown);
     };
     let parent = find(command.as_bytes()).ok_or(BadCommand::Unknown)?;
     if command.contains('|') {
@@ -133,15 +141,15 @@ fn parse(allowed: bool, name: &str) -> Result<Named, BadCommand> {
         return Err(BadCommand::Syntax);
     }
     match parent.subcommands.is_empty() {
-        false => known.map(Named::Command).ok_or(BadCommand::Unknown),
-        true => Ok(Named::FirstArgument(parent, first.to_owned())),
+        false => known.map(RuleTarget::Command).ok_or(BadCommand::Unknown),
+        true => Ok(RuleTarget::FirstArgument(parent, first.to_owned())),
     }
 }
 
 /// Command rules, in the order in which they apply.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct CommandRules {
-    /// Whether the rules start from all commands, including those of later releases.
+    /// Whether the ACL rules start from `+@all`, which includes commands that later releases add.
     from_all: bool,
     /// Each rule's sign (`true` allows) and its name in lower case.
     rules: Vec<(bool, String)>,
@@ -181,15 +189,14 @@ impl CommandRules {
         let mut set = CommandSet::new(self.from_all);
         for (allowed, name) in &self.rules {
             match parse(*allowed, name) {
-                Ok(Named::Command(spec)) => set.put_all(spec, *allowed),
-                Ok(Named::FirstArgument(spec, first)) => {
+                Ok(RuleTarget::Command(spec)) => set.put_all(spec, *allowed),
+                Ok(RuleTarget::FirstArgument(spec, first)) => {
                     set.first_arguments.extend(number_of(spec).map(|number| (number, first)));
                 }
-                Ok(Named::Category(category)) => {
+                Ok(RuleTarget::Category(category)) => {
                     // An alias follows the categories of its base command, which may differ from its own:
                     // `DELEX` is `@fast` but `DEL` is not.
-                    let is_alias = |spec: &&CommandSpec| ALIASES.iter().any(|(name, _)| *name == spec.name);
-                    for spec in table().iter().filter(|spec| !is_alias(spec)) {
+                    for spec in table().iter().filter(|spec| spec.permitted_as.is_none()) {
                         if spec.all_categories().has(category) {
                             set.put_all(spec, *allowed);
                         }
@@ -199,7 +206,7 @@ impl CommandRules {
                     }
                 }
                 Err(_) if !allowed && name.starts_with('@') => return None,
-                Err(_) => {}
+                Ok(RuleTarget::Absent) | Err(_) => {}
             }
         }
         Some(set)
@@ -236,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn later_rules_win_and_void_ones_go() {
+    fn later_rules_win_and_superseded_ones_are_removed() {
         let shown = |text| rules(text).to_string();
         assert_eq!(shown("+get +set -get"), "-@all +set -get");
         assert_eq!(shown("+config|get +config|set +CONFIG"), "-@all +config");
@@ -257,20 +264,21 @@ mod tests {
     }
 
     #[test]
-    fn each_command_has_a_number_of_its_own() {
+    fn each_command_has_a_unique_number() {
         let all = table().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let mut numbers: Vec<_> = all.map(|spec| number_of(spec).unwrap()).collect();
         numbers.sort_unstable();
         numbers.dedup();
-        assert_eq!(numbers.len() + ALIASES.len(), NUMBERS.count);
-        assert!(ALIASES.iter().all(|(own, other)| {
+        let aliases = [("getv", "get"), ("setv", "set"), ("delex", "del")];
+        assert_eq!(numbers.len() + aliases.len(), NUMBERS.count);
+        assert!(aliases.iter().all(|(own, other)| {
             let number = |name: &str| number_of(lookup(name.as_bytes()).unwrap());
             number(own) == number(other)
         }));
     }
 
     #[test]
-    fn what_a_later_release_takes_away_leaves_nothing() {
+    fn denying_an_unknown_category_denies_all_commands() {
         let mut rules = CommandRules { from_all: true, rules: Vec::new() };
         rules.add_any(false, "@novel");
         assert!(rules.compile().is_none());

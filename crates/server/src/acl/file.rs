@@ -1,29 +1,29 @@
-//! ACL files: a line `user NAME RULE …` for each user, as Redis reads and writes them.
+//! ACL files: a line `user NAME RULE …` for each user, as Redis reads and writes them. A comment is a line
+//! that starts with `#`, or the rest of a line after the word `#`.
 
+use super::selector::BadRule;
 use super::table::UserTable;
-use super::user::{User, is_name, merged, words};
+use super::user::{User, is_valid_user_name, merge_selectors, shown, words};
 use crate::settings::ServerSettings;
 use bytes::Bytes;
+use kvorum_node::text_file;
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
-use std::io::{Read as _, Write as _};
+use std::fs::OpenOptions;
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-/// The maximum file size in bytes. It allows for the maximum number of users, each with the longest rules in
-/// the most verbose notation.
-const FILE_BYTES_MAX: u64 = 4 << 20;
+/// Checks that an ACL file can be read and is valid. The error describes all invalid lines.
+pub fn check_users_file(file: &Path) -> Result<(), String> {
+    read(file).map(drop)
+}
 
 /// Reads the users of a file, as a map from name to rules in stored form. The error describes all invalid
 /// lines.
 pub(crate) fn read(file: &Path) -> Result<BTreeMap<Bytes, Vec<u8>>, String> {
-    let mut text = Vec::new();
     let name = file.display();
-    let read = File::open(file).and_then(|open| open.take(FILE_BYTES_MAX + 1).read_to_end(&mut text));
-    read.map_err(|error| format!("Error loading ACLs, opening file '{name}': {error}"))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("{name} has more than {FILE_BYTES_MAX} bytes"));
-    }
+    let text = text_file::read(file)
+        .map_err(|error| format!("Error loading ACLs, opening file '{name}': {error}"))?;
     parse(&text, &name.to_string())
 }
 
@@ -32,8 +32,8 @@ pub(super) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, Vec<u8>>,
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
         let mut words = words(line);
         match (words.next(), words.next()) {
-            (None, _) => {}
-            (Some(b"user"), Some(name)) if is_name(name) => match rules(words) {
+            (None | Some([b'#', ..]), _) => {}
+            (Some(b"user"), Some(name)) if is_valid_user_name(name) => match rules(words) {
                 Ok(user) => {
                     if users.insert(Bytes::copy_from_slice(name), user.text()).is_some() {
                         let name = String::from_utf8_lossy(name);
@@ -56,9 +56,18 @@ pub(super) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, Vec<u8>>,
 }
 
 fn rules<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<User, String> {
-    let merged = merged(words).map_err(|_| "Unmatched parenthesis in selector definition".to_owned())?;
+    // A longer word that starts with `#` is a password hash.
+    let words = words.take_while(|word| *word != b"#");
+    let rules =
+        merge_selectors(words).map_err(|_| "Unmatched parenthesis in selector definition".to_owned())?;
     let mut user = User::default();
-    user.apply_all(&merged).map_err(|refused| format!("{} in '{}'", refused.why.text(), refused.rule))?;
+    for (number, rule) in (1..).zip(&rules) {
+        user.apply(rule).map_err(|why| match why {
+            // The rule is not shown, because it may be a password without its `>`, or a part of one.
+            BadRule::Syntax => format!("{} in rule {number} after the user name", why.text()),
+            _ => format!("{} in '{}'", why.text(), shown(rule)),
+        })?;
+    }
     Ok(user)
 }
 
@@ -82,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_taken_as_a_whole_or_not_at_all() {
+    fn a_file_is_rejected_if_any_line_is_invalid() {
         let text = b"user a on >x ~a:* +get (+set ~b)\n\n  user b off\r\n";
         let users = parse(text, "f").unwrap();
         assert_eq!(users.len(), 2);

@@ -2,12 +2,12 @@
 //! yield rules or an error, and rules must keep their meaning when they are listed, stored or sent with a
 //! script.
 
-use super::user::{User, merged, words};
+use super::user::{User, merge_selectors, words};
 use super::{Namespace, Rights, file};
 use kvorum_model::{Args, resolve};
 use kvorum_node::NamespaceId;
 
-/// Commands on data that reach all parts of the check.
+/// Data commands that together exercise every branch of the permission check.
 const CALLS: [&str; 9] = [
     "GET a",
     "SET a b GET",
@@ -27,7 +27,7 @@ pub(crate) fn rules(bytes: &[u8]) {
     }
     check(b"u", &User::stored(bytes));
     let mut user = User::default();
-    for rule in merged(words(bytes)).unwrap_or_default() {
+    for rule in merge_selectors(words(bytes)).unwrap_or_default() {
         // A rule that is refused changes nothing.
         let former = user.clone();
         if user.apply(&rule).is_err() {

@@ -8,42 +8,24 @@ pub(super) const WRITE: u8 = 2;
 
 /// Returns the access mask that a command needs for a key with the key flags `words`.
 pub(super) fn access(spec: &CommandSpec, args: Args<'_>, words: &[&str]) -> u8 {
+    let words = spec.key_access.map_or(words, |access| access(args));
     let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
     let (reads, writes) = (has(&["access"]), has(&["insert", "update", "delete"]));
-    let bits = (READ * u8::from(reads)) | (WRITE * u8::from(writes));
-    if !has(&["variable_flags"]) {
-        return bits;
-    }
-    match spec.name {
-        "set" | "setv" if !args.from(3).iter().any(|word| word.eq_ignore_ascii_case(b"GET")) => WRITE,
-        "bitfield" if only_reads(args.from(2)) => READ,
-        _ => bits,
-    }
+    (READ * u8::from(reads)) | (WRITE * u8::from(writes))
 }
 
-/// Whether these operations of `BITFIELD` write nothing.
-fn only_reads(mut operations: &[&[u8]]) -> bool {
-    loop {
-        operations = match operations {
-            [] => return true,
-            [word, _, _, rest @ ..] if word.eq_ignore_ascii_case(b"GET") => rest,
-            [word, _, rest @ ..] if word.eq_ignore_ascii_case(b"OVERFLOW") => rest,
-            _ => return false,
-        };
-    }
-}
-
-/// The access of a command whose only key is argument 1.
+/// The key permissions (read, write or both) that a command needs if its only key is argument 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OnlyKey {
     access: u8,
-    /// The maximum number of arguments for which `access` is valid. With more, the access depends on the
-    /// options.
+    /// The maximum number of arguments for which the precomputed key permissions are valid. With more, the
+    /// required permissions depend on the command's options.
     words_max: usize,
 }
 
 impl OnlyKey {
-    /// Returns `None` if the command may have other keys, or none.
+    /// Precomputes the permissions that a command needs on its only key. Returns `None` if the command may
+    /// have other keys, or none.
     pub(super) fn of(spec: &CommandSpec) -> Option<OnlyKey> {
         let is_only = (spec.first_key, spec.last_key) == (1, 1) && spec.key_specs.is_empty();
         let is_plain =
@@ -51,11 +33,7 @@ impl OnlyKey {
         if !is_only || !is_plain || spec.key_flags.contains(&"not_key") {
             return None;
         }
-        let words_max = match spec.name {
-            _ if !spec.key_flags.contains(&"variable_flags") => usize::MAX,
-            "set" | "setv" => 3,
-            _ => return None,
-        };
+        let words_max = spec.key_access.map_or(usize::MAX, |_| spec.arity.unsigned_abs() as usize);
         Some(OnlyKey { access: access(spec, Args::new(&[]), spec.key_flags), words_max })
     }
 

@@ -1,8 +1,7 @@
 //! `ACL LOG`: refused commands and failed logins, the newest first.
 
-use crate::resp::integer;
 use bytes::Bytes;
-use kvorum_model::{Args, ErrorReply, Reply};
+use kvorum_model::{Args, ErrorReply, Reply, parse_i64};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,23 +9,23 @@ use std::time::Duration;
 /// Identical events within this interval are merged into one entry.
 const GROUPED_WITHIN: Duration = Duration::from_secs(60);
 
-/// How many entries are compared with a new one.
+/// The number of recent `ACL LOG` entries that are searched for one identical to a new event.
 const COMPARED: usize = 10;
 
 /// The maximum length of a name in an entry, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
 
 /// The number of entries returned by default.
-const TOLD: i64 = 10;
+const LIMIT_DEFAULT: i64 = 10;
 
 /// The upper bound for the configured number of entries.
 pub(crate) const ENTRIES_MAX: usize = 10_000;
 
 /// A denied command or a failed login.
 pub(crate) struct Event {
-    /// `command`, `key`, `channel`, `database` or `auth`.
+    /// The reason shown in `ACL LOG`: `command`, `key`, `channel`, `database` or `auth`.
     pub(crate) reason: &'static str,
-    /// `toplevel`, `multi` or `lua`.
+    /// The context in which the command was denied, as shown in `ACL LOG`: `toplevel`, `multi` or `lua`.
     pub(crate) context: &'static str,
     pub(crate) object: Bytes,
     pub(crate) user: Bytes,
@@ -43,20 +42,20 @@ struct Entry {
 }
 
 #[derive(Default)]
-struct Kept {
+struct AclLogState {
     next_id: i64,
     entries: VecDeque<Entry>,
 }
 
-/// The events of a node.
+/// The entries of `ACL LOG` on this node: denied commands and failed logins.
 #[derive(Default)]
-pub(crate) struct AclLog(Mutex<Kept>);
+pub(crate) struct AclLog(Mutex<AclLogState>);
 
 impl AclLog {
     /// Adds an event, or merges it into a recent identical one. Evicts the oldest entries beyond
     /// `entries_max`.
     pub(crate) fn add(&self, mut event: Event, entries_max: usize) {
-        let now = crate::time::since_epoch();
+        let now = crate::base::time::since_epoch();
         for name in [&mut event.object, &mut event.user] {
             if name.len() > NAME_BYTES_MAX {
                 *name = Bytes::copy_from_slice(name.get(..NAME_BYTES_MAX).unwrap_or_default());
@@ -83,15 +82,15 @@ impl AclLog {
     /// `ACL LOG [count | RESET]`.
     pub(crate) fn answer(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let count = match args.from(2) {
-            [] => TOLD,
+            [] => LIMIT_DEFAULT,
             [word] if word.eq_ignore_ascii_case(b"RESET") => {
                 self.0.lock().entries.clear();
                 return Ok(Reply::Ok);
             }
-            [count] => integer(count).ok_or_else(ErrorReply::not_an_integer)?,
+            [count] => parse_i64(count).ok_or_else(ErrorReply::not_an_integer)?,
             _ => return Err(ErrorReply::wrong_arity("acl|log")),
         };
-        let (now, count) = (crate::time::since_epoch(), usize::try_from(count).unwrap_or(0));
+        let (now, count) = (crate::base::time::since_epoch(), usize::try_from(count).unwrap_or(0));
         Ok(Reply::Array(self.0.lock().entries.iter().take(count).map(|entry| entry.reply(now)).collect()))
     }
 }
@@ -121,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn like_events_are_counted_together() {
+    fn identical_events_are_merged() {
         let log = AclLog::default();
         let add = |object: &'static str| {
             let (object, user) = (Bytes::from(object), Bytes::from("u"));

@@ -3,30 +3,36 @@
 //! The node keeps the users' rules as text. They are compiled when they change; connections keep the compiled [`Rights`] of their user and renew
 //! them when the generation of the settings has changed, which they read once per input buffer.
 
+mod absent_commands;
+pub(crate) mod audit;
+mod audit_change;
 mod commands;
 pub(crate) mod file;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzz;
 mod key_access;
 mod log;
+pub(crate) mod logins;
+mod namespaces;
 mod patterns;
 mod quick_check;
-mod renewal;
 mod rights;
 mod script;
 mod selector;
-pub(crate) mod staleness;
 mod table;
+pub(crate) mod tokens;
+pub(crate) mod trust;
 mod user;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use fuzz::rules as fuzz_rules;
 pub(crate) use log::{AclLog, ENTRIES_MAX, Event};
-pub(crate) use renewal::{change, follow, load, prepare};
-pub(crate) use rights::{Below, Denied, Namespace, Rights};
-pub(crate) use script::guard_of;
+pub(crate) use rights::{Denied, KeyVisibility, Namespace, Rights};
+pub(crate) use script::script_guard;
 pub(crate) use table::UserTable;
-pub(crate) use user::{DEFAULT, User, has_short_password, is_name, merged, same};
+pub(crate) use user::{
+    DEFAULT, User, constant_time_eq, has_short_password, is_valid_user_name, merge_selectors,
+};
 
 use crate::settings::ServerSettings;
 use kvorum_model::{CommandSpec, ErrorReply, Flags};
@@ -34,18 +40,21 @@ use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The error for a user that is refused.
+/// The error for a user that is refused because the node is cut off from its cluster and may have missed a
+/// change to that user.
 pub(crate) const STALE_USERS: &str = "CLUSTERDOWN this node cannot reach a majority of its cluster, so it does not know whether this user still has access";
 
 /// The users of a server and the log of their denied requests.
 #[derive(Default)]
 pub(crate) struct Acl {
-    table: RwLock<Arc<UserTable>>,
+    pub(crate) table: RwLock<Arc<UserTable>>,
     pub(crate) log: AclLog,
-    /// Set while the users are still to be read from `users_file`: no client may do anything until then.
-    is_awaited: AtomicBool,
-    /// Set while the node has been cut off from its cluster for too long to trust its users.
-    is_stale: AtomicBool,
+    /// Set while the ACL users are still to be loaded from the ACL file. No client may do anything until
+    /// then.
+    pub(crate) is_awaited: AtomicBool,
+    /// Set while the node has been cut off from its cluster for too long to trust its copy of the ACL users.
+    pub(crate) is_stale: AtomicBool,
+    pub(crate) trust: trust::Trust,
 }
 
 impl Acl {
@@ -54,12 +63,13 @@ impl Acl {
         Arc::clone(&self.table.read())
     }
 
-    /// Whether this user is refused because the node may have missed a change to it.
+    /// Returns whether this ACL user is refused because the node is cut off from its cluster and may have
+    /// missed a change to the user. The user `default` is never refused.
     pub(crate) fn is_stale(&self, user: &[u8]) -> bool {
         self.is_stale.load(Relaxed) && user != DEFAULT
     }
 
-    /// Whether the users are still to be read from a file.
+    /// Returns whether the ACL users are still to be loaded from the ACL file.
     pub(crate) fn is_awaited(&self) -> bool {
         self.is_awaited.load(Relaxed)
     }

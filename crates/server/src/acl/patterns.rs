@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use kvorum_model::{Case, glob_match, literal_prefix};
 
-/// A pattern with Redis' rules, ready to be compared.
+/// A key or channel pattern in Redis' glob syntax, classified so that simple patterns are matched quickly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Pattern {
     All,
     Exact(Bytes),
-    /// `app:*`.
+    /// A literal prefix followed by `*`, such as `app:*`.
     Prefix(Bytes),
     Glob(Bytes),
 }
@@ -51,7 +51,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn compared_as_redis_does(pattern in "[ab*?\\[\\]\\\\]{0,5}", text in "[ab*]{1,6}") {
+        fn patterns_match_like_redis_globs(pattern in "[ab*?\\[\\]\\\\]{0,5}", text in "[ab*]{1,6}") {
             let fits = glob_match(pattern.as_bytes(), text.as_bytes(), Case::Exact);
             prop_assert_eq!(Pattern::new(&Bytes::from(pattern)).matches(text.as_bytes()), fits);
         }

@@ -12,7 +12,7 @@ use kvorum_model::{Args, CommandSpec};
 impl Rights {
     /// Returns `true` if the fast path shows that the user may run a command, as it does for nearly all
     /// allowed commands. Otherwise [`Rights::check`] decides.
-    pub(crate) fn surely_allow(
+    pub(crate) fn allows_by_fast_path(
         &self,
         spec: &'static CommandSpec,
         args: Args<'_>,
@@ -22,28 +22,28 @@ impl Rights {
         self.selectors.iter().any(|one| {
             one.commands.has_number(command)
                 && one.databases.as_ref().is_none_or(|databases| databases.has(&namespace))
-                && one.may_touch(args.at(1), access)
+                && one.may_access_key(args.at(1), access)
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::user::{User, merged, words};
+    use super::super::user::{User, merge_selectors, words};
     use super::*;
     use kvorum_model::{resolve, table};
     use kvorum_node::NamespaceId;
 
     fn rights(rules: &str) -> Rights {
         let mut user = User::default();
-        user.apply_all(&merged(words(rules.as_bytes())).unwrap()).unwrap();
+        user.apply_all(&merge_selectors(words(rules.as_bytes())).unwrap()).unwrap();
         Rights::new(b"u", &user)
     }
 
     /// The fast path must never allow what the full check denies, and it must cover many commands to be
     /// useful.
     #[test]
-    fn says_of_every_command_what_the_check_says() {
+    fn the_fast_path_never_allows_what_the_full_check_denies() {
         let users = [
             "+@all ~a",
             "+@all %R~a",
@@ -74,7 +74,7 @@ mod tests {
                     continue;
                 }
                 let may = user.check(spec, args, namespace).is_ok();
-                let surely = user.surely_allow(spec, args, namespace);
+                let surely = user.allows_by_fast_path(spec, args, namespace);
                 assert!(may || !surely, "{} {key:?} {options:?} {user:?}", spec.name);
                 if may {
                     (quick, slow) = (quick + usize::from(surely), slow + usize::from(!surely));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_command_does_with_its_key() {
+    fn single_key_commands_have_the_right_key_access() {
         let access = |line: &str| {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             let args = Args::new(&words);

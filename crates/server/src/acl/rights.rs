@@ -3,12 +3,16 @@
 
 use super::commands::CommandSet;
 use super::key_access::{READ, WRITE, access};
+use super::namespaces::affects_all_namespaces;
 use super::patterns::Pattern;
 use super::selector::Selector;
 use super::user::User;
-use crate::audit;
+use crate::acl::audit;
+use crate::base::key_event::KeyEvent;
 use bytes::Bytes;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Keyspace, Reply, Run, SessionCommand};
+use kvorum_model::{
+    Args, CommandSpec, ErrorReply, Flags, Keyspace, Reply, Run, SessionCommand, cross_database_spec,
+};
 use kvorum_node::{NamespaceId, STRONG_NAMESPACES};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -19,7 +23,8 @@ pub(crate) enum Denied {
     Command,
     /// The namespace that the command operates on or names is not allowed.
     Database,
-    /// The denied key or channel, with its index among those of the command.
+    /// Access to a key is denied. The fields are the key's index among the command's keys, and its name.
+    /// `Channel` holds the same for a channel.
     Key(usize, Bytes),
     Channel(usize, Bytes),
 }
@@ -56,20 +61,20 @@ impl Denied {
 
 /// The keys under a prefix that a user may see.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Below {
+pub(crate) enum KeyVisibility {
     All,
-    /// At most the keys that start with one of these prefixes.
+    /// The user may see at most the keys that start with one of these prefixes.
     Some(Vec<Bytes>),
 }
 
 /// The namespaces that a selector allows.
 #[derive(Debug, Default)]
 pub(super) struct Databases {
-    /// A bit for each namespace with a number.
+    /// A bit for each numbered database, set if it is allowed.
     numbers: u64,
     names: Vec<Bytes>,
-    /// Caches the id, plus one, of the namespace most recently found in `names`. This is safe because an id
-    /// never changes its name.
+    /// Caches the id, plus one, of the namespace that was most recently found to be allowed by name. This is
+    /// safe because a namespace id always refers to the same name.
     known: AtomicU32,
 }
 
@@ -106,9 +111,9 @@ pub(crate) struct Namespace<'n> {
     pub(crate) name: &'n dyn Fn() -> String,
 }
 
-/// A compiled selector.
+/// An ACL selector (a set of rules that are evaluated together), compiled for fast checks.
 #[derive(Debug)]
-pub(super) struct Compiled {
+pub(super) struct CompiledSelector {
     pub(super) commands: CommandSet,
     /// The allowed key patterns with their access masks, or `None` for all keys.
     keys: Option<Vec<(u8, Pattern)>>,
@@ -121,16 +126,17 @@ pub(super) struct Compiled {
 /// The permissions of a user. The default value allows nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Rights {
-    /// Whether everything is allowed.
+    /// Whether the user may run every command on all keys, channels and namespaces.
     is_all: bool,
     user: Bytes,
-    pub(super) selectors: Vec<Compiled>,
-    /// Name and rules, for the nodes that run scripts of the user; without passwords.
+    pub(super) selectors: Vec<CompiledSelector>,
+    /// The user's name and rules, without passwords, as they are sent to the nodes that run the user's
+    /// scripts.
     script_rules: Option<Bytes>,
 }
 
-/// Returns the access that a command needs to all keys of its namespace, if it affects them without naming
-/// any.
+/// Returns the access (read or write) that a command needs to all keys of its namespace, if it affects them
+/// without naming any, as `FLUSHDB` and `RANDOMKEY` do.
 fn access_to_all(spec: &CommandSpec) -> Option<u8> {
     match spec.run {
         Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll) => Some(WRITE),
@@ -145,7 +151,7 @@ fn needs_namespace(spec: &CommandSpec) -> bool {
     match spec.run {
         Run::Data(_) | Run::Keyspace(_) => true,
         Run::Session(SessionCommand::ClusterGetKeysInSlot | SessionCommand::ClusterCountKeysInSlot) => true,
-        // Shard channels are declared as keys, but need no namespace.
+        // Commands such as `SSUBSCRIBE` declare their shard channels as keys, but use no namespace.
         Run::Session(_) => spec.takes_keys() && !spec.flags.has(Flags::PUBSUB),
         Run::Answer(_) | Run::Container => false,
     }
@@ -155,11 +161,12 @@ fn needs_namespace(spec: &CommandSpec) -> bool {
 fn named_databases<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r [u8]> {
     match spec.run {
         Run::Session(SessionCommand::Select) => args.get(1),
+        Run::Session(SessionCommand::Publish) => Some(KeyEvent::parse(args.get(1)?, b"")?.namespace),
         Run::Session(SessionCommand::Move) => args.get(2),
         Run::Session(
             SessionCommand::NamespaceCreate | SessionCommand::NamespaceSet | SessionCommand::NamespaceDrop,
         ) => args.get(2),
-        _ if spec.name == "copy" => {
+        _ if cross_database_spec(spec, args).is_some() => {
             let options = args.from(3);
             let at = options.iter().rposition(|word| word.eq_ignore_ascii_case(b"DB"))?;
             options.get(at + 1).copied()
@@ -168,14 +175,14 @@ fn named_databases<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r [u8]> {
     }
 }
 
-impl Compiled {
-    fn of(selector: &Selector) -> Option<Compiled> {
+impl CompiledSelector {
+    fn of(selector: &Selector) -> Option<CompiledSelector> {
         let keys = selector.keys.iter().map(|(access, pattern)| (*access, Pattern::new(pattern)));
         let mut keys: Vec<_> = keys.collect();
-        // Globs are the slowest.
+        // Try glob patterns last, because they are the slowest to match.
         keys.sort_by_key(|(_, pattern)| matches!(pattern, Pattern::Glob(_)));
         let channels = selector.channels.iter().map(|pattern| (pattern.clone(), Pattern::new(pattern)));
-        Some(Compiled {
+        Some(CompiledSelector {
             commands: selector.commands.compile().filter(|_| !selector.is_unknown)?,
             keys: (!selector.all_keys).then_some(keys),
             channels: (!selector.all_channels).then(|| channels.collect()),
@@ -183,22 +190,22 @@ impl Compiled {
         })
     }
 
-    pub(super) fn may_touch(&self, key: &[u8], access: u8) -> bool {
+    pub(super) fn may_access_key(&self, key: &[u8], access: u8) -> bool {
         let fits = |(allowed, pattern): &(u8, Pattern)| allowed & access == access && pattern.matches(key);
         self.keys.as_ref().is_none_or(|keys| keys.iter().any(fits))
     }
 
-    fn may_touch_all(&self, access: u8) -> bool {
+    fn may_access_all_keys(&self, access: u8) -> bool {
         let fits =
             |(allowed, pattern): &(u8, Pattern)| allowed & access == access && *pattern == Pattern::All;
         self.keys.as_ref().is_none_or(|keys| keys.iter().any(fits))
     }
 
-    fn may_name(&self, database: &[u8]) -> bool {
+    pub(super) fn may_use_namespace(&self, database: &[u8]) -> bool {
         self.databases.as_ref().is_none_or(|databases| databases.names.iter().any(|name| name == database))
     }
 
-    fn may_listen(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub(super) fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let fits = |(text, pattern): &(Bytes, Pattern)| {
             if is_pattern { text == channel } else { pattern.matches(channel) }
         };
@@ -222,7 +229,8 @@ impl Compiled {
             } else {
                 !needs_namespace(spec) || databases.has(&namespace)
             };
-            if !fits || named_databases(spec, args).is_some_and(|name| !self.may_name(name)) {
+            let names_other = named_databases(spec, args).is_some_and(|name| !self.may_use_namespace(name));
+            if !fits || names_other || affects_all_namespaces(spec, args) {
                 return Err(Denied::Database);
             }
         }
@@ -236,12 +244,12 @@ impl Compiled {
     }
 
     fn check_keys(&self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Denied> {
-        if access_to_all(spec).is_some_and(|access| !self.may_touch_all(access)) {
+        if access_to_all(spec).is_some_and(|access| !self.may_access_all_keys(access)) {
             return Err(Denied::Key(0, Bytes::from_static(b"*")));
         }
         for (at, (words, key)) in spec.keys_with_access(args).enumerate() {
             let is_key = !words.contains(&"not_key");
-            if is_key && !self.may_touch(key, access(spec, args, words)) {
+            if is_key && !self.may_access_key(key, access(spec, args, words)) {
                 return Err(Denied::Key(at, Bytes::copy_from_slice(key)));
             }
         }
@@ -257,7 +265,7 @@ impl Compiled {
             PSubscribe => (args.from(1), true),
             _ => return Ok(()),
         };
-        match names.iter().enumerate().find(|(_, name)| !self.may_listen(name, is_pattern)) {
+        match names.iter().enumerate().find(|(_, name)| !self.may_use_channel(name, is_pattern)) {
             Some((at, name)) => Err(Denied::Channel(at, Bytes::copy_from_slice(name))),
             None => Ok(()),
         }
@@ -269,11 +277,12 @@ impl Rights {
         let selectors = || std::iter::once(&user.root).chain(&user.others);
         let is_all = selectors().any(Selector::is_all);
         let script_rules = (!is_all).then(|| [name, b" ", &user.rules_text()[..]].concat().into());
-        let selectors = selectors().filter_map(Compiled::of).collect();
+        let selectors = selectors().filter_map(CompiledSelector::of).collect();
         Rights { is_all, user: Bytes::copy_from_slice(name), selectors, script_rules }
     }
 
-    /// The rights in one namespace, from [`Rights::script_rules`].
+    /// Compiles the rights of a script's caller in `namespace`. `rules` is the result of
+    /// [`Rights::script_rules`].
     pub(super) fn of_script(rules: &[u8], namespace: &str) -> Rights {
         let (name, rules) =
             rules.split_at(rules.iter().position(|byte| *byte == b' ').unwrap_or(rules.len()));
@@ -284,8 +293,13 @@ impl Rights {
         };
         let selectors = std::iter::once(&user.root).chain(&user.others).filter(allows);
         let compiled = |selector: &Selector| {
-            // Namespaces were matched by name above, because no id is known here.
-            Compiled::of(selector).map(|compiled| Compiled { databases: None, ..compiled })
+            // The script's namespace, whose id is not known here, is checked as database 0. Namespaces in
+            // arguments are still checked by name.
+            let mut compiled = CompiledSelector::of(selector)?;
+            if let Some(databases) = &mut compiled.databases {
+                databases.numbers = 1;
+            }
+            Some(compiled)
         };
         let selectors = selectors.filter_map(compiled).collect();
         Rights { is_all: false, user: Bytes::copy_from_slice(name), selectors, script_rules: None }
@@ -328,7 +342,7 @@ impl Rights {
 
     /// Denies the `BY` and `GET` options of `SORT`, which compute key names, unless the user may read all
     /// keys.
-    pub(crate) fn check_made_keys(
+    pub(crate) fn check_computed_keys(
         &self,
         spec: &'static CommandSpec,
         args: Args<'_>,
@@ -337,7 +351,9 @@ impl Rights {
         if self.is_all || spec.runs_scripts() || !spec.makes_keys(args) {
             return Ok(());
         }
-        let reads_all = |one: &Compiled| one.may_touch_all(READ) && one.check(spec, args, namespace).is_ok();
+        let reads_all = |one: &CompiledSelector| {
+            one.may_access_all_keys(READ) && one.check(spec, args, namespace).is_ok()
+        };
         if self.selectors.iter().any(reads_all) {
             return Ok(());
         }
@@ -351,36 +367,36 @@ impl Rights {
 
     /// Returns whether the user may run this command and read all keys of all namespaces.
     pub(crate) fn may_read_everything(&self, spec: &'static CommandSpec) -> bool {
-        let may = |one: &Compiled| {
-            one.databases.is_none() && one.may_touch_all(READ) && one.commands.has(spec, Args::new(&[]))
+        let may = |one: &CompiledSelector| {
+            one.databases.is_none() && one.may_access_all_keys(READ) && one.commands.has(spec, Args::new(&[]))
         };
         self.is_all || self.selectors.iter().any(may)
     }
 
     /// Returns whether the user may read all keys of a namespace with this command.
     pub(crate) fn may_read_all(&self, spec: &'static CommandSpec, namespace: Namespace<'_>) -> bool {
-        let may = |one: &Compiled| {
+        let may = |one: &CompiledSelector| {
             one.databases.as_ref().is_none_or(|databases| databases.has(&namespace))
-                && one.may_touch_all(READ)
+                && one.may_access_all_keys(READ)
                 && one.commands.has(spec, Args::new(&[]))
         };
         self.is_all || self.selectors.iter().any(may)
     }
 
     /// Returns whether the user may see the namespace with this name.
-    pub(crate) fn may_name(&self, database: &[u8]) -> bool {
-        self.is_all || self.selectors.iter().any(|one| one.may_name(database))
+    pub(crate) fn may_use_namespace(&self, database: &[u8]) -> bool {
+        self.is_all || self.selectors.iter().any(|one| one.may_use_namespace(database))
     }
 
     /// Whether the user may have a subscription.
-    pub(crate) fn may_listen(&self, name: &[u8], is_pattern: bool) -> bool {
-        self.is_all || self.selectors.iter().any(|one| one.may_listen(name, is_pattern))
+    pub(crate) fn may_use_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.is_all || self.selectors.iter().any(|one| one.may_use_channel(name, is_pattern))
     }
 
     /// Returns whether the user may run this command and read `key` in the namespace.
     pub(crate) fn may_read(&self, spec: &'static CommandSpec, namespace: Namespace<'_>, key: &[u8]) -> bool {
-        let may = |one: &Compiled| {
-            one.may_touch(key, READ)
+        let may = |one: &CompiledSelector| {
+            one.may_access_key(key, READ)
                 && one.commands.has(spec, Args::new(&[]))
                 && one.databases.as_ref().is_none_or(|databases| databases.has(&namespace))
         };
@@ -388,18 +404,18 @@ impl Rights {
     }
 
     /// Whether the user may learn that a key was written. `database`: the namespace, if it is known.
-    pub(crate) fn may_know(&self, database: Option<&[u8]>, key: &[u8]) -> bool {
-        let may = |one: &Compiled| {
-            let is_here = || database.is_some_and(|database| one.may_name(database));
-            one.may_touch(key, READ) && (one.databases.is_none() || is_here())
+    pub(crate) fn may_be_notified(&self, database: Option<&[u8]>, key: &[u8]) -> bool {
+        let may = |one: &CompiledSelector| {
+            let is_here = || database.is_some_and(|database| one.may_use_namespace(database));
+            one.may_access_key(key, READ) && (one.databases.is_none() || is_here())
         };
         self.is_all || self.selectors.iter().any(may)
     }
 
     /// Whether the user may see a key in the reply to this command.
     fn may_see(&self, spec: &'static CommandSpec, namespace: Option<Namespace<'_>>, key: &[u8]) -> bool {
-        let may = |one: &Compiled| {
-            one.may_touch(key, 0)
+        let may = |one: &CompiledSelector| {
+            one.may_access_key(key, 0)
                 && one.commands.has(spec, Args::new(&[]))
                 && one.databases.as_ref().zip(namespace.as_ref()).is_none_or(|(all, one)| all.has(one))
         };
@@ -407,30 +423,32 @@ impl Rights {
     }
 
     /// Returns which of the keys that start with `prefix` the user may see in the reply to this command.
-    pub(crate) fn sees_below(
+    pub(crate) fn visibility_under(
         &self,
         spec: &'static CommandSpec,
         namespace: Namespace<'_>,
         prefix: &[u8],
-    ) -> Below {
+    ) -> KeyVisibility {
         let mut places = Vec::new();
         for one in &self.selectors {
             let is_here = one.databases.as_ref().is_none_or(|all| all.has(&namespace));
             if !is_here || !one.commands.has(spec, Args::new(&[])) {
                 continue;
             }
-            let Some(keys) = &one.keys else { return Below::All };
+            let Some(keys) = &one.keys else { return KeyVisibility::All };
             for (_, pattern) in keys {
                 let start = pattern.start();
                 match pattern {
-                    Pattern::All | Pattern::Prefix(_) if prefix.starts_with(&start) => return Below::All,
+                    Pattern::All | Pattern::Prefix(_) if prefix.starts_with(&start) => {
+                        return KeyVisibility::All;
+                    }
                     _ if start.starts_with(prefix) => places.push(start),
                     _ if prefix.starts_with(&start) => places.push(Bytes::copy_from_slice(prefix)),
                     _ => {}
                 }
             }
         }
-        if self.is_all { Below::All } else { Below::Some(places) }
+        if self.is_all { KeyVisibility::All } else { KeyVisibility::Some(places) }
     }
 
     /// Removes keys that the user may not access from a reply to `SCAN` or `KEYS`, which list all keys.

@@ -12,17 +12,18 @@ struct Guard {
     rights: Rights,
     /// The name of the namespace in which the script runs.
     namespace: String,
-    /// Used to log denials. It cannot be upgraded once the server has stopped.
+    /// The server's shared state, used to log denied commands. The reference cannot be upgraded once the
+    /// server has stopped.
     shared: Weak<Shared>,
 }
 
 /// Compiles the rules that came with a script, for the namespace in which it runs.
-pub(crate) fn guard_of(shared: Weak<Shared>, rules: &[u8], namespace: &str) -> Arc<dyn ScriptGuard> {
+pub(crate) fn script_guard(shared: Weak<Shared>, rules: &[u8], namespace: &str) -> Arc<dyn ScriptGuard> {
     Arc::new(Guard { rights: Rights::of_script(rules, namespace), namespace: namespace.to_owned(), shared })
 }
 
-/// Returns a placeholder namespace. The rules were compiled for the script's namespace only, so it is never
-/// checked.
+/// Returns a placeholder namespace for the permission checks of a script. The rules were compiled for the
+/// script's namespace only, and allow it under this id.
 fn here() -> Namespace<'static> {
     Namespace { id: NamespaceId::ZERO, name: &String::new }
 }
@@ -43,12 +44,12 @@ impl ScriptGuard for Guard {
             let text = self.rights.error(command, &denied);
             return Err(ErrorReply::new(format!("NOPERM ACL failure in script: {text}")));
         }
-        self.rights.check_made_keys(command, words, here())
+        self.rights.check_computed_keys(command, words, here())
     }
 
     fn allows(&self, command: &'static CommandSpec, words: Args<'_>) -> bool {
         self.rights.check(command, words, here()).is_ok()
-            && self.rights.check_made_keys(command, words, here()).is_ok()
+            && self.rights.check_computed_keys(command, words, here()).is_ok()
     }
 
     fn filter(&self, command: &'static CommandSpec, mut reply: Reply) -> Reply {

@@ -64,9 +64,10 @@ pub(crate) struct Selector {
     /// Names of namespaces; `None`: all.
     pub(super) databases: Option<Vec<Bytes>>,
     pub(super) commands: CommandRules,
-    /// Whether the selector contains a rule of a later release, in which case it grants nothing.
+    /// Whether this ACL selector contains a rule that only a later Kvorum release understands, in which case
+    /// it grants nothing.
     pub(super) is_unknown: bool,
-    /// The rules of later releases, kept so that they are not lost.
+    /// The ACL rules that only a later Kvorum release understands, kept so that they are not lost.
     unknown: Vec<Bytes>,
 }
 
@@ -76,13 +77,13 @@ pub(super) fn has_spaces(text: &[u8]) -> bool {
 }
 
 impl Selector {
-    /// Whether it allows everything.
+    /// Whether the selector allows all commands, keys, channels and namespaces.
     pub(super) fn is_all(&self) -> bool {
         let all = self.all_keys && self.all_channels && self.databases.is_none();
         all && self.commands.is_all() && !self.is_unknown
     }
 
-    /// Applies one rule.
+    /// Applies one ACL rule, such as `allkeys` or `+get`, to this selector.
     pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), BadRule> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {
@@ -116,7 +117,7 @@ impl Selector {
     pub(super) fn apply_stored(&mut self, rule: &[u8]) {
         match (self.apply(rule), rule) {
             (Ok(()), _) => {}
-            // The pattern is redundant.
+            // The pattern is redundant, because the selector already allows all keys or all channels.
             (Err(BadRule::AfterAllKeys | BadRule::AfterAllChannels), _) => {}
             (Err(_), [sign @ (b'+' | b'-'), name @ ..]) => {
                 self.commands.add_any(*sign == b'+', &String::from_utf8_lossy(name));
@@ -155,7 +156,7 @@ impl Selector {
         Ok(())
     }
 
-    /// `db=0,users`.
+    /// Adds the comma-separated namespaces of a rule such as `db=0,users` to the allowed ones.
     fn add_databases(&mut self, names: &[u8]) -> Result<(), BadRule> {
         let mut all = self.databases.clone().unwrap_or_default();
         for name in names.split(|byte| *byte == b',') {
@@ -170,7 +171,7 @@ impl Selector {
         Ok(())
     }
 
-    /// The patterns of keys, as `ACL GETUSER` shows them.
+    /// Returns the key patterns, as `ACL GETUSER` shows them.
     pub(super) fn keys_text(&self) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
@@ -204,7 +205,7 @@ impl Selector {
         }
     }
 
-    /// The rules as `ACL LIST` shows them: applied to a new selector, they give this one.
+    /// Returns the rules as `ACL LIST` shows them. Applying them to a new selector reproduces this one.
     pub(super) fn text(&self) -> Vec<u8> {
         let mut parts = vec![self.keys_text()];
         if !self.all_channels {

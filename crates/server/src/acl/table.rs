@@ -1,7 +1,7 @@
-//! The users with their compiled rights, as of one version.
+//! An immutable snapshot of all users with their compiled rights.
 
 use super::rights::Rights;
-use super::user::{DEFAULT, User, same};
+use super::user::{DEFAULT, User, constant_time_eq};
 use crate::settings::ServerSettings;
 use bytes::Bytes;
 use kvorum_node::Users;
@@ -13,7 +13,7 @@ static ALL: LazyLock<Arc<Rights>> =
     LazyLock::new(|| Arc::new(Rights::new(DEFAULT, &User::with_all_rights(None))));
 
 /// A user with its compiled rights.
-struct Known {
+struct CompiledUser {
     user: User,
     rights: Arc<Rights>,
 }
@@ -23,7 +23,7 @@ struct Known {
 #[derive(Default)]
 pub(crate) struct UserTable {
     pub(crate) version: u64,
-    users: BTreeMap<Bytes, Known>,
+    users: BTreeMap<Bytes, CompiledUser>,
 }
 
 impl UserTable {
@@ -32,7 +32,7 @@ impl UserTable {
         let known = users.rows.iter().map(|(name, rules)| {
             let user = User::stored(&rules.0);
             let rights = Arc::new(Rights::new(&name.0, &user));
-            (name.0.clone(), Known { user, rights })
+            (name.0.clone(), CompiledUser { user, rights })
         });
         UserTable { version: users.version, users: known.collect() }
     }
@@ -51,7 +51,7 @@ impl UserTable {
     }
 
     /// Whether the password of `default` is that of the settings.
-    pub(crate) fn follows_settings(&self) -> bool {
+    pub(crate) fn default_follows_settings(&self) -> bool {
         !self.users.contains_key(DEFAULT)
     }
 
@@ -83,7 +83,7 @@ impl UserTable {
 
     /// The names of all users.
     pub(crate) fn names(&self) -> Vec<Bytes> {
-        let default = self.follows_settings().then(|| Bytes::from_static(DEFAULT));
+        let default = self.default_follows_settings().then(|| Bytes::from_static(DEFAULT));
         let mut names: Vec<_> = self.users.keys().cloned().chain(default).collect();
         names.sort_unstable();
         names
@@ -115,7 +115,7 @@ impl UserTable {
         let fits = match self.users.get(name) {
             Some(known) => known.user.accepts(password),
             None => {
-                let fits = |secret: &str| same(secret.as_bytes(), password);
+                let fits = |secret: &str| constant_time_eq(secret.as_bytes(), password);
                 name == DEFAULT && settings.requirepass.as_deref().is_none_or(fits)
             }
         };
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_of_the_settings_counts_until_the_default_user_is_changed() {
+    fn the_configured_password_applies_until_the_default_user_is_changed() {
         let open = ServerSettings::default();
         let guarded = ServerSettings { requirepass: Some("secret".into()), ..ServerSettings::default() };
         let none = UserTable::default();
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_good_for_a_user_who_is_on() {
+    fn a_certificate_authenticates_only_an_enabled_user() {
         let users = table(&[("ann", "on"), ("bob", "off nopass")]);
         let user = |names: &[&str]| {
             let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 /// The user of new connections.
 pub(crate) const DEFAULT: &[u8] = b"default";
 
-/// Shorter passwords can be guessed from a stolen hash.
+/// The recommended minimum length of a password. Shorter passwords can be guessed from a stolen hash.
 const PASSWORD_BYTES_ADVISED: usize = 16;
 
 /// The SHA-256 of a password in hexadecimal digits.
@@ -23,14 +23,14 @@ pub(crate) fn hash(password: &[u8]) -> String {
 }
 
 /// Compares in constant time, so that the duration does not reveal where the first difference is.
-pub(crate) fn same(secret: &[u8], given: &[u8]) -> bool {
+pub(crate) fn constant_time_eq(secret: &[u8], given: &[u8]) -> bool {
     let differences = secret.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b));
     std::hint::black_box(differences) == 0 && secret.len() == given.len()
 }
 
 /// An invalid rule as it was given, with any password redacted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Refused {
+pub(crate) struct RejectedRule {
     pub(crate) rule: String,
     pub(crate) why: BadRule,
 }
@@ -42,7 +42,7 @@ pub(crate) struct User {
     pub(super) nopass: bool,
     /// The hashes of the passwords.
     passwords: Vec<String>,
-    /// The rules outside of parentheses.
+    /// The user's root selector: the ACL rules that are not enclosed in parentheses.
     pub(super) root: Selector,
     pub(super) others: Vec<Selector>,
 }
@@ -54,7 +54,7 @@ impl User {
         let mut user = User { on: true, nopass: password.is_none(), ..User::default() };
         user.passwords.extend(password.map(|password| hash(password.as_bytes())));
         for rule in [&b"allkeys"[..], b"allchannels", b"allcommands"] {
-            // None of these can fail.
+            // Applying these constant rules cannot fail.
             let _ = user.root.apply(rule);
         }
         user
@@ -67,7 +67,7 @@ impl User {
             [] => {}
             _ if is("on") => self.on = true,
             _ if is("off") => self.on = false,
-            // Payloads of `RESTORE` are always checked.
+            // These Redis rules are accepted and ignored, because payloads of `RESTORE` are always checked.
             _ if is("sanitize-payload") || is("skip-sanitize-payload") => {}
             _ if is("nopass") => (self.nopass, self.passwords) = (true, Vec::new()),
             _ if is("resetpass") => (self.nopass, self.passwords) = (false, Vec::new()),
@@ -91,10 +91,10 @@ impl User {
     }
 
     /// Applies all rules or none.
-    pub(crate) fn apply_all(&mut self, rules: &[Vec<u8>]) -> Result<(), Refused> {
+    pub(crate) fn apply_all(&mut self, rules: &[Vec<u8>]) -> Result<(), RejectedRule> {
         let mut changed = self.clone();
         for rule in rules {
-            changed.apply(rule).map_err(|why| Refused { rule: shown(rule), why })?;
+            changed.apply(rule).map_err(|why| RejectedRule { rule: shown(rule), why })?;
         }
         *self = changed;
         Ok(())
@@ -125,22 +125,27 @@ impl User {
             return self.on;
         }
         let given = hash(password);
-        self.passwords.iter().fold(false, |fits, known| fits | same(known.as_bytes(), given.as_bytes()))
+        self.passwords
+            .iter()
+            .fold(false, |fits, known| fits | constant_time_eq(known.as_bytes(), given.as_bytes()))
     }
 
-    /// The user with these stored rules. Rules of later releases grant nothing.
+    /// Rebuilds a user from its stored ACL rules. Rules that only a later Kvorum release understands grant
+    /// nothing.
     pub(crate) fn stored(rules: &[u8]) -> User {
         let mut user = User::default();
-        for rule in merged(words(rules)).unwrap_or_default() {
+        for rule in merge_selectors(words(rules)).unwrap_or_default() {
             if let [b'(', inner @ .., b')'] = &rule[..] {
                 let mut selector = Selector::default();
-                // A selector without rules grants nothing.
+                // Leave a malformed ACL selector empty, so that it grants nothing.
                 if !words(inner).any(ends_selector) {
                     words(inner).for_each(|rule| selector.apply_stored(rule));
                 }
                 user.others.push(selector);
             } else if user.apply(&rule).is_err() && !matches!(rule.first(), Some(b'<' | b'!')) {
-                // A failed removal of a password is ignored, because that password is not present.
+                // Keep a rule that this release cannot apply, because a later release may have written it. A
+                // failed removal of a password (`<` or `!`) is skipped instead, because that password is not
+                // present.
                 user.root.apply_stored(&rule);
             }
         }
@@ -156,7 +161,7 @@ impl User {
         parts.join(&b' ')
     }
 
-    /// The rules without those about passwords.
+    /// Returns the user's permission rules as text, without its on/off state and its passwords.
     pub(super) fn rules_text(&self) -> Vec<u8> {
         let others = self.others.iter().map(|selector| [&b"("[..], &selector.text(), b")"].concat());
         std::iter::once(self.root.text()).chain(others).collect::<Vec<_>>().join(&b' ')
@@ -194,7 +199,7 @@ fn checked(hash: &[u8]) -> Result<String, BadRule> {
 }
 
 /// Formats a rule for an error message. Passwords are redacted, because errors end up in client logs.
-fn shown(rule: &[u8]) -> String {
+pub(super) fn shown(rule: &[u8]) -> String {
     match rule {
         [sign @ (b'>' | b'<' | b'#' | b'!'), ..] => format!("{}(redacted)", char::from(*sign)),
         _ => String::from_utf8_lossy(rule.get(..128).unwrap_or(rule)).into_owned(),
@@ -207,23 +212,23 @@ pub(crate) fn has_short_password(rules: &[Vec<u8>]) -> bool {
 }
 
 /// Returns whether `name` is a valid user name.
-pub(crate) fn is_name(name: &[u8]) -> bool {
+pub(crate) fn is_valid_user_name(name: &[u8]) -> bool {
     !name.is_empty() && !has_spaces(name)
 }
 
-/// The words of a line.
+/// Splits a line of ACL rules at whitespace.
 pub(super) fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     line.split(|byte| has_spaces(&[*byte])).filter(|word| !word.is_empty())
 }
 
-/// Returns whether a rule is invalid inside a selector. When parsed again it would close the selector, and
-/// the rules after it would apply to the root selector.
+/// Returns whether an ACL rule ends in `)` and is therefore invalid inside a parenthesized selector. When
+/// parsed again it would close the selector, and the rules after it would apply to the root selector.
 fn ends_selector(rule: &[u8]) -> bool {
     rule.ends_with(b")")
 }
 
 /// Joins selectors that span several words. The error is the word that opens an unclosed selector.
-pub(crate) fn merged<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<Vec<u8>>, &'w [u8]> {
+pub(crate) fn merge_selectors<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<Vec<u8>>, &'w [u8]> {
     let mut all = Vec::new();
     // The word that opened a selector, and the selector so far.
     let mut open: Option<(&[u8], Vec<u8>)> = None;
@@ -259,7 +264,7 @@ mod tests {
 
     fn user(rules: &str) -> User {
         let mut user = User::default();
-        user.apply_all(&merged(words(rules.as_bytes())).unwrap()).unwrap();
+        user.apply_all(&merge_selectors(words(rules.as_bytes())).unwrap()).unwrap();
         user
     }
 
@@ -267,7 +272,8 @@ mod tests {
         String::from_utf8(user.text()).unwrap()
     }
 
-    // Compared with the output of Redis 7.0.15. Later versions keep the order of the command rules.
+    // The expected listings of rules were compared with those of Redis 7.0.15. Later versions of Redis keep
+    // the order of the command rules.
     #[test]
     fn rules_are_shown_as_redis_does() {
         let hash = "#2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
@@ -306,10 +312,10 @@ mod tests {
     }
 
     #[test]
-    fn selectors_come_in_one_word_or_several() {
+    fn a_selector_may_span_several_arguments() {
         let merge = |line: &str| {
-            let merged = merged(words(line.as_bytes()));
-            merged.map(|all| all.len()).map_err(<[u8]>::to_vec)
+            let merge_selectors = merge_selectors(words(line.as_bytes()));
+            merge_selectors.map(|all| all.len()).map_err(<[u8]>::to_vec)
         };
         assert_eq!(merge("on (+get ~a) (+set) off"), Ok(4));
         assert_eq!(merge("on ( +get )"), Ok(2));
@@ -319,7 +325,7 @@ mod tests {
     /// Regression: the pattern `a)` closed the selector when the user was loaded from the store, so that
     /// `+set` applied to the keys of the root selector.
     #[test]
-    fn no_rule_of_a_selector_ends_it() {
+    fn a_rule_inside_a_selector_cannot_close_it() {
         let mut user = User::default();
         assert_eq!(user.apply(b"(~a) +set +get)"), Err(BadRule::Syntax));
         assert_eq!(user.apply(b"(+set ~a))"), Err(BadRule::Syntax));
@@ -366,13 +372,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_listed_gives_the_same_user(
+        fn listed_rules_parse_to_the_same_user(
             rules in proptest::collection::vec(rule(), 0..12),
             selector in proptest::collection::vec(rule(), 0..5),
         ) {
             let mut user = User::default();
             for rule in rules {
-                // A pattern after `allkeys` is rejected and changes nothing.
+                // Ignore the result: a key pattern that follows `allkeys` is rejected and changes nothing.
                 let _ = user.apply(rule.as_bytes());
             }
             let _ = user.apply(format!("({})", selector.join(" ")).as_bytes());

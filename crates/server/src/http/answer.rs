@@ -7,32 +7,37 @@ use hyper::{Response, StatusCode};
 use kvorum_node::Error;
 
 /// A short response: a status with a line of text or JSON.
-pub(crate) struct Answer {
+pub(crate) struct ShortResponse {
     pub(super) status: StatusCode,
     pub(super) text: String,
     pub(super) content_type: &'static str,
     pub(super) header: Option<(hyper::header::HeaderName, HeaderValue)>,
 }
 
-impl Answer {
-    pub(super) fn text(status: StatusCode, text: impl Into<String>) -> Answer {
-        Answer { status, text: text.into() + "\n", content_type: "text/plain; charset=utf-8", header: None }
+impl ShortResponse {
+    pub(super) fn text(status: StatusCode, text: impl Into<String>) -> ShortResponse {
+        ShortResponse {
+            status,
+            text: text.into() + "\n",
+            content_type: "text/plain; charset=utf-8",
+            header: None,
+        }
     }
 
-    pub(super) fn json(status: StatusCode, value: &impl serde::Serialize) -> Answer {
+    pub(super) fn json(status: StatusCode, value: &impl serde::Serialize) -> ShortResponse {
         match serde_json::to_string(value) {
-            Ok(text) => Answer { status, text: text + "\n", content_type: JSON, header: None },
-            Err(error) => Answer::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+            Ok(text) => ShortResponse { status, text: text + "\n", content_type: JSON, header: None },
+            Err(error) => ShortResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
         }
     }
 
     /// Converts a text response to JSON of the form `{"error": text}`. A JSON response is returned unchanged.
-    pub(super) fn into_json(self) -> Answer {
+    pub(super) fn into_json(self) -> ShortResponse {
         if self.content_type == JSON {
             return self;
         }
         let body = serde_json::json!({ "error": self.text.trim_end() });
-        Answer { text: format!("{body}\n"), content_type: JSON, ..self }
+        ShortResponse { text: format!("{body}\n"), content_type: JSON, ..self }
     }
 
     pub(super) fn into_response(self) -> Response<Body> {
@@ -47,7 +52,7 @@ impl Answer {
 
     /// The response to an error of the node. 504 means that the write may have happened; every
     /// other status, that it has not.
-    pub(super) fn of(error: &Error) -> Answer {
+    pub(super) fn of(error: &Error) -> ShortResponse {
         let status = match error {
             Error::Busy { .. } | Error::ReadOnly(_) => StatusCode::SERVICE_UNAVAILABLE,
             Error::TooFew { .. } | Error::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
@@ -59,7 +64,7 @@ impl Answer {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let text = if matches!(error, Error::TooFew { .. }) { error.to_string() } else { error.resp() };
-        let mut answer = Answer::text(status, text);
+        let mut answer = ShortResponse::text(status, text);
         if let Error::Busy { retry_after } = error {
             let seconds = HeaderValue::from(retry_after.as_secs().max(1));
             answer.header = Some((RETRY_AFTER, seconds));

@@ -1,16 +1,16 @@
 //! Handles the queries that the servers of other nodes send to this one.
 
-use super::{clients, history, log, slow_log, status};
+use super::routes::{clients, history, log, slow_log, status};
 use crate::shared::Shared;
 use serde_json::Value;
 use std::sync::Arc;
 
 /// Registers the handler for queries from the servers of other nodes.
-pub(crate) fn answer_other_nodes(shared: &Arc<Shared>) {
+pub(crate) fn register_peer_query_handler(shared: &Arc<Shared>) {
     // A weak reference, so that the node does not keep its server alive.
     let server = Arc::downgrade(shared);
     shared.node.answer_servers(move |question| {
-        let shared = server.upgrade().ok_or("its server has ended")?;
+        let shared = server.upgrade().ok_or("the node's server has stopped")?;
         let question = serde_json::from_slice(question).map_err(|error| error.to_string())?;
         let answer = answer(&shared, &question)?;
         serde_json::to_vec(&answer).map_err(|error| error.to_string())
@@ -27,6 +27,6 @@ fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
         Some("log") => Ok(log::own(shared, limit)),
         Some("clients") => Ok(clients::own(shared, limit)),
         Some("disconnect") => Ok(clients::disconnect_here(shared, number("id")).into()),
-        _ => Err("it runs an earlier release, which does not tell this".to_owned()),
+        _ => Err("the node runs an earlier release, which does not support this query".to_owned()),
     }
 }

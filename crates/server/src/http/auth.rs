@@ -4,14 +4,14 @@
 //! user once entered it. Such requests are recognised by `Sec-Fetch-Site`, by `Origin`, and, if the
 //! page's host name was made to resolve to this machine (DNS rebinding), by `Host`.
 
-use super::answer::Answer;
-use super::login::{Login, Visitor, log_in};
+use super::answer::ShortResponse;
+use super::login::{ClientIdentity, Login, log_in};
 use super::{console, home};
+use crate::acl::tokens;
 use crate::acl::{Rights, UserTable};
+use crate::net::stream::Stream;
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
-use crate::stream::Stream;
-use crate::tokens;
 use hyper::header::{
     AUTHORIZATION, CONTENT_RANGE, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, WWW_AUTHENTICATE,
 };
@@ -34,27 +34,27 @@ pub(super) struct TokenLogin(pub(super) Option<tokens::Login>);
 
 /// The authentication state of a connection. Each request carries it as an extension.
 #[derive(Clone, Default)]
-pub(super) struct Access {
+pub(super) struct ConnectionAuth {
     /// Whether only health checks are served, because the client did not present the required certificate.
     is_uncertified: bool,
-    pub(super) visitor: Arc<Visitor>,
+    pub(super) visitor: Arc<ClientIdentity>,
 }
 
-impl Access {
-    pub(super) fn of(stream: &Stream, shared: &Shared) -> Access {
+impl ConnectionAuth {
+    pub(super) fn of(stream: &Stream, shared: &Shared) -> ConnectionAuth {
         let certificates = shared.certificates.as_ref().filter(|_| stream.is_secured());
         let certificates = certificates.map(|known| known.in_use());
         let needs_one = certificates.as_ref().is_some_and(|known| known.needs_client_certificate);
-        Access {
+        ConnectionAuth {
             is_uncertified: needs_one && stream.certificate().is_none(),
-            visitor: Arc::new(Visitor::new(certificates.and_then(|known| known.user_names(stream)))),
+            visitor: Arc::new(ClientIdentity::new(certificates.and_then(|known| known.user_names(stream)))),
         }
     }
 }
 
 /// An authenticated request. Only [`admit`] creates one, and the router accepts nothing else, so no
 /// route can be reached without authentication.
-pub(super) struct Admitted<B> {
+pub(super) struct AuthenticatedRequest<B> {
     head: Parts,
     body: B,
     rights: Arc<Rights>,
@@ -62,7 +62,7 @@ pub(super) struct Admitted<B> {
     pub(super) is_login: bool,
 }
 
-impl<B> Admitted<B> {
+impl<B> AuthenticatedRequest<B> {
     /// The name of the user.
     pub(super) fn user(&self) -> &[u8] {
         self.rights.user()
@@ -74,38 +74,39 @@ impl<B> Admitted<B> {
     }
 }
 
-/// Authenticates a request. The error is the response to send. `generation` is the generation of `settings`
-/// and `users`, or an earlier one.
+/// Authenticates a request. The error is the response to send. `generation` is the change counter of
+/// `settings` and `users`, or an earlier value of it; a cached login is valid only while it stays the same.
 pub(super) fn admit<B>(
     settings: &ServerSettings,
     users: &UserTable,
     generation: u64,
     request: Request<B>,
-) -> Result<Admitted<B>, Answer> {
+) -> Result<AuthenticatedRequest<B>, ShortResponse> {
     let (head, body) = request.into_parts();
-    let access = head.extensions.get::<Access>().cloned().unwrap_or_default();
+    let access = head.extensions.get::<ConnectionAuth>().cloned().unwrap_or_default();
     let is_health_check = matches!(head.uri.path(), "/healthz" | "/readyz");
     if access.is_uncertified && !is_health_check {
         let text = "a client certificate is required: curl --cert FILE --key FILE";
-        return Err(Answer::text(StatusCode::FORBIDDEN, text));
+        return Err(ShortResponse::text(StatusCode::FORBIDDEN, text));
     }
     let host = host(&head)?;
     let (headers, token) = (&head.headers, head.extensions.get::<TokenLogin>());
-    let from = Sender { settings, users, access: &access, generation, headers, host: host.as_deref(), token };
+    let from =
+        RequestOrigin { settings, users, access: &access, generation, headers, host: host.as_deref(), token };
     if !matches!(head.method, Method::GET | Method::HEAD) {
-        from.is_no_foreign_page()?;
+        from.reject_cross_origin()?;
         if head.headers.contains_key(CONTENT_RANGE) {
-            let text = "a part of a value can't be written: send the whole, without Content-Range";
-            return Err(Answer::text(StatusCode::BAD_REQUEST, text));
+            let text = "partial writes are not supported: send the whole value, without Content-Range";
+            return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
         }
     }
-    let (rights, is_login) = match from.may_ask() {
+    let (rights, is_login) = match from.authenticate() {
         Ok(login) => (login.rights, login.is_new),
-        // Probes have no password. They learn only whether the node serves.
+        // Health probes send no password. They learn only whether the node is serving.
         Err(_) if is_health_check => (Arc::default(), false),
         // The console's files hold no data; its login page asks for the password.
         Err(_) if console::has(head.uri.path()) || home::is_asked_for(&head) => (Arc::default(), false),
-        // The password is in the body.
+        // A login request carries its password in the body, so its route checks it.
         Err(refused)
             if head.uri.path() == "/v1/session"
                 && head.method == Method::POST
@@ -115,13 +116,13 @@ pub(super) fn admit<B>(
         }
         Err(refused) => return Err(refused),
     };
-    Ok(Admitted { head, body, rights, is_login })
+    Ok(AuthenticatedRequest { head, body, rights, is_login })
 }
 
 /// The authority that the request is for. An absolute URI takes precedence over `Host`, of which
 /// HTTP/1.1 requires exactly one (RFC 9112, section 3.2).
-fn host(head: &Parts) -> Result<Option<String>, Answer> {
-    let bad = |text: &str| Err(Answer::text(StatusCode::BAD_REQUEST, text));
+fn host(head: &Parts) -> Result<Option<String>, ShortResponse> {
+    let bad = |text: &str| Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
     match head.headers.get_all(HOST).iter().count() {
         0 if head.version == Version::HTTP_11 => return bad("the Host header is missing"),
         0 | 1 => {}
@@ -130,50 +131,53 @@ fn host(head: &Parts) -> Result<Option<String>, Answer> {
     let named = text(&head.headers, &HOST)?;
     let is_host = |name: &String| name.is_empty() || !name.contains('@') && name.parse::<Authority>().is_ok();
     if !named.as_ref().is_none_or(is_host) {
-        return bad("the Host header names no host");
+        return bad("the Host header is not a valid host");
     }
     Ok(head.uri.authority().map(|name| name.as_str().to_ascii_lowercase()).or(named))
 }
 
-fn text(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>, Answer> {
+fn text(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>, ShortResponse> {
     let Some(value) = headers.get(name) else { return Ok(None) };
-    let text =
-        value.to_str().map_err(|_| Answer::text(StatusCode::BAD_REQUEST, format!("{name} is no text")))?;
+    let text = value
+        .to_str()
+        .map_err(|_| ShortResponse::text(StatusCode::BAD_REQUEST, format!("{name} is not valid text")))?;
     Ok(Some(text.to_ascii_lowercase()))
 }
 
 /// The headers that say where a request comes from.
-struct Sender<'r> {
+struct RequestOrigin<'r> {
     settings: &'r ServerSettings,
     users: &'r UserTable,
-    access: &'r Access,
+    access: &'r ConnectionAuth,
     generation: u64,
     headers: &'r HeaderMap,
     host: Option<&'r str>,
     token: Option<&'r TokenLogin>,
 }
 
-impl Sender<'_> {
+impl RequestOrigin<'_> {
     /// Refuses requests that a page of another origin has sent.
-    fn is_no_foreign_page(&self) -> Result<(), Answer> {
-        let foreign = |text: String| Err(Answer::text(StatusCode::FORBIDDEN, text));
+    fn reject_cross_origin(&self) -> Result<(), ShortResponse> {
+        let foreign = |text: String| Err(ShortResponse::text(StatusCode::FORBIDDEN, text));
         if text(self.headers, &FETCH_SITE)?.as_deref() == Some("cross-site") {
-            return foreign("a page of another site may not do this".into());
+            return foreign("cross-site requests are not allowed".into());
         }
         let Some(origin) = text(self.headers, &ORIGIN)? else { return Ok(()) };
         let from = origin.split_once("://").map(|(_, authority)| authority);
         let listed = |from: &str| self.settings.http_hosts.iter().any(|host| host.eq_ignore_ascii_case(from));
-        // The same authority, or that of a proxy in front of this server.
+        // Accept an origin that equals the request's host, or that is listed as a proxy in front of this
+        // server.
         if from.is_some() && (from == self.host || from.is_some_and(listed)) {
             return Ok(());
         }
         foreign(format!(
-            "a page of {origin} may not do this. If a proxy serves this server under that name, add it to http_hosts (--http-hosts NAME)"
+            "requests from the origin {origin} are not allowed. If a proxy serves this server under that name, add it to http_hosts (--http-hosts NAME)"
         ))
     }
 
-    /// Finds the user. Without a password, requires that the request is meant for this server.
-    fn may_ask(&self) -> Result<Login, Answer> {
+    /// Identifies the user of the request. If that user needs no password, also checks that the request's
+    /// host names this server.
+    fn authenticate(&self) -> Result<Login, ShortResponse> {
         let header = self.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
         let found = match self.token {
             Some(TokenLogin(login)) => login.as_ref().and_then(|login| self.named(&login.user)),
@@ -181,7 +185,7 @@ impl Sender<'_> {
         };
         let Some(login) = found else { return Err(self.unauthorized()) };
         if login.is_open {
-            self.is_for_this_server()?;
+            self.check_host()?;
         }
         if login.is_new {
             self.access.visitor.keep(self.generation, header, &login);
@@ -189,31 +193,32 @@ impl Sender<'_> {
         Ok(login)
     }
 
-    /// Returns the login for the user of a token.
+    /// Returns the login for `user`, whom a session token has identified, or `None` if that user does not
+    /// exist.
     fn named(&self, user: &[u8]) -> Option<Login> {
         let rights = self.users.rights(user)?;
         Some(Login { rights, is_open: self.users.is_open_for(self.settings, user), is_new: false })
     }
 
     /// Refuses requests that a foreign page may have made a browser send.
-    fn is_for_this_server(&self) -> Result<(), Answer> {
+    fn check_host(&self) -> Result<(), ShortResponse> {
         if let Some(host) = self.host
             && !is_own(self.settings, name_of(host))
         {
             let text = format!(
-                "Host {host} is not this server's. Without a password HTTP answers to localhost and plain addresses only: set one \
+                "Host {host} is not allowed. Without a password, HTTP accepts only localhost and IP addresses: set a password \
                  (--requirepass SECRET)"
             );
-            return Err(Answer::text(StatusCode::FORBIDDEN, text));
+            return Err(ShortResponse::text(StatusCode::FORBIDDEN, text));
         }
-        self.is_no_foreign_origin()
+        self.reject_cross_origin_read()
     }
 
     /// Returns a 401 response. It triggers the browser's password dialog only if a person opened the address,
     /// not if a script sent the request.
-    fn unauthorized(&self) -> Answer {
+    fn unauthorized(&self) -> ShortResponse {
         let text = if self.token.is_some() {
-            "this session is over: log in again"
+            "this session has ended: log in again"
         } else if !self.headers.contains_key(AUTHORIZATION) && self.access.visitor.has_certificate() {
             "the client certificate names no user: a password is required, Basic, or Bearer for the user default"
         } else {
@@ -221,15 +226,15 @@ impl Sender<'_> {
         };
         let is_script = self.headers.get(FETCH_DEST).is_some_and(|wanted| wanted == "empty");
         let scheme = if is_script { "Bearer" } else { "Basic realm=\"kvorum\"" };
-        let mut answer = Answer::text(StatusCode::UNAUTHORIZED, text);
+        let mut answer = ShortResponse::text(StatusCode::UNAUTHORIZED, text);
         answer.header = Some((WWW_AUTHENTICATE, HeaderValue::from_static(scheme)));
         answer
     }
 
-    /// Without a password, pages of other origins may not read either. Links from them are followed
-    /// without `Origin`, and work.
-    fn is_no_foreign_origin(&self) -> Result<(), Answer> {
-        if self.headers.contains_key(ORIGIN) { self.is_no_foreign_page() } else { Ok(()) }
+    /// Refuses reads by pages of other origins, as is necessary when no password is required. Links from such
+    /// pages still work, because browsers follow them without sending `Origin`.
+    fn reject_cross_origin_read(&self) -> Result<(), ShortResponse> {
+        if self.headers.contains_key(ORIGIN) { self.reject_cross_origin() } else { Ok(()) }
     }
 }
 
@@ -248,7 +253,8 @@ fn name_of(authority: &str) -> &str {
     authority.split_once(':').map_or(authority, |(name, _)| name)
 }
 
-/// Host names that no attacker can make resolve to this server.
+/// Returns whether a host name is known to refer to this server, so that it cannot be an attacker's name used
+/// for DNS rebinding.
 fn is_own(settings: &ServerSettings, name: &str) -> bool {
     name == "localhost"
         || name.ends_with(".localhost")
@@ -326,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_is_asked_for_everywhere_but_at_healthz() {
+    fn the_password_is_required_except_for_health_checks() {
         let guarded = ServerSettings { requirepass: Some("secret".into()), ..ServerSettings::default() };
         assert_eq!(status_of(&guarded, "GET /get", &[("host", "localhost")]), 401);
         assert_eq!(status_of(&guarded, "GET /metrics", &[("host", "localhost")]), 401);
@@ -334,11 +340,11 @@ mod tests {
         let with = |header: &str| {
             status_of(&guarded, "GET /get", &[("host", "localhost"), ("authorization", header)])
         };
-        // Basic: default:secret and :secret.
+        // The `Basic` values encode `default:secret` and `:secret`.
         for fits in ["Bearer secret", "bearer secret", "Basic ZGVmYXVsdDpzZWNyZXQ=", "Basic OnNlY3JldA=="] {
             assert_eq!(with(fits), 200, "{fits}");
         }
-        // The last one: admin:secret.
+        // The last `Basic` value encodes `admin:secret`.
         for wrong in
             ["Bearer secre", "Bearer secrets", "Basic !!", "Basic", "Digest secret", "Basic YWRtaW46c2VjcmV0"]
         {
@@ -347,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn one_host_is_named_and_no_part_of_a_value_is_written() {
+    fn an_invalid_host_header_and_partial_writes_are_rejected() {
         let open = ServerSettings::default();
         assert_eq!(status_of(&open, "GET /get", &[]), 400);
         assert_eq!(status_of(&open, "GET /healthz", &[]), 400);

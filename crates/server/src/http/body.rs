@@ -11,19 +11,19 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Part of a complete body that is passed to the connection at once. Smaller parts let the
-/// reservation follow what is really unsent.
+/// The number of bytes of an in-memory body that are passed to the connection at once. Small frames let the
+/// memory reservation shrink as the body is sent.
 const FRAME_BYTES: usize = 256 << 10;
 
 /// A response's body.
 pub(crate) enum Body {
-    /// The unsent rest, with its memory reservation.
+    /// A body that is entirely in memory: its unsent bytes, and their memory reservation.
     Full(Bytes, Option<Reservation>),
     /// A sequence of frames. HTTP/1.1 sends each as one chunk, unless the total length is known.
     Stream {
-        /// The frames.
+        /// The stream that produces the frames of the response body.
         stream: Stream,
-        /// Remaining bytes, if known.
+        /// The number of bytes of the response body that are still to be sent, if it is known.
         rest_bytes: Option<u64>,
     },
 }
@@ -34,14 +34,15 @@ pub(crate) enum Stream {
     Over,
 }
 
-/// The source of a stream.
+/// The source of a streamed response body: a key range, a backup or a long JSON text.
 pub(crate) enum Source {
     Range(Range),
     Backup(Box<Backup>),
     Text(Box<JsonText>),
 }
 
-/// The next frame, and the source for those after it; no source ends the stream.
+/// The next frame of a stream, and the source of the remaining frames, which is `None` at the end of the
+/// stream.
 type Next = (Option<Result<Bytes, Error>>, Option<Source>);
 
 impl Body {
@@ -57,22 +58,23 @@ impl Body {
                 reservation.set(bytes.len());
                 Body::Full(bytes, Some(reservation))
             }
-            // A stream reads on only when the client has taken the previous frame.
+            // A streamed body needs no memory reservation, because it reads its next frame only when the
+            // client has taken the previous one.
             stream @ Body::Stream { .. } => stream,
         }
     }
 
-    /// JSON with long values.
+    /// Creates a body that streams a JSON response, encoding its long values as the client reads.
     pub(super) fn text(text: JsonText) -> Body {
         Body::Stream { stream: Stream::of(Source::Text(Box::new(text))), rest_bytes: None }
     }
 
-    /// A stream of `key\nvalue`.
+    /// Creates a body that streams the entries of a key range, each as the key, a newline and the value.
     pub(crate) fn entries(range: Range) -> Body {
         Body::Stream { stream: Stream::of(Source::Range(range)), rest_bytes: None }
     }
 
-    /// A backup.
+    /// Creates a body that streams a backup.
     pub(crate) fn backup(backup: Backup) -> Body {
         let rest_bytes = Some(backup.stream_bytes());
         Body::Stream { stream: Stream::of(Source::Backup(Box::new(backup))), rest_bytes }
@@ -90,7 +92,7 @@ async fn next(source: Source) -> Next {
             let read = tokio::task::spawn_blocking(move || (backup.next_piece(), backup)).await;
             match read {
                 Ok((piece, backup)) => (piece.transpose(), Some(Source::Backup(backup))),
-                Err(error) => (Some(Err(Error::Storage(format!("reading the backup ended: {error}")))), None),
+                Err(error) => (Some(Err(Error::Storage(format!("cannot read the backup: {error}")))), None),
             }
         }
     }

@@ -1,7 +1,7 @@
 //! `If-Match` and `If-None-Match` (RFC 9110, section 13): lists of entity tags. Kvorum's tags are
 //! versions in quotes; any other tag matches nothing.
 
-use super::answer::Answer;
+use super::answer::ShortResponse;
 use hyper::StatusCode;
 use hyper::header::{ETAG, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use kvorum_model::parse_u64;
@@ -24,27 +24,28 @@ enum Tags {
 #[derive(Debug, PartialEq)]
 struct Tag {
     weak: bool,
-    /// `None`: not a tag of Kvorum.
+    /// The version that the entity tag names, or `None` if it is not one of Kvorum's tags.
     version: Option<u64>,
 }
 
 /// The conditions in a form that a single command can check.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Demand {
+pub(super) enum WriteCondition {
     Nothing,
-    /// The key must have this version; 0: be absent.
+    /// The key must have this version. Version 0 means that the key must not exist.
     Version(u64),
     Exists,
-    /// The version must be read first and compared.
+    /// No single command can check the conditions, so the key's version must be read and compared before the
+    /// write.
     Compared,
 }
 
 impl Conditions {
-    pub(super) fn of(headers: &HeaderMap) -> Result<Conditions, Answer> {
+    pub(super) fn of(headers: &HeaderMap) -> Result<Conditions, ShortResponse> {
         Ok(Conditions { matching: tags(headers, &IF_MATCH)?, other_than: tags(headers, &IF_NONE_MATCH)? })
     }
 
-    /// Requires this version; 0: that the key is absent.
+    /// Returns the conditions that require the key to have `version`, or not to exist if `version` is 0.
     pub(super) fn is_version(version: u64) -> Conditions {
         let tag = Tag { weak: false, version: Some(version) };
         Conditions { matching: Some(Tags::These(vec![tag])), other_than: None }
@@ -68,17 +69,18 @@ impl Conditions {
         }
     }
 
-    /// The condition for the command that writes.
-    pub(super) fn demand(&self) -> Demand {
+    /// Converts the request's `If-Match` and `If-None-Match` headers to a condition that the write command
+    /// can check.
+    pub(super) fn demand(&self) -> WriteCondition {
         match (&self.matching, &self.other_than) {
-            (None, None) => Demand::Nothing,
-            (Some(Tags::Any), None) => Demand::Exists,
-            (None, Some(Tags::Any)) => Demand::Version(0),
+            (None, None) => WriteCondition::Nothing,
+            (Some(Tags::Any), None) => WriteCondition::Exists,
+            (None, Some(Tags::Any)) => WriteCondition::Version(0),
             (Some(Tags::These(tags)), None) => match tags.as_slice() {
-                [Tag { weak: false, version: Some(version) }] => Demand::Version(*version),
-                _ => Demand::Compared,
+                [Tag { weak: false, version: Some(version) }] => WriteCondition::Version(*version),
+                _ => WriteCondition::Compared,
             },
-            _ => Demand::Compared,
+            _ => WriteCondition::Compared,
         }
     }
 }
@@ -89,14 +91,15 @@ impl Tag {
     }
 }
 
-/// The tags in all lines of a header.
-fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Answer> {
+/// Parses the entity tags in all lines of the header `name` (`If-Match` or `If-None-Match`). Returns `None`
+/// if the header is absent.
+fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, ShortResponse> {
     let mut all = None;
     for line in headers.get_all(name) {
         let parsed = if line == "*" { Some(Tags::Any) } else { list(line.as_bytes()).map(Tags::These) };
         let parsed = parsed.ok_or_else(|| {
-            let text = format!("{name} is * or a list of tags in quotes, as ETag gives them");
-            Answer::text(StatusCode::BAD_REQUEST, text)
+            let text = format!("{name} must be * or a list of quoted tags, as returned in ETag");
+            ShortResponse::text(StatusCode::BAD_REQUEST, text)
         })?;
         all = Some(match (all, parsed) {
             (Some(Tags::These(mut known)), Tags::These(more)) => {
@@ -133,9 +136,9 @@ fn list(line: &[u8]) -> Option<Vec<Tag>> {
 }
 
 /// Returns a 412 response with the current version of the key.
-pub(super) fn conflict(version: &str) -> Answer {
-    let body = json!({ "error": "the key has another version", "version": version });
-    let mut answer = Answer::json(StatusCode::PRECONDITION_FAILED, &body);
+pub(super) fn conflict(version: &str) -> ShortResponse {
+    let body = json!({ "error": "the key does not have the expected version", "version": version });
+    let mut answer = ShortResponse::json(StatusCode::PRECONDITION_FAILED, &body);
     if version != "0" {
         answer.header = HeaderValue::from_str(&format!("\"{version}\"")).ok().map(|tag| (ETAG, tag));
     }
@@ -169,7 +172,7 @@ mod tests {
             ("\"abc\"", 7, false, true),
             ("\"a,b\", \"7\"", 7, true, false),
             ("\"0\"", 0, false, true),
-            // A weak tag is sufficient for "unchanged", but not for writing.
+            // A weak entity tag matches in `If-None-Match`, but never in `If-Match`.
             ("W/\"7\"", 7, false, false),
         ] {
             assert_eq!(holds(IF_MATCH, value, version), matched, "If-Match: {value} at {version}");
@@ -183,17 +186,17 @@ mod tests {
     }
 
     #[test]
-    fn one_command_holds_to_what_it_can() {
+    fn simple_conditions_are_checked_by_a_single_command() {
         let demand = |lines: &[_]| of(lines).unwrap().demand();
-        assert_eq!(demand(&[]), Demand::Nothing);
-        assert_eq!(demand(&[(IF_MATCH, "*")]), Demand::Exists);
-        assert_eq!(demand(&[(IF_MATCH, "\"7\"")]), Demand::Version(7));
-        assert_eq!(demand(&[(IF_NONE_MATCH, "*")]), Demand::Version(0));
-        assert_eq!(Conditions::is_version(7).demand(), Demand::Version(7));
+        assert_eq!(demand(&[]), WriteCondition::Nothing);
+        assert_eq!(demand(&[(IF_MATCH, "*")]), WriteCondition::Exists);
+        assert_eq!(demand(&[(IF_MATCH, "\"7\"")]), WriteCondition::Version(7));
+        assert_eq!(demand(&[(IF_NONE_MATCH, "*")]), WriteCondition::Version(0));
+        assert_eq!(Conditions::is_version(7).demand(), WriteCondition::Version(7));
         for compared in ["\"1\", \"2\"", "\"abc\"", "W/\"7\""] {
-            assert_eq!(demand(&[(IF_MATCH, compared)]), Demand::Compared, "{compared}");
+            assert_eq!(demand(&[(IF_MATCH, compared)]), WriteCondition::Compared, "{compared}");
         }
-        assert_eq!(demand(&[(IF_NONE_MATCH, "\"7\"")]), Demand::Compared);
-        assert_eq!(demand(&[(IF_MATCH, "*"), (IF_NONE_MATCH, "\"7\"")]), Demand::Compared);
+        assert_eq!(demand(&[(IF_NONE_MATCH, "\"7\"")]), WriteCondition::Compared);
+        assert_eq!(demand(&[(IF_MATCH, "*"), (IF_NONE_MATCH, "\"7\"")]), WriteCondition::Compared);
     }
 }

@@ -1,7 +1,7 @@
 //! `/console`: the static files of the web console. They contain no data, so they need no password; the API
 //! that they call does.
 
-use super::answer::Answer;
+use super::answer::ShortResponse;
 use super::body::Body;
 use super::home;
 use crate::settings::{ConsoleAccess, ServerSettings};
@@ -41,8 +41,11 @@ static FILES: &[File] = files! {
     "activity.js"
     "api.js"
     "bytes.js"
+    "change.js"
     "chart.js"
     "connection.js"
+    "consumers.js"
+    "create.js"
     "data.js"
     "edit.js"
     "elements.js"
@@ -58,15 +61,18 @@ static FILES: &[File] = files! {
     "namespaces.js"
     "nodes.js"
     "overview.js"
+    "paging.js"
     "parts.js"
     "prefix.js"
     "prompt.js"
     "reply.js"
     "route.js"
+    "search.js"
     "session.js"
     "shards.js"
     "status.js"
     "text.js"
+    "types.js"
     "undo.js"
     "value.js"
     "vendor/htm/standalone.module.js"
@@ -80,13 +86,14 @@ pub(super) fn has(path: &str) -> bool {
 }
 
 /// Serves one of the console's files. `/` redirects browsers to the console.
-pub(super) fn answer(settings: &ServerSettings, head: &Parts) -> Result<Response<Body>, Answer> {
+pub(super) fn answer(settings: &ServerSettings, head: &Parts) -> Result<Response<Body>, ShortResponse> {
     if settings.console == ConsoleAccess::Off {
         let text = "this server has no console (console = off); /v1/openapi.json describes its API";
-        return Err(Answer::text(StatusCode::NOT_FOUND, text));
+        return Err(ShortResponse::text(StatusCode::NOT_FOUND, text));
     }
     if head.method != Method::GET {
-        let mut answer = Answer::text(StatusCode::METHOD_NOT_ALLOWED, "this path takes GET, HEAD");
+        let mut answer =
+            ShortResponse::text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET, HEAD");
         answer.header = Some((ALLOW, HeaderValue::from_static("GET, HEAD")));
         return Err(answer);
     }
@@ -98,7 +105,8 @@ pub(super) fn answer(settings: &ServerSettings, head: &Parts) -> Result<Response
         path => path.strip_prefix("/console/").unwrap_or_default(),
     };
     let file = FILES.iter().find(|file| file.name == name);
-    let file = file.ok_or_else(|| Answer::text(StatusCode::NOT_FOUND, "the console has no such file"))?;
+    let file =
+        file.ok_or_else(|| ShortResponse::text(StatusCode::NOT_FOUND, "the console has no such file"))?;
     let bytes = file.bytes();
     let tag = format!("\"{:016x}\"", xxh3_64(&bytes));
     let is_known = |tags: &HeaderValue| tags.to_str().is_ok_and(|tags| tags.contains(&tag));
@@ -192,7 +200,7 @@ mod tests {
     fn all_files_are_served_and_small() {
         let mut there = BTreeSet::new();
         names_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("console"), "", &mut there);
-        // Types and licences are for people who read the source.
+        // Type declarations and licences are not served: they are only for people who read the source.
         there
             .retain(|name| !name.ends_with(".d.ts") && !name.ends_with(".json") && !name.contains("LICENSE"));
         assert_eq!(FILES.iter().map(|file| file.name.to_owned()).collect::<BTreeSet<_>>(), there);
@@ -203,7 +211,7 @@ mod tests {
     /// Without preloading, the browser discovers a module only from its importer, which costs one round trip
     /// after another.
     #[test]
-    fn the_page_names_all_modules() {
+    fn the_page_preloads_all_modules() {
         let page = FILES.iter().find(|file| file.name == "index.html").map(|file| file.embedded).unwrap();
         let page = std::str::from_utf8(page).unwrap();
         let named: BTreeSet<&str> = page
@@ -218,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn libraries_are_as_published() {
+    fn vendored_libraries_are_unmodified() {
         let vendored = FILES.iter().filter(|file| file.name.starts_with("vendor/"));
         for file in vendored {
             let hash: String =

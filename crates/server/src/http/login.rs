@@ -2,7 +2,7 @@
 //! certificate, otherwise `default`. A connection caches its last login, so that later requests need not hash
 //! the password.
 
-use crate::acl::{DEFAULT, Rights, UserTable, same};
+use crate::acl::{DEFAULT, Rights, UserTable, constant_time_eq};
 use crate::settings::ServerSettings;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -27,16 +27,16 @@ struct Accepted {
 
 /// The identity of a connection's client.
 #[derive(Default)]
-pub(super) struct Visitor {
+pub(super) struct ClientIdentity {
     /// The user names in the client's certificate, or `None` if the client presented no certificate or
     /// certificate authentication is disabled.
     user_names: Option<Vec<String>>,
     accepted: Mutex<Option<Accepted>>,
 }
 
-impl Visitor {
-    pub(super) fn new(user_names: Option<Vec<String>>) -> Visitor {
-        Visitor { user_names, accepted: Mutex::default() }
+impl ClientIdentity {
+    pub(super) fn new(user_names: Option<Vec<String>>) -> ClientIdentity {
+        ClientIdentity { user_names, accepted: Mutex::default() }
     }
 
     /// Returns whether the client presented a certificate that is used for authentication.
@@ -44,14 +44,15 @@ impl Visitor {
         self.user_names.is_some()
     }
 
-    /// The login with the same header, if neither users nor settings have changed since then.
+    /// Returns the connection's cached login if it was made with the same `Authorization` header, and neither
+    /// the users nor the settings have changed since.
     fn find(&self, generation: u64, header: Option<&[u8]>) -> Option<Login> {
         let accepted = self.accepted.lock();
         let known = accepted.as_ref().filter(|known| known.generation == generation)?;
         let is_same = match (&known.header, header) {
             // Several users may share a connection through a proxy. Compare in constant time, so that none
             // can guess another's header.
-            (Some(known), Some(given)) => same(known, given),
+            (Some(known), Some(given)) => constant_time_eq(known, given),
             (known, given) => known.is_none() && given.is_none(),
         };
         is_same.then(|| known.login.clone())
@@ -67,7 +68,7 @@ impl Visitor {
 /// Authenticates a request. Returns `None` if the credentials match no user.
 pub(super) fn log_in(
     (settings, users): (&ServerSettings, &UserTable),
-    (visitor, generation): (&Visitor, u64),
+    (visitor, generation): (&ClientIdentity, u64),
     header: Option<&[u8]>,
 ) -> Option<Login> {
     if let Some(login) = visitor.find(generation, header) {
@@ -103,16 +104,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_is_remembered_until_something_changes() {
+    fn a_login_is_cached_until_users_or_settings_change() {
         let secret = |text: &str| ServerSettings { requirepass: Some(text.into()), ..Default::default() };
-        let (visitor, users) = (Visitor::default(), UserTable::default());
+        let (visitor, users) = (ClientIdentity::default(), UserTable::default());
         let ask = |settings: &ServerSettings, generation, header: &str| {
             let found = log_in((settings, &users), (&visitor, generation), Some(header.as_bytes()));
             found.inspect(|login| visitor.keep(generation, Some(header.as_bytes()), login))
         };
         let (first, second) = (secret("first"), secret("second"));
         assert!(ask(&first, 1, "Bearer first").unwrap().is_new);
-        // The cached login is not checked again, so the new password takes effect only with a new generation.
+        // The cached login is not checked again, so the new password takes effect only when the settings'
+        // change counter, the second argument, increases.
         assert!(!ask(&second, 1, "Bearer first").unwrap().is_new);
         assert!(ask(&second, 2, "Bearer first").is_none());
         assert!(ask(&first, 1, "Bearer firsu").is_none() && ask(&first, 1, "Bearer").is_none());
@@ -120,10 +122,10 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_its_user_or_no_user() {
+    fn a_certificate_that_names_no_user_does_not_fall_back_to_default() {
         let users = UserTable::default();
         let ask = |name: &str, header: Option<&[u8]>| {
-            let visitor = Visitor::new(Some(vec![name.to_owned()]));
+            let visitor = ClientIdentity::new(Some(vec![name.to_owned()]));
             log_in((&ServerSettings::default(), &users), (&visitor, 0), header).is_some()
         };
         assert!(ask("default", None) && !ask("ann", None));

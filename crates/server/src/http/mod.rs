@@ -3,28 +3,14 @@
 mod answer;
 mod answering;
 mod auth;
-mod backup;
-mod batch;
 mod body;
-mod clients;
-mod cluster;
-mod command_list;
-mod commands;
 mod conditions;
 mod consistency;
 mod console;
-mod entity;
 mod execute;
-mod folders;
-mod health;
-mod history;
 mod home;
-mod hot_keys;
-mod json;
-mod keys;
-mod log;
+mod json_input;
 mod login;
-mod namespaces;
 mod once;
 mod other_nodes;
 mod permit;
@@ -32,27 +18,21 @@ pub(crate) mod probes;
 mod query;
 mod request_times;
 mod routes;
-mod session;
-mod slow_log;
-mod status;
-mod strings;
 mod text;
 mod trace;
 mod upload;
-mod write_timeout;
-mod writing;
 
-use crate::audit;
-use crate::counters;
-use crate::local::Local;
+use crate::acl::audit;
+use crate::base::counters;
 use crate::memory::{Account, Reservation};
+use crate::net::local::WorkerState;
+use crate::net::stream::Stream;
+use crate::net::write_timeout::WriteTimeout;
 use crate::shared::Shared;
-use crate::stream::Stream;
-use answer::Answer;
-pub(crate) use answering::answer_other_nodes;
-use auth::Access;
+use answer::ShortResponse;
+pub(crate) use answering::register_peer_query_handler;
+use auth::ConnectionAuth;
 use body::Body;
-pub(crate) use execute::run_own;
 use hyper::header::{
     AUTHORIZATION, CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
     X_CONTENT_TYPE_OPTIONS,
@@ -61,12 +41,13 @@ use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 pub(crate) use request_times::RequestTimes;
+use routes::session;
+use routes::slow_log;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use trace::Traced;
 use upload::Upload;
-pub(crate) use write_timeout::WriteTimeout;
 
 /// Timeout for the headers of a request, counted from the last response, and so the idle timeout.
 const IDLE_WITHIN: Duration = Duration::from_secs(75);
@@ -82,9 +63,14 @@ const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(100);
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 
 /// Serves a connection until either side ends it.
-pub(crate) async fn serve(stream: Stream, shared: Arc<Shared>, local: Arc<Local>, account: Arc<Account>) {
+pub(crate) async fn serve(
+    stream: Stream,
+    shared: Arc<Shared>,
+    local: Arc<WorkerState>,
+    account: Arc<Account>,
+) {
     let stopping = shared.shutdown.clone();
-    let access = Access::of(&stream, &shared);
+    let access = ConnectionAuth::of(&stream, &shared);
     let service = hyper::service::service_fn(|request: Request<hyper::body::Incoming>| {
         let (shared, local, account) = (Arc::clone(&shared), Arc::clone(&local), Arc::clone(&account));
         let access = access.clone();
@@ -113,21 +99,24 @@ pub(crate) async fn serve(stream: Stream, shared: Arc<Shared>, local: Arc<Local>
 /// Handles a request and records it in the metrics, the slow log and, if its login fails, the audit log.
 async fn answer_and_record(
     shared: &Arc<Shared>,
-    access: Access,
+    access: ConnectionAuth,
     account: &Account,
     request: Request<Upload>,
 ) -> Response<Body> {
     counters::add(&shared.counters.requests, 1);
-    let begun = crate::time::now();
+    let begun = crate::base::time::now();
     let (route, method) = (routes::pattern(request.uri().path()), request.method().clone());
     let is_login = route == routes::SESSION && method == Method::POST;
     let gives_password = is_login || request.headers().contains_key(AUTHORIZATION);
     let (uri, traced) = (request.uri().clone(), Traced::of(request.headers()));
+    let skips_slow_log = request.headers().get("kvorum-slow-log").is_some_and(|value| value == "skip");
     let response = traced.answer(answer(shared, access, account, request)).await;
-    let finished = slow_log::Finished { route, method: &method, uri: &uri, traced: &traced };
-    slow_log::note(shared, &finished, account.peer(), begun.elapsed());
+    if !skips_slow_log {
+        let finished = slow_log::Finished { route, method: &method, uri: &uri, traced: &traced };
+        slow_log::note(shared, &finished, account.peer(), begun.elapsed());
+    }
     if gives_password && response.status() == StatusCode::UNAUTHORIZED {
-        shared.logins.fail(account.peer().ip(), crate::time::now());
+        shared.logins.fail(account.peer().ip(), crate::base::time::now());
         let event = audit::Event::new("login_failed").with("client", account.peer().to_string());
         shared.audit.add(event.with("protocol", "http"));
         tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
@@ -143,19 +132,35 @@ fn protocol() -> http1::Builder {
     protocol
 }
 
+/// Waits until the node has caught up with changes to users. The routes that show the state of a node that
+/// cannot reach its cluster do not wait.
+async fn wait_for_users(shared: &Shared, path: &str) -> Result<(), ShortResponse> {
+    let shows_state = probes::PATHS.contains(&path)
+        || matches!(path, "/" | "/v1/status" | "/v1/cluster")
+        || path.starts_with("/console");
+    if shows_state || shared.acl.trust.wait().await && !shared.acl.is_awaited() {
+        return Ok(());
+    }
+    Err(ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::trust::NO_USERS))
+}
+
 async fn answer(
     shared: &Arc<Shared>,
-    access: Access,
+    access: ConnectionAuth,
     account: &Account,
     mut request: Request<Upload>,
 ) -> Response<Body> {
-    let speaks_json = routes::speaks_json(request.uri().path());
+    let uses_json_errors = routes::uses_json_errors(request.uri().path());
+    let in_its_form = |refusal: ShortResponse| if uses_json_errors { refusal.into_json() } else { refusal };
+    if let Err(refusal) = wait_for_users(shared, request.uri().path()).await {
+        return in_its_form(refusal).into_response();
+    }
     request.extensions_mut().insert(access);
     if let Some(login) = session::of_token(shared, request.headers()) {
         request.extensions_mut().insert(login);
     }
-    // Read the generation before the settings and users, so that a cached login is never tagged with a newer
-    // generation than the data that it was checked against.
+    // Read the change counter of the settings and users before the data itself, so that a cached login is
+    // never tagged with a newer counter value than the data that it was checked against.
     let generation = shared.generation();
     let answered = match auth::admit(&shared.settings(), &shared.acl.table(), generation, request) {
         Ok(admitted) => {
@@ -168,7 +173,6 @@ async fn answer(
         }
         Err(refused) => Err(refused),
     };
-    let in_its_form = |refusal: Answer| if speaks_json { refusal.into_json() } else { refusal };
     let mut response = answered.unwrap_or_else(|refusal| in_its_form(refusal).into_response());
     // Values may be any bytes, and a browser must not interpret them as a page.
     let headers = response.headers_mut();

@@ -1,31 +1,33 @@
-//! `Idempotency-Key`: a request with such a key is executed once, however often it is sent.
+//! `Idempotency-Key`: a request with this header is executed once, however often it is sent.
 //!
-//! The shard of the request's keys remembers its outcome. Another request with the same idempotency
-//! key may belong to another shard, which does not know the first one. So each idempotency key is
-//! claimed first, in a shard that depends on it alone.
+//! The shard that holds the request's data remembers its outcome. A different request that reuses the
+//! idempotency key may go to another shard, which does not know the first request. So each idempotency key is
+//! first claimed in a shard that is chosen by the idempotency key alone.
 
-use super::answer::Answer;
+use super::answer::ShortResponse;
 use super::execute::{Job, run};
 use crate::shared::Shared;
 use kvorum_node::{Consistency, Mode, NamespaceId};
 use xxhash_rust::xxh3::Xxh3;
 
-/// Prefix of the claims' own idempotency keys, which no header can contain.
+/// The prefix for the idempotency key of the internal transaction that reserves a client's `Idempotency-Key`.
+/// No header can contain it, so the two cannot collide.
 const CLAIMED: &[u8] = b"\0claimed\0";
 
-/// Claims the idempotency key of a request, if it has one, for these commands. Fails if another
-/// request has claimed it.
+/// Claims the idempotency key of a request, if it has one, for these commands. Fails if another request has
+/// claimed it.
 ///
-/// A claim is a transaction with an idempotency key of its own, which a shard remembers like any
-/// other. It deletes the key that it sets, so it leaves no data.
+/// A claim is a transaction with an idempotency key of its own, which a shard remembers like any other. The
+/// transaction sets a database key and deletes it again, so it leaves no data.
 pub(super) async fn claim(
     shared: &Shared,
     id: Option<&[u8]>,
     namespace: NamespaceId,
     commands: &[&[&[u8]]],
     expected: &[(&[u8], u64)],
-) -> Result<(), Answer> {
-    // Available namespaces refuse idempotency keys with an error of their own.
+) -> Result<(), ShortResponse> {
+    // Only strong (leader-based) namespaces record idempotency keys. Leaderless ones refuse them later, with
+    // an error of their own.
     let Some(id) = id.filter(|_| namespace.mode() == Mode::Strong) else { return Ok(()) };
     let mut hasher = Xxh3::new();
     let mut part = |bytes: &[u8]| {
@@ -45,7 +47,7 @@ pub(super) async fn claim(
     let claimed = [CLAIMED, id].concat();
     let job = Job {
         request_id: Some(&claimed),
-        ..Job::as_one(shared.node.current(NamespaceId::ZERO), Consistency::default())
+        ..Job::atomically(shared.node.current(NamespaceId::ZERO), Consistency::default())
     };
     run(shared, job, &[&[b"SET", &claimed, &print], &[b"DEL", &claimed]]).await.map(drop)
 }

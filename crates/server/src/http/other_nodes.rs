@@ -1,7 +1,7 @@
 //! Queries between the servers of a cluster, for `scope=cluster`. A query is a JSON object whose `ask` field
 //! names the request. The response is also JSON, and is produced by the `answering` module.
 
-use super::answer::Answer;
+use super::answer::ShortResponse;
 use super::query::Query;
 use crate::shared::Shared;
 use hyper::StatusCode;
@@ -21,23 +21,24 @@ pub(super) async fn ask(shared: &Shared, question: &Value) -> (Vec<Value>, Vec<V
 }
 
 /// Asks one other node.
-pub(super) async fn ask_one(shared: &Shared, node: &str, question: &Value) -> Result<Value, Answer> {
+pub(super) async fn ask_one(shared: &Shared, node: &str, question: &Value) -> Result<Value, ShortResponse> {
     let answer = shared.node.ask_server(node, question.to_string().as_bytes()).await;
-    let none = || Answer::text(StatusCode::NOT_FOUND, format!("there is no node {node:?} in the cluster"));
-    let failed = |why: String| Answer::text(StatusCode::GATEWAY_TIMEOUT, format!("{node}: {why}"));
+    let none =
+        || ShortResponse::text(StatusCode::NOT_FOUND, format!("there is no node {node:?} in the cluster"));
+    let failed = |why: String| ShortResponse::text(StatusCode::GATEWAY_TIMEOUT, format!("{node}: {why}"));
     answer.ok_or_else(none)?.and_then(|answer| read(&answer)).map_err(failed)
 }
 
 fn read(answer: &[u8]) -> Result<Value, String> {
-    serde_json::from_slice(answer).map_err(|error| format!("its answer makes no sense: {error}"))
+    serde_json::from_slice(answer).map_err(|error| format!("invalid response: {error}"))
 }
 
 /// Whether a request is about all nodes.
-pub(super) fn is_for_cluster(query: &Query) -> Result<bool, Answer> {
+pub(super) fn is_for_cluster(query: &Query) -> Result<bool, ShortResponse> {
     match query.get("scope") {
         None | Some(b"node") => Ok(false),
         Some(b"cluster") => Ok(true),
-        Some(_) => Err(Answer::text(StatusCode::BAD_REQUEST, "scope is node or cluster")),
+        Some(_) => Err(ShortResponse::text(StatusCode::BAD_REQUEST, "scope must be node or cluster")),
     }
 }
 
@@ -47,10 +48,10 @@ pub(super) fn number_within(
     name: &str,
     (least, most): (u64, u64),
     default: u64,
-) -> Result<u64, Answer> {
+) -> Result<u64, ShortResponse> {
     let Some(text) = query.get(name) else { return Ok(default) };
     kvorum_model::parse_u64(text).filter(|number| (least..=most).contains(number)).ok_or_else(|| {
-        let text = format!("{name} is a number from {least} to {most}");
-        Answer::text(StatusCode::BAD_REQUEST, text)
+        let text = format!("{name} must be a number from {least} to {most}");
+        ShortResponse::text(StatusCode::BAD_REQUEST, text)
     })
 }

@@ -1,10 +1,10 @@
 //! Permission checks for HTTP requests. Each route requires the permission of a corresponding command. The
 //! routes are matched exhaustively here, so that a new route cannot be added without a check.
 
-use super::answer::Answer;
+use super::answer::ShortResponse;
 use super::query::Query;
-use crate::acl::{Below, Denied, Event, Namespace, Rights};
-use crate::audit;
+use crate::acl::audit;
+use crate::acl::{Denied, Event, KeyVisibility, Namespace, Rights};
 use crate::shared::Shared;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// The handler of a route.
 #[derive(Clone, Copy)]
-pub(super) enum To {
+pub(super) enum Handler {
     Entity,
     Entities,
     Get,
@@ -43,6 +43,7 @@ pub(super) enum To {
     Drain,
     MayStop,
     Recover,
+    Upgrade,
     Backup,
     Document,
     Metrics,
@@ -55,14 +56,14 @@ pub(super) struct Caller<'c> {
     pub(super) shared: &'c Shared,
     pub(super) rights: Arc<Rights>,
     pub(super) address: SocketAddr,
-    /// Whether the request has a token that is only for reading.
+    /// Whether the request was authenticated with a read-only session token.
     pub(super) reads_only: bool,
 }
 
 impl Caller<'_> {
     /// Fails with 403 unless the user may run this command in the namespace. `words` need not be a complete
     /// command, because only the names in it are checked.
-    pub(super) fn check(&self, namespace: NamespaceId, words: &[&[u8]]) -> Result<(), Answer> {
+    pub(super) fn check(&self, namespace: NamespaceId, words: &[&[u8]]) -> Result<(), ShortResponse> {
         if self.rights.is_all() {
             return Ok(());
         }
@@ -78,14 +79,15 @@ impl Caller<'_> {
         namespace: NamespaceId,
         spec: &'static CommandSpec,
         args: Args<'_>,
-    ) -> Result<(), Answer> {
+    ) -> Result<(), ShortResponse> {
         let name = || self.shared.name_of(namespace);
         let here = Namespace { id: namespace, name: &name };
         self.rights.check(spec, args, here).map_err(|denied| self.refuse(spec, &denied))
     }
 
-    /// Refuses unless the user may run a command on all keys of a namespace, or, with `None`, of all.
-    fn check_all(&self, namespace: Option<NamespaceId>, command: &str) -> Result<(), Answer> {
+    /// Refuses the request unless the user may run `command` on all keys of `namespace`, or of all namespaces
+    /// if it is `None`.
+    fn check_all(&self, namespace: Option<NamespaceId>, command: &str) -> Result<(), ShortResponse> {
         let Some(spec) = find(command.as_bytes()) else { return Ok(()) };
         let may = match namespace {
             None => self.rights.may_read_everything(spec),
@@ -97,7 +99,7 @@ impl Caller<'_> {
         if may { Ok(()) } else { Err(self.refuse(spec, &Denied::Key(0, Bytes::from_static(b"*")))) }
     }
 
-    fn refuse(&self, spec: &CommandSpec, denied: &Denied) -> Answer {
+    fn refuse(&self, spec: &CommandSpec, denied: &Denied) -> ShortResponse {
         let (user, client) = (self.rights.user().clone(), self.address.to_string());
         let event = denied.event(spec, &user).with("client", &client);
         self.shared.audit.add(event.with("protocol", "http"));
@@ -105,10 +107,10 @@ impl Caller<'_> {
         let client = format!("addr={client} cmd={} user={}", spec.name, String::from_utf8_lossy(&user));
         let entries_max = self.shared.settings().acl_log_entries_max;
         self.shared.acl.log.add(Event { reason, context: "toplevel", object, user, client }, entries_max);
-        Answer::text(StatusCode::FORBIDDEN, format!("NOPERM {}", self.rights.error(spec, denied)))
+        ShortResponse::text(StatusCode::FORBIDDEN, format!("NOPERM {}", self.rights.error(spec, denied)))
     }
 
-    /// Removes the keys from the reply to a command that the user may not see.
+    /// Removes the keys that the user may not see from the reply to a command.
     pub(super) fn filter(&self, namespace: NamespaceId, words: &[&[u8]], reply: &mut Reply) {
         let name = || self.shared.name_of(namespace);
         if let Some(spec) = find(words.first().copied().unwrap_or_default()).filter(|_| !self.rights.is_all())
@@ -127,18 +129,22 @@ impl Caller<'_> {
     }
 
     /// Returns which of the keys that start with `prefix` the user may see in a listing.
-    pub(super) fn sees_below(&self, namespace: NamespaceId, prefix: &[u8]) -> Below {
+    pub(super) fn visibility_under(&self, namespace: NamespaceId, prefix: &[u8]) -> KeyVisibility {
         let name = || self.shared.name_of(namespace);
         match find(b"scan") {
             Some(spec) if !self.rights.is_all() => {
-                self.rights.sees_below(spec, Namespace { id: namespace, name: &name }, prefix)
+                self.rights.visibility_under(spec, Namespace { id: namespace, name: &name }, prefix)
             }
-            _ => Below::All,
+            _ => KeyVisibility::All,
         }
     }
 
-    /// Refuses commands that may change something, if the request has a token for reading.
-    pub(super) fn check_reading<'w>(&self, commands: impl Iterator<Item = Args<'w>>) -> Result<(), Answer> {
+    /// Refuses commands that are not flagged read-only if the request was authenticated with a read-only
+    /// session token.
+    pub(super) fn check_reading<'w>(
+        &self,
+        commands: impl Iterator<Item = Args<'w>>,
+    ) -> Result<(), ShortResponse> {
         if !self.reads_only {
             return Ok(());
         }
@@ -149,45 +155,57 @@ impl Caller<'_> {
             None => Ok(()),
             Some(spec) => {
                 let name = spec.name.to_ascii_uppercase().replace('|', " ");
-                let text = format!("NOPERM this session only reads, and {name} is not flagged readonly");
-                Err(Answer::text(StatusCode::FORBIDDEN, text))
+                let text = format!("NOPERM this session is read-only, and {name} is not flagged readonly");
+                Err(ShortResponse::text(StatusCode::FORBIDDEN, text))
             }
         }
     }
 
     /// Returns whether the user may see why the node is not ready.
-    pub(super) fn may_know(&self) -> bool {
+    pub(super) fn may_see_readiness_reason(&self) -> bool {
         let Some(info) = find(b"info") else { return false };
         let here = Namespace { id: NamespaceId::ZERO, name: &String::new };
         self.rights.check(info, Args::new(&[b"INFO"]), here).is_ok()
     }
 
     /// Records an administrative action in the audit log.
-    pub(super) fn tell(&self, event: &'static str, field: &'static str, name: &[u8]) {
-        let event = audit::Event::new(event).with("user", self.rights.user());
-        let event = event.with("client", self.address.to_string()).with("protocol", "http");
-        self.shared.audit.add(event.with(field, name));
+    pub(super) fn audit_action(&self, event: &'static str, field: &'static str, name: &[u8]) {
+        self.shared.audit.add(self.event(event).with(field, name));
+    }
+
+    /// Creates an audit event with the user and the address of the request.
+    pub(super) fn event(&self, name: &'static str) -> audit::Event {
+        let event = audit::Event::new(name).with("user", self.rights.user());
+        event.with("client", self.address.to_string()).with("protocol", "http")
     }
 
     /// Rejects a request for a route that the user may not use. Routes with keys in the body check those keys
     /// once the body has been read.
     pub(super) fn permit(
         &self,
-        to: To,
+        to: Handler,
         method: &Method,
         names: &[Vec<u8>],
         query: &Query,
-    ) -> Result<(), Answer> {
-        let is_checked_later = matches!((to, method), (To::Commands, _) | (To::Session, &Method::POST));
+    ) -> Result<(), ShortResponse> {
+        let is_checked_later =
+            matches!((to, method), (Handler::Commands, _) | (Handler::Session, &Method::POST));
         if self.reads_only && *method != Method::GET && !is_checked_later {
-            return Err(Answer::text(StatusCode::FORBIDDEN, "NOPERM this session only reads"));
+            return Err(ShortResponse::text(StatusCode::FORBIDDEN, "NOPERM this session is read-only"));
         }
         // The routes that an operator needs to diagnose and recover a cluster without a majority stay
         // available.
-        let is_for_recovery =
-            matches!(to, To::Status | To::Cluster | To::Metrics | To::Health | To::MayStop | To::Recover);
+        let is_for_recovery = matches!(
+            to,
+            Handler::Status
+                | Handler::Cluster
+                | Handler::Metrics
+                | Handler::Health
+                | Handler::MayStop
+                | Handler::Recover
+        );
         if !is_for_recovery && self.shared.acl.is_stale(self.rights.user()) {
-            return Err(Answer::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::STALE_USERS));
+            return Err(ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::STALE_USERS));
         }
         if self.rights.is_all() {
             return Ok(());
@@ -201,11 +219,11 @@ impl Caller<'_> {
         };
         let zero = NamespaceId::ZERO;
         match to {
-            To::Entity => on_key(NamespaceId::ENTITY, parameter("id")),
-            To::Entities => self.check_all(Some(NamespaceId::ENTITY), "get"),
-            To::Get | To::Delete => on_key(zero, parameter("key")),
-            To::Namespaces => self.check(zero, &[b"NAMESPACE", b"LIST"]),
-            To::Namespace => {
+            Handler::Entity => on_key(NamespaceId::ENTITY, parameter("id")),
+            Handler::Entities => self.check_all(Some(NamespaceId::ENTITY), "get"),
+            Handler::Get | Handler::Delete => on_key(zero, parameter("key")),
+            Handler::Namespaces => self.check(zero, &[b"NAMESPACE", b"LIST"]),
+            Handler::Namespace => {
                 let command: &[u8] = match *method {
                     Method::DELETE => b"DROP",
                     Method::PUT if self.shared.node.namespace(name(0)).is_some() => b"SET",
@@ -215,40 +233,51 @@ impl Caller<'_> {
                 self.check(zero, &[b"NAMESPACE", command, name(0)])?;
                 self.check_name(name(0))
             }
-            To::Keys => self.check(self.named(name(0))?, &[b"SCAN", b"0"]),
-            To::Key => on_key(self.named(name(0))?, name(1)),
-            To::Batch | To::Commands => self.named(name(0)).map(drop),
-            To::Status | To::History | To::Cluster | To::Verify | To::Metrics | To::MayStop => {
-                self.check(zero, &[b"INFO"])
+            Handler::Keys => self.check(self.named(name(0))?, &[b"SCAN", b"0"]),
+            Handler::Key => on_key(self.named(name(0))?, name(1)),
+            Handler::Batch | Handler::Commands => self.named(name(0)).map(drop),
+            Handler::Status
+            | Handler::History
+            | Handler::Cluster
+            | Handler::Verify
+            | Handler::Metrics
+            | Handler::MayStop => self.check(zero, &[b"INFO"]),
+            Handler::Remove | Handler::RemoveLost | Handler::Recover => {
+                self.check(zero, &[b"NODE", b"REMOVE", name(0)])
             }
-            To::Remove | To::RemoveLost | To::Recover => self.check(zero, &[b"NODE", b"REMOVE", name(0)]),
-            To::Drain => self.check(zero, &[b"NODE", b"DRAIN", name(0)]),
-            // Both reveal what a node is doing.
-            To::SlowLog | To::Log => self.check(zero, &[b"SLOWLOG", b"GET"]),
-            To::Clients => self.check(zero, &[b"CLIENT", b"LIST"]),
-            To::Client => self.check(zero, &[b"CLIENT", b"KILL"]),
-            // Only keys that the user may read are reported.
-            To::HotKeys => self.check(zero, &[b"HOTKEYS", b"GET"]),
-            To::Backup => self.check_all(None, "save"),
-            // The keys of `POST /set` and the password of a session are in the body. The other routes reveal
-            // nothing.
-            To::Set | To::Session | To::CommandList | To::Document | To::Health => Ok(()),
+            Handler::Upgrade if method == Method::GET => self.check(zero, &[b"INFO"]),
+            Handler::Upgrade => self.check(zero, &[b"NODE", b"REMOVE", b""]),
+            Handler::Drain => self.check(zero, &[b"NODE", b"DRAIN", name(0)]),
+            // The slow log and the node's log both reveal what a node is doing, so they need the same
+            // permission.
+            Handler::SlowLog | Handler::Log => self.check(zero, &[b"SLOWLOG", b"GET"]),
+            Handler::Clients => self.check(zero, &[b"CLIENT", b"LIST"]),
+            Handler::Client => self.check(zero, &[b"CLIENT", b"KILL"]),
+            // The handler also filters its response, so that it lists only keys that the user may read.
+            Handler::HotKeys => self.check(zero, &[b"HOTKEYS", b"GET"]),
+            Handler::Backup => self.check_all(None, "save"),
+            // `POST /set` and the login route do their own checks, because their keys or password are in the
+            // body. The other routes here reveal no data.
+            Handler::Set | Handler::Session | Handler::CommandList | Handler::Document | Handler::Health => {
+                Ok(())
+            }
         }
     }
 
     /// Looks up a namespace by name. A name that the user may not use is denied whether or not it exists, so
     /// that names cannot be probed.
-    fn named(&self, name: &[u8]) -> Result<NamespaceId, Answer> {
+    fn named(&self, name: &[u8]) -> Result<NamespaceId, ShortResponse> {
         self.check_name(name)?;
-        super::namespaces::named(self.shared, name)
+        super::routes::namespaces::named(self.shared, name)
     }
 
-    fn check_name(&self, name: &[u8]) -> Result<(), Answer> {
-        if self.rights.may_name(name) {
+    fn check_name(&self, name: &[u8]) -> Result<(), ShortResponse> {
+        if self.rights.may_use_namespace(name) {
             return Ok(());
         }
         let select = find(b"select");
-        let refused = || Answer::text(StatusCode::FORBIDDEN, "NOPERM No permissions to access a database");
+        let refused =
+            || ShortResponse::text(StatusCode::FORBIDDEN, "NOPERM No permissions to access a database");
         Err(select.map_or_else(refused, |spec| self.refuse(spec, &Denied::Database)))
     }
 }

@@ -3,13 +3,13 @@
 //! Without them a supervisor would kill a node that is merely busy. Each connection serves one request and
 //! has short timeouts, so that other clients cannot occupy it for long.
 
-use super::answer::Answer;
-use super::auth::Access;
+use super::answer::ShortResponse;
+use super::auth::ConnectionAuth;
 use super::upload::Upload;
-use crate::listener::TOO_MANY_CLIENTS;
+use crate::base::counters;
+use crate::net::arrival::{Arrival, TOO_MANY_CLIENTS};
+use crate::net::tls;
 use crate::shared::Shared;
-use crate::worker::Arrival;
-use crate::{counters, tls};
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -27,7 +27,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for the request and its response together.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+pub(super) const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
 /// Serves one request on a reserved connection. Requests for other paths get 503.
 pub(crate) async fn serve(arrival: Arrival, shared: Arc<Shared>) {
@@ -35,13 +35,15 @@ pub(crate) async fn serve(arrival: Arrival, shared: Arc<Shared>) {
     let Ok(socket) = tokio::net::TcpStream::from_std(stream) else { return };
     let opened = timeout(REQUEST_TIMEOUT, tls::open(socket, peer, endpoint, denied, &shared)).await;
     let Ok(Some(stream)) = opened else { return };
-    let (access, account) = (Access::of(&stream, &shared), shared.memory.account(peer));
+    let (access, account) = (ConnectionAuth::of(&stream, &shared), shared.memory.account(peer));
     let service = hyper::service::service_fn(|request: Request<Incoming>| {
         let (shared, access, account) = (Arc::clone(&shared), access.clone(), Arc::clone(&account));
         async move {
             if !PATHS.contains(&request.uri().path()) {
                 counters::add(&shared.counters.refused, 1);
-                return Ok(Answer::text(StatusCode::SERVICE_UNAVAILABLE, TOO_MANY_CLIENTS).into_response());
+                return Ok(
+                    ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, TOO_MANY_CLIENTS).into_response()
+                );
             }
             let request = request.map(|body| Upload::new(body, &shared.memory, &account));
             Ok::<_, Infallible>(super::answer_and_record(&shared, access, &account, request).await)

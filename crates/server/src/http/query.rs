@@ -1,6 +1,6 @@
 //! Query strings and paths: percent-encoded, with any bytes.
 
-use super::answer::Answer;
+use super::answer::ShortResponse;
 use hyper::{StatusCode, Uri};
 
 /// From this similarity on, an unknown name is treated as a typo of a known one.
@@ -13,7 +13,7 @@ pub(crate) struct Query(Vec<(Vec<u8>, Vec<u8>)>);
 impl Query {
     /// Parses the parameters and refuses unknown ones: if `?ttl=5` were ignored, it would seem to
     /// have worked.
-    pub(super) fn of(uri: &Uri, known: &[&str]) -> Result<Query, Answer> {
+    pub(super) fn of(uri: &Uri, known: &[&str]) -> Result<Query, ShortResponse> {
         let query = Query::parse(uri.query().unwrap_or_default());
         let is_odd = |name: &&Vec<u8>| !known.iter().any(|known| known.as_bytes() == name.as_slice());
         match query.0.iter().map(|(name, _)| name).find(is_odd) {
@@ -43,18 +43,18 @@ impl Query {
 }
 
 /// 400 for an unknown parameter; suggests the most similar known one.
-fn unknown(odd: &str, known: &[&str]) -> Answer {
+fn unknown(odd: &str, known: &[&str]) -> ShortResponse {
     let likeness = |name: &&str| strsim::jaro_winkler(&odd.to_ascii_lowercase(), name);
     let nearest = known.iter().copied().max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
     let hint = match nearest {
         _ if odd.to_ascii_lowercase().contains("ttl") => {
-            "; the header Kvorum-TTL-Ms of a PUT below /v1 sets an expiry".into()
+            "; to set an expiry, send the Kvorum-TTL-Ms header with a PUT under /v1".into()
         }
-        None => "; this path takes none".into(),
+        None => "; this path takes no parameters".into(),
         Some(near) if likeness(&near) >= LIKENESS_MIN => format!(", did you mean {near:?}?"),
-        Some(_) => format!("; there are {}", known.join(", ")),
+        Some(_) => format!("; expected one of {}", known.join(", ")),
     };
-    Answer::text(StatusCode::BAD_REQUEST, format!("unknown parameter {odd:?}{hint}"))
+    ShortResponse::text(StatusCode::BAD_REQUEST, format!("unknown parameter {odd:?}{hint}"))
 }
 
 /// Decodes a segment of a path.
@@ -62,7 +62,7 @@ pub(super) fn part(text: &str) -> Vec<u8> {
     decode(text.as_bytes(), false)
 }
 
-/// `plus`: whether `+` stands for a space.
+/// Decodes percent-encoded bytes. If `plus` is set, `+` stands for a space.
 fn decode(text: &[u8], plus: bool) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_of_any_content() {
+    fn percent_encoding_decodes_to_arbitrary_bytes() {
         let query = Query::parse("id=a%00%ff+b%2Bc&ack=1&empty=&flag&id=second&%6bey=x");
         assert_eq!(query.get("id"), Some(&b"a\0\xff b+c"[..]));
         assert_eq!(query.get("ack"), Some(&b"1"[..]));
@@ -118,6 +118,6 @@ mod tests {
             "unknown parameter \"durabilty\", did you mean \"durability\"?\n"
         );
         assert!(refused("/k?ttl=5").contains("Kvorum-TTL-Ms"));
-        assert!(refused("/k?=5").contains("there are read, durability, ack, from"));
+        assert!(refused("/k?=5").contains("expected one of read, durability, ack, from"));
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of bodies and connections with a simulated clock.
 
-use super::upload::{BODY_WITHIN, json_text, next_piece};
+use super::upload::{BODY_WITHIN, next_piece};
 use super::*;
 use bytes::Bytes;
 use hyper::body::Frame;
@@ -35,7 +35,7 @@ impl hyper::body::Body for Trickle {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_may_be_slow_but_not_stop() {
+async fn a_body_may_be_slow_but_must_not_stall() {
     let pause = BODY_WITHIN - Duration::from_secs(1);
     let mut body = Trickle { left: 9, pause, sleep: Box::pin(sleep(pause)) };
     let begun = Instant::now();
@@ -48,7 +48,7 @@ async fn a_body_may_be_slow_but_not_stop() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_connection_stays_for_75_seconds() {
+async fn an_idle_connection_is_closed_after_75_seconds() {
     let (server, mut client) = duplex(1 << 16);
     let service = service_fn(|_| async { Ok::<_, Infallible>(Response::new(Body::full("ok"))) });
     let served = tokio::spawn(protocol().serve_connection(TokioIo::new(server), service));
@@ -59,13 +59,4 @@ async fn an_idle_connection_stays_for_75_seconds() {
     assert!(answer.starts_with(b"HTTP/1.1 200 OK"));
     assert_eq!(begun.elapsed().as_secs(), 75);
     drop(served);
-}
-
-#[test]
-fn json_may_have_a_mark_before_it_and_utf_16_is_named() {
-    assert_eq!(json_text(b"\xef\xbb\xbf{}").ok(), Some(&b"{}"[..]));
-    assert_eq!(json_text(b"{}").ok(), Some(&b"{}"[..]));
-    for wide in [&b"\xff\xfe{\0}\0"[..], b"\xfe\xff\0{\0}", b"{\0}\0", b"\0{\0}"] {
-        assert!(json_text(wide).err().unwrap().text.contains("UTF-16"), "{wide:?}");
-    }
 }

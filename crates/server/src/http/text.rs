@@ -14,23 +14,23 @@ use std::collections::VecDeque;
 /// The media type of JSON.
 pub(super) const JSON: &str = "application/json";
 
-/// Bytes of values that are encoded at once. A multiple of three, so that the parts can be joined
-/// in base64.
+/// The number of bytes of values that are encoded for one chunk of a response. It is a multiple of three, so
+/// that chunks of base64 can be concatenated.
 const PART_BYTES: usize = 48 << 10;
 
 /// A JSON response under construction.
 #[derive(Default)]
 pub(super) struct JsonText {
-    parts: VecDeque<Part>,
-    /// Bytes of the values in `parts`.
+    parts: VecDeque<JsonPart>,
+    /// The total size of the values that the response contains, in bytes.
     bytes: usize,
     reservation: Option<Reservation>,
 }
 
-enum Part {
-    /// JSON text.
+enum JsonPart {
+    /// Serialized JSON, which is sent as it is.
     Text(String),
-    /// The rest of a string, to be escaped.
+    /// The remaining bytes of a UTF-8 value, which are yet to be escaped as a JSON string.
     Utf8(Bytes),
     Base64(Bytes),
 }
@@ -39,8 +39,8 @@ impl JsonText {
     /// Appends JSON text.
     pub(super) fn push(&mut self, text: &str) {
         match self.parts.back_mut() {
-            Some(Part::Text(last)) => last.push_str(text),
-            _ => self.parts.push_back(Part::Text(text.to_owned())),
+            Some(JsonPart::Text(last)) => last.push_str(text),
+            _ => self.parts.push_back(JsonPart::Text(text.to_owned())),
         }
     }
 
@@ -50,7 +50,11 @@ impl JsonText {
         let suffix = if is_text { "" } else { "_base64" };
         self.push(&format!("{}:\"", Value::from(format!("{name}{suffix}"))));
         self.bytes += bytes.len();
-        self.parts.push_back(if is_text { Part::Utf8(bytes.clone()) } else { Part::Base64(bytes.clone()) });
+        self.parts.push_back(if is_text {
+            JsonPart::Utf8(bytes.clone())
+        } else {
+            JsonPart::Base64(bytes.clone())
+        });
         self.push("\"");
     }
 
@@ -59,12 +63,16 @@ impl JsonText {
         let is_text = std::str::from_utf8(bytes).is_ok();
         self.push(if is_text { "\"" } else { "{\"base64\":\"" });
         self.bytes += bytes.len();
-        self.parts.push_back(if is_text { Part::Utf8(bytes.clone()) } else { Part::Base64(bytes.clone()) });
+        self.parts.push_back(if is_text {
+            JsonPart::Utf8(bytes.clone())
+        } else {
+            JsonPart::Base64(bytes.clone())
+        });
         self.push(if is_text { "\"" } else { "\"}" });
     }
 
-    /// Builds the response. A short one is encoded at once; otherwise `reservation` covers the
-    /// rest.
+    /// Builds the response. A short body is encoded immediately. A long one is streamed, and `reservation`
+    /// accounts for the memory of its values meanwhile.
     pub(super) fn into_response(mut self, mut reservation: Reservation) -> Response<Body> {
         let body = if self.bytes <= PART_BYTES {
             let mut whole = Vec::new();
@@ -82,33 +90,33 @@ impl JsonText {
         response
     }
 
-    /// Encodes the next part.
+    /// Encodes and returns the next chunk of the JSON response; `None` at its end.
     pub(super) fn next(&mut self) -> Option<Bytes> {
         let mut text = Vec::new();
         while text.len() < PART_BYTES
             && let Some(part) = self.parts.front_mut()
         {
             let taken = match part {
-                Part::Text(ready) => {
+                JsonPart::Text(ready) => {
                     text.extend_from_slice(ready.as_bytes());
                     ready.clear();
                     0
                 }
-                Part::Utf8(rest) => {
+                JsonPart::Utf8(rest) => {
                     let part = rest.split_to(character_end(rest, PART_BYTES));
                     let escaped = Value::from(String::from_utf8_lossy(&part)).to_string();
                     text.extend_from_slice(escaped.get(1..escaped.len() - 1).unwrap_or_default().as_bytes());
                     part.len()
                 }
-                Part::Base64(rest) => {
+                JsonPart::Base64(rest) => {
                     let part = rest.split_to(rest.len().min(PART_BYTES));
                     text.extend_from_slice(STANDARD.encode(&part).as_bytes());
                     part.len()
                 }
             };
             self.bytes -= taken;
-            if matches!(part, Part::Text(_))
-                || matches!(part, Part::Utf8(rest) | Part::Base64(rest) if rest.is_empty())
+            if matches!(part, JsonPart::Text(_))
+                || matches!(part, JsonPart::Utf8(rest) | JsonPart::Base64(rest) if rest.is_empty())
             {
                 self.parts.pop_front();
             }
@@ -155,7 +163,8 @@ fn character_end(text: &[u8], limit: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// Encodes one field; returns its JSON, and the number of parts.
+    /// Encodes a JSON object with `value` as its only field. Returns the parsed result and the number of
+    /// chunks in which it was produced.
     fn written(value: &[u8]) -> (Value, usize) {
         let mut json = JsonText::default();
         json.push("{");

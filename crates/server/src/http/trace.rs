@@ -34,7 +34,8 @@ impl Traced {
         Arc::new(Traced { id: id_of(headers), times: Mutex::default() })
     }
 
-    /// Runs `answer` with this request as the current one, so that its waits are recorded.
+    /// Runs the future `answer` with this HTTP request as the task's current one, so that its waits for the
+    /// disk, other nodes and commits are recorded for the slow log.
     pub(super) fn answer<F: Future>(self: &Arc<Self>, answer: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(Arc::clone(self), answer)
     }
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_that_comes_twice_is_ignored() {
+    fn a_repeated_traceparent_header_is_ignored() {
         let mut headers = HeaderMap::new();
         let value = format!("00-{TRACE}-00f067aa0ba902b7-01").parse::<hyper::header::HeaderValue>().unwrap();
         assert!(id_of(&headers).is_empty());

@@ -2,17 +2,19 @@
 //! entries.
 //!
 //! A blocked command is executed again when its client is first in the queue and a key was written, either by
-//! the client itself or [on its behalf](crate::waiter). A pop is therefore an ordinary write: it is committed
+//! the client itself or [on its behalf](crate::blocking::waiter). A pop is therefore an ordinary write: it is committed
 //! and replicated, and its reply is sent once it is durable.
 
+use super::caller::{CLIENT_GONE, ConnectionCaller};
 use super::pipeline::Pipeline;
-use super::repeats;
-use super::wire::Wire;
-use crate::counters;
-use crate::pop_guard::{self, PopGuard};
-use crate::time;
-use crate::wait_queues::{Kind, Place, Unblock};
-use crate::waiter::{Handed, Lent, WaitingCommand};
+use super::wire::ClientSocket;
+use crate::base::counters;
+use crate::base::time;
+use crate::blocking::pop_guard::{self, PopGuard};
+use crate::blocking::wait_queues::{QueueMembership, WaitKind};
+use crate::blocking::waiter::{BlockedCommand, DeliveredReply, ParkedSession};
+use crate::clients::blocked::Unblock;
+use crate::execute::retryable_errors;
 use bytes::Bytes;
 use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, TAG_LIST, TAG_SORTED_SET, lookup};
 use kvorum_node::{Commit, NamespaceId, Request, Waited};
@@ -32,24 +34,27 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// sending side at once, but still reads the reply if there is an element.
 const HALF_CLOSE_GRACE: Duration = Duration::from_millis(250);
 
-/// The kind of error with which an attempt reports that its client has gone.
-const CLIENT_GONE: io::ErrorKind = io::ErrorKind::ConnectionAborted;
+/// The time after startup during which the server may still be reading commands that clients sent before it
+/// began to serve. Those clients may have left long ago, so their blocking commands do not get
+/// `HALF_CLOSE_GRACE`.
+const BACKLOG_READ_WITHIN: Duration = Duration::from_secs(1);
 
 /// A blocked command with an owned copy of its arguments, so that the connection needs no input buffer while
 /// it waits.
-pub(super) struct Waiting {
-    command: Arc<WaitingCommand>,
-    tries: Tries,
+pub(super) struct PendingWait {
+    command: Arc<BlockedCommand>,
+    tries: RetryState,
     until: Option<Instant>,
 }
 
-/// The result of one execution of the command.
+/// The result of one execution of a blocking command such as `BLPOP`.
 pub(super) struct Attempt {
     pub(super) reply: Reply,
     pub(super) commit: Option<Commit>,
     begun: Instant,
     waited: Waited,
-    /// Present while the attempt may have removed elements that the client has not received.
+    /// Pushes the popped elements back if it is dropped. Present while this attempt at a blocking pop may
+    /// have removed elements that the client has not received.
     guard: Option<PopGuard>,
 }
 
@@ -64,28 +69,33 @@ enum Event {
 }
 
 /// The retry state of a blocked client.
-pub(super) struct Tries {
+pub(super) struct RetryState {
     /// The idempotency key of the attempts. It is always set in a cluster, so that retrying a pop whose reply
     /// was lost returns that reply instead of popping again.
     id: Option<Bytes>,
-    /// Whether the client has chosen the idempotency key.
-    is_named: bool,
+    /// Whether the client chose the blocking command's idempotency key itself, with `CLIENT REQUESTID`.
+    has_client_request_id: bool,
     /// Whether each key is tried separately, because the keys are in different shards.
-    is_apart: bool,
-    /// Whether this is the first attempt, which reports errors that later attempts ignore.
+    tries_keys_separately: bool,
+    /// Whether this is the first attempt at the blocking command, which reports errors that later attempts
+    /// ignore.
     is_first: bool,
-    /// The delay before the next attempt, set after a temporary failure.
+    /// The delay before the next attempt at the blocking command, set after a temporary failure or if
+    /// its stream will expire.
     pause: Option<Duration>,
-    /// The error of the last attempt under the client's own key, if that attempt was refused.
+    /// The retryable error, such as `TRYAGAIN`, of the last attempt at a blocking command. It is kept only if
+    /// the client chose the idempotency key, and is returned instead of nil if the command times out.
     refusal: Option<Reply>,
-    /// Whether the client is retrying without having been notified of a write.
+    /// Whether the blocked client is retrying its command without having been notified of a write to its
+    /// keys.
     is_late: bool,
-    /// The end of [`HALF_CLOSE_GRACE`]; `None` once every key has been tried.
+    /// The time until which a new blocking command ignores that its client has closed the connection (see
+    /// [`HALF_CLOSE_GRACE`]); `None` once every key has been tried.
     grace_until: Option<Instant>,
 }
 
-impl From<Handed> for Attempt {
-    fn from(Handed { reply, commit, begun }: Handed) -> Attempt {
+impl From<DeliveredReply> for Attempt {
+    fn from(DeliveredReply { reply, commit, begun }: DeliveredReply) -> Attempt {
         Attempt { reply, commit, begun, waited: Waited::default(), guard: None }
     }
 }
@@ -107,11 +117,12 @@ impl Pipeline {
         &mut self,
         request: Request<'_>,
         may_defer: bool,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<()> {
         self.session.client.facts.lock().last_command = request.spec.name;
         let Ok(call) = BlockingCall::parse(request.spec, request.args) else {
-            // Let the command itself produce the error reply.
+            // The arguments are invalid: execute the command normally, so that it produces its own error
+            // reply.
             return self.execute(&mut vec![request], wire).await;
         };
         if call.last_ids().is_empty() {
@@ -134,54 +145,62 @@ impl Pipeline {
         request: Request<'_>,
         call: &BlockingCall<'_>,
         may_defer: bool,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<()> {
         let until = call.timeout.and_then(|timeout| time::now().checked_add(timeout));
         let mut tries = self.tries();
-        // A retry must get its first outcome, even if other clients wait for the key by now.
-        if tries.is_named || self.shared().wait_queues.is_free(&kind(request.namespace, call), call.keys) {
+        // A command with a client's idempotency key may be a retry, which must get its original reply even if
+        // other clients are blocked on the key by now.
+        if tries.has_client_request_id
+            || self.shared().wait_queues.is_free(&kind(request.namespace, call), call.keys)
+        {
             let attempt = match self.attempt(request, &mut tries, wire).await {
                 Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
                 attempt => attempt?,
             };
             let waits = attempt.is_nil()
-                || repeats::is_repeated(&attempt.reply)
-                || tries.is_apart_after(&attempt, call);
+                || retryable_errors::is_retryable(&attempt.reply)
+                || tries.switch_to_separate_keys(&attempt, call);
             if !waits {
                 return self.settle(request, attempt, &tries, wire).await;
             }
-            if !tries.is_apart {
+            if !tries.tries_keys_separately {
                 tries.grace_until = None;
             }
         }
         let words = request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        let command = WaitingCommand { spec: request.spec, namespace: request.namespace, words };
-        let waiting = Waiting { command: Arc::new(command), tries, until };
+        let command = BlockedCommand { spec: request.spec, namespace: request.namespace, words };
+        let waiting = PendingWait { command: Arc::new(command), tries, until };
         if may_defer {
-            // `tries` keeps the idempotency key: if the first attempt is executed late, the next one returns
-            // the elements that it popped.
+            // The saved retry state keeps the idempotency key: if the first attempt at the pop is executed
+            // late, the next attempt returns the elements that it popped.
             self.waiting = Some(Box::new(waiting));
             return Ok(());
         }
         self.wait_for_elements(waiting, wire).await
     }
 
-    /// Waits for the elements that the last command of the input needs, if it has to wait.
-    pub(super) async fn wait_deferred(&mut self, wire: &mut Wire) -> io::Result<()> {
+    /// If the received input ended with a blocking command such as `BLPOP` that found no elements, waits
+    /// until that command completes.
+    pub(super) async fn wait_deferred(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
         let Some(waiting) = self.waiting.take() else { return Ok(()) };
         self.wait_for_elements(*waiting, wire).await
     }
 
-    fn tries(&mut self) -> Tries {
+    fn tries(&mut self) -> RetryState {
         let named = self.session.node.request_id.take();
-        let is_named = named.is_some();
+        let has_client_request_id = named.is_some();
         let shared = self.shared();
         let id = named.or_else(|| shared.node.is_clustered().then(|| shared.request_ids.make()));
-        let grace_until = Some(time::now() + HALF_CLOSE_GRACE);
-        Tries {
+        // A command gets no grace period if it may have waited for long before it was read, because its client
+        // may have left long ago. A cluster node can listen for seconds before it serves.
+        let has_just_started =
+            shared.node.is_clustered() && time::now() < shared.started + BACKLOG_READ_WITHIN;
+        let grace_until = (!self.was_held_back && !has_just_started).then(|| time::now() + HALF_CLOSE_GRACE);
+        RetryState {
             id,
-            is_named,
-            is_apart: false,
+            has_client_request_id,
+            tries_keys_separately: false,
             is_first: true,
             pause: None,
             refusal: None,
@@ -192,8 +211,8 @@ impl Pipeline {
 
     async fn wait_for_elements(
         &mut self,
-        Waiting { command, mut tries, until }: Waiting,
-        wire: &mut Wire,
+        PendingWait { command, mut tries, until }: PendingWait,
+        wire: &mut ClientSocket,
     ) -> io::Result<()> {
         let words: Vec<&[u8]> = command.words.iter().map(Bytes::as_ref).collect();
         let args = Args::new(&words);
@@ -205,7 +224,8 @@ impl Pipeline {
         if let Some(error) = self.note_consumer(request, &call, wire).await? {
             return self.answer(error, wire).await;
         }
-        // A client that does not read must not be the first in a queue.
+        // Send all earlier replies first, so that a client that does not read cannot be at the head of a wait
+        // queue.
         self.flush(wire).await?;
         wire.finish().await?;
         let (shared, client) = (Arc::clone(&self.session.shared), Arc::clone(&self.session.client));
@@ -216,12 +236,12 @@ impl Pipeline {
         };
         shared.wait_queues.subscribe(&shared.node).await;
         let reply = loop {
-            let (paused, generation) = (self.session.is_held_until(command.spec), shared.generation());
+            let (paused, generation) = (self.session.paused_until(command.spec), shared.generation());
             if paused.is_none() {
                 // The user may have lost permissions in the meantime.
                 if let Err(error) = self.session.permit_again(command.spec, args) {
                     let refusal = Reply::Error(error);
-                    shared.tally.failed(&refusal);
+                    shared.command_stats.failed(&refusal);
                     break refusal;
                 }
                 match self.try_keys(request, &call, &place, &mut tries, wire).await {
@@ -229,10 +249,15 @@ impl Pipeline {
                     Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
                     answered => return answered.map(drop),
                 }
-                if tries.may_be_left() {
+                if call.reader.is_some() && tries.pause.is_none() && place.turns().contains(&true) {
+                    // `XREADGROUP` fails when its stream expires, and no write announces that.
+                    let left = self.first_expiry(request, call.keys, wire).await?;
+                    tries.pause = left.map(|left| left.clamp(PAUSE, RETRY_EVERY));
+                }
+                if tries.can_be_parked() {
                     let session = std::mem::take(&mut self.session.node);
                     let (command, host) = (Arc::clone(&command), Arc::clone(&shared) as _);
-                    place.waiter.lend(Lent { command, session, host, generation });
+                    place.waiter.park(ParkedSession { command, session, host, generation });
                 }
             }
             place.block();
@@ -240,10 +265,10 @@ impl Pipeline {
             if matches!(event, Event::Gone) {
                 return self.leave();
             }
-            if let Some((session, handed)) = place.waiter.take_back().await {
+            if let Some((session, delivered)) = place.waiter.unpark().await {
                 self.session.node = session;
-                if let Some(handed) = handed {
-                    return self.settle(request, handed.into(), &tries, wire).await;
+                if let Some(delivered) = delivered {
+                    return self.settle(request, delivered.into(), &tries, wire).await;
                 }
             }
             if let Event::Over(reply) = event {
@@ -260,10 +285,10 @@ impl Pipeline {
     /// and `paused` is the end of `CLIENT PAUSE`, if one is active.
     async fn until_event(
         &self,
-        place: &Place,
+        place: &QueueMembership,
         (until, paused): (Option<Instant>, Option<Instant>),
-        tries: &mut Tries,
-        wire: &mut Wire,
+        tries: &mut RetryState,
+        wire: &mut ClientSocket,
     ) -> Event {
         let (shared, client) = (&self.session.shared, &self.session.client);
         let end = async |until: Option<Instant>| match until {
@@ -298,21 +323,22 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Tries the keys for which it is the client's turn. Returns whether the client got a reply.
+    /// Tries a blocking command on each key for which this client is next in the wait queue. Returns whether
+    /// the client got a reply.
     async fn try_keys(
         &mut self,
         request: Request<'_>,
         call: &BlockingCall<'_>,
-        place: &Place,
-        tries: &mut Tries,
-        wire: &mut Wire,
+        place: &QueueMembership,
+        tries: &mut RetryState,
+        wire: &mut ClientSocket,
     ) -> io::Result<bool> {
         let turns = place.turns();
         let is_first = std::mem::replace(&mut tries.is_first, false);
-        if !tries.is_apart && turns.iter().all(|is_turn| *is_turn) {
+        if !tries.tries_keys_separately && turns.iter().all(|is_turn| *is_turn) {
             let attempt = self.attempt(request, tries, wire).await?;
             let is_wrong = attempt.code() == "WRONGTYPE" && !is_first && call.reader.is_none();
-            if !(tries.is_apart_after(&attempt, call) || is_wrong && call.keys.len() > 1) {
+            if !(tries.switch_to_separate_keys(&attempt, call) || is_wrong && call.keys.len() > 1) {
                 // The client stays blocked if its key has changed to another type.
                 let is_ignored = is_wrong && self.wrong_type(request, call, 0, wire).await?.is_some();
                 return self.settle_unless(is_ignored, request, attempt, tries, wire).await;
@@ -335,16 +361,17 @@ impl Pipeline {
         Ok(false)
     }
 
-    /// Replies to the client unless it has to keep waiting. Returns whether it replied.
+    /// Sends the result of an attempt at a blocking command to the client, unless the client has to keep
+    /// waiting. Returns whether it replied.
     async fn settle_unless(
         &mut self,
         is_ignored: bool,
         request: Request<'_>,
         attempt: Attempt,
-        tries: &mut Tries,
-        wire: &mut Wire,
+        tries: &mut RetryState,
+        wire: &mut ClientSocket,
     ) -> io::Result<bool> {
-        if repeats::is_repeated(&attempt.reply) {
+        if retryable_errors::is_retryable(&attempt.reply) {
             tries.pause = Some(PAUSE);
             return Ok(false);
         }
@@ -363,7 +390,7 @@ impl Pipeline {
         request: Request<'_>,
         call: &BlockingCall<'_>,
         at: usize,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<Option<Reply>> {
         let name = match call.tag {
             TAG_LIST => &b"LLEN"[..],
@@ -381,23 +408,27 @@ impl Pipeline {
     async fn attempt(
         &mut self,
         request: Request<'_>,
-        tries: &mut Tries,
-        wire: &mut Wire,
+        tries: &mut RetryState,
+        wire: &mut ClientSocket,
     ) -> io::Result<Attempt> {
         if tries.grace_until.is_none() && has_ended(wire).await {
             return Err(CLIENT_GONE.into());
         }
-        // A client that chose the request id can fetch the elements by repeating the command.
-        let own_id = tries.id.as_ref().filter(|_| !tries.is_named);
+        // The guard pushes popped elements back if the client never receives them. It is not needed if the
+        // client chose the idempotency key, because that client can fetch the elements by repeating the
+        // command.
+        let own_id = tries.id.as_ref().filter(|_| !tries.has_client_request_id);
         let (shared, consistency) = (&self.session.shared, self.session.node.consistency);
         let guard = own_id.and_then(|id| PopGuard::new(shared, request, id, consistency));
         let abandon_from = guard.as_ref().map(|_| tries.grace_until.unwrap_or_else(time::now));
         self.session.node.request_id.clone_from(&tries.id);
+        self.session.note_reads(&[request], self.output.is_publishing());
         let attempt = self.run_or_abandon(request, abandon_from, wire).await;
+        self.session.confirm_reads();
         self.session.node.request_id = None;
         let mut attempt = attempt?;
-        tries.refusal =
-            (tries.is_named && repeats::is_repeated(&attempt.reply)).then(|| attempt.reply.clone());
+        tries.refusal = (tries.has_client_request_id && retryable_errors::is_retryable(&attempt.reply))
+            .then(|| attempt.reply.clone());
         let is_refused = attempt.reply.is_error() && !pop_guard::is_unknown(&attempt.reply);
         match guard {
             Some(guard) if attempt.is_nil() || is_refused => guard.disarm(),
@@ -407,7 +438,11 @@ impl Pipeline {
     }
 
     /// Executes one request without adding its reply to the output.
-    pub(super) async fn run_one(&mut self, request: Request<'_>, wire: &mut Wire) -> io::Result<Attempt> {
+    pub(super) async fn run_one(
+        &mut self,
+        request: Request<'_>,
+        wire: &mut ClientSocket,
+    ) -> io::Result<Attempt> {
         self.run_or_abandon(request, None, wire).await
     }
 
@@ -417,43 +452,27 @@ impl Pipeline {
         &mut self,
         request: Request<'_>,
         abandon_from: Option<Instant>,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<Attempt> {
-        let (requests, begun, mut read_for) = ([request], time::now(), Duration::ZERO);
-        let mut replies = Vec::with_capacity(1);
-        loop {
-            let (shared, session) = (&self.session.shared, &mut self.session.node);
-            let progress = shared.node.execute(session, &requests, &mut replies);
-            if progress.elsewhere && replies.is_empty() {
-                replies = tokio::select! {
-                    biased;
-                    () = until_gone(wire, abandon_from) => return Err(CLIENT_GONE.into()),
-                    replies = shared.node.serve(session, &requests) => replies,
-                };
-            }
-            if let Some(reply) = replies.pop() {
-                let mut waited = self.session.node.waited();
-                waited.disk += read_for;
-                return Ok(Attempt { reply, commit: progress.commit, begun, waited, guard: None });
-            }
-            if let Some(prefetch) = progress.blocked {
-                let (fetched, took) = self.fetch(prefetch, wire).await?;
-                read_for += took;
-                self.session.node.resume(fetched);
-            }
-        }
+        let (shared, begun) = (Arc::clone(&self.session.shared), time::now());
+        let mut caller = ConnectionCaller::new(self, wire);
+        caller.abandon_from = abandon_from;
+        let (mut replies, commit) = shared.node.run(&mut caller, &[request]).await?;
+        let reply = replies.pop().unwrap_or(Reply::Nil);
+        Ok(Attempt { reply, commit, begun, waited: caller.waited(), guard: None })
     }
 
-    /// Adds the reply to the output.
+    /// Adds the reply of a blocking command's final attempt to the connection's output.
     async fn settle(
         &mut self,
         request: Request<'_>,
         attempt: Attempt,
-        tries: &Tries,
-        wire: &mut Wire,
+        tries: &RetryState,
+        wire: &mut ClientSocket,
     ) -> io::Result<()> {
-        self.note_lost_answer();
-        // The client gets no elements with `UNKNOWN`, so dropping the guard restores any that were removed.
+        self.invalidate_after_lost_reply();
+        // If the reply is an error such as `UNKNOWN`, the client gets no elements. Drop the guard in that
+        // case, which pushes back any elements that the pop removed.
         let guard = attempt.guard.filter(|_| !attempt.reply.is_error());
         self.replies.push(attempt.reply);
         self.count(&[request], attempt.begun, attempt.waited, tries.id.is_some());
@@ -467,7 +486,7 @@ impl Pipeline {
 }
 
 /// Whether the client is already known to have closed its side of the connection.
-async fn has_ended(wire: &mut Wire) -> bool {
+async fn has_ended(wire: &mut ClientSocket) -> bool {
     tokio::select! {
         biased;
         () = wire.until_ended() => true,
@@ -475,34 +494,26 @@ async fn has_ended(wire: &mut Wire) -> bool {
     }
 }
 
-/// Resolves when the client has closed its side of the connection, but not before `from`. Never resolves if
-/// `from` is `None`.
-async fn until_gone(wire: &mut Wire, from: Option<Instant>) {
-    match from {
-        None => return std::future::pending().await,
-        Some(from) if from > time::now() => sleep_until(from).await,
-        Some(_) => {}
-    }
-    wire.until_ended().await;
-}
-
-/// Returns the kind of wait queue for a call.
-fn kind(namespace: NamespaceId, call: &BlockingCall<'_>) -> Kind {
+/// Returns the kind of wait queue that a blocking command joins: its namespace, the type of collection that
+/// it waits for, and its consumer group, if any.
+fn kind(namespace: NamespaceId, call: &BlockingCall<'_>) -> WaitKind {
     let group = call.reader.map(|[group, _]| Bytes::copy_from_slice(group));
-    Kind { namespace, tag: call.tag, group }
+    WaitKind { namespace, tag: call.tag, group }
 }
 
-impl Tries {
-    /// Returns whether other connections may execute the command on the client's behalf.
-    fn may_be_left(&self) -> bool {
-        self.id.is_none() && !self.is_apart && self.pause.is_none()
+impl RetryState {
+    /// Returns whether a connection that writes one of the awaited keys may execute the blocked command on
+    /// this client's behalf.
+    fn can_be_parked(&self) -> bool {
+        self.id.is_none() && !self.tries_keys_separately && self.pause.is_none()
     }
 
     /// Switches to trying each key separately if `attempt` shows that the keys are in different shards, and
     /// returns whether that mode is on. The switch is not made under a client-chosen idempotency key, because
     /// the client's retry could pop a different key.
-    fn is_apart_after(&mut self, attempt: &Attempt, call: &BlockingCall<'_>) -> bool {
-        self.is_apart |= attempt.code() == "CROSSSLOT" && call.keys.len() > 1 && !self.is_named;
-        self.is_apart
+    fn switch_to_separate_keys(&mut self, attempt: &Attempt, call: &BlockingCall<'_>) -> bool {
+        self.tries_keys_separately |=
+            attempt.code() == "CROSSSLOT" && call.keys.len() > 1 && !self.has_client_request_id;
+        self.tries_keys_separately
     }
 }

@@ -4,14 +4,15 @@
 use super::input::Input;
 use super::parser::{Batch, Limits, Parser};
 use super::pipeline::Pipeline;
-use super::wire::{MemoryUse, Wire};
+use super::wire::{ClientSocket, MemoryUse};
+use crate::base::counters;
+use crate::base::time;
 use crate::clients::Client;
-use crate::counters;
 use crate::memory::Reservation;
+use crate::net::local::INPUT_BYTES;
+use crate::net::stream::Stream;
+use crate::net::threads::Thread;
 use crate::shared::Shared;
-use crate::stream::Stream;
-use crate::threads::Thread;
-use crate::time;
 use kvorum_model::{ErrorReply, Reply};
 use std::io;
 use std::sync::Arc;
@@ -22,8 +23,8 @@ use tokio::task::JoinSet;
 /// buffer, and still does not block the thread's other connections for long.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 
-/// The number of consecutive batches on the wrong thread after which a connection migrates. For fewer batches
-/// a migration is not worth its cost.
+/// The number of consecutive command batches that a connection executes on a thread other than its assigned
+/// one before it migrates there. For fewer batches a migration is not worth its cost.
 const BATCHES_BEFORE_MOVE: u32 = 16;
 
 /// Serves a client until either side closes the connection. This task stays on the connection's `home` thread
@@ -42,10 +43,10 @@ pub(crate) async fn serve(
         pipeline: Pipeline::new(Arc::clone(&shared), Arc::clone(&home.local), Arc::clone(&client)),
         is_refused: false,
     });
-    let (mut wire, mut thread) = (Box::new(Wire::new(stream, reservation)), Arc::clone(&home));
+    let (mut wire, mut thread) = (Box::new(ClientSocket::new(stream, reservation)), Arc::clone(&home));
     loop {
         let (is_home, runtime) = (thread.number == home.number, thread.runtime.clone());
-        let stay = Stay {
+        let stay = ThreadContext {
             shared: Arc::clone(&shared),
             client: Arc::clone(&client),
             home: Arc::clone(&home),
@@ -64,21 +65,21 @@ pub(crate) async fn serve(
 }
 
 /// The context for serving a connection on one thread, until it migrates.
-struct Stay {
+struct ThreadContext {
     shared: Arc<Shared>,
     client: Arc<Client>,
     home: Arc<Thread>,
     thread: Arc<Thread>,
 }
 
-impl Stay {
+impl ThreadContext {
     /// Serves the connection until it ends, or its socket has moved to another thread.
     async fn serve(
         self,
         mut connection: Box<Connection>,
-        mut wire: Box<Wire>,
-    ) -> Option<(Box<Connection>, Box<Wire>, Arc<Thread>)> {
-        let Stay { shared, client, home, thread } = &self;
+        mut wire: Box<ClientSocket>,
+    ) -> Option<(Box<Connection>, Box<ClientSocket>, Arc<Thread>)> {
+        let ThreadContext { shared, client, home, thread } = &self;
         let mut misplaced = 0;
         loop {
             connection
@@ -87,7 +88,8 @@ impl Stay {
                 .await
                 .ok()
                 .filter(|bytes| *bytes > 0)?;
-            // Neither thread may end before the replies are sent.
+            // Mark both the current thread and the thread that first received the connection as busy, so that
+            // neither exits before the replies are sent.
             let busy = (thread.local.begin(), (thread.number != home.number).then(|| home.local.begin()));
             let now = time::now();
             client.begin(now);
@@ -95,7 +97,7 @@ impl Stay {
             client.end();
             served.ok()?;
             let is_stopping = shared.shutdown.is_stopping();
-            if connection.pipeline.is_closing() || (is_stopping && !wire.has_more()) {
+            if connection.pipeline.is_closing() || (is_stopping && !wire.has_buffered_input()) {
                 let sent = wire.finish().await;
                 drop(busy);
                 if sent.is_ok() && connection.is_refused {
@@ -110,7 +112,7 @@ impl Stay {
                 continue;
             };
             misplaced += 1;
-            if misplaced >= BATCHES_BEFORE_MOVE && !wire.has_more() && !wire.is_behind() {
+            if misplaced >= BATCHES_BEFORE_MOVE && !wire.has_buffered_input() && !wire.has_unsent() {
                 misplaced = 0;
                 if wire.move_to(&wanted.runtime).is_ok() {
                     return Some((connection, wire, Arc::clone(wanted)));
@@ -125,14 +127,15 @@ struct Connection {
     parser: Parser,
     batch: Batch,
     pipeline: Pipeline,
-    /// Whether the input was refused; the client may still be sending more of it.
+    /// Whether the connection is being closed because of invalid input, of which the client may still be
+    /// sending more.
     is_refused: bool,
 }
 
 impl Connection {
     /// Executes the received input and any input that has arrived since, then sends all replies after a
     /// single wait for durability. Returns when the client has read the replies or sent more.
-    async fn serve_batch(&mut self, wire: &mut Wire) -> io::Result<()> {
+    async fn serve_batch(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
         let mut taken = 0;
         loop {
             taken += self.input.unused().len();
@@ -157,11 +160,10 @@ impl Connection {
     }
 
     /// Executes all complete commands of the input.
-    async fn serve_input(&mut self, wire: &mut Wire) -> io::Result<()> {
+    async fn serve_input(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
         loop {
             self.batch.clear();
-            let settings = self.pipeline.settings();
-            let (bulk_bytes_max, held_max) = (settings.bulk_bytes_max, settings.query_buffer_bytes_max);
+            let bulk_bytes_max = self.pipeline.settings().bulk_bytes_max;
             let limits = Limits { bulk_bytes_max, authenticated: self.pipeline.is_authenticated() };
             let parsed = self.parser.parse(self.input.unused(), limits, &mut self.batch);
             self.pipeline.run(self.input.unused(), &self.batch, wire).await?;
@@ -181,20 +183,40 @@ impl Connection {
                 break;
             }
             if !parsed.more {
-                let bytes = self.parser.announced_bytes().max(self.input.unused().len()) as u64;
-                if bytes > held_max {
-                    counters::add(&self.pipeline.shared().counters.closed_long_command, 1);
-                    self.refuse(format!(
-                        "ERR Protocol error: a command of {bytes} bytes is over the limit of {held_max} (client-query-buffer-limit)"
-                    ));
-                }
+                self.check_incomplete_command();
                 break;
             }
+        }
+        if self.is_refused {
+            // The rest of the command is discarded, so it needs no buffer.
+            return Ok(());
         }
         self.batch.shrink();
         self.parser.shrink();
         wire.set_used(MemoryUse::Words, self.parser.memory_bytes());
         self.input.settle(self.parser.announced_bytes(), wire).await
+    }
+
+    /// Refuses the command that is being received if it is too long to be buffered.
+    fn check_incomplete_command(&mut self) {
+        let bytes = self.parser.announced_bytes().max(self.input.unused().len()) as u64;
+        if bytes == 0 {
+            return;
+        }
+        let bytes_max = self.pipeline.settings().query_buffer_bytes_max;
+        let with_queue = bytes + self.pipeline.session.queued_bytes() as u64;
+        let (what, bytes) = if bytes > bytes_max {
+            ("command", bytes)
+        } else if bytes > INPUT_BYTES as u64 && with_queue > self.pipeline.shared().memory.single_bytes_max()
+        {
+            ("transaction", with_queue)
+        } else {
+            return;
+        };
+        counters::add(&self.pipeline.shared().counters.closed_long_command, 1);
+        self.refuse(format!(
+            "ERR Protocol error: a {what} of {bytes} bytes is over the limit of {bytes_max} (client-query-buffer-limit)"
+        ));
     }
 
     /// Closes the connection because of invalid input, with an error.

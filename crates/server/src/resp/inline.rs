@@ -105,14 +105,14 @@ mod tests {
     }
 
     #[test]
-    fn plain_words_and_any_spaces() {
+    fn arguments_are_split_at_any_whitespace() {
         assert_eq!(words("  set\tkey   value ").unwrap(), [&b"set"[..], b"key", b"value"]);
         assert_eq!(words("").unwrap(), Vec::<Vec<u8>>::new());
         assert_eq!(words(" \t ").unwrap(), Vec::<Vec<u8>>::new());
     }
 
     #[test]
-    fn quotes_and_escapes() {
+    fn quotes_and_escapes_are_resolved() {
         assert_eq!(words(r#"set "a b" 'c d'"#).unwrap(), [&b"set"[..], b"a b", b"c d"]);
         assert_eq!(words(r#""\x41\n\r\t\a\b\q\"""#).unwrap(), [&b"A\n\r\t\x07\x08q\""[..]]);
         assert_eq!(words(r"'it\'s' '\n'").unwrap(), [&b"it's"[..], b"\\n"]);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn unbalanced() {
+    fn unbalanced_quotes_are_rejected() {
         for line in [r#""open"#, "'open", r#""a"b"#, "'a'b", r#""ends\""#] {
             assert_eq!(words(line), Err(Unbalanced), "{line}");
         }

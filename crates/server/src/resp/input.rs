@@ -1,7 +1,7 @@
 //! The input buffer of a connection.
 
-use super::wire::{MemoryUse, Wire};
-use crate::local::{INPUT_BYTES, Local};
+use super::wire::{ClientSocket, MemoryUse};
+use crate::net::local::{INPUT_BYTES, WorkerState};
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -13,7 +13,7 @@ const OPTIONS_BYTES: usize = 256;
 /// Received bytes that are not executed yet. The buffer comes from the thread's pool while it is in
 /// use, so that idle connections need none.
 pub(crate) struct Input {
-    local: Arc<Local>,
+    local: Arc<WorkerState>,
     buffer: Vec<u8>,
     /// `buffer[start..end]` is received and unused.
     start: usize,
@@ -21,7 +21,7 @@ pub(crate) struct Input {
 }
 
 impl Input {
-    pub(crate) fn new(local: Arc<Local>) -> Input {
+    pub(crate) fn new(local: Arc<WorkerState>) -> Input {
         Input { local, buffer: Vec::new(), start: 0, end: 0 }
     }
 
@@ -42,7 +42,7 @@ impl Input {
     /// command moves to the front, with room for its remainder: the `announced` length if it is
     /// known, otherwise twice the present length, so that a large command is not copied many times.
     /// A buffer larger than those in the pool waits for the memory limit.
-    pub(crate) async fn settle(&mut self, announced: usize, wire: &mut Wire) -> io::Result<()> {
+    pub(crate) async fn settle(&mut self, announced: usize, wire: &mut ClientSocket) -> io::Result<()> {
         let held = self.end - self.start;
         if held == 0 {
             self.local.return_input(std::mem::take(&mut self.buffer));
@@ -53,7 +53,8 @@ impl Input {
         if (needed..=INPUT_BYTES.max(needed * 4)).contains(&self.buffer.len()) {
             self.buffer.copy_within(self.start..self.end, 0);
         } else {
-            let room = INPUT_BYTES.max(announced + OPTIONS_BYTES).max(held * 2);
+            let doubled = (held * 2).min(growth_limit(needed, wire));
+            let room = INPUT_BYTES.max(needed + OPTIONS_BYTES).max(doubled);
             let other = self.other(room, wire).await?;
             self.local.return_input(std::mem::replace(&mut self.buffer, other));
         }
@@ -62,7 +63,7 @@ impl Input {
     }
 
     /// Allocates a buffer of `room` bytes that starts with the unconsumed input.
-    async fn other(&mut self, room: usize, wire: &mut Wire) -> io::Result<Vec<u8>> {
+    async fn other(&mut self, room: usize, wire: &mut ClientSocket) -> io::Result<Vec<u8>> {
         let mut other = if room > INPUT_BYTES {
             wire.set_used(MemoryUse::Input, self.buffer.len());
             wire.room(room.saturating_sub(self.buffer.len())).await?;
@@ -73,6 +74,7 @@ impl Input {
             wire.set_used(MemoryUse::Input, 0);
             self.local.input()
         };
+        debug_assert!(self.end <= self.buffer.len(), "the input is within the buffer");
         let unused = self.buffer.get(self.start..self.end).unwrap_or_default();
         if let Some(front) = other.get_mut(..unused.len()) {
             front.copy_from_slice(unused);
@@ -81,13 +83,13 @@ impl Input {
     }
 
     /// Receives available input, or waits for some. `Ok(0)`: the client has closed its side.
-    pub(crate) async fn receive(&mut self, wire: &mut Wire) -> io::Result<usize> {
+    pub(crate) async fn receive(&mut self, wire: &mut ClientSocket) -> io::Result<usize> {
         std::future::poll_fn(|context| self.poll_receive(wire, context)).await
     }
 
     /// Receives input that has already arrived; `None` if there is none. Needs no system call
     /// unless the last one filled the buffer.
-    pub(crate) async fn receive_more(&mut self, wire: &mut Wire) -> Option<io::Result<usize>> {
+    pub(crate) async fn receive_more(&mut self, wire: &mut ClientSocket) -> Option<io::Result<usize>> {
         std::future::poll_fn(|context| match self.poll_receive(wire, context) {
             Poll::Ready(received) => Poll::Ready(Some(received)),
             Poll::Pending => Poll::Ready(None),
@@ -95,7 +97,11 @@ impl Input {
         .await
     }
 
-    fn poll_receive(&mut self, wire: &mut Wire, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn poll_receive(
+        &mut self,
+        wire: &mut ClientSocket,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
         if self.buffer.is_empty() {
             self.buffer = self.local.input();
         }
@@ -116,6 +122,13 @@ impl Input {
     }
 }
 
+/// Returns the size beyond which a buffer that needs `needed` bytes gets no spare room. Spare room counts
+/// against the memory limit, so it must not take a command that fits beside other clients over that limit.
+fn growth_limit(needed: usize, wire: &ClientSocket) -> usize {
+    let bytes_max = usize::try_from(wire.account().0.single_bytes_max()).unwrap_or(usize::MAX);
+    needed.saturating_add(bytes_max / 8).min(bytes_max)
+}
+
 const _: () = assert!(INPUT_BYTES > 0, "an input buffer without room would read as a closed connection");
 
 #[cfg(test)]
@@ -124,9 +137,9 @@ mod tests {
     use tokio::io::AsyncWriteExt as _;
 
     #[tokio::test]
-    async fn holds_memory_only_while_it_holds_bytes() {
-        let (mut wire, mut sender) = Wire::pair(1 << 30).await;
-        let mut input = Input::new(Arc::new(Local::default()));
+    async fn an_empty_input_buffer_uses_no_memory() {
+        let (mut wire, mut sender) = ClientSocket::pair(1 << 30).await;
+        let mut input = Input::new(Arc::new(WorkerState::default()));
         sender.write_all(b"abcdef").await.unwrap();
         assert_eq!(input.receive(&mut wire).await.unwrap(), 6);
         input.consume(2);

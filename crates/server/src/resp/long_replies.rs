@@ -1,21 +1,28 @@
-//! Replies that contain the elements of a large collection. They are read and sent page by page as the client
-//! reads, so a client that stops reading holds only one page in memory.
+//! Replies that contain a large collection or a list of keys. They are read and sent page by page as the
+//! client reads, so a client that stops reading holds only one page in memory.
 
 use super::pipeline::Pipeline;
-use super::wire::Wire;
-use crate::time;
+use super::wire::ClientSocket;
+use crate::base::time;
 use kvorum_model::{Cause, ErrorReply, Reply};
 use kvorum_node::{LongRead, PAGE_BYTES, Prefetch, Request, Waited};
 use std::io;
 use std::time::Duration;
 
 impl Pipeline {
+    /// Returns whether a request is a `KEYS` command whose reply is sent page by page.
+    pub(super) fn lists_keys(&self, request: &Request<'_>) -> bool {
+        // A user with ACL restrictions gets no paged reply: the count at its start must include only the keys
+        // that the user may see, so all keys must be read first.
+        self.shared().node.lists_keys_by_pages(request) && self.session.is_unrestricted()
+    }
+
     /// Finds a request that failed because its reply is too large to come from another node in one piece.
     /// Removes that error and all later replies, and returns the error. The caller then serves the request
-    /// with `answer_by_pages` and executes the later ones again. Does nothing if one of the later requests is
+    /// with `reply_by_pages` and executes the later ones again. Does nothing if one of the later requests is
     /// a write.
     pub(super) fn take_refused(&mut self, requests: &[Request<'_>]) -> Option<Reply> {
-        if self.session.node.is_halfway() || self.output.is_muted() {
+        if self.session.node.has_partial_replies() || self.output.is_muted() {
             return None;
         }
         let is_refused = |(request, reply): (&Request<'_>, &Reply)| {
@@ -36,14 +43,14 @@ impl Pipeline {
         &mut self,
         request: &Request<'_>,
         prefetch: Prefetch,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<bool> {
-        if prefetch.reads_many() && self.answer_by_pages(request, wire).await? {
+        if prefetch.reads_many() && self.reply_by_pages(request, wire).await? {
             return Ok(true);
         }
         let (fetched, took) = self.fetch(prefetch, wire).await?;
         self.read_for += took;
-        if fetched.is_too_large() && self.answer_by_pages(request, wire).await? {
+        if fetched.is_too_large() && self.reply_by_pages(request, wire).await? {
             return Ok(true);
         }
         self.session.node.resume(fetched);
@@ -52,12 +59,12 @@ impl Pipeline {
 
     /// Executes a request and sends its reply page by page, if that is possible. Returns `false`, without
     /// executing the request, if it is not.
-    pub(super) async fn answer_by_pages(
+    pub(super) async fn reply_by_pages(
         &mut self,
         request: &Request<'_>,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<bool> {
-        if request.spec.long_reply.is_none() || self.output.is_muted() {
+        if request.spec.long_reply.is_none() && !self.lists_keys(request) || self.output.is_muted() {
             return Ok(false);
         }
         let begun = time::now();
@@ -80,14 +87,14 @@ impl Pipeline {
         let waited = Waited { disk: std::mem::take(&mut self.read_for), ..Waited::default() };
         let took = took + waited.disk + self.send_pages(read, wire).await?;
         let (requests, replies) = (std::slice::from_ref(request), [Reply::Integer(0)]);
-        self.session.shared.tally.requests(requests, &replies, took);
+        self.session.shared.command_stats.requests(requests, &replies, took);
         self.session.note_latency(requests, took, waited);
         Ok(true)
     }
 
     /// Sends a paged reply. All earlier replies must have been sent. Returns the time spent reading the
     /// pages, excluding the time spent waiting for the client.
-    async fn send_pages(&mut self, mut read: LongRead, wire: &mut Wire) -> io::Result<Duration> {
+    async fn send_pages(&mut self, mut read: LongRead, wire: &mut ClientSocket) -> io::Result<Duration> {
         let (mut count, mut took) = (Some(read.left()), Duration::ZERO);
         loop {
             wire.room_for_reply(PAGE_BYTES).await?;

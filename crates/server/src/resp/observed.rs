@@ -1,7 +1,7 @@
 //! `CLIENT PAUSE` and `MONITOR`, which act between the parsing and the execution of a command.
 
 use super::pipeline::Pipeline;
-use super::wire::Wire;
+use super::wire::ClientSocket;
 use kvorum_model::{Args, resolve};
 use kvorum_node::Request;
 use std::io;
@@ -14,12 +14,12 @@ impl Pipeline {
         &mut self,
         args: Args<'_>,
         pending: &mut Vec<Request<'_>>,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<()> {
         // An unknown command is refused at once.
         let Ok(spec) = resolve(args) else { return Ok(()) };
         let shared = Arc::clone(&self.session.shared);
-        while let Some(until) = self.session.is_held_until(spec) {
+        while let Some(until) = self.session.paused_until(spec) {
             self.execute(pending, wire).await?;
             self.flush(wire).await?;
             wire.finish().await?;

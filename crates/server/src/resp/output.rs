@@ -1,9 +1,10 @@
 //! Serialized replies, buffered until the writes that they depend on are durable and the client reads them.
 
-use super::wire::{MemoryUse, Wire};
-use super::writer::{self, Protocol};
-use crate::counters;
-use crate::local::Local;
+use super::wire::{ClientSocket, MemoryUse};
+use super::writer;
+use crate::base::counters;
+use crate::base::protocol::Protocol;
+use crate::net::local::WorkerState;
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::{Audience, ErrorReply, Publication, Reply};
@@ -18,39 +19,42 @@ const PIECE_BYTES: usize = 256 * 1024;
 
 /// Serialized replies, in order.
 pub(crate) struct Output {
-    local: Arc<Local>,
-    /// Full pieces; `buffer` follows them.
+    local: Arc<WorkerState>,
+    /// The completed chunks of serialized output. `buffer` holds the bytes that follow them.
     pieces: Vec<Bytes>,
     pieces_bytes: usize,
     buffer: Vec<u8>,
-    /// Resolves when all of `resting` may be sent.
+    /// The pending commit of the writes that some buffered replies depend on. Those replies may be sent only
+    /// after it has resolved.
     commit: Option<Commit>,
-    /// The time at which the last command covered by `commit` was executed.
+    /// The time at which the last command that waits for the pending commit was executed.
     executed_at: Option<Instant>,
-    /// The slow log id of the first slow command covered by `commit`.
+    /// The slow log id of the first slow command whose reply waits for the pending commit.
     slow: Option<i64>,
-    resting: Vec<Resting>,
-    /// Publications that are sent together with the replies, each with its position in the output.
+    dependent: Vec<DependentReplies>,
+    /// Pub/sub messages and cache invalidations that are published when the buffered replies are sent, each
+    /// with its byte offset in the output.
     publishing: Vec<(usize, Publication)>,
     publishing_bytes: usize,
-    /// The number of entries in `publishing` that have already been used to wake blocked clients.
+    /// The number of queued pub/sub messages and cache invalidations that have already been used to wake
+    /// blocked clients.
     known: usize,
-    /// The client whose commands caused the publications.
+    /// The id of the client whose commands caused the queued pub/sub messages and cache invalidations.
     client: u64,
     /// Whether replies are suppressed (`CLIENT REPLY`).
     is_muted: bool,
 }
 
-/// Replies that depend on the commit; the fields are positions in the output, and the number of
-/// replies.
-struct Resting {
+/// A run of replies that depend on the pending commit: its byte range in the output, and the number of
+/// replies in it.
+struct DependentReplies {
     start: usize,
     end: usize,
     replies: usize,
 }
 
 impl Output {
-    pub(crate) fn new(local: Arc<Local>, client: u64) -> Output {
+    pub(crate) fn new(local: Arc<WorkerState>, client: u64) -> Output {
         Output {
             local,
             pieces: Vec::new(),
@@ -59,7 +63,7 @@ impl Output {
             commit: None,
             executed_at: None,
             slow: None,
-            resting: Vec::new(),
+            dependent: Vec::new(),
             publishing: Vec::new(),
             publishing_bytes: 0,
             known: 0,
@@ -69,7 +73,7 @@ impl Output {
     }
 
     /// Returns the state shared by the connections of this connection's thread.
-    pub(crate) fn local(&self) -> &Local {
+    pub(crate) fn local(&self) -> &WorkerState {
         &self.local
     }
 
@@ -94,10 +98,17 @@ impl Output {
         self.is_muted
     }
 
-    /// Adds a publication, to be sent together with the replies so far.
+    /// Queues a pub/sub message or cache invalidation, to be published when the replies buffered so far are
+    /// sent.
     pub(crate) fn publish(&mut self, message: Publication) {
         self.publishing_bytes += usize::try_from(message.bytes()).unwrap_or(usize::MAX / 2);
         self.publishing.push((self.len(), message));
+    }
+
+    /// Removes and returns the queued pub/sub messages and cache invalidations.
+    pub(crate) fn take_unpublished(&mut self) -> Vec<Publication> {
+        (self.publishing_bytes, self.known) = (0, 0);
+        self.publishing.drain(..).map(|(_, message)| message).collect()
     }
 
     /// Bytes of unsent replies.
@@ -105,12 +116,14 @@ impl Output {
         self.pieces_bytes + self.buffer.len()
     }
 
-    /// Whether publications wait to be sent.
+    /// Returns whether any pub/sub messages or cache invalidations are waiting to be published with the
+    /// buffered replies.
     pub(crate) fn is_publishing(&self) -> bool {
         !self.publishing.is_empty()
     }
 
-    /// Bytes of the waiting publications.
+    /// Returns the size in bytes of the pub/sub messages and cache invalidations that are waiting to be
+    /// published with the buffered replies.
     pub(crate) fn publishing_bytes(&self) -> usize {
         self.publishing_bytes
     }
@@ -119,14 +132,6 @@ impl Output {
     pub(crate) fn push(&mut self, reply: Reply, protocol: Protocol) {
         self.reserve();
         self.write(reply, protocol);
-    }
-
-    /// Starts an array, whose items follow as separate replies.
-    pub(crate) fn begin_list(&mut self, count: usize) {
-        self.reserve();
-        if !self.is_muted {
-            writer::length(&mut self.buffer, b'*', count);
-        }
     }
 
     /// Adds one page of a long reply. All pages must be replies of the same kind. `count` is the total number
@@ -184,7 +189,7 @@ impl Output {
     /// Marks the most recent replies, which begin at `start`, as depending on `commit`, if there is one.
     fn rest(&mut self, start: usize, replies: usize, commit: Option<Commit>) {
         if let Some(commit) = commit {
-            self.resting.push(Resting { start, end: self.len(), replies });
+            self.dependent.push(DependentReplies { start, end: self.len(), replies });
             self.commit = Some(match self.commit.take() {
                 Some(earlier) => earlier.later(commit),
                 None => commit,
@@ -230,7 +235,7 @@ impl Output {
                 publishing.messages.into_iter().for_each(|message| self.publish(message));
                 self.write(publishing.reply, protocol);
             }
-            // A long value becomes a piece of its own without being copied.
+            // A long value becomes a separate chunk of the output, so that it is not copied into the buffer.
             Reply::Bulk(value) if value.len() >= PIECE_BYTES => {
                 writer::length(&mut self.buffer, b'$', value.len());
                 self.cut();
@@ -290,7 +295,7 @@ impl Output {
         }
     }
 
-    /// Turns the buffer into a piece.
+    /// Moves the contents of the buffer to the list of completed output chunks.
     fn cut(&mut self) {
         self.pieces_bytes += self.buffer.len();
         let mut piece = std::mem::take(&mut self.buffer);
@@ -307,16 +312,17 @@ impl Output {
     /// Serves the clients that are blocked on the written keys. They may pop elements before the write is
     /// durable, because their own replies wait for durability too.
     pub(crate) fn wake_waiting(&mut self, shared: &Shared) {
+        debug_assert!(self.known <= self.publishing.len(), "known publications are still queued");
         let new = self.publishing.get(self.known..).unwrap_or_default();
         new.iter().for_each(|(_, message)| shared.wake_waiting(message));
         self.known = self.publishing.len();
     }
 
-    /// Waits for the commit, then sends the output as far as the client reads; the rest waits
-    /// according to [`Wire::catch_up`].
+    /// Waits until the writes that the buffered replies depend on are durable, then sends as much as the
+    /// client accepts. The rest is queued; [`ClientSocket::catch_up`] waits if that backlog is too large.
     pub(crate) async fn flush(
         &mut self,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
         shared: &Shared,
         protocol: Protocol,
     ) -> io::Result<()> {
@@ -338,23 +344,23 @@ impl Output {
                 tracing::error!(event = "outcome_unknown", trace_id, "a write was not made durable: {error}");
                 counters::add(
                     &shared.counters.unknown_outcomes,
-                    self.resting.iter().map(|part| part.replies).sum(),
+                    self.dependent.iter().map(|part| part.replies).sum(),
                 );
-                self.replace_resting(&error, protocol);
+                self.replace_dependent_replies(&error, protocol);
             }
-            self.resting.clear();
+            self.dependent.clear();
         }
         self.slow = None;
         (self.publishing_bytes, self.known) = (0, 0);
         let by = Some(self.client);
-        self.publishing.drain(..).for_each(|(_, message)| shared.publish_further(message, by));
+        self.publishing.drain(..).for_each(|(_, message)| shared.publish_without_waking(message, by));
         self.send(wire)?;
         wire.catch_up().await
     }
 
-    /// Sends as much as the client takes at once, and queues the rest. Only for output that depends
-    /// on no commit.
-    pub(crate) fn send(&mut self, wire: &mut Wire) -> io::Result<()> {
+    /// Sends as much of the buffered output as the socket accepts, and queues the rest. Must not be called
+    /// while a buffered reply waits for a write to become durable.
+    pub(crate) fn send(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
         self.pieces_bytes = 0;
         for piece in self.pieces.drain(..) {
             wire.send_piece(piece)?;
@@ -370,10 +376,10 @@ impl Output {
 
     /// After a failed commit, replaces the replies that depend on it by its error and drops their
     /// publications. Other replies stay as they are.
-    fn replace_resting(&mut self, error: &Error, protocol: Protocol) {
-        let rests = |at: usize| self.resting.iter().any(|part| (part.start..part.end).contains(&at));
-        // The write may have happened, so copies in client-side caches must be invalidated all the
-        // same.
+    fn replace_dependent_replies(&mut self, error: &Error, protocol: Protocol) {
+        let rests = |at: usize| self.dependent.iter().any(|part| (part.start..part.end).contains(&at));
+        // Drop the messages of the writes whose commit failed, except for invalidations of client-side
+        // caches: the writes may have taken effect all the same.
         self.publishing.retain(|(at, message)| !rests(*at) || message.audience == Audience::Caches);
         let text = Reply::Error(ErrorReply::new(error.resp()));
         self.cut();
@@ -381,13 +387,15 @@ impl Output {
         self.pieces.clear();
         self.pieces_bytes = 0;
         let mut copied = 0;
-        for part in self.resting.drain(..) {
+        for part in self.dependent.drain(..) {
+            debug_assert!(copied <= part.start, "the parts are in order");
             self.buffer.extend_from_slice(former.get(copied..part.start).unwrap_or_default());
             for _ in 0..part.replies {
                 writer::write(&mut self.buffer, &text, protocol);
             }
             copied = part.end;
         }
+        debug_assert!(copied <= former.len(), "the parts are within the output");
         self.buffer.extend_from_slice(former.get(copied..).unwrap_or_default());
     }
 }
@@ -401,8 +409,8 @@ impl Drop for Output {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoint::Endpoint;
-    use crate::wait_queues::Kind;
+    use crate::base::endpoint::Endpoint;
+    use crate::blocking::wait_queues::WaitKind;
     use kvorum_model::{Args, TAG_LIST, resolve};
     use kvorum_node::{NamespaceId, Request, Session};
     use std::pin::Pin;
@@ -410,7 +418,7 @@ mod tests {
 
     #[test]
     fn messages_of_a_failed_commit_are_not_published() {
-        let mut output = Output::new(Arc::new(Local::default()), 1);
+        let mut output = Output::new(Arc::new(WorkerState::default()), 1);
         let publishing = |text: &'static str| {
             let channel = Bytes::from_static(b"c");
             Reply::Integer(0).publishing(vec![Publication {
@@ -422,24 +430,24 @@ mod tests {
         output.push(publishing("before"), Protocol::Two);
         let start = output.len();
         output.append(&mut vec![Reply::Array(vec![Reply::Ok, publishing("with it")])], None, Protocol::Two);
-        output.resting.push(Resting { start, end: output.len(), replies: 1 });
+        output.dependent.push(DependentReplies { start, end: output.len(), replies: 1 });
         output.push(publishing("after"), Protocol::Two);
-        output.replace_resting(&Error::Unknown("a sync failed".into()), Protocol::Two);
+        output.replace_dependent_replies(&Error::Unknown("a sync failed".into()), Protocol::Two);
         let messages: Vec<_> = output.publishing.iter().map(|(_, message)| &message.message[..]).collect();
         assert_eq!(messages, [&b"before"[..], b"after"]);
     }
 
     #[test]
     fn a_failed_commit_replaces_its_own_replies_and_no_others() {
-        let mut output = Output::new(Arc::new(Local::default()), 1);
+        let mut output = Output::new(Arc::new(WorkerState::default()), 1);
         output.push(Reply::Integer(1), Protocol::Two);
         for _ in 0..2 {
             let start = output.len();
             output.append(&mut vec![Reply::Ok, Reply::Ok], None, Protocol::Two);
-            output.resting.push(Resting { start, end: output.len(), replies: 2 });
+            output.dependent.push(DependentReplies { start, end: output.len(), replies: 2 });
             output.push(Reply::Integer(2), Protocol::Two);
         }
-        output.replace_resting(&Error::Unknown("a sync failed".into()), Protocol::Two);
+        output.replace_dependent_replies(&Error::Unknown("a sync failed".into()), Protocol::Two);
         let text = String::from_utf8(output.buffer.clone()).unwrap();
         let unknown = "-UNKNOWN the outcome of the write is unknown: a sync failed\r\n".repeat(2);
         assert_eq!(text, format!(":1\r\n{unknown}:2\r\n{unknown}:2\r\n"));
@@ -452,17 +460,17 @@ mod tests {
     // Regression: blocked clients were woken only once the write was durable, and then waited again for their
     // own write.
     #[tokio::test]
-    async fn clients_that_wait_for_elements_are_woken_before_these_are_durable() {
+    async fn blocked_clients_are_woken_before_the_write_is_durable() {
         let folder = tempfile::tempdir().unwrap();
-        let shared = Shared::in_folder(folder.path());
+        let shared = Shared::in_directory(folder.path());
         let address = (std::net::Ipv4Addr::LOCALHOST, 1).into();
         let client = shared.clients.open(shared.memory.account(address), 0, address, Endpoint::Resp);
-        let kind = Kind { namespace: NamespaceId::ZERO, tag: TAG_LIST, group: None };
+        let kind = WaitKind { namespace: NamespaceId::ZERO, tag: TAG_LIST, group: None };
         let place = shared.wait_queues.join(&client, kind, vec![Bytes::from("k")]).unwrap();
 
         let args = Args::new(&[b"RPUSH", b"k", b"1"]);
         let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
-        // The first command may have to wait until its shard is known.
+        // Repeat the write until it executes: the first command on a shard may have to wait for a disk read.
         let (mut session, mut commit) = (Session::new(), None);
         while commit.is_none() {
             let progress = shared.node.execute(&mut session, &[request], &mut Vec::new());
@@ -471,11 +479,11 @@ mod tests {
                 session.resume(prefetch.run());
             }
         }
-        let mut output = Output::new(Arc::new(Local::default()), 1);
+        let mut output = Output::new(Arc::new(WorkerState::default()), 1);
         let messages = vec![Publication::written(b"k", "0")];
         let mut replies = vec![Reply::Integer(1).publishing(messages)];
         output.append(&mut replies, commit, Protocol::Two);
-        let (mut wire, _client) = Wire::pair(1 << 30).await;
+        let (mut wire, _client) = ClientSocket::pair(1 << 30).await;
         {
             let mut flushing = Box::pin(output.flush(&mut wire, &shared, Protocol::Two));
             assert!(poll_once(&mut flushing).await.is_pending(), "the write is on its way to the disk");

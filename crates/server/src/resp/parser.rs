@@ -5,6 +5,7 @@
 //! accepted, what is refused and the error texts follow `networking.c` of Redis 7.2.
 
 use super::inline;
+use kvorum_model::Args;
 use memchr::memchr;
 use std::fmt;
 
@@ -58,7 +59,7 @@ impl fmt::Display for ProtocolError {
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     spans: Vec<Span>,
-    /// For each command, the end of its arguments in `spans`.
+    /// For each command, the index after its last argument in the list of all commands' arguments.
     ends: Vec<usize>,
 }
 
@@ -79,9 +80,16 @@ impl Batch {
         &self.spans
     }
 
-    /// For each command, the end of its arguments in [`spans`](Batch::spans).
+    /// Returns, for each command, the index after its last argument in [`spans`](Batch::spans), the list of
+    /// all commands' arguments.
     pub(crate) fn ends(&self) -> &[usize] {
         &self.ends
+    }
+
+    /// Splits `words`, the arguments of all parsed commands in order, into one argument list per command.
+    pub(crate) fn commands<'w>(&self, words: &'w [&'w [u8]]) -> impl Iterator<Item = Args<'w>> {
+        let starts = std::iter::once(&0).chain(&self.ends);
+        starts.zip(&self.ends).map(|(start, end)| Args::new(words.get(*start..*end).unwrap_or_default()))
     }
 
     /// Releases memory that an unusually large input needed.
@@ -106,11 +114,12 @@ impl Batch {
 #[derive(Debug, Default)]
 struct Partial {
     words: Vec<Span>,
-    /// Missing arguments; `None` before the count of the multibulk is known.
+    /// The number of arguments of the incomplete command that are still to be parsed; `None` until its `*`
+    /// header has been parsed.
     missing: Option<usize>,
-    /// The length of the bulk at `at`, once it is known.
+    /// The length of the bulk string that is being parsed, once it is known.
     bulk: Option<usize>,
-    /// The first byte that has not been parsed.
+    /// The offset of the first byte of the incomplete command that has not been parsed.
     at: usize,
 }
 
@@ -228,7 +237,8 @@ impl Parser {
         Ok(Step::Complete(at))
     }
 
-    /// Keeps the arguments of the incomplete command for the next input.
+    /// Saves the parser's progress within an incomplete command, so that parsing resumes there when more
+    /// input arrives.
     fn suspend(
         &mut self,
         batch: &mut Batch,
@@ -247,7 +257,7 @@ impl Parser {
     }
 }
 
-/// The kind of count on a line.
+/// The kind of RESP header line: the argument count of a command (`*`) or the length of a bulk string (`$`).
 #[derive(Clone, Copy)]
 enum LineKind {
     Multibulk,
@@ -270,7 +280,8 @@ fn count(input: &[u8], at: usize, kind: LineKind) -> Result<Option<(i64, usize)>
         }
         return Ok(None);
     };
-    // The line feed must have arrived, too; its value is not checked.
+    // Wait until the byte after `\r` has arrived too. It is assumed to be `
+    // `, and is not checked.
     if rest.len() < length + 2 {
         return Ok(None);
     }
@@ -290,7 +301,7 @@ fn short_count(rest: &[u8]) -> Option<(i64, usize)> {
     for (length, byte) in rest.first_chunk::<6>()?.iter().enumerate() {
         match byte {
             b'\r' if (1..=4).contains(&length) => return Some((number, length)),
-            // Leading zeros are an error.
+            // Accept no digit after a leading zero, because such a count is a protocol error.
             b'0'..=b'9' if length == 0 || number > 0 => number = number * 10 + i64::from(byte - b'0'),
             _ => return None,
         }
@@ -334,7 +345,7 @@ fn bulk_count(input: &[u8], at: usize, limits: Limits) -> Result<Option<(usize, 
 }
 
 /// A decimal integer as Redis' `string2ll` takes it: no sign but `-`, no leading zeros, no spaces, within 64 bits.
-pub(crate) fn integer(text: &[u8]) -> Option<i64> {
+fn integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
         _ => (false, text),

@@ -22,7 +22,7 @@ fn error_of(input: &[u8]) -> String {
 }
 
 #[test]
-fn multibulk_inline_and_nothing() {
+fn multibulk_and_inline_commands_are_parsed_and_empty_ones_skipped() {
     let (commands, error) = whole(b"*2\r\n$4\r\nECHO\r\n$2\r\nhi\r\n\r\nPING\r\n*0\r\n*-1\r\nset a 'b c'\n");
     assert_eq!(error, None);
     let expected: Vec<Words> = vec![
@@ -34,7 +34,7 @@ fn multibulk_inline_and_nothing() {
 }
 
 #[test]
-fn refused_as_redis_does() {
+fn invalid_input_gets_the_same_errors_as_in_redis() {
     for (input, text) in [
         (&b"*x\r\n"[..], "invalid multibulk length"),
         (b"*1048577\r\n", "invalid multibulk length: a command has at most 1048576 words"),
@@ -65,7 +65,7 @@ fn commands_before_an_error_are_kept() {
 }
 
 #[test]
-fn unauthenticated_clients_get_little() {
+fn unauthenticated_clients_have_lower_limits() {
     let closed = Limits { authenticated: false, ..OPEN };
     let (_, error) = feed([&b"*11\r\n"[..]], closed);
     assert_eq!(error.unwrap().to_string(), "ERR Protocol error: unauthenticated multibulk length");
@@ -78,7 +78,7 @@ fn unauthenticated_clients_get_little() {
 }
 
 #[test]
-fn a_long_pipeline_comes_in_pieces() {
+fn a_long_pipeline_is_parsed_in_several_batches() {
     let input = b"PING\r\n".repeat(COMMANDS_MAX * 2 + 1);
     let (commands, error) = whole(&input);
     assert_eq!((commands.len(), error), (COMMANDS_MAX * 2 + 1, None));
@@ -105,7 +105,7 @@ fn every_split_point_gives_the_same_commands() {
 }
 
 #[test]
-fn integers_as_string2ll() {
+fn integers_are_parsed_like_string2ll() {
     for (text, value) in
         [("0", 0), ("-1", -1), ("9223372036854775807", i64::MAX), ("-9223372036854775808", i64::MIN)]
     {
@@ -134,7 +134,7 @@ fn almost_protocol() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn what_is_encoded_is_parsed(
+    fn encoded_commands_round_trip(
         commands in proptest::collection::vec(
             proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 1..6), 0..20),
         piece in 1usize..64,
@@ -144,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn pieces_never_matter(input in almost_protocol(), piece in 1usize..40) {
+    fn the_result_does_not_depend_on_how_the_input_is_split(input in almost_protocol(), piece in 1usize..40) {
         // The position of an error may depend on how much has arrived, but not the error itself or
         // the commands before it.
         prop_assert_eq!(feed(input.chunks(piece), OPEN), feed([&input[..]], OPEN));

@@ -1,38 +1,36 @@
 //! Executes the commands of an input buffer in order, with one wait and one write for all of them.
 
-use super::blocking::Waiting;
+use super::blocking::PendingWait;
 use super::output::Output;
 use super::parser::Batch;
-use super::repeats;
-use super::wire::{MemoryUse, Wire};
+use super::wire::{ClientSocket, MemoryUse};
+use crate::base::counters;
+use crate::base::time;
 use crate::clients::Client;
-use crate::counters;
-use crate::info;
-use crate::local::Local;
-use crate::session::{self, Admitted, NotRun, Queue, Session};
+use crate::execute::caller::lost_invalidations;
+use crate::execute::retryable_errors;
+use crate::net::local::WorkerState;
+use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
-use crate::time;
-use kvorum_model::{Args, BlockingCall, CommandSpec, ErrorReply, Publication, Reply, Run, SessionCommand};
+use crate::status::info;
+use kvorum_model::{Args, Audience, BlockingCall, CommandSpec, Reply, Run, SessionCommand};
 use kvorum_node::{Commit, Request, Waited};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Replies are sent from this length on, so that a pipeline of large values needs memory for only a
-/// part of them.
+/// The size at which buffered replies are sent before the pipeline has ended, so that a pipeline of large
+/// values needs memory for only a part of them.
 const SEND_BYTES: usize = 1 << 20;
 
-/// The delay before the reply to a wrong password.
-const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(100);
-
-/// Commands passed to the node at once: the maximum, and the initial number.
+/// The maximum number of pipelined commands that are executed as one batch, and the initial number.
 const CHUNK_MAX: usize = 1024;
 const CHUNK_START: usize = 128;
 
-/// The initial number on a replicated node, where the length of replies from other nodes is not
-/// known in advance.
+/// The initial number of pipelined commands that are executed as one batch in a cluster, where the length of
+/// replies from other nodes is not known in advance.
 const CHUNK_START_APART: usize = 16;
 
 /// Executes the commands of a connection and collects the replies.
@@ -40,28 +38,33 @@ pub(crate) struct Pipeline {
     pub(super) session: Session,
     pub(super) output: Output,
     pub(super) replies: Vec<Reply>,
-    /// Commands passed to the node at once; decreases as replies get longer.
+    /// The number of pipelined commands that are executed as one batch. It decreases as replies get longer.
     chunk: usize,
-    /// Bytes reserved for the replies that are being read.
-    pub(super) coming_bytes: usize,
-    /// The time spent on disk reads for the next request.
+    /// The bytes of memory reserved for replies whose data is still being fetched.
+    pub(super) pending_reply_bytes: usize,
+    /// The time spent on disk reads for the request that is executed next. It is added to that request's
+    /// duration in the statistics.
     pub(super) read_for: Duration,
+    /// Whether the current input was held back until the node knew the users of its cluster.
+    pub(super) was_held_back: bool,
     /// The last command of the input, if it has to wait for elements.
-    pub(super) waiting: Option<Box<Waiting>>,
+    pub(super) waiting: Option<Box<PendingWait>>,
 }
 
 impl Drop for Pipeline {
-    /// Invalidates all keys, because other clients must learn of a write even if its client disconnects
-    /// before the reply.
+    /// Publishes the remaining invalidations, because other clients must learn of a write even if its client
+    /// disconnects before the reply. Other messages are dropped, since their writes may not be durable.
     fn drop(&mut self) {
-        if self.output.is_publishing() {
-            self.session.shared.publish(Publication::any_written(), None);
+        let mut messages = self.output.take_unpublished();
+        self.replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));
+        for message in messages.into_iter().filter(|message| message.audience == Audience::Caches) {
+            self.session.shared.publish(message, None);
         }
     }
 }
 
 impl Pipeline {
-    pub(crate) fn new(shared: Arc<Shared>, local: Arc<Local>, client: Arc<Client>) -> Pipeline {
+    pub(crate) fn new(shared: Arc<Shared>, local: Arc<WorkerState>, client: Arc<Client>) -> Pipeline {
         let client_id = client.id;
         let chunk = if shared.node.is_clustered() { CHUNK_START_APART } else { CHUNK_START };
         Pipeline {
@@ -69,8 +72,9 @@ impl Pipeline {
             output: Output::new(local, client_id),
             replies: Vec::new(),
             chunk,
-            coming_bytes: 0,
+            pending_reply_bytes: 0,
             read_for: Duration::ZERO,
+            was_held_back: false,
             waiting: None,
         }
     }
@@ -85,7 +89,8 @@ impl Pipeline {
         &self.session.shared
     }
 
-    /// Whether the client may send large commands.
+    /// Returns whether the client is logged in or needs no password. Only such a client may send large
+    /// commands.
     pub(crate) fn is_authenticated(&self) -> bool {
         self.session.is_authenticated()
     }
@@ -107,20 +112,31 @@ impl Pipeline {
     }
 
     /// Sends all replies once the writes that they depend on are durable.
-    pub(crate) async fn flush(&mut self, wire: &mut Wire) -> io::Result<()> {
+    pub(crate) async fn flush(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
         wire.set_used(MemoryUse::Queue, self.session.queued_bytes() + self.session.node.held_bytes());
         self.output.flush(wire, &self.session.shared, self.session.protocol).await
     }
 
     /// Executes the commands of `batch`, whose spans refer to `input`, and adds their replies to
     /// the output.
-    pub(crate) async fn run(&mut self, input: &[u8], batch: &Batch, wire: &mut Wire) -> io::Result<()> {
+    pub(crate) async fn run(
+        &mut self,
+        input: &[u8],
+        batch: &Batch,
+        wire: &mut ClientSocket,
+    ) -> io::Result<()> {
         let word = |span: &super::parser::Span| input.get(span.start..span.end).unwrap_or_default();
         let words: Vec<&[u8]> = batch.spans().iter().map(word).collect();
         let mut pending: Vec<Request<'_>> = Vec::with_capacity(batch.len());
+        self.was_held_back = self.session.needs_users();
+        if self.was_held_back {
+            let commands: Vec<Args<'_>> = batch.commands(&words).collect();
+            Box::pin(self.session.wait_for_users(&commands)).await;
+        }
         let mut start = 0;
         let is_observed = self.session.shared.is_observed();
         for end in batch.ends() {
+            debug_assert!((start..=words.len()).contains(end), "the command is within the batch");
             let args = Args::new(words.get(start..*end).unwrap_or_default());
             start = *end;
             if is_observed {
@@ -134,9 +150,9 @@ impl Pipeline {
             match self.session.admit(args) {
                 Admitted::Request(request) if self.lists_keys(&request) => {
                     self.execute(&mut pending, wire).await?;
-                    let took = self.list_keys(&request, wire).await?;
-                    self.session.shared.tally.command(request.spec, &Reply::Ok, took);
-                    self.session.note_latency(std::slice::from_ref(&request), took, Waited::default());
+                    if !self.reply_by_pages(&request, wire).await? {
+                        pending.push(request);
+                    }
                 }
                 Admitted::Request(request) if BlockingCall::waits(request.spec, request.args) => {
                     self.execute(&mut pending, wire).await?;
@@ -154,6 +170,10 @@ impl Pipeline {
                 self.execute(&mut pending, wire).await?;
                 self.output.mute(false);
             }
+            if self.session.ends_caching_override(args) {
+                self.execute(&mut pending, wire).await?;
+                self.session.clear_caching_override();
+            }
             if self.session.closing {
                 break;
             }
@@ -165,17 +185,17 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Executes `pending` on the node, and empties it.
+    /// Executes the data commands in `pending`, adds their replies to the output, and empties `pending`.
     pub(super) async fn execute(
         &mut self,
         pending: &mut Vec<Request<'_>>,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<()> {
         if let Some(last) = pending.last() {
             self.session.client.facts.lock().last_command = last.spec.name;
         }
-        self.session.note_reads(pending);
-        let is_named = self.session.node.request_id.is_some();
+        self.session.note_reads(pending, self.output.is_publishing());
+        let has_client_request_id = self.session.node.request_id.is_some();
         let (mut done, mut is_split) = (0, false);
         while done < pending.len() {
             let end = (done + self.chunk).min(pending.len());
@@ -198,14 +218,14 @@ impl Pipeline {
                 let rest = rest.get(..shared.wait_queues.until_served(rest)).unwrap_or(rest);
                 let progress = shared.node.execute(&mut self.session.node, rest, &mut self.replies);
                 done += progress.executed;
-                self.count(rest, begun, Waited::default(), is_named);
+                self.count(rest, begun, Waited::default(), has_client_request_id);
                 if progress.blocked.is_none() && !progress.elsewhere {
                     self.reserve_reply(wire).await?;
                 }
                 bytes += self.append(rest, progress.commit);
                 if progress.elsewhere {
                     let rest = pending.get(done..end).unwrap_or_default();
-                    let (served, more) = self.serve(rest, is_named, &mut is_split, wire).await?;
+                    let (served, more) = self.serve(rest, has_client_request_id, &mut is_split, wire).await?;
                     (done, bytes) = (done + served, bytes + more);
                 } else if let (Some(prefetch), Some(blocked)) = (progress.blocked, pending.get(done)) {
                     is_halfway = !self.unblock(blocked, prefetch, wire).await?;
@@ -217,52 +237,52 @@ impl Pipeline {
             self.chunk = (SEND_BYTES / mean.max(1)).clamp(1, CHUNK_MAX);
         }
         self.session.confirm_reads();
-        self.expect_nothing(wire);
+        self.release_reply_estimate(wire);
         pending.clear();
         Ok(())
     }
 
     /// Executes requests on the nodes that own their keys. Returns the number of requests that got a reply
-    /// and the length of the replies in bytes. `is_split` tracks whether the pipeline's writes are known to
-    /// be executed separately.
+    /// and the length of the replies in bytes. Sets `is_split` if the pipeline has to be forwarded in several
+    /// batches.
     async fn serve(
         &mut self,
         requests: &[Request<'_>],
-        is_named: bool,
+        has_client_request_id: bool,
         is_split: &mut bool,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<(usize, usize)> {
         let sure = self.session.shared.request_ids.assign(&mut self.session.node, requests);
         *is_split |= sure < requests.len();
         let requests = requests.get(..sure).unwrap_or(requests);
         let (shared, begun) = (&self.session.shared, time::now());
         self.replies = shared.node.serve(&mut self.session.node, requests).await;
-        self.note_lost_answer();
+        self.invalidate_after_lost_reply();
         let refused = self.take_refused(requests);
         let served = self.replies.len();
-        repeats::hold_back(requests, &mut self.replies, *is_split);
+        retryable_errors::mask_retryable_errors(requests, &mut self.replies, *is_split);
         let waited = self.session.node.waited();
-        self.count(requests, begun, waited, is_named);
+        self.count(requests, begun, waited, has_client_request_id);
         let bytes = self.append(requests, None);
         let (Some(refusal), Some(request)) = (refused, requests.get(served)) else {
             return Ok((served, bytes));
         };
-        if !self.answer_by_pages(request, wire).await? {
+        if !self.reply_by_pages(request, wire).await? {
             self.answer(refusal, wire).await?;
         }
         Ok((served + 1, bytes))
     }
 
-    /// Invalidates all keys if a reply was lost: a node that died before replying did not notify subscribers
-    /// of its writes.
-    pub(super) fn note_lost_answer(&mut self) {
-        if self.session.node.lost_answer() && self.shared().node.pubsub().is_followed() {
-            self.output.publish(Publication::any_written());
+    /// Invalidates all client-side caches if the reply to a forwarded write was lost, because a node that
+    /// died before replying sent no invalidations for that write.
+    pub(super) fn invalidate_after_lost_reply(&mut self) {
+        if let Some(invalidation) = lost_invalidations(&self.session.shared, &mut self.session.node) {
+            self.output.publish(invalidation);
         }
     }
 
-    /// Adds the replies, which belong to the first of `requests`, to the output. Returns their
-    /// length in bytes.
+    /// Moves the collected replies to the output, and returns their length in bytes. They answer the leading
+    /// entries of `requests`.
     pub(super) fn append(&mut self, requests: &[Request<'_>], commit: Option<Commit>) -> usize {
         let answered = requests.get(..self.replies.len()).unwrap_or(requests);
         let bytes = self.output.append(&mut self.replies, commit, self.session.protocol);
@@ -271,20 +291,21 @@ impl Pipeline {
         bytes
     }
 
-    pub(super) async fn send_if_long(&mut self, wire: &mut Wire) -> io::Result<()> {
+    pub(super) async fn send_if_long(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
         let is_long = self.output.len().max(self.output.publishing_bytes()) >= SEND_BYTES;
         if is_long { self.flush(wire).await } else { Ok(()) }
     }
 
     /// Executes a command that is not a data command, such as `EXEC` or one about the connection.
-    async fn step(&mut self, admitted: Admitted<'_>, wire: &mut Wire) -> io::Result<()> {
+    async fn step(&mut self, admitted: Admitted<'_>, wire: &mut ClientSocket) -> io::Result<()> {
         let begun = time::now();
         let own = if let Admitted::Own(spec, args) = &admitted { Some((*spec, *args)) } else { None };
         if let Some((spec, args)) = own {
             info::prepare(&self.session.shared, spec, args).await;
         }
-        if own.is_some_and(|(spec, _)| spec.is_publish()) && wire.is_scarce() {
-            // The memory may be in use by messages that subscribers have not read yet.
+        if own.is_some_and(|(spec, _)| spec.is_publish()) && wire.is_memory_scarce() {
+            // Make a publisher wait while memory is scarce, because unread messages of subscribers may be
+            // what is using it.
             self.flush(wire).await?;
             wire.admission().await;
         }
@@ -294,7 +315,7 @@ impl Pipeline {
             Admitted::Hostile => {
                 tracing::warn!(
                     event = "client_closed",
-                    "closed a connection that speaks HTTP to the Redis protocol's port"
+                    "closed a connection that sent HTTP to the Redis protocol port"
                 );
                 return Ok(());
             }
@@ -308,7 +329,7 @@ impl Pipeline {
                 self.session.wait_for_replicas(*command, args, wire.until_ended()).await
             }
             Admitted::Own(CommandSpec { run: Run::Session(command), .. }, args)
-                if session::is_waiting(*command) || session::sets_slowly(*command, args) =>
+                if session::is_waiting(*command) || session::is_blocking_config_set(*command, args) =>
             {
                 self.flush(wire).await?;
                 wire.finish().await?;
@@ -319,12 +340,12 @@ impl Pipeline {
             {
                 self.session.client.facts.lock().last_command = spec.name;
                 self.change_subscriptions(*command, args, wire).await?;
-                self.session.shared.tally.command(spec, &Reply::Ok, begun.elapsed());
+                self.session.shared.command_stats.command(spec, &Reply::Ok, begun.elapsed());
                 return Ok(());
             }
             Admitted::Own(spec, args) => match (spec.run, self.session.own(spec, args)) {
                 (Run::Session(SessionCommand::ClientReply), Ok(Some(reply))) => {
-                    // Replies are enabled from this one on.
+                    // `CLIENT REPLY ON` enables replies, starting with its own.
                     self.output.mute(false);
                     reply
                 }
@@ -332,25 +353,26 @@ impl Pipeline {
                 (Run::Session(_), Ok(None)) => return Ok(()),
                 (_, Ok(reply)) => reply.unwrap_or(Reply::Nil),
             },
-            // `run` has already added it to the pending requests.
+            // Nothing to do for a data command: the caller has already added it to the requests that await
+            // execution.
             Admitted::Request(_) => return Ok(()),
         };
         if reply.error().is_some_and(|error| error.code() == "WRONGPASS") {
             // Slow down password guessing. A lockout would let attackers lock out other users.
             tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
         }
-        let tally = &self.session.shared.tally;
+        let command_stats = &self.session.shared.command_stats;
         match own {
-            Some((spec, _)) => tally.command(spec, &reply, begun.elapsed()),
+            Some((spec, _)) => command_stats.command(spec, &reply, begun.elapsed()),
             None => {
-                tally.failed(&reply);
+                command_stats.failed(&reply);
             }
         }
         self.answer(reply, wire).await
     }
 
     /// Adds a reply that depends on no commit, and sends the output if it is long.
-    pub(super) async fn answer(&mut self, reply: Reply, wire: &mut Wire) -> io::Result<()> {
+    pub(super) async fn answer(&mut self, reply: Reply, wire: &mut ClientSocket) -> io::Result<()> {
         self.add(reply);
         self.send_if_long(wire).await
     }
@@ -358,86 +380,5 @@ impl Pipeline {
     /// Adds a reply that depends on no commit.
     pub(super) fn add(&mut self, reply: Reply) {
         self.output.push(reply, self.session.protocol);
-    }
-
-    /// Starts an array, whose items follow as separate replies.
-    pub(super) fn begin_list(&mut self, count: usize) {
-        self.output.begin_list(count);
-    }
-
-    async fn watch(&mut self, args: Args<'_>, wire: &mut Wire) -> io::Result<Reply> {
-        if self.session.shared.node.is_clustered() {
-            let session = &mut self.session;
-            let node = &session.shared.node;
-            let watching = node.serve_watch(session.namespace, args.from(1), &mut session.watched).await;
-            return Ok(watching.map_or_else(Reply::Error, |()| Reply::Ok));
-        }
-        loop {
-            let session = &mut self.session;
-            let watching = session.shared.node.watch(
-                &mut session.node,
-                session.namespace,
-                args.from(1),
-                &mut session.watched,
-            );
-            match watching {
-                Ok(None) => return Ok(Reply::Ok),
-                Ok(Some(prefetch)) => {
-                    let (fetched, _) = self.fetch(prefetch, wire).await?;
-                    self.session.node.resume(fetched);
-                }
-                Err(error) => return Ok(Reply::Error(ErrorReply::new(error.resp()))),
-            }
-        }
-    }
-
-    /// Invalidates all client-side copies after a transaction whose writes are not known for
-    /// certain.
-    fn invalidate_copies(&mut self, queue: &Queue, reply: &Reply, is_named: bool) {
-        self.session.confirm_reads();
-        if self.shared().node.pubsub().is_followed() && (is_named || reply.is_error() || queue.flushes()) {
-            self.output.publish(Publication::any_written());
-        }
-    }
-
-    async fn exec(&mut self, wire: &mut Wire) -> io::Result<()> {
-        let queue = match self.session.take_queue() {
-            Ok(queue) => queue,
-            Err(error) => {
-                self.output.push(Reply::Error(error), self.session.protocol);
-                return Ok(());
-            }
-        };
-        let (begun, mut waited) = (time::now(), Waited::default());
-        let is_named = self.session.node.request_id.is_some();
-        loop {
-            match self.session.run_queue(&queue) {
-                Ok((reply, commit)) => {
-                    self.count_queue(&queue, &reply, begun, waited);
-                    self.invalidate_copies(&queue, &reply, is_named);
-                    // A `HELLO` in the transaction changes the format of this reply, as in Redis.
-                    self.replies.push(reply);
-                    self.reserve_reply(wire).await?;
-                    self.output.append(&mut self.replies, commit, self.session.protocol);
-                    self.output.wake_waiting(&self.session.shared);
-                    return self.send_if_long(wire).await;
-                }
-                Err(NotRun::Blocked(prefetch)) => {
-                    let (fetched, took) = self.fetch(prefetch, wire).await?;
-                    waited.disk += took;
-                    self.session.node.resume(fetched);
-                }
-                Err(NotRun::Elsewhere) => {
-                    let reply = self.session.serve_queue(&queue).await;
-                    let waited = waited + self.session.node.waited();
-                    self.count_queue(&queue, &reply, begun, waited);
-                    self.invalidate_copies(&queue, &reply, is_named);
-                    self.note_lost_answer();
-                    self.reserve_output(reply.value_bytes(), wire).await?;
-                    self.output.push(reply, self.session.protocol);
-                    return self.send_if_long(wire).await;
-                }
-            }
-        }
     }
 }

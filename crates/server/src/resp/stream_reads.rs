@@ -1,11 +1,12 @@
 //! The steps that `XREAD` and `XREADGROUP` take before they block.
 
 use super::pipeline::Pipeline;
-use super::wire::Wire;
+use super::wire::ClientSocket;
 use bytes::Bytes;
 use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, lookup};
 use kvorum_node::Request;
 use std::io;
+use std::time::Duration;
 
 /// The id of the only entry in a reply to `XREVRANGE`.
 fn id_of(reply: &Reply) -> Option<&Bytes> {
@@ -25,7 +26,7 @@ impl Pipeline {
         &mut self,
         request: Request<'_>,
         call: &BlockingCall<'_>,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<Result<Vec<Bytes>, Reply>> {
         let mut words: Vec<Bytes> =
             request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
@@ -43,16 +44,41 @@ impl Pipeline {
         Ok(Ok(words))
     }
 
+    /// Returns the time until the first of these keys expires, which is zero if one is already gone.
+    pub(super) async fn first_expiry(
+        &mut self,
+        request: Request<'_>,
+        keys: &[&[u8]],
+        wire: &mut ClientSocket,
+    ) -> io::Result<Option<Duration>> {
+        let Some(spec) = lookup(b"PTTL") else { return Ok(None) };
+        let mut first = None;
+        for key in keys {
+            let words: [&[u8]; 2] = [b"PTTL", key];
+            let mut reply =
+                self.run_one(Request { spec, args: Args::new(&words), ..request }, wire).await?.reply;
+            // Discard the `keymiss` event of this internal read.
+            reply.take_messages(&mut Vec::new());
+            let left = match reply {
+                Reply::Integer(-2) => Duration::ZERO,
+                Reply::Integer(ms @ 0..) => Duration::from_millis(ms.unsigned_abs() + 1),
+                _ => continue,
+            };
+            first = Some(left.min(first.unwrap_or(left)));
+        }
+        Ok(first)
+    }
+
     /// Records that the consumer of an `XREADGROUP` is reading its streams, because blocking by itself leaves
     /// no trace. Returns an error reply if a stream or its group is missing.
     pub(super) async fn note_consumer(
         &mut self,
         request: Request<'_>,
         call: &BlockingCall<'_>,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<Option<Reply>> {
         for key in call.keys {
-            let Some((words, spec)) = call.noting(key).zip(lookup(b"XCLAIM")) else { continue };
+            let Some((words, spec)) = call.mark_seen_command(key).zip(lookup(b"XCLAIM")) else { continue };
             let request = Request { spec, args: Args::new(&words), ..request };
             let attempt = self.run_one(request, wire).await?;
             self.append(&[], attempt.commit);

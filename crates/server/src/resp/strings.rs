@@ -2,16 +2,17 @@
 
 use super::pipeline::Pipeline;
 use super::writer::string_form;
-use crate::{counters, time};
+use crate::base::{counters, time};
 use kvorum_node::{Request, Waited};
 
 impl Pipeline {
-    /// Serves the leading requests that read one string each and need nothing else. Returns their number and
-    /// the length of their replies in bytes.
+    /// Serves the leading requests that each read a single string, such as `GET`, on a fast path. Returns how
+    /// many were served and the length of their replies in bytes.
     pub(super) fn read_strings(&mut self, requests: &[Request<'_>]) -> (usize, usize) {
         let Some(first) = requests.first().filter(|first| first.spec.reads_string) else { return (0, 0) };
         let Pipeline { session, output, .. } = self;
-        // Long values are not copied into the output.
+        // Skip the fast path if the value is expected to be long: this path copies values into the output
+        // buffer, which is avoided for long ones.
         let is_short = session.shared.expected.of(std::slice::from_ref(first)) == 0;
         if !is_short || output.is_muted() {
             return (0, 0);
@@ -27,7 +28,7 @@ impl Pipeline {
             let (executed, took) = (requests.get(..answered).unwrap_or(requests), begun.elapsed());
             output.executed(begun + took);
             counters::add(&output.local().string_reads, answered);
-            session.shared.tally.strings(executed, found, took);
+            session.shared.command_stats.strings(executed, found, took);
             let slow = session.note_latency(executed, took, Waited::default());
             output.note_slow(slow);
             session.shared.expected.learn(executed, bytes as u64);

@@ -3,9 +3,9 @@
 
 use super::input::Input;
 use super::pipeline::Pipeline;
-use super::wire::Wire;
-use super::writer::Protocol;
-use crate::mailbox::{Mailbox, Message};
+use super::wire::ClientSocket;
+use crate::base::protocol::Protocol;
+use crate::clients::mailbox::{Mailbox, Message};
 use crate::session::{Confirmation, is_subscribe};
 use bytes::Bytes;
 use kvorum_model::{Args, Audience, Reply, SessionCommand};
@@ -13,22 +13,23 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of messages that are written at once; more have to wait until the client has read these.
+/// The maximum size of the push messages that are written to a client at once, in bytes. Further messages
+/// wait until the client has read these.
 const MESSAGES_BYTES: usize = 256 << 10;
 
 /// Interval of the check whether a client that does not read has exceeded its limits.
-const LOOK_AFTER: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Pipeline {
     /// Waits for input, and sends messages in the meantime.
-    pub(super) async fn receive(&mut self, input: &mut Input, wire: &mut Wire) -> io::Result<usize> {
+    pub(super) async fn receive(&mut self, input: &mut Input, wire: &mut ClientSocket) -> io::Result<usize> {
         while let Some(mailbox) = self.mailbox() {
-            if !wire.is_behind() {
+            if !wire.has_unsent() {
                 self.send_messages(&mailbox, wire)?;
             }
-            if wire.is_behind() && !wire.has_more() {
-                wire.look_after(LOOK_AFTER).await?;
-                mailbox.look();
+            if wire.has_unsent() && !wire.has_buffered_input() {
+                wire.wait_for_subscriber(POLL_INTERVAL).await?;
+                mailbox.check_limits();
                 continue;
             }
             tokio::select! {
@@ -36,7 +37,7 @@ impl Pipeline {
                 received = input.receive(wire) => return received,
                 // Yielding lets publishers add more messages to this write, and other connections
                 // run although the queue is long.
-                () = mailbox.some() => tokio::task::yield_now().await,
+                () = mailbox.until_nonempty() => tokio::task::yield_now().await,
             }
         }
         if self.session.protocol != Protocol::Three {
@@ -48,12 +49,13 @@ impl Pipeline {
             tokio::select! {
                 biased;
                 received = input.receive(wire) => return received,
-                () = mailbox.some() => self.send_messages(&mailbox, wire)?,
+                () = mailbox.until_nonempty() => self.send_messages(&mailbox, wire)?,
             }
         }
     }
 
-    /// Whether the connection receives messages.
+    /// Returns whether the client expects push messages, because of a subscription, `CLIENT TRACKING` or
+    /// `MONITOR`.
     pub(super) fn is_listening(&self) -> bool {
         self.session.mailbox().is_some()
     }
@@ -63,7 +65,7 @@ impl Pipeline {
     }
 
     /// Sends a limited number of waiting messages.
-    fn send_messages(&mut self, mailbox: &Mailbox, wire: &mut Wire) -> io::Result<()> {
+    fn send_messages(&mut self, mailbox: &Mailbox, wire: &mut ClientSocket) -> io::Result<()> {
         let messages = mailbox.take(MESSAGES_BYTES);
         if messages.is_empty() {
             return Ok(());
@@ -117,9 +119,10 @@ impl Pipeline {
         &mut self,
         command: SessionCommand,
         args: Args<'_>,
-        wire: &mut Wire,
+        wire: &mut ClientSocket,
     ) -> io::Result<()> {
-        // Earlier publications of this connection must reach the earlier subscribers only.
+        // Deliver the messages that this connection has already published before its subscriptions change, so
+        // that they reach only the subscribers that existed at that time.
         if self.output.is_publishing() {
             self.flush(wire).await?;
         }
@@ -128,7 +131,8 @@ impl Pipeline {
         if is_subscribe(command) {
             self.shared().node.pubsub().known().await;
         } else if let Some(mailbox) = mailbox {
-            // Messages of the ended subscriptions precede the confirmation.
+            // Send the queued messages of the ended subscriptions before the reply that confirms the
+            // unsubscription.
             for message in mailbox.take(usize::MAX) {
                 self.add_message(message);
                 self.send_if_long(wire).await?;

@@ -3,11 +3,11 @@
 //! The server keeps receiving while replies wait for the client. Many clients write a whole pipeline before
 //! they read the first reply, so both sides would otherwise deadlock.
 
-use crate::counters;
-use crate::http::WriteTimeout;
-use crate::local::INPUT_BYTES;
-use crate::memory::{Account, Memory, RELIEF_WITHIN, Reservation};
-use crate::stream::Stream;
+use crate::base::counters;
+use crate::memory::{Account, EVICTION_DELAY, Memory, Reservation};
+use crate::net::local::INPUT_BYTES;
+use crate::net::stream::Stream;
+use crate::net::write_timeout::WriteTimeout;
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::future::Future;
@@ -19,50 +19,54 @@ use std::time::Duration;
 use tokio::io::{AsyncRead as _, AsyncWriteExt as _, Interest, ReadBuf};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Commands are executed while no more bytes of replies than this are unsent.
+/// The number of unsent reply bytes up to which further commands are executed without waiting for the client,
+/// unless memory is scarce.
 pub(super) const UNSENT_BYTES: usize = 1 << 20;
 
-/// Once this many bytes of a piece are sent, the rest is copied and the piece freed.
+/// If at least this many bytes of a buffer were sent, its unsent rest is copied so that the buffer can be
+/// freed.
 const COPIED_BYTES_MIN: usize = 64 << 10;
 
 /// A client that reads none of its replies for this long is disconnected, so that they do not stay in memory.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// The stall timeout once the connection has reached its memory limit. The server then cannot receive, and
-/// the client may be waiting for it to do so.
+/// How long a client may read nothing before it is disconnected, once its connection has reached its memory
+/// limit. The server then cannot receive, and the client may be waiting for it to do so.
 const FULL_FOR: Duration = Duration::from_secs(5);
 
-/// The interval of the check whether a client that has sent a lot of input ahead is still connected.
-const LOOK_AFTER: Duration = Duration::from_secs(1);
+/// The interval at which the server checks that a waiting client is still connected, if that client has
+/// already sent a lot of further input.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The socket of a connection, with its queues and memory reservation.
-pub(crate) struct Wire {
+pub(crate) struct ClientSocket {
     stream: Stream,
     reservation: Reservation,
-    /// Memory of the connection besides these queues: bytes for each [`MemoryUse`].
+    /// The bytes that the connection uses for each [`MemoryUse`], besides the socket's own queues of unsent
+    /// replies and buffered input.
     held: [usize; 5],
     unsent: Pieces<Bytes>,
     /// Time of the last progress in either direction.
     moved_at: Instant,
     ahead: Pieces<BytesMut>,
-    /// Input consumed since replies began to queue up.
+    /// The bytes of input consumed since unsent replies began to queue up for this client.
     taken_bytes: usize,
     /// Whether the client has closed its side.
     ended: bool,
 }
 
-/// The purposes for which a connection uses memory, besides the queues of [`Wire`].
+/// The purposes for which a connection uses memory, besides the queues of [`ClientSocket`].
 #[derive(Clone, Copy)]
 pub(crate) enum MemoryUse {
-    /// An incomplete long command.
+    /// The input buffer that holds a long command which has not been received completely.
     Input,
-    /// The positions of the arguments of an incomplete command.
+    /// The parser's list of argument positions for a command that has not been received completely.
     Words,
     /// Commands that wait for `EXEC`, and replies that wait for earlier ones.
     Queue,
     /// Serialized replies that are not sent yet.
     Reply,
-    /// A long reply that is being read.
+    /// Memory reserved for a long reply whose data is still being fetched from the disk or from other nodes.
     PendingReply,
 }
 
@@ -86,7 +90,7 @@ impl<B: Buf> Pieces<B> {
         self.pieces.front().map_or(&[], Buf::chunk)
     }
 
-    /// Removes `bytes` from the first piece.
+    /// Consumes `bytes` bytes of the first buffer in the queue, and frees that buffer once it is empty.
     fn advance(&mut self, bytes: usize) {
         let Some(piece) = self.pieces.front_mut() else { return };
         piece.advance(bytes);
@@ -100,27 +104,27 @@ impl<B: Buf> Pieces<B> {
     }
 }
 
-impl Wire {
-    pub(crate) fn new(stream: Stream, reservation: Reservation) -> Wire {
-        Wire {
+impl ClientSocket {
+    pub(crate) fn new(stream: Stream, reservation: Reservation) -> ClientSocket {
+        ClientSocket {
             stream,
             reservation,
             held: [0; 5],
             unsent: Pieces::new(),
-            moved_at: crate::time::now(),
+            moved_at: crate::base::time::now(),
             ahead: Pieces::new(),
             taken_bytes: 0,
             ended: false,
         }
     }
 
-    /// See [`Stream::move_to`].
+    /// Registers the socket with the runtime of another thread; see [`Stream::move_to`].
     pub(super) fn move_to(&mut self, runtime: &tokio::runtime::Handle) -> io::Result<()> {
         self.stream.move_to(runtime)
     }
 
     /// Whether some replies are still unsent.
-    pub(super) fn is_behind(&self) -> bool {
+    pub(super) fn has_unsent(&self) -> bool {
         self.unsent.bytes > 0
     }
 
@@ -133,12 +137,12 @@ impl Wire {
         (Arc::clone(self.reservation.memory()), Arc::clone(self.reservation.account()))
     }
 
-    /// Whether input was received ahead.
-    pub(crate) fn has_more(&self) -> bool {
+    /// Returns whether input that was read from the socket early is still waiting to be consumed.
+    pub(crate) fn has_buffered_input(&self) -> bool {
         self.ahead.bytes > 0
     }
 
-    /// Sets how much memory one use takes now.
+    /// Records that the connection now uses `bytes` of memory for the purpose `what`.
     pub(crate) fn set_used(&mut self, what: MemoryUse, bytes: usize) {
         if let Some(held) = self.held.get_mut(what as usize) {
             *held = bytes;
@@ -146,8 +150,8 @@ impl Wire {
         self.count();
     }
 
-    /// Replaces the reservation for a reply being read by the actual bytes of unsent replies. This
-    /// is a single step, so that no other connection can take the memory in between.
+    /// Replaces the memory reserved for a reply that was being fetched with the actual size of the unsent
+    /// replies, `bytes`. This is a single step, so that no other connection can take the memory in between.
     pub(super) fn reserve_reply(&mut self, bytes: usize) {
         let [_, _, _, reply, coming] = &mut self.held;
         (*reply, *coming) = (bytes, 0);
@@ -156,12 +160,15 @@ impl Wire {
 
     /// Waits until `bytes` more fit under the memory limit.
     pub(crate) async fn room(&mut self, bytes: usize) -> io::Result<()> {
-        let memory = Arc::clone(self.reservation.memory());
-        self.sending(memory.room(bytes as u64)).await
+        let (memory, account) = self.account();
+        self.sending(memory.room_to_grow(bytes as u64, &account)).await
     }
 
     /// Waits until a reply of about `bytes` fits under the memory limit, and reserves it.
     pub(super) async fn room_for_reply(&mut self, bytes: usize) -> io::Result<usize> {
+        // Release the reservation for the previous reply first. Connections that waited while they held one
+        // could wait for each other forever, because such a reservation gets no client disconnected.
+        self.set_used(MemoryUse::PendingReply, 0);
         let (memory, account) = self.account();
         let bytes = self.sending(memory.room_for_reply(bytes as u64, &account)).await?;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
@@ -200,7 +207,7 @@ impl Wire {
     }
 
     /// Whether the memory limit is reached for this connection.
-    pub(crate) fn is_scarce(&self) -> bool {
+    pub(crate) fn is_memory_scarce(&self) -> bool {
         self.memory().is_full_for(self.reservation.account())
     }
 
@@ -229,13 +236,13 @@ impl Wire {
         if sent == bytes.len() {
             return Ok(Some(bytes));
         }
-        // A buffer that grew has spare capacity.
+        // Release the buffer's spare capacity before queueing it.
         bytes.shrink_to_fit();
         self.keep(Bytes::from(bytes), sent);
         Ok(None)
     }
 
-    /// Sends a piece, which is queued without a copy.
+    /// Sends as much of a chunk of output as the socket accepts, and queues the rest.
     pub(crate) fn send_piece(&mut self, piece: Bytes) -> io::Result<()> {
         let sent = self.try_send(&piece)?;
         if sent < piece.len() {
@@ -261,25 +268,27 @@ impl Wire {
         Ok(sent)
     }
 
-    /// Queues the unsent rest of `bytes`.
+    /// Queues the part of `bytes` after the first `sent` bytes, to be sent when the client reads more.
     fn keep(&mut self, mut bytes: Bytes, sent: usize) {
         if self.unsent.bytes == 0 {
-            self.moved_at = crate::time::now();
+            self.moved_at = crate::base::time::now();
             self.taken_bytes = 0;
         }
         bytes.advance(sent);
-        // A copy of the rest lets the sent part be freed.
+        // If much of the buffer has been sent, copy the unsent part so that the buffer can be freed.
         let kept = if sent >= COPIED_BYTES_MIN { Bytes::copy_from_slice(&bytes) } else { bytes };
         self.unsent.push(kept);
     }
 
-    /// Waits until few enough replies are unsent for the next commands: no more bytes than the
-    /// input of these commands or than was received ahead, so that the shorter of the two is what
-    /// stays in memory; and none while memory is scarce.
+    /// Waits until the backlog of unsent replies is small enough to execute more commands.
+    ///
+    /// The backlog may reach `UNSENT_BYTES` or, if that is more, the input consumed since replies began to
+    /// queue up plus the input that is still buffered. The connection thus holds either the replies or the
+    /// input, whichever is smaller. While memory is scarce, all replies must be sent first.
     pub(crate) async fn catch_up(&mut self) -> io::Result<()> {
         loop {
             let commands = self.taken_bytes + self.ahead.bytes;
-            let may_wait = if self.is_scarce() { 0 } else { UNSENT_BYTES.max(commands) };
+            let may_wait = if self.is_memory_scarce() { 0 } else { UNSENT_BYTES.max(commands) };
             if self.unsent.bytes <= may_wait {
                 return Ok(());
             }
@@ -289,7 +298,7 @@ impl Wire {
 
     /// Waits until the client has read all replies, or has sent more.
     pub(crate) async fn until_more(&mut self) -> io::Result<()> {
-        while self.unsent.bytes > 0 && !self.has_more() {
+        while self.unsent.bytes > 0 && !self.has_buffered_input() {
             self.exchange().await?;
         }
         Ok(())
@@ -298,28 +307,28 @@ impl Wire {
     /// Waits until a subscriber has read everything or sent something, but no longer than `within`.
     /// A subscriber that does not read is not disconnected here, because its messages have a limit
     /// of their own.
-    pub(super) async fn look_after(&mut self, within: Duration) -> io::Result<()> {
-        self.moved_at = crate::time::now();
+    pub(super) async fn wait_for_subscriber(&mut self, within: Duration) -> io::Result<()> {
+        self.moved_at = crate::base::time::now();
         match timeout(within, self.until_more()).await {
             Ok(done) => done,
             Err(_) => {
-                if self.is_scarce() {
-                    self.memory().press();
+                if self.is_memory_scarce() {
+                    self.memory().evict_largest();
                 }
                 Ok(())
             }
         }
     }
 
-    /// Resolves when the client has closed its side, while it waits for a reply. What it sends
-    /// meanwhile is received ahead.
+    /// Resolves when a client that is waiting for a reply has closed its side of the connection. Input that
+    /// arrives in the meantime is buffered.
     pub(super) async fn until_ended(&mut self) {
         while !self.ended {
             if self.ahead.bytes >= INPUT_BYTES {
                 if self.stream.has_end().await {
                     return;
                 }
-                tokio::time::sleep(LOOK_AFTER).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             } else if self.stream.ready(Interest::READABLE).await.is_err() || self.receive_ahead().is_err() {
                 return;
             }
@@ -335,11 +344,11 @@ impl Wire {
         Ok(())
     }
 
-    /// Waits for progress in either direction.
+    /// Waits until the socket accepts more of the unsent replies or delivers more input.
     async fn exchange(&mut self) -> io::Result<()> {
         self.count();
         let is_full = self.held_bytes() as u64 >= self.memory().client_bytes_max();
-        let is_pressed = self.is_scarce();
+        let is_pressed = self.is_memory_scarce();
         let interest = match self.ended || is_full || is_pressed {
             true => Interest::WRITABLE,
             false => Interest::READABLE | Interest::WRITABLE,
@@ -347,16 +356,16 @@ impl Wire {
         let timeout = if is_full && !self.ended { FULL_FOR } else { STALLED_AFTER };
         let mut until = self.moved_at + timeout;
         if is_pressed {
-            until = until.min(crate::time::now() + RELIEF_WITHIN);
+            until = until.min(crate::base::time::now() + EVICTION_DELAY);
         }
         let ready = tokio::select! {
             biased;
             ready = timeout_at(until, self.stream.ready(interest)) => ready,
             // Resume receiving as soon as memory is released: the client may not read until its input has
             // been received.
-            () = self.memory().relief(self.reservation.account()), if is_pressed => return Ok(()),
+            () = self.memory().until_released(self.reservation.account()), if is_pressed => return Ok(()),
         };
-        let Ok(ready) = ready else { return self.judge(timeout) };
+        let Ok(ready) = ready else { return self.check_stalled(timeout) };
         let ready = ready?;
         if ready.is_writable() {
             self.send_on()?;
@@ -369,15 +378,15 @@ impl Wire {
     }
 
     /// Fails if there was no progress for `timeout`.
-    fn judge(&self, timeout: Duration) -> io::Result<()> {
+    fn check_stalled(&self, timeout: Duration) -> io::Result<()> {
         if self.moved_at.elapsed() < timeout {
-            self.memory().press();
+            self.memory().evict_largest();
             return Ok(());
         }
         counters::add(&self.memory().counters().closed_over_limit, 1);
         tracing::warn!(
             event = "client_closed",
-            "closed the connection of {}: it took none of its replies for {} s, with {} bytes in hand (client-output-buffer-limit is {})",
+            "closed the connection of {}: it read none of its replies for {} s, with {} bytes buffered (client-output-buffer-limit is {})",
             self.reservation.account().peer(),
             timeout.as_secs(),
             self.held_bytes(),
@@ -392,7 +401,7 @@ impl Wire {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(sent) => {
                     self.unsent.advance(sent);
-                    self.moved_at = crate::time::now();
+                    self.moved_at = crate::base::time::now();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),
@@ -401,7 +410,7 @@ impl Wire {
         Ok(())
     }
 
-    /// Receives one buffer of available input.
+    /// Reads up to one buffer of available input from the socket, and queues it for later execution.
     fn receive_ahead(&mut self) -> io::Result<()> {
         let mut piece = match self.ahead.pieces.pop_back() {
             Some(last) if last.capacity() > last.len() => last,
@@ -418,7 +427,7 @@ impl Wire {
             Ok(0) => self.ended = true,
             Ok(received) => {
                 self.ahead.bytes += received;
-                self.moved_at = crate::time::now();
+                self.moved_at = crate::base::time::now();
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
@@ -426,7 +435,8 @@ impl Wire {
         Ok(())
     }
 
-    /// Receives available input. Nothing received: the client has closed its side.
+    /// Reads available input into `room`. Success without any bytes means that the client has closed its
+    /// side.
     pub(crate) fn poll_receive(
         &mut self,
         context: &mut Context<'_>,
@@ -458,7 +468,7 @@ impl Wire {
     /// Closes the connection, but first discards further input for a while, so that the client can
     /// read the last reply.
     pub(crate) async fn linger(self) {
-        // The connection is over in any case.
+        // Ignore errors: the connection is being closed anyway.
         let _ = WriteTimeout::new(self.stream, STALLED_AFTER).shutdown().await;
     }
 }

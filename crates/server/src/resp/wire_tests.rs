@@ -1,7 +1,7 @@
 //! Clients that write before they read, and clients that do not read.
 
 use super::*;
-use crate::tls::{secured, testing};
+use crate::net::tls::{secured, testing};
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::TcpStream;
@@ -19,41 +19,42 @@ async fn sockets() -> (TcpStream, TcpStream, SocketAddr) {
     (server, client, peer)
 }
 
-fn wire(stream: Stream, peer: SocketAddr, bytes_max: u64) -> Wire {
+fn wire(stream: Stream, peer: SocketAddr, bytes_max: u64) -> ClientSocket {
     let memory = Arc::new(Memory::new(bytes_max, Arc::default(), |_| {}));
     let reservation = Reservation::new(&memory, &memory.account(peer));
-    Wire::new(stream, reservation)
+    ClientSocket::new(stream, reservation)
 }
 
-impl Wire {
+impl ClientSocket {
     /// A plain connection with a memory limit of `bytes_max`, and its client.
-    pub(in crate::resp) async fn pair(bytes_max: u64) -> (Wire, TcpStream) {
+    pub(in crate::resp) async fn pair(bytes_max: u64) -> (ClientSocket, TcpStream) {
         let (server, client, peer) = sockets().await;
         (wire(Stream::Plain(server), peer, bytes_max), client)
     }
 
     /// A TLS connection with a memory limit of `bytes_max`, and its client.
-    async fn secured_pair(bytes_max: u64) -> (Wire, client::TlsStream<TcpStream>) {
+    async fn secured_pair(bytes_max: u64) -> (ClientSocket, client::TlsStream<TcpStream>) {
         let (tls, connector) = testing::pair();
         let (server, client, peer) = sockets().await;
         let (server, client) = tokio::join!(secured(server, &tls), testing::connect(&connector, client));
         (wire(server, peer, bytes_max), client)
     }
 
-    /// A connection of each kind.
-    async fn pairs(bytes_max: u64) -> [(Wire, Box<dyn Duplex>); 2] {
-        let (plain, client) = Wire::pair(bytes_max).await;
-        let (secured, other) = Wire::secured_pair(bytes_max).await;
+    /// Returns a plaintext and a TLS connection, each with a memory limit of `bytes_max` and with its client
+    /// side.
+    async fn pairs(bytes_max: u64) -> [(ClientSocket, Box<dyn Duplex>); 2] {
+        let (plain, client) = ClientSocket::pair(bytes_max).await;
+        let (secured, other) = ClientSocket::secured_pair(bytes_max).await;
         [(plain, Box::new(client)), (secured, Box::new(other))]
     }
 }
 
-/// More than the socket buffers of a client that does not read can take.
+/// A number of bytes that overflows the socket buffers if the client does not read.
 const MUCH: usize = 32 << 20;
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_takes_nothing_is_given_up_and_counted() {
-    for (mut wire, client) in Wire::pairs(1 << 30).await {
+async fn a_client_that_does_not_read_is_disconnected_and_counted() {
+    for (mut wire, client) in ClientSocket::pairs(1 << 30).await {
         wire.send(b"+OK\r\n".to_vec()).unwrap();
         wire.send(vec![b'x'; MUCH]).unwrap();
         let begun = Instant::now();
@@ -65,8 +66,8 @@ async fn a_client_that_takes_nothing_is_given_up_and_counted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_holds_all_it_may_is_not_waited_for_as_long() {
-    for (mut wire, client) in Wire::pairs(MUCH as u64 / 2).await {
+async fn a_client_at_its_memory_limit_times_out_sooner() {
+    for (mut wire, client) in ClientSocket::pairs(MUCH as u64 / 2).await {
         wire.send(vec![b'x'; MUCH]).unwrap();
         let begun = Instant::now();
         assert_eq!(wire.finish().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
@@ -78,14 +79,19 @@ async fn one_that_holds_all_it_may_is_not_waited_for_as_long() {
 /// Regression: a connection that waited for memory did not send its own replies, and was
 /// disconnected for that.
 #[tokio::test]
-async fn who_waits_for_room_sends_on() {
-    for (mut wire, mut client) in Wire::pairs(MUCH as u64).await {
+async fn a_connection_keeps_sending_while_it_waits_for_memory() {
+    for (mut wire, mut client) in ClientSocket::pairs(MUCH as u64).await {
         wire.send(vec![b'x'; MUCH]).unwrap();
         wire.set_used(MemoryUse::Input, 0);
         let reads = async {
             client.read_exact(&mut vec![0; MUCH]).await.unwrap();
         };
-        let (room, ()) = tokio::join!(wire.room(MUCH), reads);
+        let waits = async {
+            wire.room(MUCH).await?;
+            assert!(wire.unsent.bytes <= MUCH / 16, "the wait ends when nearly all replies are sent");
+            wire.finish().await
+        };
+        let (room, ()) = tokio::join!(waits, reads);
         room.unwrap();
         assert_eq!(counters::read(&wire.memory().counters().closed_over_limit), 0);
     }
@@ -93,8 +99,8 @@ async fn who_waits_for_room_sends_on() {
 
 /// Regression: server and client both sent without reading, and deadlocked.
 #[tokio::test]
-async fn what_a_client_sends_before_it_reads_is_received_meanwhile() {
-    for (mut wire, client) in Wire::pairs(1 << 30).await {
+async fn input_is_received_while_replies_wait_to_be_sent() {
+    for (mut wire, client) in ClientSocket::pairs(1 << 30).await {
         let (mut reads, mut writes) = tokio::io::split(client);
         wire.send(vec![b'x'; MUCH]).unwrap();
         let client = async {
@@ -124,8 +130,8 @@ async fn what_a_client_sends_before_it_reads_is_received_meanwhile() {
 /// Regression: while other connections used too much memory, the server stopped receiving, and did
 /// not resume when memory was released: a second later the client was disconnected.
 #[tokio::test]
-async fn a_client_is_received_from_again_as_soon_as_others_hold_less() {
-    for (mut wire, mut client) in Wire::pairs(4 * MUCH as u64).await {
+async fn receiving_resumes_as_soon_as_other_connections_release_memory() {
+    for (mut wire, mut client) in ClientSocket::pairs(4 * MUCH as u64).await {
         let (memory, account) = wire.account();
         account.set_task(tokio::spawn(std::future::pending::<()>()).abort_handle());
         wire.send(vec![b'x'; MUCH]).unwrap();
@@ -136,24 +142,24 @@ async fn a_client_is_received_from_again_as_soon_as_others_hold_less() {
             client.flush().await.unwrap();
             client.read_exact(&mut vec![0; MUCH]).await.unwrap();
         };
-        let relief = async {
-            // After these steps the server has found that it may not receive.
+        let until_released = async {
+            // Yield often enough for the server to reach the memory limit and stop receiving.
             for _ in 0..100 {
                 tokio::task::yield_now().await;
             }
             others.set(0);
         };
-        let (sent, (), ()) = tokio::join!(wire.finish(), client, relief);
+        let (sent, (), ()) = tokio::join!(wire.finish(), client, until_released);
         sent.unwrap();
         assert_eq!(counters::read(&memory.counters().closed_over_limit), 0);
     }
 }
 
-/// Regression: replies were kept together with as much input. For a long pipeline with short
-/// replies this exceeded the limit.
+/// Regression: execution paused until as much unexecuted input was buffered as there were unsent replies, so
+/// the connection held both. For a long pipeline with short replies this exceeded the memory limit.
 #[tokio::test]
-async fn commands_go_on_while_their_replies_are_shorter_than_they_were() {
-    let (mut wire, mut client) = Wire::pair(1 << 30).await;
+async fn execution_continues_while_unsent_replies_are_smaller_than_their_input() {
+    let (mut wire, mut client) = ClientSocket::pair(1 << 30).await;
     wire.send(vec![b'x'; MUCH]).unwrap();
     let left = wire.unsent.bytes;
     let writes = async { client.write_all(&vec![b'y'; left]).await.unwrap() };
@@ -172,8 +178,8 @@ async fn commands_go_on_while_their_replies_are_shorter_than_they_were() {
 
 /// Regression: decrypted input stayed in the TLS layer when no more data arrived on the socket.
 #[tokio::test]
-async fn what_is_decrypted_is_received_although_the_socket_is_silent() {
-    let (mut wire, mut client) = Wire::secured_pair(1 << 30).await;
+async fn buffered_plaintext_is_received_although_the_socket_is_idle() {
+    let (mut wire, mut client) = ClientSocket::secured_pair(1 << 30).await;
     client.write_all(b"abcdef").await.unwrap();
     let mut piece = [0; 2];
     let mut room = ReadBuf::new(&mut piece);
@@ -186,11 +192,31 @@ async fn what_is_decrypted_is_received_although_the_socket_is_silent() {
 }
 
 #[tokio::test]
-async fn a_client_that_ends_is_noticed_while_it_waits() {
-    for (mut wire, mut client) in Wire::pairs(1 << 30).await {
+async fn a_disconnect_is_detected_while_the_client_waits() {
+    for (mut wire, mut client) in ClientSocket::pairs(1 << 30).await {
         client.write_all(b"PING\r\n").await.unwrap();
         client.shutdown().await.unwrap();
         wire.until_ended().await;
         assert_eq!(wire.ahead.first(), b"PING\r\n");
     }
+}
+
+/// Regression test: connections kept the reservation for one forwarded reply while they waited for memory for
+/// the next one. They then waited for each other forever, and so did every later client with a long reply.
+#[tokio::test(start_paused = true)]
+async fn connections_that_need_more_memory_for_their_next_replies_do_not_deadlock() {
+    let memory = Arc::new(Memory::new(48 << 20, Arc::default(), |_| {}));
+    let mut connections = Vec::new();
+    for _ in 0..3 {
+        let (server, client, peer) = sockets().await;
+        let reservation = Reservation::new(&memory, &memory.account(peer));
+        let mut wire = ClientSocket::new(Stream::Plain(server), reservation);
+        wire.room_for_reply(16 << 20).await.unwrap();
+        connections.push((wire, client));
+    }
+    let mut next_replies = tokio::task::JoinSet::new();
+    for (mut wire, _) in connections {
+        next_replies.spawn(async move { wire.room_for_reply(20 << 20).await.unwrap() });
+    }
+    assert_eq!(timeout(STALLED_AFTER, next_replies.join_all()).await.unwrap(), [20 << 20; 3]);
 }

@@ -1,32 +1,13 @@
 //! Serializes replies in RESP2 or RESP3.
 
+use crate::base::protocol::Protocol;
 use kvorum_model::{Container, Reply, Strings, decimal_text, double_text};
-use kvorum_node::StringForm;
-
-/// The protocol's version, chosen by `HELLO`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Protocol {
-    /// RESP2.
-    #[default]
-    Two,
-    /// RESP3.
-    Three,
-}
-
-impl Protocol {
-    /// The number in `HELLO`.
-    pub(crate) fn number(self) -> u8 {
-        match self {
-            Protocol::Two => 2,
-            Protocol::Three => 3,
-        }
-    }
-}
+use kvorum_node::StringEncoding;
 
 /// Returns the protocol's framing for the result of a string read.
-pub(crate) fn string_form(protocol: Protocol) -> StringForm {
+pub(crate) fn string_form(protocol: Protocol) -> StringEncoding {
     let none: &[u8] = if protocol == Protocol::Three { b"_\r\n" } else { b"$-1\r\n" };
-    StringForm { begin: |out, bytes| length(out, b'$', bytes), end: b"\r\n", none }
+    StringEncoding { begin: |out, bytes| length(out, b'$', bytes), end: b"\r\n", none }
 }
 
 /// Appends `reply` to `out`.
@@ -114,7 +95,8 @@ fn line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
 #[inline]
 pub(crate) fn length(out: &mut Vec<u8>, kind: u8, count: usize) {
     let digit = |unit: usize| b'0' + (count / unit % 10) as u8;
-    // Nearly all lengths are short, and a header of known size is written without a call.
+    // Nearly all lengths have at most three digits. Their headers have a fixed size, and are written inline
+    // without general integer formatting.
     match count {
         0..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
         10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
@@ -155,19 +137,21 @@ pub(crate) fn pairs_length(out: &mut Vec<u8>, count: usize, protocol: Protocol) 
     length(out, b'*', if protocol == Protocol::Three { count } else { count * 2 });
 }
 
-/// Appends the header of one pair.
+/// Starts one pair, such as a member and its score, in a list of pairs. RESP3 wraps each pair in an array;
+/// RESP2 needs nothing.
 pub(crate) fn begin_pair(out: &mut Vec<u8>, protocol: Protocol) {
     if protocol == Protocol::Three {
         length(out, b'*', 2);
     }
 }
 
-/// Appends the header of results by key.
+/// Appends the header of a reply with one result per key: a map in RESP3, an array in RESP2.
 pub(crate) fn by_key_length(out: &mut Vec<u8>, count: usize, protocol: Protocol) {
     length(out, if protocol == Protocol::Three { b'%' } else { b'*' }, count);
 }
 
-/// Appends the header of one key with its result.
+/// Starts one entry of a reply with one result per key. RESP2 wraps the key and its result in an array; RESP3
+/// needs nothing.
 pub(crate) fn begin_key(out: &mut Vec<u8>, protocol: Protocol) {
     if protocol == Protocol::Two {
         length(out, b'*', 2);
@@ -204,7 +188,7 @@ mod tests {
     use kvorum_model::ErrorReply;
 
     #[test]
-    fn lengths_of_any_number_of_digits() {
+    fn lengths_with_any_number_of_digits_are_encoded() {
         for count in 0..1100 {
             let mut out = Vec::new();
             length(&mut out, b'$', count);
@@ -230,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn alike_in_both_protocols() {
+    fn basic_types_are_encoded_identically_in_both_protocols() {
         same(&Reply::Ok, "+OK\r\n");
         same(&Reply::Simple("PONG".into()), "+PONG\r\n");
         same(&Reply::Error(ErrorReply::syntax()), "-ERR syntax error\r\n");
@@ -249,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn types_that_resp2_lacks() {
+    fn resp3_types_are_downgraded_for_resp2() {
         differ(&Reply::Nil, "$-1\r\n", "_\r\n");
         differ(&Reply::NilArray, "*-1\r\n", "_\r\n");
         differ(

@@ -1,27 +1,27 @@
 //! The checks before a command is executed: whether it exists, whether it is permitted, and which component
 //! executes it.
 
-use super::pubsub::{check_listening, is_subscribing};
+use super::commands::pubsub::{check_subscriber_command, is_subscribing};
 use super::{Session, is_waiting};
 use crate::acl::check_debug;
-use crate::endpoint::Endpoint;
+use crate::base::endpoint::Endpoint;
 use kvorum_model::{
-    Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, resolve, to_database,
+    Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, cross_database_spec, resolve,
 };
 use kvorum_node::Request;
 use tokio::time::Instant;
 
 /// How a command is to be executed.
 pub(crate) enum Admitted<'a> {
-    /// By the node.
+    /// The command works on data, and is passed to the node for execution.
     Request(Request<'a>),
-    /// By [`Session::own`].
+    /// The session executes the command itself, in [`Session::own`].
     Own(&'static CommandSpec, Args<'a>),
-    /// Later, by `EXEC`.
+    /// The command was queued in a transaction, and `EXEC` executes it later.
     Queued,
-    /// `EXEC`.
+    /// The command is `EXEC`, and the caller must run the queued transaction.
     Exec,
-    /// `WATCH`.
+    /// The command is `WATCH`, with these arguments.
     Watch(Args<'a>),
     /// Not executed. The client gets this error.
     Refused(ErrorReply),
@@ -42,7 +42,7 @@ impl Session {
             }
             Err(error) => return self.refuse(error),
         };
-        if !self.surely_may(spec, args)
+        if !self.is_allowed_by_fast_path(spec, args)
             && let Err(error) = self.permit(spec, args)
         {
             return self.refuse(error);
@@ -53,8 +53,8 @@ impl Session {
         if matches!(spec.run, Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll)) {
             self.shared.audit.add(self.event("flushed").with("command", spec.name));
         }
-        if self.only_listens()
-            && let Err(error) = check_listening(spec)
+        if self.is_resp2_subscriber()
+            && let Err(error) = check_subscriber_command(spec)
         {
             return self.refuse(error);
         }
@@ -66,7 +66,7 @@ impl Session {
         if self.queue.is_some() {
             return self.admit_queued(spec, args);
         }
-        let spec = to_database(spec, args).unwrap_or(spec);
+        let spec = cross_database_spec(spec, args).unwrap_or(spec);
         match spec.run {
             Run::Data(_) | Run::Keyspace(_) => {
                 Admitted::Request(Request { namespace: self.namespace, spec, args })
@@ -113,16 +113,16 @@ impl Session {
     /// Refuses a command; an open transaction will fail because of it.
     fn refuse<'a>(&mut self, error: ErrorReply) -> Admitted<'a> {
         if let Some(queue) = &mut self.queue {
-            queue.spoil();
+            queue.mark_aborted();
         }
         Admitted::Refused(error)
     }
 
     /// Returns the time until which `CLIENT PAUSE` delays a command, if it does.
-    pub(crate) fn is_held_until(&self, spec: &CommandSpec) -> Option<Instant> {
+    pub(crate) fn paused_until(&self, spec: &CommandSpec) -> Option<Instant> {
         let writes = match (&self.queue, spec.run) {
             (Some(queue), Run::Session(SessionCommand::Exec)) => queue.writes(),
-            // Queued commands wait together with `EXEC`.
+            // Commands inside `MULTI` are only queued, so the pause applies to their `EXEC` instead.
             (Some(_), _) => return None,
             (None, _) => spec.is_write() || spec.is_publish(),
         };
@@ -134,17 +134,15 @@ impl Session {
         if !self.is_authenticated() || spec.flags.has(Flags::ADMIN) || spec.flags.has(Flags::SKIP_MONITOR) {
             return;
         }
-        let named = || {
-            let all = self.shared.node.namespaces().list();
-            all.into_iter().find(|one| one.id == self.namespace).map(|one| one.name).unwrap_or_default()
-        };
-        let database = self.namespace.number().map_or_else(named, |number| number.to_string());
-        self.shared.monitors.show(&self.client, &database, args);
+        let namespace = self.namespace_of_next_command();
+        let database =
+            namespace.number().map_or_else(|| self.shared.name_of(namespace), |number| number.to_string());
+        self.shared.monitors.show(&self.shared.acl.table(), &self.client, &database, args);
     }
 }
 
 /// Whether a command is the beginning of an HTTP request. Attacks through a browser send one with
 /// Redis commands in the body.
-fn is_http(name: &[u8]) -> bool {
+pub(crate) fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:")
 }

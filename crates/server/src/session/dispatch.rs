@@ -1,9 +1,10 @@
 //! Executes commands about the connection or the server.
 
-use super::pubsub::Subscriptions;
-use super::{Confirmation, Session, connection, function, namespace, pubsub};
+use super::commands::pubsub::Subscriptions;
+use super::commands::{connection, function, namespace, pubsub};
+use super::{Confirmation, Session};
+use crate::status::info;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand};
-use std::sync::Arc;
 
 impl Session {
     /// Executes a command about the connection or the server, or one whose reply depends on its
@@ -15,12 +16,12 @@ impl Session {
     ) -> Result<Option<Reply>, ErrorReply> {
         self.client.facts.lock().last_command = spec.name;
         match spec.run {
-            Run::Answer(answer) if spec.name == "ping" && self.only_listens() => {
+            Run::Answer(answer) if spec.name == "ping" && self.is_resp2_subscriber() => {
                 answer(args).map(|_| Some(pubsub::ping(args)))
             }
             Run::Answer(answer) => answer(args).map(Some),
             Run::Session(command) => self.session_command(command, args),
-            _ => Err(ErrorReply::new(format!("ERR '{}' is not for the connection", spec.name))),
+            _ => Err(ErrorReply::new(format!("ERR '{}' is not a connection command", spec.name))),
         }
     }
 
@@ -31,11 +32,7 @@ impl Session {
         command: SessionCommand,
         args: Args<'_>,
     ) -> (Vec<Confirmation>, Option<ErrorReply>) {
-        let (shared, client) = (&self.shared, &self.client);
-        let none = || {
-            let (counts, mailbox) = (Arc::clone(&client.subscriptions), client.mailbox(&shared.memory));
-            Box::new(Subscriptions::new(shared.node.clone(), client.id, counts, Arc::clone(mailbox)))
-        };
+        let none = || Box::new(Subscriptions::new(&self.shared, &self.client));
         self.subscriptions.get_or_insert_with(none).change(command, args.from(1))
     }
 
@@ -54,10 +51,7 @@ impl Session {
                 Ok(Reply::Ok)
             }
             C::Reset => Ok(self.reset()),
-            C::Info => Ok(Reply::Verbatim(crate::info::text(&self.shared, self.client.endpoint, args))),
-            C::SlowlogGet => self.shared.slow_log.get(args),
-            C::SlowlogLen => Ok(self.shared.slow_log.len()),
-            C::SlowlogReset => Ok(self.shared.slow_log.clear()),
+            C::Info => Ok(Reply::Verbatim(info::text(&self.shared, self.client.endpoint, args))),
             C::ConfigGet => Ok(self.config_get(args)),
             C::ConfigSet => self.config_set(args),
             C::ClientId => Ok(Reply::Integer(i64::try_from(self.client.id).unwrap_or(i64::MAX))),
@@ -85,6 +79,7 @@ impl Session {
             | C::ClusterShards
             | C::ClusterSlots
             | C::ClusterKeySlot
+            | C::Asking
             | C::ReadOnly
             | C::ReadWrite => self.cluster(command, args),
             C::Consistency => self.consistency(args),
@@ -101,8 +96,10 @@ impl Session {
             | C::PubSubNumSub
             | C::PubSubNumPat
             | C::PubSubShardChannels
-            | C::PubSubShardNumSub => Ok(pubsub::tell(self.shared.node.pubsub(), command, args)),
-            C::NamespaceList => Ok(namespace::list(&self.shared.node)),
+            | C::PubSubShardNumSub => {
+                Ok(pubsub::introspect(self.shared.node.pubsub(), self.client.endpoint, command, args))
+            }
+            C::NamespaceList => Ok(namespace::list(&self.shared.node, self.observable("namespace|list"))),
             C::ClientReply => return self.set_replies(args.at(2)),
             C::AclWhoAmI
             | C::AclUsers

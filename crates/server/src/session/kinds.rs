@@ -1,9 +1,10 @@
 //! Predicates for commands that need special handling.
 
-use super::pubsub::is_subscribing;
+use super::commands::pubsub::is_subscribing;
 use kvorum_model::SessionCommand;
 
-/// Whether a command is executed by [`Session::wait_for`].
+/// Returns whether a command, such as `SAVE`, may have to wait for the disk or for other nodes, and is
+/// therefore executed asynchronously by [`wait_for`](super::Session::wait_for).
 pub(crate) fn is_waiting(command: SessionCommand) -> bool {
     use SessionCommand as C;
     matches!(

@@ -1,9 +1,9 @@
 //! The commands between `MULTI` and `EXEC`.
 
 use super::kinds::waits_for_replicas;
-use crate::tally::Tally;
+use crate::observe::command_stats::CommandStats;
 use bytes::Bytes;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Reply, Run};
 use kvorum_node::NamespaceId;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(crate) struct Queue {
     pub(super) namespace: Option<NamespaceId>,
     pub(super) bytes: u64,
     /// Whether a command was refused, so that `EXEC` must fail.
-    pub(super) spoiled: bool,
+    pub(super) is_aborted: bool,
 }
 
 pub(super) struct Queued {
@@ -48,17 +48,29 @@ impl Queue {
         Ok(())
     }
 
-    /// Records the commands after their execution, which took `took` in total.
-    pub(crate) fn count(&self, tally: &Tally, namespace: NamespaceId, reply: &Reply, took: Duration) {
+    /// Records the commands of an executed transaction in the command statistics. `took` is their total
+    /// duration.
+    pub(crate) fn count(
+        &self,
+        command_stats: &CommandStats,
+        namespace: NamespaceId,
+        reply: &Reply,
+        took: Duration,
+    ) {
         let Reply::Array(replies) = reply else {
-            tally.failed(reply);
+            command_stats.failed(reply);
             return;
         };
         let each = took / u32::try_from(replies.len()).unwrap_or(u32::MAX).max(1);
         for (command, reply) in self.commands.iter().zip(replies) {
-            tally.command(command.spec, reply, each);
-            tally.in_transaction(command.spec, namespace);
+            command_stats.command(command.spec, reply, each);
+            command_stats.in_transaction(command.spec, namespace);
         }
+    }
+
+    /// Returns the arguments of each command.
+    pub(super) fn words(&self) -> Vec<Vec<&[u8]>> {
+        self.commands.iter().map(|command| command.words.iter().map(Bytes::as_ref).collect()).collect()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -72,7 +84,7 @@ impl Queue {
 
     /// Whether a command of the transaction deletes all keys of a namespace.
     pub(crate) fn flushes(&self) -> bool {
-        self.commands.iter().any(|queued| queued.spec.name.starts_with("flush"))
+        self.commands.iter().any(|queued| queued.spec.flags.has(Flags::FLUSHES))
     }
 
     pub(super) fn asks_for_replicas(&self) -> bool {
@@ -81,7 +93,7 @@ impl Queue {
         self.commands.iter().any(asks)
     }
 
-    pub(super) fn spoil(&mut self) {
-        self.spoiled = true;
+    pub(super) fn mark_aborted(&mut self) {
+        self.is_aborted = true;
     }
 }

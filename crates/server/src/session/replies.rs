@@ -6,7 +6,7 @@ pub(crate) enum Replies {
     #[default]
     On,
     Off,
-    /// All but the next one.
+    /// The reply to the next command is suppressed (`CLIENT REPLY SKIP`).
     Skip,
 }
 

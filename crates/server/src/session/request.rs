@@ -3,7 +3,7 @@
 
 use super::Session;
 use crate::acl::Rights;
-use crate::endpoint::Endpoint;
+use crate::base::endpoint::Endpoint;
 use crate::memory::Account;
 use crate::shared::Shared;
 use kvorum_node::NamespaceId;

@@ -1,102 +1,171 @@
 //! Authentication and permission checks for a connection.
 
 use super::Session;
+use crate::acl::audit;
+use crate::acl::trust::NO_USERS;
 use crate::acl::{DEFAULT, Denied, Event, Namespace, Rights};
-use crate::audit;
-use crate::endpoint::Endpoint;
+use crate::base::endpoint::Endpoint;
 use bytes::Bytes;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Reply, Run};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Reply, Run, resolve};
 use kvorum_node::{NamespaceId, Request};
 use std::sync::Arc;
 
 /// The user of a connection and that user's permissions.
 pub(crate) struct Login {
     /// Whether the client has given a password, or needed none when the connection was opened.
-    is_known: bool,
+    is_logged_in: bool,
     /// Whether clients currently need no password.
     is_open: bool,
-    /// Whether the connection was opened before the node knew the users of its cluster.
+    /// Whether the connection was opened while the node's copy of the ACL users may have been out of date,
+    /// and its login has not been checked again since.
     is_early: bool,
     pub(super) rights: Arc<Rights>,
     /// Whether the client may run the commands that its user is permitted to run.
     is_admitted: bool,
     /// Whether every command is allowed. For most users no other check is needed.
-    pub(super) is_free: bool,
+    pub(super) is_unrestricted: bool,
 }
 
 impl Login {
     /// Creates the login state of a new connection.
     pub(super) fn new(rights: Arc<Rights>) -> Login {
-        Login { is_known: false, is_open: false, is_early: false, rights, is_admitted: false, is_free: false }
+        Login {
+            is_logged_in: false,
+            is_open: false,
+            is_early: false,
+            rights,
+            is_admitted: false,
+            is_unrestricted: false,
+        }
     }
+}
+
+/// The delay before the reply to a wrong password.
+pub(crate) const FAILED_LOGIN_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
+
+/// Returns whether a command is `PING` or `INFO`, which are allowed even while the node's copy of the ACL
+/// users may be out of date.
+fn is_health_check(spec: &CommandSpec) -> bool {
+    matches!(spec.name, "info" | "ping")
 }
 
 impl Session {
     /// Logs a new connection in as the user of the client's certificate. Otherwise the connection starts as
     /// `default`, and is authenticated if that user currently needs no password.
     pub(super) fn begin_login(&mut self) {
-        self.renew_rights();
-        self.login.is_known |= self.login.is_open;
-        self.login.is_early = !self.shared.node.knows_users();
-        self.renew_rights();
+        self.login.is_early = !self.shared.acl.trust.holds();
+        self.log_in_without_password();
         let Some(names) = self.client.certificate() else { return };
-        self.shared.audit.add(if self.login.is_known {
+        self.shared.audit.add(if self.login.is_logged_in {
             self.event("login")
         } else {
-            // A name in a certificate is no secret.
+            // Unlike a typed user name, a name in a certificate cannot be a password, so it may be logged.
             let name = names.first().map_or("", String::as_str);
             self.described(audit::Event::new("login_failed").with("object", name))
         });
     }
 
+    /// Returns whether commands must first go through [`Session::wait_for_users`], because the node's copy of
+    /// the ACL users may be out of date, or may have been when the connection was opened.
+    pub(crate) fn needs_users(&self) -> bool {
+        self.login.is_early || !self.shared.acl.trust.holds()
+    }
+
+    /// Waits until the node has caught up with the cluster's changes to ACL users, unless `commands` are only
+    /// health checks. A connection that was opened before then is logged in again, like a new one.
+    pub(crate) async fn wait_for_users(&mut self, commands: &[Args<'_>]) {
+        let trust = &self.shared.acl.trust;
+        let may_skip = commands.iter().all(|args| resolve(*args).is_ok_and(is_health_check));
+        let is_trusted = if may_skip { trust.holds() } else { trust.wait().await };
+        self.settings();
+        if is_trusted && self.login.is_early {
+            (self.login.is_early, self.login.is_logged_in) = (false, false);
+            self.log_in_without_password();
+        }
+    }
+
+    /// Logs the connection in if its TLS client certificate names a user, or if its user is `default` and
+    /// needs no password.
+    fn log_in_without_password(&mut self) {
+        self.reload_rights();
+        self.login.is_logged_in |= self.login.is_open && self.login.rights.user() == DEFAULT;
+        self.reload_rights();
+    }
+
     /// Reloads the user's current permissions.
-    pub(super) fn renew_rights(&mut self) {
+    pub(super) fn reload_rights(&mut self) {
         let table = self.shared.acl.table();
         let login = &mut self.login;
         let certificate = self.client.certificate();
         // A client that presents a certificate is either the user that it names or must authenticate.
         login.is_open = table.is_open(&self.settings) && certificate.is_none();
-        if login.is_early && self.shared.node.knows_users() {
-            (login.is_early, login.is_known) = (false, false);
-        }
-        if !login.is_known
+        if !login.is_logged_in
             && let Some(rights) = certificate.and_then(|names| table.named(names))
         {
             self.client.set_user(rights.user().clone());
-            (login.rights, login.is_known) = (rights, true);
+            (login.rights, login.is_logged_in) = (rights, true);
         }
         match table.rights(login.rights.user()) {
             Some(rights) => login.rights = rights,
             // The user was deleted: the connection is about to be closed.
-            None => (login.is_known, self.closing) = (false, true),
+            None => (login.is_logged_in, self.closing) = (false, true),
         }
         let is_ready = !login.is_early
             && !self.shared.acl.is_awaited()
             && !self.shared.acl.is_stale(login.rights.user());
         let is_open = login.is_open && login.rights.user() == DEFAULT;
-        login.is_admitted = is_ready && (login.is_known || is_open);
-        login.is_free = login.is_admitted && login.rights.is_all();
+        login.is_admitted = is_ready && (login.is_logged_in || is_open);
+        login.is_unrestricted = login.is_admitted && login.rights.is_all();
         self.node.rules = self.login.rights.script_rules().cloned();
-        self.client.set_known(self.is_authenticated());
+        self.client.set_authenticated(self.is_authenticated() || self.is_anonymous_sentinel_client());
     }
 
     /// Whether the client is logged in, or needs no password.
     pub(crate) fn is_authenticated(&self) -> bool {
         let login = &self.login;
-        login.is_known || login.is_open && login.rights.user() == DEFAULT
+        login.is_logged_in || login.is_open && login.rights.user() == DEFAULT
+    }
+
+    /// Whether the client may use the Sentinel listener although it has not authenticated.
+    pub(super) fn is_anonymous_sentinel_client(&self) -> bool {
+        self.client.endpoint == Endpoint::Sentinel && !self.settings.sentinel_auth && !self.is_authenticated()
+    }
+
+    /// Refuses an unauthenticated client of the Sentinel listener if that listener requires authentication.
+    /// Any authenticated user is accepted, whatever its permissions.
+    pub(crate) fn permit_sentinel(&self) -> Result<(), ErrorReply> {
+        if self.is_anonymous_sentinel_client() || self.is_authenticated() && !self.login.is_early {
+            return Ok(());
+        }
+        Err(ErrorReply::new(if self.login.is_early { NO_USERS } else { "NOAUTH Authentication required." }))
+    }
+
+    /// Whether the Sentinel listener may reveal a namespace to the client.
+    pub(crate) fn may_discover(&self, namespace: &str) -> bool {
+        !self.settings.sentinel_auth || self.login.rights.may_use_namespace(namespace.as_bytes())
+    }
+
+    /// Returns a predicate for the namespaces whose entries the output of `command` may include.
+    pub(super) fn observable(&self, command: &str) -> impl Fn(NamespaceId) -> bool + use<> {
+        let rights = &self.login.rights;
+        let allowed: Option<Vec<NamespaceId>> = (!rights.may_observe_all(command)).then(|| {
+            let all = self.shared.node.namespaces().list().into_iter();
+            all.filter(|one| rights.may_observe(command, one.name.as_bytes())).map(|one| one.id).collect()
+        });
+        move |namespace| allowed.as_ref().is_none_or(|allowed| allowed.contains(&namespace))
     }
 
     /// Whether the user may do everything.
-    pub(crate) fn is_free(&self) -> bool {
-        self.login.is_free
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.login.is_unrestricted
     }
 
     /// Authenticates the connection as the user with these permissions.
     pub(crate) fn take_rights(&mut self, rights: Arc<Rights>) {
         self.client.set_user(rights.user().clone());
         self.login.rights = rights;
-        self.login.is_known = true;
-        self.renew_rights();
+        self.login.is_logged_in = true;
+        self.reload_rights();
     }
 
     /// Checks the credentials of `AUTH` or of the `AUTH` option of `HELLO`.
@@ -108,7 +177,7 @@ impl Session {
             self.shared.audit.add(self.event("login"));
             return Ok(());
         }
-        self.shared.logins.fail(self.client.address().ip(), crate::time::now());
+        self.shared.logins.fail(self.client.address().ip(), crate::base::time::now());
         // Passwords are sometimes typed in place of the user name, so unknown names are not recorded.
         let name = table.rights(user).map(|rights| rights.user().clone()).unwrap_or_default();
         self.log_refusal("auth", Bytes::from_static(b"AUTH"), name.clone());
@@ -120,16 +189,17 @@ impl Session {
 
     /// Returns `true` if a quick check shows that the user may run a command. All fast paths call this;
     /// [`Session::permit`] decides the remaining cases.
-    pub(crate) fn surely_may(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
-        if self.login.is_free {
+    pub(crate) fn is_allowed_by_fast_path(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
+        if self.login.is_unrestricted {
             return true;
         }
         let name = || self.shared.name_of(self.namespace);
         let namespace = Namespace { id: self.namespace, name: &name };
-        // Queued commands may belong to another namespace.
+        // The fast path does not apply inside `MULTI`, where a queued `SELECT` may have changed the
+        // namespace.
         self.login.is_admitted
             && self.queue.is_none()
-            && self.login.rights.surely_allow(spec, args, namespace)
+            && self.login.rights.allows_by_fast_path(spec, args, namespace)
     }
 
     /// Refuses a command that the user may not run.
@@ -137,16 +207,16 @@ impl Session {
         if spec.flags.has(Flags::NO_AUTH) {
             return Ok(());
         }
-        if self.shared.acl.is_awaited() || self.login.is_early && spec.flags.has(Flags::ADMIN) {
-            return Err(ErrorReply::new("LOADING the node does not know its users yet"));
+        if self.shared.acl.is_awaited() || self.login.is_early && !is_health_check(spec) {
+            return Err(ErrorReply::new(NO_USERS));
         }
         if !self.is_authenticated() {
             return Err(ErrorReply::new("NOAUTH Authentication required."));
         }
-        if self.shared.acl.is_stale(self.login.rights.user()) && !matches!(spec.name, "info" | "ping") {
+        if self.shared.acl.is_stale(self.login.rights.user()) && !is_health_check(spec) {
             return Err(ErrorReply::new(crate::acl::STALE_USERS));
         }
-        let namespace = self.queue.as_ref().and_then(|queue| queue.namespace).unwrap_or(self.namespace);
+        let namespace = self.namespace_of_next_command();
         self.check_rights(spec, args, namespace).map_err(|error| {
             ErrorReply::new(if error.starts_with("ERR ") { error } else { format!("NOPERM {error}") })
         })
@@ -159,7 +229,7 @@ impl Session {
         args: Args<'_>,
     ) -> Result<(), ErrorReply> {
         self.settings();
-        if self.surely_may(spec, args) { Ok(()) } else { self.permit(spec, args) }
+        if self.is_allowed_by_fast_path(spec, args) { Ok(()) } else { self.permit(spec, args) }
     }
 
     /// Checks whether the user may run a command in a namespace. A denial is logged, and its message is
@@ -173,7 +243,9 @@ impl Session {
         let (rights, name) = (&self.login.rights, || self.shared.name_of(namespace));
         let namespace = Namespace { id: namespace, name: &name };
         match rights.check(spec, args, namespace) {
-            Ok(()) => rights.check_made_keys(spec, args, namespace).map_err(|error| error.text().to_owned()),
+            Ok(()) => {
+                rights.check_computed_keys(spec, args, namespace).map_err(|error| error.text().to_owned())
+            }
             Err(denied) => {
                 self.deny(spec, &denied, &name());
                 Err(rights.error(spec, &denied))
@@ -189,7 +261,7 @@ impl Session {
 
     fn log_refusal(&self, reason: &'static str, object: Bytes, user: Bytes) {
         let context = if self.queue.is_some() { "multi" } else { "toplevel" };
-        let client = self.client.line(crate::time::now(), &self.shared.node.namespaces().list());
+        let client = self.client.line(crate::base::time::now(), &self.shared.node.namespaces().list());
         let entries_max = self.settings.acl_log_entries_max;
         self.shared.acl.log.add(Event { reason, context, object, user, client }, entries_max);
     }
@@ -205,9 +277,9 @@ impl Session {
         event.with("protocol", protocol)
     }
 
-    /// Removes the keys from replies that the user may not see.
+    /// Removes the keys that the user may not see from replies.
     pub(crate) fn filter(&self, requests: &[Request<'_>], replies: &mut [Reply]) {
-        if self.login.is_free {
+        if self.login.is_unrestricted {
             return;
         }
         let tells_keys = |request: &Request<'_>| matches!(request.spec.run, Run::Keyspace(_));

@@ -1,15 +1,15 @@
 //! The state of a connection of the Redis protocol.
 
-use super::pubsub::Subscriptions;
+use super::commands::pubsub::Subscriptions;
 use super::queue::Queue;
 use super::replies::Replies;
 use super::rights::Login;
 use super::tracking::Tracking;
+use crate::base::endpoint::Endpoint;
+use crate::base::protocol::Protocol;
 use crate::clients::Client;
-use crate::endpoint::Endpoint;
-use crate::mailbox::Mailbox;
-use crate::monitors::Watching;
-use crate::resp::Protocol;
+use crate::clients::mailbox::Mailbox;
+use crate::clients::monitors::MonitorRegistration;
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
 use kvorum_node::{NamespaceId, Watched};
@@ -28,7 +28,7 @@ pub(crate) struct Session {
     pub(super) queue: Option<Queue>,
     pub(super) subscriptions: Option<Box<Subscriptions>>,
     pub(super) tracking: Option<Box<Tracking>>,
-    pub(super) watching: Option<Watching>,
+    pub(super) watching: Option<MonitorRegistration>,
     pub(crate) replies: Replies,
     pub(super) login: Login,
     pub(super) settings: Arc<ServerSettings>,
@@ -66,11 +66,17 @@ impl Session {
     /// The current settings.
     pub(crate) fn settings(&mut self) -> &ServerSettings {
         if self.shared.refresh(&mut self.generation, &mut self.settings) {
-            self.renew_rights();
+            self.reload_rights();
         }
-        // The selected numbered database may have been recreated since the last commands.
+        // Look up the selected database again: it may have been recreated, with a new id, since the last
+        // commands.
         self.namespace = self.shared.node.current(self.namespace);
         &self.settings
+    }
+
+    /// Returns the selected namespace, or inside `MULTI` the one that the last queued `SELECT` chooses.
+    pub(super) fn namespace_of_next_command(&self) -> NamespaceId {
+        self.queue.as_ref().and_then(|queue| queue.namespace).unwrap_or(self.namespace)
     }
 
     pub(super) fn has_subscriptions(&self) -> bool {
@@ -79,11 +85,12 @@ impl Session {
 
     /// Returns whether the connection may only subscribe and unsubscribe, because in RESP2 a subscriber
     /// cannot distinguish replies from messages.
-    pub(super) fn only_listens(&self) -> bool {
+    pub(super) fn is_resp2_subscriber(&self) -> bool {
         self.protocol == Protocol::Two && self.has_subscriptions()
     }
 
-    /// The mailbox of the connection, if it expects messages.
+    /// Returns the connection's queue of push messages if the client expects any: it has subscriptions, or
+    /// uses `CLIENT TRACKING` or `MONITOR`.
     pub(crate) fn mailbox(&self) -> Option<&Arc<Mailbox>> {
         let is_waiting = self.has_subscriptions() || self.tracking.is_some() || self.watching.is_some();
         is_waiting.then(|| self.client.mailbox(&self.shared.memory))

@@ -1,13 +1,12 @@
 //! The state of `CLIENT TRACKING`: which reads count as cached, and who receives the invalidations.
 
-use crate::resp::integer;
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{ErrorReply, Publication, Reply};
+use kvorum_model::{ErrorReply, Flags, Publication, Reply, parse_i64};
 use kvorum_node::Request;
 use std::sync::Arc;
 
-/// Limit for the prefixes of one connection.
+/// The maximum number of key prefixes that one connection may register with `CLIENT TRACKING`.
 const PREFIXES_MAX: usize = 1_000;
 
 /// The tracking mode of a connection; tracking ends on drop.
@@ -15,28 +14,42 @@ pub(crate) struct Tracking {
     pub(super) shared: Arc<Shared>,
     pub(super) id: u64,
     pub(super) redirect: Option<Arc<crate::clients::Client>>,
-    pub(super) choice: Choice,
-    /// The effect of `CLIENT CACHING` on the next command.
-    pub(super) caching: Option<bool>,
+    pub(super) choice: CachingMode,
+    /// Whether `CLIENT CACHING` has reversed the default of `OPTIN` or `OPTOUT` for the next command or
+    /// transaction.
+    pub(super) has_override: bool,
     pub(super) no_loop: bool,
-    /// Keys being read, if invalidations are redirected to another connection. Without a
-    /// redirection they are sent after the reply in any case.
+    /// The keys that the client is currently reading and will cache. They are recorded only if its
+    /// invalidations are redirected to another connection, because otherwise an invalidation always follows
+    /// the reply.
     pub(super) reading: Vec<Bytes>,
-    /// Set with `BCAST`.
+    /// The key prefixes in broadcast mode (`BCAST`), or `None` in other modes.
     pub(super) prefixes: Option<Vec<Bytes>>,
 }
 
-/// Which commands lead to cached copies.
+/// Which reads a client caches: all of them, or those selected with `CLIENT CACHING` in the modes `OPTIN` and
+/// `OPTOUT`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Choice {
+pub(super) enum CachingMode {
     All,
     OptIn,
     OptOut,
 }
 
+impl Tracking {
+    /// Whether the keys that the client reads now have to be registered.
+    pub(super) fn registers_reads(&self) -> bool {
+        match self.choice {
+            CachingMode::All => self.prefixes.is_none(),
+            CachingMode::OptIn => self.has_override,
+            CachingMode::OptOut => !self.has_override,
+        }
+    }
+}
+
 impl Drop for Tracking {
     fn drop(&mut self) {
-        self.shared.copies.end(&self.shared.node, self.id);
+        self.shared.tracking_table.end(&self.shared.node, self.id);
     }
 }
 
@@ -62,7 +75,7 @@ impl Options {
                     return Err(ErrorReply::new("ERR A client can only redirect to a single other client"));
                 }
                 let id = words.next().ok_or_else(ErrorReply::syntax)?;
-                options.redirect = Some(integer(id).ok_or_else(ErrorReply::not_an_integer)?);
+                options.redirect = Some(parse_i64(id).ok_or_else(ErrorReply::not_an_integer)?);
             } else if is("PREFIX") {
                 let prefix = words.next().ok_or_else(ErrorReply::syntax)?;
                 options.prefixes.push(Bytes::copy_from_slice(prefix));
@@ -98,15 +111,17 @@ impl Options {
         if self.opt_in && self.opt_out {
             return wrong("ERR You can't specify both OPTIN mode and OPTOUT mode");
         }
-        let choice = now.map_or(Choice::All, |now| now.choice);
-        if self.opt_in && choice == Choice::OptOut || self.opt_out && choice == Choice::OptIn {
+        let choice = now.map_or(CachingMode::All, |now| now.choice);
+        if self.opt_in && choice == CachingMode::OptOut || self.opt_out && choice == CachingMode::OptIn {
             return wrong(
                 "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.",
             );
         }
         let former = now.and_then(|now| now.prefixes.as_deref()).unwrap_or_default();
         if former.len() + self.prefixes.len() > PREFIXES_MAX {
-            return Err(ErrorReply::new(format!("ERR a connection has at most {PREFIXES_MAX} prefixes")));
+            return Err(ErrorReply::new(format!(
+                "ERR a connection can have at most {PREFIXES_MAX} prefixes"
+            )));
         }
         for (at, prefix) in self.prefixes.iter().enumerate() {
             let overlaps = |other: &&Bytes| prefix.starts_with(other) || other.starts_with(prefix);
@@ -125,22 +140,22 @@ impl Options {
     }
 }
 
-/// Invalidations that do not follow from the replies themselves: for writes with an unknown
-/// outcome, for repeated requests with an idempotency key, and for commands that delete all keys.
+/// Returns the invalidations of client-side caches that the replies themselves do not carry: for writes with
+/// an unknown outcome, for repeated requests with an idempotency key, and for commands that delete all keys.
 pub(crate) fn invalidations(
     shared: &Shared,
     requests: &[Request<'_>],
     replies: &[Reply],
-    is_named: bool,
+    has_client_request_id: bool,
 ) -> Vec<Publication> {
     let mut invalidations = Vec::new();
     for (request, reply) in requests.iter().zip(replies).filter(|(request, _)| request.spec.is_write()) {
         let is_unknown = reply.error().is_some_and(|error| matches!(error.code(), "UNKNOWN" | "UNAVAILABLE"));
-        let is_flush = request.spec.name.starts_with("flush") && !reply.is_error();
+        let is_flush = request.spec.flags.has(Flags::FLUSHES) && !reply.is_error();
         if is_unknown || is_flush {
             return vec![Publication::any_written()];
         }
-        if is_named {
+        if has_client_request_id {
             let name = shared.name_of(request.namespace);
             let keys = request.spec.keys_of(request.args);
             invalidations.extend(keys.map(|key| Publication::written(key, &name)));

@@ -1,13 +1,14 @@
 //! Commands that wait for the disk or for other nodes. Earlier replies are sent before they start.
 
-use super::{Session, between, cluster, function, namespace, save};
+use super::Session;
+use super::commands::{cluster, function, move_copy, namespace, save};
 use kvorum_model::{Args, Reply, SessionCommand};
 
 impl Session {
     /// Executes a command that waits for the disk or for other nodes.
     pub(crate) async fn wait_for(&mut self, command: SessionCommand, args: Args<'_>) -> Reply {
         match command {
-            SessionCommand::ConfigSet => self.set_slowly(args).await.unwrap_or_else(Reply::Error),
+            SessionCommand::ConfigSet => self.config_set_blocking(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::ClientTracking => self.track(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::ConfigRewrite => {
                 self.shared.rewrite_settings().await.unwrap_or_else(Reply::Error)
@@ -20,15 +21,17 @@ impl Session {
             SessionCommand::ClusterCountKeysInSlot | SessionCommand::ClusterGetKeysInSlot => {
                 cluster::keys_in_slot(self, args).await
             }
-            SessionCommand::Move => between::move_key(self, args).await.unwrap_or_else(Reply::Error),
+            SessionCommand::Move => move_copy::move_key(self, args).await.unwrap_or_else(Reply::Error),
             SessionCommand::CopyToDatabase => {
-                between::copy_key(self, args).await.unwrap_or_else(Reply::Error)
+                move_copy::copy_key(self, args).await.unwrap_or_else(Reply::Error)
             }
             SessionCommand::FunctionLoad
             | SessionCommand::FunctionDelete
             | SessionCommand::FunctionFlush
             | SessionCommand::FunctionRestore => {
-                function::change(&self.shared.node, command, args).await.unwrap_or_else(Reply::Error)
+                function::change(&self.shared.node, self.client.endpoint, command, args)
+                    .await
+                    .unwrap_or_else(Reply::Error)
             }
             SessionCommand::AclSetUser
             | SessionCommand::AclDelUser

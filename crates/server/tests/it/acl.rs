@@ -1,11 +1,11 @@
 //! Users and their rights on one node.
 
 use crate::blocking::until_blocked;
-use crate::client::{Client, Running, encode, start, start_in, start_with};
+use crate::client::{Client, TestServer, encode, start, start_in, start_with};
 use crate::http::ask;
 use std::sync::Arc;
 
-fn log_in(server: &Running, user: &str, password: &str) -> Client {
+fn log_in(server: &TestServer, user: &str, password: &str) -> Client {
     let mut client = server.connect();
     assert_eq!(client.call(&format!("AUTH {user} {password}")), "+OK|");
     client
@@ -14,7 +14,7 @@ fn log_in(server: &Running, user: &str, password: &str) -> Client {
 const NO_KEY: &str = "-NOPERM No permissions to access a key|";
 
 #[test]
-fn a_user_may_do_what_its_rules_say() {
+fn commands_keys_and_channels_are_checked_against_the_users_rules() {
     let server = start();
     let mut admin = server.connect();
     admin.script(&[
@@ -51,7 +51,7 @@ fn a_user_may_do_what_its_rules_say() {
     );
     let scan = app.call("SCAN 0 COUNT 100");
     assert!(scan.contains("app:1") && !scan.contains("other") && !scan.contains("tmp"), "{scan}");
-    // The change applies to open connections.
+    // A change to a user's rules applies to connections that are already open.
     assert_eq!(admin.call("ACL SETUSER app resetkeys ~other"), "+OK|");
     app.script(&[("GET app:1", NO_KEY), ("GET other", "$1|o|")]);
     let log = admin.call("ACL LOG 100");
@@ -66,7 +66,7 @@ fn a_user_may_do_what_its_rules_say() {
 }
 
 #[test]
-fn a_refused_key_among_allowed_ones_is_refused_once_and_in_its_place() {
+fn a_denied_key_fails_only_its_own_command_in_a_pipeline() {
     let server = start();
     let mut admin = server.connect();
     admin.script(&[("ACL SETUSER app on >p ~app:* +get +set", "+OK|"), ("MSET app:1 a other o", "+OK|")]);
@@ -85,9 +85,10 @@ fn a_refused_key_among_allowed_ones_is_refused_once_and_in_its_place() {
     assert!(log.starts_with("*1|") && log.contains("|$5|count|:2|") && log.contains("|$5|other|"), "{log}");
 }
 
-/// Regression: the client received the element, because only the first attempt of its command was checked.
+/// Regression: a blocked client received an element after losing its permission, because only the first
+/// attempt of its command was checked.
 #[test]
-fn a_command_that_waits_loses_its_right_with_its_user() {
+fn a_blocked_command_is_denied_when_its_permission_is_revoked() {
     let server = start();
     let mut admin = server.connect();
     assert_eq!(admin.call("ACL SETUSER u on >p ~list +@all"), "+OK|");
@@ -100,7 +101,7 @@ fn a_command_that_waits_loses_its_right_with_its_user() {
 }
 
 #[test]
-fn a_right_revoked_bites_in_the_midst_of_a_pipeline() {
+fn a_revoked_permission_takes_effect_in_the_middle_of_a_pipeline() {
     let server = start();
     let mut admin = server.connect();
     admin.script(&[("ACL SETUSER u on >p ~a +@all", "+OK|"), ("SET a x", "+OK|")]);
@@ -128,8 +129,8 @@ impl Reads<'_> {
         reads
     }
 
-    /// Sends a burst and returns how many commands of the previous burst were denied. The denied commands
-    /// must be its last ones.
+    /// Sends another batch of pipelined reads, and returns how many reads of the previous batch were denied.
+    /// Asserts that the denied reads are the last ones of their batch.
     fn more(&mut self) -> usize {
         self.client.send(&self.burst);
         let replies: Vec<String> = (0..BURST).map(|_| self.client.reply()).collect();
@@ -138,14 +139,15 @@ impl Reads<'_> {
         BURST - allowed
     }
 
-    /// Continues until all reads of a burst are denied. Returns the number of bursts before that one.
+    /// Sends batches of pipelined reads until all reads of a batch are denied. Returns the number of batches
+    /// before that one.
     pub(crate) fn until_refused(mut self) -> usize {
         (0..).find(|_| self.more() == BURST).unwrap_or_default()
     }
 }
 
 #[test]
-fn logins() {
+fn users_log_in_with_any_of_their_passwords() {
     let server = start();
     let mut client = server.connect();
     client.script(&[
@@ -212,7 +214,7 @@ fn the_default_user_follows_the_settings_until_it_is_changed() {
 }
 
 #[test]
-fn namespaces() {
+fn users_are_restricted_to_their_namespaces() {
     let server = start();
     let mut admin = server.connect();
     admin.script(&[
@@ -297,7 +299,7 @@ fn transactions_and_scripts_obey_the_rights_of_the_user() {
 }
 
 #[test]
-fn subscriptions_end_with_the_right_to_them() {
+fn a_subscriber_is_disconnected_when_its_channel_is_revoked() {
     let server = start();
     let mut admin = server.connect();
     assert_eq!(admin.call("ACL SETUSER u on >p ~* &a:* &b:* +@all"), "+OK|");
@@ -319,7 +321,7 @@ fn subscriptions_end_with_the_right_to_them() {
 }
 
 #[test]
-fn errors_are_those_of_redis_and_change_nothing() {
+fn invalid_rules_get_redis_errors_and_change_nothing() {
     let server = start_with(|settings| settings.acl_log_entries_max = 2);
     let mut client = server.connect();
     let refused = |rule: &str, why: &str| format!("-ERR Error in ACL SETUSER modifier '{rule}': {why}|");
@@ -358,12 +360,26 @@ fn errors_are_those_of_redis_and_change_nothing() {
     assert_eq!(client.call("ACL GENPASS 5").len(), "$2|12|".len());
 }
 
+/// Regression: the route checked only `NAMESPACE SET`, because a numbered database always exists.
 #[test]
-fn http_asks_for_the_same_rights() {
+fn recreating_a_numbered_database_over_http_needs_the_right_to_create() {
+    let server = start();
+    let mut admin = server.connect();
+    assert_eq!(admin.call("ACL SETUSER u on >p ~* +namespace|set"), "+OK|");
+    // `dTpw` is `u:p` in base64.
+    let headers = "Authorization: Basic dTpw\r\nContent-Type: application/json\r\n";
+    let put = |body: &str| ask(&server, "PUT /v1/ns/5", headers, body.as_bytes()).0;
+    assert_eq!((put(r#"{"durability":"written"}"#), put(r#"{"shards":1}"#)), (200, 403));
+    assert_eq!(admin.call("ACL SETUSER u +namespace|create"), "+OK|");
+    assert_eq!(put(r#"{"shards":1}"#), 201);
+}
+
+#[test]
+fn http_enforces_the_same_permissions() {
     let server = start();
     let mut admin = server.connect();
     admin.script(&[("MSET a:1 x b:1 y", "+OK|"), ("ACL SETUSER u on >p ~a:* +get +set +scan db=0", "+OK|")]);
-    // u:p and u:q.
+    // The credentials are `u:p` and `u:q` in base64.
     let (right, wrong) = ("Authorization: Basic dTpw\r\n", "Authorization: Basic dTpx\r\n");
     let status = |line: &str, headers: &str, body: &str| ask(&server, line, headers, body.as_bytes()).0;
     assert_eq!(status("GET /v1/ns/0/keys/a:1", wrong, ""), 401);
@@ -389,4 +405,19 @@ fn http_asks_for_the_same_rights() {
         String::from_utf8(text).unwrap(),
         "NOPERM User u has no permissions to run the 'info' command\n"
     );
+}
+
+// Regression: rules could name only entries of the command table, so ACL files of Redis did not load.
+#[test]
+fn rules_may_name_redis_commands_that_do_not_exist_here() {
+    let server = start();
+    let mut client = server.connect();
+    let rules = "+@all -replicaof -migrate -module|load +psync -cluster|meet -@json +ft.search -set";
+    assert_eq!(client.call(&format!("ACL SETUSER u on >p ~* {rules}")), "+OK|");
+    assert!(client.call("ACL LIST").contains(rules));
+    for rule in ["-replicaoff", "-cluster|meat", "-@jsn", "-json.get\t+@all"] {
+        assert!(client.call(&format!("ACL SETUSER u {rule}")).contains("Unknown command"), "{rule}");
+    }
+    client.script(&[("AUTH u p", "+OK|"), ("GET a", "$-1|")]);
+    assert!(client.call("SET a 1").starts_with("-NOPERM"));
 }

@@ -1,7 +1,7 @@
 //! Users of a cluster: changes on one node apply to all nodes.
 
 use crate::acl::Reads;
-use crate::client::{Client, Running, encode, start_in, start_on};
+use crate::client::{Client, TestServer, encode, start_in, start_on};
 use crate::pubsub_cluster::{Cluster, wait_for_leaders};
 use kvorum_node::{Bootstrap, ClusterSettings, Node, NodeSettings, PeerListener};
 use std::net::Ipv4Addr;
@@ -17,7 +17,7 @@ fn now() -> Instant {
 }
 
 /// Repeats a call until it has this reply, for `WITHIN` at most.
-pub(crate) fn soon(client: &mut Client, words: &str, wanted: &str) {
+pub(crate) fn call_until(client: &mut Client, words: &str, wanted: &str) {
     let begun = now();
     loop {
         let reply = client.call(words);
@@ -29,13 +29,13 @@ pub(crate) fn soon(client: &mut Client, words: &str, wanted: &str) {
 }
 
 #[test]
-fn a_right_revoked_at_one_node_bites_at_all() {
+fn a_permission_revoked_on_one_node_is_revoked_on_all() {
     let cluster = Cluster::new();
     let mut admin = cluster.connect(0);
     admin.script(&[("ACL SETUSER u on >p ~a* +@all", "+OK|"), ("SET a1 x", "+OK|"), ("SET b1 y", "+OK|")]);
     let mut users: Vec<Client> = (0..3).map(|at| cluster.connect(at)).collect();
     for user in &mut users {
-        soon(user, "AUTH u p", "+OK|");
+        call_until(user, "AUTH u p", "+OK|");
         user.script(&[("GET a1", "$1|x|"), ("GET b1", "-NOPERM No permissions to access a key|")]);
         // The script may run on another node, which receives the rules with it.
         user.send(&encode(&[b"EVAL", b"return redis.pcall('GET', 'b1')", b"1", b"a1"]));
@@ -49,7 +49,7 @@ fn a_right_revoked_at_one_node_bites_at_all() {
     }
     assert_eq!(cluster.connect(1).call("ACL SETUSER u -get -incr"), "+OK|");
     for user in &mut users {
-        soon(user, "GET a1", "-NOPERM User u has no permissions to run the 'get' command|");
+        call_until(user, "GET a1", "-NOPERM User u has no permissions to run the 'get' command|");
         user.send(&encode(&[b"EVAL", b"return redis.pcall('INCR', KEYS[1])", b"1", b"a1"]));
         let reply = user.reply();
         assert!(reply.contains("User u has no permissions to run the 'incr' command"), "{reply}");
@@ -61,24 +61,24 @@ fn a_right_revoked_at_one_node_bites_at_all() {
 }
 
 #[test]
-fn a_right_revoked_elsewhere_bites_in_the_midst_of_a_pipeline() {
+fn a_revocation_on_another_node_takes_effect_in_the_middle_of_a_pipeline() {
     let cluster = Cluster::new();
     cluster.connect(0).script(&[("ACL SETUSER u on >p ~a +@all", "+OK|"), ("SET a x", "+OK|")]);
     let mut user = cluster.connect(1);
-    soon(&mut user, "AUTH u p", "+OK|");
+    call_until(&mut user, "AUTH u p", "+OK|");
     let reads = Reads::new(&mut user);
     assert_eq!(cluster.connect(2).call("ACL SETUSER u resetkeys"), "+OK|");
     reads.until_refused();
 }
 
-// Regression: the command changed only the settings of the node that received it.
+// Regression: `CONFIG SET requirepass` changed only the settings of the node that received it.
 #[test]
 fn config_set_requirepass_applies_to_all_nodes() {
     let cluster = Cluster::new();
     let mut admin = cluster.connect(0);
     admin.script(&[("CONFIG SET requirepass secret", "+OK|"), ("CONFIG GET requirepass", "*0|")]);
     for at in 0..3 {
-        soon(&mut cluster.connect(at), "AUTH secret", "+OK|");
+        call_until(&mut cluster.connect(at), "AUTH secret", "+OK|");
         assert_eq!(cluster.connect(at).call("PING"), "-NOAUTH Authentication required.|");
     }
     admin.send(&encode(&[b"CONFIG", b"SET", b"requirepass", b""]));
@@ -88,7 +88,7 @@ fn config_set_requirepass_applies_to_all_nodes() {
     }
 }
 
-fn clustered(server: &Running, name: &str, bootstrap: Bootstrap) -> (NodeSettings, String) {
+fn clustered(server: &TestServer, name: &str, bootstrap: Bootstrap) -> (NodeSettings, String) {
     let listener = PeerListener::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let address = listener.address().to_string();
     let mut settings = NodeSettings::new(server.folder.path().join(name));
@@ -100,7 +100,7 @@ fn clustered(server: &Running, name: &str, bootstrap: Bootstrap) -> (NodeSetting
 }
 
 #[test]
-fn the_users_of_a_node_move_into_the_cluster_that_it_founds() {
+fn the_users_of_a_node_carry_over_to_the_cluster_that_it_bootstraps() {
     let folder = Arc::new(tempfile::tempdir().unwrap());
     let alone = start_in(Arc::clone(&folder), |_| {});
     alone
@@ -127,5 +127,5 @@ fn the_users_of_a_node_move_into_the_cluster_that_it_founds() {
     let mut first = first.connect();
     first.script(&[("PING", "-NOAUTH Authentication required.|"), ("AUTH u p", "+OK|")]);
     assert_eq!(first.call("ACL DELUSER u"), ":1|");
-    soon(&mut client, "ACL USERS", "*1|$7|default|");
+    call_until(&mut client, "ACL USERS", "*1|$7|default|");
 }

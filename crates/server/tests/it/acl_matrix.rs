@@ -1,6 +1,6 @@
 //! Every command of the table and every route, tried by users who may not use them. A new command or route without a check fails here.
 
-use crate::client::{Client, Running, encode, start, start_with};
+use crate::client::{Client, TestServer, encode, start, start_with};
 use crate::http::ask;
 use kvorum_model::{Args, CommandSpec, Flags, Run, table};
 use serde_json::Value;
@@ -10,7 +10,7 @@ fn commands() -> impl Iterator<Item = &'static CommandSpec> {
     all.filter(|spec| spec.subcommands.is_empty())
 }
 
-/// A call of the command with as many words as it needs.
+/// Builds an invocation of the command with the minimum number of arguments, all of which are `key`.
 fn call(spec: &CommandSpec, key: &str) -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = spec.name.split('|').map(|word| word.as_bytes().to_vec()).collect();
     let count = spec.arity.unsigned_abs() as usize;
@@ -39,7 +39,8 @@ fn a_user_without_rights_runs_no_command() {
     assert!(tried > 250, "only {tried} commands");
 }
 
-/// A call of the command with this key, wherever it has keys; `None`: it takes none.
+/// Builds an invocation of the command with `key` in every key position. Returns `None` if the command takes
+/// no keys.
 fn call_on(spec: &CommandSpec, key: &str) -> Option<Vec<Vec<u8>>> {
     let has_keys = |words: &[Vec<u8>]| {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -49,7 +50,7 @@ fn call_on(spec: &CommandSpec, key: &str) -> Option<Vec<Vec<u8>>> {
     if has_keys(&words) {
         return Some(words);
     }
-    // A key count of 1, followed by the key.
+    // Commands such as `EVAL` take a key count: try a count of 1 at index `at`, followed by the key.
     let counted = |at: usize| {
         let mut words = words.clone();
         *words.get_mut(at)? = b"1".to_vec();
@@ -62,10 +63,10 @@ fn call_on(spec: &CommandSpec, key: &str) -> Option<Vec<Vec<u8>>> {
 
 /// The paths by which a command can reach the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Door {
+enum EntryPoint {
     Resp,
-    /// In a pipeline between reads that the user may run, if there are any, because such reads take a fast
-    /// path.
+    /// The command is sent in a pipeline between reads that the user may run, if there are any, because such
+    /// reads take a fast path.
     Pipeline,
     Cluster,
     Transaction,
@@ -73,53 +74,60 @@ enum Door {
     Http,
 }
 
-const DOORS: [Door; 6] =
-    [Door::Resp, Door::Pipeline, Door::Cluster, Door::Transaction, Door::Script, Door::Http];
+const ENTRY_POINTS: [EntryPoint; 6] = [
+    EntryPoint::Resp,
+    EntryPoint::Pipeline,
+    EntryPoint::Cluster,
+    EntryPoint::Transaction,
+    EntryPoint::Script,
+    EntryPoint::Http,
+];
 
-/// A user who sends commands by one of the paths.
-struct Visitor<'s> {
-    door: Door,
-    server: &'s Running,
+/// An ACL user who sends commands through one entry point, such as RESP, a script or HTTP.
+struct TestUser<'s> {
+    entry_point: EntryPoint,
+    server: &'s TestServer,
     client: Client,
     name: &'s str,
 }
 
-impl Visitor<'_> {
-    fn new<'s>(door: Door, server: &'s Running, name: &'s str) -> Visitor<'s> {
-        let mut client = if door == Door::Cluster { server.connect_cluster() } else { server.connect() };
+impl TestUser<'_> {
+    fn new<'s>(entry_point: EntryPoint, server: &'s TestServer, name: &'s str) -> TestUser<'s> {
+        let mut client =
+            if entry_point == EntryPoint::Cluster { server.connect_cluster() } else { server.connect() };
         assert_eq!(client.call(&format!("AUTH {name} p")), "+OK|");
-        Visitor { door, server, client, name }
+        TestUser { entry_point, server, client, name }
     }
 
     /// Sends a command and returns the reply that the user sees.
     fn send(&mut self, words: &[Vec<u8>]) -> String {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let client = &mut self.client;
-        match self.door {
-            Door::Resp | Door::Cluster => {
+        match self.entry_point {
+            EntryPoint::Resp | EntryPoint::Cluster => {
                 client.send(&encode(&words));
                 client.reply()
             }
-            Door::Pipeline => {
+            EntryPoint::Pipeline => {
                 let read = encode(&[b"GET", b"mine"]);
                 client.send(&[&read[..], &read, &encode(&words), &read].concat());
                 let [first, second, reply, last] = std::array::from_fn(|_| client.reply());
                 assert!(first == second && first == last, "{first} {second} {last}");
                 reply
             }
-            Door::Transaction => {
+            EntryPoint::Transaction => {
                 assert_eq!(client.call("MULTI"), "+OK|");
                 client.send(&encode(&words));
                 let reply = client.reply();
                 assert_eq!(client.call("DISCARD"), "+OK|");
                 reply
             }
-            Door::Script => {
+            EntryPoint::Script => {
                 let head: [&[u8]; 3] = [b"EVAL", b"return redis.pcall(unpack(ARGV))", b"0"];
                 client.send(&encode(&[&head[..], &words].concat()));
                 client.reply()
             }
-            Door::Http => {
+            EntryPoint::Http => {
                 let texts: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
                 let login = base64(&format!("{}:p", self.name));
                 let headers = format!("Authorization: Basic {login}\r\nContent-Type: application/json\r\n");
@@ -147,10 +155,10 @@ fn base64(text: &str) -> String {
     text.as_bytes().chunks(3).map(digits).collect()
 }
 
-/// Tests each kind of rule on each path, for all commands. A command that a path does not support at all is
-/// rejected for that reason instead.
+/// Tests each kind of ACL rule through each entry point (such as RESP, a script or HTTP), for all commands. A
+/// command that an entry point does not support at all is rejected for that reason instead.
 #[test]
-fn no_door_is_open_for_what_a_user_may_not_do() {
+fn denied_commands_are_denied_on_every_entry_point() {
     let server =
         start_with(|settings| settings.resp_cluster = Some((std::net::Ipv4Addr::LOCALHOST, 0).into()));
     let mut admin = server.connect();
@@ -163,39 +171,44 @@ fn no_door_is_open_for_what_a_user_may_not_do() {
     }
     let needed = ["eval", "multi", "discard"];
     let closed = |spec: &&CommandSpec| !spec.flags.has(Flags::NO_AUTH) && !needed.contains(&spec.name);
-    for door in DOORS {
-        let not_taken = |reply: &str| door == Door::Script && reply.contains("is not allowed from script");
-        let (mut tried, mut helpless) = (0, Visitor::new(door, &server, "helpless"));
+    for entry_point in ENTRY_POINTS {
+        let not_taken =
+            |reply: &str| entry_point == EntryPoint::Script && reply.contains("is not allowed from script");
+        let (mut tried, mut helpless) = (0, TestUser::new(entry_point, &server, "helpless"));
         for spec in commands().filter(closed) {
             let reply = helpless.send(&call(spec, "1"));
             let refused = format!("User helpless has no permissions to run the '{}' command", spec.name);
-            assert!(reply.contains(&refused) || not_taken(&reply), "{door:?} {}: {reply}", spec.name);
+            assert!(reply.contains(&refused) || not_taken(&reply), "{entry_point:?} {}: {reply}", spec.name);
             tried += usize::from(reply.contains(&refused));
         }
-        assert!(tried > 150, "{door:?}: only {tried} commands");
+        assert!(tried > 150, "{entry_point:?}: only {tried} commands");
 
-        let (mut tried, mut keyless) = (0, Visitor::new(door, &server, "keyless"));
+        let (mut tried, mut keyless) = (0, TestUser::new(entry_point, &server, "keyless"));
         for (spec, words) in commands().filter_map(|spec| Some((spec, call_on(spec, "other")?))) {
             let reply = keyless.send(&words);
             let is_refused = reply.contains("No permissions to access a ");
-            assert!(is_refused || not_taken(&reply), "{door:?} {}: {reply}", spec.name);
+            assert!(is_refused || not_taken(&reply), "{entry_point:?} {}: {reply}", spec.name);
             tried += usize::from(is_refused);
         }
-        assert!(tried > 130, "{door:?}: only {tried} commands with keys");
+        assert!(tried > 130, "{entry_point:?}: only {tried} commands with keys");
 
         // In a namespace that the user may not use, a script is itself denied.
-        let (mut tried, mut elsewhere) = (0, Visitor::new(door, &server, "elsewhere"));
+        let (mut tried, mut elsewhere) = (0, TestUser::new(entry_point, &server, "elsewhere"));
         for spec in commands().filter(|spec| matches!(spec.run, Run::Data(_) | Run::Keyspace(_))) {
             let reply = elsewhere.send(&call(spec, "0"));
-            assert!(reply.contains("No permissions to access a database"), "{door:?} {}: {reply}", spec.name);
+            assert!(
+                reply.contains("No permissions to access a database"),
+                "{entry_point:?} {}: {reply}",
+                spec.name
+            );
             tried += 1;
         }
-        assert!(tried > 180, "{door:?}: only {tried} commands on data");
+        assert!(tried > 180, "{entry_point:?}: only {tried} commands on data");
     }
 }
 
 /// Routes that involve no keys, or report only keys that the user may see.
-const WITHOUT_KEYS: [&str; 23] = [
+const WITHOUT_KEYS: [&str; 24] = [
     "/healthz",
     "/metrics",
     "/readyz",
@@ -207,6 +220,7 @@ const WITHOUT_KEYS: [&str; 23] = [
     "/v1/cluster/nodes/{name}/force",
     "/v1/cluster/nodes/{name}/may-stop",
     "/v1/cluster/recover",
+    "/v1/cluster/upgrade",
     "/v1/cluster/verify",
     "/v1/commands",
     "/v1/hotkeys",
@@ -223,7 +237,7 @@ const WITHOUT_KEYS: [&str; 23] = [
 
 /// Checks the responses to a user who may run all commands, but not on this key or in this namespace.
 #[test]
-fn no_route_leads_to_keys_and_namespaces_that_a_user_may_not_use() {
+fn no_route_exposes_keys_or_namespaces_that_a_user_may_not_use() {
     let server = start();
     let mut admin = server.connect();
     assert_eq!(admin.call("ACL SETUSER keyless on >p ~mine &mine +@all"), "+OK|");
@@ -241,8 +255,9 @@ fn no_route_leads_to_keys_and_namespaces_that_a_user_may_not_use() {
     }
 }
 
-/// The routes of the document with their methods. A test beside the table of routes compares the two.
-fn routes(server: &Running) -> Vec<(String, String)> {
+/// Returns the paths and methods in the server's OpenAPI document. A unit test checks that the document lists
+/// every route.
+fn routes(server: &TestServer) -> Vec<(String, String)> {
     let document: Value = serde_json::from_slice(&ask(server, "GET /v1/openapi.json", "", b"").2).unwrap();
     let paths = document["paths"].as_object().unwrap().iter();
     let methods = |(path, item): (&String, &Value)| {
@@ -252,8 +267,9 @@ fn routes(server: &Running) -> Vec<(String, String)> {
     paths.flat_map(methods).collect()
 }
 
-/// Sends a request that would do something, and returns its status.
-fn request(server: &Running, user: &str, path: &str, method: &str) -> (u16, String, String) {
+/// Sends a request for a route as `user`, with the parameters and body that the route needs, and returns the
+/// response.
+fn request(server: &TestServer, user: &str, path: &str, method: &str) -> (u16, String, String) {
     let target =
         path.replace("{namespace}", "0").replace("{key}", "k").replace("{name}", "n1").replace("{id}", "1");
     let query = match path {
@@ -293,7 +309,7 @@ fn a_user_without_rights_uses_no_route() {
 }
 
 #[test]
-fn without_a_password_nothing_is_told() {
+fn every_command_requires_authentication() {
     let server = start_with(|settings| settings.requirepass = Some("secret".into()));
     let mut client = server.connect();
     for spec in commands().filter(|spec| !spec.flags.has(Flags::NO_AUTH)) {

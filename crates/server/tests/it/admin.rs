@@ -9,7 +9,7 @@ fn id(client: &mut Client) -> String {
 }
 
 #[test]
-fn clients_are_closed_by_every_filter() {
+fn client_kill_supports_every_filter() {
     let server = start();
     let mut admin = server.connect();
     admin.script(&[
@@ -37,6 +37,12 @@ fn clients_are_closed_by_every_filter() {
     subscriber.call("SUBSCRIBE a");
     assert_eq!(admin.call("CLIENT KILL TYPE pubsub SKIPME yes"), ":1|");
     subscriber.is_closed();
+    let mut old = server.connect();
+    let old_id = id(&mut old);
+    assert_eq!(admin.call("CLIENT KILL MAXAGE 0"), "-ERR maxage should be greater than 0|");
+    assert_eq!(admin.call("CLIENT KILL MAXAGE 100000"), ":0|");
+    while admin.call(&format!("CLIENT KILL ID {old_id} MAXAGE 1")) == ":0|" {}
+    old.is_closed();
     let own = id(&mut admin);
     assert_eq!(admin.call(&format!("CLIENT KILL ID {own}")), ":0|");
     assert_eq!(admin.call(&format!("CLIENT KILL ID {own} SKIPME no")), ":1|");
@@ -55,14 +61,14 @@ fn paused_clients_wait_until_the_pause_ends() {
     ]);
     client.script(&[("GET a", "$-1|"), ("MULTI", "+OK|"), ("INCR a", "+QUEUED|")]);
     client.send(b"EXEC\r\n");
-    // The write would be visible by now if the transaction were not delayed.
+    // If `CLIENT PAUSE` did not delay the transaction, its write would be visible to these reads.
     admin.script(&[("GET a", "$-1|"), ("GET a", "$-1|"), ("CLIENT UNPAUSE", "+OK|")]);
     assert_eq!(client.reply(), "*1|:1|");
     admin.script(&[("CLIENT PAUSE 50", "+OK|"), ("GET a", "$1|1|")]);
 }
 
 #[test]
-fn replies_are_left_out_as_the_client_wants() {
+fn client_reply_suppresses_replies() {
     let server = start();
     let mut client = server.connect();
     client.send(b"CLIENT REPLY SKIP\r\nSET a 1\r\nINCR a\r\nCLIENT REPLY OFF\r\nINCR a\r\nPING\r\nNONE\r\nKEYS *\r\nCLIENT REPLY SKIP\r\n");
@@ -72,7 +78,7 @@ fn replies_are_left_out_as_the_client_wants() {
 }
 
 #[test]
-fn who_watches_sees_commands_and_no_passwords() {
+fn monitor_shows_commands_but_no_passwords() {
     let server = start();
     let (mut watcher, mut client) = (server.connect(), server.connect());
     assert_eq!(watcher.call("MONITOR"), "+OK|");
@@ -97,7 +103,7 @@ fn who_watches_sees_commands_and_no_passwords() {
 }
 
 #[test]
-fn what_the_server_tells_of_itself() {
+fn introspection_commands_describe_the_server() {
     let folder = Arc::new(tempfile::tempdir().unwrap());
     let mut settings = NodeSettings::new(folder.path().join("data"));
     // `MEMORY DOCTOR` measures the whole process, which also contains the servers of other tests.
@@ -121,7 +127,7 @@ fn what_the_server_tells_of_itself() {
 }
 
 #[test]
-fn what_takes_long_is_noted_if_that_is_wanted() {
+fn slow_commands_are_recorded_if_the_latency_monitor_is_enabled() {
     let server = start_with(|settings| settings.debug_commands = true);
     let mut client = server.connect();
     client.script(&[
@@ -135,7 +141,8 @@ fn what_takes_long_is_noted_if_that_is_wanted() {
             .starts_with("+Value refcount:1 encoding:int serializedlength:2 version:")
     );
     assert_eq!(client.call("CONFIG SET latency-monitor-threshold 1"), "+OK|");
-    // Takes a few milliseconds. A longer script runs on another thread, where it is not measured.
+    // This script takes a few milliseconds. A longer one would run on another thread, where the latency
+    // monitor does not measure it.
     let script = "for i = 1, 20 do string.rep('x', 100000) end return 1";
     while client.call("LATENCY LATEST") == "*0|" {
         client.send(&crate::client::encode(&[b"EVAL", script.as_bytes(), b"0"]));
@@ -150,7 +157,7 @@ fn what_takes_long_is_noted_if_that_is_wanted() {
 }
 
 #[test]
-fn what_counts_as_slow_can_be_changed() {
+fn slow_log_settings_can_be_changed_at_runtime() {
     // Regression: the slow log's settings were immutable, so tools that change them temporarily got an error.
     let server = start();
     let mut client = server.connect();
@@ -173,7 +180,7 @@ fn what_counts_as_slow_can_be_changed() {
 }
 
 #[test]
-fn the_level_of_the_log_has_words_that_clients_of_redis_know() {
+fn loglevel_uses_the_level_names_of_redis() {
     let server = start();
     let mut client = server.connect();
     let shown = |word: &str| format!("*2|$8|loglevel|${}|{word}|", word.len());
@@ -192,7 +199,7 @@ fn the_level_of_the_log_has_words_that_clients_of_redis_know() {
 }
 
 #[test]
-fn letters_of_clients() {
+fn client_info_shows_the_client_flags() {
     let server = start();
     let mut client = server.connect();
     client.script(&[

@@ -1,6 +1,6 @@
 //! Available namespaces on three nodes, one of which stops and returns.
 
-use crate::client::Running;
+use crate::client::TestServer;
 use crate::http::ask;
 use crate::pubsub_cluster::Cluster;
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn a_request_waits_for_a_replica_that_is_reconnecting() {
     cluster.stop(2);
     let address = cluster.server(0).http;
     let read = move || {
-        let (mut client, begun) = (Running::connect_to(address), Instant::now());
+        let (mut client, begun) = (TestServer::connect_to(address), Instant::now());
         client.send(b"GET /v0/entity?id=x&ack=3&from=3 HTTP/1.1\r\nHost: localhost\r\n\r\n");
         let (head, _) = client.response();
         // On a slow machine the node may return too late, but the request must not fail before its timeout.

@@ -1,11 +1,11 @@
 //! Commands that wait for elements. The expected replies are those of Redis.
 
-use crate::client::{Client, Running, encode, start};
+use crate::client::{Client, TestServer, encode, start};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// Waits until this many clients of a server wait for elements.
-pub(crate) fn until_blocked(server: &Running, count: usize) {
+pub(crate) fn until_blocked(server: &TestServer, count: usize) {
     let mut client = server.connect();
     while !client.call("INFO clients").contains(&format!("|blocked_clients:{count}|")) {}
 }
@@ -15,7 +15,7 @@ fn ask(client: &mut Client, words: &str) {
 }
 
 /// Connections that wait with the same command, in this order.
-fn waiting<const N: usize>(server: &Running, command: &str) -> [Client; N] {
+fn waiting<const N: usize>(server: &TestServer, command: &str) -> [Client; N] {
     std::array::from_fn(|at| {
         let mut client = server.connect();
         ask(&mut client, command);
@@ -25,7 +25,7 @@ fn waiting<const N: usize>(server: &Running, command: &str) -> [Client; N] {
 }
 
 #[test]
-fn elements_that_are_there_are_taken_at_once() {
+fn available_elements_are_popped_without_blocking() {
     let server = start();
     server.connect().script(&[
         ("RPUSH l a b c d e f", ":6|"),
@@ -73,7 +73,7 @@ fn errors_and_timeouts_are_those_of_redis() {
 }
 
 #[test]
-fn first_come_first_served() {
+fn blocked_clients_are_served_in_arrival_order() {
     let server = start();
     let mut clients: [Client; 3] = waiting(&server, "BLPOP k 0");
     let mut pusher = server.connect();
@@ -91,12 +91,12 @@ fn first_come_first_served() {
 
 // Regression: clients were woken after several pushes, and the first one then popped what was pushed last.
 #[test]
-fn each_client_gets_what_was_pushed_when_it_was_first() {
+fn each_client_gets_the_element_pushed_while_it_was_first_in_the_queue() {
     let server = start();
     let mut pusher = server.connect();
     for round in 0..20 {
         let mut clients: [Client; 4] = waiting(&server, "BRPOP k 0");
-        // Pushes in one input buffer, and pushes sent separately.
+        // Cover both pipelined pushes and pushes that are sent one at a time.
         pusher.send(b"RPUSH k 1\r\nRPUSH k 2\r\n");
         assert_eq!([pusher.reply(), pusher.reply()], [":1|", ":1|"], "round {round}");
         assert_eq!([pusher.call("RPUSH k 3"), pusher.call("RPUSH k 4 5")], [":1|", ":2|"]);
@@ -121,7 +121,7 @@ fn keys_are_tried_in_the_order_in_which_they_are_named() {
 }
 
 #[test]
-fn a_transaction_that_pushes_and_pops_wakes_no_client_for_nothing() {
+fn a_transaction_that_pushes_and_pops_leaves_clients_blocked() {
     let server = start();
     let [mut client] = waiting(&server, "BLPOP k 0");
     let mut other = server.connect();
@@ -157,7 +157,7 @@ fn transactions_and_scripts_never_wait() {
 }
 
 #[test]
-fn replies_stay_in_order_and_other_connections_go_on() {
+fn blocking_preserves_reply_order_and_delays_no_other_connection() {
     let server = start();
     let mut client = server.connect();
     client.send(b"SET a 1\r\nBLPOP k 0\r\nGET a\r\nBLPOP k 0\r\n");
@@ -170,7 +170,7 @@ fn replies_stay_in_order_and_other_connections_go_on() {
 }
 
 #[test]
-fn a_wait_can_be_ended_by_others() {
+fn client_unblock_ends_a_wait() {
     let server = start();
     let [mut first, mut second] = waiting(&server, "BZPOPMIN k 0");
     let mut other = server.connect();
@@ -202,7 +202,7 @@ fn nothing_is_popped_for_a_client_that_is_gone() {
     let server = start();
     let [first, mut piped, mut last] = waiting(&server, "BLPOP k 0");
     drop(first);
-    // This one has sent more commands before it leaves.
+    // This client pipelines another command before it disconnects.
     ask(&mut piped, "PING");
     drop(piped);
     until_blocked(&server, 1);
@@ -211,14 +211,15 @@ fn nothing_is_popped_for_a_client_that_is_gone() {
 }
 
 #[test]
-fn a_key_of_another_type_is_waited_for_still() {
+fn a_client_stays_blocked_when_its_key_gets_another_type() {
     let server = start();
     let [mut list] = waiting(&server, "BLPOP k other 0");
     let mut set = server.connect();
     ask(&mut set, "BZPOPMAX k 0");
     until_blocked(&server, 2);
     let mut writer = server.connect();
-    // The client that is blocked on a list does not hold up the others.
+    // The client that waits for a list under this key does not hold up the later one that waits for a sorted
+    // set.
     assert_eq!(writer.call("ZADD k 1 a 2 b"), ":2|");
     assert_eq!(set.reply(), "*3|$1|k|$1|b|$1|2|");
     assert_eq!(writer.call("RPUSH other x"), ":1|");
@@ -229,7 +230,7 @@ fn a_key_of_another_type_is_waited_for_still() {
 }
 
 #[test]
-fn what_is_moved_is_waited_for_too() {
+fn moved_and_renamed_elements_wake_blocked_clients() {
     let server = start();
     let [mut first, mut second] = waiting(&server, "BLMOVE a b LEFT RIGHT 0");
     let mut last = server.connect();
@@ -282,4 +283,27 @@ fn every_element_is_consumed_exactly_once() {
     assert!(metrics.contains("kvorum_late_wakeups_total 0"), "a wake-up was lost: {metrics}");
     assert_eq!(all.len(), PRODUCERS * EACH);
     assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len(), "an element was popped twice");
+}
+
+// Regression: neither a blind write nor an expiry woke the readers, so only their periodic retry noticed.
+#[test]
+fn group_readers_are_woken_when_their_stream_is_overwritten_or_expires() {
+    let server = start();
+    let mut writer = server.connect();
+    for (command, error) in [
+        ("SET x 1", "-WRONGTYPE"),
+        ("EVAL redis.call('MSET','x',1) 0", "-WRONGTYPE"),
+        ("PEXPIRE x 200", "-NOGROUP"),
+    ] {
+        writer.call("DEL x");
+        assert_eq!(writer.call("XGROUP CREATE x g $ MKSTREAM"), "+OK|");
+        let readers: [Client; 2] = waiting(&server, "XREADGROUP GROUP g c BLOCK 0 STREAMS x >");
+        writer.call(command);
+        for mut reader in readers {
+            let reply = reader.reply();
+            assert!(reply.starts_with(error), "{command}: {reply}");
+        }
+        let metrics = String::from_utf8(crate::http::ask(&server, "GET /metrics", "", b"").2).unwrap();
+        assert!(metrics.contains("kvorum_late_wakeups_total 0"), "{command}");
+    }
 }

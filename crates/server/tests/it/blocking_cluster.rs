@@ -1,6 +1,6 @@
 //! Commands that wait for elements, on three nodes, one of which stops.
 
-use crate::acl_cluster::soon;
+use crate::acl_cluster::call_until;
 use crate::blocking::until_blocked;
 use crate::client::{Client, encode};
 use crate::pubsub_cluster::Cluster;
@@ -98,13 +98,14 @@ fn a_pop_that_commits_after_its_client_has_gone_is_undone() {
     }
     let count_consumers = |admin: &mut Client| admin.call("CLIENT LIST").matches("cmd=brpop").count();
     while count_consumers(&mut admin) < queues.len() {}
-    // This times out after the grace period in which a new command still gets a reply on a closed connection.
+    // `WAIT` serves as a sleep: it times out after the grace period in which a new command still gets a reply
+    // on a closed connection.
     admin.call("WAIT 3 300");
     drop(consumers);
     cluster.start(1);
     while count_consumers(&mut admin) > 0 {}
     for (queue, content) in queues.iter().zip(&contents) {
-        soon(&mut admin, &format!("LRANGE {queue} 0 -1"), content);
+        call_until(&mut admin, &format!("LRANGE {queue} 0 -1"), content);
     }
 }
 
@@ -112,7 +113,7 @@ fn a_pop_that_commits_after_its_client_has_gone_is_undone() {
 fn beat(mut client: Client, worker: usize, stop: &AtomicBool, done: &AtomicUsize) {
     for beat in 1.. {
         assert_eq!(client.call(&format!("HINCRBY worker:{worker} beats 1")), format!(":{beat}|"));
-        // Two scripts without waiting for the first one's reply.
+        // Pipeline two scripts: the second is sent before the first one's reply is read.
         let key = format!("jobs:{worker}");
         let script = encode(&[b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", key.as_bytes()]);
         client.send(&script.repeat(2));
@@ -135,7 +136,7 @@ fn beat(mut client: Client, worker: usize, stop: &AtomicBool, done: &AtomicUsize
 
 /// Regression: RQ's workers end when the outcome of their heartbeat is unknown.
 #[test]
-fn plain_writes_at_other_nodes_have_an_outcome_when_a_node_stops() {
+fn forwarded_plain_writes_have_a_definite_outcome_when_a_node_stops() {
     let mut cluster = Cluster::new();
     let (stop, done) = (AtomicBool::new(false), AtomicUsize::new(0));
     let workers: Vec<Client> = (0..16).map(|at| cluster.connect(at % 2)).collect();
@@ -178,8 +179,8 @@ fn a_client_that_is_idle_or_waits_keeps_no_memory_for_replies() {
     assert_eq!(holders(), 0);
 }
 
-/// Regression: a retry waited for its turn or for a leader, and then timed out with nil although its first
-/// attempt had popped a job.
+/// Regression: the retry of a `BRPOP` under the same idempotency key waited behind other clients or for a
+/// leader, and then timed out with nil although the first attempt had popped a job.
 #[test]
 fn the_retry_of_a_blocking_pop_never_reports_that_it_took_nothing() {
     let mut cluster = Cluster::new();

@@ -13,30 +13,32 @@ use tempfile::TempDir;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running server.
-pub(crate) struct Running {
+pub(crate) struct TestServer {
     pub(crate) resp: SocketAddr,
     pub(crate) http: SocketAddr,
-    /// The listener for cluster clients, if the settings ask for one.
+    /// The address of the listener for Redis Cluster clients, if the settings enable it.
     pub(crate) cluster: Option<SocketAddr>,
+    pub(crate) sentinel: Option<SocketAddr>,
     pub(crate) shutdown: ShutdownHandle,
-    node: Node,
+    pub(crate) node: Node,
     thread: Option<JoinHandle<()>>,
-    /// Shared, so that a test can start another server on the same data afterwards.
+    /// The server's data directory. It is shared, so that a test can start another server on the same data
+    /// afterwards.
     pub(crate) folder: Arc<TempDir>,
 }
 
 /// Starts a server with default settings.
-pub(crate) fn start() -> Running {
+pub(crate) fn start() -> TestServer {
     start_with(|_| {})
 }
 
 /// Starts a server with changed settings.
-pub(crate) fn start_with(change: impl FnOnce(&mut ServerSettings)) -> Running {
+pub(crate) fn start_with(change: impl FnOnce(&mut ServerSettings)) -> TestServer {
     start_in(Arc::new(tempfile::tempdir().unwrap()), change)
 }
 
 /// Starts a server in a directory, which may already contain data.
-pub(crate) fn start_in(folder: Arc<TempDir>, change: impl FnOnce(&mut ServerSettings)) -> Running {
+pub(crate) fn start_in(folder: Arc<TempDir>, change: impl FnOnce(&mut ServerSettings)) -> TestServer {
     let node = Node::open(NodeSettings::new(folder.path().join("data"))).unwrap();
     start_on(node, folder, change)
 }
@@ -46,7 +48,7 @@ pub(crate) fn start_on(
     node: Node,
     folder: Arc<TempDir>,
     change: impl FnOnce(&mut ServerSettings),
-) -> Running {
+) -> TestServer {
     let mut settings = ServerSettings::default();
     settings.resp = (Ipv4Addr::LOCALHOST, 0).into();
     settings.http = Some((Ipv4Addr::LOCALHOST, 0).into());
@@ -56,20 +58,21 @@ pub(crate) fn start_on(
     let (resp, http, shutdown) =
         (bound.resp_address(), bound.http_address().unwrap(), bound.shutdown_handle());
     let cluster = bound.resp_cluster_address();
+    let sentinel = bound.sentinel_address();
     let serving = node.clone();
     let thread = std::thread::spawn(move || bound.run(serving).unwrap());
-    Running { resp, http, cluster, shutdown, node, thread: Some(thread), folder }
+    TestServer { resp, http, cluster, sentinel, shutdown, node, thread: Some(thread), folder }
 }
 
-impl Running {
+impl TestServer {
     /// A new connection of the Redis protocol.
     pub(crate) fn connect(&self) -> Client {
-        Running::connect_to(self.resp)
+        TestServer::connect_to(self.resp)
     }
 
     /// A new connection to the listener for cluster clients.
     pub(crate) fn connect_cluster(&self) -> Client {
-        Running::connect_to(self.cluster.unwrap())
+        TestServer::connect_to(self.cluster.unwrap())
     }
 
     /// A connection to any server of the Redis protocol.
@@ -85,7 +88,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for TestServer {
     fn drop(&mut self) {
         self.shutdown.shutdown();
         if let Some(thread) = self.thread.take() {
@@ -146,7 +149,7 @@ impl Client {
     /// Waits until the server has closed the connection.
     pub(crate) fn is_closed(&mut self) {
         let mut rest = Vec::new();
-        // A connection that was closed with unread input ends with an error.
+        // Ignore errors: the read fails with a reset if the server closed the connection with unread input.
         let _ = self.stream.read_to_end(&mut rest);
     }
 

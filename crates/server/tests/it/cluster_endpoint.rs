@@ -1,14 +1,14 @@
 //! The listener for cluster clients on a standalone node, which serves all slots.
 
-use crate::client::{Running, start, start_with};
+use crate::client::{TestServer, start, start_with};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-fn with_cluster_listener() -> Running {
+fn with_cluster_listener() -> TestServer {
     start_with(|settings| settings.resp_cluster = Some((Ipv4Addr::LOCALHOST, 0).into()))
 }
 
 #[test]
-fn a_cluster_client_is_told_where_the_slots_are() {
+fn cluster_commands_report_the_slot_distribution() {
     let server = with_cluster_listener();
     let mut client = server.connect_cluster();
     let (host, port) = ("127.0.0.1", server.cluster.unwrap().port());
@@ -39,6 +39,7 @@ fn a_cluster_client_is_told_where_the_slots_are() {
         ("SELECT 0", "+OK|"),
         ("SELECT 1", "-ERR SELECT is not allowed in cluster mode|"),
         ("SELECT entity", "-ERR SELECT is not allowed in cluster mode|"),
+        ("ASKING", "+OK|"),
         ("READONLY", "+OK|"),
         ("GET foo", "$1|1|"),
         ("READWRITE", "+OK|"),
@@ -67,7 +68,7 @@ fn the_plain_listener_has_no_cluster_support() {
 /// Regression: with a listener on all addresses, clients were sent to `0.0.0.0`, or to IPv6
 /// addresses in brackets, which they take for a part of the host name.
 #[test]
-fn a_cluster_client_is_told_the_address_that_it_used() {
+fn cluster_slots_reports_the_address_that_the_client_used() {
     let server = start_with(|settings| settings.resp_cluster = Some((Ipv4Addr::UNSPECIFIED, 0).into()));
     let told = server.connect_cluster().call("CLUSTER SLOTS");
     assert!(told.starts_with("*1|*3|:0|:16383|*4|$9|127.0.0.1|:"), "{told}");

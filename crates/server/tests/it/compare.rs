@@ -1,12 +1,12 @@
-//! Compares functions, databases and scripts with a real Redis. `scripts/compare-redis` starts one
+//! Compares functions, databases and scripts with a real Redis. `scripts/ci/compare-redis` starts one
 //! and runs the ignored tests here.
 
-use crate::client::{Client, Running, encode, start};
+use crate::client::{Client, TestServer, encode, start};
 
-/// The Redis that `scripts/compare-redis` has started, without keys.
+/// The Redis that `scripts/ci/compare-redis` has started, without keys.
 pub(crate) fn redis() -> Client {
-    let address = std::env::var("REDIS").expect("REDIS=host:port, as scripts/compare-redis sets it");
-    let mut redis = Running::connect_to(address.parse().unwrap());
+    let address = std::env::var("REDIS").expect("REDIS=host:port, as scripts/ci/compare-redis sets it");
+    let mut redis = TestServer::connect_to(address.parse().unwrap());
     redis.script(&[("FLUSHALL", "+OK|"), ("FUNCTION FLUSH", "+OK|"), ("SELECT 0", "+OK|")]);
     redis
 }
@@ -17,7 +17,8 @@ fn both(ours: &mut Client, theirs: &mut Client, words: &[&[u8]]) -> String {
     ours.send(&request);
     theirs.send(&request);
     let (our, their) = (ours.reply(), theirs.reply());
-    // If several functions exist already, the one in the error depends on an unspecified order.
+    // If several of the loaded functions already exist, the error may name any of them, so the two servers'
+    // errors are not compared.
     let is_taken = |reply: &str| reply.starts_with("-ERR Function ") && reply.ends_with(" already exists|");
     if !(is_taken(&our) && is_taken(&their)) {
         assert_eq!(our, their, "ours and theirs of {}", request.escape_ascii());
@@ -84,8 +85,8 @@ GET·a
 ";
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
-fn functions_and_databases_answer_as_a_real_redis() {
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
+fn function_and_database_commands_match_a_real_redis() {
     let server = start();
     let (mut ours, mut theirs) = (server.connect(), redis());
     let mut compared = 0;
@@ -104,8 +105,8 @@ fn dump(client: &mut Client) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
-fn libraries_come_and_go_as_in_a_real_redis() {
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
+fn random_library_changes_match_a_real_redis() {
     let seed = std::env::var("SEED").map_or(1, |text| text.parse().expect("SEED is a number"));
     let mut dice = fastrand::Rng::with_seed(seed);
     let server = start();
@@ -131,7 +132,8 @@ fn libraries_come_and_go_as_in_a_real_redis() {
                 continue;
             }
             7..9 if !kept.is_empty() => {
-                // Likewise, the error may name any of several existing functions or libraries.
+                // If several of the restored functions or libraries exist already, the error may name any of
+                // them.
                 let policy: &[u8] = [&b"FLUSH"[..], b"REPLACE", b"APPEND"][dice.usize(..3)];
                 let request = encode(&[b"FUNCTION", b"RESTORE", &kept, policy]);
                 ours.send(&request);

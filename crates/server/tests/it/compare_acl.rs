@@ -1,4 +1,5 @@
-//! Compares the rights of random users with a real Redis. `scripts/compare-redis` starts one and runs the ignored test here.
+//! Compares the rights of random users with a real Redis. `scripts/ci/compare-redis` starts one and runs
+//! the ignored test here.
 
 use crate::client::{Client, encode, start};
 use crate::compare::redis;
@@ -6,7 +7,7 @@ use kvorum_model::{Categories, CommandSpec, table};
 
 const USERS: usize = 40;
 
-/// Commands that need more rights here: see "Coming from Redis".
+/// Commands that need more permissions in Kvorum than in Redis; see `docs/coming-from-redis.md`.
 const STRICTER: [&str; 4] = ["randomkey", "flushdb", "flushall", "cluster|getkeysinslot"];
 
 const KEYS: [&str; 8] = ["a", "b", "app:1", "app:2", "ro:1", "w:1", "x?", "{a}:1"];
@@ -57,8 +58,8 @@ fn call(client: &mut Client, words: &[&str]) -> String {
 }
 
 #[test]
-#[ignore = "needs a Redis: scripts/compare-redis"]
-fn users_may_do_what_they_may_in_a_real_redis() {
+#[ignore = "needs a Redis: scripts/ci/compare-redis"]
+fn permissions_of_random_users_match_a_real_redis() {
     let seed = std::env::var("SEED").map_or(1, |text| text.parse().expect("SEED is a number"));
     let mut dice = fastrand::Rng::with_seed(seed);
     let server = start();

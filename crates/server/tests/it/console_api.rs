@@ -1,6 +1,6 @@
 //! The API that the web console uses: status, history, folders, sessions, slow commands and clients.
 
-use crate::client::{Running, encode, start_with};
+use crate::client::{TestServer, encode, start_with};
 use crate::http::ask;
 use crate::openapi::Api;
 use crate::pubsub_cluster::Cluster;
@@ -11,13 +11,13 @@ use std::time::Duration;
 
 const JSON: &str = "Content-Type: application/json\r\n";
 
-fn get(server: &Running, path: &str, headers: &str) -> (u16, Value) {
+fn get(server: &TestServer, path: &str, headers: &str) -> (u16, Value) {
     let (status, _, body) = ask(server, &format!("GET {path}"), headers, b"");
     (status, serde_json::from_slice(&body).unwrap_or_default())
 }
 
 /// Begins a session; returns the header with its token.
-fn log_in(server: &Running, body: &Value) -> Result<String, u16> {
+fn log_in(server: &TestServer, body: &Value) -> Result<String, u16> {
     let (status, _, answer) = ask(server, "POST /v1/session", JSON, body.to_string().as_bytes());
     let answer: Value = serde_json::from_slice(&answer).unwrap();
     let token = answer["token"].as_str().filter(|_| status == 201).ok_or(status)?;
@@ -25,7 +25,7 @@ fn log_in(server: &Running, body: &Value) -> Result<String, u16> {
 }
 
 #[test]
-fn a_status_has_figures_and_the_history_points() {
+fn status_reports_statistics_and_history_reports_points() {
     let api = Api::with(|settings| settings.history_step = Duration::from_millis(20));
     let mut client = api.server.connect();
     client.script(&[("SET a 1", "+OK|"), ("GET a", "$1|1|"), ("SELECT 3", "+OK|"), ("SET b 1", "+OK|")]);
@@ -106,7 +106,7 @@ fn keys_are_listed_as_folders() {
 }
 
 #[test]
-fn folders_do_not_tell_of_keys_that_a_user_may_not_see() {
+fn folders_do_not_reveal_keys_that_a_user_may_not_see() {
     let api = Api::new();
     let mut admin = api.server.connect();
     for key in ["app:a", "shop:1:x", "shop:2:x", "team:mine", "team:other", "word:x", "zoo:a:name"] {
@@ -116,7 +116,7 @@ fn folders_do_not_tell_of_keys_that_a_user_may_not_see() {
         admin.call("ACL SETUSER u on >p +scan +memory ~app:* ~shop:2:* ~team:mine ~word:none ~*:name"),
         "+OK|"
     );
-    // u:p
+    // The credentials below are `u:p` in base64.
     let list = |query: &str| {
         api.ask(&format!("GET /v1/ns/0/keys?delimiter=:{query}"), "Authorization: Basic dTpw\r\n", b"").json()
     };
@@ -126,7 +126,7 @@ fn folders_do_not_tell_of_keys_that_a_user_may_not_see() {
 }
 
 #[test]
-fn a_session_stands_for_a_password_and_one_for_reading_changes_nothing() {
+fn a_token_replaces_the_password_and_a_read_only_token_cannot_write() {
     let server = start_with(|settings| settings.requirepass = Some("secret".into()));
     let read = log_in(&server, &json!({"password": "secret"})).unwrap();
     let write =
@@ -176,7 +176,7 @@ fn a_session_stands_for_a_password_and_one_for_reading_changes_nothing() {
 // Regression: on a server without a password, an expired token was treated as a password, and any password is
 // accepted there.
 #[test]
-fn without_a_password_a_token_for_reading_binds_too() {
+fn a_read_only_token_is_enforced_even_without_a_password() {
     let server = start_with(|_| {});
     let read = log_in(&server, &json!({})).unwrap();
     assert_eq!(ask(&server, "PUT /v1/ns/0/keys/a", &read, b"1").0, 403);
@@ -191,7 +191,7 @@ fn without_a_password_a_token_for_reading_binds_too() {
 }
 
 #[test]
-fn the_setting_says_what_the_console_may_do() {
+fn the_console_setting_limits_the_access_of_tokens() {
     let reading = start_with(|settings| settings.console = ConsoleAccess::Read);
     assert_eq!(log_in(&reading, &json!({"access": "write"})), Err(403));
     assert!(log_in(&reading, &json!({"access": "read"})).is_ok());
@@ -229,7 +229,8 @@ fn slow_commands_and_clients_are_listed_and_clients_disconnected() {
     assert_eq!([api.status("DELETE /v1/clients/999"), api.status("DELETE /v1/clients/x")], [404, 404]);
     assert_eq!(api.status("DELETE /v1/clients/1?node=n7"), 404);
     assert_eq!([api.status("GET /v1/slowlog?limit=0"), api.status("GET /v1/clients?limit=x")], [400, 400]);
-    // The contents of the log are tested with the program that writes them.
+    // This server has no log lines. The contents of `/v1/log` are tested in the crate `kvorum`, which
+    // supplies them.
     assert_eq!(api.ask("GET /v1/log?limit=7", "", b"").json(), json!({ "lines": [] }));
     assert_eq!([api.status("GET /v1/log?limit=0"), api.status("GET /v1/log?node=n7")], [400, 404]);
     let list = api.ask("GET /v1/commands", "", b"");
@@ -240,9 +241,9 @@ fn slow_commands_and_clients_are_listed_and_clients_disconnected() {
     assert!(set["syntax"].as_str().unwrap().starts_with("SET key value [") && set["readonly"] == false);
 }
 
-/// Regression: such a request got `OK` and `QUEUED`, and its commands were discarded.
+/// Regression: a request with `MULTI` but no `EXEC` got `OK` and `QUEUED`, and its commands were discarded.
 #[test]
-fn a_request_that_ends_within_a_transaction_is_refused_whole() {
+fn a_request_that_ends_within_a_transaction_is_rejected_entirely() {
     let server = start_with(|_| {});
     let post = |commands: &str| {
         let json = "Content-Type: application/json\r\n";
@@ -261,7 +262,7 @@ fn a_request_that_ends_within_a_transaction_is_refused_whole() {
 }
 
 #[test]
-fn a_stored_page_is_not_shown_as_one() {
+fn stored_html_is_not_rendered_by_browsers() {
     let server = start_with(|_| {});
     let page = b"<script>alert(1)</script>";
     assert_eq!(ask(&server, "PUT /v1/ns/0/keys/page", "", page).0, 200);
@@ -280,7 +281,7 @@ fn a_stored_page_is_not_shown_as_one() {
 }
 
 #[test]
-fn any_node_tells_of_all_and_names_those_that_are_silent() {
+fn any_node_reports_on_all_nodes_and_lists_those_that_do_not_respond() {
     let mut cluster = Cluster::new();
     let mut clients: Vec<_> = (0..3).map(|at| cluster.connect(at)).collect();
     for number in 0..30 {
@@ -315,4 +316,42 @@ fn any_node_tells_of_all_and_names_those_that_are_silent() {
     }
     let (_, slow) = get(cluster.server(0), "/v1/slowlog?scope=cluster", "");
     assert_eq!(slow["silent"][0]["node"], "n2");
+}
+
+#[test]
+fn a_transaction_can_be_conditional_on_the_version_of_a_collection() {
+    let api = Api::new();
+    let post = |query: &str, body: &Value| api.json(&format!("POST /v1/ns/0/commands?{query}"), body).status;
+    let push = json!([["MULTI"], ["RPUSH", "l", "a"], ["EXEC"]]);
+    assert_eq!([(); 2].map(|()| post("if_key=l&if_version=0", &push)), [200, 412]);
+    let listed = api.ask("GET /v1/ns/0/keys?details=true", "", b"").json();
+    let condition = format!("if_key=l&if_version={}", listed["keys"][0]["version"].as_str().unwrap());
+    assert_eq!([(); 2].map(|()| post(&condition, &push)), [200, 412]);
+    for query in ["if_key=l", "if_version=1", "if_key=l&if_version=x"] {
+        assert_eq!(post(query, &push), 400, "{query}");
+    }
+    for body in [
+        json!([["DEL", "l"]]),
+        json!([["MULTI", "x"], ["DEL", "l"], ["EXEC"]]),
+        json!([["MULTI"], ["EXEC"], ["DEL", "l"]]),
+        json!([["MULTI"], ["DISCARD"], ["MULTI"], ["DEL", "l"], ["EXEC"]]),
+    ] {
+        assert_eq!(post(&condition, &body), 400, "{body}");
+    }
+    assert_eq!(post(&condition, &json!([["MULTI"], ["UNWATCH"], ["DEL", "l"], ["EXEC"]])), 412);
+    api.server.connect().script(&[("LLEN l", ":2|"), ("ACL SETUSER u on >p ~l +@all", "+OK|")]);
+    // `dTpw` is `u:p` in base64.
+    let headers = format!("Authorization: Basic dTpw\r\n{JSON}");
+    let line = "POST /v1/ns/0/commands?if_key=secret&if_version=0";
+    assert_eq!(api.ask(line, &headers, push.to_string().as_bytes()).status, 403);
+}
+
+// Regression: the listings of the console displaced the application's commands from the slow log.
+#[test]
+fn a_request_can_stay_out_of_the_slow_log() {
+    let api = Api::with(|settings| settings.slow_log_micros = 0);
+    for (headers, entries) in [("Kvorum-Slow-Log: skip\r\n", 0), ("", 1)] {
+        assert_eq!(api.ask("GET /v1/ns/0/keys?details=true", headers, b"").status, 200);
+        assert_eq!(api.ask("GET /v1/slowlog", "", b"").json()["entries"].as_array().unwrap().len(), entries);
+    }
 }

@@ -28,7 +28,7 @@ fn call(client: &mut Client, words: &[&str]) -> String {
 }
 
 #[test]
-fn a_library_is_there_after_a_restart() {
+fn a_library_survives_a_restart() {
     let server = start();
     let (mut one, mut two) = (server.connect(), server.connect());
     assert_eq!(call(&mut one, &["FUNCTION", "LOAD", COUNTERS]), "$8|counters|");
@@ -96,7 +96,7 @@ fn libraries_are_listed_replaced_and_flushed() {
 }
 
 #[test]
-fn a_function_that_takes_long_is_shown_and_ended() {
+fn a_long_running_function_is_reported_and_can_be_killed() {
     let server = start();
     let (mut one, mut two) = (server.connect(), server.connect());
     call(&mut one, &["FUNCTION", "LOAD", ENDLESS]);
@@ -124,7 +124,7 @@ fn bulk(client: &mut Client, words: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn libraries_and_values_go_where_their_dump_goes() {
+fn libraries_and_values_can_be_dumped_and_restored_on_another_server() {
     let (server, other) = (start(), start());
     let (mut here, mut there) = (server.connect(), other.connect());
     call(&mut here, &["FUNCTION", "LOAD", COUNTERS]);
@@ -155,7 +155,7 @@ fn libraries_and_values_go_where_their_dump_goes() {
 }
 
 #[test]
-fn values_go_from_one_database_to_another() {
+fn move_and_copy_transfer_values_between_databases() {
     let server = start();
     let (mut client, mut other) = (server.connect(), server.connect());
     other.script(&[("SELECT 3", "+OK|")]);
@@ -182,7 +182,7 @@ fn values_go_from_one_database_to_another() {
         ("MOVE text 3", "-ERR Command not allowed inside a transaction|"),
         ("DISCARD", "+OK|"),
     ]);
-    assert!(client.call("SWAPDB 0 1").starts_with("-ERR SWAPDB can't be done at one moment: "));
+    assert!(client.call("SWAPDB 0 1").starts_with("-ERR SWAPDB is not supported: "));
     other.script(&[("LRANGE list 0 -1", "*2|$1|a|$1|b|"), ("GET copy", "$1|y|"), ("PTTL copy", ":-1|")]);
     // `MOVE` neither overwrites a key nor fails for a missing one.
     other.script(&[("SET text z", "+OK|")]);
@@ -205,7 +205,7 @@ fn a_script_may_read_all_keys() {
     client.script(&[("MSET user:1 a user:2 b job:1 c", "+OK|")]);
     assert_eq!(eval(&mut client, DELETE_ALL, &["0", "user:*"]), "*3|:2|:1|$5|job:1|");
     client.script(&[("KEYS *", "*1|$5|job:1|")]);
-    // The script's own changes are included.
+    // `SCAN` in a script sees the script's own writes.
     let own = "redis.call('SET', 'new', 1) redis.call('DEL', 'job:1') return redis.call('SCAN', 0)";
     assert_eq!(eval(&mut client, own, &["0"]), "*2|$1|0|*1|$3|new|");
     let fresh = "redis.call('SET', 'gone', 1) redis.call('FLUSHDB') redis.call('INCR', 'new')
@@ -219,17 +219,19 @@ fn a_script_may_read_all_keys() {
         ("DEL key", ":1|"),
         ("SET new 1", "+OK|"),
     ]);
-    // In a transaction the script cannot follow writes that have not been applied yet.
+    // In a transaction, a script that reads the whole keyspace cannot follow writes that have not been
+    // applied yet, so it is queued first here.
     client.script(&[("MULTI", "+OK|")]);
     assert_eq!(eval(&mut client, "return redis.call('DBSIZE')", &["0"]), "+QUEUED|");
     client.script(&[("SET more 1", "+QUEUED|"), ("EXEC", "*2|:1|+OK|")]);
 }
 
 #[test]
-fn a_script_that_reads_all_keys_sees_one_moment() {
+fn a_script_that_reads_all_keys_sees_a_consistent_snapshot() {
     let server = start();
     let (mut one, mut two) = (server.connect(), server.connect());
-    // Concurrent writes must not make the number of keys differ from the counter.
+    // One script adds a key and increments a counter; the other must always find the number of keys equal to
+    // that counter.
     let add = "return redis.call('SET', 'key:' .. redis.call('INCR', 'count'), 1)";
     let count = "return redis.call('DBSIZE') - 1 - (redis.call('GET', 'count') or 0)";
     one.script(&[("SET count 0", "+OK|")]);

@@ -5,7 +5,7 @@ use crate::openapi::Api;
 use serde_json::json;
 
 #[test]
-fn the_keys_that_are_used_most_are_known() {
+fn the_most_frequently_used_keys_are_reported() {
     let api = Api::new();
     let mut client = api.server.connect();
     client.script(&[("SET a 1", "+OK|"), ("HOTKEYS RESET", "+OK|"), ("HOTKEYS GET", "*0|")]);
@@ -18,7 +18,7 @@ fn the_keys_that_are_used_most_are_known() {
     client.send(&encode(&[b"SET", b"\xff", b"1"]));
     assert_eq!(client.reply(), "+OK|");
     assert_eq!(client.call("SELECT 0"), "+OK|");
-    // 200 reads and a write, on Redis' scale.
+    // On the logarithmic scale of Redis' access counter, 200 reads and a write give 11.
     assert_eq!(client.call("OBJECT FREQ a"), ":11|");
     let told = client.call("HOTKEYS GET");
     let first = "*3|*14|$3|key|$1|a|$2|db|:0|$3|qps|:";

@@ -1,12 +1,12 @@
 //! HTTP: entities, JSON, health, metrics, over raw bytes.
 
-use crate::client::{Running, start, start_with};
+use crate::client::{TestServer, start, start_with};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 /// Sends a request; returns status, headers and the raw body, with its chunk sizes if it is
 /// chunked.
-pub(crate) fn ask(server: &Running, line: &str, headers: &str, body: &[u8]) -> (u16, String, Vec<u8>) {
+pub(crate) fn ask(server: &TestServer, line: &str, headers: &str, body: &[u8]) -> (u16, String, Vec<u8>) {
     let mut stream = TcpStream::connect(server.http).unwrap();
     let length = body.len();
     let head = format!(
@@ -21,12 +21,12 @@ pub(crate) fn ask(server: &Running, line: &str, headers: &str, body: &[u8]) -> (
     (head[9..12].parse().unwrap(), head.to_ascii_lowercase(), answer[split + 4..].to_vec())
 }
 
-fn status(server: &Running, line: &str) -> u16 {
+fn status(server: &TestServer, line: &str) -> u16 {
     ask(server, line, "", b"").0
 }
 
 #[test]
-fn entities() {
+fn entities_can_be_written_read_listed_and_deleted() {
     let server = start();
     let binary = [0, 255, b'\r', b'\n'];
     assert_eq!(ask(&server, "PUT /v0/entity?id=b", "", b"two").0, 201);
@@ -53,18 +53,26 @@ fn entities() {
         "/v0/entities?start=",
         "/v0/entities?start=a&end=",
         "/v0/entities?start=a&scope=world",
-        "/",
         "/v0/other",
     ] {
         assert_eq!(status(&server, &format!("GET {bad}")), 400, "{bad}");
     }
     assert_eq!(status(&server, "POST /v0/entity?id=a"), 405);
-    let (_, _, text) = ask(&server, "GET /nowhere", "", b"");
-    assert!(String::from_utf8_lossy(&text).contains("/v0/entities"));
+}
+
+// Regression: most unknown paths returned 400.
+#[test]
+fn an_unknown_path_returns_404_with_the_known_paths() {
+    let server = start();
+    for line in ["GET /", "GET /nowhere", "GET /favicon.ico", "POST /v1/nowhere", "PUT /v2/ns"] {
+        let (code, _, text) = ask(&server, line, "", b"");
+        assert_eq!(code, 404, "{line}");
+        assert!(String::from_utf8_lossy(&text).contains("/v0/entities"));
+    }
 }
 
 #[test]
-fn a_long_range_is_whole() {
+fn a_long_range_is_streamed_completely() {
     let server = start();
     let mut client = server.connect();
     assert_eq!(client.call("SELECT entity"), "+OK|");

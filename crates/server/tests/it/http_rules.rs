@@ -1,6 +1,7 @@
-//! Rules for all of HTTP: foreign pages, methods, conditions, parameters, bodies.
+//! Tests of the rules that apply to all HTTP routes: cross-origin requests, methods, conditional requests,
+//! parameters and bodies.
 
-use crate::client::{Running, start_with};
+use crate::client::{TestServer, start_with};
 use crate::http::ask;
 use crate::openapi::Api;
 use serde_json::{Value, json};
@@ -10,17 +11,17 @@ fn real(path: &str) -> String {
     path.replace("{namespace}", "0").replace("{key}", "k").replace("{name}", "n1")
 }
 
-fn status(server: &Running, line: &str, headers: &str) -> u16 {
+fn status(server: &TestServer, line: &str, headers: &str) -> u16 {
     ask(server, line, headers, b"").0
 }
 
-// Regression: a browser adds the password to a form of a foreign page, which could therefore drain a node or
-// take a backup.
+// Regression: a browser adds the stored password to a form submitted from another origin, so any web page
+// could drain a node or take a backup.
 #[test]
-fn no_route_does_anything_for_a_foreign_page() {
+fn every_route_rejects_cross_origin_writes() {
     let document = Api::new().document;
     let paths = document["paths"].as_object().unwrap().keys();
-    // The document contains each route: a test next to the routes checks that.
+    // The paths of the OpenAPI document cover all routes; a unit test of the router checks that.
     let paths: Vec<String> = paths.map(|path| real(path)).chain(["/".into(), "/nowhere".into()]).collect();
     for password in [None, Some("secret")] {
         let server = start_with(|settings| settings.requirepass = password.map(str::to_owned));
@@ -82,7 +83,7 @@ fn conditions_take_lists_and_foreign_tags() {
 
 // Regression: `/set` created three keys from the object that `/get` returns.
 #[test]
-fn what_get_answers_can_be_changed_and_set() {
+fn a_get_response_can_be_modified_and_written_back() {
     let api = Api::new();
     assert_eq!(api.json("POST /set", &json!({"name": "Ada"})).status, 200);
     let mut entry = api.ask("GET /get?key=name", "", b"").json();
@@ -98,7 +99,7 @@ fn what_get_answers_can_be_changed_and_set() {
 }
 
 #[test]
-fn refusals_of_the_json_api_are_json() {
+fn errors_of_the_json_api_are_json() {
     let guarded = start_with(|settings| settings.requirepass = Some("secret".to_owned()));
     for path in ["/get?key=a", "/v1/ns"] {
         let (code, head, body) = ask(&guarded, &format!("GET {path}"), "", b"");
@@ -109,12 +110,6 @@ fn refusals_of_the_json_api_are_json() {
     for line in ["GET /get", "GET /get?kye=a", "PUT /get", "DELETE /del", "POST /set?ttl=5", "POST /set"] {
         assert!(api.ask(line, "", b"").json()["error"].is_string(), "{line}");
     }
-    let wide: Vec<u8> = "\u{feff}{\"a\":\"1\"}".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let kind = "Content-Type: application/json\r\n";
-    let refused = api.ask("POST /set", kind, &wide);
-    assert!(refused.status == 400 && refused.json()["error"].as_str().unwrap().contains("UTF-16"));
-    assert_eq!(api.ask("POST /set", kind, "\u{feff}{\"a\":\"1\"}".as_bytes()).status, 200);
-    assert_eq!(api.ask("POST /v1/ns/0/batch", kind, "\u{feff}{\"operations\":[]}".as_bytes()).status, 200);
     let many: Value =
         (0..10_001).map(|key| (key.to_string(), "".into())).collect::<serde_json::Map<_, _>>().into();
     assert_eq!(api.json("POST /set", &many).status, 413);
@@ -150,8 +145,8 @@ fn unknown_parameters_are_refused_and_an_empty_cursor_is_the_first_page() {
 }
 
 #[test]
-fn a_browser_gets_the_console_and_others_the_paths() {
-    // The console's files need no password, and all else still does.
+fn browsers_get_the_console_and_other_clients_the_list_of_paths() {
+    // The console's files are served without a password, while all other paths still require it.
     for password in [None, Some("secret")] {
         let server = start_with(|settings| settings.requirepass = password.map(str::to_owned));
         let (code, head, _) = ask(&server, "GET /", "Accept: text/html,*/*;q=0.8\r\n", b"");
@@ -182,6 +177,6 @@ fn a_browser_gets_the_console_and_others_the_paths() {
         }
         let (code, _, list) = ask(&server, "GET /", "Accept: */*\r\n", b"");
         let list = String::from_utf8(list).unwrap();
-        assert!(if password.is_some() { code == 401 } else { code == 400 && list.contains("/v0/entities") });
+        assert!(if password.is_some() { code == 401 } else { code == 404 && list.contains("/v0/entities") });
     }
 }

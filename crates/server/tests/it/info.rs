@@ -1,6 +1,6 @@
 //! `INFO`, as monitoring tools read it.
 
-use crate::client::{Client, start};
+use crate::client::{Client, start, start_in, start_with};
 
 fn lines(client: &mut Client, words: &str) -> Vec<String> {
     client.call(words).split('|').skip(1).filter(|line| !line.is_empty()).map(str::to_owned).collect()
@@ -9,7 +9,7 @@ fn lines(client: &mut Client, words: &str) -> Vec<String> {
 // Regression: the number of entries in the trees was reported, so that every overwrite and deletion
 // counted as a key.
 #[test]
-fn keys_are_counted_and_not_writes() {
+fn info_keyspace_counts_keys_and_not_versions() {
     let server = start();
     let mut client = server.connect();
     for value in 0..100 {
@@ -28,7 +28,7 @@ fn keys_are_counted_and_not_writes() {
 }
 
 #[test]
-fn monitoring_finds_its_fields() {
+fn info_has_the_fields_that_monitoring_tools_read() {
     let server = start();
     let mut client = server.connect();
     client.script(&[
@@ -65,4 +65,33 @@ fn monitoring_finds_its_fields() {
     assert!(commands.iter().any(failed), "{commands:?}");
     let times = lines(&mut client, "INFO latencystats");
     assert!(times.iter().any(|line| line.starts_with("latency_percentiles_usec_get:p50=")), "{times:?}");
+}
+
+// Regression: `run_id` was the id of the store, so clients did not notice that the script cache was gone.
+#[test]
+fn run_id_changes_at_every_start() {
+    let folder = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    let [first, second] = [(); 2].map(|()| {
+        let server = start_in(folder.clone(), |_| {});
+        let info = lines(&mut server.connect(), "INFO server");
+        info.iter().find_map(|line| line.strip_prefix("run_id:")).unwrap().to_owned()
+    });
+    assert!(first.len() == 40 && first.bytes().all(|byte| byte.is_ascii_hexdigit()), "{first}");
+    assert_ne!(first, second);
+}
+
+// Regression: the name was a constant.
+#[test]
+fn info_names_the_allocator_of_the_program() {
+    let server = start_with(|settings| settings.allocator = "mimalloc");
+    assert!(server.connect().call("INFO memory").contains("|mem_allocator:mimalloc|"));
+}
+
+// Regression: a script's error code reached the operator's terminal unchanged.
+#[test]
+fn error_codes_of_scripts_are_escaped() {
+    let server = start();
+    let mut client = server.connect();
+    client.call(r"EVAL return{err='A\27[2J:B\32text'} 0");
+    assert_eq!(lines(&mut client, "INFO errorstats"), ["# Errorstats", r"errorstat_A\x1b[2J\x3aB:count=1"]);
 }

@@ -1,9 +1,10 @@
 //! Refused input: protocol errors, browsers, too many clients.
 
-use crate::client::{Running, encode, start, start_with};
+use crate::client::{TestServer, encode, start, start_on, start_with};
+use kvorum_node::{Node, NodeSettings};
 
 #[test]
-fn broken_input_is_told_and_closed_after_what_came_before() {
+fn a_protocol_error_closes_the_connection_after_the_earlier_replies() {
     let server = start();
     for (input, text) in [
         (&b"PING\r\n*1\r\n$x\r\n"[..], "+PONG\r\n-ERR Protocol error: invalid bulk length\r\n"),
@@ -17,7 +18,7 @@ fn broken_input_is_told_and_closed_after_what_came_before() {
 }
 
 #[test]
-fn a_browser_is_hung_up_on() {
+fn an_http_request_to_the_resp_port_closes_the_connection() {
     let server = start();
     let mut browser = server.connect();
     browser.send(b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET k v\r\n");
@@ -29,11 +30,12 @@ fn a_browser_is_hung_up_on() {
 }
 
 #[test]
-fn one_client_too_many() {
+fn clients_beyond_maxclients_are_refused() {
     let server = start_with(|settings| settings.max_clients = 1);
     let mut first = server.connect();
     assert_eq!(first.call("PING"), "+PONG|");
-    // Operators on the same machine can still find out why others are refused.
+    // Local clients get 16 connections beyond `maxclients`, so that an operator can find out why others are
+    // refused.
     let mut operators: Vec<_> = (0..16).map(|_| server.connect()).collect();
     assert!(operators.iter_mut().all(|operator| operator.call("PING") == "+PONG|"));
     assert_eq!(server.connect().rest(), "-ERR max number of clients reached\r\n");
@@ -47,22 +49,23 @@ fn probes_are_answered_when_all_connections_are_in_use() {
     let server = start_with(|settings| settings.max_clients = 1);
     let mut clients: Vec<_> = (0..17).map(|_| server.connect()).collect();
     assert!(clients.iter_mut().all(|client| client.call("PING") == "+PONG|"));
-    // More requests than there are reserved connections. `rest` returns only if the server closes each.
+    // Send more requests than there are connections reserved for health checks. Each response is read until
+    // the connection ends, so the test passes only if the server closes each.
     for _ in 0..4 {
         for (path, status) in [("/healthz", 200), ("/readyz", 200), ("/metrics", 200), ("/v1/status", 503)] {
-            let mut probe = Running::connect_to(server.http);
+            let mut probe = TestServer::connect_to(server.http);
             probe.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
             let response = probe.rest();
             assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {response}");
         }
     }
-    // A client that sends nothing is disconnected.
-    Running::connect_to(server.http).rest();
+    // A client that takes a connection reserved for health checks and sends nothing is disconnected.
+    TestServer::connect_to(server.http).rest();
     assert_eq!(server.connect().rest(), "-ERR max number of clients reached\r\n");
 }
 
 #[test]
-fn long_words_up_to_the_limit() {
+fn arguments_are_accepted_up_to_the_size_limit() {
     let server = start_with(|settings| settings.bulk_bytes_max = 1 << 20);
     let mut client = server.connect();
     let long = vec![b'x'; 1 << 20];
@@ -82,7 +85,7 @@ fn long_words_up_to_the_limit() {
 
 /// Regression: the connection was closed with the value unread, which destroyed the reply.
 #[test]
-fn the_reason_reaches_a_client_that_sends_all_of_a_value_that_is_too_long() {
+fn a_client_that_sends_an_oversized_value_receives_the_error() {
     let server = start_with(|settings| settings.bulk_bytes_max = 1 << 20);
     let mut client = server.connect();
     client.send(&encode(&[b"SET", b"k", &vec![b'x'; 32 << 20]]));
@@ -127,9 +130,10 @@ fn the_longest_value_is_the_same_for_both_protocols() {
     assert_eq!([client.call("STRLEN h"), client.call("STRLEN r")], [":33554432|", ":33554432|"]);
 }
 
-/// Regression: only the limit for a single argument was reported to the client.
+/// Regression: a client that exceeded the query buffer limit got no error message. Only exceeding the limit
+/// for a single argument was reported.
 #[test]
-fn a_command_over_the_limit_is_told_and_counted() {
+fn a_command_over_the_query_buffer_limit_is_reported_and_counted() {
     let server = start();
     let mut client = server.connect();
     assert_eq!(client.call("CONFIG SET client-query-buffer-limit 1mb"), "+OK|");
@@ -144,7 +148,7 @@ fn a_command_over_the_limit_is_told_and_counted() {
 
 /// Regression: the values of a response were joined in memory, in several copies.
 #[test]
-fn long_values_as_json_come_in_parts() {
+fn long_values_are_streamed_as_chunked_json() {
     let server = start();
     let mut client = server.connect();
     let long = "é".repeat(400_000);
@@ -175,4 +179,31 @@ fn unchunked(mut body: &[u8]) -> Vec<u8> {
         whole.extend_from_slice(&body[line + 2..line + 2 + length]);
         body = &body[line + length + 4..];
     }
+}
+
+// Regression: the growing input buffer waited for memory that only its own connection held, until that
+// connection was closed as the largest user.
+#[test]
+fn a_long_command_is_executed_up_to_its_limit_and_gets_an_error_beyond() {
+    let folder = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    let mut settings = NodeSettings::new(folder.path().join("data"));
+    settings.memory_bytes = 64 << 20;
+    let server = start_on(Node::open(settings).unwrap(), folder, |_| {});
+    let (mut client, value) = (server.connect(), vec![b'v'; 256 << 10]);
+    for (count, end) in [(36, "+OK|"), (63, "+OK|"), (65, "limit of 16777216 (client-query-buffer-limit)|")] {
+        let keys: Vec<String> = (0..count).map(|number| format!("k{number}")).collect();
+        let mut words: Vec<&[u8]> = vec![b"MSET"];
+        words.extend(keys.iter().flat_map(|key| [key.as_bytes(), &value]));
+        client.send(&encode(&words));
+        let reply = client.reply();
+        assert!(reply.ends_with(end), "{count}: {reply}");
+    }
+    let mut client = server.connect();
+    assert_eq!(client.call("MULTI"), "+OK|");
+    for _ in 0..63 {
+        client.send(&encode(&[b"SET", b"k", &value]));
+        assert_eq!(client.reply(), "+QUEUED|");
+    }
+    client.send(&encode(&[b"SET", b"k", &value]));
+    assert!(client.reply().contains("client-query-buffer-limit"));
 }

@@ -1,12 +1,12 @@
 //! Replies with the elements of large collections, which are made page by page.
 
-use crate::client::{Client, Running, encode, start_on};
+use crate::client::{Client, TestServer, encode, start_on};
 use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
 use std::sync::Arc;
 
 /// Starts a server with so little memory that an unpaged reply is limited to 8 MiB.
-fn start_small() -> Running {
+fn start_small() -> TestServer {
     let folder = Arc::new(tempfile::tempdir().unwrap());
     let mut settings = NodeSettings::new(folder.path().join("data"));
     settings.memory_bytes = 32 << 20;
@@ -27,15 +27,16 @@ fn fill(client: &mut Client, command: &str, count: usize, words: impl Fn(usize) 
     }
 }
 
-/// More elements than a command processes on a network thread.
+/// A number of elements that is too large for a command to process on a network thread.
 const MANY: usize = 5_000;
 
 #[test]
-fn page_by_page_a_reply_is_the_same_as_in_one_piece() {
+fn a_paged_reply_equals_the_unpaged_reply() {
     let server = start_small();
     let mut client = server.connect();
     let long = "n".repeat(300);
-    // Some names are so long that their storage keys contain only a prefix, which many of them share.
+    // Make every seventh element name so long that its storage key holds only a prefix of it, which many of
+    // these names share.
     let name = |at: usize| {
         if at.is_multiple_of(7) { format!("{long}{}", at * 7_919 % MANY) } else { format!("m{at}") }
     };
@@ -123,7 +124,8 @@ fn a_reply_may_be_larger_than_memory_and_unread_ones_stop_no_other_client() {
     let server = start_small();
     let mut writer = server.connect();
     fill(&mut writer, "RPUSH list", LARGE, |at| vec![element(at)]);
-    // 900 of these elements exceed the limit for an unpaged reply.
+    // 900 elements of this size exceed the limit for a reply that is built in one piece rather than page by
+    // page.
     fill(&mut writer, "ZADD sorted", 900, |at| vec![at.to_string(), element(at)]);
     for command in ["ZRANGE sorted 0 -1", "LRANGE list 0 899", "ZRANGEBYSCORE sorted 0 +inf"] {
         send(&mut writer, &command.split(' ').map(str::to_owned).collect::<Vec<_>>());
@@ -154,11 +156,11 @@ fn a_reply_may_be_larger_than_memory_and_unread_ones_stop_no_other_client() {
     }
 }
 
-/// More than a quarter of the memory of a node in the cluster.
+/// A number of list elements whose total size exceeds a quarter of the memory of a test cluster's node.
 const OVER_THE_LIMIT: usize = 2_000;
 
 #[test]
-fn any_node_of_a_cluster_sends_what_is_too_long_for_one_message() {
+fn any_node_pages_a_reply_that_is_too_long_for_one_message() {
     let cluster = Cluster::new();
     fill(&mut cluster.connect(0), "RPUSH list", OVER_THE_LIMIT, |at| vec![element(at)]);
     let range = encode(&[b"LRANGE", b"list", b"0", b"-1"]);
@@ -168,8 +170,8 @@ fn any_node_of_a_cluster_sends_what_is_too_long_for_one_message() {
         assert_eq!(client.reply(), format!(":{OVER_THE_LIMIT}|"));
         read_list(&mut client, OVER_THE_LIMIT);
         assert_eq!(client.reply(), "$-1|");
-        // The following write has already been executed by then, so the read cannot be repeated on the
-        // earlier state.
+        // A long read that is pipelined before a write is refused: the write has already been executed when
+        // the reply turns out too long, so the read cannot be repeated page by page on the earlier state.
         client.send(&[range.clone(), encode(&[b"RPUSH", b"other", b"x"])].concat());
         let refused = client.reply();
         assert!(refused.starts_with("-ERR") && refused.contains("(a quarter of memory)"), "{refused}");

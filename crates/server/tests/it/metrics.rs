@@ -1,11 +1,11 @@
 //! `/metrics`, as a scraper reads it.
 
-use crate::client::{Running, start};
+use crate::client::{TestServer, start};
 use crate::http::ask;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-fn scrape(server: &Running, line: &str, headers: &str) -> String {
+fn scrape(server: &TestServer, line: &str, headers: &str) -> String {
     let (status, head, body) = ask(server, line, headers, b"");
     assert_eq!(status, 200, "{head}");
     String::from_utf8(body).unwrap()
@@ -38,7 +38,7 @@ fn commands_are_measured() {
     assert_eq!(at("kvorum_namespace_operations_total{namespace=\"0\",kind=\"read\"}"), 2.0);
     assert_eq!(at("kvorum_namespace_operations_total{namespace=\"0\",kind=\"write\"}"), 3.0);
     assert_eq!(at("kvorum_keyspace_misses_total{namespace=\"0\"}"), 1.0);
-    // Both writes waited for the device.
+    // Both writes waited for a sync of the write-ahead log.
     assert!(
         at("kvorum_commit_duration_seconds_count") >= 2.0
             && at("kvorum_wal_sync_duration_seconds_count") >= 1.0
@@ -83,7 +83,7 @@ fn every_name_is_documented_and_former_ones_can_be_left_out() {
         plain.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "a name comes twice");
     for name in &names {
-        // Deprecated counters are listed without the suffix.
+        // `docs/metrics.md` lists deprecated counters without the suffix `_total`.
         let known = [*name, name.trim_end_matches("_total")];
         assert!(
             known.iter().any(|name| page.contains(&format!("| `{name}` |"))),

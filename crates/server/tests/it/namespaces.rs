@@ -12,26 +12,26 @@ fn list(client: &mut Client, name: &str) -> String {
 }
 
 #[test]
-fn namespaces_by_command() {
+fn namespaces_are_managed_with_commands() {
     let server = start();
     let mut client = server.connect();
     client.script(&[
-        ("SELECT users", "-ERR value is not an integer or out of range|"),
+        ("SELECT users", "-ERR no such namespace|"),
         ("NAMESPACE CREATE users shards 4 durability written", "+OK|"),
-        ("NAMESPACE CREATE users", "-ERR there is a namespace users already|"),
+        ("NAMESPACE CREATE users", "-ERR namespace users already exists|"),
         ("SELECT users", "+OK|"),
         ("SET a 1", "+OK|"),
         ("INCR a", ":2|"),
         ("FLUSHALL", "+OK|"),
         ("DBSIZE", ":1|"),
         ("NAMESPACE SET users history 1h read follower", "+OK|"),
-        ("NAMESPACE SET users shards 8", "-ERR shards is chosen when a namespace is made, and stays|"),
+        ("NAMESPACE SET users shards 8", "-ERR shards cannot be changed after creation|"),
         ("NAMESPACE SET missing read stale", "-ERR there is no namespace missing|"),
         ("NAMESPACE SET users read", "-ERR wrong number of arguments for 'namespace|set' command|"),
         ("NAMESPACE CREATE other mode", "-ERR the setting mode has no value|"),
-        ("NAMESPACE CREATE other mode weak", "-ERR mode is strong or available, not \"weak\"|"),
+        ("NAMESPACE CREATE other mode weak", "-ERR mode must be strong or available, not \"weak\"|"),
         ("NAMESPACE CREATE free mode available", "+OK|"),
-        ("NAMESPACE DROP entity", "-ERR entity is there from the start, and can't be dropped|"),
+        ("NAMESPACE DROP entity", "-ERR entity is a built-in namespace and cannot be dropped|"),
         ("NAMESPACE NOSUCH", "-ERR unknown subcommand 'NOSUCH'. Try NAMESPACE HELP.|"),
     ]);
     assert_eq!(
@@ -61,11 +61,11 @@ fn pipelined_changes_are_answered_in_order() {
     for reply in ["+OK|", "+OK|", "+OK|", "+OK|", "$1|2|", "+OK|", "$1|1|", "+OK|"] {
         assert_eq!(client.reply(), reply);
     }
-    assert!(client.reply().starts_with("-ERR value is not"));
+    assert_eq!(client.reply(), "-ERR no such namespace|");
 }
 
 #[test]
-fn consistency_says_what_is_in_force() {
+fn consistency_reports_the_effective_settings() {
     let server = start();
     let mut client = server.connect();
     let strong = |read: &str, durability: &str| {
@@ -79,7 +79,7 @@ fn consistency_says_what_is_in_force() {
     client.script(&[
         ("CONSISTENCY READ", "-ERR syntax error|"),
         ("CONSISTENCY READ never", "-ERR syntax error|"),
-        ("CONSISTENCY ACK 0", "-ERR ACK and FROM are numbers from 1 on, or DEFAULT|"),
+        ("CONSISTENCY ACK 0", "-ERR ACK and FROM must be positive integers or DEFAULT|"),
         ("CONSISTENCY ACK 2 FROM 3", "-ERR from is 3, but the cluster has 1 node|"),
         ("NAMESPACE CREATE safe durability synced read stale", "+OK|"),
         ("SELECT safe", "+OK|"),
@@ -117,7 +117,7 @@ fn fill(client: &mut Client) -> usize {
 }
 
 #[test]
-fn a_full_namespace_takes_deletes_and_disturbs_no_other() {
+fn a_full_namespace_accepts_deletes_and_does_not_affect_others() {
     let server = start();
     let mut client = server.connect();
     client.script(&[
@@ -152,7 +152,7 @@ fn a_full_namespace_takes_deletes_and_disturbs_no_other() {
 }
 
 #[test]
-fn a_cluster_holds_the_limit_at_every_node() {
+fn every_node_of_a_cluster_enforces_the_size_limit() {
     let cluster = Cluster::new();
     let mut admin = cluster.connect(0);
     assert_eq!(admin.call("NAMESPACE CREATE users max-size 4MiB shards 12"), "+OK|");
@@ -160,9 +160,11 @@ fn a_cluster_holds_the_limit_at_every_node() {
         let mut client = cluster.connect(at);
         while client.call("SELECT users") != "+OK|" {}
         let taken = fill(&mut client);
-        // The shards have leaders on all nodes, and each node learns immediately of the others' writes.
+        // The 4 MiB limit holds although the namespace's shards are led by different nodes, because each node
+        // learns immediately of the others' writes.
         assert!(taken <= 20, "{taken} values of 256 KiB");
-        // The first node has written these keys.
+        // A namespace at its size limit still accepts deletions. The key exists, because the first iteration
+        // wrote it.
         assert_eq!(client.call(&format!("DEL {at}")), ":1|");
         assert_eq!(cluster.connect(at).call("SET k v"), "+OK|");
     }
@@ -190,7 +192,7 @@ fn overwrite_within_the_limit(client: &mut Client, value_bytes: usize) {
 // Regression: old versions counted towards the limit until they were compacted.
 #[test]
 fn overwritten_values_do_not_fill_a_namespace() {
-    // Values of the second size are stored in blob files.
+    // Cover both small values and values of 64 KiB, which are stored in blob files.
     for value_bytes in [2 << 10, 64 << 10] {
         overwrite_within_the_limit(&mut start().connect(), value_bytes);
     }
@@ -207,7 +209,8 @@ fn values_in_blob_files_count_towards_the_limit() {
     let mut client = server.connect();
     client.script(&[("NAMESPACE CREATE users max-size 4MiB", "+OK|"), ("SELECT users", "+OK|")]);
     fill(&mut client);
-    // `SAVE` flushes the values, and the next write succeeds once they have been measured again.
+    // `SAVE` flushes the values to blob files. After the deletion, a write succeeds as soon as the
+    // namespace's size has been measured again.
     client.script(&[("SAVE", "+OK|"), ("DEL 0 1", ":2|")]);
     while is_full(&client.call("SET new 1")) {}
     let taken = fill(&mut client);

@@ -3,10 +3,11 @@
 use crate::client::{Client, start};
 
 /// Commands in order, each with its events.
-const EVENTS: &str = "
+pub(crate) const EVENTS: &str = "
     SET a 1 => new=a set=a
     SET a 1 EX 100 => set=a expire=a
-    SET a 2 KEEPTTL => set=a
+    SET a ex KEEPTTL => set=a
+    SET a 2 IFEQ ex KEEPTTL => set=a
     GETEX a =>
     GETEX a PERSIST => persist=a
     GETEX a EX 10 => expire=a
@@ -108,12 +109,16 @@ const EVENTS: &str = "
     XGROUP DESTROY x g => xgroup-destroy=x
     DEL x => del=x
     MSETNX aa 1 bb 2 => new=aa set=aa new=bb set=bb
+    MSETEX 2 aa 1 bb 2 EX 1000 => expire=aa set=aa expire=bb set=bb
+    MSETEX 1 aa 1 KEEPTTL => set=aa
+    XADD xx 1-0 f v => new=xx xadd=xx
+    XDELEX xx IDS 2 1-0 2-0 => xdel=xx
     UNLINK aa => del=aa
     GET aa =>
     SET aa 1 PXAT 1 => set=aa expire=aa expired=aa";
 
 /// The events received before a message that was published after them.
-fn heard(listener: &mut Client, publisher: &mut Client) -> String {
+pub(crate) fn received_events(listener: &mut Client, publisher: &mut Client) -> String {
     assert_eq!(publisher.call("PUBLISH end x"), ":1|");
     let mut events = Vec::new();
     loop {
@@ -130,7 +135,7 @@ fn heard(listener: &mut Client, publisher: &mut Client) -> String {
 }
 
 #[test]
-fn commands_tell_their_events_as_redis_does() {
+fn commands_publish_the_same_events_as_in_redis() {
     let server = start();
     let (mut client, mut listener) = (server.connect(), server.connect());
     client.script(&[
@@ -146,13 +151,13 @@ fn commands_tell_their_events_as_redis_does() {
         let (command, events) = line.trim().split_once("=>").unwrap();
         let reply = client.call(command.trim());
         assert!(!reply.starts_with('-'), "{command}: {reply}");
-        assert_eq!(heard(&mut listener, &mut client), events.trim(), "{command}");
+        assert_eq!(received_events(&mut listener, &mut client), events.trim(), "{command}");
     }
 }
 
 /// Nothing is written when a field expires: the server has to notice it.
 #[test]
-fn fields_that_expire_are_told_of_once() {
+fn an_expired_field_is_notified_once() {
     let server = start();
     let (mut client, mut listener) = (server.connect(), server.connect());
     client.call("CONFIG SET notify-keyspace-events KEA");
@@ -166,10 +171,10 @@ fn fields_that_expire_are_told_of_once() {
 /// Regression: a hash whose last field expired was reported as `expired`, which in Redis refers to the key's
 /// own time to live.
 #[test]
-fn a_hash_that_ends_with_its_last_field_is_told_as_deleted() {
+fn a_hash_whose_last_field_expires_is_notified_as_deleted() {
     let server = start();
     let (mut client, mut listener) = (server.connect(), server.connect());
-    // Without the class of expired keys.
+    // The flags omit `x`, the event class of expired keys.
     client.call("CONFIG SET notify-keyspace-events Khg");
     client.call("HSET h a 1 b 2");
     client.call("HPEXPIRE h 100000 FIELDS 1 b");
@@ -186,7 +191,7 @@ fn a_hash_that_ends_with_its_last_field_is_told_as_deleted() {
 }
 
 #[test]
-fn what_is_told_goes_with_the_reply_and_only_where_it_is_wanted() {
+fn only_enabled_event_classes_are_published_with_the_reply() {
     let server = start();
     let (mut client, mut listener) = (server.connect(), server.connect());
     assert_eq!(client.call("CONFIG SET notify-keyspace-events K$m timeout 0"), "+OK|");
@@ -203,7 +208,7 @@ fn what_is_told_goes_with_the_reply_and_only_where_it_is_wanted() {
     ]));
     assert_eq!(client.reply(), ":2|");
     let events = "a=set b=keymiss c=set c=incrby d=set d=incrby";
-    assert_eq!(heard(&mut listener, &mut client), events);
+    assert_eq!(received_events(&mut listener, &mut client), events);
     client.script(&[
         ("NAMESPACE CREATE users events KEA", "+OK|"),
         ("CONFIG SET notify-keyspace-events ", "+OK|"),
@@ -211,11 +216,11 @@ fn what_is_told_goes_with_the_reply_and_only_where_it_is_wanted() {
         ("SELECT users", "+OK|"),
         ("SET a 1", "+OK|"),
     ]);
-    assert_eq!(heard(&mut listener, &mut client), "a=set set=a");
+    assert_eq!(received_events(&mut listener, &mut client), "a=set set=a");
 }
 
 #[test]
-fn keys_that_expire_are_told_once_also_those_from_before() {
+fn expired_keys_are_notified_once_even_if_they_predate_the_setting() {
     let server = start();
     let (mut client, mut listener) = (server.connect(), server.connect());
     assert_eq!(client.call("SET old 1 PX 1"), "+OK|");
@@ -227,4 +232,23 @@ fn keys_that_expire_are_told_once_also_those_from_before() {
     assert_eq!(told(listener.reply()), "new");
     client.script(&[("SET later 1 PX 1", "+OK|"), ("REAP nothing", ":0|")]);
     assert_eq!(told(listener.reply()), "later", "each once");
+}
+
+// Regression: the events were those of the `EXISTS`, `RESTORE` and `DEL` that implement these commands.
+#[test]
+fn move_and_copy_between_databases_publish_their_own_events() {
+    let server = start();
+    let (mut client, mut listener) = (server.connect(), server.connect());
+    client.script(&[("SET a 1 EX 1000", "+OK|"), ("CONFIG SET notify-keyspace-events EAmn", "+OK|")]);
+    listener.call("PSUBSCRIBE *");
+    client.script(&[
+        ("COPY a a DB 1", ":1|"),
+        ("MOVE a 1", ":0|"),
+        ("MOVE a 2", ":1|"),
+        ("PUBLISH end a", ":1|"),
+    ]);
+    for channel in ["1__:new", "1__:copy_to", "2__:new", "0__:move_from", "2__:move_to", "end"] {
+        let message = listener.reply();
+        assert!(message.ends_with(&format!("{channel}|$1|a|")), "{channel}: {message}");
+    }
 }

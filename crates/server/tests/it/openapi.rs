@@ -1,6 +1,6 @@
 //! The API below `/v1`. Each response is checked against the server's OpenAPI document.
 
-use crate::client::{Running, start, start_with};
+use crate::client::{TestServer, start, start_with};
 use crate::http::ask;
 use kvorum_server::ServerSettings;
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
@@ -10,7 +10,7 @@ use std::fmt;
 
 /// A server and its OpenAPI document.
 pub(crate) struct Api {
-    pub(crate) server: Running,
+    pub(crate) server: TestServer,
     pub(crate) document: Value,
 }
 
@@ -142,7 +142,7 @@ impl Api {
 }
 
 #[test]
-fn namespaces_are_made_changed_and_dropped() {
+fn namespaces_are_created_changed_and_dropped() {
     let api = Api::new();
     let all = api.ask("GET /v1/ns", "", b"").json();
     assert_eq!(all["namespaces"].as_array().unwrap().len(), 17);
@@ -178,7 +178,7 @@ fn namespaces_are_made_changed_and_dropped() {
 }
 
 #[test]
-fn values_have_versions_as_tags() {
+fn versions_are_used_as_etags() {
     let api = Api::new();
     let key = "/v1/ns/0/keys/a%2Fb%00c";
     assert_eq!(api.status(&format!("GET {key}")), 404);
@@ -223,7 +223,7 @@ fn values_have_versions_as_tags() {
 }
 
 #[test]
-fn an_available_namespace_has_tags_too() {
+fn an_available_namespace_has_etags_too() {
     let api = Api::new();
     assert_eq!(api.json("PUT /v1/ns/free", &json!({"mode": "available"})).status, 201);
     let put = api.ask("PUT /v1/ns/free/keys/a?ack=1&from=1", "Kvorum-TTL-Ms: 100000\r\n", b"1");
@@ -321,7 +321,7 @@ fn a_batch_is_all_or_nothing() {
 }
 
 #[test]
-fn the_document_is_sound() {
+fn the_openapi_document_is_consistent() {
     let api = Api::new();
     let text = api.document.to_string();
     for name in text.split("\"#").skip(1).map(|rest| rest.split('"').next().unwrap()) {
@@ -350,7 +350,7 @@ fn the_document_is_sound() {
     assert_eq!(api.status("PUT /v1/openapi.json"), 405);
     assert_eq!(api.status("GET /v1/openapi.json"), 200);
     assert_eq!(ask(&api.server, "GET /v1/ns/0/nothing", "", b"").0, 404);
-    assert_eq!(ask(&api.server, "GET /v1/nsx", "", b"").0, 400);
+    assert_eq!(ask(&api.server, "GET /v1/nsx", "", b"").0, 404);
 }
 
 #[test]
@@ -364,12 +364,14 @@ fn a_request_with_an_idempotency_key_is_executed_once() {
     };
     let put = twice("PUT /v1/ns/0/keys/k", "Idempotency-Key: put-1\r\n", b"v");
     let tag = format!("If-Match: {}\r\n", put.header("etag").unwrap());
-    // Without the idempotency key the second request would find another version.
+    // Without the idempotency key, the repeated request would fail `If-Match`, because the first one has
+    // changed the version.
     let next = twice("PUT /v1/ns/0/keys/k", &format!("{tag}Idempotency-Key: put-2\r\n"), b"w");
     assert_eq!(next.status, 200);
     assert_eq!(api.ask("PUT /v1/ns/0/keys/k", &tag, b"w").status, 412);
     assert_eq!(api.ask("PUT /v1/ns/0/keys/k", "Idempotency-Key: put-1\r\n", b"other").status, 400);
-    // The shards of these keys do not know the first request.
+    // Reusing an idempotency key for a different request is refused even if that request goes to another
+    // shard.
     for other in 0..20 {
         let key = format!("PUT /v1/ns/0/keys/other{other}");
         assert_eq!(api.ask(&key, "Idempotency-Key: put-1\r\n", b"v").status, 400);
@@ -390,7 +392,8 @@ fn a_request_with_an_idempotency_key_is_executed_once() {
     assert_eq!(twice("POST /set", headers, br#"{"a": "3", "b": "4"}"#).status, 200);
     assert_eq!(api.ask("POST /set", headers, br#"{"a": "3", "b": "5"}"#).status, 400, "another request");
     let entry = api.ask("GET /get?key=a", "", b"").body;
-    // Without the idempotency key the second request would find another version.
+    // Without the idempotency key, the repeated request would fail its version check, because the first one
+    // has changed the version.
     assert_eq!(twice("POST /set", &headers.replace("set", "back"), &entry).status, 200);
     assert_eq!(twice("DELETE /del?key=a", "Idempotency-Key: gone\r\n", b"").json()["deleted"], 1);
     let long = format!("Idempotency-Key: {}\r\n", "x".repeat(129));
@@ -444,7 +447,7 @@ impl<'de> Visitor<'de> for Unique {
 
 /// Regression: two responses had the same name, and parsers used the second description for both.
 #[test]
-fn each_name_of_the_document_is_there_once() {
+fn the_openapi_document_has_no_duplicate_names() {
     assert!(serde_json::from_str::<Unique>(r#"{"a": 1, "b": [{"c": 1, "c": 2}]}"#).is_err());
     let text = ask(&start(), "GET /v1/openapi.json", "", b"").2;
     serde_json::from_slice::<Unique>(&text).unwrap();
@@ -488,7 +491,7 @@ fn any_command_is_executed_over_http() {
     assert_eq!(answered[5], json!([2, "PONG"]));
     assert_eq!(answered[7], json!("6"));
     assert_eq!(answered[8], json!([["port", api.server.resp.port().to_string()]]));
-    assert_eq!(answered[9], json!({"error": "ERR SUBSCRIBE needs a connection of the Redis protocol"}));
+    assert_eq!(answered[9], json!({"error": "ERR SUBSCRIBE requires a Redis protocol connection"}));
     assert_eq!(answered[11], json!(0));
     assert!(answered[14]["error"].as_str().unwrap().starts_with("EXECABORT"));
     assert_eq!(api.json(path, &json!([[]])).status, 400);

@@ -1,6 +1,6 @@
 //! Publish/subscribe over real sockets.
 
-use crate::client::{Client, Running, encode, start};
+use crate::client::{Client, TestServer, encode, start};
 
 fn call(client: &mut Client, words: &[&str]) -> String {
     client.send(&encode(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>()));
@@ -8,7 +8,7 @@ fn call(client: &mut Client, words: &[&str]) -> String {
 }
 
 /// A client that has subscribed to a channel.
-fn subscriber(server: &Running, channel: &str) -> Client {
+fn subscriber(server: &TestServer, channel: &str) -> Client {
     let mut client = server.connect();
     let length = channel.len();
     assert_eq!(
@@ -25,7 +25,7 @@ fn until(client: &mut Client, words: &str, answer: &str) {
 }
 
 #[test]
-fn a_subscriber_of_resp2_only_listens() {
+fn a_resp2_subscriber_cannot_run_other_commands() {
     let server = start();
     let mut client = server.connect();
     client.send(&encode(&[b"SUBSCRIBE", b"a", b"b", b"a"]));
@@ -59,7 +59,7 @@ fn a_subscriber_of_resp2_only_listens() {
 }
 
 #[test]
-fn a_subscriber_of_resp3_goes_on_and_hears_itself_after_the_reply() {
+fn a_resp3_subscriber_runs_commands_and_gets_its_own_message_after_the_reply() {
     let server = start();
     let mut client = server.connect();
     assert!(client.call("HELLO 3").starts_with('%'));
@@ -82,7 +82,7 @@ fn a_subscriber_of_resp3_goes_on_and_hears_itself_after_the_reply() {
 }
 
 #[test]
-fn what_was_published_before_the_end_of_a_subscription_comes_before_the_word_of_it() {
+fn earlier_messages_arrive_before_the_unsubscribe_confirmation() {
     let server = start();
     let mut client = server.connect();
     assert!(client.call("HELLO 3").starts_with('%'));
@@ -101,7 +101,7 @@ fn what_was_published_before_the_end_of_a_subscription_comes_before_the_word_of_
 }
 
 #[test]
-fn many_subscribers_hear_everything_in_the_order_of_its_publisher() {
+fn many_subscribers_receive_all_messages_in_publisher_order() {
     const SUBSCRIBERS: usize = 100;
     const MESSAGES: usize = 500;
     let server = start();
@@ -124,7 +124,7 @@ fn many_subscribers_hear_everything_in_the_order_of_its_publisher() {
 }
 
 #[test]
-fn patterns_and_what_pubsub_tells() {
+fn patterns_match_and_pubsub_reports_the_subscriptions() {
     let server = start();
     let mut client = server.connect();
     let mut listener = server.connect();
@@ -160,7 +160,7 @@ fn patterns_and_what_pubsub_tells() {
 }
 
 #[test]
-fn a_transaction_publishes_when_it_is_done() {
+fn a_transaction_publishes_only_when_it_commits() {
     let server = start();
     let mut client = server.connect();
     let mut listener = subscriber(&server, "c");
@@ -209,7 +209,7 @@ fn scripts_publish_in_the_order_of_their_client() {
 }
 
 #[test]
-fn a_subscriber_that_does_not_read_is_closed_and_counted_and_others_go_on() {
+fn a_subscriber_that_does_not_read_is_closed_without_affecting_others() {
     let server = start();
     let mut client = server.connect();
     let limits = ["CONFIG", "SET", "client-output-buffer-limit", "pubsub 1mb 0 0"];
@@ -217,7 +217,8 @@ fn a_subscriber_that_does_not_read_is_closed_and_counted_and_others_go_on() {
     let (mut slow, mut reader) = (subscriber(&server, "c"), subscriber(&server, "c"));
     let message = "x".repeat(256 << 10);
     let expected = format!("*3|$7|message|$1|c|${}|{message}|", message.len());
-    // The socket buffers do not count.
+    // Data in the socket buffers does not count towards the limit, so publish until the slow subscriber is
+    // disconnected.
     while call(&mut client, &["PUBLISH", "c", &message]) == ":2|" {
         assert_eq!(reader.reply(), expected);
     }
@@ -247,7 +248,7 @@ fn reset_quit_and_the_end_of_a_connection_end_subscriptions() {
 
 /// An idle connection is closed after a while, but a subscriber has no reason to send anything.
 #[test]
-fn a_subscriber_is_never_idle() {
+fn a_subscriber_is_exempt_from_the_idle_timeout() {
     let server = start();
     let mut client = server.connect();
     let mut listener = subscriber(&server, "c");

@@ -1,9 +1,10 @@
 //! Publish/subscribe between three nodes, one of which stops and returns.
 
-use crate::client::{Client, Running, encode, start_on};
+use crate::client::{Client, TestServer, encode, start_on};
 use kvorum_node::{Bootstrap, ClusterSettings, ClusterStatus, Node, NodeSettings, PeerListener};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 use tempfile::TempDir;
 
 const MESSAGES: usize = 150;
@@ -11,7 +12,7 @@ const MESSAGES: usize = 150;
 pub(crate) struct Cluster {
     folder: Arc<TempDir>,
     peers: Vec<SocketAddr>,
-    servers: Vec<Option<Running>>,
+    servers: Vec<Option<TestServer>>,
 }
 
 impl Cluster {
@@ -27,7 +28,12 @@ impl Cluster {
             listeners.into_iter().enumerate().map(|(at, listener)| cluster.open(at, listener)).collect();
         for node in nodes {
             wait_for_leaders(&node);
-            cluster.servers.push(Some(start_on(node, Arc::clone(&cluster.folder), |_| {})));
+            wait_until(&node, |status| status.nodes.iter().filter(|node| node.reachable).count() == 3);
+            cluster.servers.push(Some(start_on(
+                node,
+                Arc::clone(&cluster.folder),
+                listen_for_cluster_clients,
+            )));
         }
         cluster
     }
@@ -39,16 +45,30 @@ impl Cluster {
         let named = |(at, peer): (usize, &SocketAddr)| (format!("n{at}"), peer.to_string());
         cluster.bootstrap = Bootstrap::Peers(self.peers.iter().enumerate().map(named).collect());
         // The first node has dedicated client threads. The others serve clients on the one or two threads
-        // that carry the lanes.
+        // that carry the traffic between nodes.
         cluster.threads = at;
+        // The real port is not known yet, and no test follows a redirection.
+        cluster.resp_cluster = format!("n{at}.invalid:1");
         settings.cluster = Some(cluster);
         loop {
             match Node::open(settings.clone()) {
-                // A thread of the previous node has not released the store yet.
+                // Retry while a thread of the stopped node that used this directory still holds its lock.
                 Err(error) if error.to_string().contains("is in use") => std::thread::yield_now(),
                 opened => return opened.unwrap(),
             }
         }
+    }
+
+    /// Divides database 0 into this many replica groups, and waits until every running node sees their leaders.
+    pub(crate) fn regroup(&self, groups: usize) {
+        let running = || self.servers.iter().flatten();
+        let reply = running().next().unwrap().connect().call(&format!("NAMESPACE SET 0 groups {groups}"));
+        assert_eq!(reply, "+OK|");
+        let is_done = |status: &ClusterStatus| {
+            let of_database = || status.groups.iter().filter(|group| group.namespace == "0");
+            of_database().count() == groups && of_database().all(|group| group.led && !group.sealed)
+        };
+        running().for_each(|server| wait_until(&server.node, is_done));
     }
 
     pub(crate) fn stop(&mut self, at: usize) {
@@ -65,15 +85,15 @@ impl Cluster {
         };
         let node = self.open(at, listener);
         wait_for_leaders(&node);
-        self.servers[at] = Some(start_on(node, Arc::clone(&self.folder), |_| {}));
+        self.servers[at] = Some(start_on(node, Arc::clone(&self.folder), listen_for_cluster_clients));
     }
 
     /// Takes a server out of the cluster. It runs until it is dropped.
-    pub(crate) fn take(&mut self, at: usize) -> Running {
+    pub(crate) fn take(&mut self, at: usize) -> TestServer {
         self.servers[at].take().unwrap()
     }
 
-    pub(crate) fn server(&self, at: usize) -> &Running {
+    pub(crate) fn server(&self, at: usize) -> &TestServer {
         self.servers[at].as_ref().unwrap()
     }
 
@@ -90,11 +110,19 @@ impl Cluster {
     }
 }
 
+fn listen_for_cluster_clients(settings: &mut kvorum_server::ServerSettings) {
+    settings.resp_cluster = Some((Ipv4Addr::LOCALHOST, 0).into());
+}
+
 pub(crate) fn wait_for_leaders(node: &Node) {
-    let led =
-        |status: &ClusterStatus| !status.shards.is_empty() && status.shards.iter().all(|shard| shard.led);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(node.cluster_until(led));
+    wait_until(node, |status| !status.shards.is_empty() && status.shards.iter().all(|shard| shard.led));
+}
+
+/// Waits until the node's status meets a condition. The limit only ends a hang.
+fn wait_until(node: &Node, condition: impl Fn(&ClusterStatus) -> bool) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let met = async { tokio::time::timeout(Duration::from_secs(180), node.cluster_until(condition)).await };
+    assert!(runtime.block_on(met).is_ok(), "{:#?}", node.cluster_status());
 }
 
 fn listen(client: &mut Client, command: &str, name: &str) {
@@ -137,7 +165,7 @@ fn publish(client: &mut Client, channel: &str) {
 }
 
 #[test]
-fn messages_reach_subscribers_of_all_nodes_in_order_also_of_one_that_was_away() {
+fn messages_reach_subscribers_on_all_nodes_in_order_even_after_a_restart() {
     let mut cluster = Cluster::new();
     let mut listeners: Vec<Client> = (0..3).map(|at| cluster.connect(at)).collect();
     for (at, listener) in listeners.iter_mut().enumerate() {
@@ -177,12 +205,12 @@ fn messages_reach_subscribers_of_all_nodes_in_order_also_of_one_that_was_away() 
 }
 
 #[test]
-fn written_and_expired_keys_are_told_at_every_node() {
+fn invalidations_and_expiry_events_reach_every_node() {
     let mut cluster = Cluster::new();
     let (mut reader, mut writer, mut listener) = (cluster.connect(0), cluster.connect(1), cluster.connect(2));
     assert!(reader.call("HELLO 3").starts_with('%'));
     reader.script(&[("CLIENT TRACKING ON", "+OK|")]);
-    // All nodes lead some shards of these keys.
+    // Use enough keys that every node leads a shard with some of them.
     let keys: Vec<String> = (0..24).map(|number| format!("key:{number}")).collect();
     for key in &keys {
         reader.script(&[(&format!("GET {key}"), "_|")]);
@@ -209,7 +237,7 @@ fn written_and_expired_keys_are_told_at_every_node() {
         assert_eq!(message(&mut listener), *key, "set, then expired");
     }
 
-    // An unreachable node may write any key, so all copies are invalidated.
+    // An unreachable node may write any key, so the whole client-side cache is invalidated.
     reader.script(&[("CLIENT TRACKING OFF", "+OK|"), ("CLIENT TRACKING ON", "+OK|")]);
     cluster.stop(1);
     while reader.reply() != ">2|$10|invalidate|_|" {}

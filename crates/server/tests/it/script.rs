@@ -1,6 +1,8 @@
 //! Lua scripts as clients send them.
 
-use crate::client::{Client, encode, start, start_in};
+use crate::client::{Client, encode, start, start_in, start_on};
+use crate::pubsub_cluster::Cluster;
+use kvorum_node::{Node, NodeSettings};
 use std::sync::Arc;
 
 /// The script with which redis-py releases locks.
@@ -13,7 +15,7 @@ const RELEASE: &str = "
     return 1
 ";
 
-/// A rate limit: the number of requests in the current window, and its length.
+/// A rate limiter that returns the number of requests in the current time window and the seconds left in it.
 const RATE_LIMIT: &str = "
     local count = redis.call('INCR', KEYS[1])
     if count == 1 then
@@ -44,7 +46,7 @@ fn eval(client: &mut Client, text: &str, rest: &str) -> String {
 }
 
 #[test]
-fn locks_and_limits() {
+fn lock_release_and_rate_limit_scripts_work() {
     let server = start();
     let mut client = server.connect();
     client.script(&[("SET lock mine NX PX 60000", "+OK|")]);
@@ -57,12 +59,12 @@ fn locks_and_limits() {
 }
 
 #[test]
-fn a_job_queue_is_there_after_a_restart() {
+fn a_scripted_job_queue_survives_a_restart() {
     let server = start();
     let mut client = server.connect();
     let added = eval(&mut client, ADD_JOB, "3 {q}:id {q}:wait {q}:due hello 5");
     assert_eq!(added, "*4|$10|{q}:wait:1|:1|$1|5|$5|hello|");
-    // Without a common hash tag the keys belong to different shards.
+    // The script also works without a common hash tag, when its keys belong to different shards.
     let added = eval(&mut client, ADD_JOB, "3 id wait due hello 5");
     assert_eq!(added, "*4|$6|wait:1|:1|$1|5|$5|hello|");
     let folder = Arc::clone(&server.folder);
@@ -78,7 +80,7 @@ fn a_job_queue_is_there_after_a_restart() {
 }
 
 #[test]
-fn a_script_is_known_by_its_digest() {
+fn evalsha_finds_a_script_by_its_digest() {
     let server = start();
     let (mut one, mut two) = (server.connect(), server.connect());
     let digest = "a42059b356c875f0717db19a51f6aaca9ae659ea";
@@ -106,7 +108,7 @@ fn a_script_is_known_by_its_digest() {
 }
 
 #[test]
-fn an_error_keeps_what_was_done_before_it() {
+fn an_error_does_not_undo_earlier_writes_of_a_script() {
     let server = start();
     let mut client = server.connect();
     client.script(&[("SET text x", "+OK|")]);
@@ -122,7 +124,7 @@ fn an_error_keeps_what_was_done_before_it() {
 }
 
 #[test]
-fn a_script_that_takes_long_runs_aside() {
+fn a_long_running_script_blocks_no_other_client() {
     let server = start();
     let (mut one, mut two) = (server.connect(), server.connect());
     let long = "
@@ -133,7 +135,7 @@ fn a_script_that_takes_long_runs_aside() {
     ";
     assert_eq!(eval(&mut one, long, "1 k"), "$13|45000150001:1|");
     one.script(&[("MGET k elsewhere", "*2|$11|45000150001|$1|1|")]);
-    // The script blocks no other client, and can be killed.
+    // An endless script blocks no other client, and can be killed.
     one.send(&encode(&[b"EVAL", b"redis.call('DEL', KEYS[1]) while true do end", b"1", b"k"]));
     while two.call("SCRIPT KILL").starts_with("-NOTBUSY") {}
     two.script(&[("GET k", "$11|45000150001|")]);
@@ -142,12 +144,17 @@ fn a_script_that_takes_long_runs_aside() {
 }
 
 #[test]
-fn what_a_script_may_not() {
-    let server = start();
+fn endless_invalid_and_writing_read_only_scripts_fail() {
+    let folder = Arc::new(tempfile::tempdir().unwrap());
+    let mut settings = NodeSettings::new(folder.path().join("data"));
+    settings.max_script_time_ms = 200;
+    let server = start_on(Node::open(settings).unwrap(), folder, |_| {});
+    // Only CPU time counts, however long a busy machine takes to provide it.
+    assert_eq!(eval(&mut server.connect(), "while os.clock() < 0.1 do end return 1", "0"), ":1|");
     let mut client = server.connect();
     let endless = eval(&mut client, "redis.call('SET', KEYS[1], 1) while true do end", "1 k");
     assert!(
-        endless.starts_with("-ERR the script has changed nothing: it is over the limit of 3000 ms"),
+        endless.starts_with("-ERR script aborted without changes: it is over the limit of 200 ms of CPU"),
         "{endless}"
     );
     client.script(&[
@@ -161,13 +168,13 @@ fn what_a_script_may_not() {
     assert!(refused.starts_with("-ERR Write commands are not allowed from read-only scripts."), "{refused}");
     assert_eq!(call(&mut client, &["EVAL_RO", "return redis.call('GET', KEYS[1])", "1", "k"]), "$-1|");
     let refused = eval(&mut client, "return redis.call('FLUSHALL')", "0");
-    assert!(refused.starts_with("-ERR FLUSHALL is not for scripts"), "{refused}");
+    assert!(refused.starts_with("-ERR FLUSHALL is not allowed in scripts"), "{refused}");
     client.script(&[("SELECT entity", "+OK|")]);
     assert_eq!(eval(&mut client, "return 1", "0"), "-ERR needs a strong namespace|");
 }
 
 #[test]
-fn a_transaction_has_scripts_too() {
+fn scripts_can_run_in_a_transaction() {
     let server = start();
     let mut client = server.connect();
     client.script(&[("MULTI", "+OK|"), ("SET a 1", "+QUEUED|")]);
@@ -200,4 +207,65 @@ fn scripts_and_transactions_read_whole_collections_in_both_protocols() {
         ("LRANGE l 1 -1", "+QUEUED|"),
         ("EXEC", &format!("*3|%2|{hash}~1|{set}*2|{list}")),
     ]);
+}
+
+#[test]
+fn a_set_is_sorted_for_a_script_even_with_nosort() {
+    let server = start();
+    let mut client = server.connect();
+    client.script(&[("SADD s c a b", ":3|")]);
+    assert_eq!(
+        eval(&mut client, "return redis.call('SORT', 's', 'BY', 'nosort')", "0"),
+        "*3|$1|a|$1|b|$1|c|"
+    );
+}
+
+#[test]
+fn the_clock_of_a_script_advances() {
+    let server = start();
+    let text = "local start = os.clock() while os.clock() - start < 0.002 do end return redis.REDIS_VERSION";
+    assert_eq!(eval(&mut server.connect(), text, "0"), "$5|7.4.0|");
+}
+
+/// Regression: scripts refused blocking commands and all commands that the server executes.
+#[test]
+fn scripts_call_blocking_and_server_commands() {
+    let (standalone, cluster) = (start(), Cluster::new());
+    for server in [&standalone, cluster.server(0), cluster.server(1)] {
+        let mut client = server.connect();
+        for (command, reply) in [
+            ("BLPOP k 0", "$-1|"),
+            ("BRPOPLPUSH k k 0", "$-1|"),
+            ("BZPOPMAX k 0", "$-1|"),
+            ("WAIT 5 0", ":0|"),
+            ("WAIT 1 -1", "-ERR timeout is negative|"),
+            ("PUBSUB NUMSUB c", "*2|$1|c|:0|"),
+            ("SELECT 0", "+OK|"),
+            ("SELECT 1", "-ERR a script cannot change its namespace: send SELECT before the script|"),
+        ] {
+            let rest = format!("1 k {command}");
+            assert_eq!(eval(&mut client, "return redis.pcall(unpack(ARGV))", &rest), reply, "{command}");
+        }
+        let text = "redis.call('SET', KEYS[1], redis.call('INFO'):match('role:(%a+)'))";
+        assert_eq!(eval(&mut client, text, "1 role"), "$-1|");
+        assert_eq!(client.call("GETDEL role"), "$6|master|");
+    }
+}
+
+/// Regression: all scripts had 16 MiB, too little to decode 3 MB of JSON, and the error did not name the limit.
+#[test]
+fn a_script_may_use_a_quarter_of_the_memory() {
+    let server = start();
+    let mut client = server.connect();
+    let doubling = "local s = 'x' for i = 1, ARGV[1] do s = s .. s end return #s";
+    assert_eq!(eval(&mut client, doubling, "0 24"), ":16777216|");
+    assert_eq!(
+        eval(&mut client, &format!("return {{pcall(function() {doubling} end)}}"), "0 24"),
+        "*2|:1|:16777216|"
+    );
+    assert_eq!(
+        eval(&mut client, &format!("redis.call('SET', 'k', 1) {doubling}"), "0 30"),
+        "-ERR not enough memory: the script is over the limit of 67108864 bytes of Lua memory|"
+    );
+    assert_eq!(client.call("EXISTS k"), ":0|");
 }

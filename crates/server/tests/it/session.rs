@@ -3,7 +3,7 @@
 use crate::client::{encode, start, start_with};
 
 #[test]
-fn a_first_session() {
+fn basic_commands_work_on_a_new_connection() {
     let server = start();
     let mut client = server.connect();
     client.script(&[
@@ -15,7 +15,7 @@ fn a_first_session() {
         ("SELECT 1", "+OK|"),
         ("GET a", "$-1|"),
         ("SELECT 16", "-ERR DB index is out of range|"),
-        ("SELECT abc", "-ERR value is not an integer or out of range|"),
+        ("SELECT abc", "-ERR no such namespace|"),
         ("SELECT entity", "+OK|"),
         ("INCR a", "-ERR needs a strong namespace|"),
         ("SELECT 0", "+OK|"),
@@ -33,7 +33,7 @@ fn a_first_session() {
 }
 
 #[test]
-fn hello_switches_the_protocol_or_nothing() {
+fn hello_switches_the_protocol_or_changes_nothing() {
     let server = start();
     let mut client = server.connect();
     assert_eq!(client.call("HELLO 4"), "-NOPROTO unsupported protocol version|");
@@ -41,7 +41,7 @@ fn hello_switches_the_protocol_or_nothing() {
     assert_eq!(client.call("HELLO 3 SETNAME"), "-ERR Syntax error in HELLO option 'SETNAME'|");
     assert_eq!(client.call("GET none"), "$-1|");
     let greeting = client.call("HELLO 3 SETNAME me");
-    assert!(greeting.starts_with("%8|$6|server|$5|redis|$7|version|$5|7.2."), "{greeting}");
+    assert!(greeting.starts_with("%8|$6|server|$5|redis|$7|version|$5|7.4."), "{greeting}");
     assert_eq!(client.call("GET none"), "_|");
     assert!(client.call("CONFIG GET save").starts_with("%1|"));
     assert!(client.call("CLIENT LIST").contains(" name=me "));
@@ -72,7 +72,7 @@ fn a_pipeline_is_answered_in_order_however_it_arrives() {
 }
 
 #[test]
-fn who_stops_sending_is_still_answered() {
+fn a_client_that_half_closes_still_gets_its_replies() {
     let server = start();
     let mut client = server.connect();
     let value = "v".repeat(100);
@@ -85,11 +85,11 @@ fn who_stops_sending_is_still_answered() {
 }
 
 #[test]
-fn info_and_config_tell_what_is() {
+fn info_and_config_report_the_current_state() {
     let server = start();
     let mut client = server.connect();
     let info = client.call("INFO server");
-    assert!(info.contains("redis_version:7.2.") && info.contains("kvorum_version:0."), "{info}");
+    assert!(info.contains("redis_version:7.4.") && info.contains("kvorum_version:0."), "{info}");
     assert!(!info.contains("# Clients"), "{info}");
     assert!(client.call("INFO").contains("loading:0|"));
     client.script(&[
@@ -107,7 +107,7 @@ fn info_and_config_tell_what_is() {
 }
 
 #[test]
-fn a_password_is_asked_for() {
+fn a_configured_password_is_required() {
     let server = start_with(|settings| settings.requirepass = Some("secret".into()));
     let mut client = server.connect();
     client.script(&[
@@ -135,12 +135,13 @@ fn a_password_is_asked_for() {
 }
 
 #[test]
-fn the_list_of_clients_has_the_fields_of_redis() {
+fn client_list_has_the_same_fields_as_in_redis() {
     let server = start();
     let mut client = server.connect();
     client.script(&[("MULTI", "+OK|"), ("PING", "+QUEUED|"), ("DISCARD", "+OK|")]);
     let list = client.call("CLIENT LIST");
-    // The name of a command may contain `|`, which stands for a line end here.
+    // Split only at the first `|`. The test client writes line ends as `|`, but a command name in the line
+    // may contain one too.
     let line = list.split_once('|').and_then(|(_, lines)| lines.lines().next()).unwrap_or_default();
     let names: Vec<&str> = line.split(' ').map(|field| field.split_once('=').unwrap().0).collect();
     let expected = "id addr laddr fd name age idle flags db sub psub ssub multi qbuf qbuf-free argv-mem multi-mem rbs rbp obl oll omem tot-mem \
@@ -155,7 +156,7 @@ fn the_list_of_clients_has_the_fields_of_redis() {
 }
 
 #[test]
-fn a_node_alone_has_no_replicas_and_says_so() {
+fn wait_reports_no_replicas_on_a_standalone_node() {
     let server = start();
     let mut client = server.connect();
     client.script(&[

@@ -3,7 +3,7 @@
 use crate::client::start;
 
 #[test]
-fn the_command_ends_the_server() {
+fn the_shutdown_command_stops_the_server() {
     let mut server = start();
     let mut idle = server.connect();
     assert_eq!(idle.call("PING"), "+PONG|");
@@ -17,7 +17,7 @@ fn the_command_ends_the_server() {
 }
 
 #[test]
-fn the_handle_ends_the_server() {
+fn the_shutdown_handle_stops_the_server() {
     let mut server = start();
     let mut client = server.connect();
     assert_eq!(client.call("PING"), "+PONG|");

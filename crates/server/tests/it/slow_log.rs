@@ -1,6 +1,6 @@
 //! The wait times of slow commands, as reported by `/v1/slowlog`.
 
-use crate::client::{Running, start_in, start_on, start_with};
+use crate::client::{TestServer, start_in, start_on, start_with};
 use crate::http::ask;
 use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The newest entries, the newest first.
-fn newest(server: &Running, count: usize) -> Vec<Value> {
+fn newest(server: &TestServer, count: usize) -> Vec<Value> {
     let (status, _, body) = ask(server, &format!("GET /v1/slowlog?limit={count}"), "", b"");
     assert_eq!(status, 200);
     serde_json::from_slice::<Value>(&body).unwrap()["entries"].as_array().unwrap().clone()
@@ -19,14 +19,15 @@ fn micros(entry: &Value, part: &str) -> u64 {
 }
 
 #[test]
-fn the_commit_follows_and_listings_and_transactions_are_there() {
+fn entries_include_the_commit_wait_and_cover_keys_and_transactions() {
     let server = start_with(|settings| settings.slow_log_micros = 0);
     let mut client = server.connect();
     client.script(&[("SET a 1", "+OK|"), ("GET b", "$-1|")]);
     let [get, set] = &newest(&server, 2)[..] else { panic!("two commands") };
     assert!(micros(set, "commit") > 0 && set["command"] == json!(["SET", "a", "1"]), "{set}");
     assert_eq!((micros(get, "commit"), micros(get, "forward")), (0, 0), "{get}");
-    // The first write creates the database's files. The commit wait is not part of the duration.
+    // The duration consists of execution time and disk wait, without the commit wait. The first write waits
+    // for the disk because it creates the database's files.
     let (all, parts) = (set["micros"].as_u64().unwrap(), micros(set, "work") + micros(set, "disk"));
     assert!(all.abs_diff(parts) <= 1, "{set}");
     client.script(&[("KEYS a", "*1|$1|a|"), ("MULTI", "+OK|"), ("INCR a", "+QUEUED|"), ("EXEC", "*1|:2|")]);
@@ -38,7 +39,7 @@ fn the_commit_follows_and_listings_and_transactions_are_there() {
 
 /// Regression: the disk wait was not included in any measurement of a command.
 #[test]
-fn a_read_from_the_disk_is_a_part_of_the_command() {
+fn disk_reads_count_towards_the_duration_of_a_command() {
     let folder = Arc::new(tempfile::tempdir().unwrap());
     let node = Node::open(NodeSettings::new(folder.path().join("data"))).unwrap();
     let server = start_on(node.clone(), Arc::clone(&folder), |_| {});
@@ -53,10 +54,10 @@ fn a_read_from_the_disk_is_a_part_of_the_command() {
 }
 
 #[test]
-fn a_cluster_tells_commits_from_the_time_of_other_nodes() {
+fn a_cluster_reports_commit_and_forwarding_times_separately() {
     let cluster = Cluster::new();
     let mut entries = Vec::new();
-    // Each shard has one leader, so two of the three nodes forward its commands.
+    // The database has one leader, so two of the three nodes forward its commands.
     for at in 0..3 {
         let mut client = cluster.connect(at);
         client.script(&[("CONFIG SET slowlog-log-slower-than 0", "+OK|")]);
@@ -73,20 +74,23 @@ fn a_cluster_tells_commits_from_the_time_of_other_nodes() {
         entries.len()
     );
     assert!(own.iter().all(|entry| micros(entry, "commit") > 0), "{own:?}");
-    let samples = [
-        "kvorum_leader_changes_total{namespace=\"0\",reason=\"timeout\"} ",
-        "kvorum_shards{namespace=\"0\",state=\"rebuilding\"} ",
-        "kvorum_replication_lag_entries{namespace=\"0\",node=\"n1\"} ",
-    ];
-    // A node samples the replication lag of the others once per second.
-    let metrics = || String::from_utf8(ask(cluster.server(0), "GET /metrics", "", b"").2).unwrap();
-    let has_all = |metrics: String| samples.iter().all(|sample| metrics.contains(sample));
-    assert!((0..10_000).any(|_| has_all(metrics())), "{}", metrics());
+    // The leader samples the replication lag of the other nodes once per second.
+    let metrics = |at| String::from_utf8(ask(cluster.server(at), "GET /metrics", "", b"").2).unwrap();
+    let has_all = |at: usize| {
+        let samples = [
+            "kvorum_leader_changes_total{namespace=\"0\",reason=\"timeout\"} ",
+            "kvorum_shards{namespace=\"0\",state=\"rebuilding\"} ",
+            &format!("kvorum_replication_lag_entries{{namespace=\"0\",node=\"n{}\"}} ", (at + 1) % 3),
+        ];
+        let metrics = metrics(at);
+        samples.iter().all(|sample| metrics.contains(sample))
+    };
+    assert!((0..3).cycle().take(30_000).any(has_all), "{}", metrics(0));
 }
 
 /// Regression: slow HTTP requests were not recorded, and their trace ids were dropped at the node.
 #[test]
-fn http_requests_are_told_with_their_trace() {
+fn slow_http_requests_are_recorded_with_their_trace_id() {
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
     let server = start_with(|settings| settings.slow_log_micros = 0);
     let parent = format!("traceparent: 00-{TRACE}-00f067aa0ba902b7-01\r\n");
@@ -101,7 +105,7 @@ fn http_requests_are_told_with_their_trace() {
     assert_eq!(ask(&server, "GET /get?key=a", &bad, b"").0, 404);
     let entry = &newest(&server, 1)[0];
     assert_eq!((&entry["command"][1], &entry["trace"]), (&json!("GET"), &json!("")));
-    // Clients of Redis get the six fields that they know.
+    // `SLOWLOG GET` returns only the six fields per entry that Redis clients expect.
     let mut client = server.connect();
     let reply = client.call("SLOWLOG GET 1");
     assert!(reply.starts_with("*1|*6|:") && reply.contains("|*3|$4|HTTP|$3|GET|$10|/get?key=a|"), "{reply}");

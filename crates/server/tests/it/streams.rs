@@ -1,7 +1,7 @@
 //! Streams, and clients that wait for their entries. The expected replies are those of Redis.
 
 use crate::blocking::until_blocked;
-use crate::client::{Client, Running, encode, start, start_in};
+use crate::client::{Client, TestServer, encode, start, start_in};
 use crate::pubsub_cluster::Cluster;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ fn ask(client: &mut Client, words: &str) {
 }
 
 /// Returns a connection that is blocked on `command`, as the server's `nth` blocked client.
-fn waiting(server: &Running, command: &str, nth: usize) -> Client {
+fn waiting(server: &TestServer, command: &str, nth: usize) -> Client {
     let mut client = server.connect();
     ask(&mut client, command);
     until_blocked(server, nth);
@@ -102,7 +102,7 @@ fn all_readers_of_a_stream_get_an_entry_but_one_consumer_of_each_group() {
 }
 
 #[test]
-fn a_wait_ends_as_in_redis() {
+fn blocking_stream_reads_end_as_in_redis() {
     let server = start();
     let mut client = server.connect();
     client.script(&[
@@ -124,7 +124,7 @@ fn a_wait_ends_as_in_redis() {
     assert_eq!(consumer.reply(), gone);
     assert_eq!(client.call("XGROUP CREATE s g $"), "+OK|");
     let mut consumer = waiting(&server, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 1);
-    // A reader without a group stays blocked.
+    // When the stream is deleted, a reader without a consumer group stays blocked.
     let mut reader = waiting(&server, "XREAD BLOCK 0 STREAMS s $", 2);
     assert_eq!(client.call("DEL s"), ":1|");
     assert_eq!(consumer.reply(), gone);
@@ -136,7 +136,7 @@ fn a_wait_ends_as_in_redis() {
 fn entries_are_read_once_and_in_order_at_any_node_of_a_cluster() {
     const ENTRIES: usize = 60;
     let cluster = Cluster::new();
-    // At least one of them is not at the stream's leader.
+    // At least one of the two writers is connected to a node that does not lead the stream's shard.
     let mut writers = [cluster.connect(0), cluster.connect(1)];
     assert_eq!(writers[0].call("XGROUP CREATE s g $ MKSTREAM"), "+OK|");
     let consume = |at: usize| {
@@ -155,7 +155,7 @@ fn entries_are_read_once_and_in_order_at_any_node_of_a_cluster() {
         while all.len() < ENTRIES {
             let reply = client.call(&format!("XREAD COUNT 1 BLOCK 0 STREAMS s {last}"));
             let parts: Vec<&str> = reply.split('|').collect();
-            // *1|*2|$1|s|*1|*2|$n|id|*2|$1|f|$n|value|
+            // The reply has the form `*1|*2|$1|s|*1|*2|$n|id|*2|$1|f|$n|value|`.
             (last, _) = (parts[7].to_owned(), all.push(parts[12].to_owned()));
         }
         all

@@ -1,8 +1,9 @@
 //! Client-side caching: clients receive an invalidation when a key that they have read is written.
 
-use crate::client::{Client, Running, start};
+use crate::client::{Client, TestServer, start};
+use std::collections::BTreeSet;
 
-fn third(server: &Running) -> Client {
+fn connect_resp3(server: &TestServer) -> Client {
     let mut client = server.connect();
     assert!(client.call("HELLO 3").starts_with('%'));
     client
@@ -15,9 +16,9 @@ fn written(key: &str) -> String {
 }
 
 #[test]
-fn a_key_that_was_read_is_told_once_when_it_is_written() {
+fn a_key_that_was_read_is_invalidated_once_when_it_is_written() {
     let server = start();
-    let (mut reader, mut writer) = (third(&server), server.connect());
+    let (mut reader, mut writer) = (connect_resp3(&server), server.connect());
     reader.script(&[
         ("CLIENT TRACKINGINFO", "%3|$5|flags|~1|$3|off|$8|redirect|:-1|$8|prefixes|*0|"),
         ("CLIENT GETREDIR", ":-1|"),
@@ -57,9 +58,9 @@ fn a_key_that_was_read_is_told_once_when_it_is_written() {
 }
 
 #[test]
-fn a_key_that_expires_is_told() {
+fn a_key_that_expires_is_invalidated() {
     let server = start();
-    let (mut reader, mut writer) = (third(&server), server.connect());
+    let (mut reader, mut writer) = (connect_resp3(&server), server.connect());
     assert_eq!(reader.call("CLIENT TRACKING ON"), "+OK|");
     assert_eq!(writer.call("SET a 1 PX 200"), "+OK|");
     assert_eq!(reader.call("GET a"), "$1|1|");
@@ -68,9 +69,9 @@ fn a_key_that_expires_is_told() {
 }
 
 #[test]
-fn options() {
+fn tracking_options_behave_as_in_redis() {
     let server = start();
-    let (mut reader, mut writer) = (third(&server), server.connect());
+    let (mut reader, mut writer) = (connect_resp3(&server), server.connect());
     reader.script(&[
         ("CLIENT TRACKING x", "-ERR syntax error|"),
         ("CLIENT TRACKING ON PREFIX a", "-ERR PREFIX option requires BCAST mode to be enabled|"),
@@ -122,9 +123,9 @@ fn options() {
 }
 
 #[test]
-fn another_connection_may_be_told() {
+fn invalidations_can_be_redirected_to_another_connection() {
     let server = start();
-    let (mut reader, mut listener, mut writer) = (third(&server), server.connect(), server.connect());
+    let (mut reader, mut listener, mut writer) = (connect_resp3(&server), server.connect(), server.connect());
     let id = listener.call("CLIENT ID").trim_matches([':', '|']).to_owned();
     listener.call("SUBSCRIBE __redis__:invalidate");
     reader.script(&[(&format!("CLIENT TRACKING ON REDIRECT {id}"), "+OK|"), ("GET a", "_|")]);
@@ -136,20 +137,20 @@ fn another_connection_may_be_told() {
     while !reader.call("CLIENT TRACKINGINFO").contains("broken_redirect") {}
     assert_eq!(writer.call("SET a 2"), "+OK|");
     assert_eq!(reader.reply(), format!(">2|$21|tracking-redir-broken|:{id}|"));
-    // RESP3 needs no subscription.
-    let mut idle = third(&server);
+    // A RESP3 connection receives redirected invalidations without subscribing to a channel.
+    let mut idle = connect_resp3(&server);
     let id = idle.call("CLIENT ID").trim_matches([':', '|']).to_owned();
     reader.script(&[(&format!("CLIENT TRACKING ON REDIRECT {id}"), "+OK|"), ("GET a", "$1|2|")]);
     assert_eq!(writer.call("SET a 3"), "+OK|");
     assert_eq!(idle.reply(), written("a"));
 }
 
-// Regression: the messages of `MOVE` were lost, and with notifications about missing keys it moved
-// nothing.
+// Regression: the invalidations and keyspace events of `MOVE` were lost, and with key-miss notifications
+// enabled `MOVE` moved nothing.
 #[test]
-fn what_goes_to_another_database_is_told_and_so_is_what_a_script_flushes() {
+fn move_and_a_flush_in_a_script_send_invalidations() {
     let server = start();
-    let (mut reader, mut writer) = (third(&server), server.connect());
+    let (mut reader, mut writer) = (connect_resp3(&server), server.connect());
     assert_eq!(writer.call("CONFIG SET notify-keyspace-events KEAm"), "+OK|");
     assert_eq!(writer.call("SET a 1"), "+OK|");
     reader.script(&[("CLIENT TRACKING ON", "+OK|"), ("GET a", "$1|1|")]);
@@ -159,4 +160,61 @@ fn what_goes_to_another_database_is_told_and_so_is_what_a_script_flushes() {
     writer.send(&crate::client::encode(&[b"EVAL", b"return redis.call('flushdb')", b"0"]));
     assert_eq!(writer.reply(), "+OK|");
     assert_eq!(reader.reply(), ALL);
+}
+
+/// Sends inline commands, separated by `;`, as one pipeline. Returns the keys that were invalidated until the
+/// connection was idle again.
+pub(crate) fn invalidated_after(client: &mut Client, pipeline: &str) -> BTreeSet<String> {
+    let mut keys = BTreeSet::new();
+    for commands in [pipeline, "PING"] {
+        client.send(format!("{}\r\nECHO done\r\n", commands.replace(';', "\r\n")).as_bytes());
+        for reply in std::iter::repeat_with(|| client.reply()).take_while(|reply| reply != "$4|done|") {
+            assert_ne!(reply, ALL, "{pipeline}");
+            let pushes = reply.split("|invalidate|").skip(1);
+            keys.extend(pushes.map(|push| push.split('|').nth(2).unwrap().to_owned()));
+        }
+    }
+    keys
+}
+
+// Regression: `CLIENT CACHING` applied to exactly one data command, scripts and blocking reads registered
+// nothing, and registrations were removed by an earlier write or a repeated `CLIENT TRACKING ON`.
+#[test]
+fn every_cached_read_is_invalidated_by_a_later_write() {
+    let server = start();
+    let (mut reader, mut writer) = (connect_resp3(&server), server.connect());
+    for (options, pipeline, tracked) in [
+        ("OPTIN", "CLIENT CACHING YES; MULTI; PTTL a; GET b; EXEC; GET c", "ab"),
+        ("OPTIN", "MULTI; GET a; CLIENT CACHING YES; GET b; GET c; EXEC; GET a", "bc"),
+        ("OPTIN", "CLIENT CACHING YES; CLIENT ID; GET a; GET b", "a"),
+        ("OPTOUT", "CLIENT CACHING NO; PING; GET a", "a"),
+        ("OPTOUT", "CLIENT CACHING NO; NOSUCH; GET a", "a"),
+        ("OPTOUT", "CLIENT CACHING NO; MULTI; GET a; GET b; EXEC; GET c", "c"),
+        ("", "EVAL \"return redis.call('GET', KEYS[1])\" 1 a", "a"),
+        ("", "GET a; CLIENT TRACKING ON", "a"),
+        ("NOLOOP", "SET a 1; GET a", "a"),
+        ("NOLOOP", "SET a 1; PING; GET a; SETNX a 2", "a"),
+        ("NOLOOP", "MULTI; SET a 1; GET a; EXEC", "a"),
+        ("NOLOOP", "DEL a; XADD a 1 f v; XREAD BLOCK 0 STREAMS a 0", "a"),
+    ] {
+        let pipeline = format!("CLIENT TRACKING OFF; CLIENT TRACKING ON {options}; {pipeline}");
+        assert_eq!(invalidated_after(&mut reader, &pipeline), BTreeSet::new(), "{pipeline}");
+        assert_eq!(writer.call("MSET a 1 b 1 c 1"), "+OK|");
+        assert_eq!(String::from_iter(invalidated_after(&mut reader, "PING")), tracked, "{pipeline}");
+    }
+}
+
+// Regression: a connection that ended with unpublished invalidations made all clients drop their caches.
+#[test]
+fn a_writer_that_disconnects_before_its_reply_invalidates_only_its_keys() {
+    let server = start();
+    let (mut reader, mut writer, mut admin) = (connect_resp3(&server), server.connect(), server.connect());
+    let id = writer.call("CLIENT ID").trim_matches([':', '|']).to_owned();
+    assert_eq!(writer.call("SET a 0"), "+OK|");
+    reader.script(&[("CLIENT TRACKING ON", "+OK|"), ("GET a", "$1|0|")]);
+    // Each failed login delays the replies of the pipeline.
+    writer.send(format!("SET a 1\r\n{}", "AUTH unknown wrong\r\n".repeat(100)).as_bytes());
+    while admin.call("GET a") != "$1|1|" {}
+    assert_eq!(admin.call(&format!("CLIENT KILL ID {id}")), ":1|");
+    assert_eq!(reader.reply(), written("a"));
 }

@@ -3,7 +3,7 @@
 use crate::client::start;
 
 #[test]
-fn queued_commands_run_as_one() {
+fn queued_commands_run_as_a_transaction() {
     let server = start();
     let mut client = server.connect();
     client.script(&[
@@ -54,7 +54,7 @@ fn errors_before_exec_abort_and_errors_within_do_not() {
 }
 
 #[test]
-fn a_watched_key_that_changed_stops_it() {
+fn a_change_to_a_watched_key_aborts_the_transaction() {
     let server = start();
     let (mut one, mut two) = (server.connect(), server.connect());
     one.script(&[("WATCH k other", "+OK|"), ("MULTI", "+OK|"), ("SET k 1", "+QUEUED|")]);

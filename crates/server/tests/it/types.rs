@@ -47,8 +47,9 @@ fn hashes_and_sets_in_both_protocols_and_after_a_restart() {
 }
 
 #[test]
-fn sort_reads_keys_of_any_slot_on_a_node_alone() {
-    // Regression: patterns without a hash tag were rejected on a standalone node, as they are in a cluster.
+fn sort_reads_keys_of_any_slot_on_a_standalone_node() {
+    // Regression: `SORT` patterns without a hash tag were rejected on a standalone node, as they are in a
+    // cluster.
     let server = start();
     let mut client = server.connect();
     client.script(&[
@@ -70,7 +71,7 @@ fn sort_reads_keys_of_any_slot_on_a_node_alone() {
 }
 
 #[test]
-fn a_transaction_sees_its_own_changes_of_a_hash_and_a_watch_those_of_others() {
+fn a_transaction_sees_its_own_hash_writes_and_watch_detects_others() {
     let server = start();
     let (mut one, mut two) = (server.connect(), server.connect());
     one.script(&[
@@ -89,7 +90,7 @@ fn a_transaction_sees_its_own_changes_of_a_hash_and_a_watch_those_of_others() {
 }
 
 #[test]
-fn lists_and_what_is_sorted_of_them() {
+fn lists_can_be_modified_and_sorted() {
     let server = start();
     let mut client = server.connect();
     client.script(&[
@@ -112,7 +113,7 @@ fn lists_and_what_is_sorted_of_them() {
 }
 
 #[test]
-fn sorted_sets_and_places_in_both_protocols() {
+fn sorted_sets_and_geo_commands_work_in_both_protocols() {
     let server = start();
     let mut client = server.connect();
     client.script(&[
@@ -178,7 +179,7 @@ fn http_names_the_type_that_a_key_holds() {
 }
 
 #[test]
-fn values_of_a_hash_may_be_longer_than_the_pieces_of_the_output() {
+fn hash_values_may_be_longer_than_an_output_chunk() {
     let server = start();
     let mut client = server.connect();
     let (long, longer) = ("l".repeat(200_000), "m".repeat(300_000));

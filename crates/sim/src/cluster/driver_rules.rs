@@ -4,7 +4,8 @@
 /// absence.
 #[derive(Clone, Copy, Debug)]
 pub struct DriverRules {
-    /// A record is reported as durable only after the log is synced.
+    /// A change to the replica's persistent state is reported as durable only after the write-ahead log is
+    /// synced.
     pub syncs_before_durable: bool,
     /// A leader's replies wait until the replica has confirmed that it is still the leader.
     pub waits_for_reads: bool,
@@ -12,6 +13,8 @@ pub struct DriverRules {
     pub reads_named_view: bool,
     /// A leader notifies the replica when the store rejects the batch of an item.
     pub reports_lost_batch: bool,
+    /// An item contains the writes of its command to all shards.
+    pub writes_all_shards: bool,
 }
 
 impl Default for DriverRules {
@@ -21,6 +24,7 @@ impl Default for DriverRules {
             waits_for_reads: true,
             reads_named_view: true,
             reports_lost_batch: true,
+            writes_all_shards: true,
         }
     }
 }

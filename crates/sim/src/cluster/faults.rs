@@ -47,8 +47,8 @@ impl World {
                 (0..self.nodes.len())
                     .for_each(|node| self.step(node, ReplicaInput::StepDown(StepDown::Drain)));
             }
-            // Ignored: a cut from a node to itself, and bit flips, which are injected only in the simulation
-            // of the core.
+            // Two faults are ignored: a network cut from a node to itself, and bit flips, which are injected
+            // only when the replication state machine is simulated on its own.
             Fault::Cut { .. } | Fault::Flip { .. } => {}
             Fault::Nominate => self.plane.disturb(),
             Fault::Depose { restart } => self.depose(restart, until),
@@ -72,7 +72,7 @@ impl World {
                 self.crash(other, true, soon);
             }
         }
-        self.name_one_of(&others, if restart { 21_000..45_000 } else { 500..25_000 });
+        self.nominate_one_of(&others, if restart { 21_000..45_000 } else { 500..25_000 });
     }
 
     fn pivot(&mut self, third: usize, both: bool, until: u64) {
@@ -92,7 +92,7 @@ impl World {
             self.at(dies, Event::Fault(Fault::Crash { node: leader }, until.saturating_sub(dies)));
         }
         let timeout = self.dice.range(1_000, 100_000);
-        self.name_one_of(&others[..1], 500..timeout);
+        self.nominate_one_of(&others[..1], 500..timeout);
     }
 
     /// Replaces a node's store with a new one on an empty disk.
@@ -111,13 +111,13 @@ impl World {
 
     fn cut(&mut self, cut: (usize, usize), until: u64) {
         self.cuts.add(cut);
-        self.tell_peers(cut.0, cut.1);
+        self.notify_peers(cut.0, cut.1);
         self.at(until, Event::Heal { cut });
     }
 
     pub(super) fn heal(&mut self, cut: (usize, usize)) {
         if self.cuts.heal(cut) {
-            self.tell_peers(cut.0, cut.1);
+            self.notify_peers(cut.0, cut.1);
         }
     }
 }

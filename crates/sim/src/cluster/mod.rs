@@ -1,6 +1,7 @@
 //! The simulation of whole replicas. It runs the `ShardReplica` that `kvorum-node` uses on the real storage
 //! engine and simulated disks, with encoded messages and delayed jobs. The network, faults and clients come
-//! from the plan, and as in the simulation of the core, a seed determines the run.
+//! from the run's `Plan`. As in the simulation of the replication state machine alone, a seed determines the
+//! run.
 
 mod check;
 mod driver_rules;
@@ -16,18 +17,18 @@ use kvorum_control::sim_harness::SimHeartbeat;
 use kvorum_replica::{Job, ReplicaConfig, ReplicaInput};
 use kvorum_sync::{Digest, Epoch, Moment, OpId, StoreId};
 
-use crate::client::{Clients, Later, Reply, Scene};
+use crate::client::{ClientContext, ClientEvent, Clients, Reply};
 use crate::control::Report;
 use crate::dice::Dice;
 use crate::linear::{Verdict, check};
-use crate::plan::{Deed, Fault, Plan};
-use crate::queue::{Cuts, Queue};
+use crate::plan::{Fault, OperationKind, Plan};
+use crate::queue::{CutLinks, Queue};
 use crate::run::Outcome;
 use crate::times::{Times, wall_ms};
 use crate::trace::Trace;
-use crate::tree::Value;
+use crate::tree::{Value, WriteSet};
 use node::Node;
-use plane::Plane;
+use plane::ControlPlane;
 
 pub use driver_rules::DriverRules;
 
@@ -35,7 +36,7 @@ const TICK_MICROS: u64 = 10_000;
 const CONTROL_MICROS: u64 = 50_000;
 const UPKEEP_MICROS: u64 = 60_000;
 /// The time allowed for convergence after the faults stop.
-const PEACE_MICROS: u64 = 40_000_000;
+const CONVERGENCE_MICROS: u64 = 40_000_000;
 
 /// A scheduled event. Events for a process carry its boot number and are ignored after a restart.
 #[derive(Debug)]
@@ -55,7 +56,7 @@ enum Event {
     Hears(Report),
     Beat { node: usize, boot: u64 },
     SimHeartbeat { from: StoreId, to: Option<usize>, beat: Box<SimHeartbeat> },
-    Client(Later),
+    Client(ClientEvent),
     Answers { client: u32, attempt: u64, reply: Reply },
 }
 
@@ -70,10 +71,12 @@ struct World {
     driver_rules: DriverRules,
     nodes: Vec<Node>,
     clients: Clients,
-    plane: Plane,
-    cuts: Cuts,
+    plane: ControlPlane,
+    cuts: CutLinks,
     led: BTreeMap<Epoch, (StoreId, u64)>,
     seen: Seen,
+    /// The writes that each proposed item must make visible together.
+    proposed: BTreeMap<OpId, WriteSet>,
     times: Times,
     trace: Trace,
     dice: Dice,
@@ -97,9 +100,17 @@ pub fn plan_of(seed: u64) -> Plan {
     let clears = seed.is_multiple_of(2);
     for deed in &mut plan.deeds {
         deed.request_id &= !clears;
-        if deed.deed == Deed::Clear && !clears {
-            deed.deed = Deed::Delete;
+        if deed.deed == OperationKind::Clear && !clears {
+            deed.deed = OperationKind::Delete;
         }
+    }
+    // Half of the seeds run with three shards. That half includes every scenario profile and both kinds of
+    // control plane.
+    if seed % 10 >= 5 {
+        plan.shards = 3;
+        // Turn every second write into a write of two keys (a pair), which are in different shards.
+        let writes = plan.deeds.iter_mut().filter(|deed| deed.deed == OperationKind::Write);
+        writes.step_by(2).for_each(|deed| deed.deed = OperationKind::Pair);
     }
     plan
 }
@@ -132,7 +143,7 @@ pub fn run_with(plan: &Plan, config: ReplicaConfig, driver_rules: DriverRules, k
     world.begin();
     while world.failure.is_none() && world.turn(plan.heal_at) {}
     world.now = world.now.max(plan.heal_at);
-    let end = plan.heal_at + PEACE_MICROS;
+    let end = plan.heal_at + CONVERGENCE_MICROS;
     let mut state = Some("nothing has happened".to_owned());
     while world.failure.is_none() && state.is_some() && world.now < end {
         let look = world.now + 100_000;
@@ -141,7 +152,9 @@ pub fn run_with(plan: &Plan, config: ReplicaConfig, driver_rules: DriverRules, k
         state = world.has_converged();
     }
     if let Some(state) = state {
-        world.fail(|| format!("convergence: {} s after the last fault {state}", PEACE_MICROS / 1_000_000));
+        world.fail(|| {
+            format!("convergence: {} s after the last fault, {state}", CONVERGENCE_MICROS / 1_000_000)
+        });
     }
     if world.failure.is_none() {
         world.judge();
@@ -162,10 +175,11 @@ impl World {
             next_store: plan.members as u64 + 1,
             nodes,
             clients: Clients::new(&plan),
-            plane: Plane::of(&plan, &stores),
-            cuts: Cuts::default(),
+            plane: ControlPlane::of(&plan, &stores),
+            cuts: CutLinks::default(),
             led: BTreeMap::new(),
             seen: Seen::default(),
+            proposed: BTreeMap::new(),
             times: Times::default(),
             trace: Trace::default(),
             dice,
@@ -185,7 +199,7 @@ impl World {
             self.at(timed.at, Event::Fault(timed.fault, timed.lasts));
         }
         for client in 0..self.plan.clients {
-            self.at(0, Event::Client(Later::Turn { client }));
+            self.at(0, Event::Client(ClientEvent::Turn { client }));
         }
         self.at(1000, Event::Control);
     }
@@ -264,7 +278,7 @@ impl World {
             | Event::Job { node, .. }
             | Event::Peer { node, .. }
             | Event::Input { node, .. }
-            | Event::Client(Later::Asks { node, .. }) => Some(*node),
+            | Event::Client(ClientEvent::Asks { node, .. }) => Some(*node),
             _ => None,
         }
     }
@@ -293,22 +307,22 @@ impl World {
             Event::Space { node } => self.nodes[node].fs.set_capacity(u64::MAX / 2),
             Event::Control => self.control_turn(),
             Event::Hears(report) => {
-                if let Plane::Script(script) = &mut self.plane {
+                if let ControlPlane::Script(script) = &mut self.plane {
                     script.receive(report);
                 }
             }
             Event::Beat { node, boot } => self.beat(node, boot),
             Event::SimHeartbeat { from, to, beat } => self.heartbeat(from, to, *beat),
-            Event::Client(Later::Asks { node, request }) => self.asks(node, request),
-            Event::Client(later) => self.with_clients(|all, scene| all.go_on(&later, scene)),
+            Event::Client(ClientEvent::Asks { node, request }) => self.asks(node, request),
+            Event::Client(later) => self.with_clients(|all, scene| all.handle_event(&later, scene)),
             Event::Answers { client, attempt, reply } => {
                 self.with_clients(|all, scene| all.answers(client, attempt, reply, scene));
             }
         }
     }
 
-    fn with_clients(&mut self, act: impl FnOnce(&mut Clients, &mut Scene<'_>)) {
-        let mut scene = Scene {
+    fn with_clients(&mut self, act: impl FnOnce(&mut Clients, &mut ClientContext<'_>)) {
+        let mut scene = ClientContext {
             now: self.now,
             dice: &mut self.dice,
             trace: &mut self.trace,
@@ -318,7 +332,7 @@ impl World {
             failure: None,
         };
         act(&mut self.clients, &mut scene);
-        let Scene { later, failure, .. } = scene;
+        let ClientContext { later, failure, .. } = scene;
         for (time, later) in later {
             self.at(time, Event::Client(later));
         }
@@ -335,7 +349,7 @@ impl World {
         self.nodes[peer].up.is_some() && !self.cuts.part(node, peer)
     }
 
-    fn tell_peers(&mut self, one: usize, other: usize) {
+    fn notify_peers(&mut self, one: usize, other: usize) {
         for (node, peer) in [(one, other), (other, one)] {
             let reachable = self.are_linked(node, peer);
             if node != peer && self.nodes[node].up.is_some() && (reachable || self.dice.chance(0.7)) {

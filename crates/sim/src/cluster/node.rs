@@ -1,4 +1,4 @@
-//! A simulated machine: a disk, and a process that runs a store with the shard's replica.
+//! A simulated machine: a disk, and a process that runs a store with a replica of the group.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,33 +9,35 @@ use bytes::Bytes;
 use kvorum_control::sim_harness::NodeSide;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{Durability, Error, Parts, Settings, Store};
-use kvorum_replica::store_settings;
+use kvorum_replica::{Group, ShardRange, store_settings};
 use kvorum_replica::{HardStates, Job, Outbox, ReplicaInput, ReplicaParts, ShardId, ShardReplica, wire};
-use kvorum_sync::{Alarm, StoreId, Token};
+use kvorum_sync::{Alarm, Epoch, StoreId, Token};
 
 use super::{Event, TICK_MICROS, UPKEEP_MICROS, World};
 use crate::client::{Reply, Request};
 use crate::dice::Dice;
 use crate::times::GOOD_CLOCKS_MS;
 
+/// The first shard of the group.
 pub(super) const SHARD: ShardId = ShardId { namespace: 0, index: 0 };
 
-/// A running process.
+/// The running process of a simulated machine, with its open store and replica.
 pub(super) struct RunningNode {
     pub(super) store: Store,
     rows: HardStates,
     pub(super) member: ShardReplica,
-    /// See `Plan::purges`.
+    /// Whether values are stored like large collections, whose elements are removed by range deletions (purge
+    /// markers). Copied from `Plan::purges`.
     pub(super) purges: bool,
     syncing: bool,
     pub(super) side: NodeSide,
-    /// The time at which the node last checked for reports to repeat.
+    /// The time at which the node last checked whether it must repeat a report to the control plane.
     pub(super) looked: u64,
     pub(super) requests: BTreeMap<Token, Request>,
     pub(super) tokens: u64,
 }
 
-/// A machine.
+/// A simulated machine: a disk, on which a process may be running.
 pub(super) struct Node {
     pub(super) store_id: StoreId,
     pub(super) fs: SimFs,
@@ -86,7 +88,10 @@ impl World {
             store: store.clone(),
             fs: Arc::new(at.fs.clone()),
             rows: rows.clone(),
-            shard: SHARD,
+            group: Group {
+                shards: ShardRange { first: SHARD, count: self.plan.shards },
+                origin: Epoch::ZERO,
+            },
             me: at.store_id,
             nonce: self.dice.any(),
             config,
@@ -114,14 +119,15 @@ impl World {
         let id = self.nodes[node].store_id;
         self.trace.line(self.now, || format!("{id} does not start: {error}"));
         if self.now > self.plan.heal_at + 1_000_000 {
-            self.fail(|| format!("start: {id} does not start though all is well: {error}"));
+            self.fail(|| format!("start: {id} fails to start although no fault is active: {error}"));
         }
         self.nodes[node].fs = self.nodes[node].fs.after_kill();
         self.after(50_000, Event::Restart { node });
     }
 
     fn open_member(&mut self, node: usize, store: Store, rows: HardStates) {
-        // The replica treats everything that an earlier run wrote as durable, so sync it first.
+        // The replica treats everything that an earlier run wrote as durable, so sync the write-ahead log
+        // before opening the replica.
         let synced = store.commit_at(store.visible(), Durability::Synced).wait();
         let parts = self.parts(node, &store, &rows);
         let (now, mut out) = (self.moment(node), Outbox::default());
@@ -151,7 +157,7 @@ impl World {
         self.after(TICK_MICROS, Event::Tick { node, boot });
         self.after(UPKEEP_MICROS, Event::Upkeep { node, boot });
         for other in 0..self.nodes.len() {
-            self.tell_peers(node, other);
+            self.notify_peers(node, other);
         }
     }
 
@@ -167,7 +173,7 @@ impl World {
             self.answer(&request, Reply::Unknown);
         }
         for other in 0..self.nodes.len() {
-            self.tell_peers(node, other);
+            self.notify_peers(node, other);
         }
         self.at(until, Event::Restart { node });
     }
@@ -224,7 +230,8 @@ impl World {
         let Some(up) = &mut self.nodes[node].up else { return };
         let mut out = Outbox::default();
         let kept = if collects { up.member.upkeep(now, history_micros, u64::MAX, &mut out) } else { Ok(()) };
-        // On a full disk these calls fail. Writers learn of that from the log.
+        // Flushes and compactions fail on a full disk. Writers learn of the full disk from the write-ahead
+        // log instead.
         let flushed = if flushes { up.store.flush() } else { up.store.run_background().map(|_| ()) };
         let id = self.nodes[node].store_id;
         let errors: Vec<Error> = [kept.err(), flushed.err()].into_iter().flatten().collect();
@@ -270,7 +277,8 @@ impl World {
             Err(error) => {
                 let id = self.nodes[node].store_id;
                 self.trace.line(self.now, || format!("{id} can't sync: {error}"));
-                // The process exits, and the writes that it could not sync are lost.
+                // Model a failed sync as a power failure: the process exits, and the writes that it could not
+                // sync are lost.
                 let again = self.now + 50_000;
                 self.crash(node, true, again);
             }
@@ -301,7 +309,7 @@ impl World {
         }
         for alarm in out.alarms {
             if !matches!(alarm, Alarm::NoSource) {
-                self.fail(|| format!("digests: {id} says {alarm:?}, and nothing was damaged"));
+                self.fail(|| format!("digests: {id} reports {alarm:?} although nothing was damaged"));
             }
         }
         if out.written.is_some() {

@@ -1,5 +1,5 @@
-//! The simulated control plane, which nominates managers. It is either a script that nominates quickly and
-//! without precautions, or the real planner with lossy heartbeats.
+//! The simulated control plane, which nominates the shard's leaders. It is either a script that nominates
+//! quickly and without precautions, or the real planner with lossy heartbeats.
 
 use std::ops::Range;
 
@@ -12,11 +12,11 @@ use crate::control::{Control, Report};
 use crate::plan::Plan;
 
 const BEAT_MICROS: u64 = 150_000;
-/// The interval at which a node checks for reports to repeat.
+/// The interval at which a node checks whether it must repeat a report to the control plane.
 const LOOK_MICROS: u64 = 200_000;
 
 /// The control plane of a run.
-pub(super) enum Plane {
+pub(super) enum ControlPlane {
     Script(Control),
     Planner(Box<Planned>),
 }
@@ -25,40 +25,42 @@ pub(super) struct Planned {
     harness: SimHarness,
     /// The stores that should be the shard's members.
     stores: Vec<StoreId>,
-    /// The epoch of the last nomination delivered, and the boot number of the manager that received it.
+    /// The epoch of the last leader nomination that was delivered, and the start count of the process that
+    /// received it.
     nominated: Option<(Epoch, u64)>,
-    /// The last list of learners delivered, with the epoch and the manager's boot number.
+    /// The last list of learners that was delivered to the nominated leader, with the epoch and the start
+    /// count of that leader's process.
     learners: Option<(Epoch, u64, Members)>,
 }
 
-impl Plane {
+impl ControlPlane {
     /// Returns whether the plan uses the real planner, which is the case for every third seed.
     pub(super) fn is_planner(plan: &Plan) -> bool {
         plan.seed % 3 == 2
     }
 
-    pub(super) fn of(plan: &Plan, stores: &[StoreId]) -> Plane {
-        if Plane::is_planner(plan) {
+    pub(super) fn of(plan: &Plan, stores: &[StoreId]) -> ControlPlane {
+        if ControlPlane::is_planner(plan) {
             let harness = SimHarness::new(stores);
             let stores = stores.to_vec();
-            Plane::Planner(Box::new(Planned { harness, stores, nominated: None, learners: None }))
+            ControlPlane::Planner(Box::new(Planned { harness, stores, nominated: None, learners: None }))
         } else {
-            Plane::Script(Control::new(stores))
+            ControlPlane::Script(Control::new(stores))
         }
     }
 
     /// Returns whether a membership change is still outstanding.
     pub(super) fn is_changing(&self) -> bool {
         match self {
-            Plane::Script(script) => script.next_step().is_some(),
-            Plane::Planner(planned) => !planned.harness.is_settled(&planned.stores),
+            ControlPlane::Script(script) => script.next_step().is_some(),
+            ControlPlane::Planner(planned) => !planned.harness.is_settled(&planned.stores),
         }
     }
 
     fn stores(&self) -> &[StoreId] {
         match self {
-            Plane::Script(script) => &script.target,
-            Plane::Planner(planned) => &planned.stores,
+            ControlPlane::Script(script) => &script.target,
+            ControlPlane::Planner(planned) => &planned.stores,
         }
     }
 
@@ -70,18 +72,18 @@ impl Plane {
     /// Replaces the store `old` with `fresh` in the target member list.
     pub(super) fn lose(&mut self, old: StoreId, fresh: StoreId) {
         let stores = match self {
-            Plane::Script(script) => &mut script.target,
-            Plane::Planner(planned) => &mut planned.stores,
+            ControlPlane::Script(script) => &mut script.target,
+            ControlPlane::Planner(planned) => &mut planned.stores,
         };
         stores.iter_mut().filter(|store| **store == old).for_each(|store| *store = fresh);
     }
 
-    /// Disturbs the control plane: the script nominates a new manager, and the planner changes its own
-    /// leader.
+    /// Disturbs the control plane: the scripted one nominates a new leader for the shard, and the real
+    /// planner changes its own leader.
     pub(super) fn disturb(&mut self) {
         match self {
-            Plane::Script(script) => script.wanted = script.wanted.or(Some(script.register.epoch())),
-            Plane::Planner(planned) => planned.harness.change_hands(),
+            ControlPlane::Script(script) => script.wanted = script.wanted.or(Some(script.register.epoch())),
+            ControlPlane::Planner(planned) => planned.harness.change_raft_leader(),
         }
     }
 }
@@ -90,7 +92,7 @@ impl World {
     /// Registers a starting node with the control plane, and returns the node's control-plane state.
     pub(super) fn enter(&mut self, node: usize) -> NodeSide {
         let store = self.nodes[node].store_id;
-        if let Plane::Planner(planned) = &mut self.plane {
+        if let ControlPlane::Planner(planned) = &mut self.plane {
             planned.harness.replaces(node, store);
             let boot = self.nodes[node].boot;
             self.after(1_000, Event::Beat { node, boot });
@@ -108,16 +110,18 @@ impl World {
             self.fail(|| format!("one leader per epoch: {epoch} was led by {other:?} and {store}"));
         }
         match self.plane {
-            Plane::Script(_) => self.report(match report {
+            ControlPlane::Script(_) => self.report(match report {
                 ControlReport::Led { epoch } => Report::Leads { epoch: epoch.get(), store: store.0, boot },
                 ControlReport::Wants { above, .. } => Report::Wants { above: above.get() },
                 ControlReport::LeaderMissing { epoch, .. } => Report::Wants { above: epoch.get() },
+                ControlReport::Sealed { .. } => return,
             }),
-            Plane::Planner(_) => {
+            ControlPlane::Planner(_) => {
                 if let Some(up) = &mut self.nodes[node].up {
                     let shard = SHARD;
                     let report = match report {
                         ControlReport::Led { epoch } => kvorum_control::Report::Led { shard, epoch },
+                        ControlReport::Sealed { epoch } => kvorum_control::Report::Sealed { shard, epoch },
                         ControlReport::Wants { above, why } => {
                             kvorum_control::Report::Wants { shard, above, why }
                         }
@@ -131,9 +135,9 @@ impl World {
         }
     }
 
-    /// Repeats a leader's report to the script until the script has received it.
+    /// Repeats a leader's report that it leads, until the scripted control plane has received it.
     pub(super) fn repeat_lead(&mut self, node: usize) {
-        let (Plane::Script(script), Some(epoch)) = (&self.plane, self.leads(node)) else { return };
+        let (ControlPlane::Script(script), Some(epoch)) = (&self.plane, self.leads(node)) else { return };
         let known = script.leader.is_some_and(|(led, _)| led >= epoch);
         if !known && (self.now / super::TICK_MICROS).is_multiple_of(32) {
             let (store, boot) = (self.nodes[node].store_id.0, self.nodes[node].boot);
@@ -146,9 +150,11 @@ impl World {
         if self.nodes[node].boot != boot {
             return;
         }
-        self.look_around(node);
+        self.repeat_reports(node);
         let now = self.now;
-        let (Plane::Planner(planned), Some(up)) = (&self.plane, &mut self.nodes[node].up) else { return };
+        let (ControlPlane::Planner(planned), Some(up)) = (&self.plane, &mut self.nodes[node].up) else {
+            return;
+        };
         let beat = up.side.heartbeat(&planned.harness, now);
         self.after(BEAT_MICROS, Event::Beat { node, boot });
         let from = self.nodes[node].store_id;
@@ -173,15 +179,16 @@ impl World {
                     up.side.hears(from, &beat, now);
                 }
             }
-            (None, Plane::Planner(planned)) => planned.harness.hears(from, beat, now),
-            (None, Plane::Script(_)) => {}
+            (None, ControlPlane::Planner(planned)) => planned.harness.hears(from, beat, now),
+            (None, ControlPlane::Script(_)) => {}
         }
     }
 
-    /// Repeats the reports whose conditions still hold.
-    fn look_around(&mut self, node: usize) {
+    /// Repeats a node's reports to the control plane, such as an unreachable leader, while their conditions
+    /// still hold.
+    fn repeat_reports(&mut self, node: usize) {
         let now = self.now;
-        let Plane::Planner(planned) = &self.plane else { return };
+        let ControlPlane::Planner(planned) = &self.plane else { return };
         let learners = planned.harness.learners();
         let Some(up) = self.nodes[node].up.as_mut().filter(|up| now >= up.looked + LOOK_MICROS) else {
             return;
@@ -204,23 +211,24 @@ impl World {
     pub(super) fn control_turn(&mut self) {
         self.after(CONTROL_MICROS, Event::Control);
         match &mut self.plane {
-            Plane::Script(_) => self.script_turn(),
-            Plane::Planner(planned) => {
+            ControlPlane::Script(_) => self.script_turn(),
+            ControlPlane::Planner(planned) => {
                 planned.harness.decide(self.now);
-                self.tell_of_map();
+                self.deliver_cluster_map();
             }
         }
     }
 
-    /// Delivers the nomination and the list of learners to the manager, once for each run of its process.
-    fn tell_of_map(&mut self) {
-        let Plane::Planner(planned) = &self.plane else { return };
+    /// Delivers the latest nomination and the list of learners to the replica nominated to lead, once for
+    /// each run of its process.
+    fn deliver_cluster_map(&mut self) {
+        let ControlPlane::Planner(planned) = &self.plane else { return };
         let Some((epoch, manager, membership)) = planned.harness.nomination() else { return };
         let learners = planned.harness.learners();
         let Some(node) = self.index_of(manager).filter(|node| self.nodes[*node].up.is_some()) else { return };
         let boot = self.nodes[node].boot;
         let delay = self.dice.range(500, 20_000);
-        let Plane::Planner(planned) = &mut self.plane else { return };
+        let ControlPlane::Planner(planned) = &mut self.plane else { return };
         let mut inputs = Vec::new();
         if planned.nominated != Some((epoch, boot)) {
             planned.nominated = Some((epoch, boot));
@@ -234,7 +242,7 @@ impl World {
             planned.learners = news;
         }
         for input in inputs {
-            self.trace.line(self.now, || format!("the map tells {manager}: {input:?}"));
+            self.trace.line(self.now, || format!("the cluster map notifies {manager}: {input:?}"));
             self.after(delay, Event::Input { node, boot, input });
         }
     }
@@ -243,7 +251,7 @@ impl World {
         let up = self.nodes.iter().filter(|node| node.up.is_some() && node.paused_until <= self.now);
         let runs: Vec<(StoreId, u64)> = up.map(|node| (node.store_id, node.boot)).collect();
         let alive: Vec<StoreId> = runs.iter().map(|(store, _)| *store).collect();
-        let Plane::Script(script) = &mut self.plane else { return };
+        let ControlPlane::Script(script) = &mut self.plane else { return };
         let members = script.register.current().as_slice().to_vec();
         if script.is_due(self.now, &runs) {
             self.nominate(&members, &alive);
@@ -267,7 +275,7 @@ impl World {
     }
 
     fn begin_learning(&mut self, leader: usize, learner: StoreId) {
-        if let Plane::Script(script) = &mut self.plane {
+        if let ControlPlane::Script(script) = &mut self.plane {
             script.learner = Some(learner);
         }
         let boot = self.nodes[leader].boot;
@@ -279,23 +287,24 @@ impl World {
         self.nominate_after(members, alive, 500..20_000);
     }
 
-    /// Makes the script nominate one of `nodes`. Does nothing if the run uses the planner.
-    pub(super) fn name_one_of(&mut self, nodes: &[usize], micros: Range<u64>) {
-        let Plane::Script(script) = &self.plane else { return };
+    /// Makes the scripted control plane nominate one of `nodes`. Does nothing if the run uses the real
+    /// planner.
+    pub(super) fn nominate_one_of(&mut self, nodes: &[usize], micros: Range<u64>) {
+        let ControlPlane::Script(script) = &self.plane else { return };
         let members = script.register.current().as_slice().to_vec();
         let stores: Vec<StoreId> = nodes.iter().map(|node| self.nodes[*node].store_id).collect();
         self.nominate_after(&members, &stores, micros);
     }
 
     fn nominate_after(&mut self, members: &[StoreId], alive: &[StoreId], micros: Range<u64>) {
-        let Plane::Script(script) = &mut self.plane else { return };
+        let ControlPlane::Script(script) = &mut self.plane else { return };
         let named = script.nominate(self.now, members, alive, &mut self.dice);
         let Some((manager, epoch, membership)) = named else { return };
         self.trace.line(self.now, || {
-            format!("the control plane names {manager} manager of {epoch} with {:?}", membership.new)
+            format!("the control plane nominates {manager} as manager of {epoch} with {:?}", membership.new)
         });
         let Some(node) = self.index_of(manager) else { return };
-        // A node that is down receives the nomination in its next run.
+        // A node that is down learns that it was nominated as leader after its restart.
         let boot = self.nodes[node].boot + u64::from(self.nodes[node].up.is_none());
         let delay = self.dice.range(micros.start, micros.end);
         self.after(delay, Event::Input { node, boot, input: ReplicaInput::Nominate { epoch, membership } });

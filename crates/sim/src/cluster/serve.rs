@@ -7,7 +7,7 @@ use kvorum_sync::{Epoch, KeyState, OpId, ReadScope, ShortList, Token};
 
 use super::node::RunningNode;
 use super::{Event, World};
-use crate::client::{Asks, Later, Reply, Request, shown, with_record};
+use crate::client::{Asks, ClientEvent, Reply, Request, shown, with_record};
 use crate::plan::Mode;
 use crate::times::Evaluated;
 use crate::tree::{Key, Value, WriteSet as Puts};
@@ -16,20 +16,28 @@ pub(super) fn name(key: Key) -> Vec<u8> {
     format!("key:{key}").into_bytes()
 }
 
-/// Each value is stored like a large collection: its key names an element, and the next write of the key
-/// purges that element with a marker.
+/// Returns the offset within the group of the shard that holds `key`.
+fn shard_of(up: &RunningNode, key: Key) -> u16 {
+    (key % Key::from(up.member.group().shards.count)) as u16
+}
+
+/// Returns the tree key of the element that belongs to `value`, or of the key's purge marker if `value` is
+/// `None`. If the plan uses purges, each value is stored like a large collection: it has one element under a
+/// separate tree key, and the next write of `key` purges that element with a marker.
 fn collection_key(kind: u8, key: Key, value: Value) -> Vec<u8> {
     let incarnation = value.map(u64::to_be_bytes);
     [&[kind][..], &key.to_be_bytes(), incarnation.as_ref().map_or(&[], |bytes| bytes)].concat()
 }
 
-/// Read in place of a value whose element is missing. No client writes it, so the checkers reject it.
+/// The value that a read returns if the element that belongs to the stored value is missing. No client writes
+/// it, so the checkers reject it.
 const LOST_ELEMENT: u64 = u64::MAX;
 
-/// Returns the version and value of `key` as of `at` in the replica's tree, or `None` if the store cannot be
+/// Returns the version and value of `key` as of `at` in the tree of its shard, or `None` if the store cannot be
 /// read.
 pub(super) fn look(up: &RunningNode, key: Key, at: OpId) -> Option<(u64, Value)> {
-    let get = |key: &[u8]| up.member.tree().get(key, &View::at(at.version())).ok();
+    let tree = up.member.trees().get(shard_of(up, key))?;
+    let get = |key: &[u8]| tree.get(key, &View::at(at.version())).ok();
     let Some(found) = get(&name(key))? else { return Some((0, None)) };
     let bytes: Option<[u8; 8]> = found.value.as_ref().try_into().ok();
     let value = bytes.map(u64::from_le_bytes).filter(|_| found.is_value());
@@ -51,6 +59,18 @@ fn put(writes: &mut WriteSet, key: Key, value: Value, purges: bool) {
     if purges && value.is_some() {
         writes.put(&collection_key(PURGE_KEYS.covered, key, value), b"", plain);
     }
+}
+
+/// Encodes the part of `puts` that belongs to the first `shards` shards of the group.
+fn write_set(up: &RunningNode, puts: &Puts, shards: u16) -> WriteSet {
+    let mut writes = WriteSet::new();
+    if puts.clear {
+        (0..shards).for_each(|shard| writes.in_shard(shard).clear());
+    }
+    for &(key, value) in puts.puts.iter().filter(|(key, _)| shard_of(up, *key) < shards) {
+        put(writes.in_shard(shard_of(up, key)), key, value, up.purges);
+    }
+    writes
 }
 
 impl World {
@@ -85,10 +105,10 @@ impl World {
                 up.requests.insert(token, request);
                 self.step(node, ReplicaInput::FollowerRead { token, what, labelled: mode == Mode::Labelled });
             }
-            // The plans for whole replicas contain no list operations.
+            // Refuse list operations: the simulation of whole replicas never generates them.
             Asks::Push(_) | Asks::Pop => self.answer(&request, refused),
             _ if !up.member.leads() => {
-                if !self.passes_on(node, &request) {
+                if !self.forward_to_leader(node, &request) {
                     self.answer(&request, refused);
                 }
             }
@@ -99,8 +119,8 @@ impl World {
 
     /// Forwards a read from a follower to the leader, with the follower's confirmation. Returns whether it
     /// was forwarded.
-    fn passes_on(&mut self, node: usize, request: &Request) -> bool {
-        let Some(up) = self.nodes[node].up.as_ref().filter(|_| request.may_be_passed_on()) else {
+    fn forward_to_leader(&mut self, node: usize, request: &Request) -> bool {
+        let Some(up) = self.nodes[node].up.as_ref().filter(|_| request.may_be_forwarded()) else {
             return false;
         };
         let confirmation = up.member.confirmation();
@@ -110,7 +130,7 @@ impl World {
         };
         let request = Request { confirmation, ..request.clone() };
         let delay = Request::delay(&mut self.dice);
-        self.after(delay, Event::Client(Later::Asks { node: to, request }));
+        self.after(delay, Event::Client(ClientEvent::Asks { node: to, request }));
         true
     }
 
@@ -149,8 +169,8 @@ impl World {
         self.wait(node, token, (request, reply), &rests);
     }
 
-    /// Holds a reply without effects until the replica confirms it and the items that it observed are
-    /// committed.
+    /// Holds a reply that wrote nothing until the replica confirms that it is still the leader and the items
+    /// that the reply observed are committed.
     fn wait(&mut self, node: usize, token: Token, (mut request, reply): (Request, Reply), rests: &[OpId]) {
         if !self.driver_rules.waits_for_reads {
             self.answer(&request, reply);
@@ -186,13 +206,8 @@ impl World {
             }
             reads = ShortList::of(&rests);
         }
-        let mut writes = WriteSet::new();
         let puts = with_record(puts, request.id);
-        if puts.clear {
-            writes.clear();
-        }
-        puts.puts.into_iter().for_each(|(key, value)| put(&mut writes, key, value, up.purges));
-        self.propose(node, token, request, writes, reads);
+        self.propose(node, token, request, puts, reads);
     }
 
     fn propose(
@@ -200,7 +215,7 @@ impl World {
         node: usize,
         token: Token,
         mut request: Request,
-        writes: WriteSet,
+        puts: Puts,
         reads: ShortList<OpId>,
     ) {
         let (now, wall_ms) = (self.moment(node), self.wall_ms(node));
@@ -213,6 +228,8 @@ impl World {
         }
         let time_ms = up.member.time_ms(wall_ms);
         let (mut batch, mut out) = (Batch::new(), Outbox::default());
+        let shards = if self.driver_rules.writes_all_shards { self.plan.shards } else { 1 };
+        let writes = write_set(up, &puts, shards);
         let draft = Draft { token: Some(token), wall_ms, writes, reads };
         match up.member.propose(now, draft, &mut batch, &mut out) {
             Err(_) => {
@@ -223,6 +240,7 @@ impl World {
             Ok(op) => {
                 let wrong = self.times.proposed(op, Evaluated { time: time_ms, wall: wall_ms });
                 self.failure = self.failure.take().or(wrong);
+                self.proposed.insert(op, puts);
                 request.answer = Some(Reply::Done { version: op.version() });
                 up.requests.insert(token, request);
             }

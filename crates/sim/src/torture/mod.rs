@@ -30,7 +30,7 @@ use time::Stop;
 /// Returns a description of the failed request if the cluster does not respond within [`Settings::settle`].
 pub fn run(settings: Settings) -> Result<Report, String> {
     let torture = Torture {
-        watch: time::Watch::start(),
+        watch: time::Stopwatch::start(),
         stop: Stop::default(),
         value: AtomicU64::new(1),
         begun: AtomicU64::new(0),

@@ -4,7 +4,7 @@ use super::resp::{Client, Reply, RequestOutcome};
 use super::state::Torture;
 use super::time::Pause;
 use crate::dice::Dice;
-use crate::history::{Asked, NO_VERSION, Operation, Told};
+use crate::history::{ClientRequest, ClientResult, NO_VERSION, Operation};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -32,19 +32,20 @@ pub(super) fn run(torture: &Torture, number: usize, mut dice: Dice) {
         let key = (window * torture.settings.keys + dice.range(0, torture.settings.keys)) as u32;
         seen.retain(|old, _| *old >= key.saturating_sub(torture.settings.keys as u32));
         let asked = if dice.chance(0.5) {
-            Asked::Read
+            ClientRequest::Read
         } else {
             let expected = if dice.chance(0.3) { seen.get(&key).copied() } else { None };
-            Asked::Write { value: Some(torture.value.fetch_add(1, Relaxed)), expected }
+            ClientRequest::Write { value: Some(torture.value.fetch_add(1, Relaxed)), expected }
         };
         pause = match operation(torture, &mut client, number, key, asked) {
             Some(operation) => {
-                if let Told::Saw { version, .. } | Told::Done { version } | Told::Conflict { version } =
-                    operation.told
+                if let ClientResult::Saw { version, .. }
+                | ClientResult::Done { version }
+                | ClientResult::Conflict { version } = operation.told
                 {
                     seen.insert(key, version);
                 }
-                let is_known = operation.told != Told::Unknown;
+                let is_known = operation.told != ClientResult::Unknown;
                 history.push(operation);
                 if is_known { BETWEEN } else { AFTER_FAILURE }
             }
@@ -60,13 +61,13 @@ fn operation(
     client: &mut Client,
     number: usize,
     key: u32,
-    asked: Asked,
+    asked: ClientRequest,
 ) -> Option<Operation> {
     let name = name(torture, key);
     let call = torture.watch.now();
     let fate = match asked {
-        Asked::Read => client.call(&[b"GETV", name.as_bytes()]),
-        Asked::Write { value, expected } => {
+        ClientRequest::Read => client.call(&[b"GETV", name.as_bytes()]),
+        ClientRequest::Write { value, expected } => {
             let value = value.unwrap_or_default().to_string();
             let version = expected.unwrap_or(NO_VERSION).to_string();
             let words: [&[u8]; 5] =
@@ -79,24 +80,24 @@ fn operation(
     let told = match fate {
         RequestOutcome::Answered(reply) => told(asked, &reply)?,
         RequestOutcome::Refused(_) => return None,
-        RequestOutcome::Unknown(_) => Told::Unknown,
+        RequestOutcome::Unknown(_) => ClientResult::Unknown,
     };
     Some(Operation { client: number as u32, key, call, end, asked, told })
 }
 
 /// Interprets a reply. Returns `None` for an unexpected reply; the next read then reveals the state of the
 /// key.
-fn told(asked: Asked, reply: &Reply) -> Option<Told> {
+fn told(asked: ClientRequest, reply: &Reply) -> Option<ClientResult> {
     match (asked, reply) {
-        (Asked::Read, Reply::Array(parts)) => {
+        (ClientRequest::Read, Reply::Array(parts)) => {
             let (value, version) = (parts.first()?, parts.get(1)?.number()?);
             let value = if *value == Reply::Nil { None } else { Some(value.number()?) };
-            Some(Told::Saw { value, version })
+            Some(ClientResult::Saw { value, version })
         }
-        (Asked::Write { .. }, Reply::Error(text)) => {
-            Some(Told::Conflict { version: text.split_whitespace().nth(1)?.parse().ok()? })
+        (ClientRequest::Write { .. }, Reply::Error(text)) => {
+            Some(ClientResult::Conflict { version: text.split_whitespace().nth(1)?.parse().ok()? })
         }
-        (Asked::Write { .. }, reply) => Some(Told::Done { version: reply.number()? }),
+        (ClientRequest::Write { .. }, reply) => Some(ClientResult::Done { version: reply.number()? }),
         _ => None,
     }
 }
@@ -110,8 +111,8 @@ pub(super) fn read_all(torture: &Torture, deadline: u64) -> Result<(), String> {
         let mut client = torture.client(number);
         for key in &keys {
             last.push(loop {
-                let read = operation(torture, &mut client, usize::MAX, *key, Asked::Read);
-                if let Some(read) = read.filter(|read| read.told != Told::Unknown) {
+                let read = operation(torture, &mut client, usize::MAX, *key, ClientRequest::Read);
+                if let Some(read) = read.filter(|read| read.told != ClientResult::Unknown) {
                     break read;
                 }
                 if torture.watch.now() > deadline {
@@ -130,14 +131,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_tell_value_and_version() {
+    fn replies_are_parsed_into_value_and_version() {
         let bulk = |text: &str| Reply::Bulk(text.as_bytes().to_vec());
-        let write = Asked::Write { value: Some(7), expected: None };
+        let write = ClientRequest::Write { value: Some(7), expected: None };
         let read = |value| Reply::Array(vec![value, bulk("12"), bulk("stable")]);
-        assert_eq!(told(Asked::Read, &read(bulk("7"))), Some(Told::Saw { value: Some(7), version: 12 }));
-        assert_eq!(told(Asked::Read, &read(Reply::Nil)), Some(Told::Saw { value: None, version: 12 }));
-        assert_eq!(told(write, &bulk("13")), Some(Told::Done { version: 13 }));
-        assert_eq!(told(write, &Reply::Error("CONFLICT 14".into())), Some(Told::Conflict { version: 14 }));
-        assert_eq!(told(Asked::Read, &bulk("x")), None);
+        assert_eq!(
+            told(ClientRequest::Read, &read(bulk("7"))),
+            Some(ClientResult::Saw { value: Some(7), version: 12 })
+        );
+        assert_eq!(
+            told(ClientRequest::Read, &read(Reply::Nil)),
+            Some(ClientResult::Saw { value: None, version: 12 })
+        );
+        assert_eq!(told(write, &bulk("13")), Some(ClientResult::Done { version: 13 }));
+        assert_eq!(
+            told(write, &Reply::Error("CONFLICT 14".into())),
+            Some(ClientResult::Conflict { version: 14 })
+        );
+        assert_eq!(told(ClientRequest::Read, &bulk("x")), None);
     }
 }

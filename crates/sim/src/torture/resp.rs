@@ -11,7 +11,7 @@ const BULK_BYTES_MAX: usize = 1 << 20;
 const ARRAY_MAX: usize = 1024;
 const CONNECT_WITHIN: Duration = Duration::from_millis(500);
 
-/// A reply.
+/// A RESP2 reply from a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
     Simple(String),
@@ -101,7 +101,7 @@ impl Client {
 
     fn connect(&self) -> io::Result<BufReader<TcpStream>> {
         let node = self.nodes.get(self.at % self.nodes.len().max(1));
-        let node = node.ok_or_else(|| io::Error::other("no node is named"))?;
+        let node = node.ok_or_else(|| io::Error::other("no node address was given"))?;
         let stream = TcpStream::connect_timeout(node, CONNECT_WITHIN)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(self.timeout))?;
@@ -126,7 +126,7 @@ fn read(input: &mut impl BufRead) -> io::Result<Reply> {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let line = line.trim_end_matches("\r\n");
-    let broken = || io::Error::new(io::ErrorKind::InvalidData, format!("no RESP2 reply: {line:?}"));
+    let broken = || io::Error::new(io::ErrorKind::InvalidData, format!("not a RESP2 reply: {line:?}"));
     let (kind, rest) = line.split_at_checked(1).ok_or_else(broken)?;
     let length = |limit: usize| match rest.parse::<i64>() {
         Ok(-1) => Ok(None),

@@ -1,7 +1,7 @@
 //! The settings and shared state of a torture run, and the results that its clients collect.
 
 use super::resp::{Client, RequestOutcome};
-use super::time::{Stop, Watch};
+use super::time::{Stop, Stopwatch};
 use crate::history::Operation;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,9 +20,11 @@ pub struct Settings {
     pub settle: Duration,
     /// How long one request may take.
     pub timeout: Duration,
-    /// The number of clients of each kind: registers, ledgers, probes.
+    /// The number of clients of each kind: registers (which read and write shared keys), ledgers (which write
+    /// each key once) and probes (which measure how long writes are unavailable).
     pub clients: [usize; 3],
-    /// The number of keys that the register clients use at a time.
+    /// The number of keys that are in use at a time by the clients whose history is checked for
+    /// linearizability.
     pub keys: u64,
     /// The seed of the random number generator.
     pub seed: u64,
@@ -33,11 +35,11 @@ pub struct Settings {
 /// The state that all clients of a run share.
 pub(super) struct Torture {
     pub(super) settings: Settings,
-    pub(super) watch: Watch,
+    pub(super) watch: Stopwatch,
     pub(super) stop: Stop,
     /// The next value to write, so that every register write is unique.
     pub(super) value: AtomicU64,
-    /// The number of register operations started.
+    /// The number of operations started by the clients whose history is checked for linearizability.
     pub(super) begun: AtomicU64,
     pub(super) tally: Mutex<Tally>,
 }
@@ -49,7 +51,8 @@ pub(super) struct Tally {
     /// The number of failed requests for each error code or cause.
     pub(super) failures: BTreeMap<String, u64>,
     pub(super) acknowledged: u64,
-    /// Keys and values of acknowledged ledger writes.
+    /// The keys and values of the acknowledged writes to write-once keys, all of which must be present at the
+    /// end of the run.
     pub(super) ledger: Vec<(String, u64)>,
     pub(super) gaps: Vec<Gap>,
 }
@@ -77,7 +80,8 @@ impl Torture {
     }
 }
 
-/// A time without an acknowledged write of one probe, in microseconds.
+/// A period in which a probe client, which writes one key repeatedly, got no acknowledgement. Times are in
+/// microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Gap {
     pub(super) probe: usize,

@@ -4,17 +4,18 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 /// A clock that counts the microseconds since the start of the run.
-pub(super) struct Watch {
+pub(super) struct Stopwatch {
     begun: Instant,
-    /// The wall-clock time of the start, with which a fault injector can match its faults to the gaps.
+    /// The wall-clock time at which the run started, so that a fault injector can match its faults to the
+    /// reported periods of unavailability.
     begun_unix_ms: u64,
 }
 
-impl Watch {
+impl Stopwatch {
     #[expect(clippy::disallowed_methods, reason = "histories of real nodes are ordered by real time")]
-    pub(super) fn start() -> Watch {
+    pub(super) fn start() -> Stopwatch {
         let unix = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        Watch { begun: Instant::now(), begun_unix_ms: unix.as_millis() as u64 }
+        Stopwatch { begun: Instant::now(), begun_unix_ms: unix.as_millis() as u64 }
     }
 
     pub(super) fn now(&self) -> u64 {

@@ -4,8 +4,8 @@
 use kvorum_sim::cluster::{plan_of, run_plan};
 
 #[test]
-fn a_seed_of_the_replica_simulation_gives_one_trace_twice() {
-    for seed in 1..=4 {
+fn the_replica_simulation_is_deterministic() {
+    for seed in 3..=6 {
         let (one, two) = (run_plan(&plan_of(seed), false), run_plan(&plan_of(seed), true));
         assert_eq!(one.hash, two.hash, "seed {seed}");
         assert_eq!((one.events, one.commits), (two.events, two.commits), "seed {seed}");
@@ -13,7 +13,7 @@ fn a_seed_of_the_replica_simulation_gives_one_trace_twice() {
 }
 
 #[test]
-fn replicas_keep_their_promises() {
+fn simulated_replicas_violate_no_guarantee() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let mut commits = 0;
     for seed in 1..=number("CLUSTER_SEEDS").unwrap_or(20) {

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use kvorum_replica::{ReplicaConfig, ReplicaRule};
 use kvorum_sim::cluster::{self, DriverRules};
-use kvorum_sim::plan::Plan;
+use kvorum_sim::plan::{OperationKind, Plan};
 use kvorum_sim::run::{config_of, run, run_with};
 use kvorum_sync::{Mutations, Rule};
 
@@ -101,7 +101,7 @@ rules! {
     checkpoint_over_hole: AppliedStopsAtGap;
     commit_on_minority: Majority;
     delta_after_tombstone_gc: DeltaAboveGcFloor;
-    failed_setnx_rests_on_cancelled_write: ReadAfterRests;
+    failed_setnx_depends_on_cancelled_write: ReadAfterDependencies;
     quarantine_needs_majority: QuarantineNeedsMajority;
     frozen_basis: FrozenBasis;
     highest_checkpoint: HighestApplied;
@@ -114,39 +114,56 @@ rules! {
     piece_of_this_transfer: PieceOfThisTransfer at 182;
     power_cycle_in_written: CutLogRebuilds at 109;
     promise_deposes: PromiseDeposes;
-    promise_overtakes_queued_write: PromiseBehindWrites;
+    promise_overtakes_queued_write: PromiseAfterWrites;
     promise_saved_after_answer: PromiseFirst;
-    rebuilding_counts_not: RebuildingCountsNot at 85;
+    rebuilding_does_not_count: RebuildingDoesNotCount at 85;
     retract_at_adoption: RetractAtAdoption;
     shipped_table_contains_pending: TransferCeiling;
     time_falls_between_items: TimeNeverFalls;
     time_of_a_wrong_clock_stays: TimeFollowsClock;
 }
 
-// Rules of a replica on the real engine.
+// Each of these tests disables one rule of a replica on the real engine, and checks that the simulation
+// detects the resulting failure.
 member_rules! {
     adopted_values: AdoptValues;
-    answer_before_durable: AnswerAfterDurable at 163;
-    deposed_clients_told_early: DeposedClientsWait;
-    pending_read_waits_not: PendingUntilCommitted;
+    answer_before_durable: AnswerAfterDurable at 219;
+    deposed_clients_answered_early: DeposedClientsWait;
+    pending_read_does_not_wait: PendingUntilCommitted;
     retracted_by_name_only: RetractValues;
+    retraction_omits_a_tree: RetractInAllTrees;
     tail_forgotten_at_open: TailFromNotes;
     time_falls: TimeNeverFalls;
+    transfer_omits_a_tree: TransferAllTrees;
 }
 
-// Rules of the core within such a replica.
+// Checks that the simulation of whole replicas detects a shard that keeps its time after a wrong clock is
+// corrected.
 #[test]
-fn members_keep_the_time_of_a_wrong_clock() {
+fn keeping_the_time_of_a_wrong_clock_is_caught() {
     caught_in_cluster("TimeFollowsClock off", None, |config, _| {
         config.core.mutations = config.core.mutations.without(Rule::TimeFollowsClock);
     });
 }
 
-/// Regression: the source of a transfer restarted and served it from scratch as a delta. The receiver
-/// accepted piece 0 of the items and piece 1 of the delta, and kept an old value permanently. Few seeds
-/// trigger this.
+/// Checks that the simulation detects a write of two keys that reaches only some of its shards. All replicas
+/// lack the same part, so comparing them reveals nothing and the atomicity check must catch it.
 #[test]
-fn members_mix_the_pieces_of_two_servings() {
+fn a_partly_visible_write_is_caught() {
+    let mut plan = cluster::plan_of(5);
+    assert!(plan.shards > 1);
+    plan.deeds.retain(|deed| deed.deed == OperationKind::Pair);
+    assert_eq!(cluster::run_plan(&plan, false).failure, None);
+    let driver_rules = DriverRules { writes_all_shards: false, ..DriverRules::default() };
+    let failure = cluster::run_with(&plan, cluster::config_of(&plan), driver_rules, false).failure;
+    assert!(failure.as_ref().is_some_and(|failure| failure.starts_with("atomicity")), "{failure:?}");
+}
+
+/// Regression: the source of a transfer restarted, and served the same transfer again from scratch, now as a
+/// delta instead of single items. The receiver accepted piece 0 of the first attempt and piece 1 of the
+/// second, missed the data between them, and kept an old value permanently. Few seeds trigger this.
+#[test]
+fn mixing_the_pieces_of_two_servings_is_caught() {
     let plan = Plan { purges: false, ..cluster::plan_of(5043) };
     assert_eq!(cluster::run_plan(&plan, false).failure, None);
     let mut config = cluster::config_of(&plan);
@@ -155,10 +172,11 @@ fn members_mix_the_pieces_of_two_servings() {
     assert!(failure.is_some_and(|failure| failure.starts_with("one prefix")));
 }
 
-// Rules of the node that drives the replica.
+// Each of these tests disables one rule of the node that drives the replica, and checks that the simulation
+// detects the resulting failure.
 driver_rules! {
-    durable_told_too_early: syncs_before_durable;
-    lost_batch_not_told: reports_lost_batch at 1801;
+    durability_reported_too_early: syncs_before_durable;
+    lost_batch_not_reported: reports_lost_batch at 1801;
     read_answered_unconfirmed: waits_for_reads;
     follower_reads_own_view: reads_named_view;
 }

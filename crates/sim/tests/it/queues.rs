@@ -11,7 +11,7 @@ use kvorum_sync::{Mutations, Rule};
 const SEEDS_MAX: u64 = 300;
 
 #[test]
-fn a_queue_loses_nothing_and_gives_nothing_twice() {
+fn a_queue_neither_loses_nor_duplicates_elements() {
     let seeds = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(60);
     let (mut operations, mut epochs) = (0, 0);
     for seed in 1..=seeds {

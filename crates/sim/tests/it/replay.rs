@@ -4,7 +4,7 @@ use kvorum_sim::plan::Plan;
 use kvorum_sim::run::run;
 
 #[test]
-fn a_seed_gives_one_trace_twice() {
+fn the_core_simulation_is_deterministic() {
     for seed in 1..=12 {
         let (one, two) = (run(&Plan::of(seed), false), run(&Plan::of(seed), true));
         assert_eq!(one.hash, two.hash, "seed {seed}");
@@ -17,7 +17,7 @@ fn a_seed_gives_one_trace_twice() {
 }
 
 #[test]
-fn seeds_differ() {
+fn different_seeds_give_different_traces() {
     let hashes: std::collections::BTreeSet<u64> =
         (1..=12).map(|seed| run(&Plan::of(seed), false).hash).collect();
     assert_eq!(hashes.len(), 12);

@@ -1,5 +1,5 @@
-//! Checks over many seeds that the core, with all rules enabled, violates no guarantee. `SEEDS=from..to` sets
-//! the range, and `SEED=n` replays one seed.
+//! Checks over many seeds that the replication state machine (`kvorum-sync`), with all protocol rules
+//! enabled, violates no guarantee. `SEEDS=from..to` sets the range, and `SEED=n` replays one seed.
 
 use kvorum_sim::plan::Plan;
 use kvorum_sim::run::run;
@@ -25,17 +25,18 @@ fn seeds() -> std::ops::Range<u64> {
 const ONCE_BROKEN: [u64; 2] = [740, 1409];
 
 #[test]
-fn seeds_that_once_failed_keep_their_promises() {
+fn seeds_that_once_failed_now_pass() {
     for seed in ONCE_BROKEN {
         assert_eq!(run(&Plan::of(seed), false).failure, None, "seed {seed}");
     }
 }
 
-/// Regression for three bugs. A leader resent items whose values its tree had already purged. A pong counted
-/// as progress and indefinitely delayed resending a lost commit index. A transfer whose target no source
-/// could serve was retried forever, although the leader offered a newer target.
+/// Regression test for three bugs. A leader resent log items whose values its tree had already purged. A
+/// follower's `Pong` message counted as progress and indefinitely delayed resending a lost commit index. A
+/// catch-up transfer up to an index that no replica could serve was retried forever, although the leader
+/// offered a newer index.
 #[test]
-fn the_sound_core_keeps_its_promises() {
+fn the_core_with_all_rules_violates_no_guarantee() {
     let (mut commits, mut epochs) = (0, 0);
     for seed in seeds() {
         let outcome = run(&Plan::of(seed), false);

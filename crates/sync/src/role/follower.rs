@@ -1,4 +1,4 @@
-//! The follower role: storing items, accepting commit indexes and replying to gathers.
+//! The follower role: storing items, accepting commit indexes, and reporting the log tail to a leader-elect.
 
 use crate::core::Core;
 use crate::durable::Record;
@@ -13,19 +13,22 @@ use crate::types::{Epoch, OpId, Promise, RecordId, ReplicaState, StoreId};
 /// The approximate maximum number of missing items that a follower requests at a time.
 const MISSING_ITEMS_MAX: u64 = 1024;
 
-/// The response to a requested promise.
+/// A member's decision when a leader-elect asks it to promise a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum PromiseVerdict {
-    /// The epoch is higher than the current promise, so make the new promise.
+    /// The leader-elect's epoch is higher than the one that this member has promised to follow, so the member
+    /// promises the new one.
     New,
-    /// The same promise was already made, so reply again.
+    /// The member has already promised to follow this leader-elect in this epoch, so it only repeats its
+    /// reply.
     Again,
-    /// The member has promised a higher epoch, or another manager of the same epoch.
+    /// The member has promised to follow a higher epoch, or another leader-elect of the same epoch.
     Refuse,
 }
 
 impl Core {
-    /// Compares a requested promise with the current one.
+    /// Decides whether this member may promise to follow a leader-elect, by comparing the requested promise
+    /// with its current one.
     pub(crate) fn asked_promise(&self, promise: Promise) -> PromiseVerdict {
         if promise.epoch > self.promise.epoch {
             return PromiseVerdict::New;
@@ -39,8 +42,8 @@ impl Core {
         out.send(to, Message::Refused { epoch, promised: self.promise.epoch });
     }
 
-    /// Builds the reply to a gather from the local log. It may be sent only when the promise and all earlier
-    /// records are durable.
+    /// Builds the reply that reports this member's promise and log tail to a leader-elect. It may be sent
+    /// only when the promise and all earlier records are durable.
     pub(crate) fn promised(&self, promise: Promise) -> Promised {
         Promised {
             promise,
@@ -53,8 +56,9 @@ impl Core {
 
     pub(crate) fn answer_gather(&self, from: StoreId, gather: &Gather, out: &mut Effects) {
         let mut answer = self.promised(gather.promise);
-        if !self.config.holds(Rule::PromiseBehindWrites) {
-            // With the rule disabled, the reply overtakes writes that are still queued and omits them.
+        if !self.config.holds(Rule::PromiseAfterWrites) {
+            // With `Rule::PromiseAfterWrites` disabled, the reply overtakes the writes that are still queued,
+            // and omits them from the reported log tail.
             answer.tail.retain(|item| {
                 item.op.epoch() != self.log.epoch
                     || self.log.slot(item.op.serial()).is_some_and(|slot| slot.is(DURABLE))
@@ -62,7 +66,7 @@ impl Core {
             out.send(from, Message::Promised(Box::new(answer)));
             return;
         }
-        self.send_behind(from, Message::Promised(Box::new(answer)), self.promise_record, out);
+        self.send_when_durable(from, Message::Promised(Box::new(answer)), self.promise_record, out);
     }
 
     /// Stores an item received from the leader.
@@ -136,7 +140,7 @@ impl Core {
 
     /// Sends a `Hello` once all records so far are durable.
     pub(crate) fn say_hello(&self, to: StoreId, out: &mut Effects) {
-        self.send_behind(to, self.hello(), self.records.last(), out);
+        self.send_when_durable(to, self.hello(), self.records.last(), out);
     }
 
     /// Returns the serials missing up to `target`, as inclusive ranges.

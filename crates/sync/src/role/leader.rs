@@ -17,7 +17,8 @@ use crate::records::Pending;
 use crate::role::progress::{Progress, ProgressState};
 use crate::types::{Digest, Moment, OpId, Promise, StoreId};
 
-/// The flag for a slot that is in another slot's list of waiters.
+/// The flag for a log slot whose item waits for one of its dependencies to commit, and is in that item's list
+/// of waiters.
 pub(crate) const WAITING: u8 = 8;
 
 /// The replicas that store an item durably.
@@ -39,23 +40,24 @@ pub(crate) struct Leader {
     pub(crate) me: usize,
     pub(crate) voters: u32,
     pub(crate) need: u32,
-    /// The next serial.
+    /// The serial number that the next proposed item will get.
     pub(crate) next: u64,
     /// Serials up to this one are committed.
     pub(crate) committed: u64,
-    /// The highest committed serial. It is above `committed` while items commit out of order across lanes.
+    /// The highest committed serial. It is above `committed` while items, which travel over several
+    /// connections, commit out of order.
     pub(crate) highest: u64,
     pub(crate) commit_digest: Digest,
-    /// The time of the last item.
+    /// The timestamp of the newest log item, in milliseconds of the shard's time.
     pub(crate) time: u64,
     pub(crate) index: KeyIndex,
     pub(crate) reads: Reads,
     pub(crate) digests: Digests,
     pub(crate) wants_capacity: bool,
     pub(crate) draining: Option<StepDown>,
-    /// The commit index last sent in a separate message. `told_at` is the time of sending.
-    pub(crate) told_commit: OpId,
-    pub(crate) told_at: Moment,
+    /// The commit index last sent in a separate message. `announced_at` is the time of sending.
+    pub(crate) announced_commit: OpId,
+    pub(crate) announced_at: Moment,
     /// The time at which the commit index last advanced, or at which the first item after an idle period was
     /// proposed.
     pub(crate) moved: Moment,
@@ -81,8 +83,8 @@ impl Leader {
             digests: Digests::default(),
             wants_capacity: false,
             draining: None,
-            told_commit: OpId::ZERO,
-            told_at: Moment::default(),
+            announced_commit: OpId::ZERO,
+            announced_at: Moment::default(),
             moved: now,
             work: Vec::new(),
         };
@@ -108,8 +110,8 @@ impl Leader {
 
     pub(crate) fn set_learners(&mut self, learners: &Members, now: Moment) {
         let voters = &self.membership.new;
-        // The bit of a removed learner is not reused within an epoch, so that its acknowledgements are never
-        // attributed to another member.
+        // A removed learner keeps its bit in the acknowledgement masks for the rest of the epoch, so that its
+        // acknowledgements are never attributed to another member.
         for peer in &mut self.peers {
             peer.dropped = !peer.voter && !learners.contains(peer.id);
         }
@@ -199,7 +201,7 @@ impl Leader {
     }
 
     /// Returns whether a majority that includes this replica has room for one more item. If so, followers
-    /// with full windows are demoted to catch-up.
+    /// that have reached the limit of unacknowledged items are demoted to catch-up.
     fn reserve_capacity(&mut self, core: &Core) -> bool {
         let window = core.config.window_items as u64;
         let in_flight = |acked: u64| self.next - 1 - acked.min(self.next - 1);
@@ -237,8 +239,7 @@ impl Leader {
         let acks =
             if op.epoch() == epoch { core.log.slot(op.serial()).map_or(0, |slot| slot.acks) } else { 0 };
         let holds = |position: usize, peer: &Progress| {
-            // A replica in this epoch has adopted its basis, so it has every committed item of the earlier
-            // epochs.
+            // A replica that has adopted this epoch has every committed item of the earlier epochs.
             let stands = matches!(
                 peer.state,
                 ProgressState::Streaming | ProgressState::Lagging | ProgressState::Resuming { .. }
@@ -365,8 +366,8 @@ impl Leader {
             match peer.state {
                 _ if position == self.me || peer.dropped => {}
                 ProgressState::Streaming => upto = upto.min(peer.acked),
-                // Keep the items after the target of a member that is catching up, as long as they fit in the
-                // window.
+                // For a member that is catching up, keep the items after the target of its transfer, as long
+                // as they fit in the window of items in flight.
                 ProgressState::Resuming { upto: target } if core.log.len() < window => {
                     upto = upto.min(target);
                 }

@@ -1,4 +1,5 @@
-//! The manager role: gathering promises, freezing the basis, and having a majority adopt the epoch.
+//! The manager (leader-elect) role: collecting promises and log tails, fixing the epoch's initial log (the
+//! basis), and having a majority adopt it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,8 @@ pub(crate) struct Manager {
     pub(crate) promise: Promise,
     pub(crate) membership: Membership,
     answers: BTreeMap<StoreId, Promised>,
-    /// The basis, which is frozen before the first adopt message is sent, including the manager's own.
+    /// The new epoch's initial log, which is fixed before any member, including this one, is asked to adopt
+    /// it.
     pub(crate) basis: Option<Basis>,
     /// The replicas that have adopted the epoch and count in majorities.
     pub(crate) adopted: BTreeSet<StoreId>,
@@ -25,7 +27,8 @@ pub(crate) struct Manager {
 }
 
 impl Manager {
-    /// Starts gathering promises. The manager's own reply is added when its promise is durable.
+    /// Starts collecting the members' promises and log tails. This replica's own reply is added when its
+    /// promise is durable.
     pub(crate) fn begin(core: &Core, now: Moment, membership: Membership, out: &mut Effects) -> Manager {
         let manager = Manager {
             promise: core.promise,
@@ -49,11 +52,11 @@ impl Manager {
         }
     }
 
-    /// Records a member's promise and tail. Returns true if this froze the basis or, with `Rule::FrozenBasis`
-    /// disabled, recomputed it.
+    /// Records a member's promise and log tail. Returns true if this fixed the epoch's initial log (the
+    /// basis) or, with `Rule::FrozenBasis` disabled, recomputed it.
     pub(crate) fn promised(&mut self, core: &Core, now: Moment, from: StoreId, answer: Promised) -> bool {
-        let counts =
-            answer.replica_state == ReplicaState::Complete || !core.config.holds(Rule::RebuildingCountsNot);
+        let counts = answer.replica_state == ReplicaState::Complete
+            || !core.config.holds(Rule::RebuildingDoesNotCount);
         let late = self.basis.is_some() && core.config.holds(Rule::FrozenBasis);
         if answer.promise != self.promise || !self.membership.old.contains(from) || !counts || late {
             return false;
@@ -62,8 +65,8 @@ impl Manager {
         self.freeze(core, now)
     }
 
-    /// Freezes the basis once all members have replied, or a majority has and the grace period is over.
-    /// Returns true if this call froze it.
+    /// Fixes the epoch's initial log (the basis) once all members have replied, or a majority has and the
+    /// grace period is over. Returns true if this call fixed it.
     pub(crate) fn freeze(&mut self, core: &Core, now: Moment) -> bool {
         if self.basis.is_some() && core.config.holds(Rule::FrozenBasis) {
             return false;
@@ -77,7 +80,8 @@ impl Manager {
         true
     }
 
-    /// Returns the adopt message for the epoch, or `None` if the basis is not frozen yet.
+    /// Returns the message that asks a member to adopt the epoch, or `None` if the epoch's initial log is not
+    /// fixed yet.
     pub(crate) fn adopt_message(&self) -> Option<Adopt> {
         let basis = self.basis.as_ref()?;
         Some(Adopt {
@@ -104,7 +108,7 @@ impl Manager {
     /// this one, has adopted it.
     pub(crate) fn adopted(&mut self, core: &Core, from: StoreId, replica_state: ReplicaState) -> bool {
         if self.membership.new.contains(from)
-            && (replica_state == ReplicaState::Complete || !core.config.holds(Rule::RebuildingCountsNot))
+            && (replica_state == ReplicaState::Complete || !core.config.holds(Rule::RebuildingDoesNotCount))
         {
             self.adopted.insert(from);
         }

@@ -15,13 +15,14 @@ const RESEND_ITEMS_MAX: u64 = 256;
 pub(crate) enum ProgressState {
     /// The member's state is unknown until it sends a `Hello`.
     Unknown,
-    /// The member was sent an adopt message.
+    /// The member has been asked to adopt the leader's epoch.
     Adopting,
-    /// The member was demoted to catch-up because its window was full.
+    /// The member has too many unacknowledged log items, so the leader has stopped streaming to it until it
+    /// catches up.
     Lagging,
     /// The member is fetching the committed data up to a target.
     Resuming {
-        /// The serial of the target.
+        /// The serial number of the log item up to which the member is fetching committed data.
         upto: u64,
     },
     /// The member receives items as they are proposed.
@@ -72,14 +73,15 @@ impl Leader {
         ShortList::of(&sources)
     }
 
-    /// Builds the adopt message for a member that joins the epoch late. The whole basis is committed by now,
-    /// so the message lists no items above S.
+    /// Builds the adopt message for a member that joins the epoch late. All items that the epoch started with
+    /// are committed by now, so the message lists no items above the leader's applied index.
     pub(crate) fn adopt_message(&self, core: &Core, to: StoreId) -> Message {
         let applied = core.log.applied;
         Message::Adopt(Box::new(Adopt {
             promise: self.promise,
-            // S was reached in this epoch, which may have skipped items below S that members of the basis
-            // epoch still hold. So no item counts as committed by its position.
+            // The applied index was reached in this epoch, which may have skipped lower items that members of
+            // an earlier epoch still hold. So the member must not assume that its own items below that index
+            // are committed.
             basis_epoch: self.promise.epoch,
             applied,
             basis: Vec::new(),
@@ -89,8 +91,8 @@ impl Leader {
         }))
     }
 
-    /// Returns the op id of the last item, which is the end of the basis until something is proposed in this
-    /// epoch.
+    /// Returns the op id of the last item. Until something is proposed in this epoch, that is the last item
+    /// inherited from earlier epochs.
     fn head(&self, core: &Core) -> OpId {
         if self.next > 1 { OpId::new(self.promise.epoch, self.next - 1) } else { core.log.basis_end }
     }
@@ -174,7 +176,14 @@ impl Leader {
             self.send_commit_index(core, position, out);
         } else {
             let applied = core.log.applied;
-            self.peers[position].state = ProgressState::Resuming { upto: applied.op.serial() };
+            let upto = match self.peers[position].state {
+                // The member reports its state regularly while a transfer runs, and keeps that transfer's
+                // target. The items after that target must stay, or it would need one transfer after another.
+                ProgressState::Resuming { upto } if self.reaches(core, upto) => upto,
+                _ if applied.op.epoch() == self.promise.epoch => applied.op.serial(),
+                _ => 0,
+            };
+            self.peers[position].state = ProgressState::Resuming { upto };
             let sources = self.sources(core, id, applied.op);
             out.send(id, Message::Resume { epoch: self.promise.epoch, upto: applied, sources });
         }
@@ -253,12 +262,12 @@ impl Leader {
         // index at no cost.
         let is_settled =
             self.next == self.committed + 1 && now.micros_since(self.moved) >= core.config.settled_micros;
-        let is_due = is_settled || now.micros_since(self.told_at) >= core.config.commit_index_micros;
-        let news = commit_index != self.told_commit && is_due;
+        let is_due = is_settled || now.micros_since(self.announced_at) >= core.config.commit_index_micros;
+        let news = commit_index != self.announced_commit && is_due;
         if news {
-            self.told_at = now;
-            self.digests.told(commit_index, self.commit_digest);
-            self.told_commit = commit_index;
+            self.announced_at = now;
+            self.digests.announced(commit_index, self.commit_digest);
+            self.announced_commit = commit_index;
         }
         for position in 0..self.peers.len() {
             if position != self.me && !self.peers[position].dropped && self.peers[position].reachable {
@@ -351,8 +360,19 @@ impl Leader {
         if position == self.me { 0 } else { last - self.peers[position].acked.min(last) }
     }
 
-    /// Returns the lowest applied index among the members that receive items, which tombstone floors may
-    /// follow.
+    /// Returns the lowest target of a member's catch-up transfer whose later items can still be resent.
+    pub(crate) fn lowest_target(&self, core: &Core) -> Option<OpId> {
+        let target = |peer: &Progress| match peer.state {
+            ProgressState::Resuming { upto } if !peer.dropped && self.reaches(core, upto) => {
+                Some(OpId::new(self.promise.epoch, upto))
+            }
+            _ => None,
+        };
+        self.peers.iter().filter_map(target).min()
+    }
+
+    /// Returns the lowest applied index among the members that receive items. Tombstones up to that index may
+    /// be purged, because all these members have them.
     pub(crate) fn slowest(&self, own: Applied) -> OpId {
         let fed =
             self.peers.iter().enumerate().filter(|(position, peer)| *position != self.me && !peer.dropped);

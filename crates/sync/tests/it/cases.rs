@@ -2,10 +2,10 @@
 //! each must produce.
 //!
 //! ```text
-//! # words for the reader
+//! # a comment
 //! = promise 1/1/1 epoch 1 tail 1.1 1.2     a replica s1 with that durable state (empty: a new store)
 //! > from 2 ack 1 1-2                       an input
-//! committed 1.1-1.2                        the effects that it must have, one on each line
+//! committed 1.1-1.2                        the expected effects, one per line
 //! ```
 //!
 //! `UPDATE=1 cargo test -p kvorum-sync cases` writes the actual output into the files, where it can be
@@ -165,7 +165,7 @@ fn input(line: &str, last: RecordId) -> Input {
             Input::Propose(Proposal { token, time, keys, reads, digest: Digest(1) })
         }
         "read" => {
-            Input::Read { token: Token(words.number()), rests_on: ShortList::of(&words.ops("rests-on")) }
+            Input::Read { token: Token(words.number()), depends_on: ShortList::of(&words.ops("rests-on")) }
         }
         "follower-read" => {
             let token = Token(words.number());
@@ -312,10 +312,18 @@ fn data_message(kind: &str, words: &mut Words<'_>) -> Message {
         }
         "gives" => {
             let (transfer, epoch, number) = (own_transfer(words.number()), words.epoch(), words.number());
-            let way = if words.has("delta") { TransferKind::Delta } else { TransferKind::Items };
+            let transfer_kind = if words.has("delta") { TransferKind::Delta } else { TransferKind::Items };
             let items = words.ops("items");
             let end = words.words.peek().is_some().then(|| words.ops("end"));
-            Message::Piece(Box::new(Piece { transfer, epoch, number, way, items, cursor: [].into(), end }))
+            Message::Piece(Box::new(Piece {
+                transfer,
+                epoch,
+                number,
+                transfer_kind,
+                items,
+                cursor: [].into(),
+                end,
+            }))
         }
         "can't" => Message::CannotServe { transfer: own_transfer(words.number()) },
         "asks" => {
@@ -406,7 +414,7 @@ macro_rules! cases {
 cases!(gather basis adoption write applied catch_up reads membership);
 
 #[test]
-fn every_case_file_is_played() {
+fn every_case_file_has_a_test() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
     let mut files: Vec<String> = std::fs::read_dir(folder)
         .unwrap()

@@ -62,12 +62,12 @@ pub(crate) struct Member {
     pub(crate) syncs: bool,
     /// The versions whose values are durable in the tree.
     pub(crate) tree: BTreeSet<OpId>,
-    /// The data attached to received pieces.
+    /// The versions that each received piece of a data transfer carries, by transfer id and piece number.
     pieces: BTreeMap<(TransferId, u64), Vec<OpId>>,
     pub(crate) committed: BTreeSet<OpId>,
     pub(crate) settled: BTreeMap<OpId, Outcome>,
     /// The effects that this driver does not handle itself, kept for the test to inspect.
-    pub(crate) told: Vec<Effect>,
+    pub(crate) reported: Vec<Effect>,
 }
 
 pub(crate) struct Group {
@@ -108,7 +108,7 @@ impl Group {
             pieces: BTreeMap::new(),
             committed: BTreeSet::new(),
             settled: BTreeMap::new(),
-            told: Vec::new(),
+            reported: Vec::new(),
         };
         self.members.insert(store(number), member);
         self.start(number);
@@ -209,7 +209,7 @@ impl Group {
                     }
                     next.push(Input::Ingested { transfer, number });
                 }
-                told => member.told.push(told),
+                reported => member.reported.push(reported),
             }
         }
         self.effects = effects;
@@ -317,8 +317,8 @@ impl Group {
         self.role(number) == RoleName::Leader
     }
 
-    pub(crate) fn told(&mut self, number: u64) -> Vec<String> {
-        std::mem::take(&mut self.member(number).told).iter().map(ToString::to_string).collect()
+    pub(crate) fn reported(&mut self, number: u64) -> Vec<String> {
+        std::mem::take(&mut self.member(number).reported).iter().map(ToString::to_string).collect()
     }
 
     /// Returns a settled group of three members in which member 1 leads epoch 1.

@@ -17,11 +17,12 @@ struct Moves {
 }
 
 impl Moves {
-    /// Passes the managers' reports to the register. This is called at random times, so reports may be late.
+    /// Reports each new leader's epoch to the simulated control plane. This is called at random times, so
+    /// reports may be late.
     fn reports(&mut self) {
         for number in 1..=STORES {
-            let told = std::mem::take(&mut self.group.member(number).told);
-            for effect in told {
+            let reported = std::mem::take(&mut self.group.member(number).reported);
+            for effect in reported {
                 if let Effect::Lead { epoch } = effect {
                     self.register.led(epoch);
                 }
@@ -29,7 +30,7 @@ impl Moves {
         }
     }
 
-    /// Nominates a manager from the new member list, which differs from the current one by one member if
+    /// Nominates a leader from the new member list, which differs from the current one by one member if
     /// `change` is true.
     fn nominate(&mut self, change: bool) {
         let mut list: BTreeSet<StoreId> = self.register.current().as_slice().iter().copied().collect();

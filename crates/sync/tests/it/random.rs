@@ -12,7 +12,7 @@ pub(crate) struct Dice(pub(crate) u64);
 
 impl Dice {
     pub(crate) fn below(&mut self, limit: usize) -> usize {
-        // splitmix64
+        // Generate the next random number with the SplitMix64 algorithm.
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -58,7 +58,7 @@ pub(crate) fn propose(group: &mut Group, dice: &mut Dice) {
         };
         group.propose(number, &reads);
         if dice.below(4) == 0 {
-            group.input(number, Input::Read { token: Token(1), rests_on: ShortList::of(&reads) });
+            group.input(number, Input::Read { token: Token(1), depends_on: ShortList::of(&reads) });
         }
     }
 }
@@ -129,19 +129,19 @@ fn judge(group: &Group) -> Result<(), String> {
     for member in group.members.values() {
         for (op, outcome) in &member.settled {
             let stands = group.members[&kvorum_sync::StoreId(1)].tree.contains(op);
-            let told = match outcome {
+            let reported = match outcome {
                 Outcome::Kept => stands,
                 Outcome::Cancelled => !stands,
                 Outcome::Unknown => true,
             };
-            if !told {
+            if !reported {
                 return Err(format!("{op} was told as {outcome:?} and is not"));
             }
         }
     }
     let differ =
         |effect: &Effect| matches!(effect, Effect::Alarm(Alarm::Digests(_) | Alarm::Quarantined(..)));
-    if group.members.values().any(|member| member.told.iter().any(differ)) {
+    if group.members.values().any(|member| member.reported.iter().any(differ)) {
         return Err("digests differed on the way".to_owned());
     }
     let digests: Vec<_> = (1..=3).map(|number| group.replica(number).applied().digest).collect();
@@ -163,11 +163,11 @@ pub(crate) fn seeds(default: u64) -> Vec<u64> {
     }
 }
 
-/// Regression for two bugs. A late replica treated its own items below the leader's applied index as
-/// committed by their position, although the leader's epoch had skipped them. And a transfer that no source
+/// Regression for two bugs. A replica that joined an epoch late assumed that its own items below the leader's
+/// applied index were committed, although the leader's epoch had skipped them. And a transfer that no source
 /// could serve was requested again immediately, in an endless loop.
 #[test]
-fn nothing_acknowledged_is_lost_in_disorder() {
+fn nothing_acknowledged_is_lost_under_random_faults() {
     for seed in seeds(600) {
         if let Err(what) = run(seed, &config(), 2_000) {
             panic!("SEED={seed}: {what}");
@@ -175,8 +175,8 @@ fn nothing_acknowledged_is_lost_in_disorder() {
     }
 }
 
-/// Regression: a replica whose gap was larger than the window was endlessly told to resume up to the index
-/// that it had already reached.
+/// Regression: a replica that lacked more log items than may be in flight (`window_items`) was endlessly told
+/// to resume up to the index that it had already reached.
 #[test]
 fn a_small_window_demotes_and_catches_up() {
     let config = Config { window_items: 8, retain_items: 2, small_gap_items: 4, piece_credit: 1, ..config() };
@@ -188,7 +188,7 @@ fn a_small_window_demotes_and_catches_up() {
 }
 
 #[test]
-fn rules_switched_off_are_caught_by_disorder() {
+fn disabled_rules_are_caught_under_random_faults() {
     for rule in [
         Rule::AdoptInterrupted,
         Rule::Majority,
@@ -200,8 +200,8 @@ fn rules_switched_off_are_caught_by_disorder() {
         Rule::AppliedStopsAtGap,
     ] {
         let config = without(rule);
-        // A panic also counts as detection, because a core with a disabled rule may violate the driver
-        // contract.
+        // A panic also counts as detection, because a replica with a disabled protocol rule may violate its
+        // contract with the test's I/O driver.
         let caught = (200..600).find(|seed| {
             std::panic::catch_unwind(|| run(*seed, &config, 2_000)).map_or(true, |outcome| outcome.is_err())
         });

@@ -6,7 +6,7 @@ use kvorum_sync::{Digest, Input, Item, Message, Promise, ReplicaState, RoleName}
 use crate::group::{Group, config, item, op, store};
 
 /// Returns a group in which member 1 leads and member 2 stores the first item with a different digest.
-fn with_an_odd_member() -> Group {
+fn with_a_divergent_member() -> Group {
     let mut group = Group::led(&config());
     group.cut.insert((store(1), store(2)));
     group.propose(1, &[]).unwrap();
@@ -21,23 +21,23 @@ fn with_an_odd_member() -> Group {
 /// Regression: digests were never compared at a commit index that arrived with an item before its digest did.
 /// Under load, that was nearly every commit index.
 #[test]
-fn a_digest_that_comes_behind_its_commit_index_is_compared() {
-    let mut group = with_an_odd_member();
+fn a_digest_that_arrives_after_its_commit_index_is_compared() {
+    let mut group = with_a_divergent_member();
     // An item delivers the commit index, and the digest follows in the leader's next message.
     let write =
         Message::Write { epoch: group.replica(1).epoch(), item: item(op(1, 2), &[]), commit_index: op(1, 1) };
     group.input(2, Input::Message { from: store(1), message: write });
     assert_eq!(group.replica(2).applied().op, op(1, 1));
     group.settle();
-    let told = group.told(2);
-    assert!(told.iter().any(|effect| effect.contains("Quarantined")), "{told:?}");
+    let reported = group.reported(2);
+    assert!(reported.iter().any(|effect| effect.contains("Quarantined")), "{reported:?}");
 }
 
 /// Regression: a rebuilt replica waited for an item with serial 0, and did not count in majorities until the
 /// next write.
 #[test]
-fn a_rebuilt_member_counts_again_in_a_epoch_without_items() {
-    let mut group = with_an_odd_member();
+fn a_rebuilt_member_counts_again_in_an_epoch_without_items() {
+    let mut group = with_a_divergent_member();
     group.cut_off(2);
     group.nominate(1, 2, &[1, 2, 3]);
     group.settle();
@@ -57,16 +57,16 @@ fn a_rebuilt_member_counts_again_in_a_epoch_without_items() {
 /// Regression: a quarantined leader asked for a successor only once. If that message was lost, all replicas
 /// kept waiting for it, because they could still reach it.
 #[test]
-fn a_leader_that_leads_no_more_asks_until_another_one_is_named() {
+fn a_former_leader_asks_for_a_successor_until_one_is_nominated() {
     let mut group = Group::led(&config());
     group.crash(1);
     group.start(1);
     assert_eq!(group.role(1), RoleName::Follower);
     assert_eq!(group.replica(1).promise(), Promise { manager: store(1), ..group.replica(2).promise() });
     assert!(!group.replica(1).is_idle(), "the others reach it, and wait for it");
-    group.told(1);
+    group.reported(1);
     group.settle();
-    assert!(group.told(1).contains(&"ask StaleEpoch above e1".to_owned()));
+    assert!(group.reported(1).contains(&"ask StaleEpoch above e1".to_owned()));
     group.nominate(3, 2, &[1, 2, 3]);
     group.settle();
     assert!(group.leads(3) && group.replica(1).is_idle());

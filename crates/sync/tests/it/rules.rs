@@ -10,7 +10,7 @@ use kvorum_sync::{
 
 use crate::group::{Group, config, epoch, item, op, store, without};
 
-fn bites(rule: Rule, holds: impl Fn(&Config) -> bool) {
+fn assert_rule_is_needed(rule: Rule, holds: impl Fn(&Config) -> bool) {
     assert!(holds(&config()), "the sound core fails");
     assert!(!holds(&without(rule)), "{rule:?} switched off is not noticed");
 }
@@ -21,8 +21,8 @@ fn gather(group: &mut Group, to: u64, number: u32, manager: u64) {
     group.input(to, Input::Message { from: store(manager), message: Message::Gather(Box::new(gather)) });
 }
 
-/// Returns the applied index and the basis items that member 1 sends in its adopt message after receiving
-/// `answer` from member 2.
+/// Returns the applied index and the items above it with which member 1 starts its new epoch after receiving
+/// the log tail `answer` from member 2.
 fn basis_with(config: &Config, answer: Promised) -> (OpId, Vec<OpId>) {
     let mut group = Group::led(config);
     group.nominate(1, 2, &[1, 2, 3]);
@@ -49,20 +49,22 @@ fn answer(number: u32, applied: OpId, tail: &[Item]) -> Promised {
 }
 
 #[test]
-fn the_basis_takes_the_highest_epoch_the_highest_applied_index_and_no_reader_of_a_skipped_item() {
-    bites(Rule::HighestEpochOnly, |config| {
+fn the_basis_uses_the_highest_epoch_and_applied_index_and_skips_dependents() {
+    assert_rule_is_needed(Rule::HighestEpochOnly, |config| {
         basis_with(config, answer(0, OpId::ZERO, &[item(op(1, 5), &[])])).1.is_empty()
     });
-    bites(Rule::HighestApplied, |config| basis_with(config, answer(1, op(1, 5), &[])).0 == op(1, 5));
-    bites(Rule::SkipTransitively, |config| {
+    assert_rule_is_needed(Rule::HighestApplied, |config| {
+        basis_with(config, answer(1, op(1, 5), &[])).0 == op(1, 5)
+    });
+    assert_rule_is_needed(Rule::SkipTransitively, |config| {
         let tail = [item(op(1, 2), &[op(1, 1)]), item(op(1, 3), &[op(1, 2)])];
         basis_with(config, answer(1, OpId::ZERO, &tail)).1.is_empty()
     });
 }
 
 #[test]
-fn a_leader_that_promises_higher_stops_counting_at_once() {
-    bites(Rule::PromiseDeposes, |config| {
+fn a_leader_stops_counting_acknowledgements_once_it_promises_a_higher_epoch() {
+    assert_rule_is_needed(Rule::PromiseDeposes, |config| {
         let mut group = Group::led(config);
         let written = group.propose(1, &[]).unwrap();
         gather(&mut group, 1, 2, 3);
@@ -73,7 +75,7 @@ fn a_leader_that_promises_higher_stops_counting_at_once() {
 
 #[test]
 fn a_tail_is_reported_only_with_a_promise() {
-    bites(Rule::PromiseFirst, |config| {
+    assert_rule_is_needed(Rule::PromiseFirst, |config| {
         let mut group = Group::led(config);
         gather(&mut group, 2, 2, 3);
         group.replica(2).promise().epoch == epoch(2)
@@ -82,22 +84,22 @@ fn a_tail_is_reported_only_with_a_promise() {
 
 #[test]
 fn a_follower_answers_in_the_epoch_in_which_it_asked() {
-    bites(Rule::ReadSameEpoch, |config| {
+    assert_rule_is_needed(Rule::ReadSameEpoch, |config| {
         let mut group = Group::led(config);
         let what = ReadScope::Keys(ShortList::one(kvorum_sync::KeyHash(1)));
         group.input(3, Input::FollowerRead { token: Token(1), what, labelled: false });
         gather(&mut group, 3, 2, 2);
-        group.told(3);
+        group.reported(3);
         let answer =
             ReadAnswer { epoch: epoch(1), id: 1, keys: ShortList::one(kvorum_sync::KeyState::default()) };
         group.input(3, Input::Message { from: store(1), message: Message::ReadAnswer(Box::new(answer)) });
-        group.told(3).is_empty()
+        group.reported(3).is_empty()
     });
 }
 
 #[test]
 fn a_piece_of_another_transfer_is_dropped() {
-    bites(Rule::PieceOfThisTransfer, |config| {
+    assert_rule_is_needed(Rule::PieceOfThisTransfer, |config| {
         let mut group = Group::led(config);
         let upto = kvorum_sync::Applied { op: op(1, 9), ..kvorum_sync::Applied::default() };
         let resume = Message::Resume { epoch: epoch(1), upto, sources: ShortList::one(store(2)) };
@@ -108,7 +110,7 @@ fn a_piece_of_another_transfer_is_dropped() {
             transfer,
             epoch: epoch(1),
             number: 0,
-            way: TransferKind::Delta,
+            transfer_kind: TransferKind::Delta,
             items: vec![],
             cursor,
             end,
@@ -125,12 +127,12 @@ fn a_piece_of_another_transfer_is_dropped() {
     });
 }
 
-/// Regression: a source restarted and served the repeated first fetch from scratch, as another kind of
-/// transfer. The receiver accepted the late piece 0 of the first serving and piece 1 of the second, and
-/// missed the data between them.
+/// Regression: the source of a data transfer restarted, and answered the repeated first request from scratch
+/// with another kind of transfer. The receiver accepted the delayed piece 0 of the first attempt and piece 1
+/// of the second, and missed the data between them.
 #[test]
 fn a_piece_of_another_serving_of_the_transfer_is_dropped() {
-    bites(Rule::PieceOfThisServing, |config| {
+    assert_rule_is_needed(Rule::PieceOfThisServing, |config| {
         let mut group = Group::led(config);
         let upto = group.propose(1, &[]).unwrap();
         group.cut_off(3);
@@ -175,8 +177,8 @@ fn a_piece_of_another_serving_of_the_transfer_is_dropped() {
 }
 
 #[test]
-fn the_time_of_items_never_falls_over_epochs() {
-    bites(Rule::TimeNeverFalls, |config| {
+fn item_times_never_decrease_across_epochs() {
+    assert_rule_is_needed(Rule::TimeNeverFalls, |config| {
         let mut group = Group::led(config);
         group.input(1, Input::Propose(Proposal { token: Token(1), time: 50, ..Proposal::default() }));
         group.settle();
@@ -191,13 +193,13 @@ fn the_time_of_items_never_falls_over_epochs() {
 /// Regression: after a leader's clock was days ahead, the shard kept that time permanently, so keys expired
 /// too early or never.
 #[test]
-fn the_time_of_items_follows_the_clock_back_when_one_was_wrong() {
+fn item_times_go_back_after_a_wrong_clock_is_corrected() {
     let propose = |group: &mut Group, leader: u64, time| {
         group.input(leader, Input::Propose(Proposal { token: Token(time), time, ..Proposal::default() }));
         group.settle();
         group.replica(leader).shard_time()
     };
-    bites(Rule::TimeFollowsClock, |config| {
+    assert_rule_is_needed(Rule::TimeFollowsClock, |config| {
         let mut group = Group::led(config);
         propose(&mut group, 1, 90_000_000);
         propose(&mut group, 1, 5_000) == 5_000
@@ -225,7 +227,7 @@ fn quarantined(config: &Config, reports: &[(u64, u64)]) -> Vec<String> {
     group.now = group.now.after_micros(1_000);
     group.input(1, Input::Tick);
     group.network.clear();
-    group.told(1);
+    group.reported(1);
     let own = group.replica(1).applied().digest.0;
     for (from, plus) in reports {
         let message =
@@ -238,13 +240,13 @@ fn quarantined(config: &Config, reports: &[(u64, u64)]) -> Vec<String> {
 }
 
 #[test]
-fn the_odd_replica_is_quarantined_only_against_a_majority() {
-    bites(Rule::QuarantineNeedsMajority, |config| quarantined(config, &[(3, 1)]).is_empty());
+fn a_replica_is_quarantined_only_if_it_differs_from_a_majority() {
+    assert_rule_is_needed(Rule::QuarantineNeedsMajority, |config| quarantined(config, &[(3, 1)]).is_empty());
     assert_eq!(quarantined(&config(), &[(3, 1), (2, 0)]), ["s3: quarantine e1 at 1.1"]);
 }
 
 #[test]
-fn an_odd_leader_quarantines_itself_and_counts_again_when_rebuilt() {
+fn a_divergent_leader_quarantines_itself_and_counts_again_when_rebuilt() {
     let mut group = Group::led(&config());
     group.propose(1, &[]).unwrap();
     group.run();
@@ -267,15 +269,15 @@ fn an_odd_leader_quarantines_itself_and_counts_again_when_rebuilt() {
 }
 
 #[test]
-fn serials_run_out_into_a_new_epoch() {
+fn a_leader_asks_for_a_new_epoch_when_its_serials_run_out() {
     let mut group = Group::led(&Config { serial_max: 2, window_items: 1, ..config() });
     group.propose(1, &[]).unwrap();
     group.run();
     group.propose(1, &[]).unwrap();
     group.run();
-    group.told(1);
+    group.reported(1);
     group.input(1, Input::Propose(Proposal { token: Token(9), ..Proposal::default() }));
-    assert_eq!(group.told(1), ["ask Serials above e1", "refused 9 SerialsExhausted"]);
+    assert_eq!(group.reported(1), ["ask Serials above e1", "refused 9 SerialsExhausted"]);
     group.nominate(1, 2, &[1, 2, 3]);
     group.settle();
     assert_eq!(group.propose(1, &[]), Some(op(2, 1)));
@@ -305,7 +307,7 @@ fn every_rule_has_a_test_that_switches_it_off() {
 
 /// Regression: a leader that had been deposed without noticing reported an age of 0 for its stale reads.
 #[test]
-fn a_stale_view_says_its_age_and_a_leader_cut_off_grows_old() {
+fn a_stale_view_reports_its_age_which_grows_on_an_isolated_leader() {
     let mut group = Group::led(&config());
     group.propose(1, &[]).unwrap();
     group.settle();
@@ -321,8 +323,8 @@ fn a_stale_view_says_its_age_and_a_leader_cut_off_grows_old() {
         }
     }
     group.run();
-    // The leader's round was already in flight when the follower's request arrived, so that request waited
-    // for the next round.
+    // The leader's quorum round to confirm its leadership was already in flight when the follower's request
+    // arrived, so that request waited for the next round.
     group.now = group.now.after_micros(5_000);
     assert_eq!(group.replica(3).stale_view(group.now), Some((op(1, 1), Some(5_000))));
     group.cut_off(1);
@@ -331,16 +333,16 @@ fn a_stale_view_says_its_age_and_a_leader_cut_off_grows_old() {
 }
 
 #[test]
-fn capacity_is_notified_when_members_come_back_silently() {
+fn capacity_is_reported_when_members_reconnect_without_a_message() {
     let mut group = Group::led(&Config { window_items: 2, ..config() });
     for from in [2, 3] {
         group.input(1, Input::Peer { store: store(from), reachable: false });
     }
-    group.told(1);
+    group.reported(1);
     assert_eq!(group.propose(1, &[]), None);
     for from in [2, 3] {
         group.input(1, Input::Peer { store: store(from), reachable: true });
     }
     group.settle();
-    assert!(group.told(1).contains(&"room".to_owned()));
+    assert!(group.reported(1).contains(&"room".to_owned()));
 }

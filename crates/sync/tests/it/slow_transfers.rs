@@ -2,11 +2,11 @@
 //! source is still reading, which leaves the source to work through all the abandoned transfers first.
 
 use kvorum_sync::{
-    Applied, Config, Durable, Effect, Effects, Fetch, Input, Message, Moment, Piece, Promise, Replica,
-    ShortList, TransferId, TransferKind, Want,
+    Applied, Config, Durable, Effect, Effects, Fetch, Hello, Input, Message, Moment, Piece, Promise, Replica,
+    ReplicaState, ShortList, TransferId, TransferKind, Want,
 };
 
-use crate::group::{config, epoch, op, store};
+use crate::group::{Group, config, epoch, op, store};
 
 const RESEND_MICROS: u64 = 100;
 const FIRST: TransferId = TransferId { nonce: 1, number: 1 };
@@ -28,7 +28,7 @@ impl Follower {
         }
     }
 
-    /// Returns a follower that has requested its first piece.
+    /// Returns a follower that has started a catch-up transfer and requested its first piece.
     fn receiving() -> Follower {
         let mut follower = Follower::applied_up_to(1);
         let upto = Applied { op: op(2, 6), ..Applied::default() };
@@ -79,7 +79,7 @@ fn a_receiver_waits_for_a_source_that_is_still_reading() {
 }
 
 #[test]
-fn a_receiver_leaves_a_source_whose_read_never_ends() {
+fn a_receiver_abandons_a_source_whose_read_never_ends() {
     let mut receiver = Follower::receiving();
     let has_left = (0..400).any(|_| {
         receiver.hears(Message::Preparing { transfer: FIRST });
@@ -89,7 +89,7 @@ fn a_receiver_leaves_a_source_whose_read_never_ends() {
 }
 
 #[test]
-fn a_source_that_is_still_reading_says_so() {
+fn a_source_that_is_still_reading_replies_with_preparing() {
     let mut source = Follower::applied_up_to(6);
     assert!(matches!(source.hears(fetch(1))[..], [Effect::ReadPiece { .. }]));
     let answer = source.hears(fetch(1));
@@ -99,8 +99,16 @@ fn a_source_that_is_still_reading_says_so() {
 #[test]
 fn a_receiver_whose_own_disk_is_slow_keeps_the_transfer_alive() {
     let mut receiver = Follower::receiving();
-    let (way, cursor) = (TransferKind::Delta, [].into());
-    let piece = Piece { transfer: FIRST, epoch: epoch(2), number: 0, way, items: vec![], cursor, end: None };
+    let (transfer_kind, cursor) = (TransferKind::Delta, [].into());
+    let piece = Piece {
+        transfer: FIRST,
+        epoch: epoch(2),
+        number: 0,
+        transfer_kind,
+        items: vec![],
+        cursor,
+        end: None,
+    };
     receiver.hears(Message::Piece(Box::new(piece)));
     for _ in 0..50 {
         assert_eq!(receiver.tick(), [FIRST]);
@@ -134,4 +142,54 @@ fn a_source_ends_the_transfer_that_its_receiver_has_abandoned() {
     let effects = source.hears(fetch(2));
     let is_ended = matches!(effects[0], Effect::EndServing { transfer } if transfer.number == 1);
     assert!(is_ended && matches!(effects[1], Effect::ReadPiece { .. }), "{effects:?}");
+}
+
+/// Regression test: the source ended a transfer of files a second after its last piece, and purged tombstones
+/// while the receiver was still installing the files. The receiver then needed all files again.
+#[test]
+fn a_source_keeps_a_finished_transfer_of_files_while_the_receiver_installs_them() {
+    let mut source = Follower::applied_up_to(6);
+    source.step(Input::GcWatermarks { floor: op(2, 5), gc_floor: op(2, 5) });
+    let read = source.hears(fetch(1));
+    let [Effect::ReadPiece { transfer, transfer_kind: TransferKind::Files, .. }] = read[..] else {
+        panic!("{read:?}")
+    };
+    source.step(Input::PieceRead {
+        transfer,
+        number: 0,
+        items: vec![],
+        cursor: [].into(),
+        end: Some(vec![]),
+    });
+    let mut has_ended_after = |periods| {
+        source.now += periods * RESEND_MICROS;
+        source.step(Input::Tick).iter().any(|effect| matches!(effect, Effect::EndServing { .. }))
+    };
+    assert!(!has_ended_after(50));
+    assert!(has_ended_after(50));
+}
+
+/// Regression test: every `Hello` of a member that was catching up made the leader drop the items after the
+/// target of the running transfer. Under steady writes, one transfer followed another without end.
+#[test]
+fn a_leader_keeps_the_items_after_the_target_of_a_running_transfer() {
+    let mut group = Group::led(&Config { retain_items: 2, window_items: 64, ..config() });
+    group.cut_off(3);
+    group.input(1, Input::Peer { store: store(3), reachable: false });
+    let write_and_report = |group: &mut Group| {
+        for _ in 0..10 {
+            group.propose(1, &[]).unwrap();
+            group.settle();
+        }
+        let (promised, applied, replica_state) = (epoch(1), op(1, 0), ReplicaState::Complete);
+        let hello = Hello { promised, epoch: promised, applied, held: vec![], replica_state };
+        group.input(1, Input::Message { from: store(3), message: Message::Hello(Box::new(hello)) });
+        group.replica(1).floor_limit()
+    };
+    for _ in 0..5 {
+        assert_eq!(write_and_report(&mut group), op(1, 10));
+    }
+    // The items are kept only as long as they fit in the window.
+    let later = (0..4).map(|_| write_and_report(&mut group)).max().unwrap();
+    assert!(later > op(1, 64), "{later}");
 }

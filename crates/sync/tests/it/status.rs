@@ -1,4 +1,5 @@
-//! Tests of the queries that a driver makes before it evaluates a command, replies or reports.
+//! Tests of the queries that the code which drives a replica makes before it evaluates a command, sends a
+//! reply or reports its state.
 
 use kvorum_sync::{Config, Durable, Effect, Holders, Input, Members, OpId, Refusal, StepDown};
 
@@ -22,17 +23,17 @@ fn capacity_predicts_the_outcome_of_a_proposal() {
     assert_eq!(capacity(&mut group, 1), Err(Refusal::Busy));
     assert_eq!(group.propose(1, &[]), None);
 
-    group.member(1).told.clear();
+    group.member(1).reported.clear();
     group.heal();
     group.settle();
-    assert!(group.member(1).told.contains(&Effect::Capacity), "who asked in vain is told");
+    assert!(group.member(1).reported.contains(&Effect::Capacity), "who asked in vain is told");
     assert_eq!(capacity(&mut group, 1), Ok(()));
     group.input(1, Input::StepDown(StepDown::Drain));
     assert_eq!(capacity(&mut group, 1), Err(Refusal::Draining));
 }
 
 #[test]
-fn a_learner_is_caught_up_when_all_but_half_a_window_is_there() {
+fn a_learner_is_caught_up_when_it_lacks_at_most_half_a_window() {
     let mut group = Group::led(&small());
     for _ in 0..20 {
         assert!(group.propose(1, &[]).is_some());
@@ -64,7 +65,7 @@ fn a_learner_is_caught_up_when_all_but_half_a_window_is_there() {
 }
 
 #[test]
-fn committed_is_known_of_each_item_at_the_leader_and_up_to_the_applied_index_elsewhere() {
+fn the_leader_knows_each_committed_item_and_followers_the_applied_prefix() {
     let mut group = Group::led(&config());
     group.member(2).syncs = false;
     group.member(3).syncs = false;
@@ -100,7 +101,7 @@ fn gc_watermarks_follow_the_durable_applied_index() {
 /// Regression: the leader of a shard without any writes counted as idle while a learner had not heard from
 /// it. It got no ticks and sent nothing, so the shard never got its last replica.
 #[test]
-fn a_leader_of_nothing_yet_is_not_idle_while_a_learner_knows_nothing_of_it() {
+fn the_leader_of_an_empty_shard_is_not_idle_until_a_learner_knows_it() {
     let mut group = Group::led(&config());
     assert!(group.replica(1).is_idle());
     group.add(4, &config(), Durable::default());
@@ -113,18 +114,18 @@ fn a_leader_of_nothing_yet_is_not_idle_while_a_learner_knows_nothing_of_it() {
 /// Regression: a leader with a full disk asked only once to be replaced. If that message was lost, it refused
 /// every write from then on.
 #[test]
-fn a_leader_that_is_to_step_down_asks_until_it_is_heard() {
+fn a_leader_repeats_its_request_to_step_down() {
     let mut group = Group::led(&config());
     assert!(group.replica(1).is_idle());
     group.input(1, Input::StepDown(StepDown::DiskFull));
     assert!(!group.replica(1).is_idle(), "the control plane may not have heard it");
-    group.told(1);
+    group.reported(1);
     group.settle();
-    assert!(group.told(1).contains(&"ask StepDown(DiskFull) above e1".to_owned()));
+    assert!(group.reported(1).contains(&"ask StepDown(DiskFull) above e1".to_owned()));
 }
 
 #[test]
-fn holders_of_an_item_are_counted_by_acknowledgements_and_over_epochs() {
+fn holders_of_an_item_are_counted_by_acknowledgements_across_epochs() {
     let mut group = Group::led(&config());
     let held = |group: &Group, number: u64, op: OpId| group.replica(number).holders(op);
     group.member(2).syncs = false;
@@ -161,7 +162,7 @@ fn holders_of_an_item_are_counted_by_acknowledgements_and_over_epochs() {
 }
 
 #[test]
-fn the_last_commit_index_is_told_after_a_pause_and_not_within_one() {
+fn the_last_commit_index_is_announced_only_after_a_quiet_period() {
     let mut group = Group::led(&Config {
         commit_index_micros: u64::MAX,
         settled_micros: 12_000,

@@ -16,7 +16,8 @@ enum Kind {
     Retract,
 }
 
-/// A tree with a single key. Both the sources and the entries within each are ordered from newest to oldest.
+/// A model of an LSM tree with a single key. Both its sources (memtable and tables) and the entries within
+/// each are ordered from newest to oldest.
 #[derive(Default)]
 struct Tree {
     sources: Vec<Vec<(OpId, Kind)>>,
@@ -53,7 +54,8 @@ impl Tree {
         best.filter(|(_, kind)| *kind == Kind::Value).map(|(op, _)| op)
     }
 
-    /// Compacts all sources, keeping only the newest version at or below the floor.
+    /// Compacts all memtables and tables into one. Of the versions at or below the GC watermark, only the
+    /// newest is kept.
     fn compact(&mut self) {
         let newest = self.get(self.floor);
         let keep = |op: OpId| op > self.floor || Some(op) == newest;
@@ -90,7 +92,8 @@ fn from_two(replica: &mut Replica, message: Message, out: &mut Effects) -> Vec<E
     out.drain().collect()
 }
 
-/// Makes the follower adopt epoch 2 with an empty basis above 1.1, and returns the op ids that it retracts.
+/// Makes the follower adopt epoch 2, which inherits no items above op id 1.1, and returns the op ids that the
+/// follower rolls back.
 fn adopt_epoch_two(replica: &mut Replica, out: &mut Effects) -> Vec<OpId> {
     let adopt = kvorum_sync::Adopt {
         promise: Promise { epoch: epoch(2), manager: store(2), nonce: 1 },
@@ -111,7 +114,8 @@ fn adopt_epoch_two(replica: &mut Replica, out: &mut Effects) -> Vec<OpId> {
 
 #[test]
 fn shipped_table_contains_pending() {
-    // The source's table contains 2.7, which is pending there and is cancelled later.
+    // The transferred table file contains op id 2.7, which is uncommitted at the source and is cancelled
+    // later. The receiver must not keep it.
     let seen = |config: &Config| {
         let (mut replica, mut out) = follower(config, &in_epoch(2, &[]));
         let upto = kvorum_sync::Applied { op: op(2, 6), ..kvorum_sync::Applied::default() };
@@ -121,7 +125,7 @@ fn shipped_table_contains_pending() {
             transfer: TransferId { nonce: 1, number: 1 },
             epoch: epoch(2),
             number: 0,
-            way: TransferKind::Files,
+            transfer_kind: TransferKind::Files,
             items: vec![],
             cursor: [].into(),
             end: Some(vec![]),
@@ -160,10 +164,13 @@ fn delta_after_tombstone_gc() {
             cursor: [].into(),
         };
         let effects = from_two(&mut replica, Message::Fetch(Box::new(fetch)), &mut out);
-        let Some(Effect::ReadPiece { way, .. }) = effects.first() else { panic!("{effects:?}") };
+        let Some(Effect::ReadPiece { transfer_kind, .. }) = effects.first() else { panic!("{effects:?}") };
         // Files replace the receiver's tree, while a delta is applied on top of it.
-        let receiver =
-            if *way == TransferKind::Files { Tree::default() } else { Tree::of(&[(op(2, 1), Kind::Value)]) };
+        let receiver = if *transfer_kind == TransferKind::Files {
+            Tree::default()
+        } else {
+            Tree::of(&[(op(2, 1), Kind::Value)])
+        };
         receiver.get(op(2, 6))
     };
     assert_eq!(left(&config()), None);
@@ -178,7 +185,7 @@ fn floor_passes_pending_then_retract() {
         let (mut replica, mut out) = follower(&config(), &durable);
         let mut tree = Tree::of(&[(op(1, 1), Kind::Value), (op(1, 2), Kind::Value)]);
         assert_eq!(replica.pending(), [op(1, 2)]);
-        // The floor must follow the applied index, not the items that are merely stored.
+        // The GC watermark must follow the applied index, not the items that are merely stored.
         tree.floor = if floor_at_pending { op(1, 2) } else { replica.applied().op };
         tree.compact();
         for op in adopt_epoch_two(&mut replica, &mut out) {
@@ -188,7 +195,8 @@ fn floor_passes_pending_then_retract() {
     };
     assert_eq!(run(false), Some(op(1, 1)));
     assert_eq!(run(true), None, "a floor above the checkpoint lost a committed value");
-    // Without the retract the cancelled value would stay.
+    // With `Rule::RetractAtAdoption` disabled, the follower rolls back nothing, so the cancelled value would
+    // stay.
     let (mut replica, mut out) = follower(&without(Rule::RetractAtAdoption), &{
         let mut durable = in_epoch(1, &[item(op(1, 2), &[])]);
         durable.applied.op = op(1, 1);
@@ -227,14 +235,14 @@ fn retract_marker_dropped_before_put() {
     );
 }
 
-/// Delivers one piece of a delta from 2.1 to 2.6. The pieces come in version order: the first has the key's
-/// value, and the last has its tombstone.
+/// Delivers one piece of a catch-up transfer that covers op ids 2.1 to 2.6. The pieces come in version order:
+/// the first has the key's value, and the last has its tombstone.
 fn fill(replica: &mut Replica, tree: &mut Tree, number: u64, entry: (OpId, Kind), out: &mut Effects) {
     let piece = Piece {
         transfer: TransferId { nonce: 1, number: 1 },
         epoch: epoch(2),
         number,
-        way: TransferKind::Delta,
+        transfer_kind: TransferKind::Delta,
         items: vec![entry.0],
         cursor: [].into(),
         end: None,
@@ -286,7 +294,7 @@ fn piece_brings_back_collected_value() {
         tree.floor = replica.floor_limit();
         tree.compact();
         fill(&mut replica, &mut tree, 0, (op(2, 2), Kind::Value), &mut out);
-        // The stream continues, and the transfer ends before its last piece.
+        // The leader keeps streaming items, which ends the transfer before its last piece.
         for serial in 4..=6 {
             write_from_two(&mut replica, &mut tree, (op(2, serial), Kind::Retract), op(2, serial));
         }
@@ -299,8 +307,9 @@ fn piece_brings_back_collected_value() {
     assert_eq!(seen(&without(Rule::FloorAwaitsTransfer)), Some(op(2, 2)), "the deleted key is back");
 }
 
-/// Regression: files sent for an adoption replaced the history above the applied index, while a slow disk was
-/// still advancing that index. The replica then showed a value without its newest version.
+/// Regression: the table files that a replica received in order to enter a new epoch replaced the history
+/// above its applied index, while a slow disk was still advancing that index. The replica then showed a value
+/// without its newest version.
 #[test]
 fn no_history_is_read_below_the_files_that_replaced_it() {
     // A member that receives files for the next epoch can still advance its applied index in the old one, as
@@ -328,7 +337,7 @@ fn no_history_is_read_below_the_files_that_replaced_it() {
             transfer: TransferId { nonce: 1, number: 1 },
             epoch: epoch(2),
             number: 0,
-            way: TransferKind::Files,
+            transfer_kind: TransferKind::Files,
             items: vec![],
             cursor: [].into(),
             end: Some(vec![]),
@@ -346,7 +355,7 @@ fn no_history_is_read_below_the_files_that_replaced_it() {
 /// Regression: the stream of items closed the gap that a transfer was filling, and no source could serve the
 /// transfer's target any more. The replica retried forever and stayed unreadable.
 #[test]
-fn a_transfer_that_the_stream_has_outrun_ends_without_a_source() {
+fn a_transfer_ends_without_a_source_once_streamed_items_close_the_gap() {
     let mut durable = in_epoch(2, &[]);
     durable.applied.op = op(2, 1);
     let (mut replica, mut out) = follower(&config(), &durable);

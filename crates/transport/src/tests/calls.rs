@@ -10,7 +10,7 @@ fn call(
 
 #[test]
 fn calls_are_answered_or_refused() {
-    let nodes = met(&[1, 2]);
+    let nodes = connected_nodes(&[1, 2]);
     for (from, to) in [(0, 1), (1, 0)] {
         let (from, to) = (&nodes[from], &nodes[to]);
         assert_eq!(run(call(from, to, "hello")), Ok("hello".into()));
@@ -29,9 +29,10 @@ fn calls_are_answered_or_refused() {
 
 #[test]
 fn a_call_is_lost_when_the_connection_breaks_in_the_middle() {
-    let nodes = met(&[1, 2]);
+    let nodes = connected_nodes(&[1, 2]);
     let hanging = call(&nodes[0], &nodes[1], "hang");
-    // Calls on one lane arrive in order, so once this one is answered, the other has arrived.
+    // Calls on one connection arrive in order, so the reply to this call proves that the `hang` call has
+    // arrived.
     assert_eq!(run(call(&nodes[0], &nodes[1], "behind it")), Ok("behind it".into()));
     nodes[1].transport.stop();
     assert!(matches!(run(hanging), Err(CallError::Lost(_))));
@@ -41,12 +42,12 @@ fn a_call_is_lost_when_the_connection_breaks_in_the_middle() {
 
 #[test]
 fn a_call_that_arrived_and_has_no_answer_in_time_is_lost() {
-    let nodes = met(&[1, 2]);
+    let nodes = connected_nodes(&[1, 2]);
     let [short, long] = [Duration::ZERO, HANG].map(|deadline| {
         nodes[0].transport.call(StoreId(2), Lane::Data(0), Channel::Forward, "hang".into(), deadline)
     });
     assert_eq!(run(call(&nodes[0], &nodes[1], "behind them")), Ok("behind them".into()));
-    assert_eq!(run(short), Err(CallError::Lost("the time was over".into())));
+    assert_eq!(run(short), Err(CallError::Lost("timed out".into())));
     drop(long);
     assert_eq!(run(call(&nodes[0], &nodes[1], "go on")), Ok("go on".into()));
 }
@@ -59,7 +60,8 @@ fn an_address_without_a_session_can_be_called() {
     assert_eq!(ask("who?"), Ok((identity(2), "n2 to n1: who?".into())));
     assert_eq!(ask("refuse"), Err(CallError::Refused("n2 to n1: refuse".into())));
     let myself = run(other.transport.ask(&other.address, Channel::Control, "who?".into(), HANG));
-    // This is how a node started on a copied data directory learns that its store is in use.
+    // A call to a node with the caller's own store id must succeed: a node started on a copied data directory
+    // learns this way that its store id is in use.
     assert_eq!(myself, Ok((identity(2), "n2 to n2: who?".into())));
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let asked = one.transport.ask(&closed, Channel::Control, Bytes::new(), HANG);
@@ -73,5 +75,5 @@ fn a_call_to_a_silent_address_was_not_sent() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let asked = one.transport.ask(&address, Channel::Control, Bytes::new(), Duration::from_millis(20));
-    assert_eq!(run(asked), Err(CallError::NotSent("the time was over".into())));
+    assert_eq!(run(asked), Err(CallError::NotSent("timed out".into())));
 }

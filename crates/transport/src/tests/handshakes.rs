@@ -65,7 +65,7 @@ fn both_must_know_the_same_secret() {
 }
 
 #[test]
-fn a_node_is_not_taken_for_another() {
+fn a_node_with_an_unexpected_store_id_is_refused() {
     let request = DialRequest { expected: Some(StoreId(3)), ..request(Purpose::Control) };
     let [dialled, accepted] = shake(&rules(1), &rules(2), request);
     let reason = dialled.unwrap_err();
@@ -91,7 +91,8 @@ fn a_client_of_another_protocol_is_disconnected() {
     let node = Node::start(1);
     assert_eq!(answer(&node, b"*1\r\n$4\r\nPING\r\n\r\n"), b"");
     assert_eq!(answer(&node, b"GET / HTTP/1.1\r\n\r\n"), b"");
-    // A valid magic with future versions: the answer lists the supported versions.
+    // A greeting with valid magic bytes but only future protocol versions: the answer lists the supported
+    // versions.
     let later = answer(&node, b"KVRMPEER\x08\0\x09\0\0\0\0\0");
     assert_eq!(later, b"KVRMPEER\x01\0\x01\0\x03\0\0\0");
     let other = Node::start(2);

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 const HANG: Duration = Duration::from_secs(60);
 
-/// Lanes in these tests.
+/// The number of data connections between two nodes in these tests.
 const LANES: u8 = 2;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ enum Event {
 
 struct Recorder {
     events: Sender<Event>,
-    /// Data lanes stop reading while this is true.
+    /// The node's data connections stop reading while this is true.
     paused: watch::Receiver<bool>,
     name: String,
 }
@@ -150,7 +150,7 @@ impl Node {
 }
 
 /// Starts nodes and waits until all of them are connected to each other.
-fn met(stores: &[u64]) -> Vec<Node> {
+fn connected_nodes(stores: &[u64]) -> Vec<Node> {
     let nodes: Vec<_> = stores.iter().map(|store| Node::start(*store)).collect();
     let all: Vec<_> = nodes.iter().collect();
     nodes.iter().for_each(|node| node.knows(&all));

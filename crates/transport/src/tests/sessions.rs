@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn messages_of_a_lane_keep_their_order() {
-    let nodes = met(&[1, 2, 3]);
+    let nodes = connected_nodes(&[1, 2, 3]);
     let lanes = [Lane::Control, Lane::Data(0), Lane::Data(1)];
     let numbers = 0..2000_u32;
     std::thread::scope(|scope| {
@@ -44,8 +44,8 @@ fn messages_of_a_lane_keep_their_order() {
 }
 
 #[test]
-fn a_node_that_comes_back_is_met_again() {
-    let mut nodes = met(&[1, 2]);
+fn a_restarted_node_reconnects() {
+    let mut nodes = connected_nodes(&[1, 2]);
     // Restart both the dialling and the accepting node.
     for gone in [0, 1] {
         let Node { store, address, transport, .. } = nodes.remove(gone);
@@ -84,7 +84,7 @@ fn a_node_that_is_in_no_map_yet_may_connect() {
 
 #[test]
 fn the_session_with_a_removed_peer_ends() {
-    let nodes = met(&[1, 2, 3]);
+    let nodes = connected_nodes(&[1, 2, 3]);
     nodes[0].knows(&[&nodes[2]]);
     nodes[0].sees(&Event::Reachable(StoreId(2), false));
     assert_eq!(nodes[0].send(&nodes[1], Lane::Control, "no"), Err(NotSent::Down));
@@ -93,7 +93,7 @@ fn the_session_with_a_removed_peer_ends() {
 }
 
 #[test]
-fn nodes_whose_clusters_become_different_ones_part() {
+fn nodes_disconnect_when_they_join_different_clusters() {
     let none = |store| Identity { cluster: None, ..identity(store) };
     let nodes = [1, 2].map(|store| Node::with(none(store), settings(), "127.0.0.1:0"));
     nodes[0].knows(&[&nodes[1]]);
@@ -108,14 +108,14 @@ fn nodes_whose_clusters_become_different_ones_part() {
     for (node, other) in [(0, 2), (1, 1)] {
         nodes[node].sees(&Event::Reachable(StoreId(other), false));
     }
-    // New connections between them are refused too.
+    // The two nodes now belong to different clusters, so a new connection between them must be refused too.
     let asked = nodes[0].transport.ask(&nodes[1].address, Channel::Control, Bytes::new(), HANG);
     assert!(matches!(run(asked), Err(CallError::NotSent(reason)) if reason.contains("belongs to cluster")));
 }
 
 #[test]
-fn a_stopped_transport_takes_nothing() {
-    let nodes = met(&[1, 2]);
+fn a_stopped_transport_refuses_messages_and_calls() {
+    let nodes = connected_nodes(&[1, 2]);
     nodes[0].transport.stop();
     assert_eq!(nodes[0].send(&nodes[1], Lane::Control, "no"), Err(NotSent::Down));
     let asked = nodes[0].transport.ask(&nodes[1].address, Channel::Control, Bytes::new(), HANG);

@@ -1,6 +1,6 @@
 use super::*;
 
-/// Replies to a call with the lane of the thread that received it.
+/// A handler that replies to each call with the data connection (lane) that the receiving thread runs.
 struct OwnLane;
 
 impl Handler for OwnLane {
@@ -25,7 +25,8 @@ fn start(store: u64, shared_threads: usize, lanes: u8) -> (Transport, String) {
     (Transport::start(settings, listener, identity(store), Arc::new(OwnLane)).unwrap(), address)
 }
 
-/// Makes a call from each shared thread over that thread's lane, and returns the replies.
+/// Calls the node `to` from each thread that also serves clients, over that thread's own data connection
+/// (lane), and returns the replies.
 fn call_on_each(from: &Transport, to: u64) -> Vec<String> {
     let call = |thread: &Handle| {
         let from = from.clone();
@@ -57,7 +58,7 @@ fn a_lane_is_carried_by_one_shared_thread_on_both_sides() {
 }
 
 #[test]
-fn threads_without_a_lane_of_their_own_share_those_that_there_are() {
+fn threads_without_their_own_lane_share_the_existing_lanes() {
     let ((one, at), (other, there)) = (start(1, 3, 3), start(2, 0, 2));
     one.set_peers(&[(StoreId(2), there)]);
     other.set_peers(&[(StoreId(1), at)]);

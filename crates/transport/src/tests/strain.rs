@@ -6,18 +6,20 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[test]
-fn a_stalled_data_lane_refuses_and_the_control_lane_passes() {
-    let nodes = met(&[1, 2]);
+fn a_stalled_data_lane_does_not_block_the_control_lane() {
+    let nodes = connected_nodes(&[1, 2]);
     let (from, to) = (&nodes[0], &nodes[1]);
     to.paused.send_replace(true);
-    // The kernel and the receiver buffer far less than this, so the queue eventually fills up.
+    // Send up to 4 GiB in messages of 64 KiB. The kernel and the paused receiver buffer far less, so the send
+    // queue must fill up.
     let body: Bytes = vec![1; 64 << 10].into();
     let send = || from.transport.send(to.store, Lane::Data(0), Channel::Shard, body.clone());
     let full = (0..65536).find_map(|_| send().err()).expect("the queue is full at some time");
     assert_eq!(full, NotSent::Full);
     let call = from.transport.call(to.store, Lane::Data(0), Channel::Forward, body.clone(), HANG);
     assert!(matches!(run(call), Err(CallError::NotSent(_))));
-    // The control lane still works in both directions, and for calls.
+    // Although the data connection is stalled, the control connection still works in both directions, and for
+    // calls.
     from.send(to, Lane::Control, "passes").unwrap();
     while to.next() != from.message(Lane::Control, "passes") {}
     to.send(from, Lane::Control, "back").unwrap();
@@ -25,7 +27,7 @@ fn a_stalled_data_lane_refuses_and_the_control_lane_passes() {
     let call = from.transport.call(to.store, Lane::Control, Channel::Control, "asked".into(), HANG);
     assert_eq!(run(call), Ok("asked".into()));
     assert!(from.transport.stats().peers[0].queued_bytes <= 1 << 20);
-    // The data lane resumes once the receiver reads again.
+    // The stalled data connection resumes once the receiver reads again.
     to.paused.send_replace(false);
     from.sees_end_of_stall(to);
 }
@@ -40,7 +42,7 @@ impl Node {
     }
 }
 
-/// Performs a handshake as store 9.
+/// Connects to a node and performs the handshake as a fake peer with the id 9.
 async fn shake(with: &Node, purpose: Purpose) -> Box<dyn Io> {
     dial(&rules(9), &with.address, request(purpose)).await.map(|shaken| shaken.io).expect("a handshake")
 }
@@ -85,7 +87,7 @@ fn bad_frames_end_the_connection_and_nothing_else() {
 }
 
 #[test]
-fn a_connection_that_ends_within_a_frame_is_no_harm() {
+fn a_truncated_frame_is_never_delivered() {
     let node = Node::start(1);
     let bytes = frame(b"some body");
     for cut in 0..bytes.len() {
@@ -100,13 +102,13 @@ fn a_connection_that_ends_within_a_frame_is_no_harm() {
 }
 
 #[test]
-fn a_half_dead_session_is_noticed() {
+fn a_silent_session_times_out() {
     let impatient = TransportSettings { silence_max: Duration::from_millis(100), ..settings() };
     let node = Node::with(identity(1), impatient, "127.0.0.1:0");
     let said = run(async {
         let mut control = shake(&node, Purpose::Control).await;
         let mut lanes = [shake(&node, Purpose::Data(0)).await, shake(&node, Purpose::Data(1)).await];
-        // This side never answers a ping, so the node closes all of its connections.
+        // The test's fake peer never answers a ping, so the node must close all connections to it.
         let said = drain(&mut *control).await;
         for lane in &mut lanes {
             drain(&mut **lane).await;
@@ -129,7 +131,7 @@ fn a_lane_without_its_session_is_refused() {
 
 #[test]
 fn frames_of_all_sizes_pass() {
-    let nodes = met(&[1, 2]);
+    let nodes = connected_nodes(&[1, 2]);
     for bytes in [0, 1, 32 << 10, (32 << 10) + 1, 200_000, 1 << 20] {
         let body: Bytes = vec![3; bytes].into();
         let call = nodes[0].transport.call(StoreId(2), Lane::Data(1), Channel::Forward, body.clone(), HANG);

@@ -44,7 +44,7 @@ fn ask(from: &Node, to: &Node) -> Result<(Identity, Bytes), CallError> {
 }
 
 #[test]
-fn nodes_with_certificates_of_one_authority_meet() {
+fn nodes_with_certificates_from_the_same_ca_connect() {
     let dir = TempDir::new().unwrap();
     let tls = certificates(dir.path());
     let (one, two) = (node(1, Some(&tls)), node(2, Some(&tls)));
@@ -62,7 +62,7 @@ fn nodes_with_certificates_of_one_authority_meet() {
 }
 
 #[test]
-fn others_stay_outside() {
+fn nodes_without_a_trusted_certificate_are_refused() {
     let (dir, other_dir) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (tls, other) = (certificates(dir.path()), certificates(other_dir.path()));
     // This node trusts the cluster's CA, but presents a certificate that the cluster does not trust.
@@ -76,9 +76,15 @@ fn others_stay_outside() {
         assert!(matches!(&refused, Err(CallError::NotSent(text)) if text.contains(reason)), "{refused:?}");
     }
     let refused = ask(&plain, &inside);
-    assert!(matches!(&refused, Err(CallError::NotSent(text)) if text.contains("TLS only")), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(CallError::NotSent(text)) if text.contains("requires TLS")),
+        "{refused:?}"
+    );
     let refused = ask(&inside, &plain);
-    assert!(matches!(&refused, Err(CallError::NotSent(text)) if text.contains("wants TLS")), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(CallError::NotSent(text)) if text.contains("requests TLS")),
+        "{refused:?}"
+    );
 }
 
 /// Regression test: certificates were read only at startup, so after they expired, nodes that lost a
@@ -114,7 +120,7 @@ fn renewed_certificates_are_used_and_broken_ones_are_not() {
 }
 
 #[test]
-fn files_that_are_no_certificates_are_named() {
+fn errors_name_the_invalid_certificate_file() {
     let dir = TempDir::new().unwrap();
     let tls = certificates(dir.path());
     for file in [&tls.certificate_file, &tls.key_file, &tls.authority_file] {

@@ -10,8 +10,8 @@ const WORTH_BYTES_MIN: u64 = 4 * LARGE_PAGE_BYTES;
 
 /// Advises the system to use huge pages for `words`. Returns whether the advice was accepted.
 #[cfg(target_os = "linux")]
-#[expect(unsafe_code, reason = "advice on memory has no safe interface")]
-pub(super) fn ask_for(words: &[AtomicU64]) -> bool {
+#[expect(unsafe_code, reason = "madvise has no safe interface")]
+pub(super) fn advise_huge_pages(words: &[AtomicU64]) -> bool {
     use rustix::mm::{Advice, madvise};
     let (start, bytes) = (words.as_ptr().addr() as u64, size_of_val(words) as u64);
     let from = start.next_multiple_of(LARGE_PAGE_BYTES);
@@ -26,7 +26,7 @@ pub(super) fn ask_for(words: &[AtomicU64]) -> bool {
 
 /// Does nothing: other systems choose the page size themselves.
 #[cfg(not(target_os = "linux"))]
-pub(super) fn ask_for(_: &[AtomicU64]) -> bool {
+pub(super) fn advise_huge_pages(_: &[AtomicU64]) -> bool {
     false
 }
 
@@ -36,10 +36,10 @@ mod tests {
     use std::sync::atomic::Ordering::Relaxed;
 
     #[test]
-    fn memory_is_as_it_was() {
+    fn requesting_huge_pages_does_not_change_the_memory() {
         let words: Vec<AtomicU64> = (0..WORTH_BYTES_MIN / 4).map(AtomicU64::new).collect();
-        ask_for(&words);
+        advise_huge_pages(&words);
         assert!(words.iter().zip(0..).all(|(word, number)| word.load(Relaxed) == number));
-        assert!(!ask_for(&words[..1000]));
+        assert!(!advise_huge_pages(&words[..1000]));
     }
 }

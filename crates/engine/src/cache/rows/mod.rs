@@ -12,7 +12,7 @@
 //!   stamp becomes even when the whole batch is published. Writes do not insert rows, which would cost more
 //!   than leaving it to the next read. A late write or a retract therefore cannot cache a wrong result.
 //! - **A read** caches its result only if the stamp is even and unchanged since before it loaded the sources.
-//! - **Changes of a whole tree** (a clear, an ingestion or a drop) begin a new [`Era`]. A row is valid only
+//! - **Changes of a whole tree** (a clear, an ingestion or a drop) begin a new [`Generation`]. A row is valid only
 //!   in its own era.
 //! - **Views** of anything but the newest state bypass the rows. So do all reads once the log is poisoned,
 //!   because published but unacknowledged writes are then invisible.
@@ -32,8 +32,8 @@ mod row;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use era::Era;
-pub(crate) use part::Known;
+pub(crate) use era::Generation;
+pub(crate) use part::RowLookup;
 pub(crate) use row::{Answer, RowKey};
 
 use super::Cache;
@@ -48,35 +48,36 @@ use std::sync::atomic::{
 };
 
 const PARTS: usize = 16;
-/// The number of parts that are kept regardless of memory pressure.
+/// The number of row cache partitions that are kept regardless of memory pressure.
 const PARTS_MIN: usize = PARTS / 4;
 
-/// The size of a part in a small store. Such a part gets no huge pages.
+/// The size of a row cache partition in a small store. Such a partition gets no huge pages.
 const PART_BYTES_FIRST: u64 = 512 << 10;
-/// Parts grow when they have less than this multiple of the data's size, to twice that multiple. The spare room
-/// holds the rows of keys that were written and read again.
+/// The ratio of the row cache's size to the data's size below which the cache grows. It then grows to twice
+/// this ratio. The spare room holds the rows of keys that were written and read again.
 const ROOM_FACTOR: u64 = 2;
 
-/// A callback that appends the header for a value of the given length.
-pub(crate) type Begin<'a> = dyn Fn(&mut Vec<u8>, usize) + 'a;
+/// A callback that appends the caller's header, such as a reply's length prefix, to an output buffer before a
+/// cached value of the given length is copied there.
+pub(crate) type AppendHeader<'a> = dyn Fn(&mut Vec<u8>, usize) + 'a;
 
 type Parts = [Option<Arc<Part>>; PARTS];
 
-/// The hot rows of a store.
+/// The row cache of a store, which holds the results of recent point lookups.
 pub(crate) struct Rows {
     parts: ArcSwap<Parts>,
-    /// The current size of each part.
+    /// The current size of each partition of the row cache.
     part_bytes: AtomicU64,
     part_bytes_max: u64,
-    /// The number of times that parts were replaced.
+    /// The number of times that the row cache's partitions were replaced.
     resized: AtomicU64,
     /// The block cache, which shrinks as rows fill their memory.
     cache: Arc<Cache>,
 }
 
-/// A batch that is being written.
-#[must_use = "nothing is kept of its keys before it is published"]
-pub(crate) struct Writing<'a> {
+/// A guard that keeps the keys of a batch out of the row cache while the batch is being written.
+#[must_use = "the batch's keys cannot be cached until it is published"]
+pub(crate) struct RowWriteGuard<'a> {
     parts: Guard<Arc<Parts>>,
     hashes: &'a [u64],
 }
@@ -103,13 +104,13 @@ impl Rows {
 
     /// Looks up the newest result for a key.
     #[inline]
-    pub(crate) fn get(&self, key: &RowKey<'_>) -> Known<Vec<u8>> {
+    pub(crate) fn get(&self, key: &RowKey<'_>) -> RowLookup<Vec<u8>> {
         let parts = self.parts.load();
-        let Some(part) = part(&parts, key.hash) else { return Known::Unknown(None) };
+        let Some(part) = part(&parts, key.hash) else { return RowLookup::Unknown(None) };
         let (known, again) = part.read(key, row::copy);
-        if let (Known::Answer(Some((head, value))), Some(stamp)) = (&known, again) {
-            // The row is about to be overwritten. Copy it to the head of the log, so that rows in use stay
-            // cached.
+        if let (RowLookup::Answer(Some((head, value))), Some(stamp)) = (&known, again) {
+            // The row is about to be overwritten in the cache's ring buffer. Insert it again, so that rows in
+            // use stay cached.
             part.put(key, stamp, Some((*head, value)), &self.cache);
         }
         known
@@ -118,23 +119,29 @@ impl Rows {
     /// Like [`Rows::get`], but appends the value to `out`, after the header that `begin` appends for its
     /// length.
     #[inline]
-    pub(crate) fn append(&self, key: &RowKey<'_>, out: &mut Vec<u8>, begin: &Begin<'_>) -> Known<()> {
+    pub(crate) fn append(
+        &self,
+        key: &RowKey<'_>,
+        out: &mut Vec<u8>,
+        begin: &AppendHeader<'_>,
+    ) -> RowLookup<()> {
         let parts = self.parts.load();
-        let Some(part) = part(&parts, key.hash) else { return Known::Unknown(None) };
+        let Some(part) = part(&parts, key.hash) else { return RowLookup::Unknown(None) };
         let (start, mut value_at) = (out.len(), 0);
         let (known, again) = part.read(key, |words, length| {
-            // Discard any earlier copy, whose row was overwritten while it was being read.
+            // This closure runs again if the row was overwritten while it was being copied, so discard the
+            // output of any earlier attempt.
             out.truncate(start);
             begin(out, length);
             value_at = out.len();
             row::append(out, words, length);
         });
         match (&known, again) {
-            (Known::Answer(Some((head, ()))), Some(stamp)) => {
+            (RowLookup::Answer(Some((head, ()))), Some(stamp)) => {
                 let value = out.get(value_at..).unwrap_or_default();
                 part.put(key, stamp, Some((*head, value)), &self.cache);
             }
-            (Known::Answer(Some(_)), None) => {}
+            (RowLookup::Answer(Some(_)), None) => {}
             _ => out.truncate(start),
         }
         known
@@ -142,37 +149,38 @@ impl Rows {
 
     /// Like [`Rows::get`], but without the value.
     #[inline]
-    pub(crate) fn get_head(&self, key: &RowKey<'_>) -> Known<()> {
-        part(&self.parts.load(), key.hash).map_or(Known::Unknown(None), |part| part.read(key, |_, _| ()).0)
+    pub(crate) fn get_head(&self, key: &RowKey<'_>) -> RowLookup<()> {
+        part(&self.parts.load(), key.hash)
+            .map_or(RowLookup::Unknown(None), |part| part.read(key, |_, _| ()).0)
     }
 
-    /// Caches a result from the sources, under the stamp that was read before the lookup. Returns whether it
-    /// was cached.
+    /// Caches the result of a lookup in the memtables and tables, unless the key's write stamp has changed
+    /// from `stamp`, which was read before the lookup. Returns whether the result was cached.
     pub(crate) fn keep(&self, key: &RowKey<'_>, stamp: u64, answer: Answer<&[u8]>) -> bool {
         part(&self.parts.load(), key.hash).is_some_and(|part| part.put(key, stamp, answer, &self.cache))
     }
 
-    /// Returns the stamp under which a result for the key can be cached, or `None` while the key is being
-    /// written.
+    /// Returns the key's write stamp, a counter that changes with every write of the key, or `None` while the
+    /// key is being written. A lookup result is cached only if the stamp is still the same afterwards.
     pub(crate) fn stamp(&self, hash: u64) -> Option<u64> {
         part(&self.parts.load(), hash)?.stamp(hash)
     }
 
     /// Removes the rows of keys that are about to be written. The caller must hold the writer lock until the
     /// batch is published.
-    pub(crate) fn write<'a>(&self, hashes: &'a [u64]) -> Writing<'a> {
+    pub(crate) fn write<'a>(&self, hashes: &'a [u64]) -> RowWriteGuard<'a> {
         let parts = self.parts.load();
         let keys = || hashes.iter().filter_map(|&hash| Some((part(&parts, hash)?, hash)));
         keys().for_each(|(part, hash)| part.writing(hash));
         fence(SeqCst);
         if !is_mutated(Mutation::RowOutlivesWrite) {
-            keys().for_each(|(part, hash)| part.take_out(hash));
+            keys().for_each(|(part, hash)| part.remove_row(hash));
         }
-        Writing { parts, hashes }
+        RowWriteGuard { parts, hashes }
     }
 
-    /// Prefetches all index lines and then all rows for these keys, so that the cache misses of their lookups
-    /// overlap.
+    /// Prefetches the row cache's index buckets and then its rows for these key hashes, so that the CPU cache
+    /// misses of their lookups overlap.
     pub(crate) fn load_early(&self, hashes: &[u64]) {
         let parts = self.parts.load();
         let keys = || hashes.iter().filter_map(|&hash| Some((part(&parts, hash)?, hash)));
@@ -180,7 +188,8 @@ impl Rows {
         keys().for_each(|(part, hash)| part.prefetch_row(hash));
     }
 
-    /// Prefetches the index lines for these keys, which is all that a write needs.
+    /// Prefetches the row cache's index buckets for these key hashes. A write accesses only the bucket, not
+    /// the row.
     pub(crate) fn prefetch_index(&self, hashes: &[u64]) {
         let parts = self.parts.load();
         for &hash in hashes {
@@ -188,8 +197,8 @@ impl Rows {
         }
     }
 
-    /// Returns the number of parts that fit into `bytes`, or `None` if the change is too small to justify
-    /// dropping or creating parts.
+    /// Returns the number of row cache partitions that fit into `bytes`, or `None` if that is too close to
+    /// the current number to justify a resize.
     pub(crate) fn parts_for(&self, bytes: u64) -> Option<usize> {
         let wanted =
             usize::try_from(bytes / self.part_bytes.load(Relaxed)).unwrap_or(PARTS).clamp(PARTS_MIN, PARTS);
@@ -197,33 +206,34 @@ impl Rows {
         (wanted < count || wanted > count + 1 || (wanted == PARTS && count < PARTS)).then_some(wanted)
     }
 
-    /// Releases or creates parts. The caller must hold the writer lock, because a batch marks its keys only
-    /// in the parts that existed when it began.
+    /// Frees or creates row cache partitions until there are `count`. The caller must hold the writer lock,
+    /// because a batch marks its keys as being written only in the partitions that existed when it began.
     pub(crate) fn resize(&self, count: usize) {
         let kept = count.min(self.count());
         self.replace_parts(kept, count);
     }
 
-    /// Returns whether the parts are smaller than the memory setting allows.
+    /// Returns whether the row cache's partitions are smaller than the memory setting allows.
     pub(crate) fn can_grow(&self) -> bool {
         self.part_bytes.load(Relaxed) < self.part_bytes_max
     }
 
-    /// Returns the size that parts should grow to for data whose rows take `data_bytes`, or `None` if they
-    /// need not grow.
+    /// Returns the size that each row cache partition should grow to for data whose rows take `data_bytes`,
+    /// or `None` if the partitions need not grow.
     pub(crate) fn part_bytes_for(&self, data_bytes: u64) -> Option<u64> {
         let (now, needed) = (self.part_bytes.load(Relaxed), data_bytes / PARTS as u64 * ROOM_FACTOR);
         (now < needed.min(self.part_bytes_max)).then(|| (2 * needed).min(self.part_bytes_max))
     }
 
-    /// Replaces all parts with empty ones of this size. The caller holds the writer's lock, as for [`Rows::resize`].
+    /// Replaces all row cache partitions with empty ones of `part_bytes`, if that is larger than their
+    /// current size. The caller must hold the writer lock, as for [`Rows::resize`].
     pub(crate) fn grow(&self, part_bytes: u64) {
         if self.part_bytes.fetch_max(part_bytes, Relaxed) < part_bytes {
             self.replace_parts(0, self.count());
         }
     }
 
-    /// Keeps the first `kept` parts, and adds empty ones up to `count`.
+    /// Keeps the first `kept` row cache partitions, and adds empty ones up to `count`.
     fn replace_parts(&self, kept: usize, count: usize) {
         let born = self.resized.fetch_add(1, Relaxed) + 1;
         let before = self.parts.load_full();
@@ -232,8 +242,8 @@ impl Rows {
             Some(part) if at < kept => Some(Arc::clone(part)),
             _ => Part::new(self.part_bytes.load(Relaxed), born).map(Arc::new),
         });
-        // Invalidate the old parts first, because a reader may still hold them.
-        before.iter().skip(kept).flatten().for_each(|part| part.give_up());
+        // Invalidate the old partitions before replacing them, because a reader may still hold them.
+        before.iter().skip(kept).flatten().for_each(|part| part.retire());
         self.parts.store(Arc::new(next));
     }
 
@@ -252,7 +262,7 @@ impl Rows {
     }
 }
 
-impl Writing<'_> {
+impl RowWriteGuard<'_> {
     /// Allows the batch's keys to be cached again. Call this once readers see the batch.
     pub(crate) fn published(self) {
         for &hash in self.hashes {

@@ -1,8 +1,9 @@
-//! One part of the row cache: an index of cache-line-sized buckets over a circular log of words.
+//! One partition (*part*) of the row cache: an index of cache-line-sized buckets (*lines*) over a ring buffer
+//! of words (the *log*).
 //!
-//! A line holds the write stamp of its keys and slots for up to seven rows. Rows are never modified. They are
-//! overwritten when the log wraps around, which a reader detects by checking the log position after it has
-//! copied the row.
+//! A bucket holds the write counter (*stamp*) of its keys and slots for up to seven rows. Rows are never
+//! modified. They are overwritten when the ring buffer wraps around, which a reader detects by checking the
+//! write position after it has copied the row.
 //!
 //! A reader that caches a result can race with a write of the key, because they share no lock. The reader
 //! marks its slot as pending and then checks the stamp; the write changes the stamp and then checks the
@@ -22,18 +23,20 @@ use std::sync::atomic::{
 };
 use zerocopy::FromZeros;
 
-/// The number of words in a cache line: one stamp, and the slots of the rows.
+/// The number of words in an index bucket, which fills one CPU cache line: a write counter and seven row
+/// slots.
 const LINE: usize = 8;
-/// The index gets the part's size divided by this number. That is one line per three rows of 170 bytes, so
-/// few lines are ever full.
+/// The hash index gets the partition's size divided by this number. That is one bucket per three rows of 170
+/// bytes, so few buckets are ever full.
 const INDEX_SHARE: u64 = 10;
-/// The minimum size of the log, in words.
+/// The minimum size of the ring buffer that holds the rows, in words.
 const LOG_WORDS_MIN: u64 = 2 * ROW_WORDS_MAX as u64;
-/// The step in which memory is taken from the block cache while the log first fills. With huge pages, the
-/// step is one page.
+/// The step in which memory is taken from the block cache while the ring buffer of rows first fills. With
+/// huge pages, the step is one page.
 const GROWTH_BYTES: u64 = 64 << 10;
 
-/// The layout of a slot: hash bits (15) · pending (1) · log position plus one (48).
+/// The layout of an index slot: hash bits (15) · pending flag (1) · the row's ring buffer position plus one
+/// (48).
 const HASH_SHIFT: u32 = 49;
 const PENDING: u64 = 1 << 48;
 const PLACE: u64 = PENDING - 1;
@@ -46,13 +49,15 @@ pub(super) struct Part {
     aligned: usize,
     lines_count: u64,
     log: Box<[AtomicU64]>,
-    /// The log position, in words since the start. It is advanced before the words are overwritten.
+    /// The write position of the circular log of rows, in words since the part was created. It is advanced
+    /// before the words are overwritten.
     claimed: AtomicU64,
     /// Held while a row is inserted.
     filling: Mutex<Filling>,
     resident_bytes: AtomicU64,
     growth_bytes: u64,
-    /// Added to the stamps of the lines, so that a stamp of an earlier part matches none of this one.
+    /// An offset that is added to the write counters of all index buckets, so that a counter that was read
+    /// from a replaced partition never matches one of this partition.
     first_stamp: u64,
 }
 
@@ -61,10 +66,11 @@ struct Filling {
     pinned: Vec<Pinned>,
 }
 
-/// The result of a lookup in a part.
-pub(crate) enum Known<T> {
+/// The result of a lookup in the row cache.
+pub(crate) enum RowLookup<T> {
     Answer(Answer<T>),
-    /// A miss, with the stamp under which a result can be cached, unless the key is being written.
+    /// A miss. Contains the current value of the key's write counter, which must be unchanged for the
+    /// lookup's result to be cached later, or `None` if the key is being written.
     Unknown(Option<u64>),
 }
 
@@ -78,8 +84,8 @@ fn is_of(slot: u64, hash: u64) -> bool {
 }
 
 impl Part {
-    /// Creates a part of this size, or returns `None` if it is too small. `born` must exceed that of the part
-    /// that it replaces.
+    /// Creates a row cache partition of this size, or returns `None` if it is too small. `born` is a serial
+    /// number, which must exceed that of the partition that this one replaces.
     pub(super) fn new(bytes: u64, born: u64) -> Option<Part> {
         let lines_count = (bytes / INDEX_SHARE / (LINE as u64 * 8)).max(1);
         let log = (bytes / 8).saturating_sub(lines_count * LINE as u64);
@@ -87,11 +93,11 @@ impl Part {
             return None;
         }
         let lines = zeroed((lines_count + 1) * LINE as u64)?;
-        // If the lines cannot be aligned, they are only slower.
+        // If the index buckets cannot be aligned to CPU cache lines, they still work, only more slowly.
         let aligned = Some(lines.as_ptr().align_offset(LINE * 8)).filter(|&at| at <= LINE).unwrap_or(0);
         let log = zeroed(log)?;
-        large_pages::ask_for(&lines);
-        let growth_bytes = if large_pages::ask_for(&log) { LARGE_PAGE_BYTES } else { GROWTH_BYTES };
+        large_pages::advise_huge_pages(&lines);
+        let growth_bytes = if large_pages::advise_huge_pages(&log) { LARGE_PAGE_BYTES } else { GROWTH_BYTES };
         Some(Part {
             lines,
             aligned,
@@ -116,27 +122,28 @@ impl Part {
         self.lines.get(self.aligned + index as usize * LINE..)?.first_chunk()
     }
 
-    /// Returns the words from a log position on.
+    /// Returns the words of the ring buffer from position `place` on.
     #[inline]
     fn words(&self, place: u64) -> &[AtomicU64] {
         self.log.get((place % self.log.len() as u64) as usize..).unwrap_or_default()
     }
 
-    /// Returns whether the log has not yet wrapped around to this position.
+    /// Returns whether the row at position `place` is intact, because the ring buffer has not yet wrapped
+    /// around to it.
     #[inline]
     fn stands(&self, place: u64) -> bool {
         self.claimed.load(Relaxed) <= place + self.log.len() as u64
     }
 
-    /// Looks up a key. `take` copies the value. If the row will soon be overwritten, also returns the stamp
-    /// under which it can be inserted again.
+    /// Looks up a key. `take` copies the value. If the row will soon be overwritten, also returns the write
+    /// counter that is needed to insert it again.
     #[inline]
     pub(super) fn read<T>(
         &self,
         key: &RowKey<'_>,
         mut take: impl FnMut(&[AtomicU64], usize) -> T,
-    ) -> (Known<T>, Option<u64>) {
-        let Some(line) = self.line(key.hash) else { return (Known::Unknown(None), None) };
+    ) -> (RowLookup<T>, Option<u64>) {
+        let Some(line) = self.line(key.hash) else { return (RowLookup::Unknown(None), None) };
         let stamp = self.stamp_of(line, Acquire);
         let stamp = (stamp & 1 == 0).then_some(stamp);
         for slot in &line[1..] {
@@ -150,20 +157,22 @@ impl Part {
                 if self.stands(place) || is_mutated(Mutation::OverwrittenRowRead) {
                     let late = self.log.len() as u64 / 8 * 7;
                     let ends_soon = self.claimed.load(Relaxed) > place + late;
-                    return (Known::Answer(answer), stamp.filter(|_| ends_soon));
+                    return (RowLookup::Answer(answer), stamp.filter(|_| ends_soon));
                 }
             }
         }
-        (Known::Unknown(stamp), None)
+        (RowLookup::Unknown(stamp), None)
     }
 
-    /// Returns the stamp of a key's line, or `None` while one of the line's keys is being written.
+    /// Returns the write counter of the key's index bucket, or `None` while one of the bucket's keys is being
+    /// written.
     pub(super) fn stamp(&self, hash: u64) -> Option<u64> {
         Some(self.stamp_of(self.line(hash)?, Acquire)).filter(|stamp| stamp & 1 == 0)
     }
 
-    /// Caches a result that was looked up under `stamp`, unless a write has changed the stamp. The absence of
-    /// a value is cached only on the second lookup. Returns whether the result was cached.
+    /// Caches a lookup result, unless the key's write counter has changed from `stamp`, its value before the
+    /// lookup. The absence of a value is cached only on the second lookup. Returns whether the result was
+    /// cached.
     pub(super) fn put(
         &self,
         key: &RowKey<'_>,
@@ -183,7 +192,8 @@ impl Part {
             && !is_of(before, key.hash)
             && !is_mutated(Mutation::AbsentKeptAtOnce)
         {
-            // Use only a free slot, so that random reads of missing keys evict nothing.
+            // On the first lookup of a missing key, record only its hash, and only in a free slot, so that
+            // random reads of missing keys evict nothing.
             if self.is_free(before) {
                 slot.store(mark, Relaxed);
             }
@@ -197,7 +207,8 @@ impl Part {
             slot.store(0, Relaxed);
             return false;
         }
-        // This fails if a write has emptied the slot in the meantime.
+        // Publish the row by clearing the slot's pending flag. The exchange fails if a write of the key has
+        // emptied the slot in the meantime.
         let shown = (mark | (place + 1)) & !PENDING;
         slot.compare_exchange(mark | (place + 1), shown, Release, Relaxed).is_ok()
     }
@@ -206,8 +217,8 @@ impl Part {
         slot & PLACE == 0 || !self.stands((slot & PLACE) - 1)
     }
 
-    /// Returns the slot with these hash bits, or else a free one, or else that of the oldest row, together
-    /// with its content.
+    /// Chooses the bucket's slot for a new row: the slot with the same hash bits, or else a free one, or else
+    /// that of the oldest row. Also returns the slot's content.
     fn slot_for<'l>(&self, line: &'l Line, hash: u64) -> Option<(&'l AtomicU64, u64)> {
         let slots = line[1..].iter().map(|slot| (slot, slot.load(Relaxed)));
         slots.min_by_key(|&(_, content)| match content {
@@ -217,14 +228,15 @@ impl Part {
         })
     }
 
-    /// Allocates `need` contiguous words in the log.
+    /// Allocates `need` contiguous words in the ring buffer of rows, and returns their position.
     fn claim(&self, need: u64, filling: &mut Filling, cache: &Arc<Cache>) -> Option<u64> {
         let size = self.log.len() as u64;
         let mut place = self.claimed.load(Relaxed);
         if place % size + need > size {
             place = place.next_multiple_of(size);
         }
-        // This fails if the part was released, or after two petabytes of insertions.
+        // The ring buffer position overflows if this row cache partition was invalidated, or after two
+        // petabytes of insertions.
         let end = place.checked_add(need).filter(|&end| end < PLACE)?;
         let grown = (end.min(size) + self.lines.len() as u64) * 8;
         let resident = self.resident_bytes.load(Relaxed);
@@ -238,8 +250,8 @@ impl Part {
         Some(place)
     }
 
-    /// Invalidates the part, so that no row is read from it or inserted into it.
-    pub(super) fn give_up(&self) {
+    /// Invalidates this row cache partition, so that no row is read from it or inserted into it.
+    pub(super) fn retire(&self) {
         let _filling = self.filling.lock();
         self.claimed.store(u64::MAX, Release);
     }
@@ -254,7 +266,7 @@ impl Part {
 
     /// Removes the key's row, and that of any other key with the same hash bits.
     #[inline]
-    pub(super) fn take_out(&self, hash: u64) {
+    pub(super) fn remove_row(&self, hash: u64) {
         for slot in self.line(hash).iter().flat_map(|line| &line[1..]) {
             if is_of(slot.load(Relaxed), hash) {
                 slot.store(0, Relaxed);
@@ -262,8 +274,9 @@ impl Part {
         }
     }
 
-    /// Marks a write as published. If a batch has several keys in one line, the stamp becomes even after the
-    /// first, which is safe because the whole batch is published.
+    /// Ends a write of the key by making its bucket's write counter even, which allows caching again. If a
+    /// batch has several keys in one bucket, this happens after the first, which is safe because the whole
+    /// batch is visible.
     #[inline]
     pub(super) fn written(&self, hash: u64) {
         if let Some(line) = self.line(hash) {
@@ -271,13 +284,13 @@ impl Part {
         }
     }
 
-    /// Prefetches the key's index line.
+    /// Prefetches the key's index bucket.
     #[inline]
     pub(super) fn prefetch_line(&self, hash: u64) {
         self.line(hash).into_iter().for_each(prefetch);
     }
 
-    /// Reads the key's index line and prefetches its row.
+    /// Reads the key's index bucket and prefetches its row.
     #[inline]
     pub(super) fn prefetch_row(&self, hash: u64) {
         for slot in self.line(hash).iter().flat_map(|line| &line[1..]) {
@@ -289,7 +302,7 @@ impl Part {
         }
     }
 
-    /// Returns the capacity for rows in a part of this size, in bytes.
+    /// Returns the capacity for rows in a row cache partition of this size, in bytes.
     pub(super) fn log_bytes(bytes: u64) -> u64 {
         bytes - bytes / INDEX_SHARE
     }

@@ -1,4 +1,4 @@
-//! The layout of a row in the log of its part.
+//! The layout of a cached row in the ring buffer of the row cache. Field widths are in bits.
 //!
 //! ```text
 //! tree (32) · key length (16) · kind (8) · tag (8)
@@ -11,22 +11,23 @@ use crate::sst::Head;
 use crate::types::{Kind, TreeId};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The number of words before the key.
+/// The number of 64-bit words before the key in a row of the row cache.
 const HEADER: usize = 5;
 /// The maximum combined size of a row's key and value. Larger entries are cached only in blocks.
 const ROW_BYTES_MAX: usize = 1 << 10;
 /// The size of the largest row, in words.
 pub(super) const ROW_WORDS_MAX: usize = HEADER + ROW_BYTES_MAX / 8 + 2;
-/// The kind that means that the tree has no entry for the key.
+/// The value of a cached row's kind field which records that the tree has no entry for the key.
 const NOTHING: u8 = 0;
 /// The expiry that means that the entry does not expire.
 const NEVER: u64 = u64::MAX;
 
-/// The key of a row, with the tree and era that a valid row must match.
+/// The key of a cached row, with the tree and the tree's cache generation, which a valid row must match.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RowKey<'k> {
     pub(crate) tree: TreeId,
-    /// The tree's era, read before the row or the tree's sources.
+    /// The tree's cache generation, which advances with each clear, ingestion or drop. It must be read before
+    /// the row, the memtables or the tables.
     pub(crate) era: u64,
     /// The [`key_hash`](crate::checksum::key_hash) of the key.
     pub(crate) hash: u64,
@@ -75,9 +76,9 @@ impl RowKey<'_> {
         row.iter().zip(header.into_iter().chain(content)).for_each(|(to, from)| to.store(from, Relaxed));
     }
 
-    /// Reads the row at the start of `row` if it matches the key and era. `take` receives the value's words
-    /// and its length in bytes. If another thread overwrites the row concurrently, the result is garbage; the
-    /// caller must check for that afterwards.
+    /// Reads the cached row at the start of `row` if it matches this tree, key and cache generation. `take`
+    /// receives the value's words and its length in bytes. If another thread overwrites the row concurrently,
+    /// the result is garbage; the caller must check for that afterwards.
     #[inline]
     pub(super) fn read<T>(
         &self,
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_reads_as_it_was_written() {
+    fn a_row_round_trips_and_matches_only_its_own_key() {
         let key = RowKey { tree: 7, era: 3, hash: 0, key: b"a key of 17 bytes" };
         let head =
             Head { version: 5, sequence: 9, kind: Kind::Value, late: false, expires_at: Some(0), tag: 200 };
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn that_there_is_nothing_is_a_row_too() {
+    fn the_absence_of_a_key_can_be_cached() {
         let key = RowKey { tree: 7, era: 3, hash: 0, key: b"" };
         let row = row(key.words_of(None).unwrap());
         key.write(&row, None);
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_or_lives_until_the_last_millisecond_is_no_row() {
+    fn oversized_entries_and_the_maximum_expiry_are_not_cached() {
         let key = RowKey { tree: 7, era: 3, hash: 0, key: &[0; 100] };
         let mut head =
             Head { version: 5, sequence: 9, kind: Kind::Value, late: false, expires_at: None, tag: 0 };

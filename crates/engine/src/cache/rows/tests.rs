@@ -20,27 +20,27 @@ fn of(key: &[u8]) -> RowKey<'_> {
 
 fn stamp(rows: &Rows, key: &[u8]) -> Option<u64> {
     match rows.get_head(&of(key)) {
-        Known::Unknown(stamp) => stamp,
-        Known::Answer(_) => panic!("it is known"),
+        RowLookup::Unknown(stamp) => stamp,
+        RowLookup::Answer(_) => panic!("it is known"),
     }
 }
 
 fn value(rows: &Rows, key: &[u8]) -> Option<Answer<Vec<u8>>> {
     match rows.get(&of(key)) {
-        Known::Answer(answer) => Some(answer),
-        Known::Unknown(_) => None,
+        RowLookup::Answer(answer) => Some(answer),
+        RowLookup::Unknown(_) => None,
     }
 }
 
 fn keep(rows: &Rows, key: &[u8], value: &[u8]) {
-    if let Known::Unknown(Some(stamp)) = rows.get_head(&of(key)) {
+    if let RowLookup::Unknown(Some(stamp)) = rows.get_head(&of(key)) {
         rows.keep(&of(key), stamp, Some((HEAD, value)));
     }
 }
 
 /// Returns whether a reader that is overtaken by a write cannot cache a stale value, at whichever point of
 /// the write it reads and inserts.
-fn a_slow_reader_brings_nothing_back() -> bool {
+fn a_slow_reader_caches_no_stale_row() -> bool {
     let rows = rows(1 << 20);
     let hashes = [key_hash(b"k")];
     let before = stamp(&rows, b"k").unwrap();
@@ -54,7 +54,7 @@ fn a_slow_reader_brings_nothing_back() -> bool {
 }
 
 /// Returns whether a missing key takes no memory before its second lookup, and is cached after it.
-fn absent_keys_are_kept_when_asked_for_twice() -> bool {
+fn absent_keys_are_cached_on_the_second_lookup() -> bool {
     let rows = rows(1 << 20);
     let ask = || rows.keep(&of(b"k"), stamp(&rows, b"k").unwrap(), None);
     ask();
@@ -65,9 +65,9 @@ fn absent_keys_are_kept_when_asked_for_twice() -> bool {
     value(&rows, b"k") == Some(None)
 }
 
-/// Returns whether readers see only intact rows while the log wraps around repeatedly. `begin` runs on the
-/// reading thread.
-fn overwritten_rows_are_none(begin: impl FnOnce() + Send) -> bool {
+/// Returns whether readers see only intact rows while the row cache's ring buffer wraps around repeatedly.
+/// `begin` runs on the reading thread.
+fn overwritten_rows_are_never_returned(begin: impl FnOnce() + Send) -> bool {
     let (rows, done, torn) = (rows(48 << 10), AtomicBool::new(false), AtomicBool::new(false));
     let keys: Vec<[u8; 2]> = (0..200).map(|number| [number, 1]).collect();
     std::thread::scope(|scope| {
@@ -91,18 +91,18 @@ fn overwritten_rows_are_none(begin: impl FnOnce() + Send) -> bool {
 }
 
 #[test]
-fn what_was_looked_for_before_a_write_is_not_kept_after_it() {
-    assert!(a_slow_reader_brings_nothing_back());
+fn a_lookup_from_before_a_write_is_not_cached_after_it() {
+    assert!(a_slow_reader_caches_no_stale_row());
 }
 
 #[test]
-fn scattered_reads_of_nothing_displace_nothing() {
-    assert!(absent_keys_are_kept_when_asked_for_twice());
+fn an_absent_key_is_cached_only_on_the_second_lookup() {
+    assert!(absent_keys_are_cached_on_the_second_lookup());
 }
 
 #[test]
-fn no_reader_sees_half_a_row() {
-    assert!(overwritten_rows_are_none(|| {}));
+fn readers_never_see_a_partly_overwritten_row() {
+    assert!(overwritten_rows_are_never_returned(|| {}));
 }
 
 #[cfg(feature = "mutations")]
@@ -110,16 +110,16 @@ fn no_reader_sees_half_a_row() {
 fn broken_rules_are_caught() {
     use crate::mutations::mutate;
     mutate(Some(Mutation::RowKeptAfterWrite));
-    assert!(!a_slow_reader_brings_nothing_back());
+    assert!(!a_slow_reader_caches_no_stale_row());
     mutate(Some(Mutation::AbsentKeptAtOnce));
-    assert!(!absent_keys_are_kept_when_asked_for_twice());
+    assert!(!absent_keys_are_cached_on_the_second_lookup());
     mutate(None);
-    assert!(!overwritten_rows_are_none(|| mutate(Some(Mutation::OverwrittenRowRead))));
+    assert!(!overwritten_rows_are_never_returned(|| mutate(Some(Mutation::OverwrittenRowRead))));
 }
 
-/// A write removes the rows of its keys. Other rows stay, even in the same index line.
+/// A write removes its keys from the row cache. Other keys stay cached, even in the same index bucket.
 #[test]
-fn a_write_takes_out_its_own_rows() {
+fn a_write_invalidates_only_the_rows_of_its_keys() {
     let rows = rows(1 << 20);
     let keys: Vec<[u8; 2]> = (0..2000_u16).map(u16::to_le_bytes).collect();
     keys.iter().for_each(|key| keep(&rows, key, key));
@@ -135,7 +135,7 @@ fn a_write_takes_out_its_own_rows() {
 
 /// A frequently read key stays cached while others are evicted.
 #[test]
-fn what_is_asked_for_outlives_the_log() {
+fn a_frequently_read_row_is_not_evicted() {
     let rows = rows(256 << 10);
     keep(&rows, b"hot", b"value");
     for number in 0..20_000_u32 {
@@ -144,10 +144,10 @@ fn what_is_asked_for_outlives_the_log() {
     }
 }
 
-/// Whole parts are released for lent memory. Rows and stamps that a reader or writer still holds from them
-/// are invalid.
+/// Shrinking the row cache frees whole partitions. Rows and write counters that a reader or writer still
+/// holds from those partitions must be invalid.
 #[test]
-fn parts_that_were_given_up_answer_nothing() {
+fn released_parts_return_no_rows_and_reject_old_stamps() {
     let rows = rows(1 << 20);
     let keys: Vec<[u8; 4]> = (0..2000_u32).map(u32::to_le_bytes).collect();
     let stamps: Vec<_> = keys.iter().map(|key| stamp(&rows, key).unwrap()).collect();
@@ -161,11 +161,9 @@ fn parts_that_were_given_up_answer_nothing() {
     rows.resize(rows.parts_for(0).unwrap());
     assert!(rows.bytes() <= bytes / 3 && known() <= before / 2, "{} of {bytes} bytes", rows.bytes());
     let given_up = old.iter().skip(PARTS_MIN).flatten();
-    assert!(
-        given_up
-            .clone()
-            .all(|part| keys.iter().all(|key| matches!(part.read(&of(key), row::copy).0, Known::Unknown(_))))
-    );
+    assert!(given_up.clone().all(|part| {
+        keys.iter().all(|key| matches!(part.read(&of(key), row::copy).0, RowLookup::Unknown(_)))
+    }));
     rows.resize(rows.parts_for(u64::MAX).unwrap());
     let again = known();
     keys.iter().zip(&stamps).for_each(|(key, stamp)| {
@@ -177,7 +175,7 @@ fn parts_that_were_given_up_answer_nothing() {
 }
 
 #[test]
-fn too_little_memory_is_no_cache() {
+fn the_row_cache_is_disabled_with_too_little_memory() {
     let cache = Arc::new(Cache::new(CacheSettings { bytes_max: 1 << 20, open_files_max: 1 }));
     assert!(Rows::new(10_000, &cache).is_none());
 }
@@ -185,7 +183,7 @@ fn too_little_memory_is_no_cache() {
 /// Regression test: the index was sized by the memory setting and accessed at random, so 1 MB of data took
 /// 260 MB of memory.
 #[test]
-fn memory_follows_the_data_and_not_the_setting() {
+fn memory_use_depends_on_the_data_size_not_on_the_setting() {
     let rows = rows(4 << 30);
     let keys: Vec<_> = (0..10_000_u32).map(u32::to_le_bytes).collect();
     keys.iter().for_each(|key| keep(&rows, key, &[0; 100]));

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_vector_of_bytes() {
+    fn content_behaves_like_a_byte_vector() {
         let mut dice = Dice::new(1);
         let (mut content, mut bytes) = (Content::default(), Vec::new());
         let mut copies = Vec::new();

@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn rolls_stay_below_their_end_and_reach_everything() {
+    fn random_numbers_stay_in_range_and_cover_it() {
         let mut dice = Dice::new(1);
         let mut seen = [0; 6];
         for _ in 0..600 {

@@ -125,7 +125,7 @@ impl Disk {
         })
     }
 
-    /// Applies `gate` to a read-only operation.
+    /// Counts a read-only operation, and fails it if an injected fault or a power failure strikes it.
     pub(super) fn look(&mut self, operation: Operation, path: &Path) -> io::Result<()> {
         self.whole(operation, path)?.1
     }

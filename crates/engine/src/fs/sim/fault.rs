@@ -52,9 +52,9 @@ pub struct Fault {
     pub path_contains: String,
     /// The number of matching operations that succeed first.
     pub skip: u64,
-    /// The number of matching operations that then fail.
+    /// The number of matching operations that fail, after the first `skip` have succeeded.
     pub times: u64,
-    /// The way in which they fail.
+    /// The way in which the matching operations fail.
     pub kind: FaultKind,
 }
 
@@ -86,12 +86,12 @@ impl Fault {
     }
 }
 
-/// `EIO`.
+/// Returns the error of a failing device, `EIO`.
 pub(super) fn device_error() -> io::Error {
     io::Error::from_raw_os_error(5)
 }
 
-/// `ENOSPC`.
+/// Returns the error of a full device, `ENOSPC`.
 pub(super) fn full() -> io::Error {
     io::Error::from_raw_os_error(28)
 }

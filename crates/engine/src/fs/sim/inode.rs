@@ -90,8 +90,8 @@ impl Inode {
         let kept = dice.index(self.pending.len() + 1);
         for (index, change) in self.pending.iter().enumerate() {
             match style {
-                // The styles keep nothing, everything, a prefix with a torn last write, random writes, or
-                // random sectors.
+                // Of the unsynced changes, styles 0 to 4 keep nothing, everything, a prefix with a torn last
+                // write, random writes, and random sectors, respectively.
                 0 => {}
                 1 => change.apply(&mut content),
                 2 if index < kept => change.apply(&mut content),

@@ -22,7 +22,8 @@ enum Change {
     Rename { from: PathBuf, to: PathBuf, node: Node },
 }
 
-/// All names, by full path.
+/// The directory entries of the simulated file system by full path: the current ones, the durable ones, and
+/// the unsynced changes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Names {
     current: Map,
@@ -92,7 +93,7 @@ impl Names {
             let kept = match plan.0 {
                 0 => false,
                 1 => true,
-                // Keep a prefix of the changes.
+                // Only a prefix of this directory's unsynced changes survives the power failure.
                 2 => {
                     plan.1 &= !dice.one_in(4);
                     plan.1

@@ -23,7 +23,7 @@ fn outcomes(run: impl Fn(&SimFs), path: &str) -> BTreeSet<Option<Vec<u8>>> {
 }
 
 #[test]
-fn what_is_synced_survives_and_the_rest_may_be_lost_torn_or_kept() {
+fn synced_data_survives_and_unsynced_data_may_be_lost_torn_or_kept() {
     let outcomes = outcomes(
         |fs| {
             let file = file_of(fs, "/a");
@@ -78,7 +78,7 @@ fn a_rename_is_atomic() {
 }
 
 #[test]
-fn a_folder_that_was_never_made_durable_takes_its_files_along() {
+fn files_are_lost_with_a_directory_that_was_never_synced() {
     let run = |fs: &SimFs| {
         fs.create_dir_all(at("/d/e")).unwrap();
         file_of(fs, "/d/e/a").sync().unwrap();
@@ -107,7 +107,7 @@ fn a_kill_keeps_everything_and_makes_nothing_durable() {
 }
 
 #[test]
-fn the_machine_goes_off_in_the_middle_of_an_operation() {
+fn the_power_can_fail_in_the_middle_of_an_operation() {
     let mut lengths = BTreeSet::new();
     for seed in 0..100 {
         let fs = SimFs::new(seed);
@@ -122,7 +122,7 @@ fn the_machine_goes_off_in_the_middle_of_an_operation() {
 }
 
 #[test]
-fn after_a_failed_sync_a_later_one_does_not_bring_the_bytes_back() {
+fn a_later_sync_does_not_persist_the_data_of_a_failed_one() {
     let mut lost = 0;
     for seed in 0..100 {
         let fs = SimFs::new(seed);
@@ -140,7 +140,7 @@ fn after_a_failed_sync_a_later_one_does_not_bring_the_bytes_back() {
 }
 
 #[test]
-fn faults_strike_what_they_name_and_as_often_as_they_say() {
+fn a_fault_hits_only_matching_operations_and_as_often_as_configured() {
     let fs = SimFs::new(1);
     let (a, b) = (file_of(&fs, "/a"), file_of(&fs, "/b"));
     fs.inject(Fault { skip: 1, times: 2, ..Fault::once(Operation::Write, "/a") });
@@ -196,7 +196,7 @@ fn reads_can_be_misdirected_and_bytes_damaged() {
 }
 
 #[test]
-fn a_renamed_folder_keeps_its_files() {
+fn a_renamed_directory_keeps_its_files() {
     let fs = SimFs::new(3);
     fs.create_dir_all(at("/d")).unwrap();
     file_of(&fs, "/d/a");
@@ -213,7 +213,7 @@ fn a_renamed_folder_keeps_its_files() {
 }
 
 #[test]
-fn the_lock_dies_with_the_machine() {
+fn a_lock_is_released_when_the_process_is_killed() {
     let fs = SimFs::new(1);
     let held = fs.lock(at("/LOCK")).unwrap();
     assert_eq!(fs.lock(at("/LOCK")).err().map(|error| error.kind()), Some(ErrorKind::WouldBlock));
@@ -222,7 +222,7 @@ fn the_lock_dies_with_the_machine() {
 }
 
 #[test]
-fn a_slow_sync_takes_its_time_and_covers_what_was_there_when_it_began() {
+fn a_slow_sync_advances_the_clock_and_covers_only_earlier_writes() {
     let fs = SimFs::new(4);
     let file = file_of(&fs, "/wal");
     fs.sync_dir(at("/")).unwrap();

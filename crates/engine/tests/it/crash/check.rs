@@ -1,11 +1,11 @@
 //! Compares a store with the model, key by key, through random views.
 
-use super::model::{Look, Model, ModelTree, Seen};
+use super::model::{Model, ModelTree, ModelView, Seen};
 use kvorum_engine::fs::sim::Dice;
 use kvorum_engine::{Cached, Direction, Error, Found, FoundKind, Result, Sequence, Store, Tree, View};
 
-/// Compares tree names, keys, ranges and notes. If the device misdirects reads (`lies`), errors about damage
-/// are accepted.
+/// Compares the store with the model: tree names, keys, ranges and the records stored with `Batch::note`. If
+/// the device misdirects reads (`lies`), errors about damage are accepted.
 pub(crate) fn check(store: &Store, model: &Model, lies: bool, dice: &mut Dice) -> Result<()> {
     let names: Vec<String> = store.tree_names().iter().map(ToString::to_string).collect();
     assert_eq!(names, model.names.keys().cloned().collect::<Vec<_>>(), "the trees' names");
@@ -27,13 +27,14 @@ fn read<T>(result: Result<T>, lies: bool) -> Result<Option<T>> {
 }
 
 fn check_tree(tree: &Tree, model: &ModelTree, lies: bool, upto: Sequence, dice: &mut Dice) -> Result<()> {
-    let mut looks = vec![Look { at: u64::MAX, hidden: Vec::new(), upto }];
+    let mut looks = vec![ModelView { at: u64::MAX, hidden: Vec::new(), upto }];
     if !model.newest_only {
         let at = model.floor + dice.below(200);
         let hidden = (0..dice.below(3)).map(|_| at.saturating_sub(dice.below(20))).collect::<Vec<_>>();
-        // A hidden version at or below the floor may have shadowed entries that were dropped.
+        // Hide only versions within the retained history. An older version may have shadowed entries that
+        // compaction has dropped.
         let hidden = hidden.into_iter().filter(|&version| version > model.floor).collect();
-        looks.push(Look { at, hidden, upto });
+        looks.push(ModelView { at, hidden, upto });
     }
     for look in &looks {
         let view = View { at: look.at, hidden: &look.hidden, snapshot: None };
@@ -69,7 +70,7 @@ fn check_range(
     model: &ModelTree,
     mut keys: Vec<Vec<u8>>,
     lies: bool,
-    look: &Look,
+    look: &ModelView,
     dice: &mut Dice,
 ) -> Result<()> {
     let view = View { at: look.at, hidden: &look.hidden, snapshot: None };
@@ -91,7 +92,7 @@ fn check_range(
     let found: Vec<_> = found.into_iter().filter(|(_, found)| !expired(found)).collect();
     let found_keys: Vec<_> = found.iter().map(|(key, _)| key.to_vec()).collect();
     if !whole {
-        // Compare only up to where the range failed.
+        // The range scan ended early with an error, so compare only the keys before that point.
         keys.truncate(found_keys.len());
     }
     assert_eq!(found_keys, keys, "the range {direction:?} of {tree:?} at {look:?}");
@@ -107,7 +108,7 @@ fn compare(
     key: &[u8],
     expected: Option<Seen>,
     found: Option<Found>,
-    look: &Look,
+    look: &ModelView,
 ) {
     let found = found.map(|found| match found.kind {
         FoundKind::Value => Seen::Value {

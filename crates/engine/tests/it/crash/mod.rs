@@ -47,11 +47,14 @@ pub(crate) fn holds(seed: u64) -> bool {
     catch_unwind(AssertUnwindSafe(|| run(seed))).is_ok()
 }
 
-/// Also guards against two regressions. A tree whose GC watermark had risen could not be dropped, because the
-/// manifest edit listed the watermark after the drop.
+/// Checks that every acknowledged write survives the crashes and faults of each seed.
 ///
-/// Opening the store deleted files that the last manifest edit had removed. That edit's sync had failed
-/// before the process was killed, so a power failure lost it, and the store could not be opened again.
+/// Regression test: a tree whose GC watermark had risen could not be dropped, because the manifest edit
+/// listed the watermark after the drop.
+///
+/// Regression test: opening the store deleted files that the last manifest edit had removed. That edit's sync
+/// had failed before the process was killed, so a power failure lost it, and the store could not be opened
+/// again.
 #[test]
 fn every_acknowledged_write_survives() {
     for seed in seeds(SEEDS) {

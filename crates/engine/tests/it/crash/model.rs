@@ -32,9 +32,10 @@ pub(crate) enum Seen {
     Tombstone { version: Version },
 }
 
-/// A view: the highest version, hidden ones, the last sequence.
+/// The selection of entries that a read of the model sees: the highest version, the hidden versions, and the
+/// last sequence.
 #[derive(Debug, Clone)]
-pub(crate) struct Look {
+pub(crate) struct ModelView {
     pub(crate) at: Version,
     pub(crate) hidden: Vec<Version>,
     pub(crate) upto: Sequence,
@@ -61,15 +62,15 @@ pub(crate) struct Model {
     batches: Vec<Sequence>,
 }
 
-impl Look {
+impl ModelView {
     fn admits(&self, version: Version, sequence: Sequence) -> bool {
         version <= self.at && sequence <= self.upto && !self.hidden.contains(&version)
     }
 }
 
 impl ModelTree {
-    /// Normalizes a result for compaction: values past the expiry floor become tombstones, and droppable
-    /// tombstones become `None`.
+    /// Removes the differences that compaction may cause from a result: values that expired at or before
+    /// `expiry_floor` become tombstones, and tombstones that may be dropped become `None`.
     pub(crate) fn shown(&self, seen: Option<Seen>) -> Option<Seen> {
         let version = match &seen {
             Some(Seen::Value { version, expires_at: Some(at), .. }) if *at <= self.expiry_floor => *version,
@@ -86,7 +87,7 @@ impl ModelTree {
     }
 
     /// Returns the entry that the view sees for a key.
-    pub(crate) fn seen(&self, key: &[u8], look: &Look) -> Option<Seen> {
+    pub(crate) fn seen(&self, key: &[u8], look: &ModelView) -> Option<Seen> {
         let mut newest: BTreeMap<Version, &Entry> = BTreeMap::new();
         for entry in self.entries.iter().filter(|entry| key_of(&entry.op).is_some_and(|(k, _)| k == key)) {
             let (_, version) = key_of(&entry.op)?;
@@ -108,9 +109,9 @@ impl ModelTree {
         }
     }
 
-    /// Returns the version of the effective clear and the first sequence of its batch. Entries of that
-    /// version from that batch on are kept.
-    fn cleared(&self, look: &Look) -> Option<(Version, Sequence)> {
+    /// Returns the version of the highest clear (a tombstone for the whole tree) that is in effect for a
+    /// reader, and the first sequence of its batch. Entries of that version from that batch on are kept.
+    fn cleared(&self, look: &ModelView) -> Option<(Version, Sequence)> {
         let mut newest = BTreeMap::new();
         for entry in &self.entries {
             if let Op::Clear { version } | Op::RetractClear { version } = entry.op
@@ -126,7 +127,7 @@ impl ModelTree {
             .map(|(version, (batch, _))| (version, batch))
     }
 
-    /// Returns the unreleased notes, highest version first.
+    /// Returns the notes (the caller's opaque records) that the store must still hold, highest version first.
     pub(crate) fn notes(&self, upto: Sequence) -> Vec<(Version, Vec<u8>)> {
         let mut notes = BTreeMap::new();
         for entry in self.entries.iter().filter(|entry| entry.sequence <= upto) {

@@ -38,7 +38,8 @@ impl World {
         if path.extension().is_some_and(|extension| extension == "wal") {
             world.written = world.written.min(self.vouched.max(marked(&self.fs.copy())));
         }
-        // Detected damage is final. If none is detected, results must stay correct through the next restart.
+        // The test ends if opening the store reports damage. Otherwise results must stay correct through the
+        // next restart.
         for _ in 0..2 {
             match world.open() {
                 Ok(store) => world.take_steps(&store),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A batch that was accepted during a slow sync.
-struct Later {
+struct LateBatch {
     last: Sequence,
     ops: Vec<(TreeId, Op)>,
     durability: Durability,
@@ -28,7 +28,7 @@ impl World {
         }
         let result = self.wait(commit, Durability::Synced);
         let came = !self.fs.withdraw_slow_sync();
-        if let Some(Later { last, ops, durability }) = later.lock().take() {
+        if let Some(LateBatch { last, ops, durability }) = later.lock().take() {
             self.model.write(last, &ops);
             if durability == Durability::Buffered {
                 self.acknowledged = self.acknowledged.max(last);
@@ -44,7 +44,7 @@ impl World {
         store: &Store,
         commit: &Commit,
         takes: Duration,
-        later: &Arc<Mutex<Option<Later>>>,
+        later: &Arc<Mutex<Option<LateBatch>>>,
     ) {
         let Some((batch, ops)) = self.compose(store) else { return };
         let durability = self.durability();
@@ -57,7 +57,7 @@ impl World {
             match store.write(&batch, durability) {
                 Ok(next) => {
                     assert!(durability == Durability::Buffered || !next.is_done());
-                    *later.lock() = Some(Later { last: next.sequence(), ops, durability });
+                    *later.lock() = Some(LateBatch { last: next.sequence(), ops, durability });
                 }
                 Err(Error::Busy { .. } | Error::DiskFull { .. } | Error::Io { .. }) => {}
                 Err(error) => panic!("a write beside a slow sync: {error}"),

@@ -16,7 +16,7 @@ const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
 /// A change of tree names that was started and may or may not have taken effect.
 #[derive(Clone, Copy)]
-pub(super) enum Begun {
+pub(super) enum PendingNameChange {
     Create(&'static str, bool),
     Drop(&'static str),
     Swap(&'static str, &'static str),
@@ -27,7 +27,7 @@ pub(crate) struct World {
     pub(super) fs: SimFs,
     pub(super) settings: Settings,
     pub(super) model: Model,
-    pub(super) begun: Option<Begun>,
+    pub(super) begun: Option<PendingNameChange>,
     /// The sequences that must survive a kill and a power failure, respectively.
     pub(super) written: Sequence,
     pub(super) synced: Sequence,
@@ -166,7 +166,7 @@ impl World {
         assert!(manifests <= 2, "{manifests} manifests");
         let segments =
             files.iter().filter(|(path, _)| path.extension().is_some_and(|end| end == "wal")).count() as u64;
-        // One more segment may be prepared.
+        // One more log segment may be preallocated, which the statistics do not count.
         assert!(segments <= stats.wal_segments + 1, "{:?}", self.fs.files());
     }
 
@@ -220,13 +220,13 @@ impl World {
     fn settle_names(&mut self, store: &Store) {
         let begun = self.begun.take();
         match begun {
-            Some(Begun::Create(name, newest_only)) => {
+            Some(PendingNameChange::Create(name, newest_only)) => {
                 if let Some(tree) = store.find_tree(name) {
                     self.created(name, &tree, newest_only);
                 }
             }
-            Some(Begun::Drop(name)) if store.find_tree(name).is_none() => self.dropped(name),
-            Some(Begun::Swap(one, other))
+            Some(PendingNameChange::Drop(name)) if store.find_tree(name).is_none() => self.dropped(name),
+            Some(PendingNameChange::Swap(one, other))
                 if store.find_tree(one).is_some_and(|tree| tree.id() != self.model.names[one]) =>
             {
                 self.swapped(one, other);
@@ -289,7 +289,8 @@ impl World {
     fn note_promises(&mut self, store: &Store) {
         self.synced = self.synced.max(store.synced());
         if self.synced > self.seen_synced {
-            // The newly synced groups record what had been synced before them.
+            // Newly synced log groups record the previously synced sequence, which is thus proven durable on
+            // disk.
             self.vouched = self.vouched.max(self.seen_synced);
             self.seen_synced = self.synced;
         }
@@ -321,20 +322,20 @@ impl World {
 
     fn change_names(&mut self, store: &Store) -> Result<()> {
         if self.begun.is_some() {
-            // The previous change failed, so the names are unknown until the next restart.
+            // The previous change of tree names failed, so the names are unknown until the next restart.
             return Ok(());
         }
         let (one, other) = (NAMES[self.dice.index(4)], NAMES[self.dice.index(4)]);
         match (self.model.names.contains_key(one), self.model.names.contains_key(other)) {
             (true, true) if one != other && self.dice.coin() => {
                 self.tell(|| format!("swap {one} and {other}"));
-                self.begun = Some(Begun::Swap(one, other));
+                self.begun = Some(PendingNameChange::Swap(one, other));
                 store.swap_trees(one, other)?;
                 self.swapped(one, other);
             }
             (true, _) if self.dice.one_in(4) => {
                 self.tell(|| format!("drop {one}"));
-                self.begun = Some(Begun::Drop(one));
+                self.begun = Some(PendingNameChange::Drop(one));
                 assert!(store.drop_tree(one)?, "there was no tree {one}");
                 self.dropped(one);
             }
@@ -349,7 +350,7 @@ impl World {
         let newest_only = self.dice.one_in(4);
         let settings = if newest_only { TreeSettings::newest_only() } else { TreeSettings::with_history() };
         self.tell(|| format!("create {name}, newest only: {newest_only}"));
-        self.begun = Some(Begun::Create(name, newest_only));
+        self.begun = Some(PendingNameChange::Create(name, newest_only));
         let tree = store.tree(name, settings)?;
         self.created(name, &tree, newest_only);
         self.begun = None;
@@ -364,7 +365,8 @@ impl World {
         let Some(model) = self.model.trees.get_mut(&id) else { return Ok(()) };
         let expiry = self.dice.below(300);
         match self.dice.below(4) {
-            // Raise the model's floors first, because after an error it is unknown whether the store's rose.
+            // Raise the garbage collection limit in the model first, because after an error it is unknown
+            // whether it rose in the store.
             0 if !model.newest_only => {
                 model.floor = model.floor.max(to);
                 tree.set_floor(to)?;
@@ -457,11 +459,13 @@ impl World {
 
     fn op(&mut self, tree: TreeId) -> Op {
         let model = &self.model.trees[&tree];
-        // Without history, a retract has no older entry left to restore.
+        // Writes are undone only in trees with history. In other trees, no older entry may be left to
+        // restore.
         let history = !model.newest_only;
         let lowest = 1 + if model.newest_only { model.tombstone_floor } else { model.floor };
         let dice = &mut self.dice;
-        // Mostly rising; sometimes late; sometimes equal to an older one.
+        // Use a new highest version three times out of four, and otherwise a random older one, which may have
+        // been used before.
         let version = if dice.one_in(4) {
             lowest + dice.below(self.version.saturating_sub(lowest))
         } else {

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn circles_and_boxes_have_edges() {
+    fn circles_and_boxes_exclude_positions_outside_them() {
         let around = |shape| Area { centre: Position { longitude: 15.0, latitude: 37.0 }, shape };
         let is_inside = |shape, place| around(shape).distance_inside(place).is_some();
         assert!(is_inside(Shape::Circle(56_442.0), CATANIA) && !is_inside(Shape::Circle(56_441.0), CATANIA));

@@ -11,7 +11,8 @@ const FIELDS_MAX: i64 = 4;
 /// The margin added on each side, in degrees, so that rounding cannot exclude a member.
 const MARGIN_DEGREES: f64 = 1e-5;
 
-/// The scores of positions on the easternmost and northernmost edges, which sort after all cells.
+/// The scores of positions on the easternmost and northernmost edges of the map, which sort after those of
+/// all geohash cells.
 const EDGES: Range<u64> = 1 << (2 * STEPS_MAX)..1 << (2 * STEPS_MAX + 2);
 
 /// Returns sorted, disjoint score ranges that contain all members in the area.
@@ -21,7 +22,7 @@ pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
         let last = (1 << steps) - 1;
         let columns = fields(area.centre.longitude, east, LONGITUDE_MAX, steps);
         let rows = fields(area.centre.latitude, north, LATITUDE_MAX, steps);
-        // Columns wrap around, so each is needed at most once.
+        // The columns of the geohash grid wrap around the earth, so take each at most once.
         let columns = *columns.start()..=(*columns.end()).min(columns.start() + last);
         (columns, (*rows.start()).max(0)..=(*rows.end()).min(last))
     };
@@ -47,8 +48,8 @@ pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
     ranges
 }
 
-/// Returns the columns or rows within `apart` degrees of a coordinate, as if the map continued beyond its
-/// edges at `max` degrees.
+/// Returns the geohash grid's columns or rows within `apart` degrees of a coordinate, as if the map continued
+/// beyond its edges at `max` degrees.
 fn fields(degrees: f64, apart: f64, max: f64, steps: u32) -> RangeInclusive<i64> {
     let place = |degrees: f64| ((degrees + max) / (max + max) * f64::from(1u32 << steps)).floor() as i64;
     place(degrees - apart - MARGIN_DEGREES)..=place(degrees + apart + MARGIN_DEGREES)
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_member_inside_is_left_out_also_at_the_ends_of_the_map() {
+    fn the_cover_includes_every_member_even_at_the_edges_of_the_map() {
         let (mut dice, mut inside) = (fastrand::Rng::with_seed(4), 0);
         for _ in 0..3_000 {
             let mut degrees = |max: f64| match dice.u8(..4) {
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn any_size_has_its_fields() {
+    fn empty_and_infinite_areas_are_covered_by_cells() {
         let around =
             |shape| scores(&Area { centre: Position { longitude: 180.0, latitude: LATITUDE_MAX }, shape });
         for shape in [Shape::Circle(f64::INFINITY), Shape::Box(f64::INFINITY, 1e300)] {

@@ -111,7 +111,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_position_comes_back_within_its_field(longitude in -180.0..180.0f64, latitude in -85.0..85.0f64) {
+        fn a_position_round_trips_within_its_cell(longitude in -180.0..180.0f64, latitude in -85.0..85.0f64) {
             let found = position(score(Position { longitude, latitude }));
             prop_assert!((found.longitude - longitude).abs() < 3e-6 && (found.latitude - latitude).abs() < 2e-6);
         }

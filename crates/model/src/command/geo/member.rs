@@ -10,6 +10,7 @@ use crate::command::sorted_set::named::Named;
 use crate::context::Context;
 use crate::element::Part;
 use crate::error::{ErrorReply, Stop};
+use crate::event::EventClasses;
 use crate::reply::Reply;
 use crate::spec::CommandSpec;
 use crate::spec::argument::{Argument, ArgumentKind, KEY};
@@ -38,7 +39,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             )
             .multiple(),
         ])
-        .docs("3.2.0", "Adds members with their positions, or moves them."),
+        .events(|change| change.written(EventClasses::SORTED_SET, "zadd"))
+        .docs("3.2.0", "Adds members with their positions, or updates their positions."),
     spec("geopos", -2, geopos)
         .key(RO_ACCESS)
         .flags(Flags::READONLY)

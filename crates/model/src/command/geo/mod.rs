@@ -35,7 +35,7 @@ const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Geo, Run::Data(run))
         .category(Categories::GEO)
         .available(Available::No)
-        .costs("O(N) where N is the number of members that are named, or in and around the area.")
+        .costs("O(N) where N is the number of members given, or of those in and around the area.")
 }
 
 /// Parses a unit and returns its length in metres.
@@ -62,7 +62,7 @@ fn position_reply(position: Position) -> Reply {
 
 /// Formats a distance with four decimal places.
 fn distance_reply(distance: f64) -> Reply {
-    // Distances on earth are far below the limits of the integer.
+    // Distances on earth are small enough that the cast to `u64` cannot overflow.
     let parts = (distance * 10_000.0).round_ties_even() as u64;
     Reply::Bulk(format!("{}.{:04}", parts / 10_000, parts % 10_000).into())
 }

@@ -13,22 +13,22 @@ const AROUND: [(i32, i32); 9] =
     [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
 /// The grid cells that cover an area.
-pub(super) struct Fields([Cell; 9]);
+pub(super) struct CoveringCells([Cell; 9]);
 
-impl Fields {
-    pub(super) fn around(area: &Area) -> Fields {
+impl CoveringCells {
+    pub(super) fn around(area: &Area) -> CoveringCells {
         let steps = steps(area.reach(), area.centre.latitude);
-        let fields = Fields::with(area, steps);
-        if steps > 1 && !fields.reach_over(area) { Fields::with(area, steps - 1) } else { fields }
+        let fields = CoveringCells::with(area, steps);
+        if steps > 1 && !fields.reach_over(area) { CoveringCells::with(area, steps - 1) } else { fields }
     }
 
-    fn with(area: &Area, steps: u32) -> Fields {
+    fn with(area: &Area, steps: u32) -> CoveringCells {
         let middle = Cell::of(area.centre, steps, LATITUDE_MAX);
         let last = (1 << steps) - 1;
         // The map wraps around: the first cell follows the last one.
         let shifted =
             |place: u32, by: i32| if by == 0 { place } else { place.wrapping_add_signed(by) & last };
-        Fields(AROUND.map(|(east, north)| Cell {
+        CoveringCells(AROUND.map(|(east, north)| Cell {
             column: shifted(middle.column, east),
             row: shifted(middle.row, north),
             steps,
@@ -42,8 +42,8 @@ impl Fields {
         north[3] >= area_north && south[2] <= area_south && east[1] >= area_east && west[0] <= area_west
     }
 
-    /// Returns the search-order index of the cell that contains this score. Members that only a search across
-    /// a pole finds come last.
+    /// Returns the index, in Redis' search order, of the geohash cell that contains the position with this
+    /// score. Members that only a search across a pole finds come last.
     pub(super) fn place(&self, score: f64) -> usize {
         let holds = |cell: &Cell| score as u64 >> (2 * (STEPS_MAX - cell.steps)) == cell.bits();
         self.0.iter().position(holds).unwrap_or(self.0.len())
@@ -60,7 +60,7 @@ fn steps(metres: f64, latitude: f64) -> u32 {
         metres *= 2.0;
         steps += 1;
     }
-    // Cells are narrower near the poles.
+    // Cells are narrower near the poles, so halve the map fewer times there.
     let narrower = i32::from(latitude.abs() > 66.0) + i32::from(latitude.abs() > 80.0);
     u32::try_from((steps - 2 - narrower).max(1)).unwrap_or(1).min(STEPS_MAX)
 }

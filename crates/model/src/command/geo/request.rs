@@ -56,7 +56,7 @@ pub(super) struct Request<'r> {
     pub(super) has_hashes: bool,
     pub(super) has_positions: bool,
     pub(super) order: Option<Order>,
-    /// The maximum number of members.
+    /// The maximum number of members that the search returns (`COUNT`).
     pub(super) count: Option<usize>,
     /// Whether the first members found are sufficient (`ANY`).
     pub(super) takes_any: bool,
@@ -75,7 +75,8 @@ impl Form {
 
 /// The information about the source set that parsing needs.
 pub(super) struct Source {
-    /// The members that [may be the centre](centres), and possibly others.
+    /// The members of the sorted set that the command [may name as the centre](centres) of the search, and
+    /// possibly others.
     pub(super) named: Packed,
     pub(super) is_empty: bool,
 }
@@ -172,7 +173,8 @@ impl<'r> Request<'r> {
         Ok(Some(at + 1))
     }
 
-    /// An option of `GEORADIUS` and `GEORADIUSBYMEMBER` that names a destination.
+    /// Parses the option `STORE` or `STOREDIST` of `GEORADIUS` and `GEORADIUSBYMEMBER`, and returns the index
+    /// of the word after its destination key.
     fn take_store(&mut self, args: Args<'r>, at: usize) -> Result<usize, ErrorReply> {
         let has_distances = args.at(at).eq_ignore_ascii_case(b"STOREDIST");
         let is_store = has_distances || args.at(at).eq_ignore_ascii_case(b"STORE");
@@ -181,7 +183,8 @@ impl<'r> Request<'r> {
         Ok(at + 2)
     }
 
-    /// An option of `GEOSEARCH` and `GEOSEARCHSTORE`.
+    /// Parses an option specific to `GEOSEARCH` and `GEOSEARCHSTORE`, and returns the index of the word after
+    /// it.
     fn take_search(
         &mut self,
         args: Args<'r>,

@@ -2,7 +2,7 @@
 
 use super::cover;
 use super::grid::{self, Position};
-use super::nearby::Fields;
+use super::nearby::CoveringCells;
 use super::request::{Form, Order, Request, Source, centres};
 use super::{UNIT, distance_reply, position_reply, spec};
 use crate::args::Args;
@@ -12,6 +12,7 @@ use crate::command::sorted_set::entry::{Entry, entries};
 use crate::context::Context;
 use crate::element::{Part, ScoreRange};
 use crate::error::Stop;
+use crate::event::{EventClasses, result_stored};
 use crate::packed::Packed;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, ArgumentKind, KEY};
@@ -66,7 +67,7 @@ const fn stored(word: &'static str, from: usize) -> KeySpec {
     KeySpec { access: OW_UPDATE, place: KeyPlace::Option { word, from, valued: VALUED } }
 }
 
-const DIFFERS: &str = "Finds members at 180 degrees east and on the other side of a pole, too.";
+const DIFFERS: &str = "Also finds members at 180 degrees east and across a pole.";
 
 const fn reading(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
     spec(name, arity, run).key(RO_ACCESS).flags(Flags::READONLY).differs(DIFFERS)
@@ -95,6 +96,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         COUNT,
         Argument::word("storedist", "STOREDIST").optional(),
     ])
+    .events(result_stored)
     .docs("6.2.0", "Stores the members in a circle or a box as another sorted set."),
     writing(
         "georadius",
@@ -116,6 +118,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         STORE,
     ])
     .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument")
+    .events(|change| change.written(EventClasses::SORTED_SET, "georadiusstore"))
     .docs("3.2.0", "Returns or stores the members around a position."),
     reading("georadius_ro", -6, georadius_ro)
         .arguments(&[
@@ -140,6 +143,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     )
     .arguments(&[KEY, MEMBER, double("radius"), UNIT, WITH_COORD, WITH_DIST, WITH_HASH, COUNT, ORDER, STORE])
     .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments")
+    .events(|change| change.written(EventClasses::SORTED_SET, "georadiusstore"))
     .docs("3.2.0", "Returns or stores the members around a member."),
     reading("georadiusbymember_ro", -5, georadiusbymember_ro)
         .arguments(&[KEY, MEMBER, double("radius"), UNIT, WITH_COORD, WITH_DIST, WITH_HASH, COUNT, ORDER])
@@ -194,7 +198,7 @@ fn search<'v>(set: &'v Packed, request: &Request<'_>) -> Vec<Found<'v>> {
         Some(Found { entry, position, distance: area.distance_inside(position)? })
     };
     let mut found: Vec<_> = entries(set).filter_map(inside).collect();
-    let fields = Fields::around(&area);
+    let fields = CoveringCells::around(&area);
     found.sort_by_cached_key(|found| fields.place(found.entry.score));
     let count = request.count.unwrap_or(usize::MAX);
     if request.takes_any {

@@ -4,7 +4,7 @@ use super::super::distinct::Distinct;
 use super::read::value;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{Due, Growing, Part};
+use crate::element::{Due, HashOrSet, Part};
 use crate::error::{ErrorReply, Stop};
 use crate::float;
 use crate::long_double::LongDouble;
@@ -70,8 +70,8 @@ fn set_all<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, name: &str) -> Res
         return Err(ErrorReply::wrong_arity(name).into());
     }
     match context.growing(args.at(1), TAG_HASH, || fields_of(pairs))? {
-        Growing::Packed(hash) => set(context, args.at(1), &hash, pairs, &Due::Never),
-        Growing::Long(hash) => {
+        HashOrSet::Packed(hash) => set(context, args.at(1), &hash, pairs, &Due::Never),
+        HashOrSet::Long(hash) => {
             hash.add(context, pairs.as_chunks().0.iter().map(|[field, value]| (*field, *value)))
         }
     }

@@ -19,7 +19,7 @@ const REFUSED: i64 = 0;
 const DONE: i64 = 1;
 const DELETED: i64 = 2;
 
-/// `NX`, `XX`, `GT` or `LT`.
+/// The condition for changing the expiry of a field: `NX`, `XX`, `GT` or `LT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     HasNone,
@@ -92,11 +92,11 @@ fn expire_at<'r>(
         return Ok(Reply::Array(replies));
     }
     if is_past {
-        context.tell(key, "hdel");
+        context.record_event(key, "hdel");
         let rest = without(&hash, 2, |field| changed.contains(field)).unwrap_or_else(|| Packer::copy(&hash));
         context.put_hash(key, rest, hash.expires_at(), &Due::Kept)?;
     } else {
-        context.tell(key, "hexpire");
+        context.record_event(key, "hexpire");
         let time = |field: &[u8]| changed.contains(field).then_some(wanted);
         context.put_hash(key, Packer::copy(&hash), hash.expires_at(), &Due::Each(&time))?;
     }
@@ -132,7 +132,7 @@ pub(super) fn hpersist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
     };
     let replies: Vec<i64> = fields.iter().map(reply).collect();
     if replies.contains(&DONE) {
-        context.tell(key, "hpersist");
+        context.record_event(key, "hpersist");
         context.put_hash(key, Packer::copy(&hash), hash.expires_at(), &Due::Never)?;
     }
     Ok(Reply::Array(replies.into_iter().map(Reply::Integer).collect()))

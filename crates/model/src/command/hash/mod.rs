@@ -10,6 +10,7 @@ mod write;
 
 use super::access::{RO, RO_ACCESS, RW_ACCESS_DELETE, RW_ACCESS_UPDATE, RW_DELETE, RW_INSERT, RW_UPDATE};
 use super::expiry::{CONDITION, EXPIRATION_OF_GETEX, MILLISECONDS, SECONDS, UNIX_MILLISECONDS, UNIX_SECONDS};
+use crate::event::{EventClasses, only_deletion};
 use crate::spec::argument::{Argument, ArgumentKind, KEY, VALUE};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run};
@@ -26,7 +27,7 @@ const COUNTED_FIELDS: Argument =
 
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 const PER_HASH: &str = "O(N) where N is the size of the hash.";
-const PER_FIELD: &str = "O(N) where N is the number of fields named.";
+const PER_FIELD: &str = "O(N) where N is the number of fields given.";
 /// The Redis versions that introduced the newest hash commands.
 const SINCE_8: &str = "8.0.0";
 const SINCE_7_4: &str = "7.4.0";
@@ -38,7 +39,7 @@ const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
 }
 
 const fn expiring(name: &'static str, run: DataFn) -> CommandSpec {
-    spec(name, -6, run).key(RW_UPDATE).flags(WRITE).costs(PER_FIELD)
+    spec(name, -6, run).key(RW_UPDATE).flags(WRITE).events(only_deletion).costs(PER_FIELD)
 }
 
 const fn lifetime(name: &'static str, run: DataFn) -> CommandSpec {
@@ -51,19 +52,21 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(GROWING)
         .arguments(&[KEY, PAIRS])
         .costs(PER_FIELD)
-        .docs("2.0.0", "Gives fields of a hash their values."),
+        .docs("2.0.0", "Sets fields of a hash."),
     spec("hmset", -4, add::hmset)
         .key(RW_UPDATE)
         .flags(GROWING)
         .arguments(&[KEY, PAIRS])
         .costs(PER_FIELD)
         .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
-        .docs("2.0.0", "The old name of HSET; answers OK."),
+        .events(|change| change.written(EventClasses::HASH, "hset"))
+        .docs("2.0.0", "The old form of HSET, which returns OK."),
     spec("hsetnx", 4, add::hsetnx)
         .key(RW_INSERT)
         .flags(GROWING)
         .arguments(&[KEY, FIELD, VALUE])
-        .docs("2.0.0", "Gives a field of a hash a value only if the field does not exist."),
+        .events(|change| change.written(EventClasses::HASH, "hset"))
+        .docs("2.0.0", "Sets a field of a hash only if the field does not exist."),
     spec("hsetex", -6, with_time::hsetex)
         .key(RW_UPDATE)
         .flags(GROWING)
@@ -85,41 +88,44 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::block("fields", &[Argument::integer("numfields"), PAIRS]).token("FIELDS"),
         ])
         .costs(PER_FIELD)
+        .events(only_deletion)
         .docs(
             SINCE_8,
-            "Sets fields of a hash with a time to live, all or none, depending on whether they exist.",
+            "Sets fields of a hash and their time to live, optionally only if all or none of them exist.",
         ),
     spec("hincrby", 4, add::hincrby)
         .key(RW_ACCESS_UPDATE)
         .flags(GROWING)
         .arguments(&[KEY, FIELD, Argument::integer("increment")])
-        .docs("2.0.0", "Adds to an integer in a field of a hash; an absent field counts as 0."),
+        .docs("2.0.0", "Increments an integer in a field of a hash. A missing field counts as 0."),
     spec("hincrbyfloat", 4, add::hincrbyfloat)
         .key(RW_ACCESS_UPDATE)
         .flags(GROWING)
         .arguments(&[KEY, FIELD, Argument::new("increment", ArgumentKind::Double)])
-        .docs("2.6.0", "Adds to a floating point number in a field of a hash; an absent field counts as 0."),
+        .docs(
+            "2.6.0",
+            "Increments a floating-point number in a field of a hash. A missing field counts as 0.",
+        ),
     spec("hdel", -3, write::hdel)
         .key(RW_DELETE)
         .flags(WRITE)
         .arguments(&[KEY, FIELDS])
         .costs(PER_FIELD)
-        .docs("2.0.0", "Deletes fields of a hash; without fields there is no hash."),
+        .docs("2.0.0", "Deletes fields of a hash, and the hash if no fields remain."),
     spec("hgetdel", -5, write::hgetdel)
         .key(RW_ACCESS_DELETE)
-        .flags(WRITE)
+        .flags(WRITE.with(Flags::TAKES))
         .arguments(&[KEY, COUNTED_FIELDS])
         .costs(PER_FIELD)
+        .events(|change| change.modified(EventClasses::HASH, "hdel"))
         .docs(SINCE_8, "Returns the values of fields of a hash and deletes the fields."),
     spec("hgetex", -5, with_time::hgetex)
         .key(RW_ACCESS_UPDATE)
         .flags(WRITE)
         .arguments(&[KEY, EXPIRATION_OF_GETEX, COUNTED_FIELDS])
         .costs(PER_FIELD)
-        .docs(
-            SINCE_8,
-            "Returns the values of fields of a hash, and sets their time to live or takes it off.",
-        ),
+        .events(only_deletion)
+        .docs(SINCE_8, "Returns the values of hash fields, and sets or removes their time to live."),
     expiring("hexpire", expire::hexpire)
         .arguments(&[KEY, SECONDS, CONDITION.since(SINCE_7_4), COUNTED_FIELDS])
         .docs(SINCE_7_4, "Sets the time to live of fields of a hash in seconds."),
@@ -128,26 +134,27 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(SINCE_7_4, "Sets the time to live of fields of a hash in milliseconds."),
     expiring("hexpireat", expire::hexpireat)
         .arguments(&[KEY, UNIX_SECONDS, CONDITION.since(SINCE_7_4), COUNTED_FIELDS])
-        .docs(SINCE_7_4, "Sets the Unix time, in seconds, at which fields of a hash cease to exist."),
+        .docs(SINCE_7_4, "Sets the expiry time of hash fields as a Unix time in seconds."),
     expiring("hpexpireat", expire::hpexpireat)
         .arguments(&[KEY, UNIX_MILLISECONDS, CONDITION.since(SINCE_7_4), COUNTED_FIELDS])
-        .docs(SINCE_7_4, "Sets the Unix time, in milliseconds, at which fields of a hash cease to exist."),
+        .docs(SINCE_7_4, "Sets the expiry time of hash fields as a Unix time in milliseconds."),
     spec("hpersist", -5, expire::hpersist)
         .key(RW_UPDATE)
         .flags(WRITE)
         .arguments(&[KEY, COUNTED_FIELDS])
         .costs(PER_FIELD)
-        .docs(SINCE_7_4, "Takes the time to live off fields of a hash."),
+        .events(only_deletion)
+        .docs(SINCE_7_4, "Removes the time to live of hash fields."),
     lifetime("httl", expire::httl)
         .tips(&["nondeterministic_output"])
-        .docs(SINCE_7_4, "Returns how many seconds fields of a hash have to live."),
+        .docs(SINCE_7_4, "Returns the time to live of hash fields in seconds."),
     lifetime("hpttl", expire::hpttl)
         .tips(&["nondeterministic_output"])
-        .docs(SINCE_7_4, "Returns how many milliseconds fields of a hash have to live."),
+        .docs(SINCE_7_4, "Returns the time to live of hash fields in milliseconds."),
     lifetime("hexpiretime", expire::hexpiretime)
-        .docs(SINCE_7_4, "Returns the Unix time, in seconds, at which fields of a hash cease to exist."),
+        .docs(SINCE_7_4, "Returns the expiry time of hash fields as a Unix time in seconds."),
     lifetime("hpexpiretime", expire::hpexpiretime)
-        .docs(SINCE_7_4, "Returns the Unix time, in milliseconds, at which fields of a hash cease to exist."),
+        .docs(SINCE_7_4, "Returns the expiry time of hash fields as a Unix time in milliseconds."),
     spec("hget", 3, read::hget)
         .key(RO_ACCESS)
         .flags(READ)
@@ -158,12 +165,12 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(READ)
         .arguments(&[KEY, FIELDS])
         .costs(PER_FIELD)
-        .docs("2.0.0", "Returns the values of fields of a hash, nil for those that do not exist."),
+        .docs("2.0.0", "Returns the values of hash fields, with nil for missing fields."),
     spec("hexists", 3, read::hexists)
         .key(RO)
         .flags(READ)
         .arguments(&[KEY, FIELD])
-        .docs("2.0.0", "Tells whether a hash has a field."),
+        .docs("2.0.0", "Returns whether a hash has a field."),
     spec("hstrlen", 3, read::hstrlen)
         .key(RO)
         .flags(READ)
@@ -175,7 +182,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEY])
         .docs("2.0.0", "Counts the fields of a hash."),
     spec("hgetall", 2, read::hgetall)
-        .long_reply(read::tell_all)
+        .long_reply(read::paged_all)
         .key(RO_ACCESS)
         .flags(Flags::READONLY)
         .arguments(&[KEY])
@@ -183,7 +190,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs(PER_HASH)
         .docs("2.0.0", "Returns all fields of a hash with their values."),
     spec("hkeys", 2, read::hkeys)
-        .long_reply(read::tell_names)
+        .long_reply(read::paged_names)
         .key(RO_ACCESS)
         .flags(Flags::READONLY)
         .arguments(&[KEY])
@@ -191,7 +198,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs(PER_HASH)
         .docs("2.0.0", "Returns all fields of a hash."),
     spec("hvals", 2, read::hvals)
-        .long_reply(read::tell_values)
+        .long_reply(read::paged_values)
         .key(RO_ACCESS)
         .flags(Flags::READONLY)
         .arguments(&[KEY])
@@ -201,11 +208,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     spec("hscan", -3, read::hscan)
         .key(RO_ACCESS)
         .flags(Flags::READONLY)
-        .arguments(super::scan::ARGUMENTS)
+        .arguments(super::scan::HASH_ARGUMENTS)
         .tips(&["nondeterministic_output"])
-        .costs(PER_HASH)
+        .costs(super::scan::COSTS)
         .differs(super::scan::DIFFERS)
-        .docs("2.8.0", "Goes through the fields of a hash and their values."),
+        .docs("2.8.0", "Iterates over the fields and values of a hash."),
     spec("hrandfield", -2, random::hrandfield)
         .key(RO_ACCESS)
         .flags(Flags::READONLY)
@@ -218,6 +225,6 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             .optional(),
         ])
         .tips(&["nondeterministic_output"])
-        .costs(PER_HASH)
-        .docs("6.2.0", "Returns random fields of a hash; with a negative count they may come several times."),
+        .costs("O(N) where N is the number of fields returned.")
+        .docs("6.2.0", "Returns random fields of a hash. A negative count allows repetitions."),
 ];

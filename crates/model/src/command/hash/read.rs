@@ -4,7 +4,7 @@ use super::super::distinct::Distinct;
 use super::super::scan;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{LongReply, Part, Told};
+use crate::element::{LongReply, PageItems, Part};
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
 use crate::reply::{Container, Reply};
@@ -79,21 +79,24 @@ pub(super) fn hvals<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
     Ok(Reply::Array(hash.pairs().map(|(_, value)| Reply::Bulk(hash.share(value))).collect()))
 }
 
-pub(super) fn tell_all<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
-    context.tell_all(args.at(1), TAG_HASH, Told::Fields)
+pub(super) fn paged_all<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
+    context.paged_all(args.at(1), TAG_HASH, PageItems::Fields)
 }
 
-pub(super) fn tell_names<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
-    context.tell_all(args.at(1), TAG_HASH, Told::FieldNames)
+pub(super) fn paged_names<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
+    context.paged_all(args.at(1), TAG_HASH, PageItems::FieldNames)
 }
 
-pub(super) fn tell_values<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
-    context.tell_all(args.at(1), TAG_HASH, Told::FieldValues)
+pub(super) fn paged_values<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
+    context.paged_all(args.at(1), TAG_HASH, PageItems::FieldValues)
 }
 
 pub(super) fn hscan<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     scan::scan(context, args, TAG_HASH, |hash, options| {
         let wanted = hash.pairs().filter(|(field, _)| options.wants(field, TAG_HASH));
+        if options.no_values {
+            return wanted.map(|(field, _)| Reply::Bulk(hash.share(field))).collect();
+        }
         wanted.flat_map(|(field, value)| [field, value]).map(|each| Reply::Bulk(hash.share(each))).collect()
     })
 }

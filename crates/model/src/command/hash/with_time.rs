@@ -17,9 +17,9 @@ use crate::view::TAG_HASH;
 /// The requested change to the expiry of fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Lifetime {
-    /// `KEEPTTL`.
+    /// `KEEPTTL`: the fields keep their expiry times.
     Kept,
-    /// `PERSIST`.
+    /// `PERSIST`: the expiry times of the fields are removed.
     Endless,
     /// Expire at this time, in Unix milliseconds.
     Until(u64),
@@ -68,10 +68,10 @@ pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     match lifetime {
         Some(Lifetime::Until(at)) if has_any() => {
             if is_past {
-                context.tell(key, "hdel");
+                context.record_event(key, "hdel");
                 delete(context, key, &hash, fields)?;
             } else {
-                context.tell(key, "hexpire");
+                context.record_event(key, "hexpire");
                 let named = Distinct::of(fields.iter().copied());
                 let time = |field: &[u8]| named.place(field).map(|_| at);
                 context.put_hash(key, Packer::copy(&hash), hash.expires_at(), &Due::Each(&time))?;
@@ -80,7 +80,7 @@ pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
         Some(Lifetime::Endless) => {
             let times = context.due_times(key, fields)?;
             if hash.pairs().any(|(field, _)| times.contains_key(field)) {
-                context.tell(key, "hpersist");
+                context.record_event(key, "hpersist");
                 context.put_hash(key, Packer::copy(&hash), hash.expires_at(), &Due::Never)?;
             }
         }
@@ -115,14 +115,14 @@ pub(super) fn hsetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     if !is_satisfied {
         return Ok(Reply::Integer(0));
     }
-    context.tell(key, "hset");
+    context.record_event(key, "hset");
     match lifetime {
         Some(Lifetime::Until(at)) if context.is_past(Some(at)) => {
-            context.tell(key, "hdel");
+            context.record_event(key, "hdel");
             delete(context, key, &hash, &names)?;
         }
         Some(Lifetime::Until(at)) => {
-            context.tell(key, "hexpire");
+            context.record_event(key, "hexpire");
             set(context, key, &hash, pairs, &Due::Each(&|field| fields.place(field).map(|_| at)))?;
         }
         Some(Lifetime::Kept) => _ = set(context, key, &hash, pairs, &Due::Kept)?,

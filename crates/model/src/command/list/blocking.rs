@@ -1,21 +1,26 @@
-//! Lists: the evaluation of blocking commands, which takes effect once an element is available.
+//! Blocking list commands, such as `BLPOP` and `BLMOVE`. They take effect once an element is available.
 
-use super::ends::{first_of, move_between, parse_several};
-use super::{BOTH_KEYS, COUNT, ENDS, FROM_ONE_TO_ANOTHER, spec};
+use super::ends::{
+    first_of, lmove_events, move_between, parse_ends, parse_several, pop_events, pop_several_events,
+    rpoplpush_events,
+};
+use super::{BOTH_KEYS, COUNT, ENDS, FROM_ONE_TO_ANOTHER, PER_KEY, PER_KEY_AND_POPPED, spec};
 use crate::args::Args;
 use crate::command::access::RW_ACCESS_DELETE;
 use crate::command::timeout::{ORDER, TIMEOUT, timeout};
 use crate::context::Context;
 use crate::element::End;
 use crate::error::{ErrorReply, Stop};
+use crate::event::EventOrder;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEYS};
+use crate::spec::blocking::{BlockingCall, Undo};
 use crate::spec::flags::{Categories, Flags};
 use crate::spec::keys::KeySpec;
 use crate::spec::{CommandSpec, DataFn};
+use crate::view::TAG_LIST;
 
 const WAITS: Flags = Flags::WRITE.with(Flags::BLOCKING);
-const CALLED: Flags = WAITS.with(Flags::NOSCRIPT);
 
 const fn waits(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
     spec(name, arity, run).category(Categories::LIST.with(Categories::BLOCKING))
@@ -24,16 +29,21 @@ const fn waits(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
 const fn pop(name: &'static str, run: DataFn) -> CommandSpec {
     waits(name, -3, run)
         .keys(-2, 1, RW_ACCESS_DELETE)
-        .flags(CALLED)
+        .flags(WAITS)
         .arguments(&[KEYS, TIMEOUT])
+        .costs(PER_KEY)
         .differs(ORDER)
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[
     pop("blpop", blpop)
-        .docs("2.0.0", "Removes and returns the first element of the first of several lists that has any; waits for one."),
+        .events(|change| pop_events(change, End::Left))
+        .blocking(parse_pop, Some(|_, popped| push_back(popped, End::Left)))
+        .docs("2.0.0", "Pops the first element of the first non-empty list. Blocks until one is available."),
     pop("brpop", brpop)
-        .docs("2.0.0", "Removes and returns the last element of the first of several lists that has any; waits for one."),
+        .events(|change| pop_events(change, End::Right))
+        .blocking(parse_pop, Some(|_, popped| push_back(popped, End::Right)))
+        .docs("2.0.0", "Pops the last element of the first non-empty list. Blocks until one is available."),
     waits("blmpop", -5, blmpop)
         .key_specs(&[KeySpec::counted(2, RW_ACCESS_DELETE)])
         .flags(WAITS)
@@ -45,10 +55,16 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             COUNT.token("COUNT").optional(),
         ])
         .differs(ORDER)
-        .docs("7.0.0", "Removes and returns elements from one end of the first of several lists that has any; waits for some."),
+        .events(|change| pop_several_events(change, 2))
+        .blocking(parse_blmpop, Some(undo_blmpop))
+        .costs(PER_KEY_AND_POPPED)
+        .docs(
+            "7.0.0",
+            "Pops elements from one end of the first non-empty list. Blocks until one is available.",
+        ),
     waits("blmove", 6, blmove)
         .key_specs(FROM_ONE_TO_ANOTHER)
-        .flags(CALLED.with(Flags::DENYOOM))
+        .flags(WAITS.with(Flags::DENYOOM))
         .arguments(&[
             BOTH_KEYS[0],
             BOTH_KEYS[1],
@@ -56,23 +72,51 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::one_of("whereto", ENDS),
             TIMEOUT,
         ])
-        .docs("6.2.0", "Moves an element from one end of a list to one end of another, or of the same, and returns it; waits for one."),
+        .events(lmove_events)
+        .event_order(EventOrder::DestinationFirst)
+        .blocking(parse_blmove, None)
+        .docs("6.2.0", "Like LMOVE, but blocks until an element is available."),
     waits("brpoplpush", 4, brpoplpush)
         .key_specs(FROM_ONE_TO_ANOTHER)
-        .flags(CALLED.with(Flags::DENYOOM))
+        .flags(WAITS.with(Flags::DENYOOM))
         .arguments(&[BOTH_KEYS[0], BOTH_KEYS[1], TIMEOUT])
         .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
-        .docs("2.2.0", "Moves the last element of a list to the front of another, or of the same, and returns it; waits for one."),
+        .events(rpoplpush_events)
+        .event_order(EventOrder::DestinationFirst)
+        .blocking(parse_brpoplpush, None)
+        .docs("2.2.0", "Like RPOPLPUSH, but blocks until an element is available."),
 ];
 
-/// Validates `numkeys key … LEFT | RIGHT [COUNT count]` and returns the keys.
-pub(crate) fn several<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], ErrorReply> {
-    parse_several(words).map(|(keys, ..)| keys)
+/// Parses `key … timeout`.
+fn parse_pop(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
+    let [keys @ .., seconds] = args.from(1) else { return Err(ErrorReply::syntax()) };
+    Ok(BlockingCall::new(args, keys, TAG_LIST, timeout(seconds)?))
 }
 
-/// Checks the ends that `BLMOVE` names.
-pub(crate) fn check_ends(args: Args<'_>) -> Result<(), ErrorReply> {
-    End::read(args.at(3)).and(End::read(args.at(4))).map(|_| ())
+fn parse_blmpop(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
+    let (keys, ..) = parse_several(args.from(2))?;
+    Ok(BlockingCall::new(args, keys, TAG_LIST, timeout(args.at(1))?))
+}
+
+fn parse_blmove(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
+    parse_ends(args)?;
+    parse_brpoplpush(args)
+}
+
+/// Parses `source … timeout`. A move waits only for its source.
+fn parse_brpoplpush(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
+    let [source, .., seconds] = args.from(1) else { return Err(ErrorReply::syntax()) };
+    Ok(BlockingCall::new(args, std::slice::from_ref(source), TAG_LIST, timeout(seconds)?))
+}
+
+fn push_back(elements: &[Reply], end: End) -> Option<Undo> {
+    Undo::reversed(if end == End::Left { "LPUSH" } else { "RPUSH" }, elements.iter())
+}
+
+fn undo_blmpop(args: Args<'_>, popped: &[Reply]) -> Option<Undo> {
+    let [Reply::Array(elements)] = popped else { return None };
+    let (_, end, _) = parse_several(args.from(2)).ok()?;
+    push_back(elements, end)
 }
 
 fn blpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -84,8 +128,7 @@ fn brpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
 }
 
 fn pop_one<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> Result<Reply, Stop> {
-    let [keys @ .., seconds] = args.from(1) else { return Err(ErrorReply::syntax().into()) };
-    timeout(seconds)?;
+    let keys = parse_pop(args)?.keys;
     let Some((key, taken)) = first_of(context, keys, end, 1)? else { return Ok(Reply::NilArray) };
     Ok(Reply::Array(std::iter::once(Reply::bulk(key)).chain(taken).collect()))
 }
@@ -99,7 +142,7 @@ fn blmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 }
 
 fn blmove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let ends = (End::read(args.at(3))?, End::read(args.at(4))?);
+    let ends = parse_ends(args)?;
     timeout(args.at(5))?;
     move_between(context, args, ends)
 }

@@ -1,4 +1,5 @@
-//! Lists: changes at arbitrary indexes. Unchanged elements of a packed list are copied in runs.
+//! Lists: changes at arbitrary indexes. When a list that is stored as a single value is rewritten,
+//! consecutive unchanged elements are copied together.
 
 use super::position::{from, place};
 use crate::args::Args;
@@ -92,7 +93,7 @@ pub(super) fn lrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     if removed == 0 {
         return Ok(Reply::Integer(0));
     }
-    // The number of matches to skip before removing any.
+    // With a negative count, `LREM` removes the last matches, so skip this many matches first.
     let first = if count < 0 { all - removed } else { 0 };
     let mut left = Packer::new(list.bytes());
     let (mut kept, mut here, mut seen) = (list.iter(), list.iter(), 0);

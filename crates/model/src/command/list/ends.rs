@@ -6,13 +6,14 @@ use crate::context::Context;
 use crate::effects::Value;
 use crate::element::{End, List};
 use crate::error::{ErrorReply, Stop};
+use crate::event::{Event, EventClasses, KeyChange};
 use crate::number::at_least;
 use crate::packed::{Elements, Packed, Packer, Run};
 use crate::reply::Reply;
 use crate::view::TAG_LIST;
 use std::iter::Take;
 
-/// The maximum overhead of an element in a packed list, in bytes.
+/// The maximum overhead per element, in bytes, in a list that is stored as a single value.
 const LENGTH_BYTES: usize = 3;
 
 /// A key, and the elements that were taken from its list.
@@ -233,7 +234,8 @@ pub(super) fn move_between<'r>(
     Ok(moved)
 }
 
-/// Packs `others` with `element` added at one end. `bytes` is the size of the list without the element.
+/// Encodes `others`, with `element` added at one end, as a single list value. `bytes` is the size of the list
+/// without the element.
 fn with(element: &[u8], end: End, others: Run<'_>, bytes: usize) -> Packer {
     let mut all = Packer::new(bytes.saturating_add(element.len() + LENGTH_BYTES));
     match end {
@@ -249,11 +251,46 @@ fn with(element: &[u8], end: End, others: Run<'_>, bytes: usize) -> Packer {
     all
 }
 
+/// Parses the ends of the source and the destination of `LMOVE` or `BLMOVE`.
+pub(super) fn parse_ends(args: Args<'_>) -> Result<(End, End), ErrorReply> {
+    Ok((End::read(args.at(3))?, End::read(args.at(4))?))
+}
+
 pub(super) fn lmove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let ends = (End::read(args.at(3))?, End::read(args.at(4))?);
-    move_between(context, args, ends)
+    move_between(context, args, parse_ends(args)?)
 }
 
 pub(super) fn rpoplpush<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     move_between(context, args, (End::Right, End::Left))
+}
+
+fn pop_event(end: End) -> &'static str {
+    if end == End::Left { "lpop" } else { "rpop" }
+}
+
+pub(super) fn pop_events(change: &KeyChange<'_>, end: End) -> Vec<Event> {
+    change.modified(EventClasses::LIST, pop_event(end))
+}
+
+/// Returns the events of `LMPOP` or `BLMPOP`, whose number of keys is word `numkeys`.
+pub(super) fn pop_several_events(change: &KeyChange<'_>, numkeys: usize) -> Vec<Event> {
+    parse_several(change.args.from(numkeys)).map(|(_, end, _)| pop_events(change, end)).unwrap_or_default()
+}
+
+pub(super) fn lmove_events(change: &KeyChange<'_>) -> Vec<Event> {
+    parse_ends(change.args).map(|(from, to)| move_events(change, from, to)).unwrap_or_default()
+}
+
+pub(super) fn rpoplpush_events(change: &KeyChange<'_>) -> Vec<Event> {
+    move_events(change, End::Right, End::Left)
+}
+
+fn move_events(change: &KeyChange<'_>, from: End, to: End) -> Vec<Event> {
+    let (source, destination) = (change.args.at(1), change.args.at(2));
+    if change.key != destination {
+        return pop_events(change, from);
+    }
+    let mut events = change.written(EventClasses::LIST, if to == End::Left { "lpush" } else { "rpush" });
+    events.extend((source == destination).then_some((EventClasses::LIST, pop_event(from))));
+    events
 }

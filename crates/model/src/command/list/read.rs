@@ -16,7 +16,7 @@ pub(super) fn llen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
 pub(super) fn lindex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let list = context.list(args.at(1))?;
     if list.is_empty() {
-        // Redis looks at the index only if there is a list.
+        // As in Redis, `LINDEX` on a missing key returns nil without validating the index argument.
         return Ok(Reply::Nil);
     }
     let Some(place) = place(number::integer(args.at(2))?, list.len()) else { return Ok(Reply::Nil) };
@@ -54,11 +54,11 @@ pub(super) fn lrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     Ok(Reply::strings(Container::Array, &list, first.until(&behind)))
 }
 
-pub(super) fn tell_range<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
+pub(super) fn paged_range<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
     let (start, stop) = (number::integer(args.at(2))?, number::integer(args.at(3))?);
     let List::Long(list) = context.list(args.at(1))? else { return Ok(None) };
     let wanted = number::places(start, stop, list.len());
-    if wanted.is_empty() { Ok(None) } else { list.tell(context, &wanted).map(Some) }
+    if wanted.is_empty() { Ok(None) } else { list.paged_reply(context, &wanted).map(Some) }
 }
 
 /// The options of `LPOS`.

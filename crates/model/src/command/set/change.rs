@@ -3,8 +3,9 @@
 use super::super::distinct::{Distinct, without};
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{Growing, Part};
+use crate::element::{HashOrSet, Part};
 use crate::error::Stop;
+use crate::event::{Event, EventClasses, KeyChange};
 use crate::packed::{Packed, Packer};
 use crate::reply::Reply;
 use crate::view::TAG_SET;
@@ -54,8 +55,8 @@ fn remove<'r>(
 pub(super) fn sadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (key, members) = (args.at(1), args.from(2));
     let added = match context.growing(key, TAG_SET, || members.to_vec())? {
-        Growing::Packed(set) => add(context, key, &set, members),
-        Growing::Long(set) => set.add(context, members.iter().map(|member| (*member, &[][..]))),
+        HashOrSet::Packed(set) => add(context, key, &set, members),
+        HashOrSet::Long(set) => set.add(context, members.iter().map(|member| (*member, &[][..]))),
     };
     added.map(Reply::count)
 }
@@ -80,4 +81,8 @@ pub(super) fn smove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
         add(context, to, &destination, member)?;
     }
     Ok(Reply::count(moved))
+}
+
+pub(super) fn smove_events(change: &KeyChange<'_>) -> Vec<Event> {
+    change.modified(EventClasses::SET, if change.key == change.args.at(1) { "srem" } else { "sadd" })
 }

@@ -3,7 +3,7 @@
 use super::super::distinct::Distinct;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::Within;
+use crate::element::{ResultBound, sort_if_intset};
 use crate::error::{Cause, ErrorReply, Stop};
 use crate::number::at_least;
 use crate::packed::{Packed, Packer};
@@ -13,23 +13,23 @@ use crate::view::TAG_SET;
 /// A member, and the set that contains it.
 type Found<'s> = (&'s Packed, &'s [u8]);
 
-/// A set operation, and the operand that contains its whole result.
-type Combine = (for<'s> fn(&'s [Packed]) -> Vec<Found<'s>>, Within);
+/// The function that computes a set operation, and which of its input sets, if any, is a superset of the
+/// result.
+type Combine = (for<'s> fn(&'s [Packed]) -> Vec<Found<'s>>, ResultBound);
 
-const INTERSECTION: Combine = (intersection, Within::Smallest);
-const UNION: Combine = (union, Within::None);
-const DIFFERENCE: Combine = (difference, Within::First);
+const INTERSECTION: Combine = (intersection, ResultBound::Smallest);
+const UNION: Combine = (union, ResultBound::None);
+const DIFFERENCE: Combine = (difference, ResultBound::First);
 
 /// Reads the relevant members of the sets under `keys`; absent sets are empty. All are in memory at once, so
 /// their total size is bounded by the reply limit.
-fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: Within) -> Result<Vec<Packed>, Stop> {
+fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: ResultBound) -> Result<Vec<Packed>, Stop> {
     let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
     let all = context.operands((keys, &[TAG_SET]), within, &mut |set| {
         bytes = bytes.saturating_add(set.elements.bytes() as u64);
         if bytes > bytes_max {
-            let text = format!(
-                "ERR the sets are together over the limit of {bytes_max} bytes (a quarter of memory)"
-            );
+            let text =
+                format!("ERR the input sets are over the limit of {bytes_max} bytes (a quarter of memory)");
             return Err(ErrorReply::new(text).because_of(Cause::TooLarge));
         }
         Ok(())
@@ -40,7 +40,8 @@ fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: Within) -> Result<Vec
 fn intersection(sets: &[Packed]) -> Vec<Found<'_>> {
     let Some(smallest) = sets.iter().min_by_key(|set| set.len()) else { return Vec::new() };
     let candidates = Distinct::of(smallest.iter());
-    // For each candidate, the number of consecutive sets, from the first on, that contain it.
+    // For each member of the smallest set, the number of consecutive input sets, from the first on, that
+    // contain it.
     let mut found_in = vec![0; candidates.len()];
     for (number, set) in sets.iter().enumerate() {
         let mut is_empty = true;
@@ -85,7 +86,9 @@ fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
 
 fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) -> Result<Reply, Stop> {
     let sets = sets(context, args.from(1), within)?;
-    Ok(Reply::Set(combine(&sets).into_iter().map(|(set, member)| Reply::Bulk(set.share(member))).collect()))
+    let mut members = combine(&sets);
+    sort_if_intset(&mut members, |(_, member)| member);
+    Ok(Reply::Set(members.into_iter().map(|(set, member)| Reply::Bulk(set.share(member))).collect()))
 }
 
 fn store<'r>(
@@ -135,17 +138,25 @@ pub(super) fn sdiffstore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
 
 pub(super) fn sintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let count = at_least(1, args.at(1), "ERR numkeys should be greater than 0")?;
-    let Some((keys, mut options)) = args.from(2).split_at_checked(count) else {
+    let Some((keys, options)) = args.from(2).split_at_checked(count) else {
         return Err(ErrorReply::new("ERR Number of keys can't be greater than number of args").into());
     };
+    let limit = intersection_limit(options)?;
+    if context.finds_common_members(keys, &[TAG_SET], limit)? {
+        return Ok(Reply::count(limit));
+    }
+    Ok(Reply::count(intersection(&sets(context, keys, ResultBound::Smallest)?).len().min(limit)))
+}
+
+/// Parses the options of `SINTERCARD` or `ZINTERCARD`, and returns the maximum number of members to count.
+pub(crate) fn intersection_limit(mut options: &[&[u8]]) -> Result<usize, ErrorReply> {
     let mut limit = 0;
     while let Some((word, rest)) = options.split_first() {
         let Some((value, rest)) = rest.split_first().filter(|_| word.eq_ignore_ascii_case(b"LIMIT")) else {
-            return Err(ErrorReply::syntax().into());
+            return Err(ErrorReply::syntax());
         };
         limit = at_least(0, value, "ERR LIMIT can't be negative")?;
         options = rest;
     }
-    let found = intersection(&sets(context, keys, Within::Smallest)?).len();
-    Ok(Reply::count(if limit == 0 { found } else { found.min(limit) }))
+    Ok(if limit == 0 { usize::MAX } else { limit })
 }

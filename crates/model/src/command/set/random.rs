@@ -4,7 +4,7 @@ use super::super::distinct::without;
 use super::super::pick::{Choice, Count, chosen};
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{POPPED_APART_MAX, Part};
+use crate::element::{INDEPENDENT_POPS_MEMBERS_MAX, Part};
 use crate::error::{ErrorReply, Stop};
 use crate::number::at_least;
 use crate::packed::Packed;
@@ -12,13 +12,15 @@ use crate::reply::Reply;
 use crate::view::{TAG_SET, WholeRead};
 
 /// The maximum size of a set that `SPOP` rewrites in order to get rid of its tombstones.
-const REWRITTEN_MAX: u64 = POPPED_APART_MAX;
-/// `SPOP` rewrites such a set if it had to skip at least this many deleted members.
+const REWRITTEN_MAX: u64 = INDEPENDENT_POPS_MEMBERS_MAX;
+/// `SPOP` rewrites a set of up to `REWRITTEN_MAX` members if it had to skip at least this many tombstones.
 const CROSSED_MIN: u64 = 2_048;
-/// `SPOP` also rewrites such a set if it had to skip at least this many deleted members per remaining member.
+/// `SPOP` also rewrites a set of up to `REWRITTEN_MAX` members if it had to skip at least this many
+/// tombstones per remaining member.
 const CROSSED_FOR_MEMBER_MIN: u64 = 4;
-/// The lower threshold that applies if another command is already waiting for the set's elements. `SPOP` then
-/// joins that read, because a pop in between would invalidate it.
+/// The number of skipped tombstones at which `SPOP` rewrites a set if another command is already waiting for
+/// the set's elements. It is lower than `CROSSED_MIN`: `SPOP` joins the pending read, because a pop in
+/// between would invalidate it.
 const CROSSED_TO_JOIN_MIN: u64 = CROSSED_MIN / 8;
 
 pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

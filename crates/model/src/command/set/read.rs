@@ -4,7 +4,7 @@ use super::super::distinct::Distinct;
 use super::super::scan;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{LongReply, Part, Told};
+use crate::element::{LongReply, PageItems, Part, in_reply_order, sort_if_intset};
 use crate::error::Stop;
 use crate::reply::{Container, Reply};
 use crate::view::TAG_SET;
@@ -33,17 +33,21 @@ pub(super) fn smismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
 }
 
 pub(super) fn smembers<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let set = context.collection(args.at(1), TAG_SET)?;
+    let set = in_reply_order(context.collection(args.at(1), TAG_SET)?)?;
     Ok(Reply::strings(Container::Set, &set, set.iter().rest()))
 }
 
-pub(super) fn tell_members<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
-    context.tell_all(args.at(1), TAG_SET, Told::Members)
+pub(super) fn paged_members<'r>(
+    context: &Context<'_, 'r>,
+    args: Args<'r>,
+) -> Result<Option<LongReply>, Stop> {
+    context.paged_all(args.at(1), TAG_SET, PageItems::Members)
 }
 
 pub(super) fn sscan<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     scan::scan(context, args, TAG_SET, |set, options| {
-        let wanted = set.iter().filter(|member| options.wants(member, TAG_SET));
-        wanted.map(|member| Reply::Bulk(set.share(member))).collect()
+        let mut wanted: Vec<_> = set.iter().filter(|member| options.wants(member, TAG_SET)).collect();
+        sort_if_intset(&mut wanted, |member| member);
+        wanted.into_iter().map(|member| Reply::Bulk(set.share(member))).collect()
     })
 }

@@ -8,6 +8,7 @@ use super::access::{OW_UPDATE, RO_ACCESS};
 use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
+use crate::event::EventClasses;
 use crate::packed::{COPIED_BYTES_MAX, Packed, Packer};
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY};
@@ -17,7 +18,7 @@ use crate::spec::{Available, CommandSpec, DataFn, Run};
 use crate::view::{TAG_LIST, TAG_SET, TAG_SORTED_SET};
 use bytes::Bytes;
 use options::Options;
-use pattern::{Allowance, Pattern};
+use pattern::{LookupBudget, Pattern};
 
 const SOURCE: KeySpec = KeySpec::range(1, 1, RO_ACCESS);
 const BY_AND_GET: KeySpec = KeySpec { access: RO_ACCESS, place: KeyPlace::Made(options::makes_keys) };
@@ -36,11 +37,16 @@ const STORE: Argument = Argument::key("destination", 2).token("STORE").optional(
 
 const fn spec(name: &'static str, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, -2, Group::Generic, Run::Data(run))
-        .category(Categories::LIST.with(Categories::SET).with(Categories::SORTED_SET).with(Categories::DANGEROUS))
+        .category(
+            Categories::LIST.with(Categories::SET).with(Categories::SORTED_SET).with(Categories::DANGEROUS),
+        )
         .available(Available::No)
-        .costs("O(N*log(N)) where N is the number of elements; O(N) if they keep their order.")
-        .differs("In a cluster the keys that patterns of `BY` and `GET` make must be in the slot of the sorted key, as in `SORT {x} BY {x}:weight:*`; \
-                  others are refused, but in a namespace of one shard. One command reads at most 10,000 of them. `ALPHA` compares bytes, whatever the locale.")
+        .costs("O(N*log(N)) where N is the number of elements; O(N) if they are not sorted.")
+        .differs(
+            "In a cluster, the keys that `BY` and `GET` patterns produce must be in the slot of the sorted \
+             key, as in `SORT {x} BY {x}:weight:*`, unless the namespace is a single group. A command reads \
+             at most 10,000 such keys. `ALPHA` compares bytes and ignores the locale.",
+        )
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[
@@ -48,9 +54,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key_specs(&[SOURCE, BY_AND_GET, DESTINATION])
         .flags(Flags::WRITE.with(Flags::DENYOOM))
         .arguments(&[KEY, BY, LIMIT, GET, ORDER, ALPHA, STORE])
+        .events(|change| change.written(EventClasses::LIST, "sortstore"))
         .docs(
             "1.0.0",
-            "Returns the elements of a list, set or sorted set in order, or stores them as a list.",
+            "Sorts the elements of a list, set or sorted set, and returns them or stores them as a list.",
         ),
     spec("sort_ro", sort_ro)
         .key_specs(&[SOURCE, BY_AND_GET])
@@ -95,7 +102,7 @@ fn answer<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], options: &Options<'r
         TAG_SORTED_SET => collection.pairs().map(|(_, member)| member).collect(),
         _ => collection.iter().collect(),
     };
-    let mut allowance = Allowance::new(context);
+    let mut allowance = LookupBudget::new(context);
     let ordered = order::ordered(context, elements, tag, options, &mut allowance)?;
     let chosen = ordered.get(options.chosen(ordered.len())).unwrap_or_default();
     // Without `GET`, the elements themselves are returned.
@@ -130,8 +137,8 @@ fn store<'r>(
     values: impl Iterator<Item = Option<Bytes>>,
 ) -> Result<Reply, Stop> {
     let mut list = Packer::new(0);
-    // Each packed element takes at least one byte, so a list with this many elements already exceeds the
-    // limit.
+    // Stop early: each element takes at least one byte, so a list of `COPIED_BYTES_MAX` elements already
+    // exceeds the size limit.
     values.take(COPIED_BYTES_MAX).for_each(|value| list.push(&value.unwrap_or_default()));
     let length = list.len();
     if length == 0 {

@@ -11,14 +11,14 @@ use std::ops::Range;
 #[derive(Debug)]
 pub(super) struct Options<'r> {
     pub(super) is_descending: bool,
-    /// Bytes are compared, not numbers.
+    /// Whether elements are compared as byte strings instead of as numbers (`ALPHA`).
     pub(super) is_alpha: bool,
     /// Set if the argument of `BY` contains no `*`, which leaves the elements in their order.
     pub(super) keeps_order: bool,
     pub(super) by: Option<Pattern<'r>>,
     pub(super) get: Vec<Pattern<'r>>,
     pub(super) store: Option<&'r [u8]>,
-    /// Elements to skip, and how many to return; negative: all.
+    /// The offset and count of `LIMIT`. A negative count returns all elements after the offset.
     limit: (i64, i64),
 }
 
@@ -71,7 +71,7 @@ impl<'r> Options<'r> {
 
     /// Returns the name of the first option whose keys may be in a different slot than the key `sorted`.
     pub(super) fn spreading(&self, sorted: &[u8]) -> Option<&'static str> {
-        let spreads = |pattern: &Pattern<'_>| !pattern.stays_beside(sorted);
+        let spreads = |pattern: &Pattern<'_>| !pattern.stays_in_slot_of(sorted);
         match () {
             () if self.by.iter().any(spreads) => Some("BY"),
             () if self.get.iter().any(spreads) => Some("GET"),

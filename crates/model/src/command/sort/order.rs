@@ -1,8 +1,9 @@
 //! The order of sorted elements.
 
 use super::options::Options;
-use super::pattern::{Allowance, Column};
+use super::pattern::{Column, LookupBudget};
 use crate::context::Context;
+use crate::element::sort_if_intset;
 use crate::error::{ErrorReply, Stop};
 use crate::float;
 use crate::view::TAG_SET;
@@ -14,14 +15,16 @@ pub(super) fn ordered<'l>(
     mut elements: Vec<&'l [u8]>,
     tag: u8,
     options: &Options<'_>,
-    allowance: &mut Allowance,
+    allowance: &mut LookupBudget,
 ) -> Result<Vec<&'l [u8]>, Stop> {
     let is_descending = options.is_descending;
     if options.keeps_order {
-        if tag == TAG_SET && options.store.is_some() {
-            // A set has no order of its own, so sort it before storing it as a list.
+        if tag == TAG_SET && (options.store.is_some() || context.view().is_script()) {
+            // A set has no order of its own, so it is sorted where the result must be deterministic.
             sort(&mut elements, is_descending, Ord::cmp);
-        } else if tag != TAG_SET && is_descending {
+        } else if tag == TAG_SET {
+            sort_if_intset(&mut elements, |member| member);
+        } else if is_descending {
             elements.reverse();
         }
         return Ok(elements);

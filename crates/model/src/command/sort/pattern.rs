@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
-use crate::room::Room;
+use crate::room::ReplyBudget;
 use crate::slot::{hashed_part, slot};
 use crate::view::{TAG_HASH, TAG_STRING};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ pub(super) enum Pattern<'r> {
 }
 
 impl<'r> Pattern<'r> {
-    /// Reads a pattern.
+    /// Parses the pattern of a `BY` or `GET` option of `SORT`.
     pub(super) fn read(text: &'r [u8]) -> Pattern<'r> {
         if text == b"#" {
             return Pattern::Element;
@@ -43,20 +43,20 @@ impl<'r> Pattern<'r> {
     }
 
     /// Returns whether all generated keys are in the slot of the key `sorted`, regardless of the elements.
-    pub(super) fn stays_beside(&self, sorted: &[u8]) -> bool {
+    pub(super) fn stays_in_slot_of(&self, sorted: &[u8]) -> bool {
         let Pattern::Key { before, .. } = self else { return true };
-        // This requires a hash tag that is closed before the substituted element.
+        // The generated keys share a slot only if the pattern has a complete hash tag (`{…}`) before its `*`.
         let has_tag = hashed_part(before).len() < before.len();
         has_tag && slot(before) == slot(sorted)
     }
 
-    /// Looks up the value for each element. The lookup continues past keys that the view has to fetch, so
-    /// that they are all fetched together.
+    /// Looks up the value that this pattern yields for each element. The lookup continues after a cache miss,
+    /// so that all missing keys are fetched from the disk together.
     pub(super) fn look_up<'l>(
         &self,
         context: &Context<'_, '_>,
         elements: &[&'l [u8]],
-        allowance: &mut Allowance,
+        allowance: &mut LookupBudget,
     ) -> Result<Column<'l>, Stop> {
         let (before, behind, field) = match *self {
             Pattern::Element => return Ok(Column::Elements),
@@ -97,13 +97,13 @@ fn value(context: &Context<'_, '_>, key: &[u8], field: Option<&[u8]>) -> Result<
     }
 }
 
-/// The values that a pattern has found.
+/// The values that a `BY` or `GET` pattern of `SORT` yields for the elements of the collection.
 pub(super) enum Column<'l> {
-    /// The elements themselves.
+    /// The `SORT` pattern is `#`, which yields the elements themselves.
     Elements,
-    /// Nothing for any element.
+    /// The `SORT` pattern yields no value for any element.
     Nothing,
-    /// The value for each element, if there is one.
+    /// The value that the `SORT` pattern yields for each element, if there is one.
     Values(HashMap<&'l [u8], Option<Bytes>>),
 }
 
@@ -119,14 +119,14 @@ impl Column<'_> {
 }
 
 /// The remaining budget of keys and bytes that a command may look up.
-pub(super) struct Allowance {
+pub(super) struct LookupBudget {
     keys: usize,
-    values: Room,
+    values: ReplyBudget,
 }
 
-impl Allowance {
-    pub(super) fn new(context: &Context<'_, '_>) -> Allowance {
-        Allowance { keys: KEYS_MAX, values: context.room() }
+impl LookupBudget {
+    pub(super) fn new(context: &Context<'_, '_>) -> LookupBudget {
+        LookupBudget { keys: KEYS_MAX, values: context.room() }
     }
 
     fn take_key(&mut self) -> Result<(), ErrorReply> {

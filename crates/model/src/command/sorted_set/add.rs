@@ -9,6 +9,7 @@ use crate::command::access::{RW_ACCESS_UPDATE, RW_UPDATE};
 use crate::context::Context;
 use crate::element::Part;
 use crate::error::{ErrorReply, Stop};
+use crate::event::{Event, EventClasses, KeyChange};
 use crate::float;
 use crate::reply::Reply;
 use crate::spec::CommandSpec;
@@ -34,12 +35,15 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::word("increment", "INCR").since("3.0.2").optional(),
             Argument::block("data", &[Argument::new("score", ArgumentKind::Double), MEMBER]).multiple(),
         ])
-        .docs("1.2.0", "Adds members to a sorted set, or gives them other scores."),
+        .events(zadd_events)
+        .costs(super::PER_MEMBER)
+        .docs("1.2.0", "Adds members to a sorted set, or updates their scores."),
     spec("zincrby", 4, zincrby)
         .key(RW_ACCESS_UPDATE)
         .flags(STORE.with(Flags::FAST))
         .arguments(&[KEY, Argument::integer("increment"), MEMBER])
-        .docs("1.2.0", "Adds to the score of a member; an absent one has 0."),
+        .events(|change| change.written(EventClasses::SORTED_SET, "zincr"))
+        .docs("1.2.0", "Increments the score of a member. A missing member counts as 0."),
 ];
 
 /// The options of `ZADD`, between the key and the first score.
@@ -127,11 +131,10 @@ fn zincrby<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     add_words(context, args, AddOptions { increments: true, ..AddOptions::default() })
 }
 
-/// Whether a `ZADD` has the option `INCR`.
-pub(crate) fn increments(args: Args<'_>) -> bool {
+fn zadd_events(change: &KeyChange<'_>) -> Vec<Event> {
     let mut options = AddOptions::default();
-    options.take_all(args);
-    options.increments
+    options.take_all(change.args);
+    change.written(EventClasses::SORTED_SET, if options.increments { "zincr" } else { "zadd" })
 }
 
 fn add_words<'r>(

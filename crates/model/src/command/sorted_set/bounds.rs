@@ -13,7 +13,7 @@ use std::ops::Range;
 pub(super) enum Bounds<'r> {
     /// Inclusive ranks. Negative ranks count from the end.
     Ranks(i64, i64),
-    /// Scores.
+    /// A range of scores.
     Scores(ScoreEnd, ScoreEnd),
     /// Members in byte order. This is meaningful only if all scores are equal; otherwise the result matches
     /// that of Redis.
@@ -30,13 +30,13 @@ pub(super) struct ScoreEnd {
 /// A bound of a range of member names.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum NameEnd<'r> {
-    /// `-`.
+    /// `-`: lower than every member.
     Lowest,
-    /// `+`.
+    /// `+`: higher than every member.
     Highest,
-    /// `[member`.
+    /// `[member`: an inclusive bound.
     With(&'r [u8]),
-    /// `(member`.
+    /// `(member`: an exclusive bound.
     Without(&'r [u8]),
 }
 
@@ -59,8 +59,8 @@ impl<'r> Bounds<'r> {
         }
     }
 
-    /// Returns the part of a set that contains up to `count` members of the range, after skipping the first
-    /// `skip`.
+    /// Describes which members of a sorted set to read: up to `count` within these bounds, after skipping the
+    /// first `skip`.
     pub(super) fn part(&self, is_reversed: bool, (skip, count): (usize, usize)) -> Part<'r> {
         match self {
             Bounds::Ranks(start, stop) => Part::Ranks { start: *start, stop: *stop, is_reversed },

@@ -1,4 +1,5 @@
-//! Rewriting of packed sorted sets. Unchanged members are copied in runs.
+//! Rewriting of packed sorted sets, which store all their members in one value. Consecutive unchanged members
+//! are copied together.
 
 use super::entry::Entry;
 use crate::context::Context;

@@ -6,9 +6,11 @@ use super::entry::{Entry, reply};
 use super::{READ, STORE, spec};
 use crate::args::Args;
 use crate::command::access::{OW_UPDATE, RO_ACCESS};
+use crate::command::set::intersection_limit;
 use crate::context::Context;
-use crate::element::{Operand, Within};
+use crate::element::{Operand, ResultBound};
 use crate::error::{Cause, ErrorReply, Stop};
+use crate::event::result_stored;
 use crate::float;
 use crate::number;
 use crate::packed::Packed;
@@ -36,38 +38,43 @@ const AGGREGATE: Argument = Argument::one_of(
 const WITH_SCORES: Argument = Argument::word("withscores", "WITHSCORES").optional();
 
 const ALL_INPUTS: &str = "O(N log(N)) where N is the number of members of all sets.";
-const LIMIT: &str = "The sets have a quarter of memory together at most.";
+const LIMIT: &str = "The total size of the input sets is limited to a quarter of `memory`.";
 
 const fn read(name: &'static str, run: DataFn) -> CommandSpec {
     spec(name, -3, run).key_specs(SOURCES).flags(READ).costs(ALL_INPUTS).differs(LIMIT)
 }
 
 const fn storing(name: &'static str, run: DataFn) -> CommandSpec {
-    spec(name, -4, run).key_specs(DESTINATION_AND_SOURCES).flags(STORE).costs(ALL_INPUTS).differs(LIMIT)
+    spec(name, -4, run)
+        .key_specs(DESTINATION_AND_SOURCES)
+        .flags(STORE)
+        .events(result_stored)
+        .costs(ALL_INPUTS)
+        .differs(LIMIT)
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[
     read("zunion", zunion)
         .arguments(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
-        .docs("6.2.0", "Returns the members of any of the sets, with their scores combined."),
+        .docs("6.2.0", "Returns the union of sorted sets, with aggregated scores."),
     read("zinter", zinter)
         .arguments(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
-        .docs("6.2.0", "Returns the members that all sets have, with their scores combined."),
+        .docs("6.2.0", "Returns the intersection of sorted sets, with aggregated scores."),
     read("zdiff", zdiff)
         .arguments(&[NUMKEYS, KEYS, WITH_SCORES])
-        .docs("6.2.0", "Returns the members of the first set that none of the others has."),
+        .docs("6.2.0", "Returns the members of the first sorted set that are in none of the others."),
     read("zintercard", zintercard)
         .arguments(&[NUMKEYS, KEYS, Argument::integer("limit").token("LIMIT").optional()])
-        .docs("7.0.0", "Counts the members that all sets have."),
+        .docs("7.0.0", "Counts the members of the intersection of sorted sets."),
     storing("zunionstore", zunionstore)
         .arguments(&[DESTINATION, NUMKEYS, SOURCE, WEIGHTS, AGGREGATE])
-        .docs("2.0.0", "Stores the members of any of the sets as a sorted set."),
+        .docs("2.0.0", "Stores the union of sorted sets."),
     storing("zinterstore", zinterstore)
         .arguments(&[DESTINATION, NUMKEYS, SOURCE, WEIGHTS, AGGREGATE])
-        .docs("2.0.0", "Stores the members that all sets have as a sorted set."),
+        .docs("2.0.0", "Stores the intersection of sorted sets."),
     storing("zdiffstore", zdiffstore)
         .arguments(&[DESTINATION, NUMKEYS, SOURCE])
-        .docs("6.2.0", "Stores the members of the first set that none of the others has."),
+        .docs("6.2.0", "Stores the members of the first sorted set that are in none of the others."),
 ];
 
 /// A set operation.
@@ -97,12 +104,12 @@ impl Aggregate {
     }
 }
 
-/// Redis' convention for ∞ − ∞ and 0 · ∞.
+/// Replaces NaN with 0, which is Redis' convention for ∞ − ∞ and 0 · ∞.
 fn number_or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// One of the sets.
+/// One input of a set operation, with its weight.
 struct Input {
     elements: Packed,
     is_set: bool,
@@ -127,7 +134,8 @@ impl Input {
     }
 }
 
-/// The score of a member of the result, and the set whose memory holds its name.
+/// The score of a member in the result of a set operation, and the input set whose buffer holds the member's
+/// name.
 struct Found<'v> {
     score: f64,
     from: &'v Packed,
@@ -140,8 +148,6 @@ struct Request {
     inputs: Vec<Input>,
     aggregate: Aggregate,
     has_scores: bool,
-    /// The maximum number of members that `ZINTERCARD` counts; 0 for no limit.
-    limit: usize,
 }
 
 /// The kind of result, which determines the options allowed besides `WEIGHTS` and `AGGREGATE`.
@@ -149,7 +155,6 @@ struct Request {
 enum Outcome {
     Members,
     Stored,
-    Count,
 }
 
 impl Request {
@@ -162,17 +167,11 @@ impl Request {
         operation: Operation,
         outcome: Outcome,
     ) -> Result<Request, Stop> {
-        let keys = number::integer(args.at(at))?;
-        if keys < 1 {
-            let name = String::from_utf8_lossy(args.name()).to_ascii_lowercase();
-            let text = format!("ERR at least 1 input key is needed for '{name}' command");
-            return Err(ErrorReply::new(text).into());
-        }
-        let keys = usize::try_from(keys).unwrap_or(usize::MAX);
-        let (keys, options) = args.from(at + 1).split_at_checked(keys).ok_or_else(ErrorReply::syntax)?;
+        let keys = input_keys(args, at)?;
+        let options = args.from(at + 1 + keys.len());
         let inputs = read_inputs(context, keys, operation)?;
-        let mut request = Request { inputs, aggregate: Aggregate::Sum, has_scores: false, limit: 0 };
-        request.take_options(options, operation != Operation::Diff && outcome != Outcome::Count, outcome)?;
+        let mut request = Request { inputs, aggregate: Aggregate::Sum, has_scores: false };
+        request.take_options(options, operation != Operation::Diff, outcome)?;
         Ok(request)
     }
 
@@ -205,10 +204,6 @@ impl Request {
                 }
                 rest if outcome == Outcome::Members && is(b"WITHSCORES") => {
                     self.has_scores = true;
-                    rest
-                }
-                [limit, rest @ ..] if outcome == Outcome::Count && is(b"LIMIT") => {
-                    self.limit = number::at_least(0, limit, "ERR LIMIT can't be negative")?;
                     rest
                 }
                 _ => return Err(ErrorReply::syntax()),
@@ -266,18 +261,28 @@ impl Request {
     }
 }
 
+/// Returns the keys that follow their number, which is at index `at`.
+fn input_keys<'r>(args: Args<'r>, at: usize) -> Result<&'r [&'r [u8]], ErrorReply> {
+    let count = number::integer(args.at(at))?;
+    if count < 1 {
+        let name = String::from_utf8_lossy(args.name()).to_ascii_lowercase();
+        return Err(ErrorReply::new(format!("ERR at least 1 input key is needed for '{name}' command")));
+    }
+    args.from(at + 1).get(..usize::try_from(count).unwrap_or(usize::MAX)).ok_or_else(ErrorReply::syntax)
+}
+
 fn read_inputs(context: &Context<'_, '_>, keys: &[&[u8]], operation: Operation) -> Result<Vec<Input>, Stop> {
     let within = match operation {
-        Operation::Union => Within::None,
-        Operation::Inter => Within::Smallest,
-        Operation::Diff => Within::First,
+        Operation::Union => ResultBound::None,
+        Operation::Inter => ResultBound::Smallest,
+        Operation::Diff => ResultBound::First,
     };
     let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
     let all = context.operands((keys, &[TAG_SET, TAG_SORTED_SET]), within, &mut |set| {
         let members = set.elements.len() / if set.tag == Some(TAG_SET) { 1 } else { 2 };
         bytes = bytes.saturating_add(set.elements.bytes() as u64 + ITEM_BYTES * members as u64);
         if bytes > bytes_max {
-            let text = format!("ERR the sets are over the limit of {bytes_max} bytes together");
+            let text = format!("ERR the input sets are over the limit of {bytes_max} bytes");
             return Err(ErrorReply::new(text).because_of(Cause::TooLarge));
         }
         Ok(())
@@ -310,8 +315,16 @@ fn zdiff<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
 }
 
 fn zintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let mut request = Request::read(context, args, 1, Operation::Inter, Outcome::Count)?;
-    let limit = if request.limit == 0 { usize::MAX } else { request.limit };
+    let keys = input_keys(args, 1)?;
+    // As in Redis, a key of the wrong type is reported before an invalid option.
+    let limit = intersection_limit(args.from(2 + keys.len()));
+    if let Ok(limit) = limit
+        && context.finds_common_members(keys, &[TAG_SET, TAG_SORTED_SET], limit)?
+    {
+        return Ok(Reply::count(limit));
+    }
+    let (inputs, limit) = (read_inputs(context, keys, Operation::Inter)?, limit?);
+    let mut request = Request { inputs, aggregate: Aggregate::Sum, has_scores: false };
     Ok(Reply::count(request.combine(Operation::Inter).len().min(limit)))
 }
 

@@ -20,7 +20,7 @@ const MEMBER: Argument = Argument::string("member");
 const RANK: &[Argument] = &[KEY, MEMBER, Argument::word("withscore", "WITHSCORE").optional()];
 
 const fn rank(name: &'static str, run: DataFn) -> CommandSpec {
-    spec(name, -3, run).key(RO_ACCESS).flags(READ_FAST).arguments(RANK)
+    spec(name, -3, run).key(RO_ACCESS).flags(READ_FAST).arguments(RANK).costs(super::BY_RANK)
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[
@@ -28,6 +28,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key(RW_DELETE)
         .flags(Flags::WRITE.with(Flags::FAST))
         .arguments(&[KEY, MEMBER.multiple()])
+        .costs(super::PER_MEMBER)
         .docs("1.2.0", "Removes members from a sorted set."),
     spec("zcard", 2, zcard)
         .key(RO)
@@ -43,9 +44,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key(RO_ACCESS)
         .flags(READ_FAST)
         .arguments(&[KEY, MEMBER.multiple()])
-        .docs("6.2.0", "Returns the scores of several members, nil for absent ones."),
-    rank("zrank", zrank).docs("2.0.0", "Counts the members below a member: those with lower scores."),
-    rank("zrevrank", zrevrank).docs("2.0.0", "Counts the members above a member: those with higher scores."),
+        .costs(super::PER_MEMBER)
+        .docs("6.2.0", "Returns the scores of several members, with nil for missing members."),
+    rank("zrank", zrank).docs("2.0.0", "Returns the rank of a member in ascending order of scores."),
+    rank("zrevrank", zrevrank).docs("2.0.0", "Returns the rank of a member in descending order of scores."),
 ];
 
 fn zrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

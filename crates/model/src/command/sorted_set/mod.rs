@@ -5,8 +5,6 @@
 //! - The commands: [`add`], [`members`], [`range`], [`part`] (counting and removing ranges), [`pop`],
 //!   [`sample`], [`combine`].
 
-pub(crate) use pop::several;
-
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run};
 
@@ -22,8 +20,14 @@ pub(crate) mod pop;
 pub(crate) mod range;
 pub(crate) mod sample;
 
-/// The documented complexity of commands whose cost is determined by the encoding.
-const ONE_PASS: &str = "O(N) where N is the number of members.";
+// The time complexities below apply to expanded sets, which have separate entries for each member, and count
+// a lookup in the LSM tree as O(1). A packed set is a single value of bounded size.
+const PER_MEMBER: &str = "O(N) where N is the number of members given.";
+const PER_RETURNED: &str = "O(N) where N is the number of members returned.";
+const BY_RANK: &str =
+    "O(log(N)) where N is the number of members, once the set's rank index is cached; O(N) otherwise.";
+const PER_RANGE: &str = "O(M) where M is the number of members selected, plus the cost of ZRANK to reach an \
+     offset far from both ends.";
 
 const READ: Flags = Flags::READONLY;
 const READ_FAST: Flags = Flags::READONLY.with(Flags::FAST);
@@ -33,5 +37,4 @@ const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, arity, Group::SortedSet, Run::Data(run))
         .category(Categories::SORTED_SET)
         .available(Available::No)
-        .costs(ONE_PASS)
 }

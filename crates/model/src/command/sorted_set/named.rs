@@ -4,7 +4,7 @@ use super::entry::entries;
 use crate::command::distinct::Distinct;
 use crate::packed::Packed;
 
-/// Each named member once, with its score if it is in the set.
+/// The distinct members that a command names, each with its score if it is in the sorted set.
 pub(crate) struct Named<'r> {
     members: Distinct<'r>,
     /// The score of each member, by its index in `members`.
@@ -27,17 +27,18 @@ impl<'r> Named<'r> {
         Named { members, scores }
     }
 
-    /// Returns the index of a member among the named ones.
+    /// Returns the index of `member` among the distinct members that the command names.
     pub(crate) fn place(&self, member: &[u8]) -> Option<usize> {
         self.members.place(member)
     }
 
-    /// The score of a named member; `None` if the set has no such member.
+    /// Returns the score of a member that the command names, or `None` if the set has no such member.
     pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         self.scores.get(self.place(member)?).copied().flatten()
     }
 
-    /// All named members, each once, with the scores that they have.
+    /// Iterates over the distinct members that the command names, each with its score if it is in the sorted
+    /// set.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&'r [u8], Option<f64>)> {
         self.members.words().zip(self.scores.iter().copied())
     }

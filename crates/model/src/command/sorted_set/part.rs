@@ -20,7 +20,7 @@ const SCORES: &[Argument] =
 const NAMES: &[Argument] = &[KEY, Argument::string("min"), Argument::string("max")];
 
 const fn removing(name: &'static str, run: DataFn) -> CommandSpec {
-    spec(name, 4, run).key(RW_DELETE).flags(Flags::WRITE)
+    spec(name, 4, run).key(RW_DELETE).flags(Flags::WRITE).costs(super::PER_RANGE)
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[
@@ -28,12 +28,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key(RO_ACCESS)
         .flags(READ_FAST)
         .arguments(SCORES)
+        .costs(super::BY_RANK)
         .docs("2.0.0", "Counts the members in a range of scores."),
     spec("zlexcount", 4, zlexcount)
         .key(RO_ACCESS)
         .flags(READ_FAST)
         .arguments(NAMES)
-        .docs("2.8.9", "Counts the members in a range of names, of a set whose scores are all equal."),
+        .costs(super::BY_RANK)
+        .docs("2.8.9", "Counts the members in a lexicographical range. All scores should be equal."),
     removing("zremrangebyrank", zremrangebyrank)
         .arguments(&[KEY, Argument::integer("start"), Argument::integer("stop")])
         .docs("2.0.0", "Removes the members in a range of ranks."),
@@ -42,7 +44,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.2.0", "Removes the members in a range of scores."),
     removing("zremrangebylex", zremrangebylex)
         .arguments(NAMES)
-        .docs("2.8.9", "Removes the members in a range of names, of a set whose scores are all equal."),
+        .docs("2.8.9", "Removes the members in a lexicographical range. All scores should be equal."),
 ];
 
 fn zcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -56,8 +58,8 @@ fn zlexcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply,
 /// The offset and count that select all members.
 const ALL: (usize, usize) = (0, usize::MAX);
 
-/// Returns the indexes in `set` of the members in the range. For an expanded set, `set` contains only those
-/// members.
+/// Returns the indexes in `set` of the members within `bounds`. If the sorted set is expanded (one entry per
+/// member), `set` contains only those members.
 fn places(context: &Context<'_, '_>, key: &[u8], set: &Packed, bounds: Bounds<'_>) -> Range<usize> {
     if context.is_part(key) { 0..entry::count(set) } else { bounds.places(set, false) }
 }

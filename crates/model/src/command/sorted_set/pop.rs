@@ -9,10 +9,12 @@ use crate::command::timeout::{ORDER, TIMEOUT, timeout};
 use crate::context::Context;
 use crate::element::Part;
 use crate::error::{ErrorReply, Stop};
+use crate::event::{Event, EventClasses, KeyChange};
 use crate::number::at_least;
 use crate::packed::Packed;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, KEYS};
+use crate::spec::blocking::{BlockingCall, Undo};
 use crate::spec::flags::{Categories, Flags};
 use crate::spec::keys::KeySpec;
 use crate::spec::{CommandSpec, DataFn};
@@ -20,8 +22,14 @@ use crate::view::TAG_SORTED_SET;
 
 const KEY_AND_COUNT: &[Argument] = &[KEY, Argument::integer("count").optional()];
 
+const PER_KEY_AND_POPPED: &str = "O(N+M) where N is the number of keys and M the number of members returned.";
+
 const fn pop(name: &'static str, run: DataFn) -> CommandSpec {
-    spec(name, -2, run).key(RW_ACCESS_DELETE).flags(Flags::WRITE.with(Flags::FAST)).arguments(KEY_AND_COUNT)
+    spec(name, -2, run)
+        .key(RW_ACCESS_DELETE)
+        .flags(Flags::WRITE.with(Flags::FAST).with(Flags::TAKES))
+        .arguments(KEY_AND_COUNT)
+        .costs(super::PER_RETURNED)
 }
 
 const WAITING: Categories = Categories::SORTED_SET.with(Categories::BLOCKING);
@@ -30,8 +38,10 @@ const fn wait(name: &'static str, run: DataFn) -> CommandSpec {
     spec(name, -3, run)
         .category(WAITING)
         .keys(-2, 1, RW_ACCESS_DELETE)
-        .flags(Flags::WRITE.with(Flags::NOSCRIPT).with(Flags::BLOCKING).with(Flags::FAST))
+        .flags(Flags::WRITE.with(Flags::BLOCKING).with(Flags::FAST))
         .arguments(&[KEYS, TIMEOUT])
+        .blocking(parse_bzpop, Some(|_, popped| Undo::reversed("ZADD", popped.iter())))
+        .costs("O(N) where N is the number of keys.")
         .differs(ORDER)
 }
 
@@ -40,24 +50,24 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     pop("zpopmax", zpopmax).docs("5.0.0", "Removes the members with the highest scores and returns them."),
     spec("zmpop", -4, zmpop)
         .key_specs(&[KeySpec::counted(1, RW_ACCESS_DELETE)])
-        .flags(Flags::WRITE)
+        .flags(Flags::WRITE.with(Flags::TAKES))
         .arguments(&[
             Argument::integer("numkeys"),
             KEYS,
             Argument::one_of("where", &[Argument::word("min", "MIN"), Argument::word("max", "MAX")]),
             Argument::integer("count").token("COUNT").optional(),
         ])
-        .docs(
-            "7.0.0",
-            "Removes members from the first of several sorted sets that has any, and returns them.",
-        ),
-    wait("bzpopmin", bzpopmin).docs(
+        .events(|change| pop_several_events(change, 1))
+        .costs(PER_KEY_AND_POPPED)
+        .docs("7.0.0", "Pops members from the first non-empty sorted set."),
+    wait("bzpopmin", bzpopmin).events(|change| pop_events(change, End::Lowest)).docs(
         "5.0.0",
-        "Removes and returns the member with the lowest score of the first of several sorted sets that has any; waits for one.",
+        "Pops the lowest-scored member of the first non-empty sorted set. Blocks until one is available.",
     ),
-    wait("bzpopmax", bzpopmax).docs(
+    wait("bzpopmax", bzpopmax).events(|change| pop_events(change, End::Highest)).docs(
         "5.0.0",
-        "Removes and returns the member with the highest score of the first of several sorted sets that has any; waits for one.",
+        "Pops the highest-scored member of the first non-empty sorted set. Blocks until one is \
+             available.",
     ),
     spec("bzmpop", -5, bzmpop)
         .category(WAITING)
@@ -71,10 +81,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::integer("count").token("COUNT").optional(),
         ])
         .differs(ORDER)
-        .docs(
-            "7.0.0",
-            "Removes members from the first of several sorted sets that has any, and returns them; waits for some.",
-        ),
+        .events(|change| pop_several_events(change, 2))
+        .blocking(parse_bzmpop, Some(undo_bzmpop))
+        .costs(PER_KEY_AND_POPPED)
+        .docs("7.0.0", "Pops members from the first non-empty sorted set. Blocks until one is available."),
 ];
 
 /// Which end members are taken from.
@@ -85,7 +95,7 @@ enum End {
 }
 
 impl End {
-    /// Returns the part to read in order to pop `wanted` members.
+    /// Returns the range of ranks to read in order to pop `wanted` members from this end of a sorted set.
     fn part(self, wanted: usize) -> Part<'static> {
         let is_reversed = self == End::Highest;
         match i64::try_from(wanted).unwrap_or(i64::MAX) {
@@ -166,9 +176,21 @@ fn parse_several<'r>(words: &'r [&'r [u8]]) -> Result<(&'r [&'r [u8]], End, usiz
     Ok((keys, end, wanted))
 }
 
-/// Validates `numkeys key … MIN | MAX [COUNT count]` and returns the keys.
-pub(crate) fn several<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], ErrorReply> {
-    parse_several(words).map(|(keys, ..)| keys)
+/// Parses `key … timeout`.
+fn parse_bzpop(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
+    let [keys @ .., seconds] = args.from(1) else { return Err(ErrorReply::syntax()) };
+    Ok(BlockingCall::new(args, keys, TAG_SORTED_SET, timeout(seconds)?))
+}
+
+fn parse_bzmpop(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
+    let (keys, ..) = parse_several(args.from(2))?;
+    Ok(BlockingCall::new(args, keys, TAG_SORTED_SET, timeout(args.at(1))?))
+}
+
+fn undo_bzmpop(_: Args<'_>, popped: &[Reply]) -> Option<Undo> {
+    let [Reply::Array(pairs)] = popped else { return None };
+    let pairs = pairs.iter().map(|pair| if let Reply::Array(pair) = pair { Some(pair) } else { None });
+    Undo::reversed("ZADD", pairs.collect::<Option<Vec<_>>>()?.into_iter().flatten())
 }
 
 fn zmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -208,9 +230,7 @@ fn bzpopmax<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
 }
 
 fn wait_for_one<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> Result<Reply, Stop> {
-    let [keys @ .., seconds] = args.from(1) else { return Err(ErrorReply::syntax().into()) };
-    timeout(seconds)?;
-    for key in keys {
+    for key in parse_bzpop(args)?.keys {
         let set = context.part(key, TAG_SORTED_SET, &end.part(1))?;
         if let Some(entry) = take(context, key, &set, end, 1)?.first() {
             let member = Reply::Bulk(set.share(entry.member));
@@ -218,4 +238,13 @@ fn wait_for_one<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> 
         }
     }
     Ok(Reply::NilArray)
+}
+
+fn pop_events(change: &KeyChange<'_>, end: End) -> Vec<Event> {
+    change.modified(EventClasses::SORTED_SET, if end == End::Lowest { "zpopmin" } else { "zpopmax" })
+}
+
+/// Returns the events of `ZMPOP` or `BZMPOP`, whose number of keys is word `numkeys`.
+fn pop_several_events(change: &KeyChange<'_>, numkeys: usize) -> Vec<Event> {
+    parse_several(change.args.from(numkeys)).map(|(_, end, _)| pop_events(change, end)).unwrap_or_default()
 }

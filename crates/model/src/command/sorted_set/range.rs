@@ -9,6 +9,7 @@ use crate::command::access::{OW_UPDATE, RO_ACCESS};
 use crate::context::Context;
 use crate::element::{LongReply, Part};
 use crate::error::{ErrorReply, Stop};
+use crate::event::result_stored;
 use crate::number;
 use crate::packed::Packed;
 use crate::reply::Reply;
@@ -32,7 +33,7 @@ const fn score(name: &'static str) -> Argument {
 }
 
 const fn read(name: &'static str, run: DataFn, arguments: &'static [Argument]) -> CommandSpec {
-    spec(name, -4, run).key(RO_ACCESS).flags(READ).arguments(arguments)
+    spec(name, -4, run).key(RO_ACCESS).flags(READ).arguments(arguments).costs(super::PER_RANGE)
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[
@@ -49,11 +50,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             WITH_SCORES,
         ],
     )
-    .long_reply(|context, args| tell(context, args, None, None))
-    .docs("1.2.0", "Returns the members in a range of ranks, scores or names."),
+    .long_reply(|context, args| paged_reply(context, args, None, None))
+    .docs("1.2.0", "Returns the members in a range of ranks or scores, or in a lexicographical range."),
     read("zrevrange", zrevrange, &[KEY, Argument::integer("start"), Argument::integer("stop"), WITH_SCORES])
         .deprecated("6.2.0", "`ZRANGE` with the `REV` argument")
-        .long_reply(|context, args| tell(context, args, Some(By::Rank), Some(true)))
+        .long_reply(|context, args| paged_reply(context, args, Some(By::Rank), Some(true)))
         .docs("1.2.0", "Returns the members in a range of ranks, the highest score first."),
     read(
         "zrangebyscore",
@@ -61,20 +62,20 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         &[KEY, score("min"), score("max"), WITH_SCORES.since("2.0.0"), LIMIT],
     )
     .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument")
-    .long_reply(|context, args| tell(context, args, Some(By::Score), Some(false)))
+    .long_reply(|context, args| paged_reply(context, args, Some(By::Score), Some(false)))
     .docs("1.0.5", "Returns the members in a range of scores."),
     read("zrevrangebyscore", zrevrangebyscore, &[KEY, score("max"), score("min"), WITH_SCORES, LIMIT])
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")
-        .long_reply(|context, args| tell(context, args, Some(By::Score), Some(true)))
+        .long_reply(|context, args| paged_reply(context, args, Some(By::Score), Some(true)))
         .docs("2.2.0", "Returns the members in a range of scores, the highest score first."),
     read("zrangebylex", zrangebylex, &[KEY, Argument::string("min"), Argument::string("max"), LIMIT])
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument")
-        .long_reply(|context, args| tell(context, args, Some(By::Name), Some(false)))
-        .docs("2.8.9", "Returns the members in a range of names, of a set whose scores are all equal."),
+        .long_reply(|context, args| paged_reply(context, args, Some(By::Name), Some(false)))
+        .docs("2.8.9", "Returns the members in a lexicographical range. All scores should be equal."),
     read("zrevrangebylex", zrevrangebylex, &[KEY, Argument::string("max"), Argument::string("min"), LIMIT])
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")
-        .long_reply(|context, args| tell(context, args, Some(By::Name), Some(true)))
-        .docs("2.8.9", "Returns the members in a range of names, the last name first."),
+        .long_reply(|context, args| paged_reply(context, args, Some(By::Name), Some(true)))
+        .docs("2.8.9", "Returns the members in a lexicographical range, in reverse order."),
     spec("zrangestore", -5, zrangestore)
         .key_specs(&[KeySpec::range(1, 1, OW_UPDATE), KeySpec::range(2, 2, RO_ACCESS)])
         .flags(STORE)
@@ -87,7 +88,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             REV,
             LIMIT,
         ])
-        .docs("6.2.0", "Stores the members in a range of ranks, scores or names as another sorted set."),
+        .events(result_stored)
+        .costs(super::PER_RANGE)
+        .docs("6.2.0", "Stores a range of a sorted set, selected as with ZRANGE."),
 ];
 
 /// The kind of bounds of a range.
@@ -98,7 +101,7 @@ enum By {
     Name,
 }
 
-/// A parsed range query, common to all these commands.
+/// A parsed range query, common to `ZRANGE` and its variants.
 struct Query<'r> {
     bounds: Bounds<'r>,
     is_reversed: bool,
@@ -155,13 +158,14 @@ impl<'r> Query<'r> {
         Ok(Query { bounds, is_reversed, limit, has_scores })
     }
 
-    /// Returns the part of the set that the query reads.
+    /// Returns a description of the members that the query has to read from the sorted set.
     fn part(&self) -> Part<'r> {
         let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
         self.bounds.part(self.is_reversed, (size(self.limit.0), size(self.limit.1)))
     }
 
-    /// Returns the selected members in ascending order, even if the reply is reversed.
+    /// Returns the selected members in ascending order, even if the reply is reversed. If `is_part` is set,
+    /// `set` already holds only the selected members.
     fn select<'v>(&self, set: &'v Packed, is_part: bool) -> Vec<Entry<'v>> {
         if is_part {
             return entries(set).collect();
@@ -172,7 +176,7 @@ impl<'r> Query<'r> {
     }
 
     fn limited(&self, all: &Range<usize>) -> Range<usize> {
-        // A negative offset goes past everything, as in Redis.
+        // A negative offset skips all members, as in Redis.
         let offset = usize::try_from(self.limit.0).unwrap_or(usize::MAX).min(all.len());
         let count = usize::try_from(self.limit.1).unwrap_or(usize::MAX).min(all.len() - offset);
         if self.is_reversed {
@@ -198,14 +202,14 @@ fn answer<'r>(
     Ok(reply(found.into_iter().map(|entry| (&set, entry)), query.has_scores))
 }
 
-fn tell<'r>(
+fn paged_reply<'r>(
     context: &Context<'_, 'r>,
     args: Args<'r>,
     by: Option<By>,
     is_reversed: Option<bool>,
 ) -> Result<Option<LongReply>, Stop> {
     let query = Query::parse(args, 1, by, is_reversed, false)?;
-    context.tell_part(args.at(1), &query.part(), query.has_scores)
+    context.paged_part(args.at(1), &query.part(), query.has_scores)
 }
 
 fn zrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

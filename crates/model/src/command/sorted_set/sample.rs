@@ -28,14 +28,16 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             .optional(),
         ])
         .tips(&["nondeterministic_output"])
-        .docs("6.2.0", "Returns random members; with a negative count, members may come several times."),
+        .costs(super::PER_RETURNED)
+        .docs("6.2.0", "Returns random members of a sorted set. A negative count allows repetitions."),
     spec("zscan", -3, zscan)
         .key(RO_ACCESS)
         .flags(READ)
         .arguments(scan::ARGUMENTS)
         .tips(&["nondeterministic_output"])
         .differs(scan::DIFFERS)
-        .docs("2.8.0", "Goes through the members of a sorted set and their scores."),
+        .costs(scan::COSTS)
+        .docs("2.8.0", "Iterates over the members and scores of a sorted set."),
 ];
 
 fn zrandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

@@ -32,11 +32,11 @@ pub(super) fn xadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         return Err(ErrorReply::new(text).into());
     };
     stream.append(context, id, fields);
-    context.tell(key, "xadd");
+    context.record_event(key, "xadd");
     if let Some(trim) = options.trim
         && trim.apply(context, &mut stream)? > 0
     {
-        context.tell(key, "xtrim");
+        context.record_event(key, "xtrim");
     }
     stream.save(context);
     Ok(id.reply())
@@ -50,7 +50,7 @@ pub(super) fn xtrim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
     };
     let removed = trim.apply(context, &mut stream)?;
     if stream.save(context) {
-        context.tell(key, "xtrim");
+        context.record_event(key, "xtrim");
     }
     Ok(Reply::Integer(removed.cast_signed()))
 }
@@ -75,7 +75,7 @@ pub(super) fn xdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         stream.find_first(context)?;
     }
     if stream.save(context) {
-        context.tell(key, "xdel");
+        context.record_event(key, "xdel");
     }
     Ok(Reply::Integer(deleted))
 }
@@ -129,7 +129,7 @@ pub(super) fn xsetid<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             );
         }
     } else if last_id < state.last_id {
-        stream.clean_behind(context, last_id)?;
+        stream.delete_remains_after(context, last_id)?;
     }
     let state = stream.state_mut();
     state.last_id = last_id;
@@ -137,6 +137,6 @@ pub(super) fn xsetid<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     state.max_deleted_id =
         if given.max_deleted_id > StreamId::ZERO { given.max_deleted_id } else { state.max_deleted_id };
     stream.save(context);
-    context.tell(key, "xsetid");
+    context.record_event(key, "xsetid");
     Ok(Reply::Ok)
 }

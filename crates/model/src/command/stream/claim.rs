@@ -9,14 +9,14 @@ use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::number::parse_i64;
 use crate::reply::Reply;
-use crate::room::Room;
+use crate::room::ReplyBudget;
 
 /// How many entries `XAUTOCLAIM` claims unless `COUNT` says otherwise.
 const COUNT: usize = 100;
 /// `XAUTOCLAIM` examines at most this many pending entries per entry to claim.
 const ATTEMPTS: usize = 10;
 
-/// A claim under evaluation.
+/// The state of a running `XCLAIM` or `XAUTOCLAIM`.
 struct Claim<'r> {
     stream: Stream<'r>,
     group: Group,
@@ -29,7 +29,7 @@ struct Claim<'r> {
     /// Whether entries that are not pending are claimed as well (`FORCE`).
     is_forced: bool,
     only_ids: bool,
-    room: Room,
+    room: ReplyBudget,
 }
 
 /// The result of claiming one entry.
@@ -52,7 +52,8 @@ fn idle_ms_min(args: Args<'_>, command: &str) -> Result<u64, ErrorReply> {
 }
 
 impl<'r> Claim<'r> {
-    /// Opens the group of `name key group consumer …`.
+    /// Opens the stream and the consumer group that an `XCLAIM` or `XAUTOCLAIM` names in `key group consumer
+    /// …`.
     fn open(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Claim<'r>, Stop> {
         let (key, name) = (args.at(1), args.at(2));
         let stream = Stream::open(context, key)?;
@@ -97,7 +98,7 @@ impl<'r> Claim<'r> {
     fn end(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {
         self.group.see(self.consumer);
         if self.stream.save_group(context, self.group)? > 0 {
-            context.tell(self.stream.key, "xgroup-createconsumer");
+            context.record_event(self.stream.key, "xgroup-createconsumer");
         }
         self.stream.save(context);
         Ok(())

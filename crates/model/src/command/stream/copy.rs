@@ -10,7 +10,8 @@ use std::ops::ControlFlow;
 pub(crate) fn copy<'r>(context: &mut Context<'_, 'r>, from: &'r [u8], to: &'r [u8]) -> Result<(), Stop> {
     let Some(stream) = Stream::open(context, from)? else { return Ok(()) };
     let mut copy = Stream::create_like(context, to, &stream)?;
-    // Anything stored below the first entry, or in a stream without entries, is garbage.
+    // Skip trimmed entries that are still stored: those below the first id, or all of them if the stream is
+    // empty.
     let entries = stream.all(ENTRIES).from(&stream.state.first_id.to_bytes());
     let entries = (stream.state.length > 0).then_some((ENTRIES, entries));
     for (space, range) in SPACES.map(|space| (space, stream.all(space))).into_iter().chain(entries) {

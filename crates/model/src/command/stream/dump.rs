@@ -1,6 +1,6 @@
 //! Conversion of streams to and from the form that `DUMP` and `RESTORE` serialize.
 
-use super::entries::{Stream, Wanted};
+use super::entries::{EntrySelection, Stream};
 use super::group::{Consumer, Group, Pending};
 use super::id::StreamId;
 use super::record::Reader;
@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 pub(crate) fn dumped<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Option<DumpedStream>, Stop> {
     let Some(stream) = Stream::open(context, key)? else { return Ok(None) };
     let (mut entries, mut room) = (Vec::new(), context.room());
-    stream.entries(context, Wanted::from(StreamId::ZERO), |id, fields| {
+    stream.entries(context, EntrySelection::from(StreamId::ZERO), |id, fields| {
         room.take(fields.len())?;
         let (mut from, mut words) = (Reader::new(fields), Vec::new());
         while !from.is_empty() {

@@ -16,42 +16,42 @@ use super::trim::REMOVED_AT_ONCE;
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::element::{
-    ElementKey, ElementRange, Expanded, Incarnation, LongReply, Space, Told, merge_changes,
+    ElementKey, ElementRange, Expanded, Incarnation, LongReply, PageItems, Space, merge_changes,
 };
 use crate::error::Stop;
 use crate::reply::Reply;
-use crate::room::Room;
+use crate::room::ReplyBudget;
 use crate::view::TAG_STREAM;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
 pub(super) const ENTRIES: Space = Space(b'S');
 
-/// The minimum number of entries that are removed with one purge marker. It equals the number that `~` trims
-/// at once.
+/// The minimum number of stream entries that are removed with one range deletion (purge marker) instead of a
+/// tombstone each. It equals the number that approximate trimming (`~`) removes at once.
 const PURGED_MIN: u64 = REMOVED_AT_ONCE;
 
 /// A selection of entries, in ascending or descending id order.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Wanted {
+pub(super) struct EntrySelection {
     pub(super) first: StreamId,
     pub(super) last: StreamId,
     pub(super) is_backward: bool,
     pub(super) limit: usize,
 }
 
-impl Wanted {
+impl EntrySelection {
     /// Selects all entries from this id on.
-    pub(super) fn from(first: StreamId) -> Wanted {
-        Wanted { first, last: StreamId::MAX, is_backward: false, limit: usize::MAX }
+    pub(super) fn from(first: StreamId) -> EntrySelection {
+        EntrySelection { first, last: StreamId::MAX, is_backward: false, limit: usize::MAX }
     }
 
-    pub(super) fn limit(self, limit: usize) -> Wanted {
-        Wanted { limit, ..self }
+    pub(super) fn limit(self, limit: usize) -> EntrySelection {
+        EntrySelection { limit, ..self }
     }
 }
 
-/// A stream under evaluation.
+/// A stream that the running command has opened.
 pub(super) struct Stream<'r> {
     pub(super) key: &'r [u8],
     pub(super) state: State,
@@ -86,13 +86,13 @@ impl<'r> Stream<'r> {
         Ok(Stream { state: other.state, expires_at: other.expires_at, ..new })
     }
 
-    /// Changes the state.
+    /// Returns the stream's state for modification, and marks it as changed so that it is saved.
     pub(super) fn state_mut(&mut self) -> &mut State {
         self.is_changed = true;
         &mut self.state
     }
 
-    /// Writes the metadata entry if anything has changed. Returns whether it has.
+    /// Writes the stream's metadata under its key if the stream has changed. Returns whether it has.
     pub(super) fn save(&self, context: &mut Context<'_, 'r>) -> bool {
         if self.is_changed {
             let (count, state) = (self.state.length, self.state.to_bytes().into());
@@ -106,12 +106,14 @@ impl<'r> Stream<'r> {
         ElementKey::new(self.key, self.incarnation, space, rest)
     }
 
-    /// All elements of a space, for [`visit`](Stream::visit).
+    /// Returns the key range of one kind of element, such as all entries or all groups, for
+    /// [`visit`](Stream::visit).
     pub(super) fn all(&self, space: Space) -> ElementRange<'r> {
         ElementRange::all(self.key, self.incarnation, space)
     }
 
-    /// Returns an element, including this command's changes.
+    /// Returns the stored value of one part of the stream, such as an entry, group or consumer, including
+    /// this command's changes.
     pub(super) fn element(
         &self,
         context: &Context<'_, 'r>,
@@ -125,8 +127,8 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Visits elements, including this command's changes. `each` receives the suffix of each element's key,
-    /// and its value.
+    /// Visits a key range of the stream's stored parts, such as its entries or groups, including this
+    /// command's changes. `each` receives the suffix of each storage key, and its value.
     pub(super) fn visit(
         &self,
         context: &Context<'_, 'r>,
@@ -165,7 +167,7 @@ impl<'r> Stream<'r> {
         self.is_changed = true;
     }
 
-    /// Returns the error for an element that cannot be read.
+    /// Returns the error for a stream whose stored data cannot be decoded.
     pub(super) fn damaged(&self) -> Stop {
         damaged(self.key, "is damaged")
     }
@@ -179,7 +181,7 @@ impl<'r> Stream<'r> {
     }
 
     /// Returns the key range of the selected entries, or `None` if there can be none.
-    fn range(&self, wanted: Wanted) -> Option<ElementRange<'r>> {
+    fn range(&self, wanted: EntrySelection) -> Option<ElementRange<'r>> {
         let first = wanted.first.max(self.state.first_id);
         if self.state.length == 0 || first > wanted.last {
             return None;
@@ -190,20 +192,24 @@ impl<'r> Stream<'r> {
     }
 
     /// Returns the selected entries as a paged reply, or `None` if there are none.
-    pub(super) fn tell(&self, context: &Context<'_, 'r>, wanted: Wanted) -> Result<Option<LongReply>, Stop> {
+    pub(super) fn paged_reply(
+        &self,
+        context: &Context<'_, 'r>,
+        wanted: EntrySelection,
+    ) -> Result<Option<LongReply>, Stop> {
         let Some(range) = self.range(wanted) else { return Ok(None) };
         let is_whole = wanted.first <= self.state.first_id && wanted.last >= self.state.last_id;
         let count = if is_whole { self.state.length } else { context.view().count(&range)? };
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(wanted.limit);
         let entry = |rest: &[u8], fields: &Bytes| Some(told(StreamId::read(rest)?.0, words(fields)?));
-        Ok((count > 0).then(|| LongReply::new(&range, Told::Each(entry), count)))
+        Ok((count > 0).then(|| LongReply::new(&range, PageItems::Each(entry), count)))
     }
 
-    /// Visits entries.
+    /// Calls `each` with the id and the encoded fields of each selected stream entry.
     pub(super) fn entries(
         &self,
         context: &Context<'_, 'r>,
-        wanted: Wanted,
+        wanted: EntrySelection,
         mut each: impl FnMut(StreamId, &Bytes) -> Result<ControlFlow<()>, Stop>,
     ) -> Result<(), Stop> {
         let Some(range) = self.range(wanted) else { return Ok(()) };
@@ -213,8 +219,12 @@ impl<'r> Stream<'r> {
         })
     }
 
-    /// The ids of entries.
-    pub(super) fn ids(&self, context: &Context<'_, 'r>, wanted: Wanted) -> Result<Vec<StreamId>, Stop> {
+    /// Returns the ids of the selected stream entries.
+    pub(super) fn ids(
+        &self,
+        context: &Context<'_, 'r>,
+        wanted: EntrySelection,
+    ) -> Result<Vec<StreamId>, Stop> {
         let mut ids = Vec::new();
         self.entries(context, wanted, |id, _| {
             ids.push(id);
@@ -225,7 +235,7 @@ impl<'r> Stream<'r> {
 
     /// The id of the last entry; 0-0 if there is none.
     pub(super) fn top_id(&self, context: &Context<'_, 'r>) -> Result<StreamId, Stop> {
-        let last = Wanted { is_backward: true, ..Wanted::from(StreamId::ZERO).limit(1) };
+        let last = EntrySelection { is_backward: true, ..EntrySelection::from(StreamId::ZERO).limit(1) };
         Ok(self.ids(context, last)?.first().copied().unwrap_or(StreamId::ZERO))
     }
 
@@ -233,8 +243,8 @@ impl<'r> Stream<'r> {
     pub(super) fn replies(
         &self,
         context: &Context<'_, 'r>,
-        room: &mut Room,
-        wanted: Wanted,
+        room: &mut ReplyBudget,
+        wanted: EntrySelection,
     ) -> Result<Vec<Reply>, Stop> {
         let mut replies = Vec::new();
         self.entries(context, wanted, |id, fields| {
@@ -245,7 +255,7 @@ impl<'r> Stream<'r> {
     }
 
     /// Formats an entry for a reply: its id, then its fields and values.
-    pub(super) fn reply(&self, room: &mut Room, id: StreamId, fields: &Bytes) -> Result<Reply, Stop> {
+    pub(super) fn reply(&self, room: &mut ReplyBudget, id: StreamId, fields: &Bytes) -> Result<Reply, Stop> {
         room.take(fields.len())?;
         let words = words(fields).ok_or_else(|| self.damaged())?;
         room.take_items(words.len() + 2)?;
@@ -281,7 +291,7 @@ impl<'r> Stream<'r> {
 
     /// Finds the first entry after entries were deleted.
     pub(super) fn find_first(&mut self, context: &Context<'_, 'r>) -> Result<(), Stop> {
-        let first = self.ids(context, Wanted::from(StreamId::ZERO).limit(1))?;
+        let first = self.ids(context, EntrySelection::from(StreamId::ZERO).limit(1))?;
         self.state_mut().first_id = first.first().copied().unwrap_or(StreamId::ZERO);
         Ok(())
     }
@@ -290,12 +300,12 @@ impl<'r> Stream<'r> {
     pub(super) fn remove_first(&mut self, context: &mut Context<'_, 'r>, count: u64) -> Result<(), Stop> {
         let left = self.state.length.saturating_sub(count);
         let number = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
-        let all = Wanted::from(StreamId::ZERO);
+        let all = EntrySelection::from(StreamId::ZERO);
         let first = if left == 0 && count >= PURGED_MIN {
             None
         } else if left < count && count >= PURGED_MIN {
-            // Scanning from the end reads fewer entries.
-            let kept = Wanted { is_backward: true, ..all.limit(number(left)) };
+            // Fewer entries remain than are removed, so find the new first entry by scanning from the end.
+            let kept = EntrySelection { is_backward: true, ..all.limit(number(left)) };
             self.ids(context, kept)?.last().copied()
         } else {
             let removed = self.ids(context, all.limit(number(count.saturating_add(1))))?;
@@ -316,9 +326,14 @@ impl<'r> Stream<'r> {
         Ok(())
     }
 
-    /// Deletes the remains of purged entries after `id` in a stream without entries. This is needed because
-    /// future entries may have lower ids than these.
-    pub(super) fn clean_behind(&mut self, context: &mut Context<'_, 'r>, id: StreamId) -> Result<(), Stop> {
+    /// Deletes the trimmed entries after `id` that compaction has not dropped yet, in a stream that is empty.
+    /// This is needed when `XSETID` lowers the last id, because future entries may then have lower ids than
+    /// the trimmed ones.
+    pub(super) fn delete_remains_after(
+        &mut self,
+        context: &mut Context<'_, 'r>,
+        id: StreamId,
+    ) -> Result<(), Stop> {
         let mut left = Vec::new();
         self.visit(context, &self.all(ENTRIES).after(&id.to_bytes()), |rest, _| {
             left.push(rest.to_vec());
@@ -329,7 +344,7 @@ impl<'r> Stream<'r> {
     }
 }
 
-/// The fields and values of an entry; `None`: it is damaged.
+/// Decodes the fields and values of an entry. Returns `None` if the entry is damaged.
 fn words(fields: &Bytes) -> Option<Vec<Reply>> {
     let (mut from, mut words) = (Reader::new(fields), Vec::new());
     while !from.is_empty() {

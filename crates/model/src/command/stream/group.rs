@@ -3,7 +3,7 @@
 
 use super::entries::Stream;
 use super::id::{ID_BYTES, StreamId};
-use super::record::{Reader, put_id, put_maybe, put_words};
+use super::record::{Reader, put_id, put_optional, put_words};
 use crate::context::Context;
 use crate::element::Space;
 use crate::element::put_varint;
@@ -18,7 +18,7 @@ const CONSUMERS: Space = Space(b'C');
 const PENDING: Space = Space::PENDING;
 const PENDING_BY_CONSUMER: Space = Space::PENDING_BY_CONSUMER;
 
-/// The spaces that hold the data of groups.
+/// The kinds of elements of a stream that hold the data of its consumer groups.
 pub(super) const SPACES: [Space; 4] = [GROUPS, CONSUMERS, PENDING, PENDING_BY_CONSUMER];
 
 /// The maximum length of a name that is stored in full in a key. For a longer name, the key has this many
@@ -48,21 +48,23 @@ fn in_key(name: &[u8]) -> Vec<u8> {
     key
 }
 
-/// A consumer group under evaluation.
+/// A consumer group that the running command has opened.
 #[derive(Debug, Clone)]
 pub(super) struct Group {
     pub(super) name: Vec<u8>,
     /// The id of the last entry that was delivered as new to any consumer.
     pub(super) last_id: StreamId,
-    /// How many entries were added up to `last_id`, if that is known.
+    /// The number of entries added to the stream up to the last one delivered to this group, if that is
+    /// known.
     pub(super) entries_read: Option<u64>,
     /// Number of pending entries.
     pub(super) pending: u64,
     pub(super) consumers: u64,
-    /// No entry above this id has ever been pending, so none has to be looked up.
+    /// An upper bound for the ids that have ever been pending in this group. Higher ids need no lookup in its
+    /// pending entries.
     pending_max: StreamId,
     key: Vec<u8>,
-    /// The value as currently stored, to detect changes.
+    /// The group's encoded state as currently stored, kept to detect changes.
     stored: Bytes,
     /// This command's changes to consumers, by name.
     changes: BTreeMap<Vec<u8>, ConsumerChange>,
@@ -129,7 +131,7 @@ impl Group {
         put_words(&mut value, &self.name);
         put_id(&mut value, self.last_id);
         put_id(&mut value, self.pending_max);
-        put_maybe(&mut value, self.entries_read);
+        put_optional(&mut value, self.entries_read);
         put_varint(&mut value, self.pending);
         put_varint(&mut value, self.consumers);
         value
@@ -167,7 +169,7 @@ impl Consumer {
         let mut value = Vec::with_capacity(self.name.len() + 20);
         put_words(&mut value, &self.name);
         put_varint(&mut value, self.seen_at);
-        put_maybe(&mut value, self.active_at);
+        put_optional(&mut value, self.active_at);
         put_varint(&mut value, self.pending);
         value
     }
@@ -191,7 +193,7 @@ impl Pending {
         value
     }
 
-    /// Milliseconds since it was delivered.
+    /// Returns the milliseconds since the pending entry was delivered.
     pub(super) fn idle_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.delivered_at)
     }
@@ -294,7 +296,8 @@ impl<'r> Stream<'r> {
 
     /// The consumers of a group, in the order of their names.
     pub(super) fn consumers(&self, context: &Context<'_, 'r>, group: &Group) -> Result<Vec<Consumer>, Stop> {
-        // Names are prefixed with their length, whose first byte is far below `u8::MAX`.
+        // The byte `u8::MAX` sorts after all consumers of the group: their names are prefixed with a length
+        // whose first byte is far lower.
         let end = [&group.key[..], &[u8::MAX]].concat();
         let range = self.all(CONSUMERS).from(&group.key).before(&end);
         let mut consumers = Vec::new();
@@ -409,6 +412,18 @@ impl<'r> Stream<'r> {
         self.remove(context, PENDING, &[&group.key, &id.to_bytes()]);
     }
 
+    /// Removes an entry from a group's pending entries if it is among them. Returns whether it was.
+    pub(super) fn acknowledge(
+        &mut self,
+        context: &mut Context<'_, 'r>,
+        group: &mut Group,
+        id: StreamId,
+    ) -> Result<bool, Stop> {
+        let Some(pending) = self.pending(context, group, id)? else { return Ok(false) };
+        self.release(context, group, id, &pending);
+        Ok(true)
+    }
+
     /// Deletes a consumer and its pending entries. Returns the number of those entries.
     pub(super) fn delete_consumer(
         &mut self,
@@ -459,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_these_for_ever() {
+    fn the_encoding_is_stable() {
         let id = StreamId::new(1, 2);
         let mut group = Group::new(b"g", id, Some(4));
         (group.pending, group.consumers, group.pending_max) = (300, 1, id);

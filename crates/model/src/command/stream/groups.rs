@@ -93,7 +93,7 @@ pub(super) fn create<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     stream.state_mut().groups += 1;
     stream.save_group(context, Group::new(name, last_id, options.entries_read))?;
     stream.save(context);
-    context.tell(key, "xgroup-create");
+    context.record_event(key, "xgroup-create");
     Ok(Reply::Ok)
 }
 
@@ -110,7 +110,7 @@ pub(super) fn set_id<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     group.entries_read = options.entries_read;
     stream.save_group(context, group)?;
     stream.save(context);
-    context.tell(stream.key, "xgroup-setid");
+    context.record_event(stream.key, "xgroup-setid");
     Ok(Reply::Ok)
 }
 
@@ -119,7 +119,7 @@ pub(super) fn destroy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     let Some(group) = stream.group(context, args.at(3))? else { return Ok(Reply::Integer(0)) };
     stream.delete_group(context, group)?;
     stream.save(context);
-    context.tell(stream.key, "xgroup-destroy");
+    context.record_event(stream.key, "xgroup-destroy");
     Ok(Reply::Integer(1))
 }
 
@@ -131,7 +131,7 @@ pub(super) fn create_consumer<'r>(context: &mut Context<'_, 'r>, args: Args<'r>)
     group.see(args.at(4));
     stream.save_group(context, group)?;
     stream.save(context);
-    context.tell(stream.key, "xgroup-createconsumer");
+    context.record_event(stream.key, "xgroup-createconsumer");
     Ok(Reply::Integer(1))
 }
 
@@ -141,6 +141,6 @@ pub(super) fn delete_consumer<'r>(context: &mut Context<'_, 'r>, args: Args<'r>)
     let pending = stream.delete_consumer(context, &mut group, &consumer)?;
     stream.save_group(context, group)?;
     stream.save(context);
-    context.tell(stream.key, "xgroup-delconsumer");
+    context.record_event(stream.key, "xgroup-delconsumer");
     Ok(Reply::Integer(pending.cast_signed()))
 }

@@ -1,6 +1,6 @@
 //! Streams: `XINFO`.
 
-use super::entries::{Stream, Wanted};
+use super::entries::{EntrySelection, Stream};
 use super::group::{Consumer, Group, Pending};
 use super::groups::{no_group, wrong_words};
 use super::id::StreamId;
@@ -10,9 +10,10 @@ use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::reply::Reply;
-use crate::room::Room;
+use crate::room::ReplyBudget;
 
-/// How many entries `FULL` shows of each list unless `COUNT` says otherwise.
+/// The default `COUNT` of `XINFO STREAM … FULL`: the maximum number of entries shown in each list of the
+/// reply.
 const SHOWN: usize = 10;
 
 type Fields = Vec<(Reply, Reply)>;
@@ -60,19 +61,20 @@ pub(super) fn stream<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     let mut room = context.room();
     match limit {
         None => {
-            let first = Wanted::from(StreamId::ZERO).limit(1);
+            let first = EntrySelection::from(StreamId::ZERO).limit(1);
             let mut edge = |wanted| {
                 let entry = stream.replies(context, &mut room, wanted)?.pop();
                 Ok::<_, Stop>(entry.unwrap_or(Reply::Nil))
             };
             fields.push(field("groups", number(state.groups)));
             fields.push(field("first-entry", edge(first)?));
-            fields.push(field("last-entry", edge(Wanted { is_backward: true, ..first })?));
+            fields.push(field("last-entry", edge(EntrySelection { is_backward: true, ..first })?));
         }
         Some(limit) => {
-            // 0 means all.
+            // `COUNT 0` means no limit.
             let limit = if limit == 0 { usize::MAX } else { limit };
-            let entries = stream.replies(context, &mut room, Wanted::from(StreamId::ZERO).limit(limit))?;
+            let entries =
+                stream.replies(context, &mut room, EntrySelection::from(StreamId::ZERO).limit(limit))?;
             fields.push(field("entries", Reply::Array(entries)));
             let groups = stream.groups(context)?.into_iter();
             let groups = groups.map(|group| whole_group(context, &mut room, &stream, &group, limit));
@@ -84,7 +86,7 @@ pub(super) fn stream<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 
 fn whole_group<'r>(
     context: &Context<'_, 'r>,
-    room: &mut Room,
+    room: &mut ReplyBudget,
     stream: &Stream<'r>,
     group: &Group,
     limit: usize,
@@ -114,7 +116,7 @@ fn whole_group<'r>(
 
 fn whole_consumer<'r>(
     context: &Context<'_, 'r>,
-    room: &mut Room,
+    room: &mut ReplyBudget,
     stream: &Stream<'r>,
     (group, consumer): (&Group, &Consumer),
     limit: usize,

@@ -3,6 +3,7 @@
 mod change;
 mod claim;
 mod copy;
+mod delete;
 mod dump;
 mod entries;
 mod group;
@@ -19,7 +20,6 @@ mod trim;
 
 pub(crate) use copy::copy;
 pub(crate) use dump::{dumped, restore};
-pub(crate) use read_options::ReadCall;
 
 use super::access::{RO, RO_ACCESS, RW_DELETE, RW_INSERT, RW_UPDATE};
 use super::help;
@@ -39,6 +39,8 @@ const GROWING: Flags = WRITE.with(Flags::DENYOOM);
 const CHANGING: &[&str] = &["nondeterministic_output"];
 const PER_RETURNED: &str = "O(N) where N is the number of entries returned.";
 const PER_ID: &str = "O(N) where N is the number of ids.";
+const PER_ID_AND_GROUP: &str =
+    "O(N) where N is the number of ids, times the number of groups with DELREF or ACKED.";
 const PER_PENDING: &str = "O(N) where N is the number of pending entries.";
 
 const GROUP: Argument = Argument::string("group");
@@ -46,6 +48,18 @@ const CONSUMER: Argument = Argument::string("consumer");
 const ID: Argument = Argument::string("ID");
 const COUNT: Argument = Argument::integer("count").token("COUNT").optional();
 const IDS: &[Argument] = &[KEY, ID.multiple()];
+
+const COUNTED_IDS: Argument =
+    Argument::block("ids", &[Argument::integer("numids"), Argument::string("id").multiple()]).token("IDS");
+const POLICY: Argument = Argument::one_of(
+    "condition",
+    &[
+        Argument::word("keepref", "KEEPREF"),
+        Argument::word("delref", "DELREF"),
+        Argument::word("acked", "ACKED"),
+    ],
+)
+.optional();
 
 const TRIM: &[Argument] = &[
     Argument::one_of(
@@ -61,14 +75,18 @@ const TRIM: &[Argument] = &[
 const STREAMS: Argument = Argument::block("streams", &[KEYS, ID.multiple()]).token("STREAMS");
 const BLOCK: Argument = Argument::integer("milliseconds").token("BLOCK").optional();
 
-const NODES: &str = "`~` removes 96 entries at once, however long they are.";
-const IN_SCRIPTS: &str = "`BLOCK` is allowed in scripts, where it does not wait.";
-const SEEN: &str = "A consumer that gets nothing is noted as seen every 10 seconds, not each time. `BLOCK` is allowed in scripts, where it does not wait.";
+const NODES: &str = "`~` trims in multiples of 96 entries, regardless of their size.";
+const IN_SCRIPTS: &str = "`BLOCK` is allowed in scripts, where it does not block.";
+const SEEN: &str = "The seen time of a consumer that receives no entries is updated only every 10 seconds. \
+     `BLOCK` is allowed in scripts, where it does not block.";
 
+/// Builds the specification of a stream command. It lists no keyspace events, because stream commands record
+/// all their events during evaluation.
 const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Stream, Run::Data(run))
         .category(Categories::STREAM)
         .available(Available::No)
+        .events(|_| Vec::new())
 }
 
 const fn read(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
@@ -77,13 +95,13 @@ const fn read(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
 
 /// Describes the keys after `STREAMS`, which is word `from` or a later one.
 const fn streams(from: usize) -> KeySpec {
-    KeySpec { access: RO_ACCESS, place: KeyPlace::HalfBehind { word: "STREAMS", from } }
+    KeySpec { access: RO_ACCESS, place: KeyPlace::HalfAfter { word: "STREAMS", from } }
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[
     spec("xadd", -5, change::xadd)
         .key(RW_UPDATE)
-        .flags(GROWING.with(Flags::FAST))
+        .flags(GROWING.with(Flags::FAST).with(Flags::WAKES_READERS))
         .arguments(&[
             KEY,
             Argument::word("nomkstream", "NOMKSTREAM").since("6.2.0").optional(),
@@ -100,15 +118,27 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(WRITE)
         .arguments(&[KEY, Argument::block("trim", TRIM)])
         .tips(CHANGING)
-        .costs("O(N) where N is the number of entries removed or of those left, whichever is less.")
+        .costs("O(N) where N is the number of entries removed or remaining, whichever is smaller.")
         .differs(NODES)
-        .docs("5.0.0", "Removes entries from the start of a stream, and returns how many."),
+        .docs("5.0.0", "Removes the oldest entries of a stream and returns their number."),
     spec("xdel", -3, change::xdel)
         .key(RW_DELETE)
         .flags(FAST)
         .arguments(IDS)
         .costs(PER_ID)
-        .docs("5.0.0", "Deletes entries of a stream, and returns how many."),
+        .docs("5.0.0", "Deletes entries of a stream and returns their number."),
+    spec("xdelex", -5, delete::xdelex)
+        .key(RW_DELETE)
+        .flags(FAST)
+        .arguments(&[KEY, POLICY, COUNTED_IDS])
+        .costs(PER_ID_AND_GROUP)
+        .docs("8.2.0", "Deletes entries of a stream, with `ACKED` only those that all groups acknowledged."),
+    spec("xackdel", -6, delete::xackdel)
+        .key(&["RW", "update", "delete"])
+        .flags(FAST)
+        .arguments(&[KEY, GROUP, POLICY, COUNTED_IDS])
+        .costs(PER_ID_AND_GROUP)
+        .docs("8.2.0", "Acknowledges pending entries of a consumer group and deletes them as XDELEX does."),
     spec("xsetid", -3, change::xsetid)
         .key(RW_UPDATE)
         .flags(GROWING.with(Flags::FAST))
@@ -118,35 +148,39 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::integer("entries-added").token("ENTRIESADDED").since("7.0.0").optional(),
             Argument::string("max-deleted-id").token("MAXDELETEDID").since("7.0.0").optional(),
         ])
-        .docs("5.0.0", "Sets the last id of a stream, and what is known of its past."),
+        .docs("5.0.0", "Sets a stream's last id, its count of added entries and its highest deleted id."),
     spec("xlen", 2, range::xlen)
         .key(RO)
         .flags(READ.with(Flags::FAST))
         .arguments(&[KEY])
         .docs("5.0.0", "Returns the number of entries of a stream."),
     spec("xrange", -4, range::xrange)
-        .long_reply(range::tell_xrange)
+        .long_reply(range::paged_xrange)
         .key(RO_ACCESS)
         .flags(READ)
         .arguments(&[KEY, Argument::string("start"), Argument::string("end"), COUNT])
         .costs(PER_RETURNED)
-        .docs("5.0.0", "Returns the entries of a stream from one id to another."),
+        .docs("5.0.0", "Returns the entries of a stream in a range of ids."),
     spec("xrevrange", -4, range::xrevrange)
-        .long_reply(range::tell_xrevrange)
+        .long_reply(range::paged_xrevrange)
         .key(RO_ACCESS)
         .flags(READ)
         .arguments(&[KEY, Argument::string("end"), Argument::string("start"), COUNT])
         .costs(PER_RETURNED)
-        .docs("5.0.0", "Returns the entries of a stream from one id back to another."),
+        .docs("5.0.0", "Returns the entries of a stream in a range of ids, in reverse order."),
     read("xread", -4, read::xread)
         .key_specs(&[streams(1)])
         .flags(READ.with(Flags::BLOCKING))
         .arguments(&[COUNT, BLOCK, STREAMS])
         .differs(IN_SCRIPTS)
-        .docs("5.0.0", "Returns the entries of streams behind the given ids; waits for some."),
+        .blocking(|args| read_options::blocking_call(args, false), None)
+        .docs(
+            "5.0.0",
+            "Returns the entries of streams after the given ids. With BLOCK, waits for new entries.",
+        ),
     read("xreadgroup", -7, read::xreadgroup)
         .key_specs(&[streams(4)])
-        .flags(WRITE.with(Flags::BLOCKING))
+        .flags(WRITE.with(Flags::BLOCKING).with(Flags::TAKES))
         .arguments(&[
             Argument::block("group-block", &[GROUP, CONSUMER]).token("GROUP"),
             COUNT,
@@ -155,13 +189,18 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             STREAMS,
         ])
         .differs(SEEN)
-        .docs("5.0.0", "Returns entries that no consumer of a group has got; waits for some. Or those that this one has not acknowledged."),
+        .blocking(|args| read_options::blocking_call(args, true), None)
+        .docs(
+            "5.0.0",
+            "Returns entries not yet delivered to the group, or the consumer's pending entries. With BLOCK, \
+             waits for new entries.",
+        ),
     spec("xack", -4, pending::xack)
         .key(RW_UPDATE)
         .flags(FAST)
         .arguments(&[KEY, GROUP, ID.multiple()])
         .costs(PER_ID)
-        .docs("5.0.0", "Acknowledges entries that consumers of a group have got, and returns how many."),
+        .docs("5.0.0", "Acknowledges pending entries of a consumer group and returns their number."),
     spec("xpending", -3, pending::xpending)
         .key(RO_ACCESS)
         .flags(READ)
@@ -181,8 +220,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             .optional(),
         ])
         .tips(CHANGING)
-        .costs("O(N) where N is the number of entries looked at, or of consumers.")
-        .docs("5.0.0", "Counts or lists the entries that consumers of a group have not acknowledged."),
+        .costs("O(N) where N is the number of entries examined, or of consumers.")
+        .docs("5.0.0", "Summarises or lists the pending entries of a consumer group."),
     spec("xclaim", -6, claim::xclaim)
         .key(RW_UPDATE)
         .flags(FAST)
@@ -201,7 +240,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ])
         .tips(CHANGING)
         .costs(PER_ID)
-        .docs("5.0.0", "Gives pending entries to another consumer of the group, and returns them."),
+        .docs("5.0.0", "Transfers pending entries to a consumer of the group and returns them."),
     spec("xautoclaim", -6, claim::xautoclaim)
         .key(RW_DELETE)
         .flags(FAST)
@@ -216,7 +255,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ])
         .tips(CHANGING)
         .costs("O(N) where N is COUNT.")
-        .docs("6.2.0", "Gives the next entries that are pending for long to another consumer of the group."),
+        .docs(
+            "6.2.0",
+            "Scans for pending entries that have been idle for a given time and transfers them to a \
+             consumer.",
+        ),
     CommandSpec::new("xgroup", -2, Group::Stream, Run::Container)
         .subcommands(XGROUP)
         .costs("Depends on subcommand.")
@@ -256,7 +299,7 @@ const XGROUP: &[CommandSpec] = &[
             Argument::word("mkstream", "MKSTREAM").optional(),
             Argument::integer("entries-read").token("ENTRIESREAD").optional(),
         ])
-        .docs("5.0.0", "Creates a consumer group that begins behind an id."),
+        .docs("5.0.0", "Creates a consumer group that starts reading after an id."),
     sub("xgroup|setid", -5, groups::set_id, UPDATED)
         .flags(WRITE)
         .arguments(&[
@@ -265,9 +308,9 @@ const XGROUP: &[CommandSpec] = &[
             ID_OR_LAST,
             Argument::integer("entriesread").shown_as("entries-read").token("ENTRIESREAD").optional(),
         ])
-        .docs("5.0.0", "Sets the id behind which a consumer group reads on."),
+        .docs("5.0.0", "Sets the last delivered id of a consumer group."),
     sub("xgroup|destroy", 4, groups::destroy, DELETED)
-        .flags(WRITE)
+        .flags(WRITE.with(Flags::WAKES_READERS))
         .arguments(&[KEY, GROUP])
         .costs(PER_PENDING)
         .docs("5.0.0", "Deletes a consumer group."),
@@ -279,15 +322,15 @@ const XGROUP: &[CommandSpec] = &[
         .flags(WRITE)
         .arguments(&[KEY, GROUP, CONSUMER])
         .costs(PER_PENDING)
-        .docs("5.0.0", "Deletes a consumer, and returns how many entries it had not acknowledged."),
-    answer("xgroup|help", xgroup_help).docs("5.0.0", "Explains the subcommands of XGROUP."),
+        .docs("5.0.0", "Deletes a consumer and returns the number of its pending entries."),
+    answer("xgroup|help", xgroup_help).docs("5.0.0", "Lists the subcommands of XGROUP."),
 ];
 
 const XINFO: &[CommandSpec] = &[
     sub("xinfo|stream", -3, info::stream, ACCESSED)
         .flags(READ)
         .arguments(&[KEY, Argument::block("full-block", &[Argument::word("full", "FULL"), COUNT]).optional()])
-        .differs("The numbers of its radix tree are those that Redis would have for short entries.")
+        .differs("The radix tree statistics are those that Redis would report for short entries.")
         .docs("5.0.0", "Describes a stream, with `FULL` also its groups, consumers and pending entries."),
     sub("xinfo|groups", 3, info::groups, ACCESSED)
         .flags(READ)
@@ -298,7 +341,7 @@ const XINFO: &[CommandSpec] = &[
         .arguments(&[KEY, GROUP])
         .tips(CHANGING)
         .docs("5.0.0", "Describes the consumers of a group."),
-    answer("xinfo|help", xinfo_help).docs("5.0.0", "Explains the subcommands of XINFO."),
+    answer("xinfo|help", xinfo_help).docs("5.0.0", "Lists the subcommands of XINFO."),
 ];
 
 fn xgroup_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {

@@ -19,10 +19,7 @@ pub(super) fn xack<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     let Some(mut group) = stream.group(context, args.at(2))? else { return Ok(Reply::Integer(0)) };
     let mut acknowledged = 0;
     for id in ids(args.from(3))? {
-        if let Some(pending) = stream.pending(context, &group, id)? {
-            stream.release(context, &mut group, id, &pending);
-            acknowledged += 1;
-        }
+        acknowledged += i64::from(stream.acknowledge(context, &mut group, id)?);
     }
     if acknowledged > 0 {
         stream.save_group(context, group)?;
@@ -32,16 +29,16 @@ pub(super) fn xack<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
 }
 
 /// The filters of `XPENDING`.
-struct Listed<'r> {
+struct PendingFilter<'r> {
     range: (StreamId, StreamId),
     count: usize,
     idle_ms_min: u64,
     consumer: Option<&'r [u8]>,
 }
 
-impl<'r> Listed<'r> {
+impl<'r> PendingFilter<'r> {
     /// Parses `[IDLE ms] start end count [consumer]`.
-    fn parse(words: &'r [&'r [u8]]) -> Result<Listed<'r>, ErrorReply> {
+    fn parse(words: &'r [&'r [u8]]) -> Result<PendingFilter<'r>, ErrorReply> {
         // The idle time is parsed before the other arguments.
         let (idle_ms_min, words) = match words {
             [idle, ms, behind @ ..] if idle.eq_ignore_ascii_case(b"IDLE") => (integer(ms)?, behind),
@@ -51,7 +48,7 @@ impl<'r> Listed<'r> {
         let count = count(number)?;
         let range = (StreamId::parse_start(start)?, StreamId::parse_end(end)?);
         let idle_ms_min = u64::try_from(idle_ms_min).unwrap_or(0);
-        Ok(Listed { range, count, idle_ms_min, consumer: consumer.first().copied() })
+        Ok(PendingFilter { range, count, idle_ms_min, consumer: consumer.first().copied() })
     }
 }
 
@@ -59,7 +56,7 @@ pub(super) fn xpending<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
     let (key, name) = (args.at(1), args.at(2));
     let listed = match args.len() {
         3 => None,
-        6..=9 => Some(Listed::parse(args.from(3))?),
+        6..=9 => Some(PendingFilter::parse(args.from(3))?),
         _ => return Err(ErrorReply::syntax().into()),
     };
     let stream = Stream::open(context, key)?;
@@ -89,7 +86,7 @@ fn list<'r>(
     context: &Context<'_, 'r>,
     stream: &Stream<'r>,
     group: &Group,
-    listed: &Listed<'r>,
+    listed: &PendingFilter<'r>,
 ) -> Result<Reply, Stop> {
     if let Some(name) = listed.consumer
         && stream.consumer(context, group, name)?.is_none()

@@ -1,6 +1,6 @@
 //! Streams: `XLEN`, `XRANGE` and `XREVRANGE`.
 
-use super::entries::{Stream, Wanted};
+use super::entries::{EntrySelection, Stream};
 use super::id::StreamId;
 use crate::args::Args;
 use crate::context::Context;
@@ -27,24 +27,32 @@ pub(super) fn count(word: &[u8]) -> Result<usize, ErrorReply> {
     Ok(usize::try_from(integer(word)?).unwrap_or(0))
 }
 
-pub(super) fn tell_xrange<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
-    tell(context, args, wanted(args, (args.at(2), args.at(3)), false)?)
+pub(super) fn paged_xrange<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
+    paged_reply(context, args, wanted(args, (args.at(2), args.at(3)), false)?)
 }
 
-pub(super) fn tell_xrevrange<'r>(
+pub(super) fn paged_xrevrange<'r>(
     context: &Context<'_, 'r>,
     args: Args<'r>,
 ) -> Result<Option<LongReply>, Stop> {
-    tell(context, args, wanted(args, (args.at(3), args.at(2)), true)?)
+    paged_reply(context, args, wanted(args, (args.at(3), args.at(2)), true)?)
 }
 
-fn tell<'r>(context: &Context<'_, 'r>, args: Args<'r>, wanted: Wanted) -> Result<Option<LongReply>, Stop> {
+fn paged_reply<'r>(
+    context: &Context<'_, 'r>,
+    args: Args<'r>,
+    wanted: EntrySelection,
+) -> Result<Option<LongReply>, Stop> {
     let Some(stream) = Stream::open(context, args.at(1))? else { return Ok(None) };
-    stream.tell(context, wanted)
+    stream.paged_reply(context, wanted)
 }
 
 /// Parses the bounds and `COUNT` of a range command.
-fn wanted(args: Args<'_>, (start, end): (&[u8], &[u8]), is_backward: bool) -> Result<Wanted, ErrorReply> {
+fn wanted(
+    args: Args<'_>,
+    (start, end): (&[u8], &[u8]),
+    is_backward: bool,
+) -> Result<EntrySelection, ErrorReply> {
     let (first, last) = (StreamId::parse_start(start)?, StreamId::parse_end(end)?);
     let (mut limit, mut words) = (usize::MAX, args.from(4));
     while let Some((option, behind)) = words.split_first() {
@@ -54,7 +62,7 @@ fn wanted(args: Args<'_>, (start, end): (&[u8], &[u8]), is_backward: bool) -> Re
         };
         (limit, words) = (count(number)?, behind);
     }
-    Ok(Wanted { first, last, is_backward, limit })
+    Ok(EntrySelection { first, last, is_backward, limit })
 }
 
 fn range<'r>(

@@ -1,6 +1,6 @@
 //! Streams: `XREAD` and `XREADGROUP`. Evaluation never blocks: see [`BlockingCall`](crate::BlockingCall).
 
-use super::entries::{Stream, Wanted};
+use super::entries::{EntrySelection, Stream};
 use super::group::{Group, Pending, no_group};
 use super::id::StreamId;
 use super::read_options::ReadCall;
@@ -8,7 +8,7 @@ use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::reply::Reply;
-use crate::room::Room;
+use crate::room::ReplyBudget;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -24,7 +24,8 @@ pub(super) fn xread<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
     for (stream, after) in &streams {
         let (Some(stream), Some(first)) = (stream, after.next()) else { continue };
         if stream.state.last_id > *after {
-            let entries = stream.replies(context, &mut room, Wanted::from(first).limit(call.limit))?;
+            let entries =
+                stream.replies(context, &mut room, EntrySelection::from(first).limit(call.limit))?;
             if !entries.is_empty() {
                 replies.push((Reply::bulk(stream.key), Reply::Array(entries)));
             }
@@ -54,25 +55,26 @@ fn last_seen<'r>(
 
 /// The entries of a stream that `XREADGROUP` reads.
 #[derive(Debug, Clone, Copy)]
-enum Part {
+enum GroupReadStart {
     /// Entries not yet delivered to any consumer of the group.
     New,
     /// The consumer's own pending entries after this id.
     History(StreamId),
 }
 
-impl Part {
-    fn parse(id: &[u8]) -> Result<Part, ErrorReply> {
+impl GroupReadStart {
+    fn parse(id: &[u8]) -> Result<GroupReadStart, ErrorReply> {
         match id {
-            b">" => Ok(Part::New),
+            b">" => Ok(GroupReadStart::New),
             b"$" => Err(ErrorReply::new(
                 "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, \
                  or use the > ID to get new messages. The $ ID would just return an empty result set.",
             )),
-            // For Redis, the last possible id is the same as `>`.
+            // Like Redis, treat the highest possible id as `>`, which requests entries that were never
+            // delivered.
             _ => Ok(Some(StreamId::parse(id, 0)?)
                 .filter(|id| *id < StreamId::MAX)
-                .map_or(Part::New, Part::History)),
+                .map_or(GroupReadStart::New, GroupReadStart::History)),
         }
     }
 }
@@ -86,7 +88,7 @@ struct Opened<'r> {
 pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let call = ReadCall::parse(args, true)?;
     let Some([group_name, consumer]) = call.reader else { return Err(ErrorReply::syntax().into()) };
-    // A key may be named twice.
+    // The command may name the same key twice, so keep one open stream per key.
     let (mut opened, mut parts) = (BTreeMap::new(), Vec::with_capacity(call.keys.len()));
     for (key, id) in call.keys.iter().zip(call.ids) {
         let stream = Stream::open(context, key)?;
@@ -94,7 +96,7 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
         let (Some(stream), Some(group)) = (stream, group) else {
             return Err(no_group(key, group_name, " in XREADGROUP with GROUP option").into());
         };
-        parts.push((*key, Part::parse(id)?));
+        parts.push((*key, GroupReadStart::parse(id)?));
         opened.entry(*key).or_insert(Opened { stream, group });
     }
     let (mut room, mut replies) = (context.room(), Vec::new());
@@ -102,20 +104,21 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
         let Some(Opened { stream, group }) = opened.get_mut(key) else { continue };
         group.see(consumer);
         let entries = match part {
-            Part::New => new_entries(context, &mut room, (stream, group), &call, consumer)?,
-            Part::History(after) => {
+            GroupReadStart::New => new_entries(context, &mut room, (stream, group), &call, consumer)?,
+            GroupReadStart::History(after) => {
                 Some(history(context, &mut room, (stream, group), &call, (consumer, after))?)
             }
         };
         replies.extend(entries.map(|entries| (Reply::bulk(key), Reply::Array(entries))));
     }
     if replies.is_empty() && call.block.is_some() {
-        // A blocked client retries this repeatedly, so it must not write each time.
+        // Return before saving the groups: a blocked client retries this command repeatedly, and must not
+        // cause a write each time.
         return Ok(Reply::NilArray);
     }
     for (key, Opened { mut stream, group }) in opened {
         if stream.save_group(context, group)? > 0 {
-            context.tell(key, "xgroup-createconsumer");
+            context.record_event(key, "xgroup-createconsumer");
         }
         stream.save(context);
     }
@@ -125,7 +128,7 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
 /// Delivers new entries to a consumer. Returns `None` if there are none.
 fn new_entries<'r>(
     context: &mut Context<'_, 'r>,
-    room: &mut Room,
+    room: &mut ReplyBudget,
     (stream, group): (&mut Stream<'r>, &mut Group),
     call: &ReadCall<'r>,
     consumer: &[u8],
@@ -133,14 +136,14 @@ fn new_entries<'r>(
     let first = group.last_id.next().filter(|_| group.last_id < stream.state.last_id);
     let Some(first) = first else { return Ok(None) };
     let (mut ids, mut replies) = (Vec::new(), Vec::new());
-    stream.entries(context, Wanted::from(first).limit(call.limit), |id, fields| {
+    stream.entries(context, EntrySelection::from(first).limit(call.limit), |id, fields| {
         ids.push(id);
         replies.push(stream.reply(room, id, fields)?);
         Ok(ControlFlow::Continue(()))
     })?;
     let now = Pending { consumer: consumer.to_vec(), delivered_at: context.now_ms(), deliveries: 1 };
     for id in &ids {
-        group.entries_read = stream.state.read_up_to(group.entries_read, *id);
+        group.entries_read = stream.state.read_up_to(group.last_id, group.entries_read, *id);
         group.last_id = *id;
         if !call.no_ack {
             // After `XGROUP SETID`, the entry may already be pending.
@@ -158,7 +161,7 @@ fn new_entries<'r>(
 /// Redelivers a consumer's own pending entries.
 fn history<'r>(
     context: &mut Context<'_, 'r>,
-    room: &mut Room,
+    room: &mut ReplyBudget,
     (stream, group): (&mut Stream<'r>, &mut Group),
     call: &ReadCall<'r>,
     (consumer, after): (&[u8], StreamId),

@@ -4,22 +4,24 @@ use super::range::count;
 use crate::args::Args;
 use crate::error::ErrorReply;
 use crate::number::parse_i64;
+use crate::spec::blocking::BlockingCall;
+use crate::view::TAG_STREAM;
 use std::time::Duration;
 
 /// A parsed `XREAD` or `XREADGROUP`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ReadCall<'r> {
+pub(super) struct ReadCall<'r> {
     /// The group and consumer, for `XREADGROUP`.
-    pub(crate) reader: Option<[&'r [u8]; 2]>,
+    pub(super) reader: Option<[&'r [u8]; 2]>,
     /// The timeout of `BLOCK`, if given. `Some(None)` waits indefinitely.
-    pub(crate) block: Option<Option<Duration>>,
+    pub(super) block: Option<Option<Duration>>,
     /// The maximum number of entries per stream.
     pub(super) limit: usize,
     /// Whether delivered entries skip the pending list (`NOACK`).
     pub(super) no_ack: bool,
-    pub(crate) keys: &'r [&'r [u8]],
+    pub(super) keys: &'r [&'r [u8]],
     /// For each key, the id after which to read.
-    pub(crate) ids: &'r [&'r [u8]],
+    pub(super) ids: &'r [&'r [u8]],
 }
 
 /// Parses the number of milliseconds after `BLOCK`.
@@ -38,7 +40,7 @@ fn only_group(option: &str) -> ErrorReply {
 
 impl<'r> ReadCall<'r> {
     /// Parses the whole command. `is_group` is set for `XREADGROUP`.
-    pub(crate) fn parse(args: Args<'r>, is_group: bool) -> Result<ReadCall<'r>, ErrorReply> {
+    pub(super) fn parse(args: Args<'r>, is_group: bool) -> Result<ReadCall<'r>, ErrorReply> {
         let mut call =
             ReadCall { reader: None, block: None, limit: usize::MAX, no_ack: false, keys: &[], ids: &[] };
         let mut words = args.from(1);
@@ -48,7 +50,7 @@ impl<'r> ReadCall<'r> {
             match behind {
                 [time, behind @ ..] if is(b"BLOCK") => (call.block, words) = (Some(block(time)?), behind),
                 [number, behind @ ..] if is(b"COUNT") => {
-                    // 0 means no limit, as in Redis.
+                    // `COUNT 0` means no limit, as in Redis.
                     let limit = Some(count(number)?).filter(|count| *count > 0);
                     (call.limit, words) = (limit.unwrap_or(usize::MAX), behind);
                 }
@@ -76,14 +78,22 @@ impl<'r> ReadCall<'r> {
 
     /// Returns whether the command blocks if there is nothing to read: it has `BLOCK` and does not ask for
     /// pending entries.
-    pub(crate) fn may_wait(&self) -> bool {
+    pub(super) fn may_wait(&self) -> bool {
         self.block.is_some() && (self.reader.is_none() || self.ids.iter().all(|id| *id == b">"))
     }
 }
 
+/// Parses the command for the server, which waits on its behalf. `is_group` is set for `XREADGROUP`.
+pub(super) fn blocking_call(args: Args<'_>, is_group: bool) -> Result<BlockingCall<'_>, ErrorReply> {
+    let read = ReadCall::parse(args, is_group)?;
+    let mut call = BlockingCall::new(args, read.keys, TAG_STREAM, read.block.flatten());
+    (call.reader, call.may_wait) = (read.reader, read.may_wait());
+    Ok(call)
+}
+
 type Words<'r> = &'r [&'r [u8]];
 
-/// Parses `key … id …`.
+/// Splits the arguments after `STREAMS` into the keys and their ids.
 fn streams<'r>(words: Words<'r>, is_group: bool) -> Result<(Words<'r>, Words<'r>), ErrorReply> {
     if words.len().is_multiple_of(2) {
         return Ok(words.split_at(words.len() / 2));

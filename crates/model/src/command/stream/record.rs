@@ -19,7 +19,7 @@ pub(super) fn put_words(to: &mut Vec<u8>, words: &[u8]) {
 }
 
 /// Appends an optional number.
-pub(super) fn put_maybe(to: &mut Vec<u8>, number: Option<u64>) {
+pub(super) fn put_optional(to: &mut Vec<u8>, number: Option<u64>) {
     put_varint(to, number.map_or(0, |number| number.saturating_add(1)));
 }
 

@@ -70,11 +70,13 @@ impl State {
         Some(before.saturating_add(u64::from(id == self.first_id)))
     }
 
-    /// Returns a group's count of read entries after it reads the entry `id`, given its previous count
-    /// `read`.
-    pub(super) fn read_up_to(&self, read: Option<u64>, id: StreamId) -> Option<u64> {
+    /// Returns a group's count of read entries after it reads the entry `id`, given its previous last
+    /// delivered id `last_id` and its previous count `read`.
+    pub(super) fn read_up_to(&self, last_id: StreamId, read: Option<u64>, id: StreamId) -> Option<u64> {
         match read {
-            Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
+            Some(read) if last_id >= self.first_id && !self.has_gap_from(last_id) => {
+                Some(read.saturating_add(1))
+            }
             _ if self.entries_added > 0 => self.added_up_to(id),
             unknown => unknown,
         }
@@ -84,7 +86,9 @@ impl State {
     /// last delivered id, and `read` is the group's count of read entries.
     pub(super) fn lag(&self, last_id: StreamId, read: Option<u64>) -> Option<i64> {
         let read = match read {
-            _ if self.entries_added == 0 => return Some(0),
+            _ if self.entries_added == 0 || self.length == 0 => return Some(0),
+            // Entries that were trimmed before the group read them are no longer to be delivered.
+            _ if last_id.max(self.max_deleted_id) < self.first_id => return Some(self.length.cast_signed()),
             Some(read) if !self.has_gap_from(last_id) => read,
             _ => self.added_up_to(last_id)?,
         };
@@ -107,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_these_for_ever() {
+    fn the_encoding_is_stable() {
         let state = State { max_deleted_id: id(1), groups: 2, entries_added: 300, ..trimmed() };
         let bytes = state.to_bytes();
         let golden = [
@@ -136,11 +140,14 @@ mod tests {
     }
 
     #[test]
-    fn a_group_knows_how_far_it_is_behind() {
+    fn the_lag_of_a_group_is_computed() {
         let state = trimmed();
         assert_eq!(state.lag(id(4), Some(4)), Some(2));
         assert_eq!(state.lag(id(4), None), None);
         assert_eq!(state.lag(id(0), None), Some(4));
+        // The undelivered entry 2 was trimmed, so it does not count, neither before nor after the next read.
+        assert_eq!(state.lag(id(1), Some(1)), Some(4));
+        assert_eq!(state.read_up_to(id(1), Some(1), id(3)), Some(3));
         // An undelivered entry was deleted, so the lag cannot be derived from the count.
         let gap = State { max_deleted_id: id(5), length: 3, ..state };
         assert_eq!([gap.lag(id(4), Some(4)), gap.lag(id(6), Some(6))], [None, Some(0)]);

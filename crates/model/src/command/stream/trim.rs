@@ -1,36 +1,36 @@
 //! The options of `XADD` and `XTRIM`, and how streams are trimmed.
 
-use super::entries::{Stream, Wanted};
+use super::entries::{EntrySelection, Stream};
 use super::id::{NewId, StreamId};
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::number::integer;
 use std::ops::ControlFlow;
 
-/// Redis keeps entries in nodes of this size.
+/// The default maximum number of entries in one listpack node of a Redis stream.
 pub(super) const NODE_ENTRIES: u64 = 100;
 
-/// The number of entries that `~` removes at once. Redis removes whole nodes, which hold slightly fewer than
-/// their maximum number of entries once they reach 4 KiB. A stream should not retain more entries here than
-/// in Redis.
+/// The number of entries that approximate trimming (`~`) removes at once. Redis removes whole listpack nodes,
+/// which hold slightly fewer than their maximum number of entries once they reach 4 KiB. A stream should not
+/// retain more entries here than in Redis.
 pub(super) const REMOVED_AT_ONCE: u64 = 96;
 
-/// How many entries `~` removes at most if there is no `LIMIT`.
+/// The maximum number of entries that approximate trimming (`~`) removes if there is no `LIMIT`.
 const LIMIT: u64 = 100 * NODE_ENTRIES;
 
 /// The entries to keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kept {
-    /// The last `n` entries (`MAXLEN`).
+enum TrimStrategy {
+    /// Keep the last `n` entries of the stream (`MAXLEN`).
     Last(u64),
-    /// The entries with this id or a higher one (`MINID`).
+    /// Keep the stream entries with this id or a higher one (`MINID`).
     From(StreamId),
 }
 
 /// How a stream is trimmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Trim {
-    kept: Kept,
+    kept: TrimStrategy,
     is_approximate: bool,
     /// How many entries are removed at most; 0: without limit.
     limit: u64,
@@ -40,7 +40,7 @@ pub(super) struct Trim {
 #[derive(Debug, Default)]
 pub(super) struct Options {
     pub(super) trim: Option<Trim>,
-    /// Whether a missing stream is not created.
+    /// Whether `XADD` must not create a missing stream (`NOMKSTREAM`).
     pub(super) only_present: bool,
     pub(super) id: Option<NewId>,
 }
@@ -86,9 +86,9 @@ fn threshold<'w>(words: &'w [&'w [u8]], is_length: bool) -> Result<(Trim, &'w [&
     };
     let (word, behind) = words.split_first().ok_or_else(ErrorReply::syntax)?;
     let kept = if is_length {
-        Kept::Last(at_least_zero(word, "ERR The MAXLEN argument must be >= 0.")?)
+        TrimStrategy::Last(at_least_zero(word, "ERR The MAXLEN argument must be >= 0.")?)
     } else {
-        Kept::From(StreamId::parse(word, 0)?)
+        TrimStrategy::From(StreamId::parse(word, 0)?)
     };
     Ok((Trim { kept, is_approximate, limit: if is_approximate { LIMIT } else { 0 } }, behind))
 }
@@ -122,8 +122,8 @@ impl Trim {
     ) -> Result<u64, Stop> {
         let length = stream.state.length;
         let excess = match self.kept {
-            Kept::Last(kept) => length.saturating_sub(kept),
-            Kept::From(first) => self.count_below(context, stream, first)?,
+            TrimStrategy::Last(kept) => length.saturating_sub(kept),
+            TrimStrategy::From(first) => self.count_below(context, stream, first)?,
         };
         let removed = if self.is_approximate { self.whole_nodes(excess, length) } else { excess };
         if removed > 0 {
@@ -144,7 +144,8 @@ impl Trim {
         let Some(last) = first.previous() else { return Ok(0) };
         let limit =
             if self.limit == 0 { usize::MAX } else { usize::try_from(self.limit).unwrap_or(usize::MAX) };
-        let (wanted, mut count) = (Wanted { last, ..Wanted::from(StreamId::ZERO).limit(limit) }, 0);
+        let (wanted, mut count) =
+            (EntrySelection { last, ..EntrySelection::from(StreamId::ZERO).limit(limit) }, 0);
         stream.entries(context, wanted, |_, _| {
             count += 1;
             Ok(ControlFlow::Continue(()))
@@ -152,7 +153,8 @@ impl Trim {
         Ok(count)
     }
 
-    /// Returns how many of the first `excess` entries are removed if only whole nodes may be removed.
+    /// Returns how many of the first `excess` entries are removed if, as in Redis, only whole listpack nodes
+    /// may be removed.
     fn whole_nodes(self, excess: u64, length: u64) -> u64 {
         let allowed = if self.limit == 0 { excess } else { excess.min(self.limit) };
         if allowed == length { length } else { allowed - allowed % REMOVED_AT_ONCE }
@@ -174,10 +176,11 @@ mod tests {
         }
     }
 
-    /// Regression test: of 320 job events, 120 were retained, whereas Redis retains fewer than half as many.
+    /// Regression test: approximate trimming kept too many entries. Of 320 job events it retained 120,
+    /// whereas Redis retains fewer than half as many.
     #[test]
     fn an_approximate_length_leaves_no_more_than_nodes_of_4_kib_do() {
-        let trim = Trim { kept: Kept::Last(20), is_approximate: true, limit: LIMIT };
+        let trim = Trim { kept: TrimStrategy::Last(20), is_approximate: true, limit: LIMIT };
         let length = (1..=319).fold(0, |length: u64, _| {
             let length = length + 1;
             length - trim.whole_nodes(length.saturating_sub(20), length)
@@ -225,9 +228,9 @@ mod tests {
     }
 
     #[test]
-    fn a_tilde_removes_whole_nodes() {
+    fn approximate_trimming_removes_whole_nodes() {
         let nodes = |limit, excess, length| {
-            Trim { kept: Kept::Last(0), is_approximate: true, limit }.whole_nodes(excess, length)
+            Trim { kept: TrimStrategy::Last(0), is_approximate: true, limit }.whole_nodes(excess, length)
         };
         assert_eq!(
             [nodes(0, 95, 150), nodes(0, 96, 150), nodes(0, 149, 150), nodes(0, 150, 150)],

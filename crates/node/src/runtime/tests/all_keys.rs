@@ -1,8 +1,8 @@
-//! Commands over all keys of an available namespace: those of all nodes.
+//! Commands over all keys of an available namespace, which must cover the keys of all nodes.
 
-use super::available::{end, execute, meet, quorum};
+use super::available::{end, execute, quorum, wait_until_connected};
 use super::*;
-use crate::consistency::Consistency;
+use crate::base::consistency::Consistency;
 use std::collections::BTreeSet;
 
 const ENTITY: NamespaceId = NamespaceId::ENTITY;
@@ -15,7 +15,7 @@ async fn one(node: &Node, consistency: Consistency, line: &str) -> String {
     execute(node, ENTITY, consistency, &[line]).await.remove(0)
 }
 
-/// A page of a scan: the cursor, and the keys.
+/// Runs one `SCAN` call. Returns the next cursor and the keys.
 async fn page(node: &Node, consistency: Consistency, cursor: &str, rest: &str) -> (String, Vec<String>) {
     let reply = one(node, consistency, &format!("SCAN {cursor}{rest}")).await;
     let mut words: Vec<String> = reply.split("b\"").skip(1).filter_map(quoted).collect();
@@ -27,14 +27,15 @@ fn quoted(text: &str) -> Option<String> {
     text.split('"').next().map(str::to_owned)
 }
 
-/// A list of keys.
+/// Returns the result of `KEYS pattern`.
 async fn keys(node: &Node, consistency: Consistency, pattern: &str) -> BTreeSet<String> {
     let reply = one(node, consistency, &format!("KEYS {pattern}")).await;
     assert!(reply.starts_with("Array"), "{reply}");
     reply.split("b\"").skip(1).filter_map(quoted).collect()
 }
 
-/// Writes 200 keys, each with another number of copies, of which some are deleted or expire; answers those that are there.
+/// Writes 200 keys with varying replication factors, then deletes or expires some. Returns the remaining
+/// keys.
 async fn fill(world: &World) -> BTreeSet<String> {
     let mut expected = BTreeSet::new();
     for number in 0..200 {
@@ -55,13 +56,13 @@ async fn fill(world: &World) -> BTreeSet<String> {
     expected
 }
 
-/// Only the gateway node executed `FLUSHALL` with an available namespace selected. It answered
-/// `OK`, and keys of the strong namespaces stayed.
+/// Regression: with an available namespace selected, only the gateway node executed `FLUSHALL`. It replied
+/// `OK`, although keys of the strong namespaces remained.
 #[test]
-fn all_keys_are_those_of_all_nodes() {
+fn keyspace_commands_cover_the_keys_of_all_nodes() {
     run(async {
         let world = World::new(3);
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         let expected = fill(&world).await;
         for node in world.running() {
             assert_eq!(keys(node, asked(3, 3), "*").await, expected);
@@ -71,7 +72,7 @@ fn all_keys_are_those_of_all_nodes() {
             assert_eq!(keys(node, asked(3, 3), "k10?").await, tenth);
             assert!(expected.contains(&one(node, asked(3, 3), "RANDOMKEY").await));
         }
-        // A cursor is good at every node.
+        // A cursor is valid on every node.
         for rest in ["", " COUNT 7", " MATCH k1* COUNT 30 TYPE string", " TYPE list", " COUNT 1000"] {
             let (mut cursor, mut found, mut at) = ("0".to_owned(), Vec::new(), 0);
             loop {
@@ -91,9 +92,9 @@ fn all_keys_are_those_of_all_nodes() {
         for line in ["SCAN 77", "SCAN x"] {
             assert_eq!(one(node, asked(3, 3), line).await, "ERR invalid cursor");
         }
-        let refused = "ERR entity is an available namespace, which can't be flushed";
+        let refused = "ERR entity is an available namespace, which cannot be flushed";
         assert_eq!(one(node, asked(3, 3), "FLUSHDB").await, refused);
-        world.settle().await;
+        world.wait_for_leaders().await;
         world.put(b"strong", b"x").await;
         assert_eq!(one(node, asked(3, 3), "FLUSHALL").await, "OK");
         for node in world.running() {
@@ -105,10 +106,10 @@ fn all_keys_are_those_of_all_nodes() {
 }
 
 #[test]
-fn all_keys_are_returned_as_long_as_none_can_be_missed() {
+fn keyspace_commands_fail_if_too_few_replicas_are_up() {
     run(async {
         let mut world = World::new(3);
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         let lines: Vec<String> = (0..60).map(|number| format!("SET k{number:02} x")).collect();
         let expected: BTreeSet<String> = (0..60).map(|number| format!("k{number:02}")).collect();
         let plain = Consistency::default();
@@ -117,7 +118,7 @@ fn all_keys_are_returned_as_long_as_none_can_be_missed() {
         }
         let (cursor, first) = page(world.node(0), plain, "0", " COUNT 25").await;
         assert_eq!(first.len(), 25);
-        // The node that gave the cursor goes: the others find its key.
+        // Stop the node that issued the cursor. The other nodes can still resolve it to its key.
         end(&mut world, 0, false).await;
         for at in [1, 2] {
             let node = world.node(at);
@@ -126,7 +127,8 @@ fn all_keys_are_returned_as_long_as_none_can_be_missed() {
             assert_eq!((last.as_str(), rest.len()), ("0", 35));
             assert!(rest.iter().chain(&first).eq(expected.iter().skip(25).chain(expected.iter().take(25))));
         }
-        // One of two can't know what was acknowledged by the others.
+        // Stop a second node. The remaining one cannot know which writes the other two acknowledged, so it
+        // must refuse commands over all keys.
         end(&mut world, 1, false).await;
         let node = world.node(2);
         for line in ["KEYS *", "DBSIZE", "SCAN 0", "RANDOMKEY"] {
@@ -139,12 +141,12 @@ fn all_keys_are_returned_as_long_as_none_can_be_missed() {
         );
         let own = keys(node, asked(1, 3), "*").await;
         assert!(own.is_subset(&expected), "for a request that needs one replica");
-        // All have been away since the cursor was given.
+        // Every node has been restarted since the cursor was issued.
         end(&mut world, 2, false).await;
         for number in 0..3 {
             world.open(number);
         }
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         let (last, rest) = page(world.node(0), asked(3, 3), &cursor, " COUNT 100").await;
         assert_eq!((last.as_str(), rest.len()), ("0", 35));
     });

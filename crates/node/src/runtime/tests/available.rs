@@ -1,9 +1,9 @@
-//! Entities in a cluster: any node coordinates.
+//! Available namespaces in a cluster, where any node can coordinate a request.
 
 use super::*;
 use crate::Error;
-use crate::consistency::Consistency;
-use crate::consistency::Quorum;
+use crate::base::consistency::Consistency;
+use crate::base::consistency::Quorum;
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::settings::{Conflicts, NamespaceSettings};
 use kvorum_leaderless::{ClientRequest, Entry, Operation};
@@ -13,14 +13,14 @@ pub(super) const fn quorum(ack: u32, from: u32) -> Quorum {
     Quorum { ack: Some(ack), from: Some(from) }
 }
 
-/// Waits until all running nodes know and reach so many.
-pub(super) async fn meet(world: &World, nodes: usize) {
+/// Waits until every running node knows all nodes and can reach at least `nodes` of them.
+pub(super) async fn wait_until_connected(world: &World, nodes: usize) {
     for node in world.running() {
         let all = |status: &ClusterStatus| {
             status.nodes.len() == world.nodes.len()
                 && status.nodes.iter().filter(|node| node.reachable).count() >= nodes
         };
-        // Reachability changes without the map.
+        // Reachability can change without a change of the cluster map, so poll.
         while !node.cluster_status().as_ref().is_some_and(all) {
             let woken = node.inner.cluster.get().unwrap().control.changes();
             let again = async move {
@@ -32,7 +32,7 @@ pub(super) async fn meet(world: &World, nodes: usize) {
     }
 }
 
-/// Ends a node as its process would, or as a crash does.
+/// Stops a node, either with a clean shutdown or as in a crash.
 pub(super) async fn end(world: &mut World, number: usize, cleanly: bool) {
     let node = world.nodes[number].take().unwrap();
     let ended = tokio::task::spawn_blocking(move || {
@@ -43,8 +43,8 @@ pub(super) async fn end(world: &mut World, number: usize, cleanly: bool) {
     ended.await.unwrap();
 }
 
-/// Waits until every replica has all that it should.
-async fn whole(world: &World) {
+/// Waits until no running node is rebuilding a namespace.
+async fn wait_until_rebuilt(world: &World) {
     for node in world.running() {
         let is_whole = || node.stats().available.contains(&("namespaces_rebuilding", 0));
         until("replicas are whole", node, is_whole).await;
@@ -55,8 +55,8 @@ pub(super) async fn value(node: &Node, key: &[u8], quorum: Quorum) -> Option<byt
     node.entity().get(key, quorum).await.unwrap().map(|entry| entry.value)
 }
 
-/// What a node's own disk has.
-pub(super) fn own(node: &Node, key: &[u8]) -> Option<bytes::Bytes> {
+/// Returns the value of `key` in the node's local store.
+pub(super) fn local_value(node: &Node, key: &[u8]) -> Option<bytes::Bytes> {
     let tree = node.inner.tree(shard_of(NamespaceId::ENTITY, key))?;
     let found = tree.get(&user_key(key), &View::newest()).unwrap()?;
     found.is_value().then_some(found.value)
@@ -75,22 +75,25 @@ pub(super) async fn until(what: &str, node: &Node, condition: impl Fn() -> bool)
 fn an_entity_is_stored_by_from_replicas_and_read_from_ack() {
     run(async {
         let mut world = World::new(3);
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         world.node(0).entity().put(b"k", b"one", quorum(3, 3)).await.unwrap();
         for node in world.running() {
             assert_eq!(value(node, b"k", quorum(1, 3)).await.as_deref(), Some(&b"one"[..]));
         }
         let refused = world.node(1).entity().put(b"k", b"two", quorum(1, 4)).await;
         assert!(matches!(refused, Err(Error::Invalid(_))), "{refused:?}");
-        // Never more copies than asked for, and read from every node.
+        // Exactly `from` copies are stored, and every node can read the value.
         for (from, name) in [(1, b"one copy"), (2, b"2 copies")] {
             world.node(2).entity().put(name, b"x", quorum(from, from)).await.unwrap();
-            assert_eq!(world.running().filter(|node| own(node, name).is_some()).count(), from as usize);
+            assert_eq!(
+                world.running().filter(|node| local_value(node, name).is_some()).count(),
+                from as usize
+            );
             for node in world.running() {
                 assert_eq!(value(node, name, quorum(1, from)).await.as_deref(), Some(&b"x"[..]));
             }
         }
-        // A node goes, misses an overwrite and a delete, and comes back to both.
+        // A node stops and misses an overwrite and a delete. It must see both after it restarts.
         world.node(1).entity().put(b"gone", b"one", quorum(3, 3)).await.unwrap();
         end(&mut world, 2, true).await;
         world.node(0).entity().put(b"k", b"two", quorum(2, 3)).await.unwrap();
@@ -98,21 +101,21 @@ fn an_entity_is_stored_by_from_replicas_and_read_from_ack() {
         let few = world.node(0).entity().put(b"more", b"x", quorum(3, 3)).await;
         assert!(matches!(few, Err(Error::TooFew { at_most: 2, wanted: 3 })), "{few:?}");
         world.open(2);
-        meet(&world, 3).await;
-        // It asks two, and one of any two has it.
+        wait_until_connected(&world, 3).await;
+        // The node reads two replicas, and at least one of any two has the write.
         assert_eq!(value(world.node(2), b"k", quorum(2, 3)).await.as_deref(), Some(&b"two"[..]));
         assert_eq!(value(world.node(2), b"gone", quorum(2, 3)).await, None);
-        // Its own disk gets what it missed without any read.
+        // The missed writes reach its local store even without reads.
         let node = world.node(2);
-        until("a missed write arrives", node, || own(node, b"k").as_deref() == Some(b"two")).await;
-        until("a missed delete arrives", node, || own(node, b"gone").is_none()).await;
+        until("a missed write arrives", node, || local_value(node, b"k").as_deref() == Some(b"two")).await;
+        until("a missed delete arrives", node, || local_value(node, b"gone").is_none()).await;
         for number in 0..3 {
             end(&mut world, number, true).await;
         }
     });
 }
 
-/// Executes lines of words in a namespace.
+/// Executes one command per line in `namespace`, and returns the replies as text.
 pub(super) async fn execute(
     node: &Node,
     namespace: NamespaceId,
@@ -138,7 +141,7 @@ pub(super) async fn execute(
 fn commands_of_the_redis_protocol_reach_all_replicas() {
     run(async {
         let mut world = World::new(3);
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         let mut settings = NamespaceSettings::new(Mode::Available);
         settings.shards = 4;
         let made = world.node(0).namespaces().create("sessions", settings).await.unwrap();
@@ -157,7 +160,7 @@ fn commands_of_the_redis_protocol_reach_all_replicas() {
             for at in 0..3 {
                 assert_eq!(execute(on(at), namespace, asked(1, 3), &["GET b", "GET a"]).await, ["3", "nil"]);
             }
-            // Conditions are judged on what a quorum has.
+            // Conditions are evaluated against the result of a quorum read.
             let version = execute(on(1), namespace, asked(3, 3), &["SETV c 1"]).await.remove(0);
             let stale = format!("SET c 2 IFVERSION {}", version.parse::<u64>().unwrap() - 1);
             let fresh = format!("SET c 2 IFVERSION {version}");
@@ -173,7 +176,8 @@ fn commands_of_the_redis_protocol_reach_all_replicas() {
         end(&mut world, 1, true).await;
         let replies = execute(world.node(2), made.id, asked(3, 3), &["GET b"]).await;
         assert_eq!(replies, ["NOREPLICAS Not Enough Replicas: 3 must answer, 2 can"]);
-        // Clients repeat what `NOREPLICAS` refuses, and this is stored on two of three.
+        // This write is stored on two of three replicas. It must not fail with `NOREPLICAS`, which clients
+        // retry.
         let replies = execute(world.node(2), made.id, asked(3, 3), &["SET half 1"]).await;
         assert!(replies[0].starts_with("UNKNOWN "), "{replies:?}");
         assert_eq!(execute(world.node(2), made.id, asked(2, 3), &["GET half"]).await, ["1"]);
@@ -185,12 +189,12 @@ fn commands_of_the_redis_protocol_reach_all_replicas() {
 }
 
 #[test]
-fn a_standalone_node_serves_from_its_stored_map_after_a_restart() {
+fn a_node_without_running_peers_serves_from_its_stored_map_after_a_restart() {
     run(async {
         let mut world = World::new(3);
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         world.node(0).entity().put(b"k", b"one", quorum(3, 3)).await.unwrap();
-        whole(&world).await;
+        wait_until_rebuilt(&world).await;
         for number in 0..3 {
             end(&mut world, number, number == 1).await;
         }
@@ -202,10 +206,12 @@ fn a_standalone_node_serves_from_its_stored_map_after_a_restart() {
         let few = node.entity().get(b"k", quorum(2, 3)).await;
         assert!(matches!(few, Err(Error::TooFew { at_most: 1, wanted: 2 })), "{few:?}");
         world.open(0);
-        meet(&world, 2).await;
+        wait_until_connected(&world, 2).await;
         let node = world.node(0);
-        until("what the other one took alone arrives", node, || own(node, b"k").as_deref() == Some(b"two"))
-            .await;
+        until("what the other one took alone arrives", node, || {
+            local_value(node, b"k").as_deref() == Some(b"two")
+        })
+        .await;
     });
 }
 
@@ -224,10 +230,10 @@ async fn all(
 }
 
 #[test]
-fn a_range_of_the_cluster_has_the_newest_of_every_node() {
+fn a_cluster_range_returns_the_newest_entries_of_all_nodes() {
     run(async {
         let mut world = World::new(3);
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         let mut expected = Vec::new();
         for number in 0..700 {
             let (key, from) = (format!("k{number:04}"), number % 3 + 1);
@@ -250,8 +256,8 @@ fn a_range_of_the_cluster_has_the_newest_of_every_node() {
         assert!(matches!(few, Some(Error::TooFew { at_most: 2, wanted: 3 })), "{few:?}");
         let few = node.entity().range_of_cluster(b"", None, quorum(2, 2)).await.err();
         assert!(matches!(few, Some(Error::TooFew { at_most: 1, wanted: 2 })), "{few:?}");
-        // What two acknowledged is on one of any two, also if it is newer than the entry of the
-        // other.
+        // A write that two replicas acknowledged is on at least one of any two, and is returned even if the
+        // other has an older entry.
         let is_kept_by_more = |(key, _): &(bytes::Bytes, bytes::Bytes)| {
             key[1..].iter().fold(0, |number, digit| number * 10 + u32::from(digit - b'0')) % 3 > 0
         };
@@ -261,11 +267,51 @@ fn a_range_of_the_cluster_has_the_newest_of_every_node() {
     });
 }
 
+/// Regression test: an entry stored the number of nodes at the time of its write as its number of copies, so
+/// it was never copied to nodes that joined later, and a majority of the replicas reported it as missing.
 #[test]
-fn a_node_with_an_empty_disk_answers_nothing_before_it_has_all() {
+fn entries_written_in_a_smaller_cluster_get_their_copies_when_nodes_join() {
+    run(async {
+        let mut world = World::new(0);
+        let listen = || PeerListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let mut first = settings(&world.dir, 0, listen(), Bootstrap::Alone);
+        let cluster = first.cluster.take();
+        let write = async |node: &Node, stage: &str| {
+            let (by_command, by_api) = (format!("command:{stage}"), format!("api:{stage}"));
+            let line = format!("SET {by_command} value");
+            while execute(node, NamespaceId::ENTITY, Consistency::default(), &[&line]).await != ["OK"] {}
+            while node.entity().put(by_api.as_bytes(), b"value", Quorum::default()).await.is_err() {}
+            [by_command, by_api]
+        };
+        let standalone = Node::open(first.clone()).unwrap();
+        let mut keys = write(&standalone, "standalone").await.to_vec();
+        standalone.shutdown().unwrap();
+        drop(standalone);
+        world.addresses = vec![cluster.as_ref().unwrap().listener.address()];
+        first.cluster = cluster;
+        world.nodes.push(Some(Node::open(first).unwrap()));
+        for number in 1..3 {
+            wait_until_connected(&world, number).await;
+            keys.extend(write(world.node(0), &number.to_string()).await);
+            let listener = listen();
+            world.addresses.push(listener.address());
+            let joined = world.open_with(number, listener, Bootstrap::Join(world.addresses[0].to_string()));
+            world.nodes.push(Some(joined));
+        }
+        for node in world.running() {
+            until("every node has every entry", node, || {
+                keys.iter().all(|key| local_value(node, key.as_bytes()).is_some())
+            })
+            .await;
+        }
+    });
+}
+
+#[test]
+fn an_empty_replica_serves_no_reads_until_it_is_rebuilt() {
     run(async {
         let mut world = World::new(3);
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         let keys = keys(40);
         for key in &keys {
             world.node(0).entity().put(key, b"old", quorum(3, 3)).await.unwrap();
@@ -279,40 +325,44 @@ fn a_node_with_an_empty_disk_answers_nothing_before_it_has_all() {
         let node = world.node(2);
         let has_entered = || node.cluster_status().is_some_and(|status| status.nodes.len() == 3);
         until("it is in the cluster", node, has_entered).await;
-        // Its own replica would be the fastest to say that there is nothing.
+        // While the node is being rebuilt, reads must not rely on its empty replica, which would respond
+        // first and report the key as absent.
         let mut reads = 0;
-        while !keys.iter().all(|key| own(node, key).is_some()) {
+        while !keys.iter().all(|key| local_value(node, key).is_some()) {
             let key = &keys[reads % keys.len()];
             assert_eq!(value(node, key, quorum(1, 3)).await.as_deref(), Some(&b"new"[..]));
             reads += 1;
         }
         for key in &keys {
             assert_eq!(value(node, key, quorum(3, 3)).await.as_deref(), Some(&b"new"[..]));
-            assert_eq!(own(node, key).as_deref(), Some(&b"new"[..]));
+            assert_eq!(local_value(node, key).as_deref(), Some(&b"new"[..]));
         }
     });
 }
 
 #[test]
-fn replicas_of_both_modes_are_compared() {
+fn verification_compares_the_replicas_of_both_modes() {
     run(async {
         let world = World::new(3);
-        world.settle().await;
+        world.wait_for_leaders().await;
+        // The entry that is removed below must stay above the GC watermark.
+        let history = kvorum_catalog::settings::NamespaceChange::HistoryMs(3_600_000);
+        world.node(1).namespaces().set("0", vec![history]).await.unwrap();
         for number in 0..60_u32 {
             let key = format!("k{number}");
             world.put(key.as_bytes(), b"strong").await;
             let from = number % 3 + 1;
             world.node(0).entity().put(key.as_bytes(), b"x", quorum(from, from)).await.unwrap();
         }
-        whole(&world).await;
+        wait_until_rebuilt(&world).await;
         let node = world.node(1);
         let verified = within("all shards are compared", node, node.verify_cluster()).await.unwrap();
         assert_eq!(verified.shards.len(), 32, "16 of each mode");
         let unequal: Vec<_> = verified.shards.iter().filter(|shard| shard.equal != Some(true)).collect();
         assert!(unequal.is_empty(), "{unequal:#?}");
-        // Something goes from one member's disk, behind everybody's back.
+        // Remove an entry directly from one replica's store, bypassing replication.
         let index = node.inner.shard(shard_of(NamespaceId::ZERO, b"k7")).unwrap();
-        let (tree, key) = (index.latch().replica.as_deref().unwrap().tree().clone(), user_key(b"k7"));
+        let (tree, key) = (index.tree.get().unwrap().clone(), user_key(b"k7"));
         let found = tree.get(&key, &View::newest()).unwrap().unwrap();
         let mut batch = Batch::new();
         batch.retract(&tree, &key, found.version);
@@ -328,10 +378,10 @@ fn replicas_of_both_modes_are_compared() {
 }
 
 #[test]
-fn siblings_are_kept_where_the_namespace_says_so() {
+fn siblings_are_kept_if_the_namespace_is_configured_to_keep_them() {
     run(async {
         let world = World::new(3);
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         let mut settings = NamespaceSettings::new(Mode::Available);
         (settings.shards, settings.conflicts) = (4, Conflicts::Keep);
         let made = world.node(0).namespaces().create("carts", settings).await.unwrap();
@@ -342,7 +392,8 @@ fn siblings_are_kept_where_the_namespace_says_so() {
         let on = async |at: usize, line: &str| execute(world.node(at), made.id, all, &[line]).await.remove(0);
         assert_eq!(on(0, "SET cart first").await, "OK");
         assert_eq!(on(1, "CONFLICTS cart").await, "Array([])");
-        // Two that have read the first one write at the same time: what each coordinator sends, one after the other.
+        // Two clients read the first value and write concurrently. Send what each coordinator would send, one
+        // after the other.
         let first = on(2, "SETV cart seen").await.parse::<u64>().unwrap();
         let entry = |at: usize, value: &'static str| Entry {
             version: world.node(at).inner.hybrid.stamp(world.node(at).now_ms()),
@@ -372,35 +423,29 @@ fn siblings_are_kept_where_the_namespace_says_so() {
         for at in 0..3 {
             assert_eq!(on(at, "CONFLICTS cart").await, kept);
         }
-        // A writer that has read both resolves the conflict.
+        // A write that has seen both concurrent values resolves the conflict.
         assert_eq!(on(0, "SET cart apples,pears").await, "OK");
         assert_eq!(on(1, "CONFLICTS cart").await, "Array([])");
         assert_eq!(on(1, "GET cart").await, "apples,pears");
     });
 }
 
-/// A node that was stopped before its cluster began had stored its empty list of hints. The next
-/// start refused it as a node with data.
+/// Regression: a node that was stopped before its cluster was bootstrapped had stored an empty list of hints.
+/// On the next start it was rejected as a node that already has data.
 #[test]
-fn a_node_that_found_no_peer_yet_starts_again() {
+fn a_node_stopped_before_bootstrap_can_restart() {
     let loopback = "127.0.0.1:0".parse().unwrap();
     let listeners: Vec<_> = (0..3).map(|_| PeerListener::bind(loopback).unwrap()).collect();
-    let mut world = World {
-        dir: TempDir::new().unwrap(),
-        addresses: Vec::new(),
-        nodes: Vec::new(),
-        disks: BTreeMap::new(),
-        clocks: BTreeMap::new(),
-    };
+    let mut world = World::new(0);
     world.addresses = listeners.iter().map(PeerListener::address).collect();
     let listener = listeners.into_iter().next().unwrap();
     drop(world.open_with(0, listener, world.peers()));
     world.nodes.push(None);
     world.open(0);
-    let few = run_alone(world.node(0).entity().put(b"k", b"x", quorum(1, 1)));
+    let few = block_on_new_runtime(world.node(0).entity().put(b"k", b"x", quorum(1, 1)));
     assert!(matches!(few, Err(Error::TooFew { at_most: 0, .. })), "there is no cluster yet: {few:?}");
 }
 
-fn run_alone<T>(future: impl Future<Output = T>) -> T {
+fn block_on_new_runtime<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }

@@ -1,22 +1,22 @@
-//! Backups of whole clusters, from any of their nodes, and what a single node makes of them.
+//! Backups of a whole cluster, taken through any node and restored on a standalone node.
 
 use super::available::{end, quorum, until};
 use super::*;
 use crate::Error;
 use crate::backup::{self, Held, Page};
-use crate::consistency::Quorum;
+use crate::base::consistency::Quorum;
 use kvorum_engine::fs::StdFs;
 use kvorum_model::Reply;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
-/// Takes a backup by one of the nodes into `target`, and answers its page and how many bytes were sent.
+/// Takes a backup through `node` into `target`. Returns the backup's manifest and the number of bytes sent.
 async fn take(node: &Node, target: &Path) -> crate::Result<(Page, u64)> {
     let begun = boot_time::now();
     loop {
         match take_once(node, target).await {
-            // These nodes give up sooner than a busy machine may need for an election.
+            // The nodes' retry timeout can be shorter than an election on a busy machine.
             Err(Error::NotNow(_)) if within_timeout(begun) => {}
             taken => return taken,
         }
@@ -38,7 +38,7 @@ async fn take_once(node: &Node, target: &Path) -> crate::Result<(Page, u64)> {
     taken.await.unwrap()
 }
 
-/// A standalone node on a restored backup.
+/// Restores a backup and opens a standalone node on it.
 async fn restored(world: &World, source: &Path, name: &str) -> Node {
     let (source, data): (PathBuf, PathBuf) = (source.to_owned(), world.dir.path().join(name));
     let open = move || {
@@ -65,11 +65,11 @@ async fn get(node: &Node, key: &str) -> Option<String> {
     }
 }
 
-/// Five nodes with three copies of everything: none of them has it all.
-async fn five() -> World {
-    let world = World::new(5);
-    world.settle().await;
-    available::meet(&world, 5).await;
+/// Starts five nodes with data that is replicated three times, so that no node has all of it.
+async fn five_nodes_with_data() -> World {
+    let world = World::with_spread_shards(5);
+    world.wait_for_leaders().await;
+    available::wait_until_connected(&world, 5).await;
     for number in 0..100 {
         let line = format!("SET key:{number} {number}");
         assert_eq!(run_line(world.node(number % 5), &line).await, Reply::Ok, "{line}");
@@ -84,7 +84,7 @@ async fn five() -> World {
     world
 }
 
-async fn has_all(node: &Node) {
+async fn assert_has_all_data(node: &Node) {
     for number in 0..100 {
         let is_there = number % 10 != 0;
         assert_eq!(get(node, &format!("key:{number}")).await, is_there.then(|| number.to_string()));
@@ -107,11 +107,11 @@ async fn write_in_turn(node: Node, stop: Arc<AtomicBool>, done: Arc<AtomicU64>) 
     }
 }
 
-/// A backup of one node held what that node keeps, without a word.
+/// Regression: a backup silently contained only the data of the node that took it.
 #[test]
-fn a_backup_from_any_node_holds_the_cluster_as_of_one_moment() {
+fn a_backup_through_any_node_is_a_consistent_snapshot_of_the_cluster() {
     run(async {
-        let world = five().await;
+        let world = five_nodes_with_data().await;
         let shards = |key: &[u8]| shard_of(NamespaceId::ZERO, key);
         assert_ne!(shards(b"first"), shards(b"second"));
         let status = world.node(0).cluster_status().unwrap();
@@ -129,7 +129,7 @@ fn a_backup_from_any_node_holds_the_cluster_as_of_one_moment() {
             );
             assert_eq!(taker > 0, sent < page.bytes(), "only what is new is sent again");
             let node = restored(&world, &target, &format!("restored-{taker}")).await;
-            has_all(&node).await;
+            assert_has_all_data(&node).await;
             let mut last = [0, 0];
             for (last, key) in last.iter_mut().zip(["first", "second"]) {
                 *last = get(&node, key).await.unwrap().parse::<u64>().unwrap();
@@ -148,31 +148,31 @@ fn a_backup_from_any_node_holds_the_cluster_as_of_one_moment() {
 }
 
 #[test]
-fn a_backup_does_without_a_node_that_is_gone_but_not_without_a_leader() {
+fn a_backup_tolerates_a_dead_node_but_not_a_shard_without_a_leader() {
     run(async {
-        let mut world = five().await;
+        let mut world = five_nodes_with_data().await;
         end(&mut world, 4, false).await;
-        world.settle().await;
+        world.wait_for_leaders().await;
         let target = world.dir.path().join("backup");
         let (page, _) = take(world.node(0), &target).await.unwrap();
         assert_eq!(page.parts.unwrap().absent, ["n4"]);
-        has_all(&restored(&world, &target, "restored").await).await;
-        // Of three copies two may be gone now.
+        assert_has_all_data(&restored(&world, &target, "restored").await).await;
+        // Two of a shard's three replicas may now be down.
         end(&mut world, 3, false).await;
         end(&mut world, 2, false).await;
         let refused = take_once(world.node(0), &target).await;
         let Err(Error::NotNow(why)) = refused else { panic!("{refused:?}") };
-        assert!(why.contains("would not be whole") && why.contains("has no leader"), "{why}");
+        assert!(why.contains("would be incomplete") && why.contains("has no leader"), "{why}");
         let (_, damages) = backup::inspect(&StdFs, &target, &mut |_| ()).unwrap();
         assert!(damages.is_empty(), "the last whole one stays");
     });
 }
 
-/// A node that had just lost its disk gave an empty backup.
+/// Regression: a node that had just lost its disk produced an empty backup.
 #[test]
-fn what_a_node_lacks_that_is_being_filled_comes_from_others() {
+fn a_backup_through_a_rebuilding_node_gets_the_data_from_other_nodes() {
     run(async {
-        let mut world = five().await;
+        let mut world = five_nodes_with_data().await;
         end(&mut world, 1, false).await;
         std::fs::remove_dir_all(world.dir.path().join("n1")).unwrap();
         let address = world.addresses[0].to_string();
@@ -183,15 +183,15 @@ fn what_a_node_lacks_that_is_being_filled_comes_from_others() {
         let target = world.dir.path().join("backup");
         let taken = take(&taker, &target).await.unwrap();
         assert!(taken.0.parts.is_some());
-        has_all(&restored(&world, &target, "restored").await).await;
+        assert_has_all_data(&restored(&world, &target, "restored").await).await;
     });
 }
 
 #[test]
-fn a_node_has_a_part_in_one_backup_at_a_time() {
+fn a_node_takes_part_in_one_backup_at_a_time() {
     run(async {
         let world = World::new(3);
-        world.settle().await;
+        world.wait_for_leaders().await;
         let backup = |number: usize| {
             let node = world.node(number).clone();
             tokio::task::spawn_blocking(move || node.backup_without(&HashSet::new()).unwrap())

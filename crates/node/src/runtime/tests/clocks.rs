@@ -1,8 +1,8 @@
-//! Wrong wall clocks, and what is purged by time.
+//! Incorrect wall clocks, and purging that depends on time.
 
-use super::available::{end, meet, own, quorum, until, value};
+use super::available::{end, local_value, quorum, until, value, wait_until_connected};
 use super::*;
-use crate::Served;
+use crate::TransactionOutcome;
 use crate::session::Watched;
 use kvorum_engine::Clock;
 use kvorum_model::Reply;
@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// A machine's clock that can be set.
+/// The system clock with an adjustable offset.
 #[derive(Default)]
-struct Settable {
+struct OffsetClock {
     machine: SystemClock,
     ahead_ms: AtomicI64,
 }
 
-impl Clock for Settable {
+impl Clock for OffsetClock {
     fn monotonic(&self) -> Duration {
         self.machine.monotonic()
     }
@@ -31,47 +31,51 @@ impl Clock for Settable {
     }
 }
 
-async fn say(node: &Node, line: &str) -> Reply {
+async fn run_command(node: &Node, line: &str) -> Reply {
     let words = words([line]);
     let requests = requests(NamespaceId::ZERO, &words);
     loop {
         match node.serve_transaction(&mut Session::new(), &requests, &Watched::new()).await {
-            Served::Done(replies) if !matches!(replies[0], Reply::Error(_)) => return replies[0].clone(),
-            // Its leader changes.
+            TransactionOutcome::Done(replies) if !matches!(replies[0], Reply::Error(_)) => {
+                return replies[0].clone();
+            }
+            // The shard's leader is changing: retry.
             _ => tokio::task::yield_now().await,
         }
     }
 }
 
-/// How a node sees the clock of the first one: whether it is wrong, and how much that one leads.
+/// Returns how `node` sees node `n0`: whether its clock is wrong, and how many shards it leads.
 fn first(node: &Node) -> (bool, usize) {
     let status = node.cluster_status().unwrap();
     let first = status.nodes.iter().find(|node| node.name == "n0").unwrap();
     (first.clock_wrong, first.leads)
 }
 
-/// Nodes with keys that live for an hour, and the clock of the first one.
-async fn with_keys(nodes: usize) -> (World, Arc<Settable>) {
-    let clock = Arc::new(Settable::default());
+/// Starts a cluster with keys that expire in an hour. Also returns the clock of the first node.
+async fn with_keys(nodes: usize) -> (World, Arc<OffsetClock>) {
+    let clock = Arc::new(OffsetClock::default());
     let world = World::with_parts(nodes, BTreeMap::new(), BTreeMap::from([(0, clock.clone() as _)]));
-    world.settle().await;
+    world.wait_for_leaders().await;
+    world.split_groups().await;
     for number in 0..32 {
-        assert_eq!(say(world.node(1), &format!("SET k{number} v EX 3600")).await, Reply::Ok);
+        assert_eq!(run_command(world.node(1), &format!("SET k{number} v EX 3600")).await, Reply::Ok);
     }
     (world, clock)
 }
 
-async fn all_there(world: &World) {
+async fn assert_keys_exist(world: &World) {
     let nodes: Vec<&Node> = world.running().collect();
     for number in 0..32 {
         let node = nodes[number % nodes.len()];
-        assert_eq!(say(node, &format!("GET k{number}")).await, Reply::bulk("v"));
+        assert_eq!(run_command(node, &format!("GET k{number}")).await, Reply::bulk("v"));
     }
 }
 
-/// As soon as the node whose clock was two hours ahead led, half of all keys that were to live for an hour were gone.
+/// Regression: as soon as a node whose clock was two hours ahead became leader, half of the keys with a
+/// one-hour TTL expired.
 #[test]
-fn no_single_clock_makes_anything_expire() {
+fn a_single_wrong_clock_expires_no_keys() {
     run(async {
         let (world, clock) = with_keys(3).await;
         let other = world.node(1);
@@ -84,16 +88,17 @@ fn no_single_clock_makes_anything_expire() {
                 first(other) == (true, 0)
             })
             .await;
-            all_there(&world).await;
+            assert_keys_exist(&world).await;
             clock.ahead_ms.store(0, Relaxed);
             until("its clock is right", other, || !first(other).0).await;
         }
     });
 }
 
-/// A node that was started led before it had compared its clock: what it took for expired could be overwritten.
+/// Regression: a starting node became leader before it had compared its clock with the others, so keys that
+/// it considered expired could be overwritten.
 #[test]
-fn a_node_that_starts_with_a_wrong_clock_makes_nothing_expire() {
+fn a_node_that_starts_with_a_wrong_clock_expires_no_keys() {
     run(async {
         let (mut world, clock) = with_keys(3).await;
         for _ in 0..3 {
@@ -101,40 +106,41 @@ fn a_node_that_starts_with_a_wrong_clock_makes_nothing_expire() {
                 end(&mut world, number, true).await;
             }
             clock.ahead_ms.store(2 * HOUR_MS, Relaxed);
-            // No majority of all agrees yet.
+            // With only two nodes running, no majority agrees on the time yet.
             (0..2).for_each(|number| world.open(number));
-            all_there(&world).await;
+            assert_keys_exist(&world).await;
             world.open(2);
-            all_there(&world).await;
+            assert_keys_exist(&world).await;
         }
         let other = world.node(1);
         until("its clock is known as wrong", other, || first(other) == (true, 0)).await;
-        all_there(&world).await;
+        assert_keys_exist(&world).await;
     });
 }
 
-/// With two nodes there is no majority that shows whose clock is wrong. The one that stayed
-/// remembers on what time they agreed.
+/// With two nodes, no majority can show whose clock is wrong. The node that kept running remembers the time
+/// that they agreed on.
 #[test]
-fn a_node_that_comes_back_to_another_one_takes_over_its_time() {
+fn a_restarted_node_of_a_pair_adopts_the_time_of_the_other() {
     run(async {
         let (mut world, clock) = with_keys(2).await;
         end(&mut world, 0, true).await;
         clock.ahead_ms.store(2 * HOUR_MS, Relaxed);
         world.open(0);
-        all_there(&world).await;
+        assert_keys_exist(&world).await;
         let (one, other) = (world.node(0), world.node(1));
         until("it goes by that", other, || one.now_ms().abs_diff(other.now_ms()) < 10_000).await;
         until("they differ", other, || other.cluster_status().unwrap().clocks_differ).await;
     });
 }
 
-/// What a node had written with a clock that was ahead won over everything that was written until then: for hours or years.
+/// Regression: a write from a node whose clock was ahead won over all later writes until real time caught up,
+/// which could take hours or years.
 #[test]
-fn what_a_clock_from_the_future_wrote_loses_against_later_writes() {
+fn a_write_with_a_future_timestamp_loses_against_later_writes() {
     run(async {
         let (mut world, clock) = with_keys(3).await;
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         for key in [b"k", b"l"] {
             world.node(1).entity().put(key, b"before", quorum(3, 3)).await.unwrap();
         }
@@ -149,30 +155,33 @@ fn what_a_clock_from_the_future_wrote_loses_against_later_writes() {
         clock.ahead_ms.store(0, Relaxed);
         world.open(1);
         world.open(2);
-        meet(&world, 3).await;
+        wait_until_connected(&world, 3).await;
         for node in world.running() {
-            until("what was written alone arrives", node, || own(node, b"l").as_deref() == Some(b"ahead"))
-                .await;
+            until("what was written alone arrives", node, || {
+                local_value(node, b"l").as_deref() == Some(b"ahead")
+            })
+            .await;
         }
         world.node(1).entity().put(b"k", b"later", quorum(2, 3)).await.unwrap();
         for node in world.running() {
-            until("the later write wins", node, || own(node, b"k").as_deref() == Some(b"later")).await;
+            until("the later write wins", node, || local_value(node, b"k").as_deref() == Some(b"later"))
+                .await;
             assert_eq!(value(node, b"k", quorum(2, 3)).await.as_deref(), Some(&b"later"[..]));
         }
     });
 }
 
-/// The replicas of a cluster's shards got no GC watermarks: they kept every version of every key
-/// for good.
+/// Regression: replicas in a cluster received no GC watermarks, so they kept every version of every key
+/// forever.
 #[test]
 fn replicas_purge_overwritten_values() {
     run(async {
         let world = World::new(3);
-        world.settle().await;
+        world.wait_for_leaders().await;
         for value in 0..9 {
             world.put(b"k", &[value]).await;
         }
-        world.everywhere(b"k", &[8]).await;
+        world.wait_until_applied(b"k", &[8]).await;
         for node in world.running() {
             let shard = shard_of(NamespaceId::ZERO, b"k");
             until("history goes", node, || {

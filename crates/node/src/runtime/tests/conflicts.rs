@@ -1,8 +1,8 @@
-//! Writes of available namespaces at the same time, through different nodes.
+//! Concurrent writes to available namespaces through different nodes.
 
-use super::available::{end, execute, meet, until};
+use super::available::{end, execute, until, wait_until_connected};
 use super::*;
-use crate::consistency::Consistency;
+use crate::base::consistency::Consistency;
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::settings::{Conflicts, NamespaceSettings};
 use kvorum_leaderless::{
@@ -15,10 +15,10 @@ async fn one(node: &Node, namespace: NamespaceId, consistency: Consistency, line
     execute(node, namespace, consistency, &[line]).await.remove(0)
 }
 
-/// Three nodes, and a namespace.
+/// Starts three nodes and creates an available namespace.
 async fn world(conflicts: Conflicts) -> (World, NamespaceId) {
     let world = World::new(3);
-    meet(&world, 3).await;
+    wait_until_connected(&world, 3).await;
     let mut settings = NamespaceSettings::new(Mode::Available);
     (settings.shards, settings.conflicts) = (4, conflicts);
     let made = world.node(0).namespaces().create("carts", settings).await.unwrap();
@@ -37,7 +37,8 @@ fn superseded(node: &Node) -> u64 {
     all.iter().find(|(name, _)| *name == "writes_superseded").unwrap().1
 }
 
-/// Two conditional writes of the same base, each by another node, until both succeed.
+/// Sends two conditional writes with the same base version through different nodes, and repeats this with new
+/// keys until both succeed. Returns the key and the two values.
 async fn both_succeed(world: &World, namespace: NamespaceId) -> (String, [String; 2]) {
     for number in 0.. {
         let key = format!("cart{number}");
@@ -78,7 +79,7 @@ fn of_two_conditional_writes_that_both_succeed_one_becomes_a_sibling() {
 }
 
 #[test]
-fn without_that_a_conditional_write_that_lost_is_counted() {
+fn without_siblings_a_losing_write_is_counted_as_superseded() {
     run(async {
         let (world, namespace) = world(Conflicts::Newest).await;
         let node = world.node(0);
@@ -87,7 +88,7 @@ fn without_that_a_conditional_write_that_lost_is_counted() {
         assert!(values.contains(&one(node, namespace, ALL, &format!("GET {key}")).await));
         let kept = one(node, namespace, ALL, &format!("CONFLICTS {key}")).await;
         assert_eq!(kept, "Array([])", "the sibling is gone");
-        // A coordinator that finds the winner there already has seen it, and counts.
+        // A coordinator that finds the winner already stored counts its own write as superseded.
         let before = superseded(node);
         let entry = |value: &'static str| Entry {
             version: node.inner.hybrid.stamp(node.now_ms()),
@@ -114,7 +115,7 @@ fn without_that_a_conditional_write_that_lost_is_counted() {
     });
 }
 
-/// A write that found a newer version was repeated with that version as its base. It counted as
+/// Regression: a write that found a newer version was retried with that version as its base. It counted as
 /// having seen the other write, which was then lost without being kept as a sibling.
 #[test]
 fn a_retried_write_keeps_the_entry_that_it_finds_as_a_sibling() {
@@ -125,7 +126,8 @@ fn a_retried_write_keeps_the_entry_that_it_finds_as_a_sibling() {
         let tried = async {
             for number in 0.. {
                 let key = format!("cart{number}");
-                // On one replica alone, of a clock that is ahead: most reads of two replicas do not see it, and writes find it.
+                // Store an entry with a future timestamp on a single replica. Most reads of two replicas miss
+                // it, but writes find it.
                 let ahead = Entry {
                     version: node.inner.hybrid.floor(node.now_ms() + 30_000),
                     value: Some("pears".into()),

@@ -1,4 +1,4 @@
-//! Control planes of several nodes over the real transport, on real time.
+//! The control plane on several nodes, with the real transport and real time.
 
 use crate::runtime::ControlLinks;
 use bytes::Bytes;
@@ -20,10 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Longer than anything may take: only a hang gets there.
+/// A timeout that only a hang can reach.
 const HANG: Duration = Duration::from_secs(60);
 
-/// Empty before the control plane is there, and again when it has ended: it holds the transport, which holds this.
+/// Passes incoming messages to the control plane. Empty before it starts, and cleared when it stops to break
+/// a reference cycle: the control plane holds the transport, which holds this handler.
 #[derive(Default)]
 struct Inbound(Mutex<Option<Control>>);
 
@@ -100,6 +101,7 @@ impl Node {
         let first = NamespaceRow { name: "0".to_owned(), settings, active: true, dropped: false };
         let control = Control::start(ControlParts {
             zone: String::new(),
+            sentinel: String::new(),
             synced_at_open: store.synced(),
             stress: false,
             store: store.clone(),
@@ -153,7 +155,7 @@ fn has(name: &'static str) -> impl Fn(&Map) -> bool {
 }
 
 #[tokio::test]
-async fn three_nodes_over_tcp_found_a_cluster_lose_its_leader_grow_and_start_again() {
+async fn the_control_plane_bootstraps_fails_over_grows_and_restarts_over_tcp() {
     let mut nodes = vec![Node::new("a", 30), Node::new("b", 10), Node::new("c", 20)];
     let list: Vec<_> = nodes.iter().map(|node| (node.name.clone(), node.address.clone())).collect();
     for node in &mut nodes {

@@ -1,11 +1,11 @@
-//! Members have the same data, so that their devices mostly fill up together.
+//! Full disks. Replicas store the same data, so their disks usually fill up at the same time.
 
 use super::two_nodes::{serve, set};
 use super::*;
 use kvorum_model::Reply;
 
-/// Retries until the outcome is known: during a leadership transfer there is no answer.
-async fn answered(node: &Node, words: &[&[u8]]) -> Reply {
+/// Retries a command until its outcome is known. It can fail temporarily during a leadership transfer.
+async fn retry_until_definite(node: &Node, words: &[&[u8]]) -> Reply {
     let asked = async {
         loop {
             match serve(node, words).await {
@@ -17,14 +17,14 @@ async fn answered(node: &Node, words: &[&[u8]]) -> Reply {
     within("a command is answered", node, asked).await
 }
 
-/// Each leader transferred its leadership to the next one, which was full as well: nothing could be
-/// read, nor deleted to free space.
+/// Regression: each leader transferred its leadership to the next replica, whose disk was also full. Nothing
+/// could be read, or deleted to free space.
 #[test]
-fn a_cluster_whose_devices_are_all_full_reads_and_deletes_and_writes_again_once_there_is_space() {
+fn a_cluster_with_full_disks_serves_reads_and_deletes_and_recovers() {
     run(async {
         let disks: BTreeMap<usize, SimFs> = (0..3).map(|at| (at, SimFs::new(at as u64 + 1))).collect();
         let world = World::with_disks(3, disks.clone());
-        world.settle().await;
+        world.wait_for_leaders().await;
         let keys = keys(12);
         for key in &keys {
             set(world.node(0), key, b"value").await;
@@ -35,10 +35,10 @@ fn a_cluster_whose_devices_are_all_full_reads_and_deletes_and_writes_again_once_
         }
         for (at, key) in keys.iter().enumerate() {
             let node = world.node(at % 3);
-            // The free space is looked at now and then: some writes are taken still.
+            // Free space is checked only periodically, so some writes are still accepted.
             let refused = async {
                 loop {
-                    match answered(node, &[b"SET", key, b"value"]).await {
+                    match retry_until_definite(node, &[b"SET", key, b"value"]).await {
                         Reply::Ok => {}
                         refused => break refused,
                     }
@@ -49,12 +49,13 @@ fn a_cluster_whose_devices_are_all_full_reads_and_deletes_and_writes_again_once_
                 matches!(&refused, Reply::Error(error) if error.text().contains("disk full")),
                 "{refused:?}"
             );
-            assert_eq!(answered(node, &[b"GET", key]).await, Reply::bulk("value"));
-            answered(node, &[b"DEL", key]).await;
-            assert_eq!(answered(node, &[b"GET", key]).await, Reply::Nil);
+            assert_eq!(retry_until_definite(node, &[b"GET", key]).await, Reply::bulk("value"));
+            retry_until_definite(node, &[b"DEL", key]).await;
+            assert_eq!(retry_until_definite(node, &[b"GET", key]).await, Reply::Nil);
         }
         disks.values().for_each(|disk| disk.set_capacity(u64::MAX / 2));
-        let writes = async { while answered(world.node(0), &[b"SET", b"k", b"v"]).await != Reply::Ok {} };
+        let writes =
+            async { while retry_until_definite(world.node(0), &[b"SET", b"k", b"v"]).await != Reply::Ok {} };
         within("writes are taken again", world.node(0), writes).await;
     });
 }

@@ -1,4 +1,4 @@
-//! Nodes whose log does not return from a sync.
+//! Nodes on which a sync of the write-ahead log hangs.
 
 use super::{World, requests, run, within, words};
 use crate::Session;
@@ -12,12 +12,12 @@ use std::time::Duration;
 
 const KEY: &[u8] = b"k";
 
-/// Three nodes on simulated disks, and the one that leads the shard of the key.
+/// Starts three nodes on simulated disks. Also returns the number of the node that leads the shard of `KEY`.
 async fn world() -> (World, usize) {
     let world = World::with_disks(3, (0..3).map(|number| (number, SimFs::new(number as u64))).collect());
-    world.settle().await;
+    world.wait_for_leaders().await;
     world.put(KEY, b"old").await;
-    world.everywhere(KEY, b"old").await;
+    world.wait_until_applied(KEY, b"old").await;
     let leader = world.leader(KEY).unwrap();
     (world, leader)
 }
@@ -36,7 +36,7 @@ async fn poll(mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Only finished syncs were measured, so one that never finished went unnoticed.
+/// Regression: only completed syncs were measured, so one that never completed went unnoticed.
 #[test]
 fn a_sync_that_hangs_is_reported_and_its_node_loses_the_leadership() {
     run(async {
@@ -59,7 +59,8 @@ fn a_sync_that_hangs_is_reported_and_its_node_loses_the_leadership() {
     });
 }
 
-/// The read was sent again to the next leader, which had kept the later write.
+/// Regression: after a failover, a pipelined read was retried on the next leader, where it saw a later write
+/// of the same pipeline.
 #[test]
 fn a_retried_read_does_not_see_a_later_write_of_its_pipeline() {
     run(async {

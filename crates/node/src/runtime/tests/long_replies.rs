@@ -1,4 +1,4 @@
-//! Replies that are long together, sent by the nodes that lead the shards.
+//! Pipelines whose replies, sent by the shard leaders, are large in total.
 
 use super::*;
 use kvorum_model::Reply;
@@ -10,7 +10,7 @@ fn value(number: usize) -> String {
     char::from(b'a' + number as u8).to_string().repeat(VALUE_BYTES)
 }
 
-/// All replies, each call's of a bounded length.
+/// Executes all lines and returns the replies. Checks that each call buffers a bounded number of bytes.
 async fn all(node: &Node, lines: &[String]) -> Vec<Reply> {
     let words = words(lines.iter().map(String::as_str));
     let requests = requests(NamespaceId::ZERO, &words);
@@ -26,13 +26,13 @@ async fn all(node: &Node, lines: &[String]) -> Vec<Reply> {
     replies
 }
 
-// The whole buffer's replies were gathered, first where they came from: a message that was too long for the way between nodes, and was asked for, and its
-// writes executed, again and again.
+// Regression: the leader collected the replies to a whole buffer in one message, which exceeded the
+// transport's size limit. The request was then retried indefinitely, and its writes were executed each time.
 #[test]
-fn long_replies_come_in_parts_and_everything_is_executed_once() {
+fn long_replies_arrive_in_parts_and_each_command_is_executed_once() {
     run(async {
         let world = World::new(3);
-        world.settle().await;
+        world.wait_for_leaders().await;
         for number in 0..VALUES {
             let text = value(number);
             let lines = [format!("SET long:{number} {text}"), format!("SET {{one}}:{number} {text}")];

@@ -1,4 +1,4 @@
-//! A standalone node becomes replicated, and is killed on the way.
+//! A standalone node becomes replicated, and is killed during the transition.
 
 use super::*;
 use kvorum_model::Reply;
@@ -30,7 +30,8 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     }
 }
 
-/// `SEED=7 cargo test -p kvorum-node --lib whatever_moment` repeats one run, `SEEDS=200` runs more of them.
+/// `SEED=7 cargo test -p kvorum-node --lib killed_at_any_moment` repeats one run, and `SEEDS=200` runs more
+/// seeds.
 #[test]
 fn a_node_may_be_killed_at_any_moment_of_becoming_replicated() {
     for seed in seeds(6) {
@@ -43,7 +44,7 @@ async fn killed_when_replicated(seed: u64) {
     let mut dice = fastrand::Rng::with_seed(seed);
     let disk = SimFs::new(seed + 1);
     let mut world = World::with_disks(1, BTreeMap::from([(0, disk.clone())]));
-    world.settle().await;
+    world.wait_for_leaders().await;
     let keys = keys(24);
     let class = if dice.bool() { Durability::Synced } else { Durability::Written };
     world.node(0).set_durability(class);
@@ -51,7 +52,7 @@ async fn killed_when_replicated(seed: u64) {
         set(world.node(0), key, b"alone").await;
     }
     let before = version(world.node(0), b"v").await;
-    // Somewhere between the first word of the other and the first epoch of the groups.
+    // Fail the disk at some point between the joining node's first message and the first replicated epoch.
     disk.off_at(disk.operations() + dice.u64(0..160));
     let listener = PeerListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     world.addresses.push(listener.address());
@@ -66,7 +67,7 @@ async fn killed_when_replicated(seed: u64) {
         let begun = boot_time::now();
         let node = world.node(0);
         let mut changes = node.inner.cluster.get().unwrap().control.changes();
-        // A failed disk sends no event: it is checked now and then.
+        // A disk failure triggers no event, so poll.
         while !node.cluster_status().as_ref().is_some_and(two_nodes) {
             assert!(within_timeout(begun), "{:#?}", node.cluster_status());
             let _ = tokio::time::timeout(Duration::from_millis(20), changes.changed()).await;
@@ -74,7 +75,7 @@ async fn killed_when_replicated(seed: u64) {
         disk.is_off()
     };
     drop(world.nodes[0].take());
-    // What was only written survives the end of a process, and no more.
+    // Writes of the class `written` survive a killed process, but not a power failure.
     let left = if class == Durability::Synced { disk.after_power_loss() } else { disk.after_kill() };
     world.disks.insert(0, left);
     world.open(0);
@@ -97,13 +98,13 @@ async fn killed_when_replicated(seed: u64) {
     }
 }
 
-/// A node that was stopping refused the jobs of a replica, which asked again at once: a recursion
-/// that used up the stack.
+/// Regression: a node that was stopping rejected a replica's jobs, and the replica resubmitted them
+/// immediately. The recursion overflowed the stack.
 #[test]
 fn a_replica_waits_while_the_job_queue_is_full() {
     run(async {
         let mut world = World::new(1);
-        world.settle().await;
+        world.wait_for_leaders().await;
         for key in &keys(64) {
             set(world.node(0), key, b"value").await;
         }
@@ -112,7 +113,7 @@ fn a_replica_waits_while_the_job_queue_is_full() {
         let join = Bootstrap::Join(world.addresses[0].to_string());
         let other = world.open_with(1, listener, join);
         let cluster = Arc::clone(other.inner.cluster.get().unwrap());
-        // No thread takes a job any more, as in a node that ends, or one with too many of them.
+        // Reject all further jobs, like a node that is stopping or whose job queue is full.
         cluster.jobs.stop();
         world.nodes.push(Some(other));
         let refused = async {

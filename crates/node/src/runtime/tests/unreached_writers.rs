@@ -7,7 +7,7 @@ use kvorum_model::Publication;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Counts the invalidations of all copies.
+/// Counts the messages that invalidate a client's whole cache.
 struct Cache(watch::Sender<usize>);
 
 impl Subscriber for Cache {
@@ -16,14 +16,15 @@ impl Subscriber for Cache {
     }
 }
 
-/// Copies were invalidated only when the connection came back, which it never does to a node that is removed.
+/// Regression: client caches were invalidated only on reconnection, which never happens if the unreachable
+/// node is removed.
 #[test]
-fn copies_that_were_made_while_a_node_was_unreachable_do_not_outlive_its_removal() {
+fn client_caches_are_invalidated_when_an_unreachable_node_is_removed() {
     run(async {
         let mut world = World::new(3);
-        world.settle().await;
+        world.wait_for_leaders().await;
         world.nodes[2] = None;
-        world.settle().await;
+        world.wait_for_leaders().await;
         let node = world.node(0);
         let (sender, mut count) = watch::channel(0);
         node.pubsub().subscribe(Topic::Written, &Bytes::new(), 0, Arc::new(Cache(sender)));

@@ -1,5 +1,5 @@
-//! The model's steps for changing the leader: nomination, gather, basis, adoption and the start of
-//! leadership.
+//! The model's steps for changing the leader: nomination, collecting log tails, computing and adopting the
+//! new epoch's initial log, and the start of leadership.
 
 use super::state::{Answer, Leadership, MAJORITY, MEMBERS, Message, Role, SERIALS, SLOTS, State, bit, slots};
 use super::step::{Sync, name};
@@ -23,7 +23,8 @@ pub(crate) fn nominate(model: &Sync, state: &State, member: usize) -> Option<Sta
     Some(next)
 }
 
-/// Lets a manager that crashed resume its epoch. Possible only with `fresh_epoch_after_restart` disabled.
+/// Lets a leader-elect that crashed resume its epoch. Possible only with the rule `fresh_epoch_after_restart`
+/// disabled.
 pub(crate) fn resume(model: &Sync, state: &State, member: usize) -> Option<State> {
     let manager = &state.members[member];
     let epoch = manager.pre_epoch;
@@ -55,7 +56,8 @@ pub(crate) fn gather(model: &Sync, state: &State, epoch: u8, to: usize) -> Optio
         && model.rules.fresh_epoch_after_restart
         && model.rules.frozen_basis
     {
-        // A repeated gather would get the same reply, so it does not change the state.
+        // A repeated request for the member's log tail would get the same reply, so it does not change the
+        // state.
         return None;
     }
     let wants = match state.members[state.manager(epoch)].role {
@@ -72,8 +74,8 @@ pub(crate) fn gather(model: &Sync, state: &State, epoch: u8, to: usize) -> Optio
     let mut next = state.clone();
     if model.rules.promise_before_answer {
         next.members[to].pre_epoch = epoch;
-        // A manager that was nominated for a higher epoch, but has not made its own promise yet, keeps its
-        // role.
+        // A leader-elect that was nominated for a higher epoch, but has not yet promised that epoch itself,
+        // keeps its role.
         if model.rules.promise_stops_leader && member.role.epoch() < epoch {
             abandon(&mut next, to);
         }
@@ -124,14 +126,15 @@ pub(crate) fn make_basis(model: &Sync, state: &State, member: usize) -> Option<S
     let completed = counted.iter().fold(basis, |all, answer| all & answer.tail);
     let put = if model.rules.adopt_interrupted { basis } else { completed };
     let mut next = state.clone();
-    // With a frozen basis the replies are no longer needed.
+    // If the epoch's initial log is never recomputed, the members' replies are no longer needed.
     let answers = if model.rules.frozen_basis { [None; MEMBERS] } else { answers };
     next.members[member].role = Role::Adopting { epoch, answers, adopted };
     next.send(Message::Adopt { epoch, applied, basis, put });
     (next != *state).then_some(next)
 }
 
-/// Returns `basis` without the items that depend, directly or transitively, on a skipped item.
+/// Returns a new epoch's initial items (`basis`) without those that depend, directly or transitively, on an
+/// item that the epoch omits.
 fn without_skipped_reads(state: &State, mut basis: u8, applied: u8) -> u8 {
     loop {
         let kept = slots(basis)
@@ -144,7 +147,8 @@ fn without_skipped_reads(state: &State, mut basis: u8, applied: u8) -> u8 {
     }
 }
 
-/// Copies the committed data up to the applied index of a basis into the tree of a member that lacks it.
+/// Copies the committed data, up to the applied index that a new epoch starts from, into the tree of a member
+/// that lacks it.
 pub(crate) fn land(state: &State, to: usize, from: usize) -> Option<State> {
     let (member, source) = (&state.members[to], &state.members[from]);
     if to == from || member.dead || source.dead || source.wiped {
@@ -189,7 +193,8 @@ pub(crate) fn adopt(
     let after = &mut next.members[to];
     after.tree = tree;
     after.applied = member.applied.max(applied);
-    // In the outline, a member keeps its own interrupted items and waits for the others.
+    // In the published outline of the algorithm, a member keeps the interrupted items (those that only some
+    // gathered replicas had) that it already holds, and waits for the others.
     let kept = if model.rules.adopt_interrupted { 0 } else { member.tail & basis };
     let (own_checkpoint, end) = (after.applied, state.greatest_id(put).max(applied));
     after.tail = state.where_id(state.put(kept, put), |id| id > own_checkpoint);
@@ -225,13 +230,14 @@ pub(crate) fn adopted(
     Some(next)
 }
 
-/// A majority has adopted the epoch: every item of the basis is committed, everything else of
-/// earlier epochs is cancelled.
+/// Starts the leadership after a majority has adopted the epoch. Every item of the epoch's initial log is
+/// committed, and all other items of earlier epochs are cancelled.
 fn lead(model: &Sync, state: &mut State, epoch: u8, leader: usize) {
     let member = &state.members[leader];
     let (mut open, mut committed, mut point) = (0, member.tail, member.basis_end.max(member.applied));
     if !model.rules.adopt_interrupted {
-        // In the outline, the leader still has to replicate the interrupted items.
+        // In the published outline of the algorithm, the leader still has to replicate the interrupted items,
+        // which only some gathered replicas had.
         let (basis, put) = basis_of(state, epoch);
         (open, committed, point) = (basis & !put, put, member.applied);
         for slot in slots(open) {

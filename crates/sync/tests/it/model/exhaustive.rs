@@ -15,7 +15,8 @@ fn two_epochs_two_writes_each() {
     exhaust("two writes an epoch", Rules::FULL, Bounds::new(2, 2));
 }
 
-/// Records are queued before they are durable, a crash loses the queue, and a disk can be lost.
+/// Checks all properties in a model where records are queued before they are durable, a crash loses the
+/// queue, and a disk can be lost.
 #[test]
 fn queue_crash_and_wipe() {
     let bounds = Bounds { queue: true, crashes: 1, wipes: 1, ..Bounds::new(2, 1) };
@@ -27,8 +28,8 @@ fn reads_are_linearizable() {
     exhaust("reads", Rules::FULL, Bounds { reads: 2, ..Bounds::new(2, 1) });
 }
 
-/// Every run ends with the last nominated manager as the leader, even if a member failed permanently before
-/// the nomination.
+/// Every run ends with the last nominated member as the leader, even if another member failed permanently
+/// before the nomination.
 #[test]
 #[ignore = "a large search: .ci/run has a stage for it"]
 fn a_nominated_manager_with_a_live_majority_leads() {

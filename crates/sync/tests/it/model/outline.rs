@@ -6,7 +6,8 @@ use super::search::violation;
 use super::state::Message;
 use super::step::Action;
 
-/// Item X is acknowledged in one epoch. A second epoch leaves it *interrupted* on a member that stops before
+/// Checks that the published outline of the algorithm loses an acknowledged write. Item X is acknowledged in
+/// one epoch. A second epoch leaves it *interrupted* (not yet replicated again) on a member that stops before
 /// X reaches the others. The quorum of a third epoch includes a member of the second epoch that lacks X.
 #[test]
 fn outline_loses_interrupted() {
@@ -21,8 +22,9 @@ fn outline_loses_interrupted() {
     assert!(acknowledged, "the lost write was acknowledged by a follower");
 }
 
-/// The same write is lost even with early promises, a frozen basis and unique op ids, so the handling of
-/// interrupted items is the cause.
+/// Checks that the published outline loses an acknowledged write even with early promises, a fixed initial
+/// log and unique op ids. The cause is therefore its handling of *interrupted* items, which only part of a
+/// new leader's quorum has.
 #[test]
 fn interrupted_items_are_the_cause() {
     let rules = Rules { adopt_interrupted: false, ..Rules::FULL };

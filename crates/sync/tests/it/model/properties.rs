@@ -92,7 +92,7 @@ fn one_item(state: &State) -> bool {
     given.iter().enumerate().all(|(at, id)| !given[..at].contains(id))
 }
 
-/// In a state without successors, the last nominated manager is the leader. Messages stay deliverable and the
+/// In a state without successors, the last nominated member is the leader. Messages stay deliverable and the
 /// state graph has no cycles, so this is liveness under fair delivery.
 fn leads_in_the_end(model: &Sync, state: &State) -> bool {
     let manager = &state.members[state.manager(state.nominated)];

@@ -3,23 +3,28 @@
 /// The rules of the protocol. Each field enables one rule if it is `true`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
-    /// Adoption includes the whole basis, with the interrupted items. In the outline it includes only the
-    /// completed items, and the others follow later.
+    /// A member adopts a new epoch's whole initial log, including the items that only some of the reporting
+    /// replicas had (interrupted). In the published outline of the algorithm it adopts only the items that
+    /// all had (completed), and the others follow later.
     pub(crate) adopt_interrupted: bool,
-    /// The promise is durable before the member replies to the gather. In the outline it is saved after
-    /// synchronising.
+    /// A member's promise is durable before it reports its log tail to the leader-elect. In the published
+    /// outline of the algorithm, the promise is saved after the logs are synchronised.
     pub(crate) promise_before_answer: bool,
-    /// An op id consists of epoch and serial and is never reused. In the outline it is only the serial.
+    /// An op id consists of epoch and serial and is never reused. In the published outline it is only the
+    /// serial.
     pub(crate) unique_op_ids: bool,
-    /// The basis is frozen before the first adoption. The outline has a *dynamic sync quorum* instead.
+    /// A new epoch's initial log is fixed before the first member adopts it. The published outline of the
+    /// algorithm instead recomputes it as replies arrive (*dynamic sync quorum*).
     pub(crate) frozen_basis: bool,
-    /// A manager that restarted needs a fresh epoch.
+    /// A leader-elect that restarted needs a fresh epoch.
     pub(crate) fresh_epoch_after_restart: bool,
-    /// The basis is the union of only the tails from the highest epoch.
+    /// A new epoch's initial log is the union of the log tails of only those members that are in the highest
+    /// epoch.
     pub(crate) highest_epoch_only: bool,
     /// An applied index stays within the member's own gap-free prefix.
     pub(crate) checkpoint_within_prefix: bool,
-    /// A commit index is accepted only if both `pre_epoch` and `epoch` equal its epoch.
+    /// A member accepts a commit index only if it has both promised (`pre_epoch`) and adopted (`epoch`) the
+    /// epoch of that commit index.
     pub(crate) commit_index_of_own_epoch: bool,
     /// An item is stored only by a member that has adopted its epoch.
     pub(crate) store_after_adoption: bool,
@@ -27,11 +32,13 @@ pub(crate) struct Rules {
     pub(crate) commit_on_majority: bool,
     /// A leader that promises a higher epoch stops leading immediately.
     pub(crate) promise_stops_leader: bool,
-    /// An adoption does not retract items that are confirmed as committed.
+    /// A member that enters a new epoch does not roll back log items that are confirmed as committed.
     pub(crate) retract_spares_final: bool,
-    /// An item commits only after its dependencies, and a basis skips the items that depend on skipped items.
+    /// An item commits only after its dependencies, and a new epoch's initial log omits the items that depend
+    /// on omitted items.
     pub(crate) reads_bind: bool,
-    /// Promises and adoptions become durable only after all earlier records.
+    /// A promise to follow an epoch, and the record that enters an epoch, become durable only after all
+    /// earlier records.
     pub(crate) promise_is_barrier: bool,
     /// An acknowledgement is sent only when the record is durable.
     pub(crate) acknowledge_durable: bool,
@@ -39,7 +46,7 @@ pub(crate) struct Rules {
     pub(crate) acknowledge_rechecked: bool,
     /// A member that lost its disk counts in no majority.
     pub(crate) wiped_is_new: bool,
-    /// A read counts only the replies to a round that started after it arrived.
+    /// A read counts only the replies to a leadership confirmation round that started after the read arrived.
     pub(crate) numbered_rounds: bool,
 }
 
@@ -66,9 +73,9 @@ impl Rules {
         numbered_rounds: true,
     };
 
-    /// The published outline in its most favourable reading: a member saves `pre_epoch` and `epoch`
-    /// atomically with the data, each epoch has only one manager, and its basis is computed once. Everything
-    /// that the outline does not specify is as in [`Rules::FULL`].
+    /// The published outline of the algorithm in its most favourable reading: a member saves its promised and
+    /// current epochs atomically with the data, each epoch has only one leader-elect, and its initial log is
+    /// computed once. Everything that the outline does not specify is as in [`Rules::FULL`].
     pub(crate) const OUTLINE: Self =
         Self { adopt_interrupted: false, promise_before_answer: false, unique_op_ids: false, ..Self::FULL };
 }
@@ -82,8 +89,8 @@ pub(crate) struct Bounds {
     pub(crate) writes: u8,
     /// The maximum number of writes in all epochs together.
     pub(crate) items: usize,
-    /// Whether a nomination must wait until the previous manager has become leader. This suffices for some
-    /// counterexamples and makes the search much smaller.
+    /// Whether a new leader may be nominated only after the previous nominee has become leader. This suffices
+    /// for some counterexamples and makes the search much smaller.
     pub(crate) in_turn: bool,
     /// The maximum number of crashes. Only a member with volatile state to lose can crash.
     pub(crate) crashes: u8,

@@ -4,7 +4,7 @@
 //! items are bit sets of slots. Op ids are stored separately from slots, because the outline assigns the same
 //! op id to different items.
 
-/// A bit set of slots.
+/// A set of log items, as a bit mask in which each possible write of the model has a fixed bit (its slot).
 pub(crate) type Items = u8;
 /// A bit set of members.
 pub(crate) type Members = u8;
@@ -16,7 +16,8 @@ pub(crate) type OpId = u8;
 pub(crate) const MEMBERS: usize = 3;
 /// The size of a majority.
 pub(crate) const MAJORITY: u32 = 2;
-/// The total number of slots, which bounds `epochs · writes`.
+/// The maximum number of log items in the model. Each possible write has a fixed index (its slot), so this
+/// bounds `epochs · writes`.
 pub(crate) const SLOTS: usize = 8;
 /// The maximum number of serials in an epoch, plus one.
 pub(crate) const SERIALS: u8 = 16;
@@ -35,7 +36,7 @@ pub(crate) enum Message {
     RoundAnswer { epoch: u8, number: u8, from: u8 },
 }
 
-/// A member's reply to a gather.
+/// A member's report of its log to a leader-elect.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Answer {
     pub(crate) stands: u8,
@@ -67,7 +68,8 @@ impl Role {
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
 pub(crate) struct Leadership {
     pub(crate) epoch: u8,
-    /// The items that this leader must commit: its own and, in the outline, the interrupted ones.
+    /// The items that this leader must commit: its own and, in the published outline of the algorithm, those
+    /// that it inherited from only part of its quorum (interrupted items).
     pub(crate) open: Items,
     pub(crate) acknowledged: [Members; SLOTS],
     pub(crate) committed: Items,
@@ -75,23 +77,25 @@ pub(crate) struct Leadership {
     pub(crate) proposed: u8,
 }
 
-/// One member.
+/// The durable and volatile state of one replica in the model.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
 pub(crate) struct Member {
-    // Durable.
+    // The durable state, which survives a crash.
     pub(crate) pre_epoch: u8,
     pub(crate) epoch: u8,
     pub(crate) basis_end: OpId,
     pub(crate) applied: OpId,
     pub(crate) tail: Items,
     pub(crate) tree: Items,
-    // Volatile.
+    // The volatile state, which a crash discards.
     pub(crate) role: Role,
-    /// The committed items that were copied into the tree for an adoption, with that adoption's epoch.
+    /// The committed items that were copied into the tree in preparation for entering a new epoch, together
+    /// with that epoch.
     pub(crate) landed: Option<(u8, Items)>,
-    /// A record that is not durable yet, as `(epoch, slot)`.
+    /// A log item that was submitted to the disk and is not durable yet, as its epoch and its index among the
+    /// model's writes.
     pub(crate) queued: Option<(u8, u8)>,
-    // Injected failures.
+    // The failures injected into this member: a lost disk, and permanent failure.
     pub(crate) wiped: bool,
     pub(crate) dead: bool,
 }
@@ -112,7 +116,7 @@ impl Member {
     };
 }
 
-/// A read that waits for a majority to reply to its round.
+/// A read that waits for a majority to confirm its member's leadership.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
 pub(crate) struct Read {
     pub(crate) member: u8,
@@ -126,10 +130,10 @@ pub(crate) struct Read {
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
 pub(crate) struct Ghost {
     /// The items that some leader treated as committed, by acknowledging them to a client or by including
-    /// them in its basis.
+    /// them in its epoch's initial log.
     pub(crate) committed: Items,
-    /// The items that a leader's basis permanently excluded, and whose clients were told that they are
-    /// cancelled.
+    /// The items that a leader permanently excluded from its epoch's initial log, and whose clients were told
+    /// that they are cancelled.
     pub(crate) cancelled: Items,
     /// The bit set of the epochs that had a leader. `led_twice` is set if an epoch got a leader twice.
     pub(crate) led: u8,
@@ -143,14 +147,14 @@ pub(crate) struct State {
     pub(crate) members: [Member; MEMBERS],
     /// The messages in the network, sorted and without duplicates.
     pub(crate) network: Vec<Message>,
-    /// The manager of each epoch, indexed by epoch from 1.
+    /// The member nominated to lead each epoch, indexed by epoch from 1.
     pub(crate) managers: [u8; SLOTS + 1],
     /// The last epoch issued.
     pub(crate) nominated: u8,
-    /// The members from this index on are still interchangeable. The symmetry reduction numbers members in
-    /// the order of their first action.
+    /// The index of the first member that has not acted yet. The members from there on are interchangeable,
+    /// because the symmetry reduction numbers members in the order of their first action.
     pub(crate) named: u8,
-    /// The number of slots in each epoch, which bounds its writes.
+    /// The maximum number of writes in each epoch.
     pub(crate) writes: u8,
     pub(crate) op_ids: [OpId; SLOTS],
     pub(crate) reads_of: [Items; SLOTS],
@@ -198,7 +202,7 @@ impl State {
         usize::from(self.managers[usize::from(epoch)])
     }
 
-    /// Returns the slots in `items` whose op id satisfies `keep`.
+    /// Returns the subset of the log items in `items` whose op id satisfies `keep`.
     pub(crate) fn where_id(&self, items: Items, keep: impl Fn(OpId) -> bool) -> Items {
         slots(items).filter(|slot| keep(self.op_ids[*slot])).fold(0, |set, slot| set | bit(slot))
     }
@@ -208,7 +212,7 @@ impl State {
         self.remove(into, items & !into) | items
     }
 
-    /// Removes the values under the op ids of `items`.
+    /// Returns the set `from` without the log items that share an op id with one in `items`.
     pub(crate) fn remove(&self, from: Items, items: Items) -> Items {
         self.where_id(from, |id| !slots(items).any(|slot| self.op_ids[slot] == id))
     }

@@ -12,9 +12,10 @@ pub(crate) enum Action {
     Nominate(usize),
     /// The network delivers a message, possibly as a duplicate.
     Deliver(Message, usize),
-    /// The manager computes its basis from the replies that it has.
+    /// The leader-elect computes its epoch's initial log from the replies that it has.
     MakeBasis(usize),
-    /// The committed data below the basis is copied from one member's tree to another's.
+    /// The committed data that precedes a new epoch's initial items is copied from one member's tree to
+    /// another's.
     Land { to: usize, from: usize },
     /// The leader proposes a write.
     Propose(usize),
@@ -24,9 +25,9 @@ pub(crate) enum Action {
     Read(usize),
     /// The process crashes and restarts with its durable state.
     Crash(usize),
-    /// A manager that crashed resumes its epoch, which the full rules forbid.
+    /// A leader-elect that crashed resumes its epoch, which is possible only with a protocol rule disabled.
     Resume(usize),
-    /// The disk is lost.
+    /// The member loses its disk, and with it all of its durable state.
     Wipe(usize),
     /// The member fails permanently.
     Die(usize),
@@ -40,12 +41,13 @@ pub(crate) struct Sync {
 }
 
 impl Sync {
-    /// Returns the slot of a write in an epoch.
+    /// Returns the fixed index (slot) that identifies write number `write` of an epoch in the model's bit
+    /// sets.
     pub(crate) fn slot(&self, epoch: u8, write: u8) -> usize {
         usize::from((epoch - 1) * self.bounds.writes + write)
     }
 
-    /// Returns the slots of all epochs below `epoch`.
+    /// Returns the bit set of all possible writes in the epochs below `epoch`.
     pub(crate) fn slots_below(&self, epoch: u8) -> u8 {
         ((1_u16 << self.slot(epoch, 0)) - 1) as u8
     }
@@ -174,7 +176,7 @@ impl Sync {
         state.network = network;
     }
 
-    /// Returns whether the manager of `epoch` may start gathering in it again.
+    /// Returns whether the leader-elect of `epoch` may start collecting promises for that epoch again.
     fn may_resume(&self, state: &State, epoch: u8) -> bool {
         let manager = &state.members[state.manager(epoch)];
         let resumes = state.crashes < self.bounds.crashes || manager.role == Role::Follower;

@@ -7,8 +7,9 @@ use super::search::violation;
 /// The safety properties, whose violation means lost data or conflicting histories.
 const SAFETY: &[&str] = &[COMMITTED, ONE_LEADER, PREFIX, CANCELLED, READS_KEPT];
 
-/// If the op id is only the serial, a new epoch reuses the id of a dropped item. A member that receives
-/// committed data before it retracts its own tail then erases the committed item with that id.
+/// If an op id is only a serial number without the epoch, a new epoch reuses the id of a dropped log item. A
+/// member that receives committed data before it rolls back its own uncommitted items then erases the
+/// committed item with that id.
 #[test]
 fn op_id_reuse_catchup_then_retract() {
     let rules = Rules { unique_op_ids: false, ..Rules::FULL };
@@ -93,7 +94,7 @@ fn promise_saved_after_answer() {
 }
 
 #[test]
-fn leader_goes_on_after_promise() {
+fn leader_continues_after_promise() {
     let rules = Rules { promise_stops_leader: false, ..Rules::FULL };
     violation("leader goes on after a higher promise", rules, Bounds::new(2, 1), SAFETY);
 }
@@ -111,7 +112,7 @@ fn retract_takes_final_data() {
 }
 
 #[test]
-fn answer_rests_on_cancelled_read() {
+fn answer_depends_on_cancelled_read() {
     let rules = Rules { reads_bind: false, ..Rules::FULL };
     violation("reads do not bind", rules, Bounds::new(2, 2), &[READS_KEPT]);
 }

@@ -1,15 +1,15 @@
-//! Counterexamples for epoch changes: promises, the basis and adoption.
+//! Counterexamples for leader changes: promises, computing the new epoch's initial log, and adopting it.
 
 use kvorum_sync::{
     Config, Digest, Durable, Gather, Input, Membership, Message, OpId, Outcome, Promise, Promised,
     ReplicaState, RoleName, Rule,
 };
 
-use super::bites;
+use super::assert_rule_is_needed;
 use crate::group::{Group, config, epoch, item, op, store};
 
-/// Item X is on A and B and is acknowledged. A stops, and C becomes manager with B, so X is interrupted. Then
-/// B stops and A returns. Returns whether X survives.
+/// Item X is on A and B and is acknowledged. A stops, and C takes over with B as its quorum, so only part of
+/// that quorum has X. Then B stops and A returns. Returns whether X survives.
 fn interrupted_write_survives(config: &Config) -> bool {
     let mut group = Group::led(config);
     group.cut_off(3);
@@ -32,14 +32,14 @@ fn interrupted_write_survives(config: &Config) -> bool {
 
 #[test]
 fn outline_loses_interrupted() {
-    bites(Rule::AdoptInterrupted, interrupted_write_survives);
+    assert_rule_is_needed(Rule::AdoptInterrupted, interrupted_write_survives);
 }
 
 #[test]
 fn op_id_reuse_catchup_then_retract() {
     // A member is cut off while it holds an item that is committed elsewhere. It fetches the committed data
-    // first and adopts afterwards.
-    bites(Rule::KeepConfirmed, |config| {
+    // first and adopts the new epoch afterwards, which must not roll back that item.
+    assert_rule_is_needed(Rule::KeepConfirmed, |config| {
         let mut group = Group::led(config);
         group.cut.insert((store(1), store(3)));
         let first = group.propose(1, &[]).unwrap();
@@ -75,10 +75,10 @@ fn op_id_reuse_catchup_then_retract() {
 
 #[test]
 fn basis_remade_in_same_epoch() {
-    bites(Rule::FrozenBasis, |config| {
+    assert_rule_is_needed(Rule::FrozenBasis, |config| {
         let mut group = Group::led(config);
-        // Only member 1 has the item. Its reply arrives after the basis from the other two members was
-        // adopted by one of them.
+        // Only member 1 has the item. Its log tail arrives after the new epoch's initial log was computed
+        // from the other two members, and one of them has adopted that log.
         group.cut_off(1);
         let lonely = group.propose(1, &[]).unwrap();
         group.run();
@@ -102,21 +102,21 @@ fn basis_remade_in_same_epoch() {
 
 #[test]
 fn manager_restart_same_epoch() {
-    bites(Rule::FreshEpochAfterRestart, |config| {
+    assert_rule_is_needed(Rule::FreshEpochAfterRestart, |config| {
         let mut group = Group::led(config);
         group.cut_off(1);
         group.nominate(1, 2, &[1, 2, 3]);
         group.crash(1);
         group.start(1);
-        group.told(1);
+        group.reported(1);
         group.nominate(1, 2, &[1, 2, 3]);
-        group.role(1) != RoleName::Manager && group.told(1) == ["ask StaleEpoch above e2"]
+        group.role(1) != RoleName::Manager && group.reported(1) == ["ask StaleEpoch above e2"]
     });
 }
 
 #[test]
-fn repeated_gather_is_answered_to_the_same_triple_only() {
-    bites(Rule::PromiseTriple, |config| {
+fn a_repeated_gather_is_answered_only_for_the_same_promise() {
+    assert_rule_is_needed(Rule::PromiseTriple, |config| {
         let mut group = Group::led(config);
         group.nominate(2, 2, &[1, 2, 3]);
         group.run();
@@ -130,7 +130,7 @@ fn repeated_gather_is_answered_to_the_same_triple_only() {
 
 #[test]
 fn stale_epoch_takes_commit_index() {
-    bites(Rule::CommitIndexNeedsEpoch, |config| {
+    assert_rule_is_needed(Rule::CommitIndexNeedsEpoch, |config| {
         let mut group = Group::led(config);
         // Only the third member holds the item, and it promised an epoch in which the item is
         // cancelled.
@@ -155,9 +155,9 @@ fn stale_epoch_takes_commit_index() {
 
 #[test]
 fn promise_overtakes_queued_write() {
-    // Member 3 has the record of an item queued. Its reply to a gather must wait for that record and include
-    // the item.
-    bites(Rule::PromiseBehindWrites, |config| {
+    // Member 3 has the record of an item queued for its disk. When a leader-elect asks for its log tail, the
+    // reply must wait for that record and include the item.
+    assert_rule_is_needed(Rule::PromiseAfterWrites, |config| {
         let mut group = Group::led(config);
         group.cut.insert((store(1), store(2)));
         group.member(3).syncs = false;
@@ -175,7 +175,7 @@ fn promise_overtakes_queued_write() {
 
 #[test]
 fn item_stored_before_adoption() {
-    bites(Rule::StoreNeedsAdoption, |config| {
+    assert_rule_is_needed(Rule::StoreNeedsAdoption, |config| {
         let mut group = Group::led(config);
         let gather = Gather {
             promise: Promise { epoch: epoch(2), manager: store(2), nonce: 1 },
@@ -190,7 +190,7 @@ fn item_stored_before_adoption() {
 }
 
 #[test]
-fn a_retracted_item_is_told_as_cancelled_and_a_kept_one_as_kept() {
+fn a_deposed_leader_reports_retracted_items_as_cancelled_and_others_as_kept() {
     let mut group = Group::led(&config());
     group.cut.insert((store(1), store(2)));
     group.cut.insert((store(3), store(1)));

@@ -11,7 +11,7 @@ use kvorum_sync::{Config, Rule};
 use crate::group::{config, without};
 
 /// Asserts that a scenario passes with `rule` enabled and fails with it disabled.
-fn bites(rule: Rule, holds: impl Fn(&Config) -> bool) {
+fn assert_rule_is_needed(rule: Rule, holds: impl Fn(&Config) -> bool) {
     assert!(holds(&config()), "the sound core fails");
     assert!(!holds(&without(rule)), "{rule:?} switched off is not noticed");
 }

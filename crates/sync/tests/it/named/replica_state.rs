@@ -2,13 +2,13 @@
 
 use kvorum_sync::{Durable, Members, OpId, Register, ReplicaState, Rule};
 
-use super::bites;
+use super::assert_rule_is_needed;
 use crate::group::{Group, config, epoch, store};
 
 #[test]
 fn wiped_disk_same_id_votes() {
     // Item X is on A and B. B's disk is wiped, and B returns under its old id, marked as rebuilding.
-    bites(Rule::RebuildingCountsNot, |config| {
+    assert_rule_is_needed(Rule::RebuildingDoesNotCount, |config| {
         let mut group = Group::led(config);
         group.cut_off(3);
         group.propose(1, &[]).unwrap();
@@ -22,13 +22,14 @@ fn wiped_disk_same_id_votes() {
         group.start(2);
         group.nominate(3, 2, &[1, 2, 3]);
         group.settle();
-        // No replica may become leader without the member that has X.
+        // Member 3 must not become leader while the only member that still has the acknowledged write is
+        // unavailable.
         !group.leads(3)
     });
 }
 
 #[test]
-fn a_wiped_disk_under_a_new_number_counts_in_no_majority() {
+fn a_wiped_disk_with_a_new_id_counts_in_no_majority() {
     let mut group = Group::led(&config());
     group.cut_off(3);
     group.propose(1, &[]).unwrap();
@@ -46,7 +47,7 @@ fn a_wiped_disk_under_a_new_number_counts_in_no_majority() {
 fn power_cycle_in_written() {
     // In a weaker durability class, a power failure truncates member 2's log, which loses an acknowledged
     // item.
-    bites(Rule::CutLogRebuilds, |config| {
+    assert_rule_is_needed(Rule::CutLogRebuilds, |config| {
         let mut group = Group::led(config);
         group.cut_off(3);
         let written = group.propose(1, &[]).unwrap();
@@ -70,7 +71,8 @@ fn late_led_report_two_adds() {
     let (first, _) = register.nominate(epoch(0), members(&[1, 2, 3, 4])).unwrap();
     let (second, membership) = register.nominate(epoch(0), members(&[1, 2, 3, 5])).unwrap();
     assert_eq!(membership.old, members(&[1, 2, 3]), "until the last nomination leads, old stays old");
-    // The first manager's report arrives late. {1, 2, 3, 4} must not become current alongside {1, 2, 3, 5}.
+    // The report that the first nominee has become leader arrives late. Its member list {1, 2, 3, 4} must not
+    // become current alongside {1, 2, 3, 5}.
     assert!(!register.led(first));
     assert!(register.led(second));
     assert_eq!(register.current(), &members(&[1, 2, 3, 5]));

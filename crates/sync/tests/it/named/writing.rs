@@ -2,12 +2,12 @@
 
 use kvorum_sync::{Digest, Gather, Input, Membership, Message, OpId, Promise, Rule};
 
-use super::bites;
+use super::assert_rule_is_needed;
 use crate::group::{Group, epoch, item, op, store};
 
 #[test]
 fn checkpoint_over_hole() {
-    bites(Rule::AppliedStopsAtGap, |config| {
+    assert_rule_is_needed(Rule::AppliedStopsAtGap, |config| {
         let mut group = Group::led(config);
         group.cut.insert((store(1), store(3)));
         group.propose(1, &[]).unwrap();
@@ -24,14 +24,14 @@ fn checkpoint_over_hole() {
 
 #[test]
 fn commit_on_minority() {
-    bites(Rule::Majority, |config| {
+    assert_rule_is_needed(Rule::Majority, |config| {
         let mut group = Group::led(config);
         group.cut_off(1);
         let written = group.propose(1, &[]).unwrap();
         group.run();
         !group.member(1).committed.contains(&written)
     });
-    bites(Rule::OwnDurableCounts, |config| {
+    assert_rule_is_needed(Rule::OwnDurableCounts, |config| {
         let mut group = Group::led(config);
         group.member(1).syncs = false;
         group.cut.insert((store(1), store(3)));
@@ -43,7 +43,7 @@ fn commit_on_minority() {
 
 #[test]
 fn ack_before_fsync() {
-    bites(Rule::AckAfterDurable, |config| {
+    assert_rule_is_needed(Rule::AckAfterDurable, |config| {
         let mut group = Group::led(config);
         group.cut.insert((store(1), store(3)));
         group.member(2).syncs = false;
@@ -55,7 +55,7 @@ fn ack_before_fsync() {
 
 #[test]
 fn an_acknowledgement_needs_the_promise_when_the_item_is_durable() {
-    bites(Rule::AckNeedsPromise, |config| {
+    assert_rule_is_needed(Rule::AckNeedsPromise, |config| {
         let mut group = Group::led(config);
         group.cut.insert((store(1), store(3)));
         group.member(2).syncs = false;
@@ -76,7 +76,7 @@ fn an_acknowledgement_needs_the_promise_when_the_item_is_durable() {
 fn late_duplicate_after_gc() {
     // A late duplicate of a write must not resurrect a key that was deleted since and whose tombstone was
     // purged.
-    bites(Rule::NotStoredBelowApplied, |config| {
+    assert_rule_is_needed(Rule::NotStoredBelowApplied, |config| {
         let mut group = Group::led(config);
         let old = group.propose(1, &[]).unwrap();
         group.run();

@@ -1,0 +1,48 @@
+//! The cluster version, which decides what a node may store.
+//!
+//! A new release writes nothing that the previous release would refuse or drop until an operator has raised the
+//! version. So nodes can be upgraded one at a time, and each can go back until then. A node without a cluster
+//! has a version of its own and follows the same rule.
+
+use crate::error::{Error, Result};
+
+/// The version of a cluster or store that records none.
+pub const OLDEST: u16 = 3;
+
+/// The newest cluster version that this build can run. The cluster version decides what a node may store.
+pub const NEWEST: u16 = 4;
+
+/// Something that is stored in a form that earlier releases cannot read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// One replicated log for several shards, and the namespace setting `groups`.
+    ReplicaGroups,
+}
+
+impl Feature {
+    /// Returns the version that introduced the feature, and the feature's name in error messages.
+    fn describe(self) -> (u16, &'static str) {
+        match self {
+            Feature::ReplicaGroups => (4, "the setting groups"),
+        }
+    }
+
+    /// Returns whether the feature may be used at cluster version `version`.
+    pub fn is_in(self, version: u16) -> bool {
+        version >= self.describe().0
+    }
+
+    /// Checks that the feature may be used at cluster version `version`.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`], with the steps that enable the feature.
+    pub fn check(self, version: u16) -> Result<()> {
+        let (needed, name) = self.describe();
+        if self.is_in(version) {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "{name} needs cluster version {needed}, and the version is {version}: upgrade all nodes, then run `kvorum cluster upgrade --finalize`"
+        )))
+    }
+}

@@ -1,0 +1,194 @@
+//! Plans splits and merges, which give each namespace the replica groups that its setting `groups` asks for.
+//! Without that setting, a namespace that is small enough for one node becomes a single group.
+//!
+//! Groups can be merged only if they have the same members. So the others first follow the members of the
+//! first one, by the usual moves of replicas.
+
+use super::{Round, SETTLED_MICROS, SUCCESS_MICROS, ShardProgress};
+use crate::change::Change;
+use crate::map::{GroupRow, LeaderChange, NodeState, ShardId};
+use crate::placement::even_groups;
+use kvorum_catalog::ShardRange;
+use kvorum_catalog::version::Feature;
+use kvorum_sync::{Epoch, Members, StoreId};
+use std::collections::BTreeMap;
+
+/// The size up to which a namespace without the setting `groups` is merged into one group.
+const ONE_GROUP_BYTES_MAX: u64 = 16 << 30;
+
+/// How long replica groups may stay sealed (not accepting commands) for a split or merge. This is less than
+/// the time for which a command waits, so that clients see no error if the split or merge is given up.
+const SEALED_MICROS_MAX: u64 = 3_000_000;
+
+/// A split or merge: neighbouring replica groups, and the groups that are to replace them.
+pub(super) struct Regrouping<'a> {
+    old: Vec<(ShardId, &'a GroupRow)>,
+    new: Vec<ShardRange>,
+}
+
+impl Regrouping<'_> {
+    fn epochs(&self) -> Vec<(ShardId, Epoch)> {
+        self.old.iter().map(|(shard, row)| (*shard, row.register.epoch())).collect()
+    }
+}
+
+impl<'a> Round<'a> {
+    /// Plans the next step of every split and merge, and notes the members that each of their groups needs.
+    pub(super) fn plan_regroupings(&mut self, progress: &BTreeMap<ShardId, ShardProgress>) {
+        if !Feature::ReplicaGroups.is_in(self.map.cluster_version()) {
+            return;
+        }
+        let mut stay_sealed: Vec<ShardId> = Vec::new();
+        for regrouping in self.regroupings() {
+            let Some(&(first, row)) = regrouping.old.first() else { continue };
+            let Some(watched) = progress.get(&first) else { continue };
+            if self.is_complete(first, row) {
+                let shards = regrouping.old.iter().map(|(shard, _)| (*shard, row.members().clone()));
+                self.wanted_members.extend(shards);
+            }
+            let is_sealed = row.sealed_in.is_some()
+                && regrouping.old.iter().all(|(_, other)| other.sealed_in == row.sealed_in);
+            let is_late =
+                watched.sealed.is_some_and(|at| self.view.now.saturating_sub(at) >= SEALED_MICROS_MAX);
+            let is_final = is_sealed && self.is_final(&regrouping);
+            if is_final || self.map.is_standalone() && regrouping.old.iter().all(|(_, row)| row.is_led()) {
+                self.changes
+                    .push(Change::Regroup { groups: regrouping.epochs(), into: self.leaders(&regrouping) });
+            } else if !is_sealed && self.may_seal(&regrouping, progress) {
+                self.changes.push(Change::Seal { groups: regrouping.epochs() });
+            }
+            if is_final
+                || is_sealed && !is_late && row.members().as_slice().iter().all(|store| self.is_here(*store))
+            {
+                stay_sealed.extend(regrouping.old.iter().map(|(shard, _)| *shard));
+            }
+        }
+        let sealed = self.map.groups.iter().filter(|(_, row)| row.sealed_in.is_some());
+        let given_up = sealed.map(|(shard, _)| *shard).filter(|shard| !stay_sealed.contains(shard));
+        self.changes.extend(given_up.map(|shard| Change::Unseal { shard }));
+    }
+
+    /// Returns the splits and merges that would give each namespace the replica groups that it should have.
+    /// Each involves as few groups as possible, because those groups stop serving while it runs.
+    fn regroupings(&self) -> Vec<Regrouping<'a>> {
+        let mut all = Vec::new();
+        for (&id, namespace) in self.map.namespaces.iter().filter(|(_, row)| row.active && !row.dropped) {
+            let (mut present, shards) = (self.map.groups_of(id).peekable(), namespace.settings.shards);
+            let has_several = present.peek().is_some_and(|(first, _)| first.count < shards);
+            let automatic = || (has_several && self.fits_one_group(id, shards)).then_some(1);
+            let Some(groups) = namespace.settings.groups.or_else(automatic) else { continue };
+            let mut next = Regrouping { old: Vec::new(), new: Vec::new() };
+            let mut old_end = 0;
+            for wanted in even_groups(id, shards, groups) {
+                next.new.push(wanted);
+                while let Some((range, row)) = present.next_if(|(range, _)| range.first.index < wanted.end())
+                {
+                    next.old.push((range.first, row));
+                    old_end = range.end();
+                }
+                if old_end == wanted.end() {
+                    let done = std::mem::replace(&mut next, Regrouping { old: Vec::new(), new: Vec::new() });
+                    all.extend(Some(done).filter(|done| done.old.len() > 1 || done.new.len() > 1));
+                }
+            }
+        }
+        all
+    }
+
+    /// Returns whether a namespace is known to be small enough for one group. The nodes report its size, so all
+    /// of them must have been running for a while.
+    fn fits_one_group(&self, namespace: u16, shards: u16) -> bool {
+        let has_reported = |(store, _): &(StoreId, String)| {
+            self.view
+                .alive
+                .get(store)
+                .is_some_and(|since| self.view.now.saturating_sub(*since) >= SETTLED_MICROS)
+        };
+        let mut sizes = self.view.replicas.values().flat_map(|report| &report.shard_bytes);
+        let is_large = sizes
+            .any(|(id, mean)| *id == namespace && mean.saturating_mul(shards.into()) > ONE_GROUP_BYTES_MAX);
+        self.map.is_standalone() || !is_large && self.map.addresses().iter().all(has_reported)
+    }
+
+    /// Returns whether a group has a leader and all the members that it should have, and each of them is
+    /// running, up to date and staying in the cluster.
+    fn is_complete(&self, shard: ShardId, row: &GroupRow) -> bool {
+        let is_fit = |store: &StoreId| {
+            self.view.is_alive(*store)
+                && matches!(self.map.state(*store), NodeState::Up | NodeState::Draining)
+                && self.view.is_sound(shard, *store)
+                && !self.view.is_receiving(shard, *store)
+                && !self.view.halted.contains(store)
+        };
+        let members = row.members().as_slice();
+        row.is_led()
+            && row.learners.as_slice().is_empty()
+            && members.len() == self.map.wanted(shard.namespace)
+            && members.iter().all(is_fit)
+    }
+
+    fn may_seal(&self, regrouping: &Regrouping<'_>, progress: &BTreeMap<ShardId, ShardProgress>) -> bool {
+        let since = |at: u64| self.view.now.saturating_sub(at);
+        let is_calm = |watched: &ShardProgress| {
+            // A split or merge blocks the clients of its groups. After an abandoned attempt, wait a long time
+            // before blocking them again.
+            watched.led.is_some_and(|led| since(led) >= SUCCESS_MICROS)
+                && watched.unsealed.is_none_or(|at| since(at) >= SETTLED_MICROS)
+        };
+        regrouping.old.iter().all(|(shard, row)| {
+            row.sealed_in.is_none()
+                && self.wanted_members.get(shard) == Some(row.members())
+                && self.is_complete(*shard, row)
+                && !row.members().as_slice().iter().any(|store| self.view.has_broken_link(*store))
+                && progress.get(shard).is_some_and(is_calm)
+        })
+    }
+
+    /// Returns whether every member has applied the whole log of every group that is sealed (has stopped
+    /// accepting commands) for this split or merge. A report counts only for an epoch that has had a leader,
+    /// because another epoch might yet commit more writes.
+    fn is_final(&self, regrouping: &Regrouping<'_>) -> bool {
+        regrouping.old.iter().all(|(shard, row)| {
+            let reported = |store: &StoreId| self.view.sealed.get(shard)?.get(store).copied();
+            let has_all = |store: &StoreId| {
+                reported(store) == Some(row.register.epoch()) && self.view.is_sound(*shard, *store)
+            };
+            row.is_led() && row.members().as_slice().iter().all(has_all)
+        })
+    }
+
+    /// Returns the size and the first leader of each new group. The members take turns, beginning with the
+    /// present leader of the first shard, which Sentinel clients are connected to.
+    fn leaders(&self, regrouping: &Regrouping<'_>) -> Vec<(u16, StoreId)> {
+        let Some((_, row)) = regrouping.old.first() else { return Vec::new() };
+        let Some((_, leader)) = row.manager() else { return Vec::new() };
+        let others =
+            row.members().as_slice().iter().copied().filter(|store| *store != leader && self.is_up(*store));
+        let turns = std::iter::once(leader).chain(others).cycle();
+        regrouping.new.iter().map(|shards| shards.count).zip(turns).collect()
+    }
+
+    /// Returns a nomination that moves the leader of a group to a member that it keeps when it is merged, if the
+    /// present leader has to leave the group.
+    pub(super) fn leader_for_merge(
+        &mut self,
+        shard: ShardId,
+        row: &GroupRow,
+        manager: StoreId,
+    ) -> Option<Change> {
+        let wanted: &Members = self.wanted_members.get(&shard).filter(|wanted| !wanted.contains(manager))?;
+        let can_lead = |store: &StoreId| {
+            wanted.contains(*store)
+                && self.view.is_sound(shard, *store)
+                && !self.view.is_receiving(shard, *store)
+        };
+        let next = row
+            .members()
+            .as_slice()
+            .iter()
+            .copied()
+            .find(can_lead)
+            .filter(|_| row.learners.as_slice().is_empty())?;
+        Some(self.nominate(shard, row, Epoch::ZERO, next, row.members().clone(), LeaderChange::Transfer))
+    }
+}

@@ -1,0 +1,104 @@
+//! Applies the changes that split and merge replica groups.
+//!
+//! ```text
+//! Seal ──► every member reports that it has applied the whole log ──► Regroup
+//!   └────► a member is missing ─────────────────────────────────────► Unseal
+//! ```
+//!
+//! No node changes its data before `Regroup` is in the map, so giving up is always safe.
+
+use crate::apply::{Answer, refuse};
+use crate::change::{Applied, Refused};
+use crate::map::{GroupRow, Map, Nomination, Origin, ShardId};
+use kvorum_sync::{Epoch, Members, StoreId};
+
+impl Map {
+    /// Returns whether the cluster has never had a second node. Its node then writes without replicas, so its
+    /// groups can be split or merged without first being sealed (stopped from accepting commands).
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.nodes.len() == 1
+    }
+
+    /// Returns the rows of `groups`, if they are neighbours, are still in the given epochs, and have a leader,
+    /// the same members and no learners.
+    fn steady_rows(&self, groups: &[(ShardId, Epoch)]) -> Option<Vec<&GroupRow>> {
+        let (mut rows, mut next) = (Vec::<&GroupRow>::new(), groups.first()?.0);
+        for (shard, epoch) in groups {
+            let row = self.groups.get(shard).filter(|row| row.register.epoch() == *epoch && row.is_led())?;
+            let is_alike = rows.first().is_none_or(|first| first.members() == row.members());
+            if *shard != next || !is_alike || !row.learners.as_slice().is_empty() {
+                return None;
+            }
+            next.index = row.range(*shard).end();
+            rows.push(row);
+        }
+        Some(rows)
+    }
+
+    /// Returns an epoch that no group in `rows` and none of their members' stores has exceeded.
+    fn highest_epoch(&self, rows: &[&GroupRow]) -> Epoch {
+        let members = rows.iter().flat_map(|row| row.members().as_slice());
+        let of_stores = members.filter_map(|store| self.nodes.get(store)).map(|node| node.info.epoch);
+        rows.iter().map(|row| row.register.epoch()).chain(of_stores).max().unwrap_or_default()
+    }
+
+    pub(crate) fn seal(&mut self, groups: &[(ShardId, Epoch)]) -> Answer {
+        let Some(rows) = self.steady_rows(groups) else { return Ok(Applied::Outdated) };
+        let above = self.highest_epoch(&rows);
+        // Check that a next epoch exists before changing any group, so that either all groups get a new epoch
+        // or none does.
+        let sealed_in = after(above)?;
+        let leaders: Vec<(StoreId, Members)> =
+            rows.iter().filter_map(|row| Some((row.manager()?.1, row.members().clone()))).collect();
+        for (&(shard, last), (manager, members)) in groups.iter().zip(leaders) {
+            self.nominate(shard, last, above, manager, &members)?;
+            self.groups.entry(shard).and_modify(|row| row.sealed_in = Some(sealed_in));
+        }
+        Ok(Applied::Done)
+    }
+
+    pub(crate) fn unseal(&mut self, shard: ShardId) -> Applied {
+        let was_sealed = self.groups.get_mut(&shard).and_then(|row| row.sealed_in.take()).is_some();
+        if was_sealed { Applied::Done } else { Applied::Outdated }
+    }
+
+    pub(crate) fn regroup(&mut self, groups: &[(ShardId, Epoch)], into: &[(u16, StoreId)]) -> Answer {
+        let Some(rows) = self.steady_rows(groups) else { return Ok(Applied::Outdated) };
+        let (Some(first), Some(&(mut next, _))) = (rows.first(), groups.first()) else {
+            return Ok(Applied::Outdated);
+        };
+        let sealed_in = first.sealed_in.filter(|epoch| rows.iter().all(|row| row.sealed_in == Some(*epoch)));
+        let Some(sealed_in) = sealed_in.or(self.is_standalone().then_some(Epoch::ZERO)) else {
+            return Ok(Applied::Outdated);
+        };
+        let members = first.members().clone();
+        let shards: u32 = rows.iter().map(|row| u32::from(row.shards)).sum();
+        let is_valid = |(count, leader): &(u16, StoreId)| *count > 0 && members.contains(*leader);
+        if into.iter().map(|(count, _)| u32::from(*count)).sum::<u32>() != shards
+            || !into.iter().all(is_valid)
+        {
+            return refuse(
+                "the new groups must have the shards of the old ones, and a member as their leader",
+            );
+        }
+        // The new groups must begin above all epochs of the old ones. A value's version consists of an epoch
+        // and a serial number, so versions keep rising only if epochs do.
+        let origin = Origin { epoch: after(self.highest_epoch(&rows))?, sealed_in };
+        let mut successors = Vec::new();
+        for &(count, manager) in into {
+            let mut row = GroupRow { origin: Some(origin), ..GroupRow::new(count, members.clone()) };
+            let nominated = row.register.nominate(origin.epoch, members.clone());
+            let (epoch, membership) = nominated.map_err(|error| Refused(error.to_string()))?;
+            row.nomination = Some(Nomination { epoch, manager, membership, led: false });
+            successors.push((next, row));
+            next.index += count;
+        }
+        groups.iter().for_each(|(shard, _)| _ = self.groups.remove(shard));
+        self.groups.extend(successors);
+        Ok(Applied::Done)
+    }
+}
+
+fn after(epoch: Epoch) -> Result<Epoch, Refused> {
+    Epoch::new(epoch.get() + 1).ok_or_else(|| Refused(format!("epoch {} is the last one", epoch.get())))
+}

@@ -1,0 +1,138 @@
+//! Raises the cluster version when an operator finalizes an upgrade.
+//!
+//! That takes two log entries. After `Finalize`, each node records the new version in its store, which earlier
+//! releases then refuse to open. The planner proposes `Finalized` when all nodes have reported that, and only
+//! then are the new features allowed. So no new data reaches a store that an earlier release would open.
+
+use crate::change::{Applied, Change};
+use crate::detector::{DEAD_AFTER_MICROS, HEARTBEAT_EVERY_MICROS, View};
+use crate::map::Map;
+use crate::{Control, ControlError};
+use kvorum_catalog::version::{NEWEST, OLDEST};
+use kvorum_sync::StoreId;
+use serde::Serialize;
+use std::time::Duration;
+
+/// The progress of an upgrade, as one node sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Upgrade {
+    /// The cluster version, which decides the features that may be used.
+    pub version: u16,
+    /// The newest version that the reporting node can run.
+    pub newest: u16,
+    /// Whether an operator has finalized the upgrade, but some node has not recorded the new version yet.
+    pub finalizing: bool,
+    /// The nodes that have not left, sorted by name.
+    pub nodes: Vec<NodeRelease>,
+}
+
+/// The release that a node runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct NodeRelease {
+    /// The node's name.
+    pub name: String,
+    /// The newest cluster version that the node can run; `None` if the node cannot be reached.
+    pub newest: Option<u16>,
+}
+
+impl Upgrade {
+    /// Returns the reason why the upgrade cannot be finalized now, if there is one.
+    pub fn obstacle(&self) -> Option<String> {
+        self.nodes.iter().find_map(|NodeRelease { name, newest }| match newest {
+            None => Some(format!("the node `{name}` cannot be reached: start it, or remove it")),
+            Some(newest) if *newest < self.newest => {
+                Some(format!("the node `{name}` runs a release that knows version {newest} only: upgrade it"))
+            }
+            Some(_) => None,
+        })
+    }
+}
+
+impl Map {
+    /// Returns the cluster version, which decides the features that may be used.
+    pub fn cluster_version(&self) -> u16 {
+        self.finalized.max(OLDEST)
+    }
+
+    pub(crate) fn finalize(&mut self, to: u16, nodes: &[StoreId]) -> Applied {
+        let were_all_checked = self.addresses().iter().all(|(store, _)| nodes.contains(store));
+        if to <= self.finalizing.max(OLDEST) || !were_all_checked {
+            return Applied::Outdated;
+        }
+        self.finalizing = to;
+        Applied::Done
+    }
+
+    pub(crate) fn raise_version(&mut self, to: u16) -> Applied {
+        if to <= self.finalized || to > self.finalizing {
+            return Applied::Outdated;
+        }
+        self.finalized = to;
+        Applied::Done
+    }
+}
+
+/// Returns the change that completes an upgrade, once every node has recorded the new version.
+pub(crate) fn completion(map: &Map, view: &View) -> Option<Change> {
+    let to = map.finalizing;
+    let has_recorded = |(store, _): &(StoreId, String)| view.stored_versions.get(store) >= Some(&to);
+    (to > map.finalized && map.addresses().iter().all(has_recorded)).then_some(Change::Finalized { to })
+}
+
+impl Control {
+    /// Returns the cluster version and the releases of all nodes.
+    pub fn upgrade(&self) -> Upgrade {
+        self.upgrade_of(&self.map())
+    }
+
+    fn upgrade_of(&self, map: &Map) -> Upgrade {
+        // Take each node's version from its heartbeats. The cluster map would still show the higher version
+        // of a node that has been downgraded.
+        let release = |(store, _): (StoreId, String)| NodeRelease {
+            name: crate::decommission::name_of(map, store),
+            newest: self.0.detector.lock().protocol(store, self.0.now()),
+        };
+        let mut nodes: Vec<NodeRelease> = map.addresses().into_iter().map(release).collect();
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        let finalizing = map.finalizing > map.finalized;
+        Upgrade { version: map.cluster_version(), newest: NEWEST, finalizing, nodes }
+    }
+
+    /// Waits until every node has sent another heartbeat, or counts as dead. An older heartbeat may come from
+    /// a process that has since stopped, or has been replaced by an earlier release.
+    async fn await_new_heartbeats(&self, map: &Map) {
+        let begun = self.0.now();
+        let is_awaited = |(store, _): &(StoreId, String)| {
+            let now = self.0.now();
+            let silent_micros = self.0.detector.lock().liveness(*store, now).silent_micros;
+            silent_micros
+                .is_some_and(|silent| (now.saturating_sub(begun)..DEAD_AFTER_MICROS).contains(&silent))
+        };
+        while map.addresses().iter().any(is_awaited) {
+            tokio::time::sleep(Duration::from_micros(HEARTBEAT_EVERY_MICROS)).await;
+        }
+    }
+
+    /// Begins to raise the cluster version to the newest one, after which no node can go back to an earlier
+    /// release. Does nothing if that has begun already.
+    ///
+    /// # Errors
+    /// Refuses unless every node is running and supports the version.
+    pub async fn finalize(&self) -> Result<(), ControlError> {
+        let map = self.map();
+        if map.finalizing >= NEWEST {
+            return Ok(());
+        }
+        self.await_new_heartbeats(&map).await;
+        if let Some(obstacle) = self.upgrade_of(&map).obstacle() {
+            return Err(ControlError::Refused(obstacle));
+        }
+        let nodes = map.addresses().into_iter().map(|(store, _)| store).collect();
+        match self.change(Change::Finalize { to: NEWEST, nodes }).await? {
+            Applied::Outdated if self.map().finalizing < NEWEST => {
+                Err(ControlError::Refused("the cluster has changed meanwhile: try again".to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+}

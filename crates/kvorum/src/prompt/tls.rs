@@ -1,0 +1,42 @@
+//! TLS connections of `kvorum cli`.
+
+use std::io;
+use std::net::TcpStream;
+use std::sync::Arc;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
+
+/// The TLS options of a connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Tls {
+    pub(super) config: Arc<ClientConfig>,
+    /// The name to request and verify, if it is not the host of the address.
+    pub(super) server_name: Option<String>,
+}
+
+impl PartialEq for Tls {
+    fn eq(&self, other: &Tls) -> bool {
+        Arc::ptr_eq(&self.config, &other.config) && self.server_name == other.server_name
+    }
+}
+
+impl Tls {
+    /// Performs the handshake on a socket that is connected to `address`.
+    pub(super) fn connect(
+        &self,
+        address: &str,
+        mut socket: TcpStream,
+    ) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let name = ServerName::try_from(self.server_name.as_deref().unwrap_or(host).to_owned());
+        let session = ClientConnection::new(Arc::clone(&self.config), name.map_err(io::Error::other)?);
+        let mut session = session.map_err(io::Error::other)?;
+        while session.is_handshaking() {
+            session.complete_io(&mut socket).map_err(|error| match error.kind() {
+                io::ErrorKind::WouldBlock => io::Error::other("no reply to the TLS handshake"),
+                _ => io::Error::other(format!("TLS failed: {error}")),
+            })?;
+        }
+        Ok(StreamOwned::new(session, socket))
+    }
+}

@@ -1,0 +1,145 @@
+//! Streams: `XDELEX` and `XACKDEL`, which take consumer groups into account when they delete entries.
+
+use super::change::ids;
+use super::entries::Stream;
+use super::group::Group;
+use super::id::StreamId;
+use crate::args::Args;
+use crate::context::Context;
+use crate::error::{ErrorReply, Stop};
+use crate::number::at_least;
+use crate::reply::Reply;
+
+/// The treatment of an entry that consumer groups still refer to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Policy {
+    /// Delete the entry, and leave it in the groups' lists of pending entries.
+    KeepRef,
+    /// Delete the entry, also from the groups' lists of pending entries.
+    DelRef,
+    /// Delete the entry only if every group has read and acknowledged it.
+    Acked,
+}
+
+const POLICIES: [(&str, Policy); 3] =
+    [("KEEPREF", Policy::KeepRef), ("DELREF", Policy::DelRef), ("ACKED", Policy::Acked)];
+
+/// The result for one id, with its number in the reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    NotFound = -1,
+    Deleted = 1,
+    StillReferenced = 2,
+}
+
+/// Parses a policy and `IDS count id …`, in either order. Returns the ids unparsed.
+fn options<'r>(mut words: &'r [&'r [u8]]) -> Result<(Policy, &'r [&'r [u8]]), ErrorReply> {
+    let (mut policy, mut ids) = (None, None);
+    while let [word, rest @ ..] = words {
+        let named = POLICIES.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+        match (named, rest) {
+            (Some((_, named)), _) if policy.is_none() => (policy, words) = (Some(*named), rest),
+            (None, [count, rest @ ..]) if word.eq_ignore_ascii_case(b"IDS") => {
+                let count = at_least(1, count, "ERR Number of IDs must be a positive integer")?;
+                let too_few = "ERR The `numids` parameter must match the number of arguments";
+                let (listed, rest) = rest.split_at_checked(count).ok_or_else(|| ErrorReply::new(too_few))?;
+                (ids, words) = (Some(listed), rest);
+            }
+            _ => return Err(ErrorReply::syntax()),
+        }
+    }
+    Ok((policy.unwrap_or(Policy::KeepRef), ids.ok_or_else(ErrorReply::syntax)?))
+}
+
+pub(super) fn xdelex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
+    let stream = Stream::open(context, args.at(1))?;
+    let (policy, words) = options(args.from(2))?;
+    let Some(stream) = stream else { return Ok(none_found(words.len())) };
+    let mut deletion = Deletion::new(context, stream, policy)?;
+    let mut replies = Vec::with_capacity(words.len());
+    for id in ids(words)? {
+        replies.push(Reply::Integer(deletion.delete(context, id)? as i64));
+    }
+    deletion.save(context)?;
+    Ok(Reply::Array(replies))
+}
+
+pub(super) fn xackdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
+    let stream = Stream::open(context, args.at(1))?;
+    let (policy, words) = options(args.from(3))?;
+    let Some(stream) = stream else { return Ok(none_found(words.len())) };
+    let Some(mut group) = stream.group(context, args.at(2))? else { return Ok(none_found(words.len())) };
+    let mut deletion = Deletion::new(context, stream, policy)?;
+    deletion.groups.retain(|other| other.name != group.name);
+    let mut replies = Vec::with_capacity(words.len());
+    for id in ids(words)? {
+        let outcome = if !deletion.stream.acknowledge(context, &mut group, id)? {
+            Outcome::NotFound
+        } else if deletion.delete(context, id)? == Outcome::StillReferenced {
+            Outcome::StillReferenced
+        } else {
+            // A pending entry that was deleted earlier counts as deleted too.
+            Outcome::Deleted
+        };
+        replies.push(Reply::Integer(outcome as i64));
+    }
+    deletion.groups.push(group);
+    deletion.save(context)?;
+    Ok(Reply::Array(replies))
+}
+
+fn none_found(count: usize) -> Reply {
+    Reply::Array(vec![Reply::Integer(Outcome::NotFound as i64); count])
+}
+
+/// A stream from which a command deletes entries.
+struct Deletion<'r> {
+    stream: Stream<'r>,
+    policy: Policy,
+    /// The groups whose pending entries the policy checks or removes.
+    groups: Vec<Group>,
+    /// The highest id that every group has read. Only `Policy::Acked` uses it.
+    read_by_all: StreamId,
+    /// The lowest id that the command has deleted.
+    lowest_deleted: Option<StreamId>,
+}
+
+impl<'r> Deletion<'r> {
+    fn new(context: &Context<'_, 'r>, stream: Stream<'r>, policy: Policy) -> Result<Deletion<'r>, Stop> {
+        let groups = if policy == Policy::KeepRef { Vec::new() } else { stream.groups(context)? };
+        let read_by_all = groups.iter().map(|group| group.last_id).min().unwrap_or(StreamId::MAX);
+        Ok(Deletion { stream, policy, groups, read_by_all, lowest_deleted: None })
+    }
+
+    fn delete(&mut self, context: &mut Context<'_, 'r>, id: StreamId) -> Result<Outcome, Stop> {
+        if self.policy == Policy::Acked && id > self.read_by_all {
+            return Ok(Outcome::StillReferenced);
+        }
+        for group in &mut self.groups {
+            if self.policy == Policy::DelRef {
+                self.stream.acknowledge(context, group, id)?;
+            } else if self.stream.pending(context, group, id)?.is_some() {
+                return Ok(Outcome::StillReferenced);
+            }
+        }
+        if !self.stream.delete(context, id)? {
+            return Ok(Outcome::NotFound);
+        }
+        self.lowest_deleted = Some(self.lowest_deleted.map_or(id, |lowest| lowest.min(id)));
+        Ok(Outcome::Deleted)
+    }
+
+    fn save(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {
+        for group in self.groups {
+            self.stream.save_group(context, group)?;
+        }
+        if let Some(lowest) = self.lowest_deleted {
+            if lowest == self.stream.state.first_id {
+                self.stream.find_first(context)?;
+            }
+            context.record_event(self.stream.key, "xdel");
+        }
+        self.stream.save(context);
+        Ok(())
+    }
+}

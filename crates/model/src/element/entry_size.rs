@@ -1,0 +1,27 @@
+//! Lower bounds for the size of elements in a write batch. A pending entry takes several times that size in
+//! memory, so a write that cannot fit is refused before its entries are built.
+
+use super::REST;
+use super::name::{HASH_BYTES, SCORE_BYTES};
+use crate::packed::Packed;
+use crate::view::{TAG_HASH, TAG_LIST, TAG_SET};
+use crate::write_limits::WRITE_OVERHEAD_BYTES;
+
+/// The size of an entry in a write batch, without the suffix of its key and its value.
+const ENTRY_BYTES: u64 = REST as u64 + WRITE_OVERHEAD_BYTES;
+
+/// The size of a list's entry in a write batch, without the element.
+pub(super) const LIST_ENTRY_BYTES: u64 = ENTRY_BYTES + size_of::<u64>() as u64;
+
+/// Returns a lower bound for the bytes that storing a collection of type `tag` with separate entries writes.
+pub(crate) fn expanded_bytes_min(tag: u8, elements: &Packed) -> u64 {
+    let (strings, by_name) = (elements.len() as u64, ENTRY_BYTES + HASH_BYTES as u64);
+    let contents: u64 = elements.iter().map(|string| string.len() as u64).sum();
+    match tag {
+        TAG_LIST => contents + strings * LIST_ENTRY_BYTES,
+        TAG_SET => contents + strings * by_name,
+        TAG_HASH => contents + strings / 2 * by_name,
+        // A member of a sorted set has a second entry, which is ordered by score.
+        _ => contents + strings / 2 * (by_name + ENTRY_BYTES + SCORE_BYTES as u64),
+    }
+}

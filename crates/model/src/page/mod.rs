@@ -1,0 +1,78 @@
+//! Generates the manual pages "Coming from Redis" and "Commands". Each consists of a template in this
+//! directory, followed by text from the command table.
+
+use crate::spec::argument::Argument;
+use crate::spec::flags::Group;
+use crate::spec::{Available, CommandSpec};
+use crate::table::table;
+use std::fmt::Write;
+
+/// Returns the page `docs/coming-from-redis.md`.
+pub fn coming_from_redis() -> String {
+    let mut page = concat!(include_str!("coming-from-redis.txt"), "\n").to_owned();
+    let all = table().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+    let differing = all.filter(|spec| !spec.differs.is_empty());
+    for spec in differing {
+        let name = spec.name.to_ascii_uppercase().replace('|', " ");
+        line(&mut page, format_args!("- `{name}`: {}", spec.differs));
+    }
+    page
+}
+
+/// Returns the page `docs/commands.md`.
+pub fn command_reference() -> String {
+    let mut page = include_str!("commands.txt").to_owned();
+    for (group, title) in [
+        (Group::String, "Strings"),
+        (Group::Bitmap, "Bitmaps"),
+        (Group::HyperLogLog, "HyperLogLogs"),
+        (Group::Hash, "Hashes"),
+        (Group::List, "Lists"),
+        (Group::Set, "Sets"),
+        (Group::SortedSet, "Sorted sets"),
+        (Group::Stream, "Streams"),
+        (Group::Geo, "Geospatial indexes"),
+        (Group::Generic, "Keys"),
+        (Group::Transactions, "Transactions"),
+        (Group::Scripting, "Scripts"),
+        (Group::PubSub, "Publish/subscribe"),
+        (Group::Connection, "Connections"),
+        (Group::Server, "Server"),
+        (Group::Cluster, "Cluster"),
+    ] {
+        if table().iter().all(|spec| spec.group != group) {
+            continue;
+        }
+        line(
+            &mut page,
+            format_args!(
+                "\n## {title}\n\n| command | description | available namespace |\n| --- | --- | --- |"
+            ),
+        );
+        for spec in table().iter().filter(|spec| spec.group == group) {
+            if spec.subcommands.is_empty() {
+                row(&mut page, spec);
+            } else {
+                spec.subcommands.iter().for_each(|sub| row(&mut page, sub));
+            }
+        }
+    }
+    page
+}
+
+fn line(page: &mut String, text: std::fmt::Arguments<'_>) {
+    // Writing to a string cannot fail.
+    let _ = writeln!(page, "{text}");
+}
+
+fn row(page: &mut String, spec: &CommandSpec) {
+    let name = spec.name.to_ascii_uppercase().replace('|', " ");
+    let words = spec.arguments.iter().map(Argument::syntax);
+    let syntax = std::iter::once(name).chain(words).collect::<Vec<_>>().join(" ").replace('|', "\\|");
+    let available = match spec.available {
+        Available::Yes => "yes",
+        Available::No => "no",
+        Available::If(_) => "without `NX`, `XX`, `GET`, `KEEPTTL`, `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`",
+    };
+    line(page, format_args!("| `{syntax}` | {} | {available} |", spec.summary));
+}

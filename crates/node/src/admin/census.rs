@@ -1,0 +1,188 @@
+//! Counts a namespace's keys on this node, with the number and mean TTL of those that expire. Small
+//! namespaces are counted exactly; larger ones are estimated by sampling key ranges.
+
+use crate::local_store::LocalStore;
+use bytes::Bytes;
+use kvorum_catalog::Result;
+use kvorum_catalog::keys::{USER_KEYS_END, user_key};
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_engine::{Direction, Snapshot, Tree, View};
+use kvorum_model::expired_since;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// The maximum number of keys that are counted exactly.
+const COUNTED_MAX: u64 = 100_000;
+
+/// The maximum number of ranges that a namespace is split into, and the minimum entries per range.
+const PARTS_MAX: u64 = 1 << 16;
+const PART_ENTRIES_MIN: u64 = 64;
+
+/// The minimum and maximum number of key ranges that are sampled to estimate the number of keys.
+const COUNTED_PARTS_MIN: u64 = 500;
+const COUNTED_PARTS_MAX: u64 = 20_000;
+
+/// The relative standard error at which sampling stops. The estimate is rarely off by more than three times
+/// this.
+const ERROR_ENOUGH: f64 = 0.015;
+
+/// A count that took longer than `QUICK` is cached for four times its duration, up to `GOOD_FOR_MAX`, because
+/// some clients request it on every connection.
+const QUICK: Duration = Duration::from_millis(5);
+const GOOD_FOR_MAX: Duration = Duration::from_secs(10);
+
+/// Key counts of a namespace on this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Census {
+    /// The number of keys: exact up to 100,000, otherwise usually within 5 %.
+    pub keys: u64,
+    /// The number of keys with an expiry.
+    pub expires: u64,
+    /// The mean time to live of the keys with an expiry, in milliseconds.
+    pub mean_ttl_ms: u64,
+}
+
+/// A cache of the latest key counts of each namespace.
+#[derive(Default)]
+pub(crate) struct Censuses {
+    known: Mutex<Option<HashMap<u16, Census>>>,
+    /// When the cached counts expire, on the node's monotonic clock. Locked while keys are counted.
+    good_until: Mutex<Duration>,
+}
+
+/// Totals over the counted keys: their number, the number with an expiry, and the sum of their TTLs.
+#[derive(Debug, Clone, Copy, Default)]
+struct KeyCounts {
+    keys: u64,
+    expires: u64,
+    ttl_ms: u64,
+}
+
+impl Censuses {
+    /// Counts the keys of all namespaces, unless a recent count is cached or another thread is in a long
+    /// count. Blocks, for about a second if there are many keys.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub(crate) fn count(&self, local: &LocalStore) -> Result<()> {
+        let is_first = self.known.lock().is_none();
+        let turn = if is_first { Some(self.good_until.lock()) } else { self.good_until.try_lock_for(QUICK) };
+        let Some(mut good_until) = turn else { return Ok(()) };
+        let begun = local.clock.monotonic();
+        if begun < *good_until {
+            return Ok(());
+        }
+        let snapshot = local.store.snapshot();
+        let used = local
+            .namespaces
+            .all()
+            .filter(|namespace| !namespace.is_dropped() && local.trees(namespace.id).next().is_some());
+        let counted = used.map(|namespace| Ok((namespace.id.id(), census(local, namespace.id, &snapshot)?)));
+        let counted: HashMap<u16, Census> = counted.collect::<Result<_>>()?;
+        *self.known.lock() = Some(counted);
+        let ended = local.clock.monotonic();
+        let took = ended.saturating_sub(begun);
+        *good_until = if took > QUICK { ended + GOOD_FOR_MAX.min(4 * took) } else { ended };
+        Ok(())
+    }
+
+    /// Returns the latest count, or `None` if there is none yet.
+    pub(crate) fn get(&self, namespace: NamespaceId) -> Option<Census> {
+        self.known.lock().as_ref()?.get(&namespace.id()).copied()
+    }
+}
+
+fn census(local: &LocalStore, namespace: NamespaceId, snapshot: &Snapshot) -> Result<Census> {
+    let wall = local.time.now();
+    let now_ms = if namespace.mode() == Mode::Available { local.hybrid.now_ms(wall) } else { wall };
+    let trees: Vec<&Tree> = local.trees(namespace).map(|(_, tree)| tree).collect();
+    let mut all = KeyCounts::default();
+    for tree in &trees {
+        all.count(tree, (&user_key(b""), USER_KEYS_END), snapshot, now_ms)?;
+        if all.keys > COUNTED_MAX {
+            return sampled(&trees, snapshot, now_ms, local.cursors.lock().draw());
+        }
+    }
+    Ok(all.times(1.0))
+}
+
+impl KeyCounts {
+    /// Counts the keys in `from..end`, stopping once `COUNTED_MAX` is exceeded.
+    fn count(
+        &mut self,
+        tree: &Tree,
+        (from, end): (&[u8], &[u8]),
+        snapshot: &Snapshot,
+        now_ms: u64,
+    ) -> Result<()> {
+        if from >= end {
+            return Ok(());
+        }
+        for entry in tree.range(from..end, &View::newest().of(snapshot), Direction::Forward)?.keys_only() {
+            let (_, found) = entry?;
+            if expired_since(found.expires_at, now_ms).is_some() {
+                continue;
+            }
+            let ttl_ms = found.expires_at.map(|at| at.saturating_sub(now_ms));
+            self.keys += 1;
+            self.expires += u64::from(ttl_ms.is_some());
+            self.ttl_ms = self.ttl_ms.saturating_add(ttl_ms.unwrap_or(0));
+            if self.keys > COUNTED_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn times(self, factor: f64) -> Census {
+        let scaled = |count: u64| (count as f64 * factor).round() as u64;
+        Census {
+            keys: scaled(self.keys),
+            expires: scaled(self.expires),
+            mean_ttl_ms: self.ttl_ms / self.expires.max(1),
+        }
+    }
+}
+
+/// Estimates the number of keys by counting randomly chosen key ranges of the trees. Sampling stops once the
+/// relative standard error of the mean count per range is small (`ERROR_ENOUGH`).
+fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Result<Census> {
+    let entries: u64 = trees.iter().map(|tree| tree.stats().entries).sum();
+    let each = (entries / PARTS_MAX).max(PART_ENTRIES_MIN);
+    let mut parts: Vec<(usize, Bytes, Bytes)> = Vec::new();
+    for (index, tree) in trees.iter().enumerate() {
+        let mut from = Bytes::from(user_key(b""));
+        let is_between = |key: &Bytes| *key > from && **key < *USER_KEYS_END;
+        let marks: Vec<Bytes> = tree.landmarks(each)?.into_iter().filter(is_between).collect();
+        for end in marks.into_iter().chain([Bytes::from_static(USER_KEYS_END)]) {
+            parts.push((index, std::mem::replace(&mut from, end.clone()), end));
+        }
+    }
+    fastrand::Rng::with_seed(seed).shuffle(&mut parts);
+    let (mut all, mut counted, mut squares) = (KeyCounts::default(), 0, 0.0);
+    for (index, from, end) in &parts {
+        let mut part = KeyCounts::default();
+        if let Some(tree) = trees.get(*index) {
+            part.count(tree, (from, end), snapshot, now_ms)?;
+        }
+        all.keys += part.keys;
+        all.expires += part.expires;
+        all.ttl_ms = all.ttl_ms.saturating_add(part.ttl_ms);
+        squares += (part.keys as f64).powi(2);
+        counted += 1;
+        if counted >= COUNTED_PARTS_MAX
+            || (counted >= COUNTED_PARTS_MIN && error(counted, all.keys, squares) <= ERROR_ENOUGH)
+        {
+            break;
+        }
+    }
+    Ok(all.times(parts.len() as f64 / counted.max(1) as f64))
+}
+
+/// Returns the relative standard error of the mean.
+fn error(parts: u64, keys: u64, squares: f64) -> f64 {
+    let (parts, keys) = (parts as f64, keys as f64);
+    let variance = (squares / parts - (keys / parts).powi(2)).max(0.0);
+    (variance / parts).sqrt() / (keys / parts).max(f64::MIN_POSITIVE)
+}

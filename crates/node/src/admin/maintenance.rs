@@ -1,0 +1,157 @@
+//! Periodic background work of a running node.
+
+use crate::namespaces::Namespace;
+use crate::node::{Inner, Node};
+use crate::repair::{self, Scrubber};
+use bytes::Bytes;
+use kvorum_catalog::Result;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_engine::Sequence;
+
+/// The minimum time for which replicas keep overwritten versions, for reads in flight.
+const MEMBER_HISTORY_MS: u64 = 5_000;
+
+impl Node {
+    /// Sweeps all large collections that this node is responsible for and marks those that no key refers to
+    /// as garbage. Returns their number. A running node does this automatically every few minutes. Blocks.
+    ///
+    /// # Errors
+    /// The store could not be read or written.
+    pub fn sweep_orphans(&self) -> Result<u64> {
+        self.inner.orphans.whole_round(&self.inner, self.inner.cluster.get())
+    }
+
+    /// Returns the hashes with expired fields that the orphan sweep has found since the last call. `REAP`
+    /// removes these fields.
+    pub fn hashes_with_due_fields(&self) -> Vec<(NamespaceId, Bytes)> {
+        self.inner.orphans.take_with_due_fields()
+    }
+}
+
+impl Inner {
+    /// Starts the threads for periodic work. Each kind has its own, because any of them may wait for the disk
+    /// for a long time.
+    pub(crate) fn start_workers(self: &std::sync::Arc<Inner>) -> Result<()> {
+        let rounds: [(_, _, fn(&Inner)); 3] = [
+            ("upkeep", &self.upkeep, Inner::run_upkeep),
+            ("orphans", &self.sweeper, Inner::sweep),
+            ("watcher", &self.watcher, Inner::watch),
+        ];
+        for (name, worker, round) in rounds {
+            let node = std::sync::Arc::downgrade(self);
+            worker.start(name, move |_| node.upgrade().map(|inner| round(&inner)).is_some())?;
+        }
+        let (node, mut scrubber) =
+            (std::sync::Arc::downgrade(self), Scrubber::new(&self.clock, &self.settings));
+        self.scrubber.start("scrub", move |pause| {
+            // Hold only the store during a scrub, not the node, so that dropping the node still ends the
+            // scrub.
+            let store = node.upgrade().map(|inner| inner.store.clone());
+            store.map(|store| scrubber.run_if_due(&store, pause)).is_some()
+        })
+    }
+
+    /// Logs the problems that began or ended, and asks for a restart if the store has to be replaced.
+    fn watch(&self) {
+        self.problems();
+        let Some(cluster) = self.cluster.get().filter(|_| !*self.wants_restart.borrow()) else { return };
+        match repair::request_if_needed(self, cluster) {
+            Ok(false) => {}
+            Ok(true) => drop(self.wants_restart.send_replace(true)),
+            Err(error) => tracing::warn!("cannot request the replacement of the damaged store: {error}"),
+        }
+    }
+
+    /// Runs a step of the orphan sweep, which purges the elements of overwritten or expired collections, if
+    /// one is due. Failures are logged.
+    pub(crate) fn sweep(&self) {
+        if let Err(error) = self.orphans.step(self, self.cluster.get()) {
+            tracing::warn!("the orphan sweep failed: {error}");
+        }
+    }
+
+    /// Samples the replication lag and runs one round of periodic maintenance ([`upkeep`](Inner::upkeep)). A
+    /// failure is only logged.
+    pub(crate) fn run_upkeep(&self) {
+        self.note_lags();
+        if let Err(error) = self.upkeep() {
+            // Logging suffices: writers hit the same failure and report it to their clients, and upkeep is
+            // only delayed.
+            tracing::warn!("upkeep: {error}");
+        }
+    }
+
+    /// Runs one round of periodic maintenance: releases abandoned backups and paged replies, raises the bound
+    /// on hybrid timestamps and the GC watermarks, measures namespaces, and persists the clock's state.
+    pub(crate) fn upkeep(&self) -> Result<()> {
+        let now = self.time.now();
+        self.release_abandoned_backup();
+        self.open_reads.forget(self.clock.monotonic());
+        if self.hybrid.wants_raise(now) {
+            self.raise_stamp_bound()?;
+        }
+        let (synced, passed) = (self.store.synced(), self.time.passed_ms());
+        for namespace in self.namespaces.all() {
+            self.upkeep_of(namespace, synced, passed)?;
+        }
+        self.measure_namespaces()?;
+        self.persist_clock_history()?;
+        self.system.forget_history()
+    }
+
+    /// Raises the GC watermarks of a namespace. `passed` is a time that has certainly passed, in Unix
+    /// milliseconds.
+    fn upkeep_of(&self, namespace: &Namespace, synced: Sequence, passed: u64) -> Result<()> {
+        let settings = namespace.settings();
+        let strong = settings.mode == Mode::Strong;
+        // The grace period bounds how long a replica can be absent and still receive the tombstones it
+        // missed.
+        let grace = passed.saturating_sub(settings.grace_ms);
+        let uptime_ms = self.time.boot_ms();
+        let kept_since = uptime_ms.saturating_sub(settings.history_ms);
+        let guard = self.standalone();
+        let by_itself = guard.as_ref().is_some_and(|guard| guard.covers(namespace));
+        for (id, shard) in namespace.shards() {
+            let Some(tree) = shard.tree.get() else { continue };
+            if !by_itself && strong {
+                self.upkeep_of_replica(id, settings.history_ms, passed);
+                continue;
+            }
+            // Subtract one, because a key still exists throughout the millisecond in which it expires.
+            tree.set_expiry_floor(if strong { passed } else { grace }.saturating_sub(1))?;
+            if !by_itself && !strong {
+                // In a cluster, a suspended node may not have seen the tombstones of this leaderless
+                // namespace yet. The cluster runtime therefore decides when they may be purged, not this
+                // function.
+                continue;
+            }
+            if !strong {
+                tree.set_tombstone_floor(self.hybrid.floor(grace))?;
+                continue;
+            }
+            // A standalone shard has no other replica that needs its tombstones, so both GC watermarks rise
+            // together.
+            let floor = shard.latch().next_floor(synced, uptime_ms, kept_since);
+            if let Some(floor) = floor {
+                tree.set_floor(floor)?;
+                tree.set_tombstone_floor(floor)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Delegates upkeep to the shard's replica, which knows what the other replicas still need.
+    fn upkeep_of_replica(&self, shard: ShardId, history_ms: u64, passed: u64) {
+        let Some(cluster) = self.cluster.get() else { return };
+        let micros = history_ms.max(MEMBER_HISTORY_MS).saturating_mul(1000);
+        let kept = cluster.with_replica(shard, |replica, now, out| {
+            // One call covers all shards of the replica's group.
+            if replica.shard() == shard { replica.upkeep(now, micros, passed, out) } else { Ok(()) }
+        });
+        if let Some(Err(error)) = kept {
+            // The most likely cause is that the replica's tree was dropped concurrently.
+            tracing::debug!(?shard, "upkeep: {error}");
+        }
+    }
+}

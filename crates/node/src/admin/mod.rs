@@ -1,0 +1,16 @@
+//! Administration and monitoring: statistics, problems, verification, users and periodic maintenance.
+
+pub(crate) mod answering;
+pub(crate) mod census;
+pub(crate) mod hot_keys_of_nodes;
+pub(crate) mod maintenance;
+pub(crate) mod measures;
+pub(crate) mod namespace_sizes;
+pub(crate) mod primaries;
+pub(crate) mod problems;
+pub(crate) mod servers;
+pub(crate) mod stats;
+pub(crate) mod topology;
+mod upgrade;
+pub(crate) mod users;
+pub(crate) mod verify;

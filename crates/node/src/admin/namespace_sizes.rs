@@ -1,0 +1,54 @@
+//! Measures the namespaces that have a size limit, once a second. The tables of a full namespace are
+//! compacted early, so that deletes free space.
+
+use crate::namespaces::{LocalShare, Namespace};
+use crate::node::Inner;
+use kvorum_catalog::Result;
+use kvorum_catalog::namespace::Mode;
+use kvorum_engine::Tree;
+
+/// The default replication factor of an available namespace.
+const COPIES: u64 = 3;
+
+impl Inner {
+    /// Updates the remaining space of each namespace that has a size limit.
+    pub(crate) fn measure_namespaces(&self) -> Result<()> {
+        for namespace in self.namespaces.all() {
+            if let Some(bytes_max) = namespace.settings().bytes_max
+                && namespace.measure(self.share_of(namespace), bytes_max, self.clock.monotonic())
+            {
+                self.flush(namespace)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Flushes a namespace's memtables, because tombstones trigger no compaction until they are in tables.
+    fn flush(&self, namespace: &Namespace) -> Result<()> {
+        let trees = namespace.shards().filter_map(|(_, shard)| shard.tree.get());
+        let trees: Vec<&Tree> = trees.filter(|tree| tree.stats().memtable_bytes > 0).collect();
+        if trees.is_empty() { Ok(()) } else { Ok(self.store.flush_trees(&trees)?) }
+    }
+
+    /// Returns the fraction of a namespace that this node stores. The size of the whole namespace is
+    /// extrapolated from it.
+    fn share_of(&self, namespace: &Namespace) -> LocalShare {
+        let Some(cluster) = self.cluster.get().filter(|_| self.standalone().is_none()) else {
+            return LocalShare::default();
+        };
+        if namespace.id.mode() == Mode::Available {
+            let nodes = u64::from(cluster.available.nodes()).max(1);
+            let copies = namespace.settings().replication.map_or(COPIES, u64::from).min(nodes);
+            return LocalShare { absent_shards: Vec::new(), part: copies, whole: nodes };
+        }
+        let absent = namespace.shards().filter(|(id, _)| self.namespaces.read_replica(*id, |_| ()).is_none());
+        let absent_shards: Vec<u16> = absent.map(|(id, _)| id.index).collect();
+        let whole = u64::from(namespace.id.shards());
+        match whole.saturating_sub(absent_shards.len() as u64) {
+            // This node has no replica of the namespace yet. Use the default share, because replicas may be
+            // created, and written to, before the next measurement.
+            0 => LocalShare::default(),
+            part => LocalShare { absent_shards, part, whole },
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Checks for problems of the cluster, as one of its nodes sees it.
+
+use super::Finding;
+use crate::runtime::{ClusterStatus, NodeStatus, ShardStatus};
+use crate::settings::ClusterSettings;
+use kvorum_catalog::problem::Severity;
+use kvorum_catalog::version::NEWEST;
+use kvorum_control::Upgrade;
+use std::time::Duration;
+
+/// How long a problem that a failover can cause must last before it is logged. A cluster fails over within
+/// three seconds of losing a node.
+const FAILOVER_WITHIN: Duration = Duration::from_secs(5);
+
+/// The time within which nodes that are started one after another should find each other.
+pub(super) const FOUND_WITHIN: Duration = Duration::from_secs(30);
+
+/// The time after which an upgrade that has not been finalized is reported as a problem.
+const FINALIZED_WITHIN: Duration = Duration::from_secs(7 * 24 * 3600);
+
+pub(super) fn look(status: &ClusterStatus) -> Vec<Finding> {
+    let mut found = Vec::new();
+    found.extend(no_cluster(status));
+    if status.version > 0 {
+        found.extend(catching_up(status));
+        found.extend(unreachable(status));
+        found.extend(broken_links(status));
+        found.extend(zones_at_risk(status));
+        found.extend(no_control(status));
+        found.extend(unserved(status));
+        found.extend(under_replicated(status));
+        found.extend(wrong_clocks(status));
+        found.extend(undecided_clocks(status));
+    }
+    found
+}
+
+/// Reports a peer port without authentication, through which any client can read and change everything.
+pub(super) fn no_secret(settings: &ClusterSettings) -> Option<Finding> {
+    let address = settings.listener.address();
+    let is_open = settings.secret.is_none() && settings.tls.is_none() && !address.ip().is_loopback();
+    let text = format!(
+        "there is no cluster secret: any client that reaches {address} can read and change everything"
+    );
+    let remedy = "give all nodes the same --cluster-secret-file";
+    is_open.then(|| Finding::new("no_cluster_secret", Severity::Warning, text, remedy))
+}
+
+/// Reports an upgrade that could have been finalized long ago. `upgrade` is `None` without a cluster, where only
+/// the `stored` version counts. `uptime` is how long this release has been running on the node.
+pub(super) fn not_finalized(upgrade: Option<&Upgrade>, stored: u16, uptime: Duration) -> Option<Finding> {
+    let version = upgrade.map_or(stored, |upgrade| upgrade.version);
+    let is_due =
+        version < NEWEST && uptime >= FINALIZED_WITHIN && upgrade.and_then(Upgrade::obstacle).is_none();
+    is_due.then(|| {
+        let text = format!("all nodes can run cluster version {NEWEST}, but the version is still {version}");
+        let remedy = "once you no longer need to go back to the previous release, run kvorum cluster upgrade --finalize";
+        Finding::new("upgrade_not_finalized", Severity::Warning, text, remedy)
+    })
+}
+
+/// Reports that there is no cluster yet, or that this node cannot join it.
+fn no_cluster(status: &ClusterStatus) -> Option<Finding> {
+    let founded = status.version > 0;
+    let why = match &status.trouble {
+        Some(trouble) => trouble.clone(),
+        None if founded => return None,
+        None => "its nodes are still discovering each other".to_owned(),
+    };
+    let text = format!("this node is not part of a running cluster: {why}");
+    let finding = Finding::new(
+        "no_cluster",
+        Severity::Critical,
+        text,
+        "start the other nodes, or fix the reported cause",
+    );
+    Some(finding.log_after(FOUND_WITHIN))
+}
+
+/// Reports that the other nodes have lost writes that this node knows to be committed.
+pub(super) fn diverged(status: &ClusterStatus) -> Option<Finding> {
+    if !status.diverged {
+        return None;
+    }
+    let others = status.nodes.iter().filter(|node| node.id != status.me).map(|node| node.name.as_str());
+    let text = "this node has acknowledged writes that the other nodes have forgotten, as after a rollback of their disks; it keeps its data and does not participate in the cluster";
+    let remedy = format!(
+        "to continue from this node's data, stop the others and run here: kvorum cluster recover --dry-run {}. To continue from theirs, restart this node with an empty data directory",
+        others.collect::<Vec<_>>().join(" ")
+    );
+    Some(Finding::new("diverged", Severity::Critical, text, remedy))
+}
+
+/// Reports that this node is catching up. Stopping another node now could cost a majority, so an orchestrator
+/// has to wait.
+fn catching_up(status: &ClusterStatus) -> Option<Finding> {
+    let text = match status.catching_up.filter(|_| !status.diverged)? {
+        0 => "this node has started and is catching up with the others".to_owned(),
+        missing => format!("this node has started and still has to receive replicas of {missing} shards"),
+    };
+    let finding = Finding::new(
+        "catching_up",
+        Severity::Critical,
+        text,
+        "wait; kvorum cluster status shows the transfers",
+    );
+    Some(finding.log_after(Duration::from_secs(3600)))
+}
+
+fn has_broken_link(status: &ClusterStatus, node: &NodeStatus) -> bool {
+    status.broken_links.iter().flatten().any(|name| *name == node.name)
+}
+
+/// Returns the nodes that neither this node nor any node connected to it can reach.
+fn down(status: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
+    status.nodes.iter().filter(|node| !node.reachable && !has_broken_link(status, node))
+}
+
+fn names_of_down(status: &ClusterStatus, separator: &str) -> String {
+    down(status).map(|node| node.name.as_str()).collect::<Vec<_>>().join(separator)
+}
+
+/// Returns the remedy for a lost majority.
+fn regain_majority(status: &ClusterStatus) -> String {
+    match names_of_down(status, " ") {
+        _ if down(status).next().is_none() && !status.broken_links.is_empty() => "repair the network between the nodes".to_owned(),
+        lost if lost.is_empty() => {
+            "wait for the election or the transfers; if a majority of the replicas is permanently lost: kvorum cluster recover --dry-run".to_owned()
+        }
+        lost => format!("start {}; if permanently lost: kvorum cluster recover --dry-run {lost}", names_of_down(status, ", ")),
+    }
+}
+
+fn unreachable(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
+    // Suggest `remove --force` only if it would be accepted: the control plane and every replicated shard
+    // must have a majority without the unreachable node.
+    let voters = status.nodes.iter().filter(|node| node.votes);
+    let is_removable = voters.clone().filter(|node| node.reachable).count() > voters.count() / 2
+        && status
+            .shards
+            .iter()
+            .all(|shard| shard.members.len() == 1 || shard.replicas > shard.members.len() / 2);
+    down(status).map(move |node| {
+        let text = format!("the node {} cannot be reached at {}", node.name, node.peer);
+        let remedy = match is_removable {
+            true => {
+                format!("start it; if it is permanently lost: kvorum cluster remove --force {}", node.name)
+            }
+            false => regain_majority(status),
+        };
+        let finding = Finding::new("node_unreachable", Severity::Warning, text, remedy).about(&node.name);
+        finding.log_after(FAILOVER_WITHIN)
+    })
+}
+
+fn broken_links(status: &ClusterStatus) -> Option<Finding> {
+    let links: Vec<String> = status.broken_links.iter().map(|pair| pair.join(" and ")).collect();
+    let text = format!("running nodes cannot reach each other: {}", links.join("; "));
+    let remedy = "repair the network between them; until then, leaders move to nodes that all can reach";
+    (!links.is_empty()).then(|| Finding::new("link_broken", Severity::Warning, text, remedy))
+}
+
+fn zones_at_risk(status: &ClusterStatus) -> Option<Finding> {
+    let risks: Vec<String> = status
+        .zones_at_risk
+        .iter()
+        .map(|[zone, what]| format!("the loss of zone {zone} would stop {what}"))
+        .collect();
+    let remedy = "with at least three zones, replicas and voters move by themselves: wait, or add a zone";
+    let finding = Finding::new("zone_holds_majority", Severity::Warning, risks.join("; "), remedy);
+    (!risks.is_empty()).then(|| finding.log_after(Duration::from_secs(300)))
+}
+
+fn no_control(status: &ClusterStatus) -> Option<Finding> {
+    let text = "the control plane has no leader: no shard can fail over to another node";
+    let finding = || Finding::new("no_control_plane", Severity::Error, text, regain_majority(status));
+    // A node that has lost only its link to the control plane's leader still gets the cluster map through
+    // another node, so do not report a missing leader in that case.
+    let is_relayed = status.nodes.iter().any(|node| node.id == status.me && has_broken_link(status, node))
+        && down(status).next().is_none();
+    (status.control.is_none() && !is_relayed).then(|| finding().log_after(FAILOVER_WITHIN))
+}
+
+/// Reports shards without a leader that has a majority. This is critical if no shard has one.
+fn unserved(status: &ClusterStatus) -> Option<Finding> {
+    let all = status.shards.len();
+    let unserved = status.shards.iter().filter(|shard| !shard.led).count();
+    let (severity, text) = match all - unserved {
+        _ if unserved == 0 && all > 0 => return None,
+        0 => (
+            Severity::Critical,
+            "no shard has a leader with a majority: nothing can be read or written".to_owned(),
+        ),
+        _ => (
+            Severity::Error,
+            format!(
+                "{unserved} of {all} shards have no leader with a majority: their keys cannot be read or written"
+            ),
+        ),
+    };
+    let finding = Finding::new("shard_without_leader", severity, text, regain_majority(status));
+    Some(finding.log_after(FAILOVER_WITHIN))
+}
+
+fn under_replicated(status: &ClusterStatus) -> Option<Finding> {
+    let lacks = |shard: &&ShardStatus| shard.replicas < shard.wanted;
+    let count = status.shards.iter().filter(lacks).count();
+    let worst = status.shards.iter().filter(lacks).min_by_key(|shard| shard.replicas)?;
+    let text = format!(
+        "{count} shards have fewer replicas than they should: down to {} of {}",
+        worst.replicas, worst.wanted
+    );
+    let finding = Finding::new(
+        "under_replicated",
+        Severity::Warning,
+        text,
+        match names_of_down(status, ", ") {
+            down if !down.is_empty() => format!("start {down}, or add a node"),
+            _ => {
+                "all nodes run: wait for the transfers, or fix the other problems that are listed".to_owned()
+            }
+        },
+    );
+    Some(finding.log_after(Duration::from_secs(300)))
+}
+
+/// Reports each node whose clock is wrong, with its offset.
+fn wrong_clocks(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
+    status.nodes.iter().filter(|node| node.clock_wrong).map(|node| {
+        let ahead_ms = node.clock_ahead_ms.unwrap_or(0);
+        let which = if ahead_ms < 0 { "behind" } else { "ahead of" };
+        let seconds = ahead_ms.unsigned_abs() as f64 / 1000.0;
+        let text = format!(
+            "the clock of the node {} is {seconds:.1} s {which} those of most nodes: it leads no shards, and uses their time",
+            node.name
+        );
+        Finding::new("clock_wrong", Severity::Warning, text, "correct it (NTP)").about(&node.name)
+    })
+}
+
+fn undecided_clocks(status: &ClusterStatus) -> Option<Finding> {
+    let text = "the nodes' clocks differ, and no majority agrees: it is unknown which ones are right";
+    let finding = Finding::new("clocks_differ", Severity::Warning, text, "correct them (NTP)");
+    status.clocks_differ.then(|| finding.log_after(FAILOVER_WITHIN))
+}

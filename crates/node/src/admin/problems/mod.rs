@@ -1,0 +1,83 @@
+//! The list of problems of a node and its cluster, from which status, readiness, metrics and log lines are
+//! derived.
+//!
+//! Problems are recomputed from the current state whenever the list is requested; only their start times are
+//! remembered. To add one, write a function that returns a [`Finding`], call it from [`of_node`] or
+//! [`cluster::look`], and add a row to `docs/problems.md`.
+
+mod certificates;
+mod cluster;
+mod finding;
+mod ledger;
+mod store;
+
+pub(crate) use finding::Finding;
+pub(crate) use ledger::ProblemTracker;
+
+use crate::node::{Inner, Node};
+use crate::runtime::ClusterStatus;
+use kvorum_catalog::problem::Problem;
+use kvorum_control::Report;
+
+/// The maximum number of problems that a node reports to the others.
+const REPORTED_MAX: usize = 16;
+
+/// Checks for problems of the node itself.
+fn of_node(node: &Inner) -> Vec<Finding> {
+    let mut found = Vec::new();
+    found.extend(store::read_only(node));
+    found.extend(store::stalled(node));
+    found.extend(store::damaged(node));
+    found.extend(certificates::look(node));
+    found.extend(node.settings.cluster.as_ref().and_then(cluster::no_secret));
+    found
+}
+
+impl Node {
+    /// Returns the problems of this node, of the cluster as this node sees it, and those that other nodes
+    /// report about themselves. The most severe come first.
+    pub fn problems(&self) -> Vec<Problem> {
+        self.inner.problems().0
+    }
+
+    /// Returns [`Node::problems`] and the [`Node::cluster_status`] from which they were derived.
+    pub fn problems_and_cluster(&self) -> (Vec<Problem>, Option<ClusterStatus>) {
+        self.inner.problems()
+    }
+
+    /// Returns the problem that keeps this node from serving reads or writes, if there is one.
+    pub fn unready(&self) -> Option<Problem> {
+        self.problems().into_iter().find(Problem::is_unready)
+    }
+}
+
+impl Inner {
+    /// Implements [`Node::problems_and_cluster`]. Also logs the problems that began or ended, and reports
+    /// this node's own problems to the others.
+    pub(crate) fn problems(&self) -> (Vec<Problem>, Option<ClusterStatus>) {
+        let mut found = of_node(self);
+        let cluster = self.cluster.get().map(|cluster| (cluster, cluster.status()));
+        found.extend(cluster.as_ref().and_then(|(_, status)| cluster::diverged(status)));
+        let own = found.len();
+        if let Some((_, status)) = &cluster {
+            found.extend(cluster::look(status));
+        }
+        let now = self.clock.monotonic();
+        let upgrade = cluster.as_ref().map(|(_, status)| &status.upgrade);
+        found.extend(cluster::not_finalized(upgrade, self.version(), now.saturating_sub(self.opened_at)));
+        if now.saturating_sub(self.opened_at) < cluster::FOUND_WITHIN {
+            // Many transient problems are normal while a cluster starts, and should not make a healthy start
+            // look like a fault.
+            let passing = found.iter_mut().filter(|finding| !finding.timeout.is_zero());
+            passing.for_each(|finding| finding.timeout = finding.timeout.max(cluster::FOUND_WITHIN));
+        }
+        let mut problems = self.ledger.note(found, now, self.time.now());
+        if let Some((cluster, _)) = &cluster {
+            let told = problems.iter().take(own.min(REPORTED_MAX)).cloned().collect();
+            cluster.control.report(&Report::Problems(told));
+            problems.extend(cluster.problems_of_others());
+        }
+        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        (problems, cluster.map(|(_, status)| status))
+    }
+}

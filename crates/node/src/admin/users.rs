@@ -1,0 +1,146 @@
+//! User accounts. A node without a cluster keeps them in its store. In a cluster they are in the cluster map,
+//! and each node copies them to its store, so that they are available right after a restart and included in
+//! backups. The server interprets their rules.
+
+use crate::execute::ScriptGuard;
+use crate::local_store::LocalStore;
+use crate::node::Node;
+use kvorum_catalog::tasks::blocking;
+use kvorum_catalog::users::{Users, UsersChange};
+use kvorum_catalog::{Error, Result};
+use kvorum_control::{Control, ControlError};
+use kvorum_engine::{Batch, Durability};
+use kvorum_model::{Args, ErrorReply, Reply, SessionCommand};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// How long a change waits to appear in this node's copy of the cluster map.
+const FOLLOW_WITHIN: Duration = Duration::from_secs(2);
+
+impl Node {
+    /// Returns the newest version of the user accounts that this node knows.
+    pub fn users(&self) -> Arc<Users> {
+        self.inner.users.newest()
+    }
+
+    /// Returns whether the node started with its own copy of the user accounts, which may be out of date. A
+    /// node that joins a cluster has none.
+    pub fn started_with_users(&self) -> bool {
+        self.inner.users.control.get().is_none_or(Control::was_member_at_start)
+    }
+
+    /// Returns whether the node has every change to users that the nodes in its reach have announced, and
+    /// those nodes are a majority.
+    pub fn has_current_users(&self) -> bool {
+        self.inner
+            .users
+            .control
+            .get()
+            .is_none_or(|control| control.has_current_map() && !control.is_diverged())
+    }
+
+    /// Returns whether changes to users reach this node: it has no cluster, or it reaches a majority.
+    pub fn reaches_majority(&self) -> bool {
+        self.inner
+            .users
+            .control
+            .get()
+            .is_none_or(|control| control.reaches_majority() && !control.is_diverged())
+    }
+
+    /// Sets the compiler for the access rules that accompany scripts. Without one, such scripts are refused.
+    /// Only the first call has an effect.
+    pub fn guard_scripts(
+        &self,
+        compile: impl Fn(&[u8], &str) -> Result<Arc<dyn ScriptGuard>, ErrorReply> + Send + Sync + 'static,
+    ) {
+        self.inner.scripts.guards.compile_with(Arc::clone(&self.inner.namespaces), compile);
+    }
+
+    /// Sets the function that executes the server's commands for scripts. It returns `None` for a command that
+    /// scripts may not call. It runs under the script's latches and must not block, except for `INFO`. Only the
+    /// first call has an effect.
+    pub fn serve_scripts(
+        &self,
+        execute: impl Fn(SessionCommand, Args<'_>) -> Option<Reply> + Send + Sync + 'static,
+    ) {
+        let _ = self.inner.scripts.server_commands.set(Box::new(execute));
+    }
+
+    /// Waits until the version of this node's user accounts differs from `version`, and returns them.
+    pub async fn users_after(&self, version: u64) -> Arc<Users> {
+        let known = &self.inner.users;
+        let mut local_changes = known.changed.subscribe();
+        let mut maps = known.control.get().map(Control::changes);
+        loop {
+            local_changes.borrow_and_update();
+            if let Some(maps) = &mut maps {
+                maps.borrow_and_update();
+            }
+            let users = known.newest();
+            if users.version != version {
+                return users;
+            }
+            let ended = match &mut maps {
+                Some(maps) => maps.changed().await.is_err(),
+                None => local_changes.changed().await.is_err(),
+            };
+            if ended {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Changes the users durably. In a cluster the other nodes follow within a second. Returns whether the
+    /// change was applied, which requires that it was based on the current users.
+    pub async fn change_users(&self, change: UsersChange) -> Result<bool> {
+        let Some(control) = self.inner.users.control.get() else {
+            let node = self.clone();
+            return blocking(move || node.inner.local.change_users(&change)).await;
+        };
+        let seen = change.seen;
+        let (is_made, version) = match control.change_users(change).await {
+            Ok(Some(version)) => (true, version),
+            // The change was based on outdated users. The caller retries, which helps only once this node has
+            // a newer version.
+            Ok(None) => (false, seen + 1),
+            Err(ControlError::Refused(text)) => return Err(Error::Invalid(text)),
+            Err(ControlError::Unknown(text)) => return Err(Error::Unknown(text)),
+        };
+        let mut maps = control.changes();
+        let follow = maps.wait_for(|map| map.users.version >= version);
+        // Ignore a timeout: the control plane has decided, whether or not this node's map shows it in time.
+        let _ = tokio::time::timeout(FOLLOW_WITHIN, follow).await;
+        Ok(is_made)
+    }
+}
+
+impl LocalStore {
+    /// Changes the users of a node without a cluster. Blocks.
+    fn change_users(&self, change: &UsersChange) -> Result<bool> {
+        let _one = self.users.changing.lock();
+        let mut users = Users::clone(&self.users.known.read());
+        if !users.apply(change).map_err(Error::Invalid)? {
+            return Ok(false);
+        }
+        self.store_users(&users)?;
+        let version = users.version;
+        *self.users.known.write() = Arc::new(users);
+        self.users.changed.send_replace(version);
+        Ok(true)
+    }
+
+    /// Copies the users of the cluster's map to the store, if they are not there yet. Blocks.
+    pub(crate) fn follow_users(&self, map: &Users) -> Result<()> {
+        if self.users.is_stored(map.version) { Ok(()) } else { self.store_users(map) }
+    }
+
+    fn store_users(&self, users: &Users) -> Result<()> {
+        let mut batch = Batch::new();
+        self.system.put_users(&mut batch, users);
+        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        self.users.stored.fetch_max(users.version, Relaxed);
+        Ok(())
+    }
+}

@@ -1,0 +1,275 @@
+//! Compares the replicas of every shard by digests of their keys and versions.
+
+use crate::namespaces::standalone::ReplicationMode;
+use crate::node::Node;
+use crate::runtime::Cluster;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::{Error, Result};
+use kvorum_control::Map;
+use kvorum_leaderless::{LeaderlessService, ReplicaRequest, ReplicaResponse, RequestContext};
+use kvorum_sync::StoreId;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The maximum number of times that the replicas of a shard are compared while it is being written. Each
+/// round covers all undecided shards, so many shards take no longer than one.
+const ROUNDS: usize = 20;
+
+/// The pause before the replicas of undecided shards are compared again.
+const PAUSE: Duration = Duration::from_millis(150);
+
+/// Entries that expire within this time count as expired on all replicas, because some may already have
+/// dropped them.
+const EXPIRES_SOON_MS: u64 = 3_600_000;
+
+/// The result of comparing all replicas.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Verified {
+    /// The result for each shard in use.
+    pub shards: Vec<VerifiedShard>,
+}
+
+/// The result of comparing the replicas of one shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct VerifiedShard {
+    /// The namespace's name.
+    pub namespace: String,
+    /// The shard's index in the namespace.
+    #[serde(rename = "place")]
+    pub index: u16,
+    /// The nodes that store the shard.
+    pub nodes: Vec<String>,
+    /// Whether the replicas are equal, or `None` if that could not be determined.
+    pub equal: Option<bool>,
+    /// Why equality could not be determined, or where the replicas differ.
+    pub detail: String,
+}
+
+impl Verified {
+    /// Returns the number of shards whose replicas differ.
+    pub fn differing(&self) -> usize {
+        self.shards.iter().filter(|shard| shard.equal == Some(false)).count()
+    }
+
+    /// Returns the number of shards whose equality could not be determined.
+    pub fn unknown(&self) -> usize {
+        self.shards.iter().filter(|shard| shard.equal.is_none()).count()
+    }
+}
+
+impl Node {
+    /// Compares the replicas of all shards in use, in both modes. Every node reads all of its data.
+    /// Concurrent writes are waited for; the result for a shard that is never idle is unknown.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for a node without a cluster, which has nothing to compare.
+    pub async fn verify_cluster(&self) -> Result<Verified> {
+        let cluster = self.inner.cluster.get();
+        let cluster = cluster.ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
+        let verifying = Verifier { node: self, cluster, map: cluster.control.map() };
+        let available = self.inner.namespaces.all().filter(|namespace| namespace.has_trees());
+        let available = available.filter(|namespace| namespace.id.mode() == Mode::Available);
+        let available: Vec<ShardId> = available.flat_map(|namespace| ShardId::all_of(namespace.id)).collect();
+        let strong = verifying.map.shards().map(|(shard, _)| (shard, Mode::Strong));
+        let all = strong.chain(available.into_iter().map(|shard| (shard, Mode::Available)));
+        let mut checks: Vec<ShardCheck> = all.map(|(shard, mode)| ShardCheck::at(shard, mode)).collect();
+        for round in 0..ROUNDS {
+            if checks.iter().all(|check| check.is_over) {
+                break;
+            }
+            if round > 0 {
+                tokio::time::sleep(PAUSE).await;
+            }
+            for check in &mut checks {
+                if !check.is_over {
+                    check.latest = Some(match check.mode {
+                        Mode::Strong => verifying.strong(check).await,
+                        Mode::Available => verifying.available(check).await,
+                    });
+                }
+            }
+        }
+        Ok(Verified { shards: checks.into_iter().filter_map(|check| check.latest).collect() })
+    }
+}
+
+/// Two nodes that should have the same data, and a slot in which they differ.
+type Difference = (StoreId, StoreId, u16);
+
+/// The progress of verifying one shard.
+struct ShardCheck {
+    shard: ShardId,
+    mode: Mode,
+    /// The result of the latest comparison of the shard's replicas.
+    latest: Option<VerifiedShard>,
+    is_over: bool,
+    /// In an available namespace: the differences seen in every round.
+    differ: Option<BTreeSet<Difference>>,
+}
+
+impl ShardCheck {
+    fn at(shard: ShardId, mode: Mode) -> ShardCheck {
+        ShardCheck { shard, mode, latest: None, is_over: false, differ: None }
+    }
+}
+
+struct Verifier<'n> {
+    node: &'n Node,
+    cluster: &'n Arc<Cluster>,
+    map: Arc<Map>,
+}
+
+impl Verifier<'_> {
+    fn service(&self) -> &Arc<LeaderlessService> {
+        &self.cluster.available
+    }
+
+    fn verified(
+        &self,
+        shard: ShardId,
+        stores: &[StoreId],
+        equal: Option<bool>,
+        detail: String,
+    ) -> VerifiedShard {
+        let name = |store: &StoreId| self.name(*store);
+        let namespace = self.node.inner.namespaces.get(shard.namespace).map(|namespace| namespace.name());
+        VerifiedShard {
+            namespace: namespace.unwrap_or_default(),
+            index: shard.index,
+            nodes: stores.iter().map(name).collect(),
+            equal,
+            detail,
+        }
+    }
+
+    fn name(&self, store: StoreId) -> String {
+        self.map.nodes.get(&store).map_or_else(|| format!("{:016x}", store.0), |row| row.info.name.clone())
+    }
+
+    fn names<'s>(&self, stores: impl Iterator<Item = &'s StoreId>) -> String {
+        stores.map(|store| self.name(*store)).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Splits `stores` into the unreachable nodes, which are not waited for, and the rest.
+    fn apart(&self, stores: &[StoreId]) -> (Vec<StoreId>, Vec<StoreId>) {
+        let is_here = |store: &StoreId| *store == self.cluster.me || self.cluster.transport.is_up(*store);
+        stores.iter().copied().partition(|store| !is_here(store))
+    }
+
+    /// Returns the result for a shard whose reachable replicas are all equal. Equality is reported as unknown
+    /// if `away` lists any unreachable replica.
+    fn same(&self, shard: ShardId, stores: &[StoreId], away: &[StoreId]) -> VerifiedShard {
+        if away.is_empty() {
+            return self.verified(shard, stores, Some(true), String::new());
+        }
+        let detail = format!("{} cannot be reached; the other replicas are equal", self.names(away.iter()));
+        self.verified(shard, stores, None, detail)
+    }
+
+    /// Compares the replicas of a strong shard at the same version.
+    async fn strong(&self, check: &mut ShardCheck) -> VerifiedShard {
+        let shard = check.shard;
+        let members = self.map.group_of(shard).map(|(_, row)| row.members().as_slice().to_vec());
+        let members = members.unwrap_or_default();
+        check.is_over = true;
+        if self.cluster.standalone.replication_mode() == ReplicationMode::Standalone {
+            // A standalone node has no other replica to compare with.
+            return self.verified(shard, &members, Some(true), String::new());
+        }
+        let (away, here) = self.apart(&members);
+        let (mut newest, mut silent) = (0, BTreeSet::new());
+        for replica in &here {
+            match self.replica(shard, *replica, None).await {
+                Some((checkpoint, _)) => newest = newest.max(checkpoint),
+                None => drop(silent.insert(*replica)),
+            }
+        }
+        let mut digests = BTreeMap::new();
+        for replica in here.iter().filter(|replica| !silent.contains(replica)) {
+            if let Some((_, Some(digest))) = self.replica(shard, *replica, Some(newest)).await {
+                digests.insert(*replica, digest);
+            }
+        }
+        if digests.len() < here.len() {
+            check.is_over = false;
+            let detail = match silent.is_empty() {
+                true => "its replicas could not be read at the same version".to_owned(),
+                false => format!("no answer from {}", self.names(silent.iter())),
+            };
+            return self.verified(shard, &members, None, detail);
+        }
+        if digests.values().collect::<BTreeSet<_>>().len() <= 1 {
+            return self.same(shard, &members, &away);
+        }
+        let told = |(store, digest): (&StoreId, &u64)| format!("{} {digest:016x}", self.name(*store));
+        let all: Vec<String> = digests.iter().map(told).collect();
+        self.verified(shard, &members, Some(false), format!("at {newest}: {}", all.join(", ")))
+    }
+
+    /// A replica's applied index, and the digest of its data at a version, if that is available.
+    async fn replica(&self, shard: ShardId, of: StoreId, at: Option<u64>) -> Option<(u64, Option<u64>)> {
+        let context = RequestContext::internal(shard.namespace, &self.service().placement());
+        let expired_ms = self.node.now_ms().saturating_add(EXPIRES_SOON_MS);
+        let ask = ReplicaRequest::StrongDigest { index: shard.index, at, expired_ms };
+        match self.service().ask(&context, of, ask).await? {
+            ReplicaResponse::StrongDigest { checkpoint, digest } => Some((checkpoint, digest)),
+            _ => None,
+        }
+    }
+
+    /// Compares each pair of nodes on the data that both should store.
+    async fn available(&self, check: &mut ShardCheck) -> VerifiedShard {
+        let shard = check.shard;
+        let order = self.service().placement();
+        let stores: Vec<StoreId> = order.stores().collect();
+        let context = RequestContext::internal(shard.namespace, &order);
+        let mut now = BTreeSet::new();
+        let (away, here) = self.apart(&stores);
+        check.is_over = true;
+        for (at, one) in here.iter().enumerate() {
+            for other in here.iter().skip(at + 1) {
+                let (Some(ones), Some(others)) = (
+                    self.digests(&context, shard.index, *one, *other).await,
+                    self.digests(&context, shard.index, *other, *one).await,
+                ) else {
+                    let pair = format!("no answer from {} or {}", self.name(*one), self.name(*other));
+                    return self.verified(shard, &stores, None, pair);
+                };
+                now.extend(ones.symmetric_difference(&others).map(|(slot, _)| (*one, *other, *slot)));
+            }
+        }
+        // A difference that persists across rounds is not a write in flight.
+        let both = match &check.differ {
+            Some(before) => before.intersection(&now).copied().collect(),
+            None => now,
+        };
+        if both.is_empty() {
+            return self.same(shard, &stores, &away);
+        }
+        check.is_over = false;
+        let pairs: BTreeSet<_> = both.iter().map(|(one, other, _)| (*one, *other)).collect();
+        let told = |(one, other): &(StoreId, StoreId)| {
+            let slots = both.iter().filter(|(of, with, _)| (of, with) == (one, other)).count();
+            format!("{} and {} in {slots} slots", self.name(*one), self.name(*other))
+        };
+        let all: Vec<String> = pairs.iter().map(told).collect();
+        check.differ = Some(both);
+        self.verified(shard, &stores, Some(false), all.join(", "))
+    }
+
+    async fn digests(
+        &self,
+        context: &RequestContext,
+        index: u16,
+        of: StoreId,
+        with: StoreId,
+    ) -> Option<BTreeSet<(u16, u64)>> {
+        match self.service().ask(context, of, ReplicaRequest::DigestsWith { index, peer: with }).await? {
+            ReplicaResponse::Digests(digests) => Some(digests.into_iter().collect()),
+            _ => None,
+        }
+    }
+}

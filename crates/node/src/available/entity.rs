@@ -1,0 +1,389 @@
+//! The key-value API of the built-in leaderless namespace: put, get, delete and range. Each request waits for
+//! `ack` of the `from` replicas of its key.
+
+use super::serve::stored_from;
+use crate::available::copies;
+use crate::base::consistency::{NODES, Quorum};
+use crate::execute::commit;
+use crate::execute::disk::prefetch::{Fetched, Prefetch, Work};
+use crate::node::Node;
+use bytes::Bytes;
+use kvorum_catalog::keys::{USER_KEY_BYTES_MAX, USER_KEYS_END, shard_of, user_key, with_user_key};
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::tasks::blocking;
+use kvorum_catalog::{CAPACITY_WAIT_MAX, Commit};
+use kvorum_catalog::{Error, Result};
+use kvorum_engine::{Attributes, Batch, Cached, Direction, Found, FoundKind, Sequence, Tree, View};
+use kvorum_leaderless::{ClientRequest, KeyRange, LeaderlessService, MergedRange, Operation, Outcome, TRIES};
+use kvorum_model::expired_since;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Read-ahead limits of a range: the maximum number of entries, and the size at which it stops.
+const AHEAD_ENTRIES_MAX: usize = 1024;
+const AHEAD_BYTES_MAX: usize = 256 << 10;
+
+/// An entry of an available namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// The entry's version, a hybrid timestamp.
+    pub version: u64,
+    /// The entry's value.
+    pub value: Bytes,
+}
+
+/// The available namespace of a node; from [`Node::entity`](crate::Node::entity).
+#[derive(Clone)]
+pub struct Entity {
+    node: Node,
+}
+
+impl Node {
+    /// Returns a handle to the available namespace.
+    pub fn entity(&self) -> Entity {
+        Entity { node: self.clone() }
+    }
+}
+
+impl Entity {
+    /// Returns the newest entry of `id`, or `None` if there is none.
+    ///
+    /// Fails with [`Error::Invalid`] for an impossible quorum.
+    pub async fn get(&self, id: &[u8], quorum: Quorum) -> Result<Option<Entry>> {
+        if let Some(service) = self.service() {
+            return self.get_of_cluster(service, id, quorum).await;
+        }
+        quorum.check(NODES)?;
+        let Some(tree) = self.tree(id) else { return Ok(None) };
+        let cached = with_user_key(id, |key| tree.get_cached(key, &View::newest()))?;
+        let found = match cached {
+            Cached::Ready(found) => found,
+            Cached::WouldRead => {
+                let (tree, key) = (tree.clone(), user_key(id));
+                blocking(move || Ok(tree.get(&key, &View::newest())?)).await?
+            }
+        };
+        let Some(found) = found else { return Ok(None) };
+        let (entry, depends_on) = if found.expires_at.is_some() {
+            let entity = self.clone();
+            blocking(move || entity.entry(found)).await?
+        } else {
+            self.entry(found)?
+        };
+        self.settle(depends_on).await?;
+        Ok(entry)
+    }
+
+    /// Stores `value` under `id` and returns its version once it is durable on `ack` replicas.
+    ///
+    /// Fails like [`Entity::get`], with [`Error::Unknown`] if the write may have taken effect, and with
+    /// another error if it certainly did not.
+    pub async fn put(&self, id: &[u8], value: &[u8], quorum: Quorum) -> Result<u64> {
+        self.write(id, Some(value), quorum).await
+    }
+
+    /// Deletes `id`, whether or not it exists. Otherwise like [`Entity::put`].
+    pub async fn delete(&self, id: &[u8], quorum: Quorum) -> Result<u64> {
+        self.write(id, None, quorum).await
+    }
+
+    /// Returns a snapshot of this node's entries from `start` (inclusive) to `end` (exclusive; `None` for no
+    /// bound), in key order.
+    pub async fn range(&self, start: &[u8], end: Option<&[u8]>) -> Result<Range> {
+        let (node, start) = (self.node.clone(), user_key(start));
+        let end = end.map_or_else(|| USER_KEYS_END.to_vec(), user_key);
+        let sources = blocking(move || Sources::open(&node, &start, &end)).await?;
+        Ok(self.ranging(Source::Node(sources)))
+    }
+
+    /// Like [`Entity::range`], but over the whole cluster: yields each key's newest entry on any node at the
+    /// time it is read. The guarantee is that of reading each key with this quorum: at most `from` − `ack`
+    /// nodes may fail to respond.
+    ///
+    /// Fails with [`Error::Invalid`] for an impossible quorum, and with [`Error::TooFew`], immediately or
+    /// midway, if more nodes do not respond.
+    pub async fn range_of_cluster(&self, start: &[u8], end: Option<&[u8]>, quorum: Quorum) -> Result<Range> {
+        let Some(service) = self.service() else {
+            quorum.check(NODES)?;
+            return self.range(start, end).await;
+        };
+        let namespace = NamespaceId::ENTITY.id();
+        let copies = copies(&self.node, service, namespace, quorum)?;
+        let (from, end) = (Bytes::copy_from_slice(start), end.map(Bytes::copy_from_slice));
+        let range = KeyRange { namespace, from, is_first: true, end, keys: None };
+        let mut merged = MergedRange::begin(&self.node.host(), service, copies, range);
+        let ahead = merged.next().await?.into_iter();
+        let source = (ahead.len() > 0).then_some(Source::Cluster(merged));
+        Ok(Range { entity: self.clone(), source, ahead })
+    }
+
+    fn ranging(&self, source: Source) -> Range {
+        Range { entity: self.clone(), source: Some(source), ahead: Vec::new().into_iter() }
+    }
+
+    fn tree(&self, id: &[u8]) -> Option<&Tree> {
+        self.node.inner.tree(shard_of(NamespaceId::ENTITY, id))
+    }
+
+    /// Returns the entry if it is live, and the sequence that the result depends on. Blocks if the entry has
+    /// an expiry.
+    fn entry(&self, found: Found) -> Result<(Option<Entry>, Sequence)> {
+        let inner = &*self.node.inner;
+        let now = inner.hybrid.expiry_ms(inner.time.now());
+        match expired_since(found.expires_at, now) {
+            Some(expires_at) => {
+                let noted = inner.note_expiry(expires_at, now, self.node.durability())?;
+                Ok((None, found.sequence.max(noted)))
+            }
+            None if found.kind == FoundKind::Tombstone => Ok((None, found.sequence)),
+            None => Ok((Some(Entry { version: found.version, value: found.value }), found.sequence)),
+        }
+    }
+
+    async fn write(&self, id: &[u8], value: Option<&[u8]>, quorum: Quorum) -> Result<u64> {
+        let (inner, service) = (&*self.node.inner, self.service());
+        let of_cluster = match service {
+            Some(service) => Some((service, copies(&self.node, service, NamespaceId::ENTITY.id(), quorum)?)),
+            None => {
+                quorum.check(NODES)?;
+                None
+            }
+        };
+        if let (Some(value), Some(namespace_entry)) = (value, inner.namespaces.get(NamespaceId::ENTITY.id()))
+        {
+            namespace_entry.take_space((id.len() + value.len()) as u64)?;
+        }
+        if id.len() > USER_KEY_BYTES_MAX {
+            let length = id.len();
+            return Err(Error::TooLarge(format!(
+                "key of {length} bytes is over the limit of {USER_KEY_BYTES_MAX}"
+            )));
+        }
+        if !inner.has_trees(NamespaceId::ENTITY) {
+            self.prepare(Work::Trees(NamespaceId::ENTITY)).await?;
+        }
+        if !inner.hybrid.is_bounded(inner.time.now()) {
+            self.prepare(Work::StampBound).await?;
+        }
+        if let Some((service, copies)) = of_cluster {
+            return self.write_of_cluster(service, id, value, quorum, copies).await;
+        }
+        let mut waited = Duration::ZERO;
+        loop {
+            match self.write_now(id, value) {
+                Err(Error::Busy { retry_after }) if waited < CAPACITY_WAIT_MAX => {
+                    waited += retry_after;
+                    self.prepare(Work::Capacity(retry_after)).await?;
+                }
+                Err(error) => return Err(error),
+                Ok((version, commit)) => {
+                    commit.durable().await?;
+                    return Ok(version);
+                }
+            }
+        }
+    }
+
+    fn service(&self) -> Option<&Arc<LeaderlessService>> {
+        self.node.inner.cluster.get().map(|cluster| &cluster.available)
+    }
+
+    async fn get_of_cluster(
+        &self,
+        service: &Arc<LeaderlessService>,
+        id: &[u8],
+        quorum: Quorum,
+    ) -> Result<Option<Entry>> {
+        let (ack, from) = copies(&self.node, service, NamespaceId::ENTITY.id(), quorum)?;
+        let (namespace, key) = (NamespaceId::ENTITY.id(), Bytes::copy_from_slice(id));
+        let wanted =
+            ClientRequest { namespace, key, operation: Operation::Read { from }, ack, durability: None };
+        match service.coordinate(wanted).await? {
+            Outcome::Read(found) => {
+                let inner = &*self.node.inner;
+                let now = inner.hybrid.expiry_ms(inner.time.now());
+                let found = found.filter(|entry| expired_since(entry.expires_at, now).is_none());
+                let entry = found.and_then(|entry| entry.value.map(|value| (entry.version, value)));
+                Ok(entry.map(|(version, value)| Entry { version, value }))
+            }
+            _ => Err(Error::Storage("a read got the response of a write".into())),
+        }
+    }
+
+    async fn write_of_cluster(
+        &self,
+        service: &Arc<LeaderlessService>,
+        id: &[u8],
+        value: Option<&[u8]>,
+        quorum: Quorum,
+        (ack, from): (u8, u8),
+    ) -> Result<u64> {
+        let inner = &*self.node.inner;
+        let (length, limit) = (value.map_or(0, <[u8]>::len) as u64, inner.limits.value_bytes_max);
+        if length > limit {
+            return Err(Error::TooLarge(format!(
+                "value of {length} bytes is over the limit of {limit} (max_value)"
+            )));
+        }
+        let (key, value) = (Bytes::copy_from_slice(id), value.map(Bytes::copy_from_slice));
+        let namespace = NamespaceId::ENTITY.id();
+        // `base` is the version that this write is based on. Entries found to be newer than it are concurrent
+        // writes.
+        let base = service.base(namespace, id, (ack, from)).await?;
+        let from = stored_from(&self.node, NamespaceId::ENTITY, quorum, from);
+        for left in (0..TRIES).rev() {
+            if !inner.hybrid.is_bounded(inner.time.now()) {
+                self.prepare(Work::StampBound).await?;
+            }
+            let version = inner.hybrid.stamp(inner.time.now());
+            let value = value.clone();
+            let entry =
+                kvorum_leaderless::Entry { version, value, expires_at: None, from, shadow: false, base };
+            let (key, operation) = (key.clone(), Operation::Write(entry));
+            let wanted = ClientRequest { namespace, key, operation, ack, durability: None };
+            if matches!(service.coordinate(wanted).await?, Outcome::Written { newer: Some(_) }) && left > 0 {
+                continue;
+            }
+            return Ok(version);
+        }
+        Err(Error::Storage("a write was never attempted".into()))
+    }
+
+    fn write_now(&self, id: &[u8], value: Option<&[u8]>) -> Result<(u64, Commit)> {
+        let inner = &*self.node.inner;
+        let shard = shard_of(NamespaceId::ENTITY, id);
+        let (Some(index), Some(tree)) = (inner.shard(shard), inner.tree(shard)) else {
+            return Err(Error::Storage(format!("{} has no trees", inner.settings.entity_namespace)));
+        };
+        let durability = inner.durability_of(NamespaceId::ENTITY, self.node.durability());
+        let attributes = Attributes { expires_at: None, tag: inner.default_copies(NamespaceId::ENTITY) };
+        let mut batch = Batch::new();
+        // Assign the version and write under the shard's latch, so that no older version of a key is written
+        // after a newer one.
+        let mut writer = index.latch();
+        writer.pending_reads.written(id);
+        let version = inner.hybrid.stamp(inner.time.now());
+        with_user_key(id, |key| match value {
+            Some(value) => batch.put(tree, key, version, value, attributes),
+            None => batch.delete(tree, key, version, attributes),
+        });
+        let sequence = inner.store.write(&batch, durability)?.sequence();
+        drop(writer);
+        Ok((version, Commit::new(&self.node.inner.store, sequence, durability)))
+    }
+
+    async fn prepare(&self, work: Work) -> Result<()> {
+        let prefetch = Prefetch::new(&self.node.inner.local, work, Fetched::default());
+        blocking(move || prefetch.run().error.map_or(Ok(()), Err)).await
+    }
+
+    async fn settle(&self, depends_on: Sequence) -> Result<()> {
+        let durability = self.node.inner.durability_of(NamespaceId::ENTITY, self.node.durability());
+        match commit(&self.node.inner, depends_on, durability) {
+            Some(commit) => commit.durable().await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// A stream over a range of entries, with bounded read-ahead. A single-node range reads one snapshot and does
+/// not see concurrent writes.
+pub struct Range {
+    entity: Entity,
+    /// The source of further entries, or `None` once the range is exhausted.
+    source: Option<Source>,
+    ahead: std::vec::IntoIter<(Bytes, Bytes)>,
+}
+
+enum Source {
+    Node(Sources),
+    Cluster(MergedRange),
+}
+
+impl Range {
+    /// Returns the next key and value, or `None` at the end. The stream ends after an error.
+    pub async fn next(&mut self) -> Option<Result<(Bytes, Bytes)>> {
+        if let Some(entry) = self.ahead.next() {
+            return Some(Ok(entry));
+        }
+        let piece = match self.source.take()? {
+            Source::Node(sources) => self.piece_of_node(sources).await,
+            Source::Cluster(mut merged) => merged.next().await.inspect(|entries| {
+                self.source = (!entries.is_empty()).then_some(Source::Cluster(merged));
+            }),
+        };
+        match piece {
+            Ok(entries) => self.ahead = entries.into_iter(),
+            Err(error) => {
+                self.source = None;
+                return Some(Err(error));
+            }
+        }
+        self.ahead.next().map(Ok)
+    }
+
+    async fn piece_of_node(&mut self, sources: Sources) -> Result<Vec<(Bytes, Bytes)>> {
+        let entity = self.entity.clone();
+        let (entries, sources, depends_on) = blocking(move || sources.read(&entity)).await?;
+        self.entity.settle(depends_on).await?;
+        self.source = sources.map(Source::Node);
+        Ok(entries)
+    }
+}
+
+/// One chunk of a range: its entries, the remaining sources, and the sequence that the entries depend on.
+type Piece = (Vec<(Bytes, Bytes)>, Option<Sources>, Sequence);
+
+/// The trees of a range, each with its next entry.
+struct Sources {
+    heads: Vec<(Bytes, Found, kvorum_engine::Range)>,
+    depends_on: Sequence,
+}
+
+impl Sources {
+    fn open(node: &Node, start: &[u8], end: &[u8]) -> Result<Sources> {
+        let inner = &*node.inner;
+        let snapshot = inner.store.snapshot();
+        let mut heads = Vec::new();
+        if start < end {
+            for (_, tree) in inner.trees(NamespaceId::ENTITY) {
+                let bounds = (Bound::Included(start), Bound::Excluded(end));
+                let mut range = tree.range(bounds, &View::newest().of(&snapshot), Direction::Forward)?;
+                if let Some(entry) = range.next() {
+                    let (key, found) = entry?;
+                    heads.push((key, found, range));
+                }
+            }
+        }
+        Ok(Sources { heads, depends_on: snapshot.sequence() })
+    }
+
+    fn read(mut self, entity: &Entity) -> Result<Piece> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut depends_on = self.depends_on;
+        while entries.len() < AHEAD_ENTRIES_MAX && bytes < AHEAD_BYTES_MAX {
+            let Some((key, found)) = self.next()? else { return Ok((entries, None, depends_on)) };
+            let (entry, dependencies) = entity.entry(found)?;
+            depends_on = depends_on.max(dependencies);
+            if let Some(entry) = entry {
+                bytes += key.len() + entry.value.len();
+                entries.push((key.slice(1..), entry.value));
+            }
+        }
+        Ok((entries, Some(self), depends_on))
+    }
+
+    /// Removes and returns the entry with the smallest key.
+    fn next(&mut self) -> Result<Option<(Bytes, Found)>> {
+        let smallest = self.heads.iter().enumerate().min_by(|(_, one), (_, other)| one.0.cmp(&other.0));
+        let Some((at, _)) = smallest else { return Ok(None) };
+        let (key, found, mut range) = self.heads.swap_remove(at);
+        if let Some(entry) = range.next() {
+            let (key, found) = entry?;
+            self.heads.push((key, found, range));
+        }
+        Ok(Some((key, found)))
+    }
+}

@@ -1,0 +1,13 @@
+//! Small types and limits that the rest of the crate builds on.
+
+pub(crate) mod codec;
+pub(crate) mod consistency;
+pub(crate) mod durations;
+pub(crate) mod known_users;
+pub(crate) mod limits;
+pub(crate) mod node_parts;
+pub(crate) mod other_nodes;
+pub(crate) mod request;
+pub(crate) mod waits;
+pub(crate) mod watched;
+pub(crate) mod worker;

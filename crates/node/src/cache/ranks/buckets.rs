@@ -1,0 +1,457 @@
+//! The rank index of a sorted set. Adjacent members are counted in buckets, so the rank of a member is the
+//! sum of the preceding buckets plus its position in its own bucket.
+//!
+//! Buckets are grouped into chunks with their own totals, which are summed linearly. The data that is
+//! searched and summed is contiguous in memory; otherwise each step through a million buckets would cost a
+//! cache miss.
+
+use kvorum_model::rest_of;
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+
+/// The tree key of a member in the score index, or any key between two members.
+pub(crate) type Key = Box<[u8]>;
+
+/// The maximum number of buckets (counts of adjacent sorted set members) in one chunk of a rank index. A
+/// larger chunk is split.
+const CHUNK_BUCKETS_MAX: usize = 1024;
+
+/// The memory overhead of a bucket in addition to its key.
+const BUCKET_BYTES: usize = size_of::<Bucket>() + size_of::<u64>() + 16;
+
+/// A bucket of a sorted set's rank index: the number of members from the key `from` up to the next bucket's
+/// key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Bucket {
+    pub(crate) from: Key,
+    pub(crate) count: u64,
+}
+
+/// A non-empty run of adjacent buckets in a sorted set's rank index. Each bucket counts the members in a key
+/// range.
+#[derive(Debug, Default)]
+struct Chunk {
+    froms: VecDeque<Key>,
+    /// The [score](score_in) of each bucket's key, which decides most comparisons.
+    scores: VecDeque<u64>,
+    counts: VecDeque<u64>,
+}
+
+/// The first score and the member count of one chunk of a sorted set's rank index. Searches and rank sums
+/// read these instead of the chunks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ChunkSummary {
+    /// The sorted set score at which this chunk of the rank index starts, encoded to sort as an integer.
+    score: u64,
+    /// The number of members in the chunk.
+    count: u64,
+}
+
+/// Returns the bytes at the position of the score in a key, as a number. The keys of one set sort in the same
+/// order as these numbers.
+fn score_in(key: &[u8]) -> u64 {
+    let mut bytes = [0; 8];
+    bytes.iter_mut().zip(rest_of(key)).for_each(|(to, from)| *to = *from);
+    u64::from_be_bytes(bytes)
+}
+
+/// Returns the number of leading indexes in `0..places` for which `is_before` holds, by binary search.
+fn partition(places: usize, is_before: impl Fn(usize) -> bool) -> usize {
+    let (mut low, mut high) = (0, places);
+    while low < high {
+        let middle = low.midpoint(high);
+        if is_before(middle) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    low
+}
+
+/// The rank index of a sorted set: consecutive key ranges (buckets), each with its number of members. The
+/// first bucket starts at the empty key, before any member.
+#[derive(Debug)]
+pub(crate) struct Buckets {
+    chunks: Vec<Chunk>,
+    /// The summary of each chunk.
+    heads: Vec<ChunkSummary>,
+    /// The number of members in the whole sorted set.
+    count: u64,
+    bytes: usize,
+    /// The target number of members per bucket. A bucket is split when it has twice as many.
+    every: u64,
+}
+
+/// A bucket and its position in the set.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BucketPosition {
+    /// The start key of the bucket; empty for the first bucket.
+    pub(crate) from: Key,
+    /// The start key of the next bucket.
+    pub(crate) to: Option<Key>,
+    /// The number of members before the bucket.
+    pub(crate) before: u64,
+    /// The number of members in the bucket.
+    pub(crate) count: u64,
+    /// The target number of sorted set members per bucket of the rank index.
+    pub(crate) every: u64,
+}
+
+/// Merges each pair of adjacent buckets into one.
+pub(crate) fn halve(buckets: impl IntoIterator<Item = Bucket>) -> Vec<Bucket> {
+    let (mut all, mut halved) = (buckets.into_iter(), Vec::new());
+    while let Some(mut bucket) = all.next() {
+        bucket.count += all.next().map_or(0, |next| next.count);
+        halved.push(bucket);
+    }
+    halved
+}
+
+impl Buckets {
+    /// Creates the index from sorted buckets with a target size of `every`. The first bucket is extended to
+    /// the start of the set.
+    pub(crate) fn new(mut all: Vec<Bucket>, every: u64) -> Buckets {
+        match all.first_mut() {
+            Some(first) => first.from = Key::default(),
+            None => all.push(Bucket { from: Key::default(), count: 0 }),
+        }
+        let (count, bytes) =
+            (all.iter().map(|bucket| bucket.count).sum(), all.iter().map(Bucket::bytes).sum());
+        let mut chunks = Vec::with_capacity(all.len().div_ceil(CHUNK_BUCKETS_MAX / 2));
+        let mut all = all.into_iter().peekable();
+        while all.peek().is_some() {
+            chunks.push(Chunk::of(all.by_ref().take(CHUNK_BUCKETS_MAX / 2)));
+        }
+        let heads = chunks.iter().map(Chunk::head).collect();
+        Buckets { chunks, heads, count, bytes, every }
+    }
+
+    /// Merges the buckets in pairs if their target size is below `every_max`. Returns whether it did.
+    pub(crate) fn thin_out(&mut self, every_max: u64) -> bool {
+        if self.every >= every_max {
+            return false;
+        }
+        let all = std::mem::take(&mut self.chunks).into_iter().flat_map(Chunk::into_buckets);
+        *self = Buckets::new(halve(all), self.every * 2);
+        true
+    }
+
+    /// Returns the memory usage in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes + self.chunks.len() * (size_of::<Chunk>() + size_of::<ChunkSummary>())
+    }
+
+    /// Returns the buckets in order.
+    pub(crate) fn into_parts(self) -> Vec<Bucket> {
+        self.chunks.into_iter().flat_map(Chunk::into_buckets).collect()
+    }
+
+    /// Returns the number of members in the whole sorted set.
+    pub(crate) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Returns the indexes of the chunk and the bucket that contain a key.
+    fn index(&self, key: &[u8]) -> (usize, usize) {
+        let score = score_in(key);
+        let begins =
+            |at: usize| match self.heads.get(at).map_or(Ordering::Greater, |head| head.score.cmp(&score)) {
+                Ordering::Equal => self.chunks.get(at).is_some_and(|chunk| chunk.begins(0, key)),
+                order => order.is_lt(),
+            };
+        let at = partition(self.heads.len(), begins).saturating_sub(1);
+        (at, self.chunks.get(at).map_or(0, |chunk| chunk.index(score, key)))
+    }
+
+    /// Returns the bucket that contains a key.
+    pub(crate) fn of_key(&self, key: &[u8]) -> Option<BucketPosition> {
+        self.place(self.index(key))
+    }
+
+    /// Returns the bucket that contains the member with this rank, or the last bucket if the rank is past the
+    /// end.
+    pub(crate) fn of_rank(&self, rank: u64) -> Option<BucketPosition> {
+        let (mut chunk, mut left) = (0, rank);
+        while let Some(found) = self.heads.get(chunk)
+            && left >= found.count
+            && chunk + 1 < self.heads.len()
+        {
+            left -= found.count;
+            chunk += 1;
+        }
+        let (mut bucket, counts) = (0, &self.chunks.get(chunk)?.counts);
+        while let Some(found) = counts.get(bucket)
+            && left >= *found
+            && bucket + 1 < counts.len()
+        {
+            left -= found;
+            bucket += 1;
+        }
+        self.place((chunk, bucket))
+    }
+
+    fn place(&self, (at, bucket): (usize, usize)) -> Option<BucketPosition> {
+        let chunk = self.chunks.get(at)?;
+        let to = chunk.froms.get(bucket + 1).or_else(|| self.chunks.get(at + 1)?.froms.front());
+        let before = self.heads.iter().take(at).map(|head| head.count).sum::<u64>()
+            + chunk.counts.iter().take(bucket).sum::<u64>();
+        Some(BucketPosition {
+            from: chunk.froms.get(bucket)?.clone(),
+            to: to.cloned(),
+            before,
+            count: *chunk.counts.get(bucket)?,
+            every: self.every,
+        })
+    }
+
+    /// Counts an added or removed member. Returns `false` if a member is removed from an empty bucket, which
+    /// means that the index is wrong.
+    #[must_use]
+    pub(crate) fn change(&mut self, key: &[u8], is_added: bool) -> bool {
+        let (at, bucket) = self.index(key);
+        let found = self.chunks.get_mut(at).and_then(|chunk| chunk.counts.get_mut(bucket));
+        let (Some(found), Some(head)) = (found, self.heads.get_mut(at)) else { return false };
+        if is_added {
+            (*found, head.count, self.count) = (*found + 1, head.count + 1, self.count + 1);
+            return true;
+        }
+        let Some(left) = found.checked_sub(1) else { return false };
+        (*found, head.count, self.count) = (left, head.count - 1, self.count - 1);
+        if left == 0 {
+            self.remove((at, bucket));
+        }
+        true
+    }
+
+    /// Removes an empty bucket. Its range goes to the previous bucket, or to the next one if it was the
+    /// first.
+    fn remove(&mut self, (at, bucket): (usize, usize)) {
+        let is_only = self.chunks.len() == 1 && self.chunks.iter().all(|chunk| chunk.len() == 1);
+        let Some(chunk) = self.chunks.get_mut(at).filter(|_| !is_only) else { return };
+        if let Some(removed) = chunk.remove(bucket) {
+            self.bytes -= removed.bytes();
+        }
+        if chunk.len() == 0 {
+            self.chunks.remove(at);
+            self.heads.remove(at);
+        }
+        if let Some(first) = self.chunks.first_mut() {
+            self.bytes -= first.rename(0, Key::default());
+        }
+        self.note_first(0);
+        self.note_first(at);
+    }
+
+    /// Updates the summary of a chunk whose first bucket may have changed.
+    fn note_first(&mut self, at: usize) {
+        let first = self.chunks.get(at).and_then(|chunk| chunk.scores.front());
+        if let (Some(score), Some(head)) = (first, self.heads.get_mut(at)) {
+            head.score = *score;
+        }
+    }
+
+    /// Starts a new bucket for a new last member if the last bucket is full, and returns whether it did. A
+    /// set that only grows at its end thus never needs recounting.
+    pub(crate) fn append(&mut self, key: &[u8]) -> bool {
+        let (every, Some(chunk)) = (self.every, self.chunks.last_mut()) else { return false };
+        let last = chunk.froms.back().zip(chunk.counts.back());
+        if last.is_none_or(|(from, count)| *count < every || **from >= *key) {
+            return false;
+        }
+        let bucket = Bucket { from: key.into(), count: 1 };
+        self.bytes += bucket.bytes();
+        self.count += 1;
+        chunk.push(bucket);
+        self.heads.last_mut().into_iter().for_each(|head| head.count += 1);
+        self.cut(self.chunks.len() - 1);
+        true
+    }
+
+    /// Replaces the bucket that starts at `from` with `parts`, if they have the same total count.
+    pub(crate) fn split(&mut self, from: &[u8], parts: Vec<Bucket>) {
+        let (at, bucket) = self.index(from);
+        let Some(chunk) = self.chunks.get_mut(at) else { return };
+        let count = parts.iter().map(|part| part.count).sum::<u64>();
+        let is_same = chunk.froms.get(bucket).is_some_and(|old| **old == *from)
+            && chunk.counts.get(bucket) == Some(&count);
+        if parts.len() < 2 || !is_same {
+            return;
+        }
+        let mut behind = chunk.split_off(bucket + 1);
+        self.bytes -= chunk.remove(bucket).map_or(0, |old| old.bytes());
+        self.bytes += parts.iter().map(Bucket::bytes).sum::<usize>();
+        parts.into_iter().for_each(|part| chunk.push(part));
+        self.bytes = self.bytes + from.len() - chunk.rename(bucket, from.into());
+        chunk.append(&mut behind);
+        self.cut(at);
+    }
+
+    /// Splits a chunk if it has too many buckets.
+    fn cut(&mut self, at: usize) {
+        let Some(chunk) = self.chunks.get_mut(at).filter(|chunk| chunk.len() > CHUNK_BUCKETS_MAX) else {
+            return;
+        };
+        let mut rest = std::mem::take(chunk);
+        let mut parts = Vec::new();
+        while rest.len() > 0 {
+            let behind = rest.split_off(rest.len().min(CHUNK_BUCKETS_MAX / 2));
+            parts.push(std::mem::replace(&mut rest, behind));
+        }
+        self.heads.splice(at..=at, parts.iter().map(Chunk::head));
+        self.chunks.splice(at..=at, parts);
+    }
+}
+
+impl Bucket {
+    fn bytes(&self) -> usize {
+        self.from.len() + BUCKET_BYTES
+    }
+}
+
+impl Chunk {
+    fn of(buckets: impl Iterator<Item = Bucket>) -> Chunk {
+        let mut chunk = Chunk::default();
+        buckets.for_each(|bucket| chunk.push(bucket));
+        chunk
+    }
+
+    fn len(&self) -> usize {
+        self.froms.len()
+    }
+
+    fn head(&self) -> ChunkSummary {
+        ChunkSummary { score: self.scores.front().copied().unwrap_or(0), count: self.counts.iter().sum() }
+    }
+
+    /// Returns the index of the bucket that contains a key with this score.
+    fn index(&self, score: u64, key: &[u8]) -> usize {
+        let begins =
+            |at: usize| match self.scores.get(at).map_or(Ordering::Greater, |other| other.cmp(&score)) {
+                Ordering::Equal => self.begins(at, key),
+                order => order.is_lt(),
+            };
+        partition(self.len(), begins).saturating_sub(1)
+    }
+
+    /// Returns whether the bucket (a key range of the rank index) at index `at` starts at or before `key`.
+    fn begins(&self, at: usize, key: &[u8]) -> bool {
+        self.froms.get(at).is_some_and(|from| **from <= *key)
+    }
+
+    fn push(&mut self, Bucket { from, count }: Bucket) {
+        self.scores.push_back(score_in(&from));
+        self.counts.push_back(count);
+        self.froms.push_back(from);
+    }
+
+    fn remove(&mut self, at: usize) -> Option<Bucket> {
+        self.scores.remove(at)?;
+        Some(Bucket { count: self.counts.remove(at)?, from: self.froms.remove(at)? })
+    }
+
+    /// Changes the start key of a bucket, and returns the length of the old key.
+    fn rename(&mut self, at: usize, to: Key) -> usize {
+        let (Some(from), Some(score)) = (self.froms.get_mut(at), self.scores.get_mut(at)) else { return 0 };
+        *score = score_in(&to);
+        std::mem::replace(from, to).len()
+    }
+
+    fn split_off(&mut self, at: usize) -> Chunk {
+        let (froms, scores) = (self.froms.split_off(at), self.scores.split_off(at));
+        Chunk { froms, scores, counts: self.counts.split_off(at) }
+    }
+
+    fn append(&mut self, behind: &mut Chunk) {
+        self.froms.append(&mut behind.froms);
+        self.scores.append(&mut behind.scores);
+        self.counts.append(&mut behind.counts);
+    }
+
+    fn into_buckets(self) -> impl Iterator<Item = Bucket> {
+        self.froms.into_iter().zip(self.counts).map(|(from, count)| Bucket { from, count })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    /// Returns the key of a member. Every four members share a score.
+    fn key(number: u16) -> Key {
+        let score = u64::from(number / 4).to_be_bytes();
+        [&b"\x20incarnatioZ"[..], &score, &[(number % 4) as u8]].concat().into()
+    }
+
+    fn number(key: &Key) -> u16 {
+        let last = key.last().copied().unwrap_or_default();
+        u16::try_from(score_in(key)).unwrap() * 4 + u16::from(last)
+    }
+
+    /// Builds the buckets of a rank index, each of which counts `every` consecutive members.
+    fn counted(members: impl Iterator<Item = u16>, every: usize) -> Vec<Bucket> {
+        let members: Vec<_> = members.collect();
+        let bucket = |part: &[u16]| Bucket { from: key(part[0]), count: part.len() as u64 };
+        members.chunks(every).map(bucket).collect()
+    }
+
+    fn check(buckets: &Buckets, members: &BTreeSet<u16>) {
+        let all =
+            |chunk: &Chunk| chunk.froms.clone().into_iter().zip(chunk.counts.clone()).collect::<Vec<_>>();
+        let all = buckets.chunks.iter().flat_map(all).map(|(from, count)| Bucket { from, count });
+        let all: Vec<_> = all.collect();
+        assert!(all[0].from.is_empty() && all.windows(2).all(|pair| pair[0].from < pair[1].from));
+        assert!(buckets.chunks.iter().all(|chunk| (1..=CHUNK_BUCKETS_MAX).contains(&chunk.len())));
+        assert!(buckets.heads.iter().copied().eq(buckets.chunks.iter().map(Chunk::head)));
+        assert_eq!(buckets.bytes, all.iter().map(Bucket::bytes).sum::<usize>());
+        assert_eq!(buckets.count, all.iter().map(|bucket| bucket.count).sum::<u64>());
+        assert_eq!(buckets.count(), members.len() as u64);
+        for (rank, member) in (0..).zip(members).step_by(41) {
+            let (by_key, by_rank) = (buckets.of_key(&key(*member)), buckets.of_rank(rank));
+            assert_eq!(by_key, by_rank, "a member and its rank are in one bucket");
+            let BucketPosition { from, to, before, count, .. } = by_key.unwrap();
+            let low = number(&from);
+            assert_eq!(members.range(..low).count() as u64, before);
+            let high = to.as_ref().map(number);
+            let inside = high.map_or(members.range(low..).count(), |high| members.range(low..high).count());
+            assert_eq!(inside as u64, count);
+        }
+    }
+
+    #[test]
+    fn buckets_give_correct_ranks_after_random_changes() {
+        let mut dice = fastrand::Rng::with_seed(1);
+        for every in [1, 3, 40] {
+            let mut members: BTreeSet<u16> = (0..1_500).map(|_| dice.u16(..)).collect();
+            let mut buckets = Buckets::new(counted(members.iter().copied(), every), every as u64);
+            for round in 0..1_600 {
+                let (member, is_shrinking) = (dice.u16(..), round % 800 > 300);
+                if is_shrinking && let Some(member) = members.range(member..).next().copied() {
+                    members.remove(&member);
+                    assert!(buckets.change(&key(member), false));
+                } else if members.last().is_none_or(|last| *last < member) {
+                    members.insert(member);
+                    let is_new = buckets.append(&key(member));
+                    assert!(is_new || buckets.change(&key(member), true));
+                } else if members.insert(member) {
+                    assert!(buckets.change(&key(member), true));
+                }
+                if round % 40 == 0 {
+                    let place = buckets.of_key(&key(dice.u16(..))).unwrap();
+                    let low = number(&place.from);
+                    let inside = members.range(low..).copied().take(usize::try_from(place.count).unwrap());
+                    buckets.split(&place.from, counted(inside, every));
+                    check(&buckets, &members);
+                }
+            }
+            let (before, every) = (buckets.bytes(), every as u64);
+            assert!(!buckets.thin_out(every) && buckets.thin_out(every + 1) && buckets.bytes() < before);
+            check(&buckets, &members);
+            let all = std::mem::take(&mut members);
+            assert!(all.iter().all(|member| buckets.change(&key(*member), false)));
+            check(&buckets, &members);
+            assert!(!buckets.change(&key(7), false), "none is left");
+        }
+    }
+}

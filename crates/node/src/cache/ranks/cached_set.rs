@@ -1,0 +1,205 @@
+//! The cache entry of one sorted set: its empty ranges and first members (the boundary cache), and its rank
+//! index.
+
+use super::buckets::{Bucket, Buckets, Key};
+use super::empty_ranges::{EmptyRange, EmptyRanges};
+use super::front::Front;
+use kvorum_engine::Version;
+
+/// The maximum number of member changes that are recorded while a sorted set is being scanned for its caches.
+/// With more, the scan has to start again.
+const LOG_CHANGES_MAX: usize = 1 << 17;
+
+/// The memory overhead of a logged change in addition to its key.
+const CHANGE_BYTES: usize = size_of::<LoggedChange>() + 16;
+
+/// The memory overhead of a set in addition to its keys.
+const SET_BYTES: usize = size_of::<CachedSet>() + 64;
+
+/// The cached data of a sorted set at one version of its metadata entry. Every command that changes a member
+/// writes that entry, so the data is valid as long as the entry has this version.
+#[derive(Debug, Default)]
+pub(super) struct CachedSet {
+    /// The user-visible key of the sorted set.
+    pub(super) owner: Box<[u8]>,
+    pub(super) version: Version,
+    pub(super) empty_ranges: EmptyRanges,
+    pub(super) front: Front,
+    /// An upper bound for the keys of the members, if one is known.
+    last: Option<Key>,
+    pub(super) buckets: Option<Buckets>,
+    /// The changes made to the set while a scan reads an earlier state of it. `None` if no scan is pending.
+    log: Option<Log>,
+    /// The number of tombstones skipped since the last attempt to cache all members. `whole_asks` counts the
+    /// attempts.
+    crossed: u64,
+    whole_asks: u32,
+    /// The value of the LRU counter when this set's cache entry was last accessed.
+    pub(super) used: u64,
+}
+
+/// The changes since a scan was requested.
+#[derive(Debug, Default)]
+struct Log {
+    changes: Vec<LoggedChange>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct LoggedChange {
+    version: Version,
+    key: Key,
+    is_added: bool,
+}
+
+/// The result of a scan of an earlier version of a set.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Scanned {
+    /// A range without members.
+    EmptyRange(EmptyRange),
+    /// The member counts, per bucket of the rank index, for the keys from `from` up to but not including
+    /// `to`.
+    Counted { from: Key, to: Option<Key>, buckets: Vec<Bucket>, every: u64, last: Option<Key> },
+    /// All members of the set, an upper bound for all its possible keys, and the maximum number of members to
+    /// keep. `members` is `None` if they cannot be cached.
+    Whole { members: Option<Vec<Key>>, end: Key, members_max: usize },
+}
+
+impl Log {
+    /// Returns the changes after `version`.
+    fn since(&self, version: Version) -> impl Iterator<Item = &LoggedChange> {
+        self.changes.iter().filter(move |change| change.version > version)
+    }
+
+    /// Returns the members that were added after `version`.
+    fn added_since(&self, version: Version) -> impl Iterator<Item = Key> {
+        self.since(version).filter(|change| change.is_added).map(|change| change.key.clone())
+    }
+}
+
+impl CachedSet {
+    pub(super) fn new(owner: &[u8], version: Version) -> CachedSet {
+        CachedSet { owner: owner.into(), version, ..CachedSet::default() }
+    }
+
+    /// Returns the memory usage in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let of_key = |key: &Option<Key>| key.as_ref().map_or(0, |key| key.len());
+        let log = self.log.as_ref().map_or(0, |log| log.bytes + log.changes.len() * CHANGE_BYTES);
+        let others = of_key(&self.last) + self.empty_ranges.bytes() + self.front.bytes();
+        SET_BYTES + self.owner.len() + others + log + self.buckets.as_ref().map_or(0, Buckets::bytes)
+    }
+
+    /// Applies the addition or removal of a member. Returns `false` if the cached data turns out to be
+    /// inconsistent.
+    #[must_use]
+    pub(super) fn change(&mut self, version: Version, key: &[u8], is_added: bool) -> bool {
+        if let Some(log) = &mut self.log {
+            log.bytes += key.len();
+            log.changes.push(LoggedChange { version, key: key.into(), is_added });
+            if log.changes.len() > LOG_CHANGES_MAX {
+                self.log = None;
+            }
+        }
+        self.front.change(key, is_added);
+        if is_added {
+            self.empty_ranges.fill(key);
+        }
+        let is_behind = is_added && self.last.as_ref().is_some_and(|last| **last < *key);
+        if is_behind {
+            self.last = Some(key.into());
+        }
+        let Some(buckets) = &mut self.buckets else { return true };
+        is_behind && buckets.append(key) || buckets.change(key, is_added)
+    }
+
+    /// Halves the rank index, unless its buckets already have a target size of `every_max` or more. Returns
+    /// whether it did.
+    pub(super) fn thin_out(&mut self, every_max: u64) -> bool {
+        self.buckets.as_mut().is_some_and(|buckets| buckets.thin_out(every_max))
+    }
+
+    /// Records skipped tombstones and returns whether to try caching all members. The threshold starts at
+    /// `first` and doubles with each attempt, because an attempt may not help.
+    pub(super) fn is_worth_whole(&mut self, crossed: u64, first: u64) -> bool {
+        self.crossed += crossed;
+        let is_worth = self.crossed.unbounded_shr(self.whole_asks) >= first;
+        if is_worth {
+            (self.crossed, self.whole_asks) = (0, self.whole_asks + 1);
+        }
+        is_worth
+    }
+
+    /// Starts logging changes, for a scan that reads this or a later version.
+    pub(super) fn begin_log(&mut self) {
+        self.log.get_or_insert_default();
+    }
+
+    /// Returns whether changes to the sorted set are being recorded for a scan that has not finished yet.
+    pub(super) fn is_logging(&self) -> bool {
+        self.log.is_some()
+    }
+
+    /// Adds the result of a scan at `version` and replays the changes since. Returns `false` if the cached
+    /// data turns out to be inconsistent.
+    #[must_use]
+    pub(super) fn learn(&mut self, version: Version, scanned: Scanned) -> bool {
+        let Some(log) = self.log.take() else { return true };
+        match scanned {
+            Scanned::EmptyRange(void) => {
+                self.empty_ranges.add(void);
+                log.added_since(version).for_each(|key| self.empty_ranges.fill(&key));
+            }
+            Scanned::Whole { members: None, .. } => {}
+            Scanned::Whole { members: Some(members), end, members_max } => {
+                self.front = Front::whole(members, end, members_max);
+                log.since(version).for_each(|change| self.front.change(&change.key, change.is_added));
+                if self.front.is_whole() {
+                    (self.buckets, self.last, self.empty_ranges) = Default::default();
+                }
+            }
+            Scanned::Counted { from, to, buckets, every, last } => {
+                let mut counted = Buckets::new(buckets, every);
+                let is_inside = |key: &[u8]| *from <= *key && to.as_ref().is_none_or(|to| *key < **to);
+                for change in log.since(version).filter(|change| is_inside(&change.key)) {
+                    if !counted.change(&change.key, change.is_added) {
+                        return false;
+                    }
+                }
+                if let Some(known) = &mut self.buckets {
+                    known.split(&from, counted.into_parts());
+                } else if from.is_empty() && to.is_none() {
+                    self.last = last.into_iter().chain(log.added_since(version)).max();
+                    self.buckets = Some(counted);
+                }
+            }
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fully_cached_set_follows_changes_until_it_has_too_many_members() {
+        let key = |number: u16| Key::from(number.to_be_bytes());
+        let mut known = CachedSet::new(b"q", 1);
+        known.begin_log();
+        assert!(
+            known.change(2, &key(5), true)
+                && known.change(3, &key(1), false)
+                && known.change(4, &key(2), true)
+        );
+        let members = Some(vec![key(1), key(5)]);
+        assert!(known.learn(2, Scanned::Whole { members, end: key(999), members_max: 300 }));
+        let all =
+            |known: &CachedSet| Some(known.front.all_of((&key(0), &key(999)))?.cloned().collect::<Vec<_>>());
+        assert_eq!(all(&known), Some(vec![key(2), key(5)]));
+        assert!((10..308).all(|number| known.change(5, &key(number), true)));
+        assert_eq!(all(&known).map(|all| all.len()), Some(300));
+        assert!(known.change(6, &key(500), true));
+        assert_eq!(all(&known), None);
+    }
+}

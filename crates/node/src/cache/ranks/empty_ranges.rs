@@ -1,0 +1,168 @@
+//! The cached key ranges of a sorted set that are known to be empty. Such a range has no members but any
+//! number of tombstones, which readers can skip.
+//!
+//! The first range usually ends at the first member, because everything before it was popped. If members of
+//! several priorities are popped, each priority may have a range of its own.
+
+use super::buckets::Key;
+
+/// The maximum number of empty ranges per set. Beyond it, the inner range with the fewest tombstones is
+/// evicted.
+const EMPTY_RANGES_MAX: usize = 64;
+
+/// The memory overhead of a range in addition to its keys.
+const EMPTY_RANGE_BYTES: usize = size_of::<EmptyRange>() + 32;
+
+/// A half-open range of keys that contains no member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct EmptyRange {
+    pub(crate) from: Key,
+    pub(crate) to: Key,
+    /// The number of tombstones that were skipped in the range.
+    pub(crate) crossed: u64,
+}
+
+/// Disjoint empty ranges in ascending order.
+#[derive(Debug, Default)]
+pub(super) struct EmptyRanges(Vec<EmptyRange>);
+
+impl EmptyRanges {
+    /// Returns the memory usage in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.0.iter().map(|void| void.from.len() + void.to.len() + EMPTY_RANGE_BYTES).sum()
+    }
+
+    /// Adds a range and merges it with the ranges that it overlaps or touches.
+    pub(super) fn add(&mut self, mut new: EmptyRange) {
+        if new.from >= new.to {
+            return;
+        }
+        let first = self.0.partition_point(|void| void.to < new.from);
+        let successor = self.0.partition_point(|void| void.from <= new.to);
+        for old in self.0.drain(first..successor) {
+            new.crossed = new.crossed.saturating_add(old.crossed);
+            new.from = new.from.min(old.from);
+            new.to = new.to.max(old.to);
+        }
+        self.0.insert(first, new);
+        self.limit();
+    }
+
+    /// Records a new member, splitting the range that contains it.
+    pub(super) fn fill(&mut self, key: &[u8]) {
+        let at = self.0.partition_point(|void| *void.to <= *key);
+        let Some(void) = self.0.get_mut(at).filter(|void| *void.from <= *key) else { return };
+        let (from, to) = (Key::from(successor(key)), std::mem::replace(&mut void.to, key.into()));
+        let rest = EmptyRange { from, to, crossed: void.crossed };
+        let is_used_up = void.from >= void.to;
+        if rest.from < rest.to {
+            self.0.insert(at + 1, rest);
+        }
+        if is_used_up {
+            self.0.remove(at);
+        }
+        self.limit();
+    }
+
+    fn limit(&mut self) {
+        // Keep the first and the last range, because queues are popped at the ends.
+        let inner = self.0.iter().enumerate().skip(1).take(self.0.len().saturating_sub(2));
+        if self.0.len() > EMPTY_RANGES_MAX
+            && let Some((least, _)) = inner.min_by_key(|(_, void)| void.crossed)
+        {
+            self.0.remove(least);
+        }
+    }
+
+    /// Returns the first part of a range that may contain members, or the last part if `is_backward`. Returns
+    /// `None` if the whole range is empty.
+    pub(super) fn next_part(&self, (low, high): (&[u8], &[u8]), is_backward: bool) -> Option<(Key, Key)> {
+        let (mut low, mut high) = (low, high);
+        if is_backward {
+            let mut before = self.0.partition_point(|void| *void.from < *high);
+            if let Some(void) =
+                before.checked_sub(1).and_then(|at| self.0.get(at)).filter(|void| *void.to >= *high)
+            {
+                (high, before) = (&*void.from, before - 1);
+            }
+            let void = before.checked_sub(1).and_then(|at| self.0.get(at));
+            low = void.map_or(low, |void| low.max(&*void.to));
+        } else {
+            let mut next = self.0.partition_point(|void| *void.to <= *low);
+            if let Some(void) = self.0.get(next).filter(|void| *void.from <= *low) {
+                (low, next) = (&*void.to, next + 1);
+            }
+            high = self.0.get(next).map_or(high, |void| high.min(&*void.from));
+        }
+        (low < high).then(|| (low.into(), high.into()))
+    }
+}
+
+/// Returns the smallest key that is greater than `key`.
+pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    fn key(number: u8) -> Key {
+        Box::new([number])
+    }
+
+    /// Returns the members that a reader finds when it skips the empty ranges.
+    fn found(
+        empty_ranges: &EmptyRanges,
+        members: &BTreeSet<Key>,
+        (low, high): (u8, u8),
+        is_backward: bool,
+    ) -> Vec<Key> {
+        let (mut low, mut high, mut found) = (key(low), key(high), Vec::new());
+        while low < high
+            && let Some((from, to)) = empty_ranges.next_part((&low, &high), is_backward)
+        {
+            assert!(low <= from && from < to && to <= high);
+            let part = members.range(from.clone()..to.clone()).cloned();
+            if is_backward {
+                found.extend(part.rev());
+                high = from;
+            } else {
+                found.extend(part);
+                low = to;
+            }
+        }
+        found
+    }
+
+    #[test]
+    fn empty_ranges_never_hide_a_member() {
+        let mut dice = fastrand::Rng::with_seed(3);
+        for _ in 0..200 {
+            let (mut empty_ranges, mut members) = (EmptyRanges::default(), BTreeSet::new());
+            for _ in 0..100 {
+                let (one, other) = (dice.u8(..), dice.u8(..));
+                if dice.bool() {
+                    members.insert(key(one));
+                    empty_ranges.fill(&key(one));
+                } else {
+                    // Add the range that a reader would have skipped to reach the next member.
+                    let from = key(one);
+                    let to = members.range(from.clone()..).next().cloned().unwrap_or(key(255));
+                    empty_ranges.add(EmptyRange { from, to, crossed: 1 });
+                    members.remove(&key(other));
+                }
+                assert!(
+                    empty_ranges.0.len() <= EMPTY_RANGES_MAX
+                        && empty_ranges.0.windows(2).all(|pair| pair[0].to < pair[1].from)
+                );
+                let (low, high) = (one.min(other), one.max(other));
+                let mut expected: Vec<_> = members.range(key(low)..key(high)).cloned().collect();
+                assert_eq!(found(&empty_ranges, &members, (low, high), false), expected);
+                expected.reverse();
+                assert_eq!(found(&empty_ranges, &members, (low, high), true), expected);
+            }
+        }
+    }
+}

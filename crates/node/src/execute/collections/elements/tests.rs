@@ -1,0 +1,219 @@
+use super::LOOKED_AT;
+use crate::execute::counted_node::Side;
+use crate::session::Session;
+use kvorum_model::Reply;
+use std::collections::BTreeSet;
+
+/// Creates a node with a set of `thousands` × 1,000 members.
+fn filled(thousands: usize) -> Side {
+    let mut side = Side::new();
+    fill(&mut side, thousands);
+    side
+}
+
+fn fill(side: &mut Side, thousands: usize) {
+    for from in (0..thousands).map(|thousand| thousand * 1_000) {
+        let members: Vec<_> = (from..from + 1_000).map(|number| format!("m{number:06}")).collect();
+        assert_eq!(side.run(&format!("SADD s {}", members.join(" "))), Reply::Integer(1_000));
+    }
+}
+
+// Regression: each pop took the first member after a random hash. Most pops therefore landed at the end of
+// the longest gap and widened it, until the last ones scanned the tombstones of nearly all earlier pops.
+#[test]
+fn repeated_pops_do_not_scan_a_growing_gap_of_tombstones() {
+    let (mut side, mut popped, mut looked_at) = (filled(12), BTreeSet::new(), 0);
+    while popped.len() < 12_000 {
+        let (reply, entries) = side.counted("SPOP s");
+        let Reply::Bulk(member) = reply else { panic!("{reply:?} after {} members", popped.len()) };
+        assert!(popped.insert(member), "no member twice");
+        looked_at += entries;
+        if popped.len() % 1_000 == 0 {
+            assert_eq!(side.run("SCARD s"), Reply::count(12_000 - popped.len()));
+        }
+    }
+    assert_eq!(side.run("EXISTS s"), Reply::Integer(0));
+    assert!(looked_at < 12_000 * 32, "{looked_at} entries");
+}
+
+// Regression: each pop in a pipeline scanned the elements that earlier pops of that pipeline had removed,
+// because the tree still contained them.
+#[test]
+fn pipelined_pops_share_one_scan() {
+    let mut side = filled(2);
+    let members: Vec<_> = (0..1_000).map(|number| format!("{number} m{number:04}")).collect();
+    side.run(&format!("ZADD z {}", members.join(" ")));
+    for command in ["SPOP s", "ZPOPMIN z", "ZPOPMAX z"] {
+        let before = LOOKED_AT.get();
+        let replies = side.run_together(&[command; 64]);
+        let replies: BTreeSet<_> = replies.iter().map(|reply| format!("{reply:?}")).collect();
+        assert_eq!(replies.len(), 64, "{command}: no member twice");
+        let looked_at = LOOKED_AT.get() - before;
+        assert!(looked_at < 64 * 6, "{command}: {looked_at} entries");
+    }
+    assert_eq!(side.run("ZRANGE z 0 0"), Reply::Array(vec![Reply::Bulk("m0064".into())]));
+    assert_eq!(side.run("ZRANGE z -1 -1"), Reply::Array(vec![Reply::Bulk("m0935".into())]));
+}
+
+// Regression: the last pops of a large set scanned thousands of tombstones.
+#[test]
+fn a_mostly_popped_set_is_rewritten() {
+    let mut side = filled(100);
+    let Reply::Set(popped) = side.run("SPOP s 99000") else { panic!("many members") };
+    let mut popped: BTreeSet<_> = popped.into_iter().map(|member| format!("{member:?}")).collect();
+    assert_eq!(popped.len(), 99_000);
+    let mut at_last = 0;
+    for left in (0..1_000).rev() {
+        let (reply, entries) = side.counted("SPOP s");
+        assert!(popped.insert(format!("{reply:?}")), "no member twice");
+        at_last += if left < 20 { entries } else { 0 };
+    }
+    assert_eq!(side.run("EXISTS s"), Reply::Integer(0));
+    assert_eq!(at_last, 0, "they are in one record by then");
+}
+
+// Regression: every client that popped one of the last members prefetched the whole set, including all
+// tombstones, and the pops of other clients then invalidated the result.
+#[test]
+fn the_last_members_of_a_set_are_prefetched_once_for_all_popping_clients() {
+    let mut side = filled(100);
+    side.run("SPOP s 99800");
+    // This read makes the memtable sort the tombstones.
+    side.run("SRANDMEMBER s");
+    let pop: &[&[u8]] = &[b"SPOP", b"s"];
+    let mut sessions: Vec<_> = (0..20).map(|_| Session::new()).collect();
+    let waiting: Vec<_> = sessions.iter_mut().map(|session| side.begin(session, pop).unwrap_err()).collect();
+    let mut read_bytes = vec![0; sessions.len()];
+    for ((session, prefetch), read_bytes) in sessions.iter_mut().zip(waiting).zip(&mut read_bytes) {
+        let mut next = Err(prefetch);
+        // Loop, because the pop may block again to wait for a flush.
+        while let Err(prefetch) = next {
+            let fetched = prefetch.run();
+            *read_bytes = fetched.value_bytes().max(*read_bytes);
+            session.resume(fetched);
+            next = side.begin(session, pop);
+        }
+        assert!(matches!(next, Ok(Reply::Bulk(_))));
+    }
+    let is_whole = |bytes: &&u64| **bytes >= 100 * 20;
+    assert_eq!(read_bytes.iter().filter(is_whole).count(), 1, "{read_bytes:?}");
+    assert_eq!(side.run("SCARD s"), Reply::Integer(180));
+}
+
+// Regression: each pop scanned its own random range of the set instead of sharing one scan.
+#[test]
+fn consecutive_pops_share_a_window_and_skip_removed_members() {
+    let (mut side, mut dice) = (filled(10), fastrand::Rng::with_seed(3));
+    let mut left: BTreeSet<_> = (0..10_000).map(|number| format!("m{number:06}")).collect();
+    let (mut looked_at, mut of_lower_half) = (0, 0);
+    for _ in 0..2_000 {
+        let (reply, entries) = side.counted("SPOP s");
+        let Reply::Bulk(member) = reply else { panic!("{reply:?}") };
+        assert!(left.remove(std::str::from_utf8(&member).unwrap()));
+        (looked_at, of_lower_half) = (looked_at + entries, of_lower_half + usize::from(member < "m005000"));
+        let other = format!("m{:06}", dice.usize(..10_000));
+        assert_eq!(side.run(&format!("SREM s {other}")), Reply::count(left.remove(&other).into()));
+    }
+    assert!(looked_at < 2_000 * 2 && (900..1_100).contains(&of_lower_half), "{looked_at}, {of_lower_half}");
+    assert_eq!(side.run("SCARD s"), Reply::count(left.len()));
+}
+
+// Regression: pops that draw from the same scanned range leave runs of members separated by long gaps. A scan
+// of a small random range often found no member, so the first member after the gap was chosen, which biased
+// the choice towards the start of each run.
+#[test]
+fn random_members_of_a_sparse_set_are_not_biased_by_its_gaps() {
+    let mut side = Side::with_memory(1 << 30);
+    fill(&mut side, 150);
+    for _ in 0..145_000 / 250 {
+        side.run_together(&["SPOP s"; 250]);
+    }
+    let chosen: BTreeSet<_> = (0..300).map(|_| format!("{:?}", side.run("SRANDMEMBER s"))).collect();
+    assert!(chosen.len() > 250, "{} different members", chosen.len());
+}
+
+// Regression: a gap that is too long to scan on a network thread needs a prefetch. Each client prefetched
+// across it for a single member, and another client's pop then invalidated the result.
+#[test]
+fn clients_that_pop_a_sparse_set_share_prefetches() {
+    let mut side = Side::with_memory(1 << 30);
+    fill(&mut side, 150);
+    // A scan returns members in hash order, so removing these leaves a single gap.
+    for _ in 0..145 {
+        let Reply::Array(page) = side.run("SSCAN s 0 COUNT 1000") else { panic!("no page") };
+        let Reply::Array(members) = &page[1] else { panic!("no members") };
+        let name = |member: &Reply| match member {
+            Reply::Bulk(name) => String::from_utf8_lossy(name).into_owned(),
+            other => panic!("{other:?}"),
+        };
+        side.run(&format!("SREM s {}", members.iter().map(name).collect::<Vec<_>>().join(" ")));
+    }
+    let pop: &[&[u8]] = &[b"SPOP", b"s"];
+    let mut clients: Vec<_> = (0..16).map(|_| Session::new()).collect();
+    let (mut popped, mut waits) = (BTreeSet::new(), 0);
+    while popped.len() < 800 {
+        let mut waiting = Vec::new();
+        for session in &mut clients {
+            match side.begin(session, pop) {
+                Ok(Reply::Bulk(member)) => assert!(popped.insert(member), "no member twice"),
+                Ok(other) => panic!("{other:?}"),
+                Err(prefetch) => waiting.push((session, prefetch)),
+            }
+        }
+        waits += waiting.len();
+        waiting.into_iter().for_each(|(session, prefetch)| session.resume(prefetch.run()));
+    }
+    assert!((1..popped.len() / 5).contains(&waits), "{waits} waits");
+}
+
+// Regression: a write to a collection invalidates the data prefetched from it. A command that needed many
+// elements of a frequently written collection prefetched them again forever.
+#[test]
+fn a_long_command_finishes_although_its_collection_is_written_during_each_prefetch() {
+    for (words, writes) in [("SINTERCARD 1 s", 1), ("SINTERCARD 1 s", 3), ("SUNIONSTORE t s", 1)] {
+        let words: Vec<_> = words.split(' ').map(str::as_bytes).collect();
+        let (mut side, mut session) = (Side::with_memory(1 << 30), Session::new());
+        fill(&mut side, 20);
+        let (mut members, mut reads) = (20_000, 0);
+        let reply = loop {
+            match side.begin(&mut session, &words) {
+                Ok(reply) => break reply,
+                Err(prefetch) => session.resume(prefetch.run()),
+            }
+            reads += 1;
+            assert!(reads <= 3, "{writes} thousand writes during each");
+            for _ in 0..writes {
+                let new: Vec<_> = (members..members + 1_000).map(|number| format!("m{number:06}")).collect();
+                side.run(&format!("SADD s {}", new.join(" ")));
+                members += 1_000;
+            }
+        };
+        assert_eq!(reply, Reply::count(members));
+    }
+}
+
+// Regression: while a command holds its shard's latch, it reads only from memory. If its prefetched elements
+// had already been evicted from the caches by then, it prefetched them again forever.
+#[test]
+fn a_long_command_is_refused_if_its_busy_collection_never_stays_in_the_caches() {
+    let (mut side, mut session) = (Side::cold(1 << 20), Session::new());
+    let elements = vec!["e".repeat(1_000); 40].join(" ");
+    for _ in 0..100 {
+        assert!(!side.run(&format!("RPUSH l {elements}")).is_error());
+    }
+    let (sort, mut reads) = ("SORT l ALPHA LIMIT 0 1 STORE t", 0);
+    let words: Vec<_> = sort.split(' ').map(str::as_bytes).collect();
+    let reply = loop {
+        match side.begin(&mut session, &words) {
+            Ok(reply) => break reply,
+            Err(prefetch) => session.resume(prefetch.run()),
+        }
+        reads += 1;
+        assert!(reads < 30, "it does not end");
+        assert_eq!(side.run("RPUSH l new"), Reply::count(4_000 + reads));
+    };
+    let is_told = reply.error().is_some_and(|error| error.text().contains("others keep writing"));
+    assert!(is_told, "{reply:?} after {reads} reads");
+    assert_eq!(side.run("EXISTS t"), Reply::Integer(0));
+    assert_eq!(side.run(sort), Reply::Integer(1), "once the others pause");
+}

@@ -1,0 +1,257 @@
+//! Commands over all keys of a namespace: `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`. They stream one snapshot
+//! on a thread that may block.
+
+pub(crate) mod folders;
+pub(super) mod scan;
+pub(crate) mod walk;
+
+use crate::cache::cursor::{Cursor, Cursors, ScanPosition};
+use crate::execute::KeyspaceSnapshot;
+use crate::execute::keyspace::walk::{Page, Walk};
+use crate::local_store::LocalStore;
+use crate::session::Request;
+use bytes::Bytes;
+use kvorum_catalog::keys::range;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Result, ShardId};
+use kvorum_engine::Snapshot;
+use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, pattern_matches};
+use kvorum_sync::OpId;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+
+/// The maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
+pub(crate) const SCAN_COUNT_MAX: u64 = 100_000;
+
+/// A parsed keyspace command.
+#[derive(Debug)]
+pub(crate) struct KeyspaceCommand {
+    pub(crate) namespace: NamespaceId,
+    kind: Kind,
+    /// Keys to exclude because the enclosing transaction has changed them.
+    pub(crate) hidden: BTreeSet<Vec<u8>>,
+    now_ms: u64,
+    /// On a leader: the op id of the shard's next log entry.
+    pub(crate) next: Option<OpId>,
+}
+
+#[derive(Debug)]
+enum Kind {
+    Scan {
+        cursor: Cursor,
+        count: u64,
+        pattern: Option<Vec<u8>>,
+        type_name: Option<Vec<u8>>,
+    },
+    Keys {
+        pattern: Vec<u8>,
+    },
+    DbSize,
+    /// `RANDOMKEY`, with the seed for the random choice.
+    RandomKey {
+        seed: u64,
+    },
+}
+
+/// The result of a keyspace command.
+pub(crate) struct KeyspaceResult {
+    pub(crate) answer: Answer,
+    pub(crate) seen: KeyspaceSnapshot,
+    /// The keys that were excluded because the enclosing transaction has changed them.
+    pub(crate) hidden: BTreeSet<Vec<u8>>,
+    /// The time against which expiry was checked.
+    pub(crate) now_ms: u64,
+}
+
+#[derive(Clone)]
+pub(crate) enum Answer {
+    /// The result of `SCAN`: the cursor for the next call, and the keys found.
+    Page(u64, Vec<Bytes>),
+    Keys(Vec<Bytes>),
+    Count(u64),
+    Random(Option<Bytes>),
+}
+
+impl Answer {
+    pub(crate) fn into_reply(self) -> Reply {
+        let list = |keys: Vec<Bytes>| Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
+        match self {
+            Answer::Page(cursor, keys) => Reply::Array(vec![Reply::bulk(cursor.to_string()), list(keys)]),
+            Answer::Keys(keys) => list(keys),
+            Answer::Count(count) => Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)),
+            Answer::Random(key) => key.map_or(Reply::Nil, Reply::Bulk),
+        }
+    }
+}
+
+impl KeyspaceCommand {
+    /// Parses a request. Expiry is checked against `now_ms`.
+    pub(crate) fn parse(
+        cursors: &Mutex<Cursors>,
+        kind: Keyspace,
+        request: &Request<'_>,
+        now_ms: u64,
+    ) -> Result<KeyspaceCommand, ErrorReply> {
+        let (namespace, args) = (request.namespace, request.args);
+        let kind = match kind {
+            Keyspace::Keys => Kind::Keys { pattern: args.at(1).to_vec() },
+            Keyspace::RandomKey => Kind::RandomKey { seed: cursors.lock().draw() },
+            Keyspace::Scan => scan(ScanOptions::parse(args)?)?,
+            _ => Kind::DbSize,
+        };
+        Ok(KeyspaceCommand { namespace, kind, hidden: BTreeSet::new(), now_ms, next: None })
+    }
+
+    /// Adds a key written by the transaction if it belongs in the result. The scan of the trees excluded it,
+    /// but later pages of a `SCAN` may return it again.
+    pub(crate) fn add(&self, answer: &mut Answer, key: &[u8], tag: u8) {
+        match (answer, &self.kind) {
+            (Answer::Count(count), _) => *count += 1,
+            (Answer::Random(random), _) => _ = random.get_or_insert_with(|| Bytes::copy_from_slice(key)),
+            (Answer::Keys(keys), Kind::Keys { pattern }) if pattern_matches(pattern, key) => {
+                keys.push(Bytes::copy_from_slice(key));
+            }
+            (Answer::Page(_, keys), Kind::Scan { cursor, .. })
+                if cursor.number() == 0
+                    && self.options().is_some_and(|options| options.wants(key, tag))
+                    && !keys.iter().any(|k| k == key) =>
+            {
+                keys.push(Bytes::copy_from_slice(key));
+            }
+            _ => {}
+        }
+    }
+
+    fn options(&self) -> Option<ScanOptions<'_>> {
+        let Kind::Scan { cursor, count, pattern, type_name } = &self.kind else { return None };
+        let (pattern, type_name) = (pattern.as_deref(), type_name.as_deref());
+        Some(ScanOptions { cursor: cursor.number(), pattern, count: *count, type_name, no_values: false })
+    }
+
+    /// Returns the time against which expiry is checked.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Returns whether the command reads one page of a `SCAN`.
+    pub(crate) fn is_page(&self) -> bool {
+        matches!(self.kind, Kind::Scan { .. })
+    }
+
+    /// Returns the result for an empty namespace.
+    pub(crate) fn empty(&self) -> Answer {
+        match self.kind {
+            Kind::Scan { .. } => Answer::Page(0, Vec::new()),
+            Kind::Keys { .. } => Answer::Keys(Vec::new()),
+            Kind::DbSize => Answer::Count(0),
+            Kind::RandomKey { .. } => Answer::Random(None),
+        }
+    }
+
+    /// A walk over the keys of a snapshot.
+    pub(crate) fn walk<'w>(&'w self, snapshot: &'w Snapshot) -> Walk<'w> {
+        Walk::new(snapshot, self.namespace.mode(), self.now_ms, &self.hidden)
+    }
+
+    /// Executes the command on a new snapshot. Blocks.
+    pub(crate) fn run(self, local: &LocalStore) -> Result<KeyspaceResult> {
+        let snapshot = local.store.snapshot();
+        let mut walk = self.walk(&snapshot);
+        let trees = || local.trees(self.namespace).map(|(_, tree)| tree);
+        let answer = match &self.kind {
+            Kind::Scan { cursor, .. } => self.page(local, *cursor, &mut walk, &snapshot)?,
+            Kind::Keys { pattern } => {
+                Answer::Keys(walk.keys(trees(), pattern, local.limits.reply_bytes_max)?)
+            }
+            Kind::DbSize => Answer::Count(walk.count(trees())?),
+            Kind::RandomKey { seed } => Answer::Random(walk.random(&trees().collect::<Vec<_>>(), *seed)?),
+        };
+        let (as_of, expired) = (snapshot.sequence(), walk.expired());
+        let noted = match expired {
+            // Persist the time, so that the keys skipped as expired stay expired. A leader need not, because
+            // its log items record the time.
+            Some(expires_at) if self.next.is_none() => {
+                local.note_expiry(expires_at, self.now_ms, local.durability())?
+            }
+            _ => 0,
+        };
+        let seen = KeyspaceSnapshot { as_of, depends_on: noted.max(as_of), expired, next: self.next };
+        Ok(KeyspaceResult { answer, seen, now_ms: self.now_ms, hidden: self.hidden })
+    }
+
+    fn page(
+        &self,
+        local: &LocalStore,
+        cursor: Cursor,
+        walk: &mut Walk<'_>,
+        snapshot: &Snapshot,
+    ) -> Result<Answer> {
+        let Some(options) = self.options() else { return Ok(self.empty()) };
+        let mut index = place(local, self.namespace, cursor, snapshot)?;
+        let mut page = Page::default();
+        while index.shard < self.namespace.shards() {
+            let after = index.after.take();
+            if let Some(tree) = local.tree(ShardId::of(self.namespace, index.shard)) {
+                index.after = walk.page(tree, after.as_deref(), &options, &mut page)?;
+                if index.after.is_some() {
+                    let next = local.cursors.lock().give(self.namespace.id(), &index);
+                    return Ok(Answer::Page(next, page.keys));
+                }
+            }
+            index.shard += 1;
+        }
+        Ok(Answer::Page(0, page.keys))
+    }
+}
+
+/// Resolves a cursor to the position at which the scan continues.
+fn place(
+    local: &LocalStore,
+    namespace: NamespaceId,
+    cursor: Cursor,
+    snapshot: &Snapshot,
+) -> Result<ScanPosition> {
+    let shard = ShardId { namespace: namespace.id(), index: cursor.shard };
+    let mut after = local.cursors.lock().key(shard, cursor);
+    if after.is_none()
+        && !cursor.is_at_start()
+        && let Some(tree) = local.tree(shard)
+    {
+        after = cursor.search(tree, snapshot)?;
+    }
+    Ok(ScanPosition { shard: cursor.shard, after })
+}
+
+/// Returns up to `max` keys of a hash slot from this node's tree. Blocks.
+pub(crate) fn keys_in_slot(
+    local: &LocalStore,
+    namespace: NamespaceId,
+    slot: u16,
+    max: usize,
+) -> Result<Vec<Bytes>> {
+    let Some(tree) = local.tree(ShardId::of_slot(namespace, slot)) else { return Ok(Vec::new()) };
+    let snapshot = local.store.snapshot();
+    let hidden = BTreeSet::new();
+    let mut walk = Walk::new(&snapshot, namespace.mode(), local.time.now(), &hidden);
+    let mut keys = Vec::new();
+    for entry in range(tree, b"", None, &snapshot)? {
+        let (key, found) = entry?;
+        let key = key.slice(1..);
+        if keys.len() >= max {
+            break;
+        }
+        if kvorum_model::slot(&key) == slot && walk.exists(&key, &found) {
+            keys.push(key);
+        }
+    }
+    Ok(keys)
+}
+
+fn scan(options: ScanOptions<'_>) -> Result<Kind, ErrorReply> {
+    Ok(Kind::Scan {
+        cursor: Cursor::of(options.cursor)?,
+        count: options.count.min(SCAN_COUNT_MAX),
+        pattern: options.pattern.map(<[u8]>::to_vec),
+        type_name: options.type_name.map(<[u8]>::to_vec),
+    })
+}

@@ -1,0 +1,159 @@
+//! Iterates over the keys of a snapshot for `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`, in one shard or in all
+//! shards of a namespace. All functions block.
+
+use bytes::Bytes;
+use kvorum_catalog::keys::{keys_estimate, range};
+use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::random_key::{random_key, weighted_start};
+use kvorum_catalog::{Error, Result};
+use kvorum_engine::{Found, Snapshot, Tree};
+use kvorum_model::{ScanOptions, TAG_STRING, expired_since, literal_prefix, pattern_matches};
+use std::collections::BTreeSet;
+
+/// A `SCAN` page ends once its keys reach this size, regardless of `COUNT`.
+pub(crate) const SCAN_BYTES_MAX: usize = 8 << 20;
+
+/// The overhead per key in a list, in bytes.
+pub(crate) const KEY_OVERHEAD_BYTES: usize = 64;
+
+/// Returns the error for a list that exceeds the reply size limit.
+pub(crate) fn too_many_keys(bytes_max: u64) -> Error {
+    Error::TooLarge(format!("the keys take more than {bytes_max} bytes (a quarter of memory): use SCAN"))
+}
+
+/// Reads keys, and notes which of them have expired.
+pub(crate) struct Walk<'w> {
+    snapshot: &'w Snapshot,
+    mode: Mode,
+    /// The time against which expiry is checked, in Unix milliseconds.
+    now_ms: u64,
+    /// Keys that the iteration treats as absent.
+    hidden: &'w BTreeSet<Vec<u8>>,
+    /// The latest expiry time among the keys that were skipped as expired.
+    expired: Option<u64>,
+}
+
+/// One reply of `SCAN`, while it is gathered.
+#[derive(Default)]
+pub(crate) struct Page {
+    pub(crate) keys: Vec<Bytes>,
+    looked_at: u64,
+    bytes: usize,
+}
+
+impl<'w> Walk<'w> {
+    pub(crate) fn new(
+        snapshot: &'w Snapshot,
+        mode: Mode,
+        now_ms: u64,
+        hidden: &'w BTreeSet<Vec<u8>>,
+    ) -> Walk<'w> {
+        Walk { snapshot, mode, now_ms, hidden, expired: None }
+    }
+
+    /// Returns the latest expiry time among the keys that were skipped as expired.
+    pub(crate) fn expired(&self) -> Option<u64> {
+        self.expired
+    }
+
+    /// Returns whether an entry is neither expired nor hidden.
+    pub(crate) fn exists(&mut self, key: &[u8], found: &Found) -> bool {
+        if let Some(expires_at) = expired_since(found.expires_at, self.now_ms) {
+            self.expired = self.expired.max(Some(expires_at));
+            return false;
+        }
+        self.hidden.is_empty() || !self.hidden.contains(key)
+    }
+
+    /// Returns the type tag of an entry. In an available namespace the stored tag holds the replica count
+    /// instead, and all values are strings.
+    pub(crate) fn tag(&self, found: &Found) -> u8 {
+        if self.mode == Mode::Available { TAG_STRING } else { found.tag }
+    }
+
+    /// Returns the number of keys in `trees`.
+    pub(crate) fn count<'t>(&mut self, trees: impl Iterator<Item = &'t Tree>) -> Result<u64> {
+        let mut count = 0;
+        self.all(trees, b"", |_| count += 1)?;
+        Ok(count)
+    }
+
+    /// Returns the keys that match `pattern`. Fails if they exceed `bytes_max`.
+    pub(crate) fn keys<'t>(
+        &mut self,
+        trees: impl Iterator<Item = &'t Tree>,
+        pattern: &[u8],
+        bytes_max: u64,
+    ) -> Result<Vec<Bytes>> {
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        self.all(trees, &literal_prefix(pattern), |key| {
+            if pattern_matches(pattern, key) {
+                bytes += (key.len() + KEY_OVERHEAD_BYTES) as u64;
+                if bytes <= bytes_max {
+                    // Copy the key so that it does not pin the block it was read from.
+                    keys.push(Bytes::copy_from_slice(key));
+                }
+            }
+        })?;
+        if bytes > bytes_max { Err(too_many_keys(bytes_max)) } else { Ok(keys) }
+    }
+
+    /// Calls `each` with every key that starts with `prefix`.
+    fn all<'t>(
+        &mut self,
+        trees: impl Iterator<Item = &'t Tree>,
+        prefix: &[u8],
+        mut each: impl FnMut(&[u8]),
+    ) -> Result<()> {
+        for tree in trees {
+            for entry in range(tree, prefix, None, self.snapshot)? {
+                let (key, found) = entry?;
+                let key = key.get(1..).unwrap_or_default();
+                if self.exists(key, &found) {
+                    each(key);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a random key.
+    pub(crate) fn random(&mut self, trees: &[&Tree], seed: u64) -> Result<Option<Bytes>> {
+        let (mut dice, snapshot) = (fastrand::Rng::with_seed(seed), self.snapshot);
+        let weights: Vec<u64> = trees.iter().map(|tree| keys_estimate(tree)).collect();
+        let start = weighted_start(&weights, &mut dice);
+        let (before, from) = trees.split_at(start);
+        for tree in from.iter().chain(before) {
+            let found = random_key(tree, snapshot, &mut dice, &mut |key, found| self.exists(key, found))?;
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds the keys of a tree that follow `after` to a page. Returns the last key examined if the page is
+    /// full, or `None` if the tree ended first.
+    pub(crate) fn page(
+        &mut self,
+        tree: &Tree,
+        after: Option<&[u8]>,
+        options: &ScanOptions<'_>,
+        page: &mut Page,
+    ) -> Result<Option<Bytes>> {
+        let prefix = options.pattern.map(literal_prefix).unwrap_or_default();
+        for entry in range(tree, &prefix, after, self.snapshot)? {
+            let (key, found) = entry?;
+            let key = key.slice(1..);
+            page.looked_at += 1;
+            page.bytes += key.len();
+            if self.exists(&key, &found) && options.wants(&key, self.tag(&found)) {
+                page.keys.push(key.clone());
+            }
+            if page.looked_at >= options.count || page.bytes >= SCAN_BYTES_MAX {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+}

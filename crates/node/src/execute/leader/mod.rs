@@ -1,0 +1,255 @@
+//! Evaluates commands on the leader of a group, under the group's latch. The result is the replies, the
+//! *items* to replicate, and the dependencies of each reply.
+//!
+//! - The writes of one buffer form one item until a key is written twice or the item is full. That write
+//!   opens the next item.
+//! - A command that reads a pending item depends on it: its own item lists the dependency or, if it has no
+//!   effects, its reply waits.
+//! - A reply that depends on an expiry later than the time of the group's last item waits for an item that
+//!   carries the time.
+
+mod site;
+#[cfg(test)]
+mod tests;
+
+use super::disk::cache_miss::Needs;
+use super::evaluation::Evaluation;
+use super::idempotency::IdempotencyRecord;
+use super::overlay::Overlay;
+use super::seeds::Seeds;
+use super::site::{ExecutionServices, Isolation};
+use super::transaction::TransactionResult;
+use super::view::BufferView;
+use crate::base::watched::Watch;
+use crate::execute::disk::prefetch::Fetched;
+use crate::namespaces::pending_reads::PendingReads;
+use crate::session::Request;
+use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Error, ShardId, ShardRange};
+use kvorum_engine::Tree;
+use kvorum_model::{Args, CommandSpec, Effect, Effects, ElementChanges, Reply};
+use kvorum_sync::OpId;
+use site::LeaderSite;
+use smallvec::SmallVec;
+use std::cell::{Cell, RefCell};
+
+/// The number of keys at which a log entry takes no further commands. A single command may exceed it, because
+/// it is stored atomically.
+const ITEM_KEYS_MAX: usize = 1024;
+
+/// The size of the writes, in bytes, at which a log entry takes no further commands.
+const ITEM_BYTES_MAX: usize = 1 << 20;
+
+/// The number of command words after which the group's latch is released for other connections. This takes a
+/// few milliseconds.
+const HOLD_WORDS_MAX: usize = 8_192;
+
+/// The state of the leading replica that an evaluation needs.
+pub(crate) trait Leader {
+    /// Returns whether the log entry `op`, whose writes are already in the tree, is known to be committed.
+    /// Other entries may still be cancelled.
+    fn is_committed(&self, op: OpId) -> bool;
+    /// Returns the op ids of all log entries that are not known to be committed.
+    fn pending(&self) -> Ops;
+    /// Returns the op id of the last log entry that deletes all keys of a shard (a clear), if that entry is
+    /// not known to be committed.
+    fn pending_clear(&self) -> Option<OpId>;
+    /// Returns the time of the group's last item in Unix milliseconds, or 0 if it is later than the group's
+    /// time, as with a wrong clock.
+    fn last_time_ms(&self, now_ms: u64) -> u64;
+    /// Returns the log position up to which deletes may have left no tombstone in this replica, as when it
+    /// was installed from files whose tombstones were already purged.
+    fn without_tombstones(&self) -> OpId;
+}
+
+/// The state that commands are evaluated on: the newest state of a group, including pending items.
+pub(crate) struct EvalContext<'g> {
+    pub(crate) leader: &'g dyn Leader,
+    /// The trees of the group's shards, in order.
+    pub(crate) trees: &'g [Tree],
+    pub(crate) namespace: NamespaceId,
+    /// The shards of the replica group.
+    pub(crate) shards: ShardRange,
+    /// The op id that the next log entry gets.
+    pub(crate) next: OpId,
+    /// The group's time now.
+    pub(crate) now_ms: u64,
+    pub(crate) pending_reads: &'g PendingReads,
+    pub(crate) fetched: &'g Fetched,
+    pub(crate) seeds: &'g Seeds,
+    pub(crate) services: ExecutionServices<'g>,
+    /// If set, only deletes are accepted, and other writes fail with this error.
+    pub(crate) full: Option<&'g Error>,
+    /// The size of the replies to the preceding commands, in bytes.
+    pub(crate) replied_bytes: u64,
+}
+
+/// A list of distinct op ids.
+pub(crate) type Ops = SmallVec<[OpId; 4]>;
+
+/// A set of changes that is stored atomically.
+#[derive(Debug, Default)]
+pub(crate) struct Item<'r> {
+    /// The shards that are cleared before the effects are applied.
+    pub(crate) clears: Option<ShardRange>,
+    /// The puts and deletes of the log entry, at most one per key.
+    pub(crate) effects: Vec<Effect<'r>>,
+    /// Changes to the elements of collections that store each element as a separate entry. The writes of
+    /// those collections' own keys are among `effects`.
+    pub(crate) elements: ElementChanges<'r>,
+    /// The idempotency record of the item's request, and the shard that stores it.
+    pub(crate) record: Option<(ShardId, IdempotencyRecord)>,
+    /// The uncommitted log entries that this one depends on.
+    pub(crate) reads: Ops,
+    /// The size of the effects and elements, in bytes.
+    pub(crate) bytes: usize,
+}
+
+/// A command's reply.
+#[derive(Debug)]
+pub(crate) struct Evaluated {
+    pub(crate) reply: Reply,
+    /// The index of the log entry that holds the command's writes. `None` if it wrote nothing: the reply then
+    /// waits for the read dependencies shared by all such replies.
+    pub(crate) item: Option<usize>,
+}
+
+/// The combined dependencies of all replies without effects.
+#[derive(Debug, Default)]
+pub(crate) struct ReadDependencies {
+    /// Whether any reply waits for these read dependencies, that is, whether any command wrote nothing.
+    pub(crate) wanted: bool,
+    pub(crate) ops: Ops,
+    /// The log entry in which a retried request with an idempotency key was already executed.
+    pub(crate) met: Option<OpId>,
+    /// Whether a log item must record the current time, because a reply treated something as expired that had
+    /// not expired at the time of the last item.
+    pub(crate) on_time: bool,
+}
+
+/// The result of evaluating commands outside a transaction.
+#[derive(Debug, Default)]
+pub(crate) struct EvaluatedBatch<'r> {
+    /// The replies to the commands that were evaluated.
+    pub(crate) done: Vec<Evaluated>,
+    pub(crate) items: Vec<Item<'r>>,
+    pub(crate) dependencies: ReadDependencies,
+    /// If evaluation stopped early, what the next command needs first, such as keys from disk.
+    pub(crate) stopped: Option<Needs>,
+    /// The size of the replies, in bytes.
+    pub(crate) reply_bytes: u64,
+}
+
+/// A command under evaluation.
+pub(crate) type Command<'r> = (&'static CommandSpec, Args<'r>);
+
+impl Item<'_> {
+    /// Returns a log entry that deletes everything in these shards.
+    pub(crate) fn clear(shards: ShardRange) -> Item<'static> {
+        Item { clears: Some(shards), ..Item::default() }
+    }
+}
+
+impl<'g> EvalContext<'g> {
+    /// Returns the shard of a key.
+    fn shard_of(&self, key: &[u8]) -> ShardId {
+        // The keys of requests were checked against the group, so a group of one shard needs no hash.
+        if self.shards.count == 1 { self.shards.first } else { shard_of(self.namespace, key) }
+    }
+
+    fn evaluation<'r>(
+        &'g self,
+        isolation: Isolation,
+        idempotency_key: Option<(usize, &'g [u8])>,
+    ) -> Evaluation<'g, 'r, LeaderSite<'g, 'r>> {
+        let view = BufferView {
+            site: LeaderSite::new(self),
+            services: self.services,
+            isolation,
+            overlay: Overlay::default(),
+            fetched: self.fetched,
+            seeds: self.seeds,
+            namespace: self.namespace,
+            now_ms: self.now_ms,
+            is_write: false,
+            index: 0,
+            lacks: RefCell::default(),
+            incarnations: Cell::default(),
+            crossed: Cell::default(),
+            has_next_command: false,
+            read_ahead: Cell::default(),
+        };
+        Evaluation { view, effects: Effects::new(), idempotency_key }
+    }
+
+    fn request<'r>(&self, (spec, args): Command<'r>) -> Request<'r> {
+        Request { namespace: self.namespace, spec, args }
+    }
+}
+
+/// Evaluates commands individually. `idempotency_key` holds the index of the command that has an idempotency
+/// key, and the key under which that command's outcome is stored for retries.
+pub(crate) fn commands<'r>(
+    context: &EvalContext<'_>,
+    list: impl Iterator<Item = Command<'r>>,
+    idempotency_key: Option<(usize, &[u8])>,
+) -> EvaluatedBatch<'r> {
+    let mut evaluation = context.evaluation(Isolation::Each, idempotency_key);
+    let (mut done, mut stopped, mut words) = (Vec::new(), None, 0);
+    for (at, command) in list.enumerate() {
+        if words >= HOLD_WORDS_MAX || evaluation.view.site.is_full() {
+            stopped = Some(Needs::NewRound);
+            break;
+        }
+        words += command.1.len();
+        match evaluation.step(&context.request(command), at, false) {
+            Ok(reply) => done.push(Evaluated { reply, item: evaluation.view.site.last_item() }),
+            Err(needs) => {
+                stopped = Some(needs);
+                break;
+            }
+        }
+    }
+    let (items, dependencies, reply_bytes) = evaluation.view.site.into_parts();
+    EvaluatedBatch { done, items, dependencies, stopped, reply_bytes }
+}
+
+/// Evaluates commands as a transaction, unless a watched key has changed. Returns the outcome, the log entry
+/// to replicate if the transaction wrote anything, and otherwise the read dependencies that the reply must
+/// wait for.
+pub(crate) fn transaction<'r>(
+    context: &EvalContext<'_>,
+    list: &[Command<'r>],
+    watched: &[(&[u8], Watch)],
+    idempotency_key: Option<&[u8]>,
+) -> (TransactionResult, Option<Item<'r>>, ReadDependencies) {
+    let requests: Vec<_> = list.iter().map(|command| context.request(*command)).collect();
+    let watched: Vec<_> = watched.iter().map(|(key, watch)| (context.namespace, *key, *watch)).collect();
+    let mut evaluation = context.evaluation(Isolation::All, idempotency_key.map(|key| (0, key)));
+    let transacted = evaluation.transaction(&requests, &watched);
+    let (item, dependencies) = evaluation.view.site.into_item();
+    (transacted, item, dependencies)
+}
+
+/// Evaluates `WATCH`. Returns the current state of each key and the uncommitted log entries that those states
+/// depend on, or else the data that must be read from disk first.
+pub(crate) fn watch(
+    context: &EvalContext<'_>,
+    keys: &[&[u8]],
+) -> Result<Result<(Vec<Watch>, ReadDependencies), Needs>, Error> {
+    let mut evaluation = context.evaluation(Isolation::All, None);
+    let watches = evaluation.watch(context.namespace, keys)?;
+    let (_, dependencies) = evaluation.view.site.into_item();
+    Ok(watches.map(|watches| (watches, dependencies)))
+}
+
+fn add(ops: &mut Ops, op: OpId) {
+    if !ops.contains(&op) {
+        ops.push(op);
+    }
+}
+
+fn next_after(op: OpId) -> OpId {
+    OpId::new(op.epoch(), op.serial() + 1)
+}

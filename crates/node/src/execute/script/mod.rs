@@ -1,0 +1,499 @@
+//! Script execution. A script is executed like a single command: its commands read through its view and see
+//! each other's changes, which together form the script's effects. A script that needs the disk is restarted
+//! once the data has been read.
+
+pub(super) mod code;
+pub(super) mod guard;
+pub(super) mod long_scripts;
+pub(super) mod script_keys;
+pub(super) mod speculation;
+
+use super::command::CommandEnv;
+use super::seeds::seed_of;
+use super::site::KeyspaceSnapshot;
+use crate::base::limits::{Limits, effect_bytes};
+use crate::namespaces::Table;
+use crate::pubsub::PubSub;
+use bytes::Bytes;
+use code::{Code, CodeRegistry, INTERPRETER};
+use guard::ScriptGuard;
+use kvorum_catalog::ShardRange;
+use kvorum_catalog::boot_time::{now, thread_cpu_micros};
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_model::{
+    Anchor, Args, Cause, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Label, Meta,
+    PackedLimits, Publication, Record, Reply, Run, ScriptCall, SessionCommand, Stop, Value, View, Visit,
+    WriteLimits, merge_changes,
+};
+use kvorum_script::{Call, Ended, Host, Interpreter, LogLevel};
+use kvorum_sync::{Moment, OpId};
+use script_keys::ReadAll;
+use speculation::{LongScript, SpeculationResult};
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The instruction budget of a script that runs while holding the latches of its shards, worth a few
+/// milliseconds. A longer script is executed speculatively: without latches, with its reads validated
+/// afterwards.
+const LATCHED_INSTRUCTIONS_MAX: u64 = 100_000;
+
+/// The CPU budget of a script that runs while holding the latches of its shards. It stops a script whose
+/// instructions are too slow for the instruction budget to do so in time.
+const LATCHED_CPU_TIME_MAX: Duration = Duration::from_millis(10);
+
+/// The environment that a script runs in.
+pub(crate) struct ScriptEnv<'s> {
+    /// The data that the script's commands read, without the script's own changes.
+    pub(super) view: &'s dyn View,
+    /// Checks that the script may access a key, which requires that the key's shard is among those reserved
+    /// for the script.
+    pub(super) reaches: &'s dyn Fn(&[u8]) -> Result<(), Stop>,
+    /// Checks that the script may access all keys, which requires that all shards of the namespace are
+    /// reserved for the script.
+    pub(super) reaches_all: &'s dyn Fn() -> Result<(), Stop>,
+    pub(super) code: &'s CodeRegistry,
+    /// Supplies the number of subscribers for messages that the script publishes.
+    pub(super) pubsub: &'s PubSub,
+    /// The namespace of the script's keys.
+    pub(super) namespace: NamespaceId,
+    pub(super) limits: Limits,
+    pub(super) namespaces: &'s Table,
+    /// Runs keyspace commands. Set only when running without latches.
+    pub(super) all_keys: Option<ReadAll<'s>>,
+    /// The hooks for speculative execution. Set only when running under latches.
+    pub(super) latched: Option<SpeculationHooks<'s>>,
+}
+
+/// The hooks for starting a speculative execution and validating its result.
+pub(crate) struct SpeculationHooks<'s> {
+    pub(super) namespace: NamespaceId,
+    /// Set if the script is confined to the shards of this replica group.
+    pub(super) shards: Option<ShardRange>,
+    /// The outcome of an earlier speculative execution.
+    pub(super) speculated: Option<&'s SpeculationResult>,
+    /// The op id of the shard's next log entry, if the shard is replicated.
+    pub(super) next: Option<OpId>,
+    /// Checks whether the keyspace is unchanged since the script read all keys. If so, records that the
+    /// script's reply depends on that state.
+    pub(super) holds: &'s dyn Fn(&KeyspaceSnapshot) -> Result<bool, Stop>,
+    /// Requests the speculative execution of a script.
+    pub(super) postpone: &'s dyn Fn(LongScript) -> Stop,
+}
+
+/// The resource limits of a script.
+pub(super) struct ScriptBudget<'b> {
+    pub(super) instructions_max: u64,
+    pub(super) cpu_time_max: Duration,
+    /// The limit for the elapsed time, if a router is waiting for the reply.
+    pub(super) elapsed_max: Option<Duration>,
+    /// Whether a client has sent `SCRIPT KILL`.
+    pub(super) is_killed: &'b dyn Fn() -> bool,
+    /// Set once the script needs to read all keys.
+    pub(super) wants_all_keys: Cell<bool>,
+}
+
+/// Runs a script while the latches of its shards are held, and adds its changes to `effects`.
+pub(super) fn run(
+    env: &ScriptEnv<'_>,
+    call: &ScriptCall<'_>,
+    now_ms: u64,
+    effects: &mut Effects<'_>,
+) -> Result<Reply, Stop> {
+    let seed = env.view.seed();
+    let speculated = env.latched.as_ref().and_then(|latched| latched.speculated);
+    if let Some(speculated) = speculated.filter(|speculated| speculated.is_of(seed))
+        && let Some(reply) = speculated.validate(env, effects)?
+    {
+        return Ok(reply);
+    }
+    let code = env.code.find(call.name)?;
+    let bounds = ScriptBudget {
+        instructions_max: LATCHED_INSTRUCTIONS_MAX,
+        cpu_time_max: LATCHED_CPU_TIME_MAX,
+        elapsed_max: None,
+        is_killed: &|| false,
+        wants_all_keys: Cell::new(false),
+    };
+    let running = Running::new(env, effects, (now_ms, seed), &bounds);
+    match INTERPRETER.with_borrow_mut(|interpreter| running.execute(interpreter, &code, call)) {
+        Ok(reply) => Ok(reply),
+        Err(Ended::WouldRead) if !bounds.wants_all_keys.get() => Err(Stop::WouldRead),
+        Err(Ended::Interrupted(error)) => Err(error.into()),
+        Err(Ended::OverBudget | Ended::WouldRead) => Err(match &env.latched {
+            Some(latched) => (latched.postpone)(LongScript::new(
+                latched,
+                code,
+                call,
+                (now_ms, seed),
+                bounds.wants_all_keys.get(),
+            )),
+            None => ErrorReply::new("ERR the script takes too long").into(),
+        }),
+    }
+}
+
+/// A running script.
+pub(super) struct Running<'s, 'e, 'r> {
+    pub(super) env: &'s ScriptEnv<'s>,
+    pub(super) bounds: &'s ScriptBudget<'s>,
+    /// The writes of the script's commands so far.
+    pub(super) effects: &'e mut Effects<'r>,
+    now_ms: u64,
+    seed: u64,
+    calls: usize,
+    /// The size of the effects in bytes, without the changes of elements.
+    pub(super) bytes: u64,
+    /// The messages that the script has published. They go out with the reply.
+    messages: Vec<Publication>,
+    message_bytes: u64,
+    begun: Moment,
+    /// The CPU time that the thread had used when the script began.
+    begun_cpu_micros: u64,
+    /// The permissions of the script's commands, or `None` if unrestricted.
+    guard: Option<Arc<dyn ScriptGuard>>,
+    /// The reason why one of the script's commands has ended it.
+    ended: Option<Ended>,
+}
+
+impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
+    /// Prepares a run at the time `now_ms` with the random seed `seed`.
+    pub(super) fn new(
+        env: &'s ScriptEnv<'s>,
+        effects: &'e mut Effects<'r>,
+        (now_ms, seed): (u64, u64),
+        bounds: &'s ScriptBudget<'s>,
+    ) -> Running<'s, 'e, 'r> {
+        Running {
+            env,
+            bounds,
+            effects,
+            now_ms,
+            seed,
+            calls: 0,
+            bytes: 0,
+            messages: Vec::new(),
+            message_bytes: 0,
+            begun: now(),
+            begun_cpu_micros: thread_cpu_micros(),
+            guard: None,
+            ended: None,
+        }
+    }
+
+    /// Runs the script to completion.
+    pub(super) fn execute(
+        mut self,
+        interpreter: &mut Interpreter,
+        code: &Code,
+        call: &ScriptCall<'_>,
+    ) -> Result<Reply, Ended> {
+        let guards = &self.env.code.guards;
+        self.guard = guards.of(call.rules, self.env.namespace).map_err(Ended::Interrupted)?;
+        let call = Call {
+            keys: call.keys,
+            args: call.args,
+            read_only: call.read_only,
+            seed: self.seed,
+            instructions_max: self.bounds.instructions_max,
+        };
+        let reply =
+            code.run(interpreter, &call, &mut self).map_err(|why| self.ended.take().unwrap_or(why))?;
+        match reply {
+            // A script that exceeds its memory limit writes nothing.
+            Reply::Error(error) if error.cause() == Cause::TooLarge => Err(Ended::Interrupted(error)),
+            reply => Ok(reply.publishing(self.messages)),
+        }
+    }
+}
+
+impl Running<'_, '_, '_> {
+    /// Ends the script for the reason `why` and discards its writes, once the result is returned to the
+    /// interpreter. That result is `WouldRead`, because `pcall` cannot catch it.
+    fn end(&mut self, why: Ended) -> Stop {
+        self.ended = Some(why);
+        Stop::WouldRead
+    }
+
+    /// Adds the effects of a command to those of the script. Ends the script if the total exceeds the batch
+    /// limit.
+    fn take(&mut self, effects: Effects<'_>) -> Result<(), Stop> {
+        let limits = self.env.limits;
+        let bytes = |effects: &Effects<'_>, key: &[u8]| effects.get(key).map_or(0, effect_bytes);
+        let mut sum = self.bytes;
+        for effect in effects.as_slice() {
+            sum = (sum + effect_bytes(effect)).saturating_sub(bytes(self.effects, effect.key()));
+        }
+        self.bytes = sum;
+        // Copy the effects: they borrow the command's words, which do not outlive the call.
+        self.effects.extend(effects.into_owned());
+        if sum + self.effects.elements().batch_bytes() > limits.batch_bytes_max {
+            let limit = limits.batch_bytes_max;
+            let text = format!(
+                "ERR script aborted without changes: it writes more than {limit} bytes (an eighth of memory)"
+            );
+            return Err(self.end(Ended::Interrupted(ErrorReply::new(text).because_of(Cause::TooLarge))));
+        }
+        Ok(())
+    }
+}
+
+impl Running<'_, '_, '_> {
+    /// Executes a command about the connection or the server. Returns `None` if scripts may not call it.
+    fn session_command(&mut self, command: SessionCommand, words: Args<'_>) -> Result<Option<Reply>, Stop> {
+        match command {
+            SessionCommand::Time => Ok(Some(time(self.now_ms))),
+            SessionCommand::Publish | SessionCommand::SPublish => self.publish(command, words).map(Some),
+            SessionCommand::Select => self.select(words.at(1)).map(Some),
+            // `INFO` takes latches and reads the disk, so the script must run again without latches.
+            SessionCommand::Info if self.env.latched.is_some() => Err(self.end(Ended::OverBudget)),
+            _ => Ok(self.env.code.server_commands.get().and_then(|execute| execute(command, words))),
+        }
+    }
+
+    /// `SELECT`: accepts only the script's own namespace, because its writes form one entry of one log.
+    fn select(&self, name: &[u8]) -> Result<Reply, Stop> {
+        let own = self.env.namespaces.get(self.env.namespace.id());
+        if own.is_some_and(|own| own.name().as_bytes() == name) {
+            return Ok(Reply::Ok);
+        }
+        Err(ErrorReply::new("ERR a script cannot change its namespace: send SELECT before the script").into())
+    }
+
+    /// `PUBLISH`: the message waits for the end of the script, and for its writes.
+    fn publish(&mut self, command: SessionCommand, words: Args<'_>) -> Result<Reply, Stop> {
+        let publication = Publication::of(command, words)?;
+        let receivers = self.env.pubsub.receivers(&publication);
+        self.add_message(publication)?;
+        Ok(Reply::Integer(receivers))
+    }
+
+    pub(super) fn add_message(&mut self, publication: Publication) -> Result<(), Stop> {
+        let limit = self.env.limits.batch_bytes_max;
+        self.message_bytes += publication.bytes();
+        if self.message_bytes > limit {
+            let text = format!(
+                "ERR script aborted without changes: it publishes more than {limit} bytes (an eighth of memory)"
+            );
+            return Err(self.end(Ended::Interrupted(ErrorReply::new(text).because_of(Cause::TooLarge))));
+        }
+        self.messages.push(publication);
+        Ok(())
+    }
+}
+
+impl Host for Running<'_, '_, '_> {
+    fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Stop> {
+        self.calls += 1;
+        if let Some(guard) = &self.guard {
+            guard.check(command, words)?;
+        }
+        let run = match command.run {
+            Run::Data(run) => run,
+            Run::Answer(answer) => return answer(words).map_err(Stop::Error),
+            Run::Keyspace(kind) => {
+                let reply = self.keyspace(kind, command, words)?;
+                return Ok(match &self.guard {
+                    Some(guard) => guard.filter(command, reply),
+                    None => reply,
+                });
+            }
+            Run::Session(kind) => {
+                return self.session_command(kind, words)?.ok_or_else(|| not_allowed(command));
+            }
+            Run::Container => return Err(not_allowed(command)),
+        };
+        if self.env.latched.is_none() && (command.uses_version)(words) {
+            let name = command.name.to_ascii_uppercase();
+            return Err(ErrorReply::new(format!("ERR {name} is not allowed in long-running scripts")).into());
+        }
+        for key in command.keys_of(words) {
+            (self.env.reaches)(key)?;
+        }
+        let seed = seed_of(self.seed, self.calls);
+        let view = StagedView { below: self.env.view, effects: self.effects, seed };
+        let mut effects = Effects::new();
+        let ScriptEnv { namespace, namespaces, pubsub, ref limits, .. } = *self.env;
+        let env = CommandEnv { namespace, now_ms: self.now_ms, pubsub, namespaces, limits };
+        let mut reply = env.evaluate(run, command, words, &view, &mut effects)?;
+        self.take(effects)?;
+        if reply.is_publishing() {
+            let mut messages = Vec::new();
+            reply.take_messages(&mut messages);
+            messages.into_iter().try_for_each(|message| self.add_message(message))?;
+        }
+        Ok(reply)
+    }
+
+    fn interrupted(&self) -> Option<Ended> {
+        if (self.bounds.is_killed)() {
+            let text = "ERR Error running script: Script killed by user with SCRIPT KILL.";
+            return Some(Ended::Interrupted(ErrorReply::new(text)));
+        }
+        let elapsed = Duration::from_micros(now().micros_since(self.begun));
+        // The elapsed time is an upper bound for the CPU time, and cheaper to read.
+        if elapsed > self.bounds.cpu_time_max && self.cpu_time() > self.bounds.cpu_time_max {
+            return Some(Ended::OverBudget);
+        }
+        let ms = self.bounds.elapsed_max.filter(|limit| elapsed > *limit)?.as_millis();
+        let text = format!("ERR script aborted without changes: in a cluster it must end within {ms} ms");
+        Some(Ended::Interrupted(ErrorReply::new(text)))
+    }
+
+    fn has_more_memory(&self) -> bool {
+        self.env.latched.is_some()
+    }
+
+    fn cpu_time(&self) -> Duration {
+        Duration::from_micros(thread_cpu_micros().saturating_sub(self.begun_cpu_micros))
+    }
+
+    fn allows(&self, command: &'static CommandSpec, words: Args<'_>) -> bool {
+        self.guard.as_ref().is_none_or(|guard| guard.allows(command, words))
+    }
+
+    fn log(&mut self, level: LogLevel, line: &str) {
+        // Other clients are waiting for the script, so log at a level that is usually disabled.
+        tracing::debug!(?level, line, "redis.log");
+    }
+}
+
+fn not_allowed(command: &CommandSpec) -> Stop {
+    let name = command.name.to_ascii_uppercase().replace('|', " ");
+    ErrorReply::new(format!("ERR {name} is not allowed in scripts")).into()
+}
+
+/// Returns the reply to `TIME`: the time against which expiry is checked.
+fn time(now_ms: u64) -> Reply {
+    let [seconds, micros] = [now_ms / 1000, now_ms % 1000 * 1000].map(|part| part.to_string());
+    Reply::Array(vec![Reply::Bulk(seconds.into()), Reply::Bulk(micros.into())])
+}
+
+/// The view of a script's command: the changes of earlier commands on top of the script's view.
+struct StagedView<'s, 'r> {
+    below: &'s dyn View,
+    effects: &'s Effects<'r>,
+    seed: u64,
+}
+
+impl View for StagedView<'_, '_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        match self.effects.get(key) {
+            None if self.effects.clears_all() => Ok(None),
+            None => self.below.get(key),
+            Some(Effect::Delete { .. }) => Ok(None),
+            Some(Effect::Put { value, expires_at, tag, .. }) => Ok(Some(Record {
+                version: self.below.next_version(key),
+                value: value.to_bytes(),
+                expires_at: *expires_at,
+                tag: *tag,
+            })),
+        }
+    }
+
+    fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
+        match self.effects.get(key) {
+            None if self.effects.clears_all() => Ok(None),
+            None => self.below.meta(key),
+            Some(Effect::Delete { .. }) => Ok(None),
+            Some(Effect::Put { expires_at, tag, .. }) => {
+                Ok(Some(Meta { version: self.below.next_version(key), expires_at: *expires_at, tag: *tag }))
+            }
+        }
+    }
+
+    fn note_expired(&self, last_ms: u64) {
+        self.below.note_expired(last_ms);
+    }
+
+    fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
+        match self.effects.elements().get(self.shard(key.owner()), key.tree_key()) {
+            Some(change) => Ok(change.value.as_ref().map(Value::to_bytes)),
+            None if key.is_requested() => Ok(None),
+            None => self.below.element(key),
+        }
+    }
+
+    fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
+        merge_changes((self.shard(range.owner()), range), self.effects.elements(), each, |range, each| {
+            match range.is_requested() {
+                true => Ok(()),
+                false => self.below.elements(range, each),
+            }
+        })
+    }
+
+    fn crossed(&self) -> u64 {
+        self.below.crossed()
+    }
+
+    fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
+        let before = if range.is_requested() { 0 } else { self.below.count(range)? };
+        Ok(self.effects.elements().count_after((self.shard(range.owner()), range), before))
+    }
+
+    fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
+        self.effects.elements().anchor_after((self.shard(range.owner()), range), rank, |rank| {
+            if range.is_requested() { Ok(None) } else { self.below.anchor(range, rank) }
+        })
+    }
+
+    fn anchored_every(&self) -> Option<usize> {
+        self.below.anchored_every()
+    }
+
+    fn packed_limits(&self) -> Option<PackedLimits> {
+        self.below.packed_limits()
+    }
+
+    fn requested_incarnations(&self) -> u16 {
+        self.effects.requested_incarnations()
+    }
+
+    fn shard(&self, key: &[u8]) -> u16 {
+        self.below.shard(key)
+    }
+
+    fn next_version(&self, key: &[u8]) -> u64 {
+        self.below.next_version(key)
+    }
+
+    fn write_limits(&self) -> WriteLimits {
+        self.below.write_limits()
+    }
+
+    fn reply_bytes_max(&self) -> u64 {
+        self.below.reply_bytes_max()
+    }
+
+    fn has_all_slots(&self) -> Result<bool, Stop> {
+        self.below.has_all_slots()
+    }
+
+    fn is_script(&self) -> bool {
+        true
+    }
+
+    fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    fn label(&self, key: &[u8]) -> Label {
+        self.below.label(key)
+    }
+
+    fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
+        self.below.accesses(key)
+    }
+}
+
+/// Returns the error for a script that accesses a key outside the replica group of the keys that it declared.
+pub(super) fn elsewhere(key: &[u8]) -> Stop {
+    let key = key.get(..KEY_SHOWN_BYTES).unwrap_or(key).escape_ascii();
+    Stop::Error(ErrorReply::new(format!(
+        "ERR Script attempted to access a non local key in a cluster node: '{key}' is not in the replica group of its KEYS"
+    )))
+}
+
+/// The maximum length of a key quoted in an error, in bytes.
+const KEY_SHOWN_BYTES: usize = 128;

@@ -1,0 +1,155 @@
+//! The fast path for blind string writes at the start of an input buffer. They go into one batch without a
+//! plan, an overlay or an evaluation.
+//!
+//! The command table says what these commands write, regardless of the keys' previous values. Latches, op
+//! ids, limits and the invalidation of concurrent disk reads work as in the general path. That path takes
+//! over if a write depends on the previous value, triggers notifications or has an idempotency key, if the
+//! namespace has a size limit, or if the store refuses the batch.
+
+use super::direct_reads::note;
+use crate::local_store::LocalStore;
+use crate::namespaces::Namespace;
+use crate::namespaces::shard::{Latches, ShardSet};
+use crate::namespaces::standalone::StandaloneGuard;
+use crate::session::{Request, Session};
+use kvorum_catalog::ShardId;
+use kvorum_catalog::SpareBatch;
+use kvorum_catalog::keys::with_user_key;
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_engine::{Attributes, Batch, Durability, Sequence};
+use kvorum_model::{Reply, StringWrite, TAG_STRING, slot};
+use smallvec::SmallVec;
+
+/// The maximum number of writes under one acquisition of the latches. More take several rounds, so that other
+/// connections can proceed.
+const WRITES_MAX: usize = 512;
+
+/// The minimum number of writes for the fast path. Fewer are executed together with the commands after them,
+/// because a separate write batch costs as much as evaluating several commands.
+const WRITES_MIN: usize = 4;
+
+/// The sizes of the values in the replies, for the access statistics. All are zero, because these writes
+/// reply only with `OK`.
+static NO_VALUES: [u64; WRITES_MAX] = [0; WRITES_MAX];
+
+/// Executes as many leading writes as possible. Returns their number, the sequence that the replies depend
+/// on, and the durability that it must reach.
+pub(crate) fn write(
+    local: &LocalStore,
+    session: &Session,
+    requests: &[Request<'_>],
+    replies: &mut Vec<Reply>,
+    guard: &StandaloneGuard<'_>,
+) -> (usize, Sequence, Durability) {
+    let none = (0, 0, Durability::Buffered);
+    let Some(first) = requests.first().filter(|first| plain(first, 0).is_some()) else { return none };
+    let namespace = first.namespace;
+    let Some((namespace_entry, durability)) = standalone_namespace(local, session, namespace, guard) else {
+        return none;
+    };
+    if session.request_id.is_some() || !namespace_entry.has_trees() || !namespace_entry.is_unlimited() {
+        return none;
+    }
+    let is_alike =
+        |request: &&Request<'_>| request.spec.writes_string.is_some() && request.namespace == namespace;
+    let writes = || requests.iter().take_while(is_alike).take(WRITES_MAX);
+    let slots: SmallVec<[u16; 64]> = writes().map(|request| slot(request.args.at(1))).collect();
+    if slots.len() < WRITES_MIN.min(requests.len()) {
+        return none;
+    }
+    let mut shards = ShardSet::default();
+    slots.iter().for_each(|slot| shards.insert(ShardId::of_slot(namespace, *slot)));
+    let mut latches = Latches::take(&local.namespaces, &shards);
+    // Read the clock after taking the latches, so that the time is not earlier than that of any visible
+    // write.
+    let now_ms = local.time.now();
+    let is_told = local.pubsub.notices(namespace, true).is_some();
+    // Leave the writes to the general path if there is more to do than storing them: publishing
+    // notifications, persisting the current time (once a second), or starting a new epoch because a shard's
+    // serial numbers for writes have run out, which takes years.
+    if is_told || local.time.is_stale(now_ms) || latches.writers().any(|writer| writer.is_exhausted()) {
+        return none;
+    }
+    let mut batch = SpareBatch::take();
+    let count = fill(&mut batch, local, &mut latches, writes().zip(&slots), now_ms);
+    let taken = if count == 0 { None } else { local.store.write(&*batch, durability).ok() };
+    let Some(taken) = taken else {
+        // Nothing was written. Fall back to the general path, which determines the cause and whether waiting
+        // helps.
+        latches.writers().for_each(|writer| writer.refused());
+        return none;
+    };
+    let sequence = taken.sequence();
+    latches.writers().for_each(|writer| writer.taken(sequence));
+    drop(latches);
+    replies.extend(std::iter::repeat_n(Reply::Ok, count));
+    debug_assert!(count <= WRITES_MAX, "every write has a value size");
+    note(local, now_ms, requests, NO_VALUES.get(..count).unwrap_or_default());
+    (count, sequence, durability)
+}
+
+/// Returns the blind write that a request makes at `now_ms`, if the command table defines one.
+fn plain<'r>(request: &Request<'r>, now_ms: u64) -> Option<StringWrite<'r>> {
+    request.spec.writes_string.and_then(|write| write(request.args, now_ms))
+}
+
+/// Returns the namespace and its durability class, if it is served in standalone mode and nothing was
+/// prefetched for the next request.
+pub(crate) fn standalone_namespace<'l>(
+    local: &'l LocalStore,
+    session: &Session,
+    namespace: NamespaceId,
+    guard: &StandaloneGuard<'_>,
+) -> Option<(&'l Namespace, Durability)> {
+    if namespace.mode() != Mode::Strong || !session.fetched.is_empty() {
+        return None;
+    }
+    let namespace_entry = local
+        .namespaces
+        .get(namespace.id())
+        .filter(|namespace_entry| !namespace_entry.is_dropped() && guard.covers(namespace_entry))?;
+    Some((namespace_entry, namespace_entry.durability(session.consistency.durability, local.durability())))
+}
+
+/// Adds writes to the batch, up to the first that needs the general path or does not fit, and returns their
+/// number. Each write comes with the hash slot of its key.
+fn fill<'s, 'r: 's>(
+    batch: &mut Batch,
+    local: &LocalStore,
+    latches: &mut Latches<'_>,
+    writes: impl Iterator<Item = (&'s Request<'r>, &'s u16)>,
+    now_ms: u64,
+) -> usize {
+    let mut count = 0;
+    // A bitmap of the written slots, indexed by their low bits.
+    let mut written_slots = [0_u64; 16];
+    for (request, slot) in writes {
+        let Some(StringWrite { value, expires_at }) = plain(request, now_ms) else { break };
+        let (key, shard) = (request.args.at(1), ShardId::of_slot(request.namespace, *slot));
+        let bytes = local.limits.string_bytes(key, value);
+        if bytes.is_none_or(|bytes| batch.bytes() as u64 + bytes > local.limits.batch_bytes_max) {
+            break;
+        }
+        let (Some(tree), Some(writer)) = (local.tree(shard), latches.get_mut(shard)) else { break };
+        if let Some(word) = written_slots.get_mut(usize::from(slot / 64 % 16)) {
+            let bit = 1 << (slot % 64);
+            if *word & bit != 0 {
+                // An earlier write in this batch may have had the same key, and two writes of a key must not
+                // share an op id, which is their version. Start a new op id, which is harmless if the keys
+                // differ.
+                writer.close();
+            }
+            *word |= bit;
+        }
+        writer.prepare(None);
+        writer.pending_reads.written(key);
+        let version = writer.write();
+        let attributes = Attributes { expires_at, tag: TAG_STRING };
+        with_user_key(key, |key| batch.put(tree, key, version, value, attributes));
+        count += 1;
+    }
+    count
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,77 @@
+//! The digest of a replica of a strong shard, which `kvorum cluster verify` compares.
+
+use crate::local_store::LocalStore;
+use crate::orphans::PurgeFilter;
+use kvorum_catalog::{Error, Result, ShardId};
+use kvorum_engine::{Direction, Found, FoundKind, Tree, View};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The applied index of this node's replica, and the digest of its data at a version. Waits for the disk.
+pub(crate) fn replica_digest(
+    local: &LocalStore,
+    shard: ShardId,
+    at: Option<u64>,
+    expired_ms: u64,
+) -> Result<(u64, Option<u64>)> {
+    let gone = || Error::Storage("this node has no readable replica of the shard".into());
+    let seen = local.namespaces.read_replica(shard, |replica| {
+        let tree = replica.tree(shard).filter(|_| replica.is_readable())?;
+        Some((replica.applied().op.version(), tree.clone()))
+    });
+    let (checkpoint, tree) = seen.flatten().ok_or_else(gone)?;
+    let Some(at) = at.filter(|at| *at <= checkpoint) else { return Ok((checkpoint, None)) };
+    let salt = local.epoch ^ u64::from(local.store_id[0]);
+    Ok((checkpoint, tree_digest(&tree, at, expired_ms, salt)?))
+}
+
+/// Returns the digest of a tree's data at version `at`, or `None` if the history does not reach back that
+/// far. An entry on which a lookup and the scan disagree is hashed again with `salt`, so that two replicas
+/// with the same defect still differ.
+fn tree_digest(tree: &Tree, at: u64, expired_ms: u64, salt: u64) -> Result<Option<u64>> {
+    let view = View::at(at);
+    let range = match tree.range(.., &view, Direction::Forward) {
+        Ok(range) => range,
+        Err(kvorum_engine::Error::HistoryGone { .. }) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let mut purged = PurgeFilter::read(tree, &view)?;
+    let mut digest = 0;
+    for found in range {
+        let (key, found) = found?;
+        if !purged.has(&key, found.version)
+            && found.kind == FoundKind::Value
+            && found.expires_at.is_none_or(|expires_at| expires_at > expired_ms)
+        {
+            // Clients read by lookups, which take another path through the tables than a scan.
+            let looked_up = tree.get(&key, &view)?.filter(Found::is_value);
+            let looked_up = looked_up.as_ref().map(|other| (other.version, &other.value[..]));
+            digest ^= entry_digest(&key, (found.version, &found.value), looked_up, salt);
+        }
+    }
+    Ok(Some(digest))
+}
+
+/// Returns the digest of one entry. It depends on `salt` only if the scan and the lookup disagree, so it can
+/// be compared with the digest of earlier releases.
+fn entry_digest(key: &[u8], scanned: (u64, &[u8]), looked_up: Option<(u64, &[u8])>, salt: u64) -> u64 {
+    let disagreement = if looked_up == Some(scanned) { 0 } else { xxh3_64_with_seed(key, salt) };
+    xxh3_64_with_seed(key, scanned.0) ^ disagreement
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: only scans were compared, so a replica whose lookups returned old values counted as equal.
+    #[test]
+    fn a_replica_whose_lookups_disagree_with_its_scans_has_another_digest() {
+        let scanned = (2, &b"new"[..]);
+        let digest = |looked_up, salt| entry_digest(b"k", scanned, looked_up, salt);
+        let sound = digest(Some(scanned), 11);
+        assert_eq!(digest(Some(scanned), 12), sound);
+        for wrong in [None, Some((1, &b"old"[..])), Some((2, &b"other"[..]))] {
+            assert_ne!(digest(wrong, 12), sound);
+            assert_ne!(digest(wrong, 12), digest(wrong, 13));
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The driver: executes requests on this node, reads from the disk when they miss the cache, resumes them,
+//! and forwards them if their shards are replicated.
+//!
+//! Every path on which a client runs commands uses it, except the server's loop over a pipeline, which
+//! inlines the same steps for speed. The driver returns the pending [`Commit`] and never awaits it, because a
+//! connection goes on with its next commands in the meantime.
+
+use crate::execute::disk::prefetch::{Fetched, Prefetch};
+use crate::node::Node;
+use crate::runtime::now;
+use crate::session::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Commit, Error};
+use kvorum_model::{ErrorReply, Reply};
+
+/// The parts of execution that differ between the driver's callers.
+pub trait Caller: Send {
+    /// An error that ends the execution without replies, such as the loss of the client's connection.
+    type Error: Send;
+
+    /// Returns the session in which the requests run.
+    fn session(&mut self) -> &mut Session;
+
+    /// Runs a disk read. The server charges it to the client's memory account.
+    fn fetch(&mut self, prefetch: Prefetch) -> impl Future<Output = Result<Fetched, Self::Error>> + Send;
+
+    /// Passes some or all of `requests` to [`Node::serve`], and returns at least one reply. The server
+    /// assigns idempotency keys here, and stops waiting if a blocked client disconnects.
+    fn forward(
+        &mut self,
+        node: &Node,
+        requests: &[Request<'_>],
+    ) -> impl Future<Output = Result<Vec<Reply>, Self::Error>> + Send {
+        async { Ok(node.serve(self.session(), requests).await) }
+    }
+
+    /// Called before a transaction is forwarded. The server assigns its idempotency key here.
+    fn before_forwarding_transaction(&mut self, _requests: &[Request<'_>]) {}
+}
+
+impl Node {
+    /// Executes `requests` in order, wherever their keys are, and returns a reply for each. The replies may
+    /// be sent once the commit has resolved. If it fails, its error replaces all of them.
+    pub async fn run<C: Caller>(
+        &self,
+        caller: &mut C,
+        requests: &[Request<'_>],
+    ) -> Result<(Vec<Reply>, Option<Commit>), C::Error> {
+        let (mut replies, mut commit) = (Vec::with_capacity(requests.len()), None);
+        loop {
+            self.run_standalone(caller, requests, &mut replies, &mut commit).await?;
+            let Some(rest) = unanswered(requests, &replies) else { return Ok((replies, commit)) };
+            replies.extend(caller.forward(self, rest).await?);
+        }
+    }
+
+    /// Executes `requests` atomically, wherever their keys are, unless a watched key has changed. The
+    /// transaction consumes the session's idempotency key, even if it is refused.
+    pub async fn run_transaction<C: Caller>(
+        &self,
+        caller: &mut C,
+        requests: &[Request<'_>],
+        watched: &Watched,
+    ) -> Result<Transaction, C::Error> {
+        let done = match drive(caller, |session| self.transaction(session, requests, watched)).await? {
+            Some(done) => done,
+            None => {
+                caller.before_forwarding_transaction(requests);
+                let outcome = self.serve_transaction(caller.session(), requests, watched).await;
+                Transaction { outcome, commit: None }
+            }
+        };
+        caller.session().request_id = None;
+        Ok(done)
+    }
+
+    /// Adds `keys` to `watched` with their current state. The inner result is the reply to `WATCH`.
+    pub async fn run_watch<C: Caller>(
+        &self,
+        caller: &mut C,
+        namespace: NamespaceId,
+        keys: &[&[u8]],
+        watched: &mut Watched,
+    ) -> Result<Result<(), ErrorReply>, C::Error> {
+        Ok(match drive(caller, |session| self.watch(session, namespace, keys, watched)).await? {
+            Some(done) => done.map_err(|error| error.error_reply()),
+            None => self.serve_watch(namespace, keys, watched).await,
+        })
+    }
+
+    /// Executes the requests that have no reply yet, up to the first that must be forwarded. Merges the
+    /// commits that their replies depend on into `commit`.
+    pub(super) async fn run_standalone<C: Caller>(
+        &self,
+        caller: &mut C,
+        requests: &[Request<'_>],
+        replies: &mut Vec<Reply>,
+        commit: &mut Option<Commit>,
+    ) -> Result<(), C::Error> {
+        let attempt = |session: &mut Session| {
+            while let Some(rest) = unanswered(requests, replies) {
+                let progress = self.execute(session, rest, replies);
+                *commit = commit.take().into_iter().chain(progress.commit).reduce(Commit::later);
+                if progress.elsewhere {
+                    return Step::Elsewhere;
+                }
+                if let Some(prefetch) = progress.blocked {
+                    return Step::Blocked(prefetch);
+                }
+            }
+            Step::Done(())
+        };
+        drive(caller, attempt).await.map(drop)
+    }
+}
+
+/// Repeats `attempt`, reading from the disk in between, until the data that it needs is in memory. Returns
+/// `None` if the request must be forwarded instead.
+pub(super) async fn drive<C: Caller, T>(
+    caller: &mut C,
+    mut attempt: impl FnMut(&mut Session) -> Step<T>,
+) -> Result<Option<T>, C::Error> {
+    loop {
+        let prefetch = match attempt(caller.session()) {
+            Step::Done(done) => return Ok(Some(done)),
+            Step::Elsewhere => return Ok(None),
+            Step::Blocked(prefetch) => prefetch,
+        };
+        let fetched = caller.fetch(prefetch).await?;
+        caller.session().resume(fetched);
+    }
+}
+
+/// Like [`drive`], for a transaction that the router runs on this node. Waits until the outcome may be sent.
+pub(super) async fn drive_to_commit(
+    session: &mut Session,
+    attempt: impl FnMut(&mut Session) -> Step<Transaction>,
+) -> Option<TransactionOutcome> {
+    let durable = match drive(session, attempt).await.transpose()? {
+        Ok(done) => done.durable().await,
+        Err(error) => Err(error),
+    };
+    Some(durable.unwrap_or_else(|error| TransactionOutcome::Error(error.error_reply())))
+}
+
+fn unanswered<'r, 'a>(requests: &'r [Request<'a>], replies: &[Reply]) -> Option<&'r [Request<'a>]> {
+    requests.get(replies.len()..).filter(|rest| !rest.is_empty())
+}
+
+/// A session by itself is the caller for work that has no memory account.
+impl Caller for Session {
+    type Error = Error;
+
+    fn session(&mut self) -> &mut Session {
+        self
+    }
+
+    async fn fetch(&mut self, prefetch: Prefetch) -> Result<Fetched, Error> {
+        let begun = now();
+        let fetched = tokio::task::spawn_blocking(move || prefetch.run()).await;
+        self.waits.read(begun);
+        fetched.map_err(|error| Error::Storage(error.to_string()))
+    }
+}

@@ -1,0 +1,121 @@
+//! `KEYS` outside transactions. The reply starts with the number of keys, so they are first counted and then
+//! read page by page from the same snapshot. Only one page is in memory at a time.
+
+use crate::execute::commit;
+use crate::execute::disk::long_pages::PAGE_BYTES;
+use crate::execute::keyspace::KeyspaceCommand;
+use crate::execute::keyspace::walk::KEY_OVERHEAD_BYTES;
+use crate::node::Node;
+use crate::session::Request;
+use bytes::Bytes;
+use kvorum_catalog::Commit;
+use kvorum_catalog::Result;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::keys::range;
+use kvorum_engine::{Sequence, Snapshot};
+use kvorum_model::{ErrorReply, Keyspace, literal_prefix, pattern_matches};
+use std::ops::ControlFlow;
+
+/// The keys of a namespace that match a pattern, as they were at one moment.
+pub(super) struct KeyList {
+    node: Node,
+    reading: KeyspaceCommand,
+    pattern: Vec<u8>,
+    snapshot: Snapshot,
+    depends_on: Sequence,
+    index: ListPosition,
+}
+
+/// The position at which a `KEYS` listing continues: in a shard, after a key or at the start.
+#[derive(Default, Clone)]
+struct ListPosition {
+    shard: u16,
+    after: Option<Vec<u8>>,
+}
+
+impl KeyList {
+    /// The result of a `KEYS` command on a standalone node, as of now.
+    pub(super) fn new(node: &Node, request: &Request<'_>) -> Result<KeyList, ErrorReply> {
+        let reading = KeyspaceCommand::parse(
+            &node.inner.cursors,
+            Keyspace::Keys,
+            request,
+            node.inner.expiry_now(request.namespace),
+        )?;
+        let (pattern, snapshot) = (request.args.at(1).to_vec(), node.inner.store.snapshot());
+        let depends_on = snapshot.sequence();
+        Ok(KeyList {
+            node: node.clone(),
+            reading,
+            pattern,
+            snapshot,
+            depends_on,
+            index: ListPosition::default(),
+        })
+    }
+
+    /// Returns the total number of keys and the first page. Scans all keys; blocks.
+    pub(super) fn begin(&mut self) -> Result<(usize, Vec<Bytes>)> {
+        let (first, mut expired) = self.read()?;
+        let (mut rest, mut count) = (self.index.clone(), first.len());
+        expired = expired.max(self.walk(&mut rest, |_| {
+            count += 1;
+            ControlFlow::Continue(())
+        })?);
+        if let Some(expires_at) = expired {
+            let noted =
+                self.node.inner.note_expiry(expires_at, self.reading.now_ms(), self.node.durability())?;
+            self.depends_on = self.depends_on.max(noted);
+        }
+        Ok((count, first))
+    }
+
+    /// Returns the commit to await before sending the list, if it depends on writes that are not durable yet.
+    pub(super) fn commit(&self) -> Option<Commit> {
+        commit(&self.node.inner, self.depends_on, self.node.durability())
+    }
+
+    /// Returns the next page, which is empty at the end. Blocks.
+    pub(super) fn next_page(&mut self) -> Result<Vec<Bytes>> {
+        self.read().map(|(keys, _)| keys)
+    }
+
+    fn read(&mut self) -> Result<(Vec<Bytes>, Option<u64>)> {
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut index = std::mem::take(&mut self.index);
+        let expired = self.walk(&mut index, |key| {
+            bytes += key.len() + KEY_OVERHEAD_BYTES;
+            keys.push(Bytes::copy_from_slice(key));
+            if bytes < PAGE_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        self.index = index;
+        Ok((keys, expired))
+    }
+
+    /// Calls `each` with the matching keys from `index` on, advancing `index`. Returns the latest expiry that
+    /// hid a key.
+    fn walk(
+        &self,
+        index: &mut ListPosition,
+        mut each: impl FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<Option<u64>> {
+        let (inner, prefix) = (&*self.node.inner, literal_prefix(&self.pattern));
+        let mut walk = self.reading.walk(&self.snapshot);
+        while index.shard < self.reading.namespace.shards() {
+            let after = index.after.take();
+            if let Some(tree) = inner.tree(ShardId::of(self.reading.namespace, index.shard)) {
+                for entry in range(tree, &prefix, after.as_deref(), &self.snapshot)? {
+                    let (key, found) = entry?;
+                    let key = key.get(1..).unwrap_or_default();
+                    if walk.exists(key, &found) && pattern_matches(&self.pattern, key) && each(key).is_break()
+                    {
+                        index.after = Some(key.to_vec());
+                        return Ok(walk.expired());
+                    }
+                }
+            }
+            index.shard += 1;
+        }
+        Ok(walk.expired())
+    }
+}

@@ -1,0 +1,368 @@
+//! Batches the commands of all connections and nodes that are ready on a thread, so that the commands for one
+//! replica group take its latch once and form few log entries. Reads and writes go into separate batches, so
+//! that reads do not wait for concurrent writes.
+
+use super::leader_executor::LeaderExecutor;
+use super::pipeline::{BatchProgress, BatchResult, Rounds};
+use super::waiting::{BatchReplies, QueuedBatch, stripe};
+use crate::execute::leader::Command;
+use crate::execute::standalone::early_loads;
+use crate::node::Node;
+use crate::route::wire::forward_batch::{ForwardBatch, Words};
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use crate::runtime::now;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::tasks::Boxed;
+use kvorum_sync::{Confirmation, Moment, StoreId};
+use kvorum_transport::gather;
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+/// Executes commands on this node's replicas, together with whatever else is ready on this thread. `from` is
+/// the gateway node of their connection. Returns `None` if the node shuts down meanwhile.
+pub(crate) async fn execute(node: &Node, from: StoreId, asks: ForwardBatch) -> Option<BatchReplies> {
+    let (answers, done) = oneshot::channel();
+    let until = now().after_micros(u64::from(asks.timeout_ms).saturating_mul(1000));
+    let at = stripe();
+    {
+        let mut stripe = node.inner.batcher.stripes.get(at)?.lock();
+        stripe.waiting.push(QueuedBatch { from, asks, until, answers });
+        // A finished executor that is still registered belonged to a runtime that has shut down.
+        if stripe.executor.as_ref().is_none_or(JoinHandle::is_finished) {
+            stripe.executor = Some(tokio::spawn(execute_all(node.clone(), at)));
+        }
+    }
+    done.await.ok()
+}
+
+async fn execute_all(node: Node, at: usize) {
+    let Some(cluster) = node.inner.cluster.get() else { return };
+    let Some(stripe) = node.inner.batcher.stripes.get(at) else { return };
+    gather(|| stripe.lock().waiting.len()).await;
+    let waiting = {
+        let mut stripe = stripe.lock();
+        stripe.executor = None;
+        std::mem::take(&mut stripe.waiting)
+    };
+    let (asks, mut replies): (Vec<_>, Vec<_>) = waiting
+        .into_iter()
+        .map(|QueuedBatch { from, asks, until, answers }| ((from, asks, until), answers))
+        .unzip();
+    let mut replies: Vec<Replies> = asks
+        .iter()
+        .zip(replies.drain(..))
+        .map(|((_, asks, _), to)| Replies::new(asks.parts.len(), to))
+        .collect();
+    let words: Vec<Words<'_>> = asks.iter().map(|(_, asks, _)| asks.words()).collect();
+    let batches = batches_of(&node, &asks, &words, &mut replies);
+    let reads = || batches.iter().filter(|batch| !batch.writes).flat_map(|batch| &batch.commands);
+    early_loads::load(&node.inner.store, || reads().flat_map(|(spec, args)| spec.keys_of(*args)));
+    let mut running = Running::new();
+    cluster.with_outbound_data(|| {
+        for batch in batches {
+            let CommandBatch { shard, namespace, until, confirmation, .. } = batch;
+            begin(
+                LeaderExecutor { node: &node, cluster, shard, namespace, until, waits: None, confirmation },
+                batch,
+                &mut running,
+                &mut replies,
+            );
+        }
+    });
+    let executed_at = now();
+    replies.iter_mut().for_each(|replies| replies.executed_at = Some(executed_at));
+    poll_fn(|context| cluster.with_outbound_data(|| poll_all(context, &mut running, &mut replies))).await;
+}
+
+/// Replies, each with the index of its connection's batch and of the group's command list within that batch.
+type PartReplies = Vec<(usize, usize, ForwardReply)>;
+
+/// The per-group command batches in progress. Each yields its replies and the microseconds spent waiting for
+/// the disk.
+type Running<'w> = Vec<Option<Boxed<'w, (PartReplies, u64)>>>;
+
+/// Polls all unfinished batches and delivers their replies.
+fn poll_all(context: &mut Context<'_>, running: &mut Running<'_>, replies: &mut [Replies]) -> Poll<()> {
+    let mut done = Poll::Ready(());
+    for index in running {
+        let Some(future) = index else { continue };
+        match future.as_mut().poll(context) {
+            Poll::Pending => done = Poll::Pending,
+            Poll::Ready((answered, read_micros)) => {
+                *index = None;
+                deliver_replies(answered, read_micros, replies);
+            }
+        }
+    }
+    done
+}
+
+fn deliver_replies(answered: PartReplies, read_micros: u64, replies: &mut [Replies]) {
+    for (asks, part, answer) in answered {
+        if let Some(replies) = replies.get_mut(asks) {
+            replies.read_micros = replies.read_micros.max(read_micros);
+            replies.set(part, answer);
+        }
+    }
+}
+
+/// Starts executing a batch. A connection whose command needs the disk is split off, so that the rest of the
+/// batch does not wait for it.
+fn begin<'w>(
+    here: LeaderExecutor<'w>,
+    mut batch: CommandBatch<'w>,
+    running: &mut Running<'w>,
+    replies: &mut [Replies],
+) {
+    while !batch.parts.is_empty() {
+        let mut begun = match here.begin(&batch.commands, &|at| batch.end_of(at)) {
+            Ok(begun) => begun,
+            Err(not) => return deliver_replies(batch.told(not.answer(batch.commands.len())), 0, replies),
+        };
+        let Some(at) = begun.waits_at() else {
+            return running.push(Some(Box::pin(settle(here, batch, begun.split()))));
+        };
+        if batch.parts.len() == 1 {
+            return running.push(Some(Box::pin(finish(here, batch, begun))));
+        }
+        let SplitBatch { before, stuck, first, behind } = batch.cut(at);
+        let rounds = begun.split();
+        let (tell, told) = oneshot::channel();
+        running.push(Some(Box::pin(async move {
+            let (last, mut outcomes) = here.settled(rounds).await;
+            let of_stuck = outcomes.split_off(before.commands.len().min(outcomes.len()));
+            // The receiver is gone only if the node is shutting down.
+            let _ = tell.send((last, of_stuck));
+            (before.told(ForwardReply::CommandOutcome { last, all: outcomes }), 0)
+        })));
+        running.push(Some(Box::pin(resume_blocked(here, stuck, first, begun, told))));
+        batch = behind;
+    }
+}
+
+/// Like [`finish`] when nothing waits for the disk, but with a much smaller future.
+async fn settle<'w>(here: LeaderExecutor<'w>, batch: CommandBatch<'w>, rounds: Rounds) -> (PartReplies, u64) {
+    let (last, mut all) = here.settled(rounds).await;
+    all.resize(batch.commands.len(), CommandOutcome::Again);
+    (batch.told(ForwardReply::CommandOutcome { last, all }), 0)
+}
+
+async fn finish<'w>(
+    here: LeaderExecutor<'w>,
+    batch: CommandBatch<'w>,
+    begun: BatchProgress,
+) -> (PartReplies, u64) {
+    let (answer, read_micros) = match here.finish(&batch.commands, begun).await {
+        Ok(BatchResult { last, all, read_micros }) => {
+            (ForwardReply::CommandOutcome { last, all }, read_micros)
+        }
+        Err(not) => (not.answer(batch.commands.len()), 0),
+    };
+    (batch.told(answer), read_micros)
+}
+
+/// Executes one connection's commands from index `first`, which waits for the disk. The outcomes of the
+/// earlier commands arrive through `told`.
+async fn resume_blocked<'w>(
+    here: LeaderExecutor<'w>,
+    stuck: CommandBatch<'w>,
+    first: usize,
+    begun: BatchProgress,
+    told: oneshot::Receiver<(u64, Vec<CommandOutcome>)>,
+) -> (PartReplies, u64) {
+    debug_assert!(first <= stuck.commands.len(), "the blocked command is within its batch");
+    let list = stuck.commands.get(first..).unwrap_or_default();
+    let done = here.finish(list, begun).await;
+    let (mut last, mut all) = told.await.unwrap_or_default();
+    let mut read = 0;
+    // If the earlier outcomes never arrived, they are unknown.
+    all.resize(first, CommandOutcome::Unknown);
+    match done {
+        Err(not) if first == 0 => return (stuck.told(not.answer(stuck.commands.len())), 0),
+        Err(_) => {}
+        Ok(BatchResult { last: higher, all: outcomes, read_micros }) => {
+            all.extend(outcomes);
+            (last, read) = (last.max(higher), read_micros);
+        }
+    }
+    all.resize(stuck.commands.len(), CommandOutcome::Again);
+    (stuck.told(ForwardReply::CommandOutcome { last, all }), read)
+}
+
+/// Commands for one replica group that are executed together. They may come from different connections and nodes.
+struct CommandBatch<'w> {
+    shard: ShardId,
+    namespace: NamespaceId,
+    writes: bool,
+    /// A follower's confirmation of the leader's epoch, valid for all reads in the batch.
+    confirmation: Option<Confirmation>,
+    until: Moment,
+    commands: Vec<Command<'w>>,
+    parts: Vec<BatchPart>,
+}
+
+/// The commands that one connection contributes to a batch of commands for the same group.
+struct BatchPart {
+    /// The index of the connection's batch; `part` is the index of this group's commands within that batch.
+    asks: usize,
+    part: usize,
+    commands: usize,
+}
+
+/// The replies to one batch so far, and the channel to the waiting caller.
+struct Replies {
+    answers: Vec<Option<ForwardReply>>,
+    missing: usize,
+    to: Option<oneshot::Sender<BatchReplies>>,
+    executed_at: Option<Moment>,
+    read_micros: u64,
+}
+
+impl Replies {
+    fn new(parts: usize, to: oneshot::Sender<BatchReplies>) -> Replies {
+        Replies {
+            answers: vec![None; parts],
+            missing: parts,
+            to: Some(to),
+            executed_at: None,
+            read_micros: 0,
+        }
+    }
+
+    fn set(&mut self, part: usize, answer: ForwardReply) {
+        let Some(index @ None) = self.answers.get_mut(part) else { return };
+        *index = Some(answer);
+        self.missing -= 1;
+        if self.missing == 0
+            && let Some(to) = self.to.take()
+        {
+            let all = self.answers.drain(..).flatten().collect();
+            let _ =
+                to.send(BatchReplies { all, executed_at: self.executed_at, read_micros: self.read_micros });
+        }
+    }
+}
+
+/// A batch of commands for one group, split around the connection whose command waits for the disk.
+struct SplitBatch<'w> {
+    before: CommandBatch<'w>,
+    stuck: CommandBatch<'w>,
+    /// The index of the command that waits for the disk, among the commands of its connection in this batch.
+    first: usize,
+    behind: CommandBatch<'w>,
+}
+
+impl<'w> CommandBatch<'w> {
+    /// Returns the exclusive end index of the commands that come from the same connection as command `at`.
+    fn end_of(&self, at: usize) -> usize {
+        let mut end = 0;
+        let ends = self.parts.iter().map(|part| {
+            end += part.commands;
+            end
+        });
+        ends.into_iter().find(|end| *end > at).unwrap_or(self.commands.len())
+    }
+
+    /// Splits the batch around the commands that come from the same connection as command `at`.
+    fn cut(mut self, at: usize) -> SplitBatch<'w> {
+        let end = self.end_of(at);
+        let behind = self.split_off(end);
+        let start = end - self.parts.last().map_or(0, |part| part.commands);
+        let stuck = self.split_off(start);
+        SplitBatch { before: self, first: at - start, stuck, behind }
+    }
+
+    /// Splits off the commands from index `from` on into a new batch.
+    fn split_off(&mut self, from: usize) -> CommandBatch<'w> {
+        let CommandBatch { shard, namespace, writes, confirmation, until, .. } = *self;
+        let mut start = 0;
+        let kept = self.parts.iter().take_while(|part| {
+            start += part.commands;
+            start <= from
+        });
+        let kept = kept.count();
+        let (commands, parts) = (self.commands.split_off(from), self.parts.split_off(kept));
+        CommandBatch { shard, namespace, writes, confirmation, until, commands, parts }
+    }
+
+    /// Splits the reply for the whole batch into a reply per connection.
+    fn told(&self, answer: ForwardReply) -> PartReplies {
+        let (last, mut all) = match answer {
+            ForwardReply::CommandOutcome { last, all } => {
+                (if self.writes { last } else { 0 }, all.into_iter())
+            }
+            other => {
+                return self.parts.iter().map(|part| (part.asks, part.part, other.clone())).collect();
+            }
+        };
+        let told = |part: &BatchPart| {
+            let all = all.by_ref().take(part.commands).collect();
+            (part.asks, part.part, ForwardReply::CommandOutcome { last, all })
+        };
+        self.parts.iter().map(told).collect()
+    }
+}
+
+/// Combines the commands for each replica group. Reads come first, so that they neither see nor wait for the writes that are
+/// executed with them. Reads for which a follower has confirmed the leader's epoch are kept apart from those
+/// that need a quorum round.
+fn batches_of<'w>(
+    node: &Node,
+    asks: &'w [(StoreId, ForwardBatch, Moment)],
+    words: &'w [Words<'_>],
+    replies: &mut [Replies],
+) -> Vec<CommandBatch<'w>> {
+    let mut batches: Vec<CommandBatch<'w>> = Vec::new();
+    for (at, (((from, asks, until), words), replies)) in asks.iter().zip(words).zip(replies).enumerate() {
+        for (number, part) in asks.parts.iter().enumerate() {
+            let commands = asks.resolved(part, words);
+            let commands = commands.map_err(|error| ForwardReply::Refused(error.text().to_owned()));
+            let (namespace, commands) = match home(node, part.shard).and_then(|home| Ok((home, commands?))) {
+                Ok(found) => found,
+                Err(answer) => {
+                    replies.set(number, answer);
+                    continue;
+                }
+            };
+            let writes = commands.iter().any(|(spec, _)| spec.is_write());
+            let part_of = BatchPart { asks: at, part: number, commands: commands.len() };
+            let confirmation = part.epoch.map(|epoch| Confirmation { by: *from, epoch });
+            let goes = |batch: &&mut CommandBatch<'_>| {
+                let is_alike = writes || batch.confirmation == confirmation;
+                batch.shard == part.shard && batch.writes == writes && is_alike
+            };
+            match batches.iter_mut().find(goes) {
+                Some(batch) => {
+                    batch.until = batch.until.min(*until);
+                    batch.confirmation = batch.confirmation.filter(|word| Some(*word) == confirmation);
+                    batch.commands.extend(commands);
+                    batch.parts.push(part_of);
+                }
+                None => batches.push(CommandBatch {
+                    shard: part.shard,
+                    namespace,
+                    writes,
+                    confirmation,
+                    until: *until,
+                    commands: commands.into_vec(),
+                    parts: vec![part_of],
+                }),
+            }
+        }
+    }
+    batches.sort_by_key(|batch| (batch.writes, batch.shard));
+    batches
+}
+
+/// Returns the strong namespace of a shard, or the reply for a shard that is unknown or not strong.
+pub(crate) fn home(node: &Node, shard: ShardId) -> Result<NamespaceId, ForwardReply> {
+    let kept = node.inner.namespaces.get(shard.namespace).filter(|kept| !kept.is_dropped());
+    let kept = kept.ok_or(ForwardReply::NotHere(None))?;
+    if kept.id.mode() == Mode::Available || shard.index >= kept.id.shards() {
+        return Err(ForwardReply::Refused("ERR needs a strong namespace".to_owned()));
+    }
+    Ok(kept.id)
+}

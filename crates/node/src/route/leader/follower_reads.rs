@@ -1,0 +1,310 @@
+//! Reads served by a follower on this node: linearizable reads, for which the leader reports from memory
+//! which keys have changed, and stale reads.
+
+use super::leader_executor::LeaderExecutor;
+use crate::base::limits::REPLIES_BYTES;
+use crate::execute::leader::Command;
+use crate::execute::seed_of;
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use crate::runtime::now;
+use bytes::Bytes;
+use kvorum_catalog::ShardRange;
+use kvorum_catalog::keys::{shard_of, with_user_key};
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_engine::{Cached, Found, FoundKind};
+use kvorum_model::{
+    Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Label, Record, Reply, Run, Stop, TAG_HASH,
+    View, Visit, earliest_field_expiry, expired_since,
+};
+use kvorum_replica::{Done, Group, ReplicaInput, ShardReplica, Trees, key_hash};
+use kvorum_sync::{KeyHash, KeyState, OpId, ReadScope, ShortList};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// The maximum age of a stale read, in milliseconds. If the replica is older, the read goes to the leader.
+pub const STALE_AGE_MAX_MS: u64 = 10_000;
+
+/// A follower's view of its replica group: the committed data at its applied index, and what the leader has
+/// reported about later writes of the requested keys.
+#[derive(Clone)]
+struct FollowerSnapshot {
+    namespace: NamespaceId,
+    shards: ShardRange,
+    trees: Trees,
+    checkpoint: OpId,
+    /// The group's time at the applied index, in Unix milliseconds.
+    time_ms: u64,
+    keys: Vec<KeyHash>,
+    states: ShortList<KeyState>,
+    /// For a stale read, an upper bound on its age in milliseconds.
+    stale: Option<u64>,
+    labelled: bool,
+    reply_bytes_max: u64,
+    /// The base of the commands' random seeds.
+    first_seed: u64,
+}
+
+/// Signals that the leader must serve the read.
+struct AtLeader;
+
+impl LeaderExecutor<'_> {
+    /// Executes read-only commands on this node's replica, or returns `None` if the leader must execute them.
+    /// For stale reads, raises `age_ms` to the maximum age of the data that was read.
+    pub(crate) async fn read_here(
+        &self,
+        list: &[Command<'_>],
+        stale: bool,
+        age_ms: &AtomicU64,
+    ) -> Option<ForwardReply> {
+        let labelled = list.iter().all(|(spec, _)| spec.flags.has(Flags::LABELLED));
+        let snapshot =
+            if stale { self.stale_snapshot()? } else { self.linearizable_snapshot(list, labelled).await? };
+        let (mut all, mut bytes) = (Vec::with_capacity(list.len()), 0);
+        for (index, (spec, args)) in list.iter().enumerate() {
+            if bytes >= REPLIES_BYTES {
+                break;
+            }
+            let seed = seed_of(snapshot.first_seed, index);
+            let reply = match snapshot.evaluate(spec, *args, seed, false) {
+                Ok(Ok(reply)) => reply,
+                Ok(Err(Stop::Error(error))) => Reply::Error(error),
+                Err(AtLeader) => return None,
+                Ok(Err(Stop::WouldRead)) => snapshot.evaluate_uncached(spec, *args, seed).await?,
+            };
+            bytes += reply.value_bytes();
+            all.push(CommandOutcome::Reply(reply));
+        }
+        // If the loop stopped early because the replies are large, the remaining commands are retried.
+        all.resize(list.len(), CommandOutcome::Again);
+        age_ms.fetch_max(snapshot.stale.unwrap_or(0), Relaxed);
+        Some(ForwardReply::CommandOutcome { last: 0, all })
+    }
+
+    /// Returns the time against which a replica checks expiry: the group's time at the applied index, capped
+    /// at this node's time in case it came from a wrong clock.
+    fn time_of(&self, replica: &ShardReplica) -> u64 {
+        replica.applied().time.min(self.node.inner.time.now())
+    }
+
+    fn stale_snapshot(&self) -> Option<FollowerSnapshot> {
+        let now = now();
+        let seen = self.cluster.with_replica(self.shard, |replica, _, out| {
+            replica.refresh_age(now, out);
+            let (checkpoint, age) = replica.stale_view(now)?;
+            let age = age.filter(|age| *age <= STALE_AGE_MAX_MS * 1000)?;
+            Some((
+                replica.group().shards,
+                replica.trees().clone(),
+                checkpoint,
+                self.time_of(replica),
+                age.div_ceil(1000),
+            ))
+        });
+        let (shards, trees, checkpoint, time_ms, age_ms) = seen??;
+        let (keys, states, reply_bytes_max) = (Vec::new(), ShortList::empty(), self.reply_bytes_max());
+        let (stale, labelled, first_seed) = (Some(age_ms), false, self.draw());
+        Some(FollowerSnapshot {
+            namespace: self.namespace,
+            shards,
+            trees,
+            checkpoint,
+            time_ms,
+            keys,
+            states,
+            stale,
+            labelled,
+            reply_bytes_max,
+            first_seed,
+        })
+    }
+
+    async fn linearizable_snapshot(&self, list: &[Command<'_>], labelled: bool) -> Option<FollowerSnapshot> {
+        let mut keys: Vec<KeyHash> = Vec::new();
+        for (spec, args) in list {
+            for key in spec.keys_of(*args) {
+                let hash = with_user_key(key, key_hash);
+                if !keys.contains(&hash) {
+                    keys.push(hash);
+                }
+            }
+        }
+        let mut wait = self.cluster.completions.begin();
+        let token = wait.token()?;
+        let what = ReadScope::Keys(ShortList::of(&keys));
+        let asked = self.cluster.with_replica(self.shard, |replica, now, out| {
+            replica.step(now, ReplicaInput::FollowerRead { token, what, labelled }, out);
+            replica.group()
+        })?;
+        let left = Duration::from_micros(self.until.micros_since(now()));
+        let answers = tokio::time::timeout(left, wait).await.ok()?;
+        let (_, Done::ReadHere { applied: checkpoint, keys: states }) = answers.into_iter().next()? else {
+            return None;
+        };
+        let read = |replica: &ShardReplica| (replica.group(), replica.trees().clone(), self.time_of(replica));
+        let seen = self.node.inner.namespaces.read_replica(self.shard, read);
+        let (Group { shards, .. }, trees, time_ms) = seen.filter(|(group, ..)| *group == asked)?;
+        let (stale, reply_bytes_max, first_seed) = (None, self.reply_bytes_max(), self.draw());
+        Some(FollowerSnapshot {
+            namespace: self.namespace,
+            shards,
+            trees,
+            checkpoint,
+            time_ms,
+            keys,
+            states,
+            stale,
+            labelled,
+            reply_bytes_max,
+            first_seed,
+        })
+    }
+
+    fn draw(&self) -> u64 {
+        self.node.inner.cursors.lock().draw()
+    }
+
+    fn reply_bytes_max(&self) -> u64 {
+        self.node.inner.limits.reply_bytes_max
+    }
+}
+
+impl FollowerSnapshot {
+    fn evaluate(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        seed: u64,
+        may_block: bool,
+    ) -> Result<Result<Reply, Stop>, AtLeader> {
+        let Run::Data(run) = spec.run else { return Err(AtLeader) };
+        let label = self.stale.map_or(Label::Stable, Label::Stale);
+        let view = FollowerView { snapshot: self, may_block, seed, lost: false.into(), label: label.into() };
+        let reply = kvorum_model::evaluate(run, args, &view, self.time_ms, &mut Effects::new());
+        if view.lost.get() { Err(AtLeader) } else { Ok(reply) }
+    }
+
+    /// Evaluates a command on a thread that may block. Returns `None` if the leader must serve it.
+    async fn evaluate_uncached(
+        &self,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        seed: u64,
+    ) -> Option<Reply> {
+        let words: Vec<Bytes> = args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        let snapshot = self.clone();
+        let read = move || {
+            let words: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
+            snapshot.evaluate(spec, Args::new(&words), seed, true).map_err(|AtLeader| ())
+        };
+        match tokio::task::spawn_blocking(read).await.ok()?.ok()? {
+            Ok(reply) => Some(reply),
+            Err(Stop::Error(error)) => Some(Reply::Error(error)),
+            Err(Stop::WouldRead) => None,
+        }
+    }
+
+    /// Returns the state that the leader reported for a key.
+    fn state(&self, key: &[u8]) -> Option<KeyState> {
+        let hash = with_user_key(key, key_hash);
+        let index = self.keys.iter().position(|known| *known == hash)?;
+        self.states.as_slice().get(index).copied()
+    }
+}
+
+struct FollowerView<'s> {
+    snapshot: &'s FollowerSnapshot,
+    may_block: bool,
+    seed: u64,
+    /// Set when the follower finds that it cannot serve the read, which must then go to the leader.
+    lost: std::cell::Cell<bool>,
+    label: std::cell::Cell<Label>,
+}
+
+impl FollowerView<'_> {
+    fn lose(&self) -> Stop {
+        self.lost.set(true);
+        Stop::WouldRead
+    }
+
+    fn find(&self, key: &[u8], at: OpId) -> Result<Option<Found>, Stop> {
+        let view = kvorum_engine::View::at(at.version());
+        let FollowerSnapshot { namespace, shards, trees, .. } = self.snapshot;
+        // The key is outside the group if the read was routed by a cluster map from before a split.
+        let tree = shards.offset(shard_of(*namespace, key)).and_then(|offset| trees.get(offset));
+        let tree = tree.ok_or_else(|| self.lose())?;
+        let failed = |_| self.lose();
+        if self.may_block {
+            return with_user_key(key, |key| tree.get(key, &view)).map_err(failed);
+        }
+        match with_user_key(key, |key| tree.get_cached(key, &view)).map_err(failed)? {
+            Cached::Ready(found) => Ok(found),
+            Cached::WouldRead => Err(Stop::WouldRead),
+        }
+    }
+}
+
+impl View for FollowerView<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        let snapshot = self.snapshot;
+        let mut at = snapshot.checkpoint;
+        if snapshot.stale.is_none() {
+            let state = snapshot.state(key).ok_or_else(|| self.lose())?;
+            if snapshot.labelled && state.pending != OpId::ZERO {
+                self.label.set(Label::Old);
+            }
+            if state.committed != OpId::ZERO {
+                at = state.committed;
+            }
+        }
+        let found = self.find(key, at)?;
+        if at != snapshot.checkpoint && found.as_ref().is_none_or(|found| found.version != at.version()) {
+            // The leader's state for this key belongs to another key with the same hash, so the leader must
+            // serve the read.
+            return Err(self.lose());
+        }
+        let Some(found) = found.filter(|found| found.kind == FoundKind::Value) else { return Ok(None) };
+        let has_due_times = found.tag == TAG_HASH && earliest_field_expiry(&found.value).is_some();
+        if (found.expires_at.is_some() && expired_since(found.expires_at, snapshot.time_ms).is_none()
+            || has_due_times)
+            && snapshot.stale.is_none()
+        {
+            // The key or one of its hash fields may already have expired by the leader's clock, so the leader
+            // must serve the read.
+            return Err(self.lose());
+        }
+        let (version, value, expires_at, tag) = (found.version, found.value, found.expires_at, found.tag);
+        Ok(Some(Record { version, value, expires_at, tag }))
+    }
+
+    /// Leaves reads of a large collection's elements to the leader. Only the leader knows which of the writes
+    /// below the version of the collection's key are committed.
+    fn element(&self, _key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
+        Err(self.lose())
+    }
+
+    fn elements(&self, _range: &ElementRange<'_>, _each: Visit<'_>) -> Result<(), Stop> {
+        Err(self.lose())
+    }
+
+    fn next_version(&self, _key: &[u8]) -> u64 {
+        0
+    }
+
+    fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    fn reply_bytes_max(&self) -> u64 {
+        self.snapshot.reply_bytes_max
+    }
+
+    fn label(&self, _key: &[u8]) -> Label {
+        self.label.get()
+    }
+
+    fn accesses(&self, _key: &[u8]) -> Result<u64, Stop> {
+        // Leave the command to the leader: it executes most accesses to a key, so only its access count is
+        // meaningful.
+        Err(self.lose())
+    }
+}

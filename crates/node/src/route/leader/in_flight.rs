@@ -1,0 +1,283 @@
+//! Tracks the items proposed and the reads submitted under a group's latch until their outcome is known.
+
+use super::leader_executor::{BatchContext, LeaderExecutor};
+use crate::cache::ranks::RankChanges;
+use crate::execute::leader::{Evaluated, Item, Ops, ReadDependencies};
+use crate::execute::{IdempotencyRecord, add_effect, add_element};
+use crate::namespaces::pending_reads::PendingReads;
+use crate::route::wire::forward_codec::CommandOutcome;
+use crate::runtime::{Completion, now};
+use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::{ShardId, ShardRange, SpareBatch};
+use kvorum_engine::{Attributes, Durability};
+use kvorum_replica::{Done, Draft, Outbox, ShardReplica, WriteSet};
+use kvorum_sync::{Moment, OpId, ShortList};
+use std::time::Duration;
+
+/// The proposed log entries and the reads of one batch, whose outcome is not known yet.
+pub(crate) struct InFlight {
+    wait: Completion<Done>,
+    /// The number of log entries in the batch, including those that could not be proposed.
+    items: usize,
+    /// `None` if the replies need not wait for their reads to be confirmed. Otherwise, whether there was
+    /// capacity to request that confirmation.
+    reads: Option<bool>,
+    /// The op ids (log positions) of the entries that the replica accepted.
+    ops: Ops,
+    /// The log entry in which a retried request with an idempotency key was already executed.
+    met: Option<OpId>,
+    /// Whether the replica accepted all proposed log entries.
+    pub(crate) whole: bool,
+}
+
+/// The outcomes of a batch's proposed log entries and of its reads.
+pub(crate) struct ItemOutcomes {
+    items: Vec<ItemOutcome>,
+    reads: ItemOutcome,
+    /// The number of proposed log entries that the replica has accepted.
+    accepted: usize,
+    /// The highest committed log entry that a client wrote, or zero.
+    pub(crate) kept: OpId,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ItemOutcome {
+    Confirmed,
+    Again,
+    Unknown,
+}
+
+impl InFlight {
+    /// Returns the number of log entries in the batch, including those that could not be proposed.
+    pub(crate) fn items(&self) -> usize {
+        self.items
+    }
+
+    /// Returns the op id (log position) of the last entry that the replica accepted.
+    pub(crate) fn last(&self) -> Option<OpId> {
+        self.ops.last().copied()
+    }
+}
+
+impl LeaderExecutor<'_> {
+    /// Proposes items in one batch and requests the confirmation of reads. `after` is the connection's
+    /// preceding item.
+    #[expect(clippy::too_many_arguments, reason = "the state under the latch is borrowed separately")]
+    pub(crate) fn submit(
+        &self,
+        replica: &mut ShardReplica,
+        pending_reads: &mut PendingReads,
+        mut items: Vec<Item<'_>>,
+        dependencies: ReadDependencies,
+        after: Option<OpId>,
+        turn: BatchContext<'_>,
+        out: &mut Outbox,
+    ) -> InFlight {
+        let now = turn.now;
+        let mut wait = self.cluster.completions.begin();
+        let asked = items.len();
+        if dependencies.on_time && items.is_empty() {
+            // Propose an empty log entry, which only records the current time.
+            items.push(Item::default());
+        }
+        let wall_ms = self.node.inner.time.now();
+        let (mut batch, mut ops, mut rank_changes) = (SpareBatch::take(), Ops::new(), RankChanges::default());
+        let (ranks, shards) = (&self.node.inner.ranks, replica.group().shards);
+        for item in &items {
+            let Some(token) = wait.token() else { break };
+            let mut reads = item.reads.clone();
+            // Chain the items, so that cancelling one cancels those after it and they are re-executed in
+            // order.
+            reads.extend(ops.last().copied().or(after).filter(|before| !item.reads.contains(before)));
+            let draft = Draft {
+                token: Some(token),
+                wall_ms,
+                writes: self.writes(item, shards),
+                reads: ShortList::of(&reads),
+            };
+            match replica.propose(now, draft, &mut batch, out) {
+                Ok(op) => {
+                    ops.push(op);
+                    // Only writes of sorted sets and streams change what is cached about ranks.
+                    for effect in item.effects.iter().filter(|effect| RankChanges::may_concern(effect)) {
+                        let shard = shard_of(self.namespace, effect.key());
+                        let Some(tree) = replica.tree(shard) else { continue };
+                        rank_changes.add(ranks, (tree, op.version()), effect, (shard.index, &item.elements));
+                    }
+                }
+                Err(why) => {
+                    self.cluster.completions.complete(token, Done::Refused(why));
+                    break;
+                }
+            }
+            if item.clears.is_some() {
+                pending_reads.all_written();
+            }
+            item.effects.iter().for_each(|effect| pending_reads.written(effect.key()));
+            if let Some((_, record)) = &item.record {
+                pending_reads.written(&record.key);
+            }
+        }
+        if !ops.is_empty() {
+            rank_changes.begin(ranks);
+            // Admission was checked earlier: there is capacity, or the batch only deletes.
+            match self.node.inner.store.write_reserved(&*batch, Durability::Synced) {
+                Ok(commit) => {
+                    rank_changes.taken(ranks);
+                    replica.stored(commit.sequence(), out);
+                }
+                Err(error) => replica.lost(error, out),
+            }
+        }
+        let (whole, met) = (ops.len() == items.len(), dependencies.met);
+        let last = ops.last().copied();
+        // Read-only replies need not wait if a follower's confirmation of the epoch already covers what they
+        // read.
+        let is_ready = dependencies.wanted
+            && items.is_empty()
+            && met.is_none()
+            && self.confirmation.is_some_and(|word| replica.is_confirmed(word, &dependencies.ops));
+        let reads = (dependencies.wanted && !is_ready)
+            .then(|| ask_for_reads(replica, &mut wait, dependencies, last, whole, (now, out)));
+        InFlight { wait, items: asked, reads, ops, met, whole }
+    }
+
+    /// Encodes the changes of an item for the replica of the group with these shards.
+    fn writes(&self, item: &Item<'_>, shards: ShardRange) -> WriteSet {
+        let mut writes = WriteSet::with_capacity(item.effects.len() + item.elements.len(), item.bytes);
+        // The replica refuses an item with an offset outside its group.
+        let offset = |shard: ShardId| shards.offset(shard).unwrap_or(u16::MAX);
+        let offset_of =
+            |key: &[u8]| if shards.count == 1 { 0 } else { offset(shard_of(self.namespace, key)) };
+        item.clears
+            .iter()
+            .flat_map(|cleared| cleared.iter())
+            .for_each(|shard| writes.in_shard(offset(shard)).clear());
+        for effect in &item.effects {
+            add_effect(writes.in_shard(offset_of(effect.key())), effect);
+        }
+        for (key, change) in item.elements.iter() {
+            add_element(writes.in_shard(offset_of(change.owner.as_slice())), (key, change));
+        }
+        if let Some((shard, IdempotencyRecord { key, value, expires_at })) = &item.record {
+            writes.in_shard(offset(*shard)).put(
+                key,
+                value,
+                Attributes { expires_at: Some(*expires_at), tag: 0 },
+            );
+        }
+        writes
+    }
+
+    pub(crate) fn nothing(&self) -> InFlight {
+        let wait = self.cluster.completions.begin();
+        InFlight { wait, items: 0, reads: None, ops: Ops::new(), met: None, whole: true }
+    }
+
+    /// Waits until the outcome is known, or no caller waits for it any more.
+    pub(crate) async fn settle(&self, in_flight: InFlight) -> ItemOutcomes {
+        let InFlight { wait, items, reads, ops, met, .. } = in_flight;
+        let none = if reads.is_some() { ItemOutcome::Again } else { ItemOutcome::Confirmed };
+        let all = |fate: ItemOutcome| ItemOutcomes {
+            items: vec![fate; items],
+            reads: none,
+            accepted: ops.len(),
+            kept: OpId::ZERO,
+        };
+        if wait.is_empty() {
+            // There is nothing to wait for: no log entry was accepted, or the reads are already confirmed.
+            return all(ItemOutcome::Again);
+        }
+        let begun = now();
+        let left = Duration::from_micros(self.until.micros_since(begun));
+        let settled = tokio::time::timeout(left, wait).await;
+        if items > 0 {
+            let took = Duration::from_micros(now().micros_since(begun));
+            self.node.inner.timings.commits.note(took, 1);
+        }
+        let Ok(answers) = settled else {
+            return all(ItemOutcome::Unknown);
+        };
+        let mut fates: Vec<ItemOutcome> =
+            answers.into_iter().map(|(_, done)| ItemOutcome::of(&done)).collect();
+        let asked = if reads == Some(true) { fates.pop() } else { None };
+        let reads = asked.unwrap_or(none);
+        // Skip a log entry that only records the time, because no client wrote it.
+        let kept = fates.iter().zip(&ops).take(items).filter(|(fate, _)| **fate == ItemOutcome::Confirmed);
+        let kept = kept.map(|(_, op)| *op).max();
+        let met = met.filter(|_| reads == ItemOutcome::Confirmed);
+        // Log entries that were never proposed are retried.
+        fates.resize(items.max(fates.len()), ItemOutcome::Again);
+        ItemOutcomes { items: fates, reads, accepted: ops.len(), kept: kept.max(met).unwrap_or(OpId::ZERO) }
+    }
+}
+
+impl ItemOutcome {
+    fn of(done: &Done) -> ItemOutcome {
+        match done {
+            Done::Committed | Done::ReadReady => ItemOutcome::Confirmed,
+            Done::Unknown => ItemOutcome::Unknown,
+            Done::Cancelled
+            | Done::Again
+            | Done::Refused(_)
+            | Done::ReadHere { .. }
+            | Done::Held(_)
+            | Done::AtLeader(_) => ItemOutcome::Again,
+        }
+    }
+}
+
+impl ItemOutcomes {
+    pub(crate) fn of(&self, done: Evaluated) -> CommandOutcome {
+        let fate = match done.item {
+            Some(item) => self.items.get(item).copied().unwrap_or(ItemOutcome::Again),
+            None => self.reads,
+        };
+        match fate {
+            ItemOutcome::Confirmed => CommandOutcome::Reply(done.reply),
+            ItemOutcome::Again => CommandOutcome::Again,
+            ItemOutcome::Unknown => CommandOutcome::Unknown,
+        }
+    }
+
+    /// Returns the outcomes of a round's commands, in order. The first write that the replica did not accept
+    /// is executed again, and so are all later commands, because they may have read it.
+    pub(crate) fn of_all(&self, round: Vec<Evaluated>) -> impl Iterator<Item = CommandOutcome> {
+        let valid = round.iter().take_while(|done| done.item.is_none_or(|item| item < self.accepted)).count();
+        round
+            .into_iter()
+            .enumerate()
+            .map(move |(at, done)| if at < valid { self.of(done) } else { CommandOutcome::Again })
+    }
+
+    pub(crate) fn are_reads_confirmed(&self) -> bool {
+        self.reads == ItemOutcome::Confirmed
+    }
+}
+
+/// Requests confirmation that the log items that a batch has read are committed, and returns whether there
+/// was capacity for the request. `last` is the batch's last accepted item; it records the current time, so
+/// replies that depend on an expiry wait for it too. `whole` says whether all items were accepted; if not,
+/// only the reads before the first refused item are confirmed.
+fn ask_for_reads(
+    replica: &mut ShardReplica,
+    wait: &mut Completion<Done>,
+    dependencies: ReadDependencies,
+    last: Option<OpId>,
+    whole: bool,
+    (now, out): (Moment, &mut Outbox),
+) -> bool {
+    let on_time = dependencies.on_time;
+    let mut ops = dependencies.ops;
+    if on_time {
+        ops.extend(last.filter(|last| !ops.contains(last)));
+    }
+    let Some(token) = wait.token() else { return false };
+    if whole || last.is_some() {
+        ops.retain(|op| whole || Some(*op) <= last);
+        replica.read(now, token, &ops, out);
+    } else {
+        out.done.push((token, Done::Again));
+    }
+    true
+}

@@ -1,0 +1,136 @@
+//! Serves the requests that other nodes forward for their clients.
+
+use super::batcher::{self, home};
+use super::leader_executor::LeaderExecutor;
+use super::waiting::BatchReplies;
+use crate::base::codec::DecodeError;
+use crate::base::limits::REPLIES_BYTES_MAX;
+use crate::node::Node;
+use crate::route::router::execute;
+use crate::route::wire::forward_batch;
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, ForwardRequest, decode_request};
+use crate::runtime::now;
+use bytes::Bytes;
+use kvorum_catalog::Error;
+use kvorum_model::{ErrorReply, Reply};
+use kvorum_sync::StoreId;
+use kvorum_transport::FRAME_BYTES_MAX;
+
+/// The error that replaces the reply to a write when it does not fit in the message.
+const REPLY_LOST: &str =
+    "UNKNOWN the command was executed, and its reply is too large for the rest of the pipeline";
+
+/// Handles a call on the `Forward` channel. An error means that nothing was executed.
+pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<Bytes, String> {
+    let lacks = |expected: DecodeError| format!("forwarded commands lack {}", expected.0);
+    if forward_batch::is_batch(&body) {
+        if node.inner.cluster.get().is_none() {
+            return Err("the node is starting".to_owned());
+        }
+        let asked = forward_batch::decode(body.clone()).map_err(lacks)?;
+        let Some(BatchReplies { all: mut answers, .. }) = batcher::execute(node, from, asked).await else {
+            // The node is shutting down, so the outcome is unknown.
+            return Ok(forward_batch::encode_replies(&forward_batch::decode(body).map_err(lacks)?.lost()));
+        };
+        publish_for(node, from, &mut answers);
+        let encoded = forward_batch::encode_replies(&answers);
+        if encoded.len() <= FRAME_BYTES_MAX {
+            return Ok(encoded);
+        }
+        fit(&mut answers, &forward_batch::decode(body).map_err(lacks)?.writes());
+        return Ok(forward_batch::encode_replies(&answers));
+    }
+    let ask = decode_request(body).map_err(lacks)?;
+    // Box this future because it is large. Inline, it would also enlarge the future of the command batch path
+    // above, which does not use it.
+    let mut answer = Box::pin(answered(node, &ask)).await;
+    publish_for(node, from, std::slice::from_mut(&mut answer));
+    let answer = answer.encode();
+    if answer.len() > FRAME_BYTES_MAX {
+        // Only the reply to `KEYS` can exceed the size of a message, because the replies to other commands and
+        // to transactions have lower limits.
+        let text = format!(
+            "the keys of a shard take {} bytes, over the limit of {FRAME_BYTES_MAX} for a message between nodes: use SCAN",
+            answer.len()
+        );
+        return Ok(ForwardReply::Refused(Error::TooLarge(text).resp()).encode());
+    }
+    Ok(answer)
+}
+
+/// Handles the messages that scripts have published. The gateway node publishes them itself, in its client's
+/// order, unless it runs an earlier release.
+fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
+    let outcome = answers.iter_mut().flat_map(|answer| match answer {
+        ForwardReply::CommandOutcome { all, .. } => all.as_mut_slice(),
+        _ => &mut [],
+    });
+    let publishing = outcome.filter_map(|outcome| match outcome {
+        CommandOutcome::Reply(reply) if reply.is_publishing() => Some(reply),
+        _ => None,
+    });
+    let is_understood = node.pubsub().is_understood_by(from);
+    for reply in publishing {
+        let mut messages = Vec::new();
+        reply.take_messages(&mut messages);
+        // Clients that cached keys read from this node get their invalidations from here, even if the gateway
+        // node fails.
+        messages = messages.into_iter().map(|message| node.send_invalidation(from, message)).collect();
+        if is_understood {
+            *reply = std::mem::replace(reply, Reply::Nil).publishing(messages);
+        } else {
+            messages.into_iter().for_each(|message| node.publish(message));
+        }
+    }
+}
+
+/// Makes the replies fit into one message. Reads whose replies do not fit are marked for an individual retry.
+/// Writes have priority, because they have taken effect; one that still does not fit gets an error.
+fn fit(answers: &mut [ForwardReply], writes: &[bool]) {
+    let parts = || writes.iter().copied().enumerate();
+    let mut capacity = REPLIES_BYTES_MAX;
+    for (part, is_write) in parts().filter(|part| part.1).chain(parts().filter(|part| !part.1)) {
+        let Some(answer) = answers.get_mut(part) else { continue };
+        let bytes = answer.outcomes_bytes() as u64;
+        if bytes <= capacity {
+            capacity -= bytes;
+        } else if let ForwardReply::CommandOutcome { all, .. } = answer {
+            let lost = || CommandOutcome::Reply(Reply::Error(ErrorReply::new(REPLY_LOST)));
+            all.fill_with(|| if is_write { lost() } else { CommandOutcome::Again });
+        }
+    }
+}
+
+async fn answered(node: &Node, ask: &ForwardRequest) -> ForwardReply {
+    let Some(cluster) = node.inner.cluster.get() else { return ForwardReply::NotHere(None) };
+    let namespace = match home(node, ask.shard) {
+        Ok(namespace) => namespace,
+        Err(answer) => return answer,
+    };
+    let until = now().after_micros(u64::from(ask.timeout_ms).saturating_mul(1000));
+    let here =
+        LeaderExecutor { node, cluster, shard: ask.shard, namespace, until, waits: None, confirmation: None };
+    execute(&here, &ask.work, ask.request_id.as_deref()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_without_reply_capacity_are_retried_and_writes_keep_their_replies() {
+        let outcome = |megabytes: usize| {
+            let value = Bytes::from(vec![0; megabytes << 20]);
+            ForwardReply::CommandOutcome {
+                last: 0,
+                all: vec![CommandOutcome::Reply(Reply::Bulk(value)), CommandOutcome::Reply(Reply::Ok)],
+            }
+        };
+        let mut answers = [outcome(30), outcome(30), outcome(10), ForwardReply::NotHere(None)];
+        fit(&mut answers, &[false, false, true, false]);
+        let again =
+            ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again, CommandOutcome::Again] };
+        assert_eq!(answers, [outcome(30), again, outcome(10), ForwardReply::NotHere(None)]);
+        assert!(forward_batch::encode_replies(&answers).len() <= FRAME_BYTES_MAX);
+    }
+}

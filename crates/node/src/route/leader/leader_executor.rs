@@ -1,0 +1,500 @@
+//! Executes commands on this node's replica of a group. They are evaluated under the latch, proposed in one
+//! batch, and awaited after the latch is released.
+
+use super::in_flight::InFlight;
+use super::shard_scan::pending;
+use crate::base::waits::Waits;
+use crate::base::watched::Watch;
+use crate::execute::disk::pending_read::PendingRead;
+use crate::execute::disk::prefetch::{Fetched, Prefetch, Work};
+use crate::execute::leader::{self, Command, EvalContext, Evaluated, Item, Leader, ReadDependencies};
+use crate::execute::{KEEPS_CHANGING, Needs, SCANS_MAX, Seeds, TransactionResult, idempotency_record_key};
+use crate::namespaces::pending_reads::PendingReads;
+use crate::namespaces::shard::Writer;
+use crate::node::Node;
+use crate::route::layout::shards_used;
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use crate::runtime::{Cluster, now};
+use crate::session::Request;
+use kvorum_catalog::Error;
+use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_model::Reply;
+use kvorum_replica::{Done, Outbox, ReplicaRole, ShardReplica};
+use kvorum_sync::{Confirmation, Epoch, Holders, Moment, OpId, StoreId};
+use std::future::poll_fn;
+use std::sync::Arc;
+
+/// This node's replica of a group, and the caller's deadline.
+#[derive(Clone, Copy)]
+pub(crate) struct LeaderExecutor<'n> {
+    pub(crate) node: &'n Node,
+    pub(crate) cluster: &'n Arc<Cluster>,
+    /// A shard of the replica's group.
+    pub(crate) shard: ShardId,
+    pub(crate) namespace: NamespaceId,
+    pub(crate) until: Moment,
+    /// The record of how long the connection's commands have waited, if the client is connected to this node.
+    pub(crate) waits: Option<&'n Waits>,
+    /// A follower's confirmation of the leader's epoch, for reads.
+    pub(crate) confirmation: Option<Confirmation>,
+}
+
+/// The context for one access to the leader's replica while its latch is held.
+#[derive(Clone, Copy)]
+pub(crate) struct BatchContext<'t> {
+    pub(crate) now: Moment,
+    /// Set if the disk is full and no other replica with more space could take over as leader. Only writes
+    /// that delete data are then accepted.
+    full: Option<&'t Error>,
+}
+
+/// Why a request was certainly not executed.
+#[derive(Debug)]
+pub(crate) enum NotExecuted {
+    /// This replica is not the leader. Holds the leader, if known.
+    NotLeader(Option<StoreId>),
+    /// The leader or its store cannot accept more work at the moment.
+    Capacity,
+    /// The request is refused for good, with this error.
+    Refused(String),
+}
+
+impl NotExecuted {
+    pub(crate) fn answer(self, commands: usize) -> ForwardReply {
+        match self {
+            NotExecuted::NotLeader(leader) => ForwardReply::NotHere(leader),
+            NotExecuted::Capacity => {
+                ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again; commands] }
+            }
+            NotExecuted::Refused(text) => ForwardReply::Refused(text),
+        }
+    }
+}
+
+/// The data read from disk for blocked commands. Must not be dropped under the latch, because dropping
+/// acquires it.
+#[derive(Default)]
+pub(crate) struct Prefetched {
+    epoch: Epoch,
+    fetched: Fetched,
+    /// The random seeds of the remaining commands, for commands such as `SPOP`.
+    seeds: Seeds,
+}
+
+/// The work, such as a disk read, that must be done before the next command can continue, and the epoch
+/// (leader term) in which its result is valid.
+pub(crate) type CacheMiss = (Epoch, Work);
+
+/// The result of evaluating commands under one acquisition of the replica group's latch.
+pub(crate) struct Round {
+    pub(crate) done: Vec<Evaluated>,
+    pub(crate) in_flight: InFlight,
+    /// The work, such as a disk read, that must be done before the first unfinished command can continue.
+    pub(crate) cache_miss: Option<CacheMiss>,
+    /// The size of the replies, and whether the response is too full for the next one.
+    pub(crate) reply_bytes: u64,
+    pub(crate) is_answer_full: bool,
+}
+
+impl Leader for ShardReplica {
+    fn is_committed(&self, op: OpId) -> bool {
+        ShardReplica::is_committed(self, op)
+    }
+
+    fn pending(&self) -> leader::Ops {
+        // `pending` fails only on a replica that does not lead, and this method is called only on the leader.
+        pending(self).unwrap_or_default()
+    }
+
+    fn pending_clear(&self) -> Option<OpId> {
+        ShardReplica::pending_clear(self)
+    }
+
+    fn last_time_ms(&self, now_ms: u64) -> u64 {
+        self.item_time_ms(now_ms)
+    }
+
+    fn without_tombstones(&self) -> OpId {
+        ShardReplica::without_tombstones(self)
+    }
+}
+
+impl LeaderExecutor<'_> {
+    /// Polls `work` inside this thread's outbound batching, as the batcher does. The thread then syncs the
+    /// writes itself instead of waking another one.
+    pub(crate) async fn with_outbound_batching<T>(&self, work: impl Future<Output = T> + Send) -> T {
+        let mut work = Box::pin(work);
+        poll_fn(|context| self.cluster.with_outbound_data(|| work.as_mut().poll(context))).await
+    }
+
+    /// Records the commit wait of commands executed at `executed_at`, of which `read_micros` went to disk
+    /// reads.
+    pub(crate) fn note_commit(&self, executed_at: Moment, read_micros: u64) {
+        self.waits.into_iter().for_each(|waits| waits.committed(executed_at, read_micros));
+    }
+
+    /// Executes commands atomically.
+    pub(crate) async fn transaction(
+        &self,
+        list: &[Command<'_>],
+        watched: &[(&[u8], Watch)],
+        id: Option<&[u8]>,
+    ) -> ForwardReply {
+        self.with_outbound_batching(self.transact(list, watched, id)).await
+    }
+
+    async fn transact(
+        &self,
+        list: &[Command<'_>],
+        watched: &[(&[u8], Watch)],
+        id: Option<&[u8]>,
+    ) -> ForwardReply {
+        let key = id.map(idempotency_record_key);
+        let mut prefetched = Prefetched::default();
+        let (transacted, in_flight) = loop {
+            match self.try_transaction(list, watched, key.as_deref(), &prefetched) {
+                Err(not) => return not.answer(1),
+                Ok(Ok(done)) => break done,
+                Ok(Err(_)) if prefetched.fetched.scans >= list.len() + SCANS_MAX => {
+                    return ForwardReply::Refused(KEEPS_CHANGING.to_owned());
+                }
+                Ok(Err(cache_miss)) => match self.prefetch_values(cache_miss, prefetched, false).await {
+                    Ok(more) => prefetched = more,
+                    Err(error) => return ForwardReply::one(0, CommandOutcome::Reply(error)),
+                },
+            }
+        };
+        let item = (in_flight.items() > 0).then_some(0);
+        let executed_at = now();
+        let fates = self.settle(in_flight).await;
+        self.note_commit(executed_at, 0);
+        let reply = match transacted {
+            TransactionResult::Done(replies) => Reply::Array(replies),
+            TransactionResult::Refused(error) => error.reply(),
+            TransactionResult::Changed if fates.are_reads_confirmed() => return ForwardReply::Changed,
+            TransactionResult::Changed | TransactionResult::Blocked(..) => {
+                return ForwardReply::one(fates.kept.version(), CommandOutcome::Again);
+            }
+        };
+        ForwardReply::one(fates.kept.version(), fates.of(Evaluated { reply, item }))
+    }
+
+    /// Watches keys and returns the wire form of each watch.
+    pub(crate) async fn watch(&self, keys: &[&[u8]]) -> ForwardReply {
+        let mut prefetched = Prefetched::default();
+        loop {
+            let tried = self.at_leader(|replica, pending_reads, turn, out| {
+                self.check_keys(replica, &[], keys.iter().copied())?;
+                let context = self.context(replica, pending_reads, &prefetched, turn)?;
+                let epoch = context.next.epoch();
+                match leader::watch(&context, keys) {
+                    Ok(Ok((found, dependencies))) => Ok(Ok((
+                        found,
+                        self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
+                    ))),
+                    Ok(Err(needs)) => Ok(Err((epoch, self.work(replica, pending_reads, needs, &[])))),
+                    Err(error) => Err(NotExecuted::Refused(error.resp())),
+                }
+            });
+            match tried {
+                Err(not) => return not.answer(1),
+                Ok(Ok((found, in_flight))) => {
+                    return match self.settle(in_flight).await.are_reads_confirmed() {
+                        true => ForwardReply::Versions(found.into_iter().flat_map(Watch::numbers).collect()),
+                        false => ForwardReply::one(0, CommandOutcome::Again),
+                    };
+                }
+                Ok(Err(cache_miss)) => match self.prefetch_values(cache_miss, prefetched, false).await {
+                    Ok(more) => prefetched = more,
+                    Err(Reply::Error(error)) => return ForwardReply::Refused(error.text().to_owned()),
+                    Err(_) => return NotExecuted::Capacity.answer(1),
+                },
+            }
+        }
+    }
+
+    /// Empties shards of the group, atomically.
+    pub(crate) async fn clear(&self, shards: ShardRange) -> ForwardReply {
+        let tried = self.at_leader(|replica, pending_reads, turn, out| {
+            check_shards(replica, shards)?;
+            let item = Item::clear(shards);
+            Ok(self.submit(replica, pending_reads, vec![item], ReadDependencies::default(), None, turn, out))
+        });
+        match tried {
+            Err(not) => not.answer(1),
+            Ok(in_flight) => {
+                let fates = self.settle(in_flight).await;
+                let outcome = fates.of(Evaluated { reply: Reply::Ok, item: Some(0) });
+                ForwardReply::one(fates.kept.version(), outcome)
+            }
+        }
+    }
+
+    /// Waits until the `wanted` replicas have the log entry `op`, or until the deadline.
+    pub(crate) async fn held(&self, op: OpId, wanted: Holders) -> ForwardReply {
+        let mut wait = self.cluster.completions.begin();
+        let Some(token) = wait.token() else { return NotExecuted::Capacity.answer(1) };
+        let asked = self.at_leader(|replica, _, turn, out| {
+            replica.watch(turn.now, token, (op, wanted), self.until, out);
+            Ok(())
+        });
+        if let Err(not) = asked {
+            return not.answer(1);
+        }
+        match wait.await.into_iter().next() {
+            Some((_, Done::Held(held))) => ForwardReply::Held(held),
+            _ => ForwardReply::NotHere(None),
+        }
+    }
+
+    /// Runs `work` on the replica under its latch, if it is the leader, and then carries out the replica's
+    /// output.
+    pub(crate) fn at_leader<T>(
+        &self,
+        work: impl FnOnce(
+            &mut ShardReplica,
+            &mut PendingReads,
+            BatchContext<'_>,
+            &mut Outbox,
+        ) -> Result<T, NotExecuted>,
+    ) -> Result<T, NotExecuted> {
+        let (first, shard) =
+            self.node.inner.namespaces.first_of_group(self.shard).ok_or(NotExecuted::NotLeader(None))?;
+        let full = match self.node.inner.store.admission() {
+            Ok(()) => None,
+            Err(kvorum_engine::Error::Busy { .. }) => return Err(NotExecuted::Capacity),
+            Err(error @ kvorum_engine::Error::DiskFull { .. })
+                if !self.cluster.has_writable_successor(first) =>
+            {
+                Some(Error::from(error))
+            }
+            // The store refuses writes, so another replica will soon take over as leader.
+            Err(_) => return Err(NotExecuted::NotLeader(None)),
+        };
+        let (mut out, mut is_idle) = (Outbox::default(), false);
+        let answer = {
+            let mut writer = shard.latch();
+            let Writer { replica, pending_reads, .. } = &mut *writer;
+            match replica.as_deref_mut().filter(|replica| replica.group().shards.contains(self.shard)) {
+                None => Err(NotExecuted::NotLeader(None)),
+                Some(replica) if !replica.leads() => Err(NotExecuted::NotLeader(leader_of(replica))),
+                Some(replica) if replica.is_sealed() || self.awaits_successor(replica) => {
+                    Err(NotExecuted::Capacity)
+                }
+                Some(replica) => {
+                    let turn = BatchContext { now: now(), full: full.as_ref() };
+                    let answer = work(replica, pending_reads, turn, &mut out);
+                    // A read that is answered at once leaves an idle group idle: it needs no ticks.
+                    is_idle = out.is_empty() && !out.capacity && out.visible.is_none() && replica.is_idle();
+                    answer
+                }
+            }
+        };
+        if !is_idle {
+            self.cluster.execute_effects(first, out);
+        }
+        answer
+    }
+
+    /// Whether damage has been found in this node's replica.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.node.inner.namespaces.read_replica(self.shard, has_damage) == Some(true)
+    }
+
+    /// Checks that `keys`, and everything that the commands use, are in the replica's group. The gateway node
+    /// may have routed them by a cluster map from before a split, and then routes them again.
+    pub(crate) fn check_keys<'k>(
+        &self,
+        replica: &ShardReplica,
+        list: &[Command<'_>],
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<(), NotExecuted> {
+        if replica.group().shards.count == self.namespace.shards() {
+            return Ok(());
+        }
+        // A script without declared keys may run in any group, and is checked as it reaches for keys.
+        let has_keys =
+            |(spec, args): &&Command<'_>| !spec.runs_scripts() || spec.keys_of(*args).next().is_some();
+        let of_commands =
+            list.iter().filter(has_keys).filter_map(|(spec, args)| shards_used(self.namespace, spec, *args));
+        let of_keys = keys.map(|key| shard_of(self.namespace, key).into());
+        of_commands.chain(of_keys).try_for_each(|shards| check_shards(replica, shards))
+    }
+
+    /// Whether the replica is damaged and another one is about to take over. Commands then wait for
+    /// that one instead of failing here.
+    fn awaits_successor(&self, replica: &ShardReplica) -> bool {
+        has_damage(replica) && self.cluster.control.has_successor(self.shard)
+    }
+
+    fn context<'g>(
+        &'g self,
+        replica: &'g ShardReplica,
+        pending_reads: &'g PendingReads,
+        prefetched: &'g Prefetched,
+        turn: BatchContext<'g>,
+    ) -> Result<EvalContext<'g>, NotExecuted> {
+        let inner = &*self.node.inner;
+        let next = replica.next_op().ok_or(NotExecuted::Capacity)?;
+        // Use the prefetched data only if it was read in the current epoch (leader term). Otherwise another
+        // leader may have overwritten it without this node's knowledge.
+        let fetched = if prefetched.epoch == next.epoch() { &prefetched.fetched } else { Fetched::none() };
+        Ok(EvalContext {
+            leader: replica,
+            trees: replica.trees().as_slice(),
+            namespace: self.namespace,
+            shards: replica.group().shards,
+            next,
+            // Reuse the time of a keyspace scan, so that expiry is consistent with its result.
+            now_ms: fetched.time_before(next).unwrap_or_else(|| replica.time_ms(inner.time.now())),
+            pending_reads,
+            fetched,
+            seeds: &prefetched.seeds,
+            services: inner.services(),
+            full: turn.full,
+            replied_bytes: 0,
+        })
+    }
+
+    /// Executes commands until one needs the disk. `after` is the connection's preceding item, and
+    /// `replied_bytes` the size of the preceding replies. `end_of` maps a command's index to the end index of
+    /// its connection's commands.
+    pub(crate) fn round(
+        &self,
+        rest: &[Command<'_>],
+        record_key: Option<(usize, &[u8])>,
+        (after, replied_bytes): (Option<OpId>, u64),
+        prefetched: &Prefetched,
+        end_of: &dyn Fn(usize) -> usize,
+    ) -> Result<Round, NotExecuted> {
+        self.at_leader(|replica, pending_reads, turn, out| {
+            self.check_keys(replica, rest, std::iter::empty())?;
+            if rest.iter().any(|(spec, _)| spec.is_write()) {
+                replica.capacity().map_err(|_| NotExecuted::Capacity)?;
+            }
+            let context =
+                EvalContext { replied_bytes, ..self.context(replica, pending_reads, prefetched, turn)? };
+            let epoch = context.next.epoch();
+            let evaluated_batch = leader::commands(&context, rest.iter().copied(), record_key);
+            if self.awaits_successor(replica) {
+                return Err(NotExecuted::Capacity);
+            }
+            let (done, reply_bytes) = (evaluated_batch.done, evaluated_batch.reply_bytes);
+            let is_answer_full = matches!(evaluated_batch.stopped, Some(Needs::ResponseFull));
+            let in_flight = self.submit(
+                replica,
+                pending_reads,
+                evaluated_batch.items,
+                evaluated_batch.dependencies,
+                after,
+                turn,
+                out,
+            );
+            let needs = evaluated_batch
+                .stopped
+                .filter(|needs| !matches!(needs, Needs::NewRound | Needs::ResponseFull));
+            let cache_miss = needs.map(|needs| {
+                let blocked = rest.get(done.len()..end_of(done.len())).unwrap_or_default();
+                (epoch, self.work(replica, pending_reads, needs, blocked))
+            });
+            Ok(Round { done, in_flight, cache_miss, reply_bytes, is_answer_full })
+        })
+    }
+
+    /// Executes commands atomically, or returns the work that they need first.
+    fn try_transaction(
+        &self,
+        list: &[Command<'_>],
+        watched: &[(&[u8], Watch)],
+        key: Option<&[u8]>,
+        prefetched: &Prefetched,
+    ) -> Result<Result<(TransactionResult, InFlight), CacheMiss>, NotExecuted> {
+        self.at_leader(|replica, pending_reads, turn, out| {
+            self.check_keys(replica, list, watched.iter().map(|(key, _)| *key))?;
+            if list.iter().any(|(spec, _)| spec.is_write()) {
+                replica.capacity().map_err(|_| NotExecuted::Capacity)?;
+            }
+            let context = self.context(replica, pending_reads, prefetched, turn)?;
+            let epoch = context.next.epoch();
+            let (transacted, item, dependencies) = leader::transaction(&context, list, watched, key);
+            if self.awaits_successor(replica) {
+                return Err(NotExecuted::Capacity);
+            }
+            if let TransactionResult::Blocked(at, needs) = transacted {
+                debug_assert!(at <= list.len(), "the blocked command is within the transaction");
+                let blocked = list.get(at..).unwrap_or_default();
+                return Ok(Err((epoch, self.work(replica, pending_reads, needs, blocked))));
+            }
+            let items = item.into_iter().collect();
+            Ok(Ok((transacted, self.submit(replica, pending_reads, items, dependencies, None, turn, out))))
+        })
+    }
+
+    /// Returns the work, such as a disk read, that must be done before the first command of `list` can
+    /// continue.
+    fn work(
+        &self,
+        replica: &ShardReplica,
+        pending_reads: &mut PendingReads,
+        needs: Needs,
+        list: &[Command<'_>],
+    ) -> Work {
+        let namespace = self.namespace;
+        let requests: Vec<_> =
+            list.iter().map(|(spec, args)| Request { namespace, spec, args: *args }).collect();
+        needs.into_work(&requests, &mut |shard, key| {
+            let pending_read =
+                PendingRead::begin(&self.node.inner.local, replica.shard(), key, pending_reads);
+            (replica.tree(shard).cloned(), Some(pending_read))
+        })
+    }
+
+    /// Performs the disk read or other work that a command is waiting for, on a thread that may block.
+    /// `advanced` means that the data in `prefetched` was read for earlier commands, so it is discarded.
+    pub(crate) async fn prefetch_values(
+        &self,
+        (epoch, work): CacheMiss,
+        prefetched: Prefetched,
+        advanced: bool,
+    ) -> Result<Prefetched, Reply> {
+        let Prefetched { epoch: former, fetched, seeds } = prefetched;
+        let had = if advanced || former != epoch { Fetched::default() } else { fetched };
+        let prefetch = Prefetch::new(&self.node.inner.local, work, had);
+        let reading = tokio::task::spawn_blocking(move || prefetch.run());
+        let mut fetched = reading.await.map_err(|error| Error::Storage(error.to_string()).reply())?;
+        match fetched.error.take() {
+            // The replica is damaged. Drop the error: the caller evaluates again, and is then told to wait
+            // for the next leader.
+            Some(_) if self.is_damaged() && self.cluster.control.has_successor(self.shard) => {
+                Ok(Prefetched::default())
+            }
+            Some(error) => Err(error.reply()),
+            None => Ok(Prefetched { epoch, fetched, seeds }),
+        }
+    }
+}
+
+impl Prefetched {
+    /// Advances the per-command random seeds past `done` completed commands.
+    pub(crate) fn pass(&self, done: usize) {
+        self.seeds.pass(done);
+    }
+}
+
+/// Fails unless all of `shards` are in the replica's group.
+pub(crate) fn check_shards(replica: &ShardReplica, shards: ShardRange) -> Result<(), NotExecuted> {
+    if replica.group().shards.covers(shards) { Ok(()) } else { Err(NotExecuted::NotLeader(None)) }
+}
+
+fn has_damage(replica: &ShardReplica) -> bool {
+    replica.trees().as_slice().iter().any(|tree| tree.damage().is_some())
+}
+
+fn leader_of(replica: &ShardReplica) -> Option<StoreId> {
+    match replica.role() {
+        ReplicaRole::Following { leader } => leader,
+        _ => None,
+    }
+}

@@ -1,0 +1,172 @@
+//! Executes a pipeline of commands on this node's replica: immediately while their data is in memory,
+//! otherwise after it has been read from disk.
+
+use super::in_flight::InFlight;
+use super::leader_executor::{CacheMiss, LeaderExecutor, NotExecuted, Prefetched};
+use crate::execute::idempotency_record_key;
+use crate::execute::leader::{Command, Evaluated};
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use crate::runtime::now;
+use kvorum_sync::OpId;
+
+/// Commands that were executed, and what their replies wait for.
+pub(crate) type Rounds = Vec<(Vec<Evaluated>, InFlight)>;
+
+/// The progress of a pipeline: some commands are executed, and the next one may be waiting for the disk.
+#[derive(Default)]
+pub(crate) struct BatchProgress {
+    rounds: Rounds,
+    /// The number of commands executed.
+    done: usize,
+    /// The size in bytes of the replies to the commands executed so far.
+    reply_bytes: u64,
+    /// The op id of the connection's last log entry, which its later writes must follow.
+    after: Option<OpId>,
+    /// The work that the next command needs, and whether the data prefetched earlier was for other commands.
+    cache_miss: Option<(CacheMiss, bool)>,
+    prefetched: Prefetched,
+}
+
+/// The result of a completed pipeline.
+pub(crate) struct BatchResult {
+    /// The highest version that the pipeline's commands wrote.
+    pub(crate) last: u64,
+    pub(crate) all: Vec<CommandOutcome>,
+    /// The time that the commands spent waiting for the disk, in microseconds.
+    pub(crate) read_micros: u64,
+}
+
+impl BatchProgress {
+    /// Returns the number of executed commands if the next one waits for the disk, and otherwise `None`.
+    pub(crate) fn waits_at(&self) -> Option<usize> {
+        self.cache_miss.as_ref().map(|_| self.done)
+    }
+
+    /// Removes the executed commands. The remaining pipeline starts with the waiting command.
+    pub(crate) fn split(&mut self) -> Rounds {
+        self.done = 0;
+        std::mem::take(&mut self.rounds)
+    }
+}
+
+/// The index of the command that has an idempotency key, and the key under which that command's outcome is
+/// stored for retries.
+type RecordKey<'i> = Option<(usize, &'i [u8])>;
+
+impl LeaderExecutor<'_> {
+    /// Executes commands individually. `id` is the idempotency key of the first write.
+    pub(crate) async fn commands(&self, list: &[Command<'_>], id: Option<&[u8]>) -> ForwardReply {
+        let key = id.map(idempotency_record_key);
+        let record_key = list.iter().position(|(spec, _)| spec.is_write()).zip(key.as_deref());
+        let all = |_| list.len();
+        let done = self.with_outbound_batching(async {
+            let mut begun = BatchProgress::default();
+            self.advance(list, record_key, &all, &mut begun)?;
+            let executed_at = now();
+            let finished = self.finish_with_key(list, record_key, begun).await?;
+            self.note_commit(executed_at, finished.read_micros);
+            Ok::<_, NotExecuted>(finished)
+        });
+        match done.await {
+            Ok(BatchResult { last, all, .. }) => ForwardReply::CommandOutcome { last, all },
+            Err(not) => not.answer(list.len()),
+        }
+    }
+
+    /// Executes commands up to the first that needs the disk. `end_of` maps a command's index to the end
+    /// index of its connection's commands.
+    ///
+    /// An error means that none was executed.
+    pub(crate) fn begin(
+        &self,
+        list: &[Command<'_>],
+        end_of: &dyn Fn(usize) -> usize,
+    ) -> Result<BatchProgress, NotExecuted> {
+        let mut begun = BatchProgress::default();
+        self.advance(list, None, end_of, &mut begun)?;
+        Ok(begun)
+    }
+
+    /// Executes the remaining commands.
+    ///
+    /// An error means that none was executed.
+    pub(crate) async fn finish(
+        &self,
+        list: &[Command<'_>],
+        begun: BatchProgress,
+    ) -> Result<BatchResult, NotExecuted> {
+        self.finish_with_key(list, None, begun).await
+    }
+
+    async fn finish_with_key(
+        &self,
+        list: &[Command<'_>],
+        record_key: RecordKey<'_>,
+        mut begun: BatchProgress,
+    ) -> Result<BatchResult, NotExecuted> {
+        let begun_at = begun.waits_at().map(|_| now());
+        while let Some((cache_miss, advanced)) = begun.cache_miss.take() {
+            let prefetched = std::mem::take(&mut begun.prefetched);
+            match self.prefetch_values(cache_miss, prefetched, advanced).await {
+                Ok(prefetched) => begun.prefetched = prefetched,
+                Err(error) => {
+                    begun.rounds.push((vec![Evaluated { reply: error, item: None }], self.nothing()));
+                    break;
+                }
+            }
+            self.advance(list, record_key, &|_| list.len(), &mut begun)?;
+        }
+        let read_micros = begun_at.map_or(0, |begun_at| now().micros_since(begun_at));
+        let (last, mut all) = self.settled(begun.rounds).await;
+        all.resize(list.len(), CommandOutcome::Again);
+        Ok(BatchResult { last, all, read_micros })
+    }
+
+    /// Waits for the outcomes of executed commands, and returns them with the highest version written.
+    pub(crate) async fn settled(&self, rounds: Rounds) -> (u64, Vec<CommandOutcome>) {
+        let (mut all, mut kept) = (Vec::new(), OpId::ZERO);
+        for (evaluated, in_flight) in rounds {
+            let fates = self.settle(in_flight).await;
+            kept = kept.max(fates.kept);
+            all.extend(fates.of_all(evaluated));
+        }
+        (kept.version(), all)
+    }
+
+    /// Executes commands until one needs the disk. Stops early if there is no capacity; the remaining
+    /// commands must then be retried.
+    fn advance(
+        &self,
+        list: &[Command<'_>],
+        record_key: RecordKey<'_>,
+        end_of: &dyn Fn(usize) -> usize,
+        begun: &mut BatchProgress,
+    ) -> Result<(), NotExecuted> {
+        while let Some(rest) = list.get(begun.done..).filter(|rest| !rest.is_empty()) {
+            let from = begun.done;
+            let record_key = record_key.and_then(|(at, key)| Some((at.checked_sub(from)?, key)));
+            let end_of = |at: usize| end_of(from + at) - from;
+            let before = (begun.after, begun.reply_bytes);
+            let round = match self.round(rest, record_key, before, &begun.prefetched, &end_of) {
+                Err(_) if from > 0 => return Ok(()),
+                round => round?,
+            };
+            begun.done += round.done.len();
+            begun.prefetched.pass(round.done.len());
+            begun.reply_bytes += round.reply_bytes;
+            begun.after = round.in_flight.last().or(begun.after);
+            let (whole, advanced) = (round.in_flight.whole, !round.done.is_empty());
+            begun.rounds.push((round.done, round.in_flight));
+            // Stop if the replica did not accept all proposed log entries, or if the response is full, since
+            // all replies must fit in one response. The remaining commands are retried.
+            if !whole || round.is_answer_full {
+                return Ok(());
+            }
+            if let Some(cache_miss) = round.cache_miss {
+                begun.cache_miss = Some((cache_miss, advanced));
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+}

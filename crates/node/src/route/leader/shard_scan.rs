@@ -1,0 +1,189 @@
+//! Scans over all keys of a shard: pages of `SCAN`, lists of keys, their number. Reads a snapshot
+//! that was taken under the latch, on a thread that may wait. The result is released once
+//! everything that was pending in the snapshot is committed.
+
+use super::in_flight::InFlight;
+use super::leader_executor::{LeaderExecutor, NotExecuted, check_shards};
+use crate::cache::cursor::{Cursor, ScanPosition};
+use crate::execute::idempotency_record_key;
+use crate::execute::keyspace::folders::FolderQuery;
+use crate::execute::keyspace::walk::{Page, Walk};
+use crate::execute::leader::{Ops, ReadDependencies};
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use bytes::Bytes;
+use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::{Error, Result, ShardRange};
+use kvorum_engine::{Found, Snapshot, Tree, View};
+use kvorum_model::{ScanOptions, expired_since};
+use kvorum_replica::ShardReplica;
+use kvorum_sync::OpId;
+use std::collections::BTreeSet;
+
+/// The kind of scan.
+pub(crate) enum ShardScan {
+    Page {
+        after: Option<Bytes>,
+        looked_at_max: u32,
+        pattern: Option<Bytes>,
+        type_name: Option<Bytes>,
+    },
+    Keys(Bytes),
+    Folders(FolderQuery),
+    /// The key that a cursor names.
+    ResolveCursor(Cursor),
+    Count,
+    /// The idempotency records of this request id.
+    Records(Bytes),
+    /// A random key, chosen with this seed.
+    RandomKey {
+        seed: u64,
+    },
+}
+
+/// A shard as it was at one moment.
+pub(crate) struct ShardSnapshot {
+    /// The trees of the shards, in order. Only `Count`, `Keys` and `Records` read more than the first.
+    trees: Vec<Tree>,
+    snapshot: Snapshot,
+    now_ms: u64,
+    /// The timestamp of the group's last log entry, in Unix milliseconds.
+    last_time_ms: u64,
+    /// The size limit of a key list, in bytes.
+    bytes_max: u64,
+}
+
+/// The result of a scan.
+struct ScanOutput {
+    answer: ForwardReply,
+    /// The latest expiry time among the keys that were skipped as expired.
+    expired_at: u64,
+}
+
+impl LeaderExecutor<'_> {
+    pub(crate) async fn scan(&self, whole: ShardScan) -> ForwardReply {
+        self.scan_shards(self.shard.into(), whole).await
+    }
+
+    /// Scans several shards of the group as they are at one moment.
+    pub(crate) async fn scan_shards(&self, shards: ShardRange, whole: ShardScan) -> ForwardReply {
+        let looked = self.at_leader(|replica, pending_reads, turn, out| {
+            check_shards(replica, shards)?;
+            let inner = &*self.node.inner;
+            let dependencies =
+                ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
+            let seen = self.seen(replica, shards, replica.time_ms(inner.time.now()));
+            Ok((seen, self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out)))
+        });
+        let (seen, in_flight) = match looked {
+            Ok(looked) => looked,
+            Err(not) => return not.answer(1),
+        };
+        let last_time_ms = seen.last_time_ms;
+        if let ShardScan::ResolveCursor(cursor) = &whole
+            && let Some(key) = self.node.inner.cursors.lock().key(self.shard, *cursor)
+        {
+            return ForwardReply::Page { next: Some(key), keys: Vec::new() };
+        }
+        let is_page = matches!(whole, ShardScan::Page { .. });
+        let walked = match tokio::task::spawn_blocking(move || whole.walk(&seen)).await {
+            Ok(Ok(walked)) => walked,
+            Ok(Err(error)) => return ForwardReply::Refused(error.resp()),
+            Err(error) => return ForwardReply::Refused(format!("ERR storage: {error}")),
+        };
+        let mut completions = vec![in_flight];
+        if walked.expired_at > last_time_ms {
+            match self.carry_time() {
+                Ok(carrier) => completions.push(carrier),
+                Err(not) => return not.answer(1),
+            }
+        }
+        for wait in completions {
+            if !self.settle(wait).await.are_reads_confirmed() {
+                return ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again] };
+            }
+        }
+        if is_page && let ForwardReply::Page { next: next @ Some(_), .. } = &walked.answer {
+            // Remember the cursor: any gateway node resolves unknown cursors at the leader.
+            let index = ScanPosition { shard: self.shard.index, after: next.clone() };
+            self.node.inner.cursors.lock().give(self.shard.namespace, &index);
+        }
+        walked.answer
+    }
+
+    /// Takes a snapshot of the shard, with `now_ms` as the time for expiry.
+    fn seen(&self, replica: &ShardReplica, shards: ShardRange, now_ms: u64) -> ShardSnapshot {
+        ShardSnapshot {
+            trees: shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect(),
+            snapshot: self.node.inner.store.snapshot(),
+            now_ms,
+            last_time_ms: replica.item_time_ms(now_ms),
+            bytes_max: self.node.inner.limits.reply_bytes_max,
+        }
+    }
+
+    /// Proposes a log item that carries only the current time. This is needed when a result treats a key as
+    /// expired whose expiry is later than the time of the last item.
+    pub(crate) fn carry_time(&self) -> Result<InFlight, NotExecuted> {
+        self.at_leader(|replica, pending_reads, turn, out| {
+            let dependencies =
+                ReadDependencies { wanted: true, on_time: true, ..ReadDependencies::default() };
+            Ok(self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out))
+        })
+    }
+}
+
+/// Returns the leader's log entries that are not committed yet and may still be cancelled.
+pub(crate) fn pending(replica: &ShardReplica) -> Result<Ops, NotExecuted> {
+    let next = replica.next_op().ok_or(NotExecuted::Capacity)?;
+    let point = replica.commit_index();
+    let first = if point.epoch() == next.epoch() { point.serial() + 1 } else { 1 };
+    let all = (first..next.serial()).map(|serial| OpId::new(next.epoch(), serial));
+    Ok(all.filter(|op| !replica.is_committed(*op)).collect())
+}
+
+impl ShardSnapshot {
+    /// Returns the idempotency records of the request id `id` that have not expired. Blocks.
+    fn records(&self, id: &[u8]) -> Result<Vec<Bytes>> {
+        let (key, view) = (idempotency_record_key(id), View::newest().of(&self.snapshot));
+        let is_live =
+            |found: &Found| found.is_value() && expired_since(found.expires_at, self.now_ms).is_none();
+        let mut records = Vec::new();
+        for tree in &self.trees {
+            records.extend(tree.get(&key, &view)?.filter(is_live).map(|found| found.value));
+        }
+        Ok(records)
+    }
+}
+
+impl ShardScan {
+    /// Runs the scan. Blocks.
+    fn walk(self, seen: &ShardSnapshot) -> Result<ScanOutput> {
+        let hidden = BTreeSet::new();
+        let tree = seen.trees.first().ok_or_else(|| Error::Invalid("a scan needs a shard".into()))?;
+        let mut walk = Walk::new(&seen.snapshot, Mode::Strong, seen.now_ms, &hidden);
+        let page = |next, keys| ForwardReply::Page { next, keys };
+        let answer = match &self {
+            ShardScan::Count => ForwardReply::Count(walk.count(seen.trees.iter())?),
+            ShardScan::RandomKey { seed } => page(None, walk.random(&[tree], *seed)?.into_iter().collect()),
+            ShardScan::ResolveCursor(cursor) => page(cursor.search(tree, &seen.snapshot)?, Vec::new()),
+            ShardScan::Keys(pattern) => page(None, walk.keys(seen.trees.iter(), pattern, seen.bytes_max)?),
+            ShardScan::Records(id) => page(None, seen.records(id)?),
+            ShardScan::Folders(query) => {
+                let part = query.read(tree, &seen.snapshot, &mut walk)?;
+                ForwardReply::one(0, CommandOutcome::Reply(part.into_reply()))
+            }
+            ShardScan::Page { after, looked_at_max, pattern, type_name } => {
+                let options = ScanOptions {
+                    no_values: false,
+                    cursor: 0,
+                    pattern: pattern.as_deref(),
+                    count: u64::from(*looked_at_max),
+                    type_name: type_name.as_deref(),
+                };
+                let mut found = Page::default();
+                page(walk.page(tree, after.as_deref(), &options, &mut found)?, found.keys)
+            }
+        };
+        Ok(ScanOutput { answer, expired_at: walk.expired().unwrap_or(0) })
+    }
+}

@@ -1,0 +1,152 @@
+//! Paged reads of one large collection, or of the keys of a namespace. All pages come from the same snapshot,
+//! and only one is in memory at a time. In a cluster the group's leader holds the snapshot and builds each
+//! page on request.
+
+use super::key_list::KeyList;
+use crate::execute::commit;
+use crate::execute::disk::long_pages::{LongRequest, Pages, State, blocking};
+use crate::local_store::LocalStore;
+use crate::node::Node;
+use crate::route::RemoteRead;
+use crate::session::{Request, Session};
+use bytes::Bytes;
+use kvorum_catalog::{Commit, Error, Result};
+use kvorum_engine::{Durability, Sequence, Snapshot};
+use kvorum_model::{Keyspace, Reply, Run};
+use std::sync::Arc;
+
+/// A reply that is made page by page.
+pub struct LongRead {
+    left: usize,
+    /// The first page, if it was read together with the number of elements.
+    first: Option<Reply>,
+    source: Source,
+}
+
+enum Source {
+    Here { pages: Box<Pages>, depends_on: (Sequence, Durability) },
+    Leader(RemoteRead),
+    Keys(Box<KeyList>),
+}
+
+impl Node {
+    /// Returns whether `request` is a `KEYS` command that [`Node::read_long`] can serve.
+    pub fn lists_keys_by_pages(&self, request: &Request<'_>) -> bool {
+        matches!(request.spec.run, Run::Keyspace(Keyspace::Keys)) && !self.is_clustered()
+    }
+
+    /// Starts a paged reply to a request. Returns `None` if the request reads no large collection and must be
+    /// executed normally. Nothing may be sent before [`LongRead::commit`] resolves.
+    ///
+    /// # Errors
+    /// Fails if the group's leader cannot produce the reply.
+    pub async fn read_long(&self, session: &Session, request: &Request<'_>) -> Result<Option<LongRead>> {
+        if self.lists_keys_by_pages(request) {
+            // If the arguments are invalid, normal execution reports the error.
+            let Ok(list) = KeyList::new(self, request) else { return Ok(None) };
+            return blocking(move || LongRead::of_keys(list)).await?.map(Some);
+        }
+        let asked = LongRequest::of(request.namespace, request.spec, request.args);
+        let namespace_entry = self.inner.namespaces.get(request.namespace.id());
+        let (Some(asked), Some(namespace_entry)) = (asked, namespace_entry) else { return Ok(None) };
+        let guard = self.inner.standalone().filter(|guard| guard.covers(namespace_entry));
+        let Some(snapshot) = guard.map(|_guard| self.inner.store.snapshot()) else {
+            let begun = self.read_remotely(&asked).await?;
+            let remote =
+                |(left, first, remote)| LongRead { left, first: Some(first), source: Source::Leader(remote) };
+            return Ok(begun.map(remote));
+        };
+        let local = Arc::clone(&self.inner.local);
+        let durability = namespace_entry.durability(session.consistency.durability, local.durability());
+        let begun = blocking(move || LongRead::begin(&local, snapshot, &asked, durability)).await??;
+        if begun.is_some() {
+            let command = (request.namespace, request.spec, request.args);
+            self.inner.services().accesses.note(self.now_ms(), command, || 0);
+        }
+        Ok(begun)
+    }
+}
+
+impl LongRead {
+    /// Starts a reply on a standalone node. Blocks.
+    fn begin(
+        local: &Arc<LocalStore>,
+        snapshot: Snapshot,
+        asked: &LongRequest,
+        durability: Durability,
+    ) -> Result<Option<LongRead>> {
+        // Read the clock after the snapshot was taken, so that the time is not earlier than any write in the
+        // snapshot.
+        let now_ms = local.expiry_now(asked.namespace);
+        let state = State { local: Arc::clone(local), snapshot, tree: None, now_ms };
+        let Some(pages) = Pages::begin(state, asked) else { return Ok(None) };
+        let mut sequence = pages.sequence;
+        if let Some(expired) = pages.expired {
+            sequence = sequence.max(local.note_expiry(expired, now_ms, durability)?);
+        }
+        let (left, pages) = (pages.left(), Box::new(pages));
+        Ok(Some(LongRead {
+            left,
+            first: None,
+            source: Source::Here { pages, depends_on: (sequence, durability) },
+        }))
+    }
+
+    /// Starts the reply to `KEYS`. Blocks.
+    fn of_keys(mut list: KeyList) -> Result<LongRead> {
+        let (left, first) = list.begin()?;
+        Ok(LongRead { left, first: Some(key_page(first)), source: Source::Keys(Box::new(list)) })
+    }
+
+    /// Returns the commit to await, if the reply depends on writes that are not durable yet.
+    pub fn commit(&self) -> Option<Commit> {
+        match &self.source {
+            Source::Here { pages, depends_on } => commit(&pages.state.local, depends_on.0, depends_on.1),
+            // The leader has already waited for the commit.
+            Source::Leader(_) => None,
+            Source::Keys(list) => list.commit(),
+        }
+    }
+
+    /// Returns the number of remaining elements. A pair counts as one.
+    pub fn left(&self) -> usize {
+        self.left
+    }
+
+    /// Returns the next page: an array, a set or a map. A page may be empty even though elements remain.
+    ///
+    /// # Errors
+    /// After an error the rest of the reply is lost.
+    pub async fn next_page(mut self) -> Result<(Reply, LongRead)> {
+        if let Some(first) = self.first.take() {
+            self.left = match (&self.source, &first) {
+                (Source::Leader(remote), _) => remote.left(),
+                (_, Reply::Array(keys)) => self.left - keys.len(),
+                _ => self.left,
+            };
+            return Ok((first, self));
+        }
+        match self.source {
+            Source::Here { mut pages, depends_on } => {
+                let (page, pages) = blocking(move || (pages.next(), pages)).await?;
+                let left = pages.left();
+                Ok((page?, LongRead { left, first: None, source: Source::Here { pages, depends_on } }))
+            }
+            Source::Keys(mut list) => {
+                let (keys, list) = blocking(move || (list.next_page(), list)).await?;
+                let keys = keys?;
+                let left = self.left.checked_sub(keys.len()).filter(|_| !keys.is_empty());
+                let left = left.ok_or_else(|| Error::Storage("the keys differ from those counted".into()))?;
+                Ok((key_page(keys), LongRead { left, first: None, source: Source::Keys(list) }))
+            }
+            Source::Leader(mut remote) => {
+                let page = remote.next().await?;
+                Ok((page, LongRead { left: remote.left(), first: None, source: Source::Leader(remote) }))
+            }
+        }
+    }
+}
+
+fn key_page(keys: Vec<Bytes>) -> Reply {
+    Reply::Array(keys.into_iter().map(Reply::Bulk).collect())
+}

@@ -1,0 +1,99 @@
+//! Routes commands again after their replica group was split while they were waiting or being retried.
+
+use super::layout::{Layout, shards_used};
+use super::router::{PartResult, ReadOptions, Router, set};
+use super::split::{Piece, ShardPart};
+use super::wire::forward_codec::CommandOutcome;
+use crate::session::{Request, Session};
+use kvorum_catalog::ShardRange;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::tasks::Boxed;
+use kvorum_model::Reply;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+impl Router<'_> {
+    /// Returns the groups according to the newest cluster map.
+    pub(super) fn layout(&self) -> Layout {
+        Layout(self.cluster.control.map())
+    }
+
+    /// Returns whether the replica group that the commands in `part` were routed to has since been split.
+    pub(super) fn is_split(&self, part: &ShardPart<'_>) -> bool {
+        !self.layout().is_one_group(ShardRange { first: part.shard, count: part.shards })
+    }
+
+    /// Executes the unfinished commands of `part`, at the indexes `left`, after their replica group was
+    /// split. `outcomes` and `wrote` are the outcomes and the highest log position written so far.
+    pub(super) async fn finish_in_new_groups(
+        &self,
+        part: &ShardPart<'_>,
+        (namespace, left, may_be_done): (NamespaceId, &[usize], bool),
+        options: ReadOptions<'_>,
+        (mut outcomes, wrote): (Vec<CommandOutcome>, u64),
+    ) -> PartResult {
+        let mut session = Session::new();
+        session.written.note(part.shard, wrote);
+        let pieces: Vec<&Piece<'_>> = left.iter().filter_map(|at| part.pieces.get(*at)).collect();
+        // Only commands at the end of the group's list can be left for a later call.
+        let may_stop = left.first().is_some_and(|first| first + left.len() == part.pieces.len());
+        let rerouted =
+            self.reroute((namespace, &pieces), options, (may_be_done, may_stop), &mut session).await;
+        let answered = rerouted.len();
+        left.iter().zip(rerouted).for_each(|(at, outcome)| set(&mut outcomes, *at, outcome));
+        if let Some(next) = left.get(answered) {
+            outcomes.truncate(*next);
+        }
+        (outcomes, std::mem::take(&mut session.written.shards).into_iter().collect())
+    }
+
+    /// Routes and executes `pieces` (commands, or their per-group portions) as requests of their own, and
+    /// returns their outcomes. Their writes are noted in `session`. With `may_stop`, stops early if the
+    /// replies are large in total. `may_be_done` says that the piece with the idempotency key may have been
+    /// executed already.
+    fn reroute<'f>(
+        &'f self,
+        (namespace, pieces): (NamespaceId, &'f [&'f Piece<'_>]),
+        options: ReadOptions<'f>,
+        (may_be_done, may_stop): (bool, bool),
+        session: &'f mut Session,
+    ) -> Boxed<'f, Vec<CommandOutcome>> {
+        Box::pin(async move {
+            let mut outcomes = Vec::with_capacity(pieces.len());
+            // One at a time, so that the commands take effect in the order in which they were sent.
+            for piece in pieces {
+                if may_stop && !outcomes.is_empty() && options.has_enough() {
+                    break;
+                }
+                let id = options.id.filter(|(at, _)| *at == piece.at).map(|(_, id)| (0, id));
+                let may_have_run = may_be_done && id.is_some();
+                let shards = shards_used(namespace, piece.spec, piece.args());
+                // One idempotency record covers this command's keys. If they now span several replica groups,
+                // the command cannot be repeated on each group separately.
+                if may_have_run && shards.is_some_and(|shards| !self.layout().is_one_group(shards)) {
+                    outcomes.push(CommandOutcome::Unknown);
+                    continue;
+                }
+                let requests = [Request { namespace, spec: piece.spec, args: piece.args() }];
+                let mut replies = Vec::new();
+                while replies.is_empty() {
+                    let replied = AtomicU64::new(0);
+                    replies = self
+                        .requests(&requests, ReadOptions { id, replied: &replied, ..options }, session)
+                        .await;
+                }
+                options.replied.fetch_add(replies.iter().map(Reply::value_bytes).sum(), Relaxed);
+                outcomes.extend(replies.pop().map(|reply| match may_have_run && was_not_executed(&reply) {
+                    true => CommandOutcome::Unknown,
+                    false => CommandOutcome::Reply(reply),
+                }));
+            }
+            outcomes
+        })
+    }
+}
+
+/// Returns whether `reply` is a routing error, so that this attempt was not executed. That says nothing about
+/// an earlier attempt.
+fn was_not_executed(reply: &Reply) -> bool {
+    reply.error().is_some_and(|error| matches!(error.code(), "TRYAGAIN" | "CROSSSLOT"))
+}

@@ -1,0 +1,340 @@
+//! Commands for several groups in one body on the `Forward` channel: one connection's batch for one node.
+//!
+//! ```text
+//! batch   := version 2 or 4 (1) · timeout in ms (4) · parts to the end
+//! part    := namespace (2) · shard index (2) · in version 4: epoch (4) · commands, as in a request
+//! replies := one reply per part, in order, to the end
+//! ```
+//!
+//! The epoch is the one that the sending node's replica follows, or 0 if there is none or nothing is read.
+//! With this confirmation from a follower, the leader needs no quorum round for the reads.
+
+use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
+use crate::base::codec::{DecodeError, Reader, put_count};
+use crate::execute::leader::Command;
+use crate::route::split::ShardPart;
+use bytes::{BufMut, Bytes, BytesMut};
+use kvorum_catalog::ShardId;
+use kvorum_model::{Args, CommandSpec, ErrorReply, resolve_forwarded};
+use kvorum_sync::Epoch;
+use smallvec::SmallVec;
+use std::ops::Range;
+
+/// The format version of a forwarded batch that includes no leader epochs. Version 1 is used for single-shard
+/// requests, version 3 for subscription lists.
+const WITHOUT_EPOCHS: u8 = 2;
+
+/// The format version of a forwarded batch that includes the leader epoch for each replica group.
+const WITH_EPOCHS: u8 = 4;
+
+/// The first peer protocol version that supports leader epochs in forwarded batches.
+pub(crate) const EPOCHS_SINCE: u16 = 3;
+
+/// Returns whether a body is a batch of commands for several groups.
+pub(crate) fn is_batch(body: &[u8]) -> bool {
+    matches!(body.first(), Some(&(WITHOUT_EPOCHS | WITH_EPOCHS)))
+}
+
+/// The command names and arguments of a forwarded batch. Here and in [`ForwardBatch`], one short command
+/// needs no heap allocation.
+pub(crate) type Words<'b> = SmallVec<[&'b [u8]; 3]>;
+
+/// The approximate overhead per command, in bytes.
+const COMMAND_BYTES: usize = 28;
+
+/// A batch of commands for some groups of one node. It keeps the body that it was decoded from.
+#[derive(Debug)]
+pub(crate) struct ForwardBatch {
+    body: Bytes,
+    /// How long the caller will wait, in milliseconds.
+    pub(crate) timeout_ms: u32,
+    pub(crate) parts: SmallVec<[BatchPart; 1]>,
+    /// The exclusive end index in `words` of each command.
+    ends: SmallVec<[usize; 2]>,
+    /// The byte range of each word in the body.
+    words: SmallVec<[Range<usize>; 3]>,
+    /// The command table entry of each command, if this node has already resolved them. Otherwise empty.
+    specs: SmallVec<[&'static CommandSpec; 2]>,
+}
+
+/// The commands of a forwarded batch that go to one replica group.
+#[derive(Debug)]
+pub(crate) struct BatchPart {
+    pub(crate) shard: ShardId,
+    /// The epoch that the sending node's replica follows, if it sent one. This confirms the recipient's
+    /// leadership, so that reads need no quorum round.
+    pub(crate) epoch: Option<Epoch>,
+    commands: Range<usize>,
+}
+
+/// Builds a batch for the local node from these per-group command lists, without encoding and decoding a
+/// message.
+pub(crate) fn for_own_node<'p, 'r: 'p>(
+    timeout_ms: u32,
+    parts: &(impl Iterator<Item = &'p ShardPart<'r>> + Clone),
+) -> ForwardBatch {
+    let pieces = || parts.clone().flat_map(|part| &part.pieces);
+    let bytes = pieces().flat_map(|piece| &piece.words).map(|word| word.len()).sum();
+    let mut body = BytesMut::with_capacity(bytes);
+    let count = pieces().count();
+    let (mut ends, mut words) = (SmallVec::with_capacity(count), SmallVec::with_capacity(3 * count));
+    for piece in pieces() {
+        for word in &piece.words {
+            let start = body.len();
+            body.put_slice(word);
+            words.push(start..body.len());
+        }
+        ends.push(words.len());
+    }
+    let mut first = 0;
+    let asked = parts.clone().map(|part| {
+        let commands = first..first + part.pieces.len();
+        first = commands.end;
+        BatchPart { shard: part.shard, epoch: None, commands }
+    });
+    let asked = asked.collect();
+    let specs = pieces().map(|piece| piece.spec).collect();
+    ForwardBatch { body: body.freeze(), timeout_ms, parts: asked, ends, words, specs }
+}
+
+/// Encodes a batch of per-group command lists. `epoch_of` returns the epoch that this node confirms for a
+/// group, and is `None` if the recipient does not support epochs.
+pub(crate) fn encode<'p, 'r: 'p>(
+    timeout_ms: u32,
+    parts: impl Iterator<Item = &'p ShardPart<'r>> + Clone,
+    epoch_of: Option<&dyn Fn(&ShardPart<'_>) -> Epoch>,
+) -> Bytes {
+    let pieces = parts.clone().flat_map(|part| &part.pieces);
+    let bytes: usize =
+        pieces.map(|piece| COMMAND_BYTES + piece.words.iter().map(|word| word.len()).sum::<usize>()).sum();
+    let mut to = BytesMut::with_capacity(bytes + COMMAND_BYTES);
+    to.put_u8(if epoch_of.is_some() { WITH_EPOCHS } else { WITHOUT_EPOCHS });
+    to.put_u32_le(timeout_ms);
+    for part in parts {
+        to.put_u16_le(part.shard.namespace);
+        to.put_u16_le(part.shard.index);
+        if let Some(epoch_of) = epoch_of {
+            to.put_u32_le(epoch_of(part).into());
+        }
+        put_count(part.pieces.len(), &mut to);
+        for piece in &part.pieces {
+            put_count(piece.words.len(), &mut to);
+            for word in &piece.words {
+                put_count(word.len(), &mut to);
+                to.put_slice(word);
+            }
+        }
+    }
+    to.freeze()
+}
+
+/// Decodes a batch.
+pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
+    let mut from = Reader::new(body.clone());
+    let has_epochs = match from.byte()? {
+        WITHOUT_EPOCHS => false,
+        WITH_EPOCHS => true,
+        _ => return Err(DecodeError("version 2 or 4 of forwarded commands")),
+    };
+    let timeout_ms = from.word()?;
+    let (mut parts, mut ends, mut words) = (SmallVec::new(), SmallVec::new(), SmallVec::new());
+    while !from.is_done() {
+        let shard = ShardId { namespace: from.short()?, index: from.short()? };
+        let epoch =
+            if has_epochs { Epoch::new(from.word()?).ok_or(DecodeError("an epoch"))? } else { Epoch::ZERO };
+        let count = from.count(4)?;
+        let first = ends.len();
+        if count > COMMANDS_MAX {
+            return Err(DecodeError("at most 65536 commands"));
+        }
+        for _ in 0..count {
+            for _ in 0..from.count(4)? {
+                let length = from.count(1)?;
+                let start = body.len() - from.left();
+                from.skip(length)?;
+                words.push(start..start + length);
+            }
+            ends.push(words.len());
+        }
+        let epoch = Some(epoch).filter(|epoch| *epoch != Epoch::ZERO);
+        parts.push(BatchPart { shard, epoch, commands: first..ends.len() });
+    }
+    Ok(ForwardBatch { body, timeout_ms, parts, ends, words, specs: SmallVec::new() })
+}
+
+impl ForwardBatch {
+    /// Returns the words of all commands, concatenated.
+    pub(crate) fn words(&self) -> Words<'_> {
+        self.words.iter().map(|word| self.body.get(word.clone()).unwrap_or_default()).collect()
+    }
+
+    /// Returns, for each group of the batch, whether its commands include a write.
+    pub(crate) fn writes(&self) -> Vec<bool> {
+        let writes = |words: &[&[u8]]| resolve_forwarded(Args::new(words)).is_ok_and(CommandSpec::is_write);
+        let words = self.words();
+        self.parts.iter().map(|part| self.commands(part, &words).any(writes)).collect()
+    }
+
+    /// Returns one group's commands with their command table entries. `words` is the result of
+    /// [`ForwardBatch::words`].
+    pub(crate) fn resolved<'w>(
+        &self,
+        part: &BatchPart,
+        words: &'w [&'w [u8]],
+    ) -> Result<SmallVec<[Command<'w>; 4]>, ErrorReply> {
+        let known = self.specs.get(part.commands.clone()).unwrap_or_default();
+        let mut known = known.iter().copied();
+        let resolved = |words: &'w [&'w [u8]]| {
+            let args = Args::new(words);
+            Ok((known.next().map_or_else(|| resolve_forwarded(args), Ok)?, args))
+        };
+        self.commands(part, words).map(resolved).collect()
+    }
+
+    /// Returns the replies for a node that can no longer learn the outcome of the commands.
+    pub(crate) fn lost(&self) -> Vec<ForwardReply> {
+        let lost = |(part, writes): (&BatchPart, bool)| {
+            let outcome = if writes { CommandOutcome::Unknown } else { CommandOutcome::Again };
+            ForwardReply::CommandOutcome { last: 0, all: vec![outcome; part.commands.len()] }
+        };
+        self.parts.iter().zip(self.writes()).map(lost).collect()
+    }
+
+    /// Returns the words of each of one group's commands. `words` is the result of [`ForwardBatch::words`].
+    pub(crate) fn commands<'w>(
+        &self,
+        part: &BatchPart,
+        words: &'w [&'w [u8]],
+    ) -> impl Iterator<Item = &'w [&'w [u8]]> {
+        part.commands.clone().map(|command| {
+            let end = |command: Option<usize>| command.and_then(|command| self.ends.get(command)).copied();
+            let start = end(command.checked_sub(1)).unwrap_or(0);
+            words.get(start..end(Some(command)).unwrap_or(start)).unwrap_or_default()
+        })
+    }
+}
+
+/// Encodes the replies to a batch.
+pub(crate) fn encode_replies(answers: &[ForwardReply]) -> Bytes {
+    // A buffer that has to grow is copied, so a long reply would be in memory once more.
+    let bytes_of = |answer: &ForwardReply| answer.outcomes_bytes().max(COMMAND_BYTES);
+    let mut to = BytesMut::with_capacity(answers.iter().map(bytes_of).sum());
+    answers.iter().for_each(|answer| answer.put(&mut to));
+    to.freeze()
+}
+
+/// Decodes the replies to a batch with commands for `parts` groups.
+pub(crate) fn decode_replies(body: Bytes, parts: usize) -> Result<Vec<ForwardReply>, DecodeError> {
+    let mut from = Reader::new(body);
+    let answers = (0..parts).map(|_| ForwardReply::get(&mut from)).collect::<Result<_, DecodeError>>()?;
+    from.end()?;
+    Ok(answers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::route::split::SplitRequests;
+    use crate::session::Request;
+    use kvorum_catalog::namespace::NamespaceId;
+    use kvorum_model::{Args, resolve};
+    use proptest::prelude::*;
+
+    /// Returns the commands of a batch by shard.
+    fn shown(asks: &ForwardBatch) -> Vec<(ShardId, Vec<Vec<Vec<u8>>>)> {
+        let words = asks.words();
+        let commands = |part: &BatchPart| {
+            let commands = asks.commands(part, &words);
+            commands.map(|words| words.iter().map(|word| word.to_vec()).collect()).collect()
+        };
+        asks.parts.iter().map(|part| (part.shard, commands(part))).collect()
+    }
+
+    #[test]
+    fn a_batch_round_trips_and_a_truncated_one_yields_only_complete_parts() {
+        let commands: [&[&[u8]]; 5] = [
+            &[b"SET", b"{a}1", b"x"],
+            &[b"SET", b"{b}1", b""],
+            &[b"GET", b"{a}1"],
+            &[b"MSET", b"{c}1", b"1", b"{c}2", b"2"],
+            &[b"GET", b"{b}1"],
+        ];
+        let requests: Vec<Request<'_>> = commands
+            .iter()
+            .map(|words| {
+                let args = Args::new(words);
+                Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
+            })
+            .collect();
+        let parts = SplitRequests::of(&Default::default(), &requests).parts;
+        let expected: Vec<_> = parts
+            .iter()
+            .map(|part| {
+                let words = |at: usize| commands[at].iter().map(|word| word.to_vec()).collect();
+                (part.shard, part.pieces.iter().map(|piece| words(piece.at)).collect())
+            })
+            .collect();
+        let own = for_own_node(77, &parts.iter());
+        assert_eq!((own.timeout_ms, shown(&own)), (77, expected.clone()));
+        let words = own.words();
+        for (part, asked) in parts.iter().zip(&own.parts) {
+            let resolved = own.resolved(asked, &words).unwrap();
+            let specs = part.pieces.iter().zip(resolved);
+            specs.for_each(|(piece, (spec, args))| {
+                assert_eq!((piece.spec.name, piece.args().words()), (spec.name, args.words()));
+            });
+        }
+        let epoch_of = |part: &ShardPart<'_>| Epoch::new(u32::from(part.shard.index % 3)).unwrap();
+        for has_epochs in [false, true] {
+            let epochs = parts
+                .iter()
+                .map(|part| Some(epoch_of(part)).filter(|epoch| has_epochs && *epoch != Epoch::ZERO));
+            let epochs: Vec<_> = epochs.collect();
+            let body = encode(77, parts.iter(), if has_epochs { Some(&epoch_of) } else { None });
+            let asks = decode(body.clone()).unwrap();
+            assert_eq!((asks.timeout_ms, shown(&asks)), (77, expected.clone()));
+            assert_eq!(asks.parts.iter().map(|part| part.epoch).collect::<Vec<_>>(), epochs);
+            for cut in 0..body.len() {
+                if let Ok(asks) = decode(body.slice(..cut)) {
+                    let found = shown(&asks);
+                    assert!(found.len() < expected.len() && expected.starts_with(&found), "cut at {cut}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn replies_round_trip_and_a_wrong_count_is_rejected() {
+        let answers = [
+            ForwardReply::NotHere(None),
+            ForwardReply::CommandOutcome { last: 7, all: Vec::new() },
+            ForwardReply::Count(3),
+        ];
+        let body = encode_replies(&answers);
+        assert_eq!(decode_replies(body.clone(), 3).as_deref(), Ok(&answers[..]));
+        assert!(decode_replies(body.clone(), 2).is_err() && decode_replies(body, 4).is_err());
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_read_without_panic(mut bytes in proptest::collection::vec(0..9_u8, 0..120), has_epochs: bool) {
+            bytes.insert(0, if has_epochs { WITH_EPOCHS } else { WITHOUT_EPOCHS });
+            if let Ok(asks) = decode(bytes.clone().into()) {
+                _ = shown(&asks);
+            }
+            _ = decode_replies(bytes.into(), 3);
+        }
+    }
+
+    /// Regression test: the size of the buffer left out the lengths of an array's elements. It was doubled for
+    /// the last value of a long `MGET`, which took the leader over its memory setting.
+    #[test]
+    fn the_buffer_for_a_long_reply_does_not_grow() {
+        let values = vec![kvorum_model::Reply::bulk([0; 1000]); 30];
+        let reply = ForwardReply::one(0, CommandOutcome::Reply(kvorum_model::Reply::Array(values)));
+        for encoded in [reply.encode(), encode_replies(&[reply])] {
+            let buffer = encoded.try_into_mut().unwrap();
+            assert_eq!(buffer.capacity(), buffer.len());
+        }
+    }
+}

@@ -1,0 +1,455 @@
+//! The encoding of the client requests that nodes forward on the `Forward` channel, and of their replies.
+//!
+//! ```text
+//! request   := version (1) · namespace (2) · shard index (2) · timeout in ms (4)
+//!              · request id (flag, bytes) · kind (1) · body
+//! commands  := count (4) · commands; a command is a count (4) of words, a word its length (4) and bytes
+//! reply     := kind (1) · body
+//! ```
+//!
+//! Numbers are little endian. Any other input is refused with an error that names what was expected.
+
+use crate::base::codec::{DecodeError, Reader, Result, put_bytes, put_count, put_maybe, reply, reply_bytes};
+use crate::execute::keyspace::folders::FolderQuery;
+use bytes::{BufMut, Bytes, BytesMut};
+use kvorum_catalog::ShardId;
+use kvorum_model::Reply;
+use kvorum_sync::{Holders, StoreId};
+
+/// The format version of single-group forwarded requests.
+const VERSION: u8 = 1;
+
+/// The maximum number of commands per request. More are sent in several requests.
+pub(crate) const COMMANDS_MAX: usize = 65_536;
+
+/// A request from another node to the leader of a group.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct ForwardRequest {
+    pub(crate) shard: ShardId,
+    /// How long the caller will wait, in milliseconds.
+    pub(crate) timeout_ms: u32,
+    /// The idempotency key of the transaction, or of the first command that writes.
+    pub(crate) request_id: Option<Bytes>,
+    pub(crate) work: Work<Bytes>,
+}
+
+/// The requested operation. `B` is a byte string, borrowed by the sender and owned by the receiver.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Work<B> {
+    /// Execute commands individually, in this order.
+    Commands(Vec<Vec<B>>),
+    /// Execute commands atomically, unless a watched key has changed. `watched` holds the state that each key
+    /// had when it was watched, as the wire form of a [`Watch`](crate::base::watched::Watch).
+    Transaction { watched: Vec<(B, u64)>, commands: Vec<Vec<B>> },
+    /// Return the current versions of these keys, for `WATCH`.
+    Versions(Vec<B>),
+    /// Empty the shard.
+    Clear,
+    /// List the shard's keys after `after` in order, examining at most `looked_at_max`.
+    Page { after: Option<B>, looked_at_max: u32, pattern: Option<B>, type_name: Option<B> },
+    /// All keys that match a pattern.
+    Keys(B),
+    /// List the shard's keys as a hierarchy of folders. Nodes of earlier releases refuse this request.
+    Folders(FolderQuery),
+    /// Start a paged reply to this command, which reads one large collection. Nodes of earlier releases
+    /// refuse it.
+    LongRead(Vec<B>),
+    /// The next page of a reply that this node has begun.
+    NextPage(u64),
+    /// Count the keys of the shard.
+    Count,
+    /// Return a random key of the shard.
+    RandomKey,
+    /// Wait until the `wanted` replicas have the log entry `op` durably.
+    Held { op: u64, wanted: Holders },
+    /// A `SCAN` call with a cursor that the earliest build kept in memory. Only that build sends it, and this
+    /// one always refuses it as an invalid cursor.
+    Scan(Vec<B>),
+    /// Resolve a cursor to the key after which the scan continues.
+    ResolveCursor(u64),
+    /// Like `Clear`, for this many shards of one replica group, beginning with the addressed one.
+    ClearShards(u16),
+    /// Like `Count`, for this many shards of one replica group, beginning with the addressed one.
+    CountShards(u16),
+    /// Like `Keys`, for this many shards of one replica group, beginning with the addressed one.
+    KeysOfShards(u16, B),
+    /// Return the idempotency records of this request id in this many shards of one replica group, beginning
+    /// with the addressed one. The reply is a `Page` that has the records in place of keys.
+    RecordsOfShards(u16, B),
+}
+
+/// The outcome of a command.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum CommandOutcome {
+    /// The command was executed, and this reply is final.
+    Reply(Reply),
+    /// The command was certainly not executed. Retry here or at the new leader.
+    Again,
+    /// The command may have been executed, or may yet be.
+    Unknown,
+}
+
+/// The reply to a forwarded request.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum ForwardReply {
+    /// The outcome of each command, or a single one for a transaction. `last` is the highest op id written,
+    /// or zero.
+    CommandOutcome {
+        last: u64,
+        all: Vec<CommandOutcome>,
+    },
+    /// A watched key has changed; nothing was executed.
+    Changed,
+    /// The version of each key. For an absent key, zero followed by the group's next op id.
+    Versions(Vec<u64>),
+    /// Keys, and the key after which the scan continues, or `None` at the end.
+    Page {
+        next: Option<Bytes>,
+        keys: Vec<Bytes>,
+    },
+    Count(u64),
+    /// Which replicas hold the log entry that was asked about, as far as the leader knows.
+    Held(Holders),
+    /// This node does not lead the group, so nothing was executed. Holds the leader, if this node knows it.
+    NotHere(Option<StoreId>),
+    /// Certainly not executed, and a retry will not help. Holds the error for the client.
+    Refused(String),
+}
+
+const COMMANDS: u8 = 1;
+const TRANSACTION: u8 = 2;
+const VERSIONS: u8 = 3;
+const CLEAR: u8 = 4;
+const PAGE: u8 = 5;
+const KEYS: u8 = 6;
+const COUNT: u8 = 7;
+const SCAN: u8 = 8;
+const HELD: u8 = 9;
+const RANDOM_KEY: u8 = 10;
+const BEHIND: u8 = 11;
+const FOLDERS: u8 = 12;
+const LONG_READ: u8 = 13;
+const NEXT_PAGE: u8 = 14;
+const CLEAR_SHARDS: u8 = 15;
+const COUNT_SHARDS: u8 = 16;
+const KEYS_OF_SHARDS: u8 = 17;
+const RECORDS_OF_SHARDS: u8 = 18;
+
+/// Encodes a request.
+pub(crate) fn encode_request<B: AsRef<[u8]>>(
+    shard: ShardId,
+    timeout_ms: u32,
+    request_id: Option<&[u8]>,
+    work: &Work<B>,
+) -> Bytes {
+    let mut to = BytesMut::new();
+    to.put_u8(VERSION);
+    to.put_u16_le(shard.namespace);
+    to.put_u16_le(shard.index);
+    to.put_u32_le(timeout_ms);
+    put_maybe(request_id, &mut to, put_bytes);
+    work.put(&mut to);
+    to.freeze()
+}
+
+impl<B: AsRef<[u8]>> Work<B> {
+    fn put(&self, to: &mut BytesMut) {
+        match self {
+            Work::Commands(commands) => {
+                to.put_u8(COMMANDS);
+                put_commands(commands, to);
+            }
+            Work::Transaction { watched, commands } => {
+                to.put_u8(TRANSACTION);
+                put_count(watched.len(), to);
+                for (key, version) in watched {
+                    put_bytes(key.as_ref(), to);
+                    to.put_u64_le(*version);
+                }
+                put_commands(commands, to);
+            }
+            Work::Versions(keys) => {
+                to.put_u8(VERSIONS);
+                put_words(keys, to);
+            }
+            Work::Clear => to.put_u8(CLEAR),
+            Work::Page { after, looked_at_max, pattern, type_name } => {
+                to.put_u8(PAGE);
+                put_optional(after.as_ref(), to);
+                to.put_u32_le(*looked_at_max);
+                put_optional(pattern.as_ref(), to);
+                put_optional(type_name.as_ref(), to);
+            }
+            Work::Keys(pattern) => {
+                to.put_u8(KEYS);
+                put_bytes(pattern.as_ref(), to);
+            }
+            Work::Folders(query) => {
+                to.put_u8(FOLDERS);
+                put_folder_query(query, to);
+            }
+            Work::LongRead(words) => {
+                to.put_u8(LONG_READ);
+                put_words(words, to);
+            }
+            Work::NextPage(id) => {
+                to.put_u8(NEXT_PAGE);
+                to.put_u64_le(*id);
+            }
+            Work::Count => to.put_u8(COUNT),
+            Work::ClearShards(shards) => put_shards(CLEAR_SHARDS, *shards, to),
+            Work::CountShards(shards) => put_shards(COUNT_SHARDS, *shards, to),
+            Work::KeysOfShards(shards, pattern) => {
+                put_shards(KEYS_OF_SHARDS, *shards, to);
+                put_bytes(pattern.as_ref(), to);
+            }
+            Work::RecordsOfShards(shards, id) => {
+                put_shards(RECORDS_OF_SHARDS, *shards, to);
+                put_bytes(id.as_ref(), to);
+            }
+            Work::RandomKey => to.put_u8(RANDOM_KEY),
+            Work::Scan(words) => {
+                to.put_u8(SCAN);
+                put_words(words, to);
+            }
+            Work::ResolveCursor(cursor) => {
+                to.put_u8(BEHIND);
+                to.put_u64_le(*cursor);
+            }
+            Work::Held { op, wanted } => {
+                to.put_u8(HELD);
+                to.put_u64_le(*op);
+                put_holders(*wanted, to);
+            }
+        }
+    }
+}
+
+fn put_optional<B: AsRef<[u8]>>(bytes: Option<&B>, to: &mut BytesMut) {
+    put_maybe(bytes, to, |bytes, to| put_bytes(bytes.as_ref(), to));
+}
+
+fn put_folder_query(query: &FolderQuery, to: &mut BytesMut) {
+    [&query.prefix, &query.delimiter, &query.from].into_iter().for_each(|part| put_bytes(part, to));
+    to.put_u32_le(query.entries_max);
+}
+
+/// Encodes the kind of a request for several shards, and their number.
+fn put_shards(kind: u8, shards: u16, to: &mut BytesMut) {
+    to.put_u8(kind);
+    to.put_u16_le(shards);
+}
+
+/// Encodes `holders`. The count saturates at 255, which no group's replicas reach.
+fn put_holders(holders: Holders, to: &mut BytesMut) {
+    to.put_slice(&[u8::from(holders.leader), u8::try_from(holders.others).unwrap_or(u8::MAX)]);
+}
+
+fn get_holders(from: &mut Reader) -> Result<Holders> {
+    Ok(Holders { leader: from.flag()?, others: from.byte()?.into() })
+}
+
+fn put_words<B: AsRef<[u8]>>(words: &[B], to: &mut BytesMut) {
+    put_count(words.len(), to);
+    words.iter().for_each(|word| put_bytes(word.as_ref(), to));
+}
+
+fn put_commands<B: AsRef<[u8]>>(commands: &[Vec<B>], to: &mut BytesMut) {
+    put_count(commands.len(), to);
+    commands.iter().for_each(|words| put_words(words, to));
+}
+
+/// Decodes a request from another node.
+pub(crate) fn decode_request(body: Bytes) -> Result<ForwardRequest> {
+    let mut from = Reader::new(body);
+    if from.byte()? != VERSION {
+        return Err(DecodeError("version 1 of forwarded commands"));
+    }
+    let shard = ShardId { namespace: from.short()?, index: from.short()? };
+    let timeout_ms = from.word()?;
+    let request_id = from.maybe(Reader::bytes)?;
+    let work = get_work(&mut from)?;
+    from.end()?;
+    Ok(ForwardRequest { shard, timeout_ms, request_id, work })
+}
+
+fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
+    Ok(match from.byte()? {
+        COMMANDS => Work::Commands(get_commands(from)?),
+        TRANSACTION => {
+            let count = from.count(12)?;
+            let watched = (0..count).map(|_| Ok((from.bytes()?, from.number()?))).collect::<Result<_>>()?;
+            Work::Transaction { watched, commands: get_commands(from)? }
+        }
+        VERSIONS => Work::Versions(get_words(from)?),
+        CLEAR => Work::Clear,
+        PAGE => Work::Page {
+            after: from.maybe(Reader::bytes)?,
+            looked_at_max: from.word()?,
+            pattern: from.maybe(Reader::bytes)?,
+            type_name: from.maybe(Reader::bytes)?,
+        },
+        KEYS => Work::Keys(from.bytes()?),
+        FOLDERS => {
+            let (prefix, delimiter, from_key) = (from.bytes()?, from.bytes()?, from.bytes()?);
+            Work::Folders(FolderQuery { prefix, delimiter, from: from_key, entries_max: from.word()? })
+        }
+        LONG_READ => Work::LongRead(get_words(from)?),
+        NEXT_PAGE => Work::NextPage(from.number()?),
+        COUNT => Work::Count,
+        CLEAR_SHARDS => Work::ClearShards(from.short()?),
+        COUNT_SHARDS => Work::CountShards(from.short()?),
+        KEYS_OF_SHARDS => Work::KeysOfShards(from.short()?, from.bytes()?),
+        RECORDS_OF_SHARDS => Work::RecordsOfShards(from.short()?, from.bytes()?),
+        RANDOM_KEY => Work::RandomKey,
+        SCAN => Work::Scan(get_words(from)?),
+        BEHIND => Work::ResolveCursor(from.number()?),
+        HELD => Work::Held { op: from.number()?, wanted: get_holders(from)? },
+        _ => return Err(DecodeError("a kind of work")),
+    })
+}
+
+fn get_words(from: &mut Reader) -> Result<Vec<Bytes>> {
+    let count = from.count(4)?;
+    (0..count).map(|_| from.bytes()).collect()
+}
+
+fn get_commands(from: &mut Reader) -> Result<Vec<Vec<Bytes>>> {
+    let count = from.count(4)?;
+    if count > COMMANDS_MAX {
+        return Err(DecodeError("at most 65536 commands"));
+    }
+    (0..count).map(|_| get_words(from)).collect()
+}
+
+const OUTCOMES: u8 = 1;
+const CHANGED: u8 = 2;
+const VERSIONS_ARE: u8 = 3;
+const PAGE_IS: u8 = 4;
+const COUNT_IS: u8 = 5;
+const NOT_HERE: u8 = 6;
+const REFUSED: u8 = 7;
+const HELD_IS: u8 = 8;
+
+const OUTCOME_REPLY: u8 = 0;
+const OUTCOME_AGAIN: u8 = 1;
+const OUTCOME_UNKNOWN: u8 = 2;
+
+impl ForwardReply {
+    /// The outcome of one command, or of a transaction, and the highest op id that it wrote.
+    pub(crate) fn one(last: u64, outcome: CommandOutcome) -> ForwardReply {
+        ForwardReply::CommandOutcome { last, all: vec![outcome] }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut to = BytesMut::with_capacity(self.outcomes_bytes());
+        self.put(&mut to);
+        to.freeze()
+    }
+
+    /// Returns the encoded size of a reply that consists of command outcomes, and 0 for other replies.
+    pub(crate) fn outcomes_bytes(&self) -> usize {
+        let ForwardReply::CommandOutcome { all, .. } = self else { return 0 };
+        let bytes_of = |outcome: &CommandOutcome| match outcome {
+            CommandOutcome::Reply(reply) => 1 + reply_bytes(reply) as usize,
+            CommandOutcome::Again | CommandOutcome::Unknown => 1,
+        };
+        size_of::<u8>() + size_of::<u64>() + size_of::<u32>() + all.iter().map(bytes_of).sum::<usize>()
+    }
+
+    pub(crate) fn put(&self, to: &mut BytesMut) {
+        match self {
+            ForwardReply::CommandOutcome { last, all } => {
+                to.put_u8(OUTCOMES);
+                to.put_u64_le(*last);
+                put_count(all.len(), to);
+                all.iter().for_each(|outcome| outcome.put(to));
+            }
+            ForwardReply::Changed => to.put_u8(CHANGED),
+            ForwardReply::Versions(versions) => {
+                to.put_u8(VERSIONS_ARE);
+                put_count(versions.len(), to);
+                versions.iter().for_each(|version| to.put_u64_le(*version));
+            }
+            ForwardReply::Page { next, keys } => {
+                to.put_u8(PAGE_IS);
+                put_maybe(next.as_ref(), to, |next, to| put_bytes(next, to));
+                put_words(keys, to);
+            }
+            ForwardReply::Count(count) => {
+                to.put_u8(COUNT_IS);
+                to.put_u64_le(*count);
+            }
+            ForwardReply::Held(holders) => {
+                to.put_u8(HELD_IS);
+                put_holders(*holders, to);
+            }
+            ForwardReply::NotHere(leader) => {
+                to.put_u8(NOT_HERE);
+                put_maybe(*leader, to, |leader, to| to.put_u64_le(leader.0));
+            }
+            ForwardReply::Refused(text) => {
+                to.put_u8(REFUSED);
+                put_bytes(text.as_bytes(), to);
+            }
+        }
+    }
+
+    pub(crate) fn get(from: &mut Reader) -> Result<ForwardReply> {
+        Ok(match from.byte()? {
+            OUTCOMES => {
+                let last = from.number()?;
+                let count = from.count(1)?;
+                ForwardReply::CommandOutcome {
+                    last,
+                    all: (0..count).map(|_| CommandOutcome::get(from)).collect::<Result<_>>()?,
+                }
+            }
+            CHANGED => ForwardReply::Changed,
+            VERSIONS_ARE => {
+                let count = from.count(8)?;
+                ForwardReply::Versions((0..count).map(|_| from.number()).collect::<Result<_>>()?)
+            }
+            PAGE_IS => ForwardReply::Page { next: from.maybe(Reader::bytes)?, keys: get_words(from)? },
+            COUNT_IS => ForwardReply::Count(from.number()?),
+            HELD_IS => ForwardReply::Held(get_holders(from)?),
+            NOT_HERE => ForwardReply::NotHere(from.maybe(|from| from.number().map(StoreId))?),
+            REFUSED => ForwardReply::Refused(from.text()?),
+            _ => return Err(DecodeError("a kind of answer")),
+        })
+    }
+}
+
+impl CommandOutcome {
+    fn put(&self, to: &mut BytesMut) {
+        match self {
+            CommandOutcome::Reply(reply) => {
+                to.put_u8(OUTCOME_REPLY);
+                reply::put(reply, to);
+            }
+            CommandOutcome::Again => to.put_u8(OUTCOME_AGAIN),
+            CommandOutcome::Unknown => to.put_u8(OUTCOME_UNKNOWN),
+        }
+    }
+
+    fn get(from: &mut Reader) -> Result<CommandOutcome> {
+        Ok(match from.byte()? {
+            OUTCOME_REPLY => CommandOutcome::Reply(reply::get(from)?),
+            OUTCOME_AGAIN => CommandOutcome::Again,
+            OUTCOME_UNKNOWN => CommandOutcome::Unknown,
+            _ => return Err(DecodeError("a command outcome")),
+        })
+    }
+}
+
+/// Decodes a reply from another node.
+pub(crate) fn decode_reply(body: Bytes) -> Result<ForwardReply> {
+    let mut from = Reader::new(body);
+    let answer = ForwardReply::get(&mut from)?;
+    from.end()?;
+    Ok(answer)
+}
+
+#[cfg(test)]
+#[path = "forward_codec_tests.rs"]
+pub(crate) mod tests;

@@ -1,0 +1,214 @@
+//! Opens, closes and removes this node's replicas as the cluster map requires, and replaces them when their
+//! groups are split or merged.
+
+use super::Cluster;
+use super::group_identity::group_of;
+use kvorum_catalog::{Error, Result, ShardId, ShardRange, boot_time};
+use kvorum_control::{GroupRow, Map};
+use kvorum_replica::{Group, MappedGroup, Outbox, ReplicaInput, ReplicaParts, ShardReplica};
+use kvorum_sync::{OpId, StoreId};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Cluster {
+    /// Opens and closes replicas. Tries all groups and then returns the first error. Blocks.
+    pub(super) fn open_and_close(self: &Arc<Self>, map: &Map) -> Result<()> {
+        let is_wanted = |row: &GroupRow| row.all_replicas().contains(&self.me);
+        let open: Vec<Group> = self.open.lock().values().copied().collect();
+        for group in open {
+            let first = group.shards.first;
+            let mapped = map.group_of(first);
+            if mapped.is_some_and(|(shards, row)| group_of(shards.first, row) != group || !is_wanted(row)) {
+                self.close_replica(first);
+            }
+        }
+        let is_done = |(first, row): &(&ShardId, &GroupRow)| match is_wanted(row) {
+            true => self.has_replica(group_of(**first, row)),
+            false => self.left.lock().get(first) == Some(&group_of(**first, row)),
+        };
+        let namespaces: BTreeSet<u16> =
+            map.groups.iter().filter(|group| !is_done(group)).map(|(first, _)| first.namespace).collect();
+        let mut outcome = Ok(());
+        for namespace in namespaces {
+            outcome = outcome.and(self.open_namespace(map, namespace));
+        }
+        outcome
+    }
+
+    /// Opens the replicas of a namespace that this node lacks, and removes those that it must not keep.
+    fn open_namespace(self: &Arc<Self>, map: &Map, namespace: u16) -> Result<()> {
+        let groups = || map.groups_of(namespace).map(|(shards, row)| (group_of(shards.first, row), row));
+        // Keep the data if this node has been removed from the cluster: after a disaster recovery, a removed
+        // node may have the only copy of some writes.
+        if map.has_left(self.me) {
+            self.left.lock().extend(groups().map(|(group, _)| (group.shards.first, group)));
+            return Ok(());
+        }
+        let is_busy = |group: Group| self.has_closed_jobs(group.shards);
+        // The states of all replica groups that came from one split are written together, so wait while any
+        // of them still has a disk job of a closed replica running.
+        if groups().any(|(group, row)| row.origin.is_some() && is_busy(group)) {
+            return Ok(());
+        }
+        let mapped = |(group, row): (Group, &GroupRow)| MappedGroup {
+            group,
+            sealed_in: row.origin.unwrap_or_default().sealed_in,
+        };
+        let outdated =
+            self.rows.regroup(&self.store, namespace, &groups().map(mapped).collect::<Vec<_>>())?;
+        let mut outcome = Ok(());
+        for (group, row) in groups().filter(|(group, _)| !outdated.contains(group) && !is_busy(*group)) {
+            let done = match (row.all_replicas().contains(&self.me), self.has_replica(group)) {
+                (true, true) => Ok(()),
+                // Ignore the error if the replica is too damaged to be opened: it is then reported and
+                // replaced like any other damaged replica.
+                (true, false) => {
+                    self.open_replica(group, row).or_else(|error| match self.is_damaged(group.shards) {
+                        true => Ok(()),
+                        false => Err(error),
+                    })
+                }
+                (false, _) => self.leave(group, row),
+            };
+            outcome = outcome.and(done);
+        }
+        outcome
+    }
+
+    /// Returns whether a job of a closed replica of any of these shards is still running. Such a job may yet
+    /// create or rename trees and directories, so the shards are left alone until a health check finds that it
+    /// has ended.
+    fn has_closed_jobs(&self, shards: ShardRange) -> bool {
+        self.closed_jobs.lock().iter().any(|(other, jobs)| other.overlaps(shards) && !jobs.have_ended())
+    }
+
+    /// Applies the cluster map again once a closed replica's last disk job has ended, because its shards
+    /// could not be opened or removed until then.
+    pub(super) fn check_closed_jobs(&self) {
+        let ended = self.closed_jobs.lock().extract_if(.., |(_, jobs)| jobs.have_ended()).count();
+        if ended > 0 {
+            self.reconcile.notify_one();
+        }
+    }
+
+    /// Removes the local data of a group that is placed on other nodes. Each group is checked once per process.
+    fn leave(&self, group: Group, row: &GroupRow) -> Result<()> {
+        let first = group.shards.first;
+        if self.left.lock().insert(first, group) == Some(group) || self.table.shard(first).is_none() {
+            return Ok(());
+        }
+        let done = ShardReplica::destroy(&self.parts(group), row.register.epoch());
+        match &done {
+            Ok(true) => {
+                let name = self.name_of_shard(first);
+                tracing::info!(
+                    event = "replica_removed",
+                    shard = name,
+                    "removed the local data of the group {name}: other nodes store it"
+                );
+            }
+            Ok(false) => {}
+            Err(_) => _ = self.left.lock().remove(&first),
+        }
+        done.map(drop)
+    }
+
+    pub(super) fn parts(&self, group: Group) -> ReplicaParts {
+        ReplicaParts {
+            store: self.store.clone(),
+            fs: Arc::clone(&self.fs),
+            rows: self.rows.clone(),
+            group,
+            me: self.me,
+            // Unique per open rather than per process: a halted replica is reopened while messages to it are
+            // still in flight.
+            nonce: fastrand::u64(..),
+            config: self.config.clone(),
+        }
+    }
+
+    fn open_replica(self: &Arc<Self>, group: Group, row: &GroupRow) -> Result<()> {
+        let first = group.shards.first;
+        let shards: Option<Vec<_>> = group.shards.iter().map(|shard| self.table.shard(shard)).collect();
+        let Some(shards @ [latched, ..]) = shards.as_deref() else {
+            let (namespace, shards) = (first.namespace, group.shards);
+            return Err(Error::Storage(format!(
+                "this node has no namespace {namespace} with the shards {shards}"
+            )));
+        };
+        self.left.lock().remove(&first);
+        let mut out = Outbox::default();
+        let mut replica = ShardReplica::open(self.parts(group), boot_time::now(), &mut out)?;
+        if let Some(after) = self.take_tombstones_known_after(group.shards) {
+            replica.know_tombstones_after(after);
+        }
+        self.publish_trees(first, replica.trees());
+        (0..).zip(shards).for_each(|(offset, shard)| shard.set_offset_in_group(offset));
+        latched.latch().replica = Some(Box::new(replica));
+        self.open.lock().insert(first, group);
+        self.execute_effects(first, out);
+        for store in row.all_replicas().into_iter().filter(|store| *store != self.me) {
+            self.notify_reachable(first, store);
+        }
+        Ok(())
+    }
+
+    /// Records, for the next replica of `shards`, that their trees lack no tombstone after `op` unless they
+    /// report it themselves.
+    pub(super) fn note_tombstones_known_after(&self, shards: ShardRange, op: OpId) {
+        self.tombstones_known_after.lock().extend(shards.iter().map(|shard| (shard, op)));
+    }
+
+    /// Returns and forgets the highest op id that was recorded for `shards`, if there is one for each.
+    fn take_tombstones_known_after(&self, shards: ShardRange) -> Option<OpId> {
+        let mut known = self.tombstones_known_after.lock();
+        let each: Vec<Option<OpId>> = shards.iter().map(|shard| known.remove(&shard)).collect();
+        each.into_iter().try_fold(OpId::ZERO, |highest, op| Some(highest.max(op?)))
+    }
+
+    /// Informs a new leader of unreachable nodes. It assumes that all nodes are reachable, and would
+    /// otherwise send to a dead node forever instead of becoming idle.
+    pub(super) fn notify_unreachable(self: &Arc<Self>, shard: ShardId) {
+        let map = self.control.map();
+        let Some(row) = map.groups.get(&shard) else { return };
+        for store in row.all_replicas() {
+            if store != self.me && !self.transport.is_up(store) {
+                self.notify_reachable(shard, store);
+            }
+        }
+    }
+
+    /// Informs a new replica whether another node is reachable. The replica may miss a concurrent change of
+    /// the connection, so this repeats until the state is the same before and after the step.
+    fn notify_reachable(self: &Arc<Self>, shard: ShardId, store: StoreId) {
+        let mut reachable = self.transport.is_up(store);
+        loop {
+            self.step(shard, ReplicaInput::Peer { store, reachable });
+            let now = self.transport.is_up(store);
+            if now == reachable {
+                return;
+            }
+            reachable = now;
+        }
+    }
+
+    /// Closes the replica of the group that begins with `first`, either because the map has moved or replaced
+    /// the group or in order to reopen it.
+    pub(super) fn close_replica(&self, first: ShardId) {
+        // Hold the lock of `follow`, which applies the cluster map, so that it cannot deliver to this replica
+        // an update that is meant for the replica opened in its place.
+        let _one = self.following.lock();
+        self.open.lock().remove(&first);
+        self.halted_shards.lock().remove(&first);
+        // Drop the replica after the latch has been released.
+        let replica = self.table.shard(first).and_then(|shard| shard.latch().replica.take());
+        if let Some(mut replica) = replica {
+            let mut out = Outbox::default();
+            replica.abandon(&mut out);
+            self.note_tombstones_known_after(replica.group().shards, replica.without_tombstones());
+            self.closed_jobs.lock().push((replica.group().shards, replica.running_jobs()));
+            out.done.into_iter().for_each(|(token, done)| self.completions.complete(token, done));
+        }
+        self.told.lock().forget(first);
+    }
+}

@@ -1,0 +1,31 @@
+//! Commands and categories of Redis 8 and Valkey 9 that Kvorum does not have. Rules may name them, without
+//! effect, so that existing ACL files load while a misspelled name is still refused.
+
+const NAMES: &str = "\
+    @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk arcount ardel ardelrange arget \
+    argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring arscan arseek arset \
+    bgrewriteaof client|capa client|import-source clusterscan cluster|addslots cluster|addslotsrange \
+    cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports cluster|delslots \
+    cluster|delslotsrange cluster|failover cluster|flushslot cluster|flushslots cluster|forget \
+    cluster|getslotmigrations cluster|links cluster|meet cluster|migrateslots cluster|migration \
+    cluster|myshardid cluster|replicas cluster|replicate cluster|reset cluster|saveconfig \
+    cluster|set-config-epoch cluster|setslot cluster|slaves cluster|slot-stats cluster|syncslots commandlog \
+    failover hotkeys|start hotkeys|stop increx lolwut migrate module msetex pfselftest psync replconf \
+    replicaof restore-asking script|debug script|show slaveof swapdb sync trimslots vadd vcard vdim vemb \
+    vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xackdel xcfgset xdelex xidmprecord \
+    xnack";
+
+/// The prefixes of the commands of Redis' bundled modules.
+const MODULES: [&str; 8] = ["bf.", "cf.", "cms.", "ft.", "json.", "tdigest.", "topk.", "ts."];
+
+/// Returns whether Redis accepts a rule that allows or denies `name`, which is not in the command table.
+pub(super) fn is_known_to_redis(allowed: bool, name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let command = name.split('|').next().unwrap_or_default();
+    let is_known = NAMES.split(' ').any(|known| known == name || known == command)
+        || MODULES.iter().any(|prefix| name.starts_with(prefix))
+        // In Redis, `DEBUG` has no subcommands, so any first argument can be allowed.
+        || allowed && command == "debug";
+    // Rules are stored as text, in which spaces and parentheses have a meaning.
+    is_known && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"@|.-_".contains(&byte))
+}

@@ -1,0 +1,51 @@
+//! The effect of the rule `db=` on commands and messages that are not tied to the selected namespace.
+
+use super::rights::{CompiledSelector, Rights};
+use crate::base::key_event::KeyEvent;
+use kvorum_model::{Args, CommandSpec, Run, SessionCommand, find};
+
+/// Whether a command reveals, replaces or stops code that the clients of all namespaces share.
+pub(super) fn affects_all_namespaces(spec: &CommandSpec, args: Args<'_>) -> bool {
+    use SessionCommand as C;
+    let Run::Session(command) = spec.run else { return false };
+    match command {
+        C::FunctionDelete
+        | C::FunctionFlush
+        | C::FunctionKill
+        | C::FunctionStats
+        | C::ScriptFlush
+        | C::ScriptKill => true,
+        // The only option is `REPLACE`.
+        C::FunctionLoad => args.len() > 3,
+        C::FunctionRestore => args.get(3).is_some_and(|policy| !policy.eq_ignore_ascii_case(b"APPEND")),
+        _ => false,
+    }
+}
+
+impl Rights {
+    /// Returns whether the output of `command`, such as `slowlog|get`, may include entries of a namespace. One
+    /// selector must allow both.
+    pub(crate) fn may_observe(&self, command: &str, namespace: &[u8]) -> bool {
+        self.is_all() || self.selectors_with(command).any(|one| one.may_use_namespace(namespace))
+    }
+
+    /// Returns whether the user may run `command` without a restriction to some namespaces.
+    pub(crate) fn may_observe_all(&self, command: &str) -> bool {
+        self.selectors_with(command).any(|one| one.databases.is_none())
+    }
+
+    fn selectors_with(&self, command: &str) -> impl Iterator<Item = &CompiledSelector> {
+        let spec = find(command.as_bytes());
+        self.selectors
+            .iter()
+            .filter(move |one| spec.is_some_and(|spec| one.commands.has(spec, Args::new(&[]))))
+    }
+
+    /// Returns whether the user may receive a keyspace notification that was published to `channel`.
+    pub(crate) fn may_receive(&self, event: &KeyEvent<'_>, channel: &[u8]) -> bool {
+        let allows = |one: &CompiledSelector| {
+            one.may_use_namespace(event.namespace) && one.may_use_channel(channel, false)
+        };
+        self.is_all() || self.selectors.iter().any(allows)
+    }
+}

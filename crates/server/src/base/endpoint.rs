@@ -1,0 +1,35 @@
+//! The kinds of listeners.
+
+/// The listener that accepted a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Endpoint {
+    Resp,
+    /// The Redis protocol for cluster clients.
+    RespCluster,
+    /// The protocol of Redis Sentinel.
+    Sentinel,
+    Http,
+}
+
+impl Endpoint {
+    /// Returns the mode that `HELLO` and `INFO` report.
+    pub(crate) fn redis_mode(self) -> &'static str {
+        match self {
+            Endpoint::Resp | Endpoint::Http => "standalone",
+            Endpoint::RespCluster => "cluster",
+            Endpoint::Sentinel => "sentinel",
+        }
+    }
+
+    /// Formats a message, in the client's protocol, that explains why its connection is being closed.
+    /// `reason` starts with an error code; `status` is the HTTP status.
+    pub(crate) fn refusal(self, status: &str, reason: &str) -> String {
+        match self {
+            Endpoint::Resp | Endpoint::RespCluster | Endpoint::Sentinel => format!("-{reason}\r\n"),
+            Endpoint::Http => format!(
+                "HTTP/1.1 {status}\r\ncontent-length: {}\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n{reason}\n",
+                reason.len() + 1
+            ),
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Small types that the rest of the crate builds on.
+
+pub(crate) mod counters;
+pub(crate) mod endpoint;
+pub(crate) mod key_event;
+pub(crate) mod protocol;
+pub(crate) mod time;

@@ -1,0 +1,162 @@
+//! Restores elements that a blocking pop in a cluster removed but did not deliver.
+//!
+//! A pop that was sent to a shard's leader cannot be recalled, and may commit after its client has gone. It
+//! runs under a request id, however, so repeating it returns the original reply. If the first attempt was
+//! never executed, the repetition pops instead. In both cases the reply lists exactly what to push back.
+
+use crate::base::time;
+use crate::blocking::put_back::undo_command;
+use crate::blocking::waiter::BlockedCommand;
+use crate::execute::caller::publish_messages;
+use crate::execute::retryable_errors::is_retryable;
+use crate::shared::Shared;
+use bytes::Bytes;
+use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, lookup};
+use kvorum_node::{Consistency, Request, Session};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+/// How long a request is repeated. A shard remembers the server's request ids for 60 seconds, and a later
+/// repetition could push the elements twice.
+const RETRY_FOR: Duration = Duration::from_secs(45);
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Limits the number of background tasks that push popped but undelivered elements back, because these tasks
+/// outlive their connections.
+static RECOVERIES: Semaphore = Semaphore::const_new(16_384);
+
+/// Undoes a pop in the background when it is dropped, unless it was [disarmed](PopGuard::disarm).
+pub(crate) struct PopGuard(Option<Box<Pop>>);
+
+struct Pop {
+    shared: Arc<Shared>,
+    command: BlockedCommand,
+    id: Bytes,
+    consistency: Consistency,
+}
+
+impl PopGuard {
+    /// Guards `request`, which is about to run under the server-generated `id`. Returns `None` for commands
+    /// that cannot be undone.
+    pub(crate) fn new(
+        shared: &Arc<Shared>,
+        request: Request<'_>,
+        id: &Bytes,
+        consistency: Consistency,
+    ) -> Option<PopGuard> {
+        BlockingCall::can_undo(request.spec).then(|| {
+            let words = request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
+            let command = BlockedCommand { spec: request.spec, namespace: request.namespace, words };
+            PopGuard(Some(Box::new(Pop { shared: Arc::clone(shared), command, id: id.clone(), consistency })))
+        })
+    }
+
+    /// Cancels the undo on drop. Call this once the pop is known to have removed nothing, or its elements are
+    /// in the client's output.
+    pub(crate) fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for PopGuard {
+    fn drop(&mut self) {
+        let Some(pop) = self.0.take() else { return };
+        let (Ok(runtime), Ok(permit)) = (Handle::try_current(), RECOVERIES.try_acquire()) else {
+            return warn_of_loss("the recovery could not be started");
+        };
+        runtime.spawn(async move {
+            if let Err(error) = pop.undo().await {
+                warn_of_loss(error.text());
+            }
+            drop(permit);
+        });
+    }
+}
+
+fn warn_of_loss(reason: &str) {
+    tracing::warn!(
+        "a blocking pop may have removed elements that were neither delivered nor put back: {reason}"
+    );
+}
+
+/// Whether `reply` leaves open whether the command was executed.
+pub(crate) fn is_unknown(reply: &Reply) -> bool {
+    reply.error().is_some_and(|error| error.code() == "UNKNOWN")
+}
+
+impl Pop {
+    async fn undo(&self) -> Result<(), ErrorReply> {
+        let popped = self.execute(&self.command, &self.id).await?;
+        let Some(words) = undo_command(&self.command, &popped) else { return Ok(()) };
+        let Some(spec) = words.first().and_then(|name| lookup(name)) else { return Ok(()) };
+        let push = BlockedCommand { spec, namespace: self.command.namespace, words };
+        self.execute(&push, &self.shared.request_ids.make()).await.map(drop)
+    }
+
+    /// Repeats `command` under `id` until its outcome is definite, the time is up, or the server stops.
+    async fn execute(&self, command: &BlockedCommand, id: &Bytes) -> Result<Reply, ErrorReply> {
+        let words: Vec<&[u8]> = command.words.iter().map(Bytes::as_ref).collect();
+        let requests =
+            [Request { namespace: command.namespace, spec: command.spec, args: Args::new(&words) }];
+        let (shared, deadline) = (&self.shared, time::now() + RETRY_FOR);
+        loop {
+            let mut session = Session::new();
+            (session.request_id, session.consistency) = (Some(id.clone()), self.consistency);
+            let mut reply = shared.node.serve(&mut session, &requests).await.pop().unwrap_or(Reply::Nil);
+            // Publish the write's notifications, which wake blocked clients and invalidate client-side
+            // caches.
+            publish_messages(shared, &mut session, std::slice::from_mut(&mut reply));
+            let Some(error) = reply.error() else { return Ok(reply) };
+            let is_transient = is_retryable(&reply) || is_unknown(&reply);
+            if !is_transient || time::now() >= deadline || shared.shutdown.is_stopping() {
+                return Err(error.clone());
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_model::resolve;
+    use kvorum_node::NamespaceId;
+
+    fn request<'w>(words: &'w [&'w [u8]]) -> Request<'w> {
+        let args = Args::new(words);
+        Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
+    }
+
+    async fn call(shared: &Shared, line: &str, id: Option<&Bytes>) -> Reply {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let mut session = Session::new();
+        session.request_id = id.cloned();
+        let mut reply = shared.node.serve(&mut session, &[request(&words)]).await.remove(0);
+        reply.take_messages(&mut Vec::new());
+        reply
+    }
+
+    #[tokio::test]
+    async fn undoing_restores_the_list_whether_or_not_the_pop_was_executed() {
+        let folder = tempfile::tempdir().unwrap();
+        let shared = Arc::new(Shared::in_directory(folder.path()));
+        call(&shared, "RPUSH k a b c", None).await;
+        let original = call(&shared, "LRANGE k 0 -1", None).await;
+        for line in ["BRPOP k 0", "BLPOP k 0", "BLMPOP 0 1 k RIGHT COUNT 2"] {
+            for was_executed in [true, false] {
+                let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+                let id = shared.request_ids.make();
+                let mut guard = PopGuard::new(&shared, request(&words), &id, Consistency::default()).unwrap();
+                if was_executed {
+                    call(&shared, line, Some(&id)).await;
+                    assert_ne!(call(&shared, "LRANGE k 0 -1", None).await, original);
+                }
+                guard.0.take().unwrap().undo().await.unwrap();
+                assert_eq!(call(&shared, "LRANGE k 0 -1", None).await, original, "{line}");
+            }
+        }
+    }
+}

@@ -1,0 +1,326 @@
+//! Immediate delivery of elements to blocked clients.
+//!
+//! The connection that writes a key executes the commands of the clients blocked on it, in arrival order,
+//! before its own next command. Each client therefore gets the element that it would have got by asking at
+//! that moment, and its thread wakes only to send the reply.
+//!
+//! A blocked client parks its session here, so that a writer can run its command. If the writer cannot,
+//! because a disk read is needed or the client's permissions have changed, the client is woken and retries by
+//! itself.
+
+use crate::base::time;
+use crate::blocking::put_back::put_back;
+use bytes::Bytes;
+use kvorum_model::{Args, CommandSpec, Publication, Reply};
+use kvorum_node::{Commit, NamespaceId, Node, Progress, Request, Session};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// A blocked command, with an owned copy of its arguments.
+pub(crate) struct BlockedCommand {
+    pub(crate) spec: &'static CommandSpec,
+    pub(crate) namespace: NamespaceId,
+    pub(crate) words: Vec<Bytes>,
+}
+
+/// The server operations that blocked clients need.
+pub(crate) trait Host: Send + Sync {
+    fn node(&self) -> &Node;
+    /// Publishes a message on behalf of no client, so that nothing waits for its delivery.
+    fn publish(&self, message: Publication);
+    /// Executes the blocked commands of the clients that wait for `key`, which has just been written.
+    fn serve(&self, key: &Bytes);
+}
+
+/// The session and command that a blocked client has parked for other connections to execute.
+pub(crate) struct ParkedSession {
+    pub(crate) command: Arc<BlockedCommand>,
+    pub(crate) session: Session,
+    pub(crate) host: Arc<dyn Host>,
+    /// The change counter of the settings and ACL users
+    /// ([`Shared::generation`](crate::shared::Shared::generation)) at the time when the blocked client's
+    /// permissions were checked.
+    pub(crate) generation: u64,
+}
+
+impl ParkedSession {
+    /// Makes one attempt at a command in the parked session, without waiting for the disk or for other nodes.
+    pub(crate) fn execute(
+        &mut self,
+        spec: &'static CommandSpec,
+        words: &[Bytes],
+    ) -> (Option<Reply>, Progress) {
+        let words: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
+        let request = Request { namespace: self.command.namespace, spec, args: Args::new(&words) };
+        let mut replies = Vec::with_capacity(1);
+        let progress = self.host.node().execute(&mut self.session, &[request], &mut replies);
+        (replies.pop(), progress)
+    }
+}
+
+/// The reply to a blocked command that another connection executed.
+pub(crate) struct DeliveredReply {
+    pub(crate) reply: Reply,
+    pub(crate) commit: Option<Commit>,
+    pub(crate) begun: Instant,
+}
+
+/// A blocked client, as seen by the connections that write its keys.
+pub(crate) struct Waiter {
+    pub(crate) keys: Vec<Bytes>,
+    woken: Notify,
+    turn: Mutex<WaiterState>,
+}
+
+/// Who may execute the client's command.
+#[derive(Default)]
+enum WaiterState {
+    /// Only the blocked client itself may execute its command.
+    #[default]
+    Own,
+    /// The next connection that writes one of the client's keys may execute the blocked command.
+    /// `is_signalled` is set if the client has been woken and is about to retry by itself.
+    ParkedSession { parked: Box<ParkedSession>, is_signalled: bool },
+    /// Another connection is executing the blocked command on the client's behalf. `is_signalled` is set if
+    /// one of its keys was written in the meantime, and `is_wanted` if the client is waiting to get its
+    /// session back.
+    Claimed { is_signalled: bool, is_wanted: bool },
+    /// Another connection has executed the command.
+    Done(Box<(ParkedSession, DeliveredReply)>),
+    /// The client is no longer blocked.
+    Over,
+}
+
+impl Waiter {
+    pub(crate) fn new(keys: Vec<Bytes>) -> Waiter {
+        Waiter { keys, woken: Notify::new(), turn: Mutex::default() }
+    }
+
+    /// Signals that the command must be retried, because a key was written or the client has reached the head
+    /// of a queue.
+    pub(crate) fn call(&self) {
+        match &mut *self.turn.lock() {
+            WaiterState::Claimed { is_signalled, .. } => *is_signalled = true,
+            WaiterState::ParkedSession { is_signalled, .. } => {
+                *is_signalled = true;
+                self.woken.notify_one();
+            }
+            _ => self.woken.notify_one(),
+        }
+    }
+
+    /// Resolves when the client should check its state again.
+    pub(crate) async fn woken(&self) {
+        self.woken.notified().await;
+    }
+
+    /// Lets other connections execute the blocked command, until [`unpark`](Waiter::unpark) is called.
+    pub(crate) fn park(&self, parked: ParkedSession) {
+        *self.turn.lock() = WaiterState::ParkedSession { parked: Box::new(parked), is_signalled: false };
+    }
+
+    /// Reclaims the parked session, with the reply if another connection has executed the command. Returns
+    /// `None` if no session was parked.
+    pub(crate) async fn unpark(&self) -> Option<(Session, Option<DeliveredReply>)> {
+        loop {
+            {
+                let mut turn = self.turn.lock();
+                if let WaiterState::Claimed { is_wanted, .. } = &mut *turn {
+                    *is_wanted = true;
+                } else {
+                    return match std::mem::take(&mut *turn) {
+                        WaiterState::ParkedSession { parked, .. } => Some((parked.session, None)),
+                        WaiterState::Done(done) => Some((done.0.session, Some(done.1))),
+                        _ => None,
+                    };
+                }
+            }
+            self.woken.notified().await;
+        }
+    }
+
+    /// Marks the client as no longer blocked. Elements that were popped for it but not collected are put
+    /// back.
+    pub(crate) fn end(&self) {
+        let last = std::mem::replace(&mut *self.turn.lock(), WaiterState::Over);
+        if let WaiterState::Done(done) = last {
+            put_back(done.0, done.1.reply);
+        }
+    }
+
+    /// Returns whether one of the blocked client's keys was written since the connection that is executing
+    /// its command last tried it.
+    pub(crate) fn is_signalled(&self) -> bool {
+        matches!(*self.turn.lock(), WaiterState::Claimed { is_signalled: true, .. })
+    }
+
+    /// Claims the right to execute a blocked client's command on its behalf. If the client has to retry by
+    /// itself, wakes it and returns `None`.
+    pub(crate) fn claim(self: &Arc<Self>, generation: Option<u64>) -> Option<Claim> {
+        let mut turn = self.turn.lock();
+        match std::mem::take(&mut *turn) {
+            WaiterState::ParkedSession { parked, is_signalled } if Some(parked.generation) == generation => {
+                *turn = WaiterState::Claimed { is_signalled, is_wanted: false };
+                Some(Claim { waiter: Arc::clone(self), parked: Some(parked) })
+            }
+            other => {
+                *turn = other;
+                drop(turn);
+                self.call();
+                None
+            }
+        }
+    }
+}
+
+/// The right to execute a blocked client's command, held by a connection that wrote one of its keys.
+pub(crate) struct Claim {
+    waiter: Arc<Waiter>,
+    parked: Option<Box<ParkedSession>>,
+}
+
+/// The outcome of executing a blocked client's command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClaimOutcome {
+    /// The client received elements.
+    Yes,
+    /// The client received nothing.
+    No,
+    /// The client received nothing, but one of its keys was written in the meantime.
+    Again,
+}
+
+impl Claim {
+    /// Executes the client's command. If it yields elements, `served` is called before the client is
+    /// notified.
+    pub(crate) fn execute(mut self, served: impl FnOnce()) -> ClaimOutcome {
+        let Some(mut parked) = self.parked.take() else { return ClaimOutcome::No };
+        let (command, begun) = (Arc::clone(&parked.command), time::now());
+        let (reply, progress) = parked.execute(command.spec, &command.words);
+        match reply {
+            Some(Reply::Nil | Reply::NilArray) => self.park_again(parked),
+            Some(reply) if !reply.is_error() => {
+                served();
+                self.deliver_reply(parked, DeliveredReply { reply, commit: progress.commit, begun })
+            }
+            // The command failed or needs a disk read, so the blocked client must retry it by itself.
+            _ => {
+                self.parked = Some(parked);
+                ClaimOutcome::No
+            }
+        }
+    }
+
+    /// Parks the session again, so that the client stays blocked.
+    fn park_again(self, parked: Box<ParkedSession>) -> ClaimOutcome {
+        let mut turn = self.waiter.turn.lock();
+        let WaiterState::Claimed { is_signalled, is_wanted } = *turn else { return ClaimOutcome::No };
+        *turn = WaiterState::ParkedSession { parked, is_signalled: false };
+        if is_wanted {
+            self.waiter.woken.notify_one();
+        }
+        if is_signalled { ClaimOutcome::Again } else { ClaimOutcome::No }
+    }
+
+    fn deliver_reply(self, parked: Box<ParkedSession>, delivered: DeliveredReply) -> ClaimOutcome {
+        let mut turn = self.waiter.turn.lock();
+        if matches!(*turn, WaiterState::Over) {
+            drop(turn);
+            put_back(*parked, delivered.reply);
+            return ClaimOutcome::No;
+        }
+        *turn = WaiterState::Done(Box::new((*parked, delivered)));
+        self.waiter.woken.notify_one();
+        ClaimOutcome::Yes
+    }
+}
+
+impl Drop for Claim {
+    /// Returns the blocked client's session and wakes the client to retry by itself, if the connection that
+    /// claimed its command still holds that session.
+    fn drop(&mut self) {
+        let Some(parked) = self.parked.take() else { return };
+        let mut turn = self.waiter.turn.lock();
+        if matches!(*turn, WaiterState::Claimed { .. }) {
+            *turn = WaiterState::ParkedSession { parked, is_signalled: true };
+            self.waiter.woken.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::endpoint::Endpoint;
+    use crate::blocking::wait_queues::{QueueMembership, WaitKind};
+    use crate::shared::Shared;
+    use kvorum_model::{TAG_LIST, resolve};
+
+    fn call(shared: &Shared, line: &str) -> Reply {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let args = Args::new(&words);
+        let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
+        let (mut session, mut replies) = (Session::new(), Vec::new());
+        while replies.is_empty() {
+            if let Some(prefetch) = shared.node.execute(&mut session, &[request], &mut replies).blocked {
+                session.resume(prefetch.run());
+            }
+        }
+        replies.remove(0)
+    }
+
+    fn wait(shared: &Arc<Shared>, line: &str) -> QueueMembership {
+        let address = (std::net::Ipv4Addr::LOCALHOST, 1).into();
+        let client = shared.clients.open(shared.memory.account(address), 0, address, Endpoint::Resp);
+        let kind = WaitKind { namespace: NamespaceId::ZERO, tag: TAG_LIST, group: None };
+        let place = shared.wait_queues.join(&client, kind, vec![Bytes::from("k")]).unwrap();
+        let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+        let spec = kvorum_model::lookup(&words[0]).unwrap();
+        place.waiter.park(ParkedSession {
+            command: Arc::new(BlockedCommand { spec, namespace: NamespaceId::ZERO, words }),
+            session: Session::new(),
+            host: Arc::clone(shared) as _,
+            generation: shared.generation(),
+        });
+        place
+    }
+
+    async fn taken(place: &QueueMembership) -> Option<Reply> {
+        place.waiter.unpark().await.unwrap().1.map(|delivered| delivered.reply)
+    }
+
+    fn popped(element: &'static str) -> Option<Reply> {
+        Some(Reply::Array(vec![Reply::text("k"), Reply::text(element)]))
+    }
+
+    #[tokio::test]
+    async fn an_element_popped_for_a_disconnected_client_goes_to_the_next_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let shared = Arc::new(Shared::in_directory(folder.path()));
+        let (first, second) = (wait(&shared, "BRPOP k 0"), wait(&shared, "BLPOP k 0"));
+        call(&shared, "RPUSH k 1");
+        shared.wake_waiting(&Publication::written(b"k", "0"));
+        assert_eq!(call(&shared, "LLEN k"), Reply::Integer(0), "the first client has it");
+        drop(first);
+        assert_eq!(taken(&second).await, popped("1"));
+    }
+
+    #[tokio::test]
+    async fn a_client_whose_permissions_may_have_changed_retries_by_itself() {
+        let folder = tempfile::tempdir().unwrap();
+        let shared = Arc::new(Shared::in_directory(folder.path()));
+        let (first, second) = (wait(&shared, "BLPOP k 0"), wait(&shared, "BLPOP k 0"));
+        call(&shared, "RPUSH k 1 2 3");
+        shared.invalidate_sessions();
+        shared.wake_waiting(&Publication::written(b"k", "0"));
+        first.waiter.woken().await;
+        assert_eq!(taken(&first).await, None);
+        drop((first, second));
+        let (first, second) = (wait(&shared, "BLPOP k 0"), wait(&shared, "BLPOP k 0"));
+        shared.wake_waiting(&Publication::written(b"k", "0"));
+        assert_eq!([taken(&first).await, taken(&second).await], [popped("1"), popped("2")]);
+        assert_eq!(call(&shared, "LLEN k"), Reply::Integer(1));
+    }
+}

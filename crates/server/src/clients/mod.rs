@@ -1,0 +1,388 @@
+//! Open connections of the Redis protocol, for `CLIENT LIST` and the idle timeout.
+
+pub(crate) mod blocked;
+pub(crate) mod event_filter;
+pub(crate) mod mailbox;
+pub(crate) mod monitors;
+pub(crate) mod pause;
+pub(crate) mod renewal;
+pub(crate) mod staleness;
+pub(crate) mod tracking_table;
+
+use crate::acl::DEFAULT;
+use crate::base::endpoint::Endpoint;
+use crate::clients::mailbox::Mailbox;
+use crate::memory::{Account, Memory, Reservation};
+use blocked::Blocked;
+use bytes::Bytes;
+use kvorum_node::{NamespaceId, NamespaceInfo};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::os::fd::RawFd;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+/// A connection of the Redis protocol.
+pub(crate) struct Client {
+    pub(crate) id: u64,
+    /// The listener that accepted the connection.
+    pub(crate) endpoint: Endpoint,
+    account: Arc<Account>,
+    descriptor: RawFd,
+    pub(crate) local_address: SocketAddr,
+    opened: Instant,
+    /// The time of the client's last input, in milliseconds since the connection was opened.
+    active_ms: AtomicU64,
+    /// Whether the server is currently executing commands of this client.
+    busy: AtomicBool,
+    pub(crate) facts: Mutex<ClientAttributes>,
+    /// Numbers of subscribed channels, patterns and shard channels.
+    pub(crate) subscriptions: Arc<[AtomicUsize; 3]>,
+    task: Mutex<Option<AbortHandle>>,
+    /// The queue of push messages, such as publications and invalidations. Created on first use.
+    mailbox: OnceLock<Arc<Mailbox>>,
+    closed: AtomicBool,
+    /// Whether the client is logged in, or needs no password.
+    known: AtomicBool,
+    /// Whether the connection is deleting its own ACL user and will close itself after the reply, so that it
+    /// must not be killed before.
+    leaving: AtomicBool,
+    /// Whether the client is blocked waiting for elements.
+    pub(crate) blocked: Blocked,
+    /// The user names in the client's certificate, if certificate authentication is enabled.
+    certificate: OnceLock<Vec<String>>,
+    /// The number of commands that the client has sent, and the number of keys that it watches.
+    commands: AtomicU64,
+    pub(crate) watched: AtomicUsize,
+}
+
+/// Connection attributes that the client has set, and its most recent command.
+#[derive(Debug, Clone)]
+pub(crate) struct ClientAttributes {
+    pub(crate) name: Bytes,
+    pub(crate) user: Bytes,
+    pub(crate) library: Bytes,
+    pub(crate) library_version: Bytes,
+    pub(crate) namespace: NamespaceId,
+    pub(crate) protocol: u8,
+    /// The number of commands queued by `MULTI`, or `None` outside a transaction.
+    pub(crate) queued: Option<usize>,
+    pub(crate) last_command: &'static str,
+    /// The trace id that the client has set with `CLIENT TRACE`, or empty if there is none.
+    pub(crate) trace: Bytes,
+    /// Whether the connection receives all commands (`MONITOR`).
+    pub(crate) is_monitor: bool,
+    pub(crate) no_touch: bool,
+    /// Set while `CLIENT TRACKING` is on: whether it is in broadcast mode, and the id of the connection to
+    /// which invalidations are redirected, or 0 if they are not.
+    pub(crate) tracking: Option<(bool, u64)>,
+}
+
+impl Client {
+    /// Records that input has arrived and is being served.
+    pub(crate) fn begin(&self, now: Instant) {
+        let ms = u64::try_from(now.duration_since(self.opened).as_millis()).unwrap_or(u64::MAX);
+        self.active_ms.store(ms, Relaxed);
+        self.busy.store(true, Relaxed);
+    }
+
+    /// Records that the input has been served.
+    pub(crate) fn end(&self) {
+        self.busy.store(false, Relaxed);
+    }
+
+    /// Adds to the command count. Only the connection itself calls this, so no atomic read-modify-write is
+    /// needed.
+    pub(crate) fn add_commands(&self, count: usize) {
+        self.commands.store(self.commands.load(Relaxed) + count as u64, Relaxed);
+    }
+
+    /// Time since the last input.
+    pub(crate) fn idle(&self, now: Instant) -> Duration {
+        now.duration_since(self.opened).saturating_sub(Duration::from_millis(self.active_ms.load(Relaxed)))
+    }
+
+    /// Time since the connection was accepted.
+    pub(crate) fn age(&self, now: Instant) -> Duration {
+        now.duration_since(self.opened)
+    }
+
+    /// Whether the connection has any subscription.
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.subscriptions.iter().any(|count| count.load(Relaxed) > 0)
+    }
+
+    /// The mailbox for messages such as publications and invalidations.
+    pub(crate) fn mailbox(&self, memory: &Arc<Memory>) -> &Arc<Mailbox> {
+        self.mailbox.get_or_init(|| Arc::new(Mailbox::new(Reservation::new(memory, &self.account))))
+    }
+
+    /// Discards all push messages that are queued for the client.
+    pub(crate) fn empty_mailbox(&self) {
+        if let Some(mailbox) = self.mailbox.get() {
+            mailbox.take(usize::MAX);
+        }
+    }
+
+    /// Whether the connection has ended.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Relaxed)
+    }
+
+    /// Ends the connection.
+    pub(crate) fn kill(&self) {
+        if let Some(task) = self.task.lock().take() {
+            task.abort();
+        }
+    }
+
+    /// The name of the client's user.
+    pub(crate) fn user(&self) -> Bytes {
+        self.facts.lock().user.clone()
+    }
+
+    /// Returns the user names in the client's certificate, or `None` if the client presented no certificate
+    /// or certificate authentication is disabled.
+    pub(crate) fn certificate(&self) -> Option<&[String]> {
+        self.certificate.get().map(Vec::as_slice)
+    }
+
+    /// Sets the user names from the client's certificate. Called before the connection is served.
+    pub(crate) fn set_certificate(&self, names: Option<Vec<String>>) {
+        if let Some(names) = names {
+            let _ = self.certificate.set(names);
+        }
+    }
+
+    /// Sets the user that the connection is authenticated as.
+    pub(crate) fn set_user(&self, user: Bytes) {
+        self.facts.lock().user = user;
+    }
+
+    /// Records whether the client is logged in, or needs no password.
+    pub(crate) fn set_authenticated(&self, is_known: bool) {
+        self.known.store(is_known, Relaxed);
+    }
+
+    /// Sets whether the connection is deleting its own ACL user. It then closes itself after the reply
+    /// instead of being killed at once.
+    pub(crate) fn set_closes_itself(&self, leaves: bool) {
+        self.leaving.store(leaves, Relaxed);
+    }
+
+    /// Closes the connection because of its user's permissions, unless it is about to close itself.
+    pub(crate) fn disconnect_for_acl(&self) {
+        if !self.leaving.load(Relaxed) {
+            self.kill();
+        }
+    }
+
+    /// The flags of `CLIENT LIST`, in Redis' order.
+    pub(crate) fn flag_letters(&self, facts: &ClientAttributes) -> String {
+        let tracks = facts.tracking.is_some();
+        let flag_letters = [
+            (facts.is_monitor, 'O'),
+            (self.is_subscriber(), 'P'),
+            (facts.queued.is_some(), 'x'),
+            (self.blocked.is_on(), 'b'),
+            (tracks, 't'),
+            (facts.tracking.is_some_and(|(is_broadcast, _)| is_broadcast), 'B'),
+            (self.account.is_spared(), 'e'),
+            (facts.no_touch, 'T'),
+        ];
+        let flag_letters: String =
+            flag_letters.into_iter().filter(|(is_so, _)| *is_so).map(|(_, letter)| letter).collect();
+        if flag_letters.is_empty() { "N".to_owned() } else { flag_letters }
+    }
+
+    /// The memory account of the connection.
+    pub(crate) fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    /// The client's address.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.account.peer()
+    }
+
+    /// Formats the connection's line in `CLIENT LIST`, without a line terminator. Only buffers in use are
+    /// counted. `namespaces` lists all namespaces.
+    pub(crate) fn line(&self, now: Instant, namespaces: &[NamespaceInfo]) -> String {
+        let facts = self.facts.lock().clone();
+        let mut line = format!(
+            "id={} addr={} laddr={} fd={} name={}",
+            self.id,
+            self.address(),
+            self.local_address,
+            self.descriptor,
+            String::from_utf8_lossy(&facts.name)
+        );
+        let [channels, patterns, shard_channels] =
+            self.subscriptions.each_ref().map(|count| count.load(Relaxed));
+        let flags = self.flag_letters(&facts);
+        let redirect = facts.tracking.map_or(-1, |(_, to)| i64::try_from(to).unwrap_or(i64::MAX));
+        let queued = facts.queued.map_or(-1, |count| i64::try_from(count).unwrap_or(i64::MAX));
+        let [input, waiting, unsent] = self.account.parts();
+        let total = input + waiting + unsent;
+        let [received, sent] = self.account.traffic();
+        // Writing to a `String` cannot fail.
+        let _ = write!(
+            line,
+            " age={} idle={} flags={flags} db={} sub={channels} psub={patterns} ssub={shard_channels} multi={queued} qbuf={input} qbuf-free=0 argv-mem=0 multi-mem={waiting} \
+             rbs=0 rbp=0 obl=0 oll={} omem={unsent} tot-mem={total} events=r cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={} \
+             watch={} tot-net-in={received} tot-net-out={sent} tot-cmds={} ns={}",
+            now.duration_since(self.opened).as_secs(),
+            self.idle(now).as_secs(),
+            facts.namespace.number().map_or(-1, i32::from),
+            u8::from(unsent > 0),
+            facts.last_command,
+            String::from_utf8_lossy(&facts.user),
+            facts.protocol,
+            String::from_utf8_lossy(&facts.library),
+            String::from_utf8_lossy(&facts.library_version),
+            self.watched.load(Relaxed),
+            self.commands.load(Relaxed),
+            namespaces.iter().find(|one| one.id == facts.namespace).map_or("", |one| &one.name),
+        );
+        line
+    }
+}
+
+/// All open connections.
+#[derive(Default)]
+pub(crate) struct Clients {
+    next_id: AtomicU64,
+    /// Connections of all protocols, HTTP included.
+    connections: AtomicUsize,
+    open: Mutex<BTreeMap<u64, Arc<Client>>>,
+}
+
+impl Clients {
+    /// Counts a new connection of any protocol, unless there are `max` already.
+    pub(crate) fn try_acquire_slot(&self, max: usize) -> bool {
+        self.connections.fetch_update(Relaxed, Relaxed, |count| (count < max).then_some(count + 1)).is_ok()
+    }
+
+    /// Counts a closed connection; the counterpart of [`try_acquire_slot`](Clients::try_acquire_slot).
+    pub(crate) fn release_slot(&self) {
+        self.connections.fetch_sub(1, Relaxed);
+    }
+
+    /// Open connections of all protocols.
+    pub(crate) fn count(&self) -> usize {
+        self.connections.load(Relaxed)
+    }
+
+    /// Returns the number of open HTTP connections.
+    pub(crate) fn http_count(&self) -> usize {
+        self.count().saturating_sub(self.open.lock().len())
+    }
+
+    /// Registers a connection of the Redis protocol.
+    pub(crate) fn open(
+        &self,
+        account: Arc<Account>,
+        descriptor: RawFd,
+        local_address: SocketAddr,
+        endpoint: Endpoint,
+    ) -> Arc<Client> {
+        let client = self.make(account, descriptor, local_address, endpoint);
+        self.open.lock().insert(client.id, Arc::clone(&client));
+        client
+    }
+
+    /// Creates a client without adding it to the list of open connections.
+    pub(crate) fn make(
+        &self,
+        account: Arc<Account>,
+        descriptor: RawFd,
+        local_address: SocketAddr,
+        endpoint: Endpoint,
+    ) -> Arc<Client> {
+        Arc::new(Client {
+            id: self.next_id.fetch_add(1, Relaxed) + 1,
+            endpoint,
+            account,
+            descriptor,
+            local_address,
+            opened: crate::base::time::now(),
+            active_ms: AtomicU64::new(0),
+            busy: AtomicBool::new(false),
+            facts: Mutex::new(ClientAttributes {
+                name: Bytes::new(),
+                user: Bytes::from_static(DEFAULT),
+                library: Bytes::new(),
+                library_version: Bytes::new(),
+                namespace: NamespaceId::ZERO,
+                protocol: 2,
+                queued: None,
+                last_command: "NULL",
+                trace: Bytes::new(),
+                is_monitor: false,
+                no_touch: false,
+                tracking: None,
+            }),
+            subscriptions: Arc::default(),
+            task: Mutex::new(None),
+            mailbox: OnceLock::new(),
+            closed: AtomicBool::new(false),
+            known: AtomicBool::new(true),
+            leaving: AtomicBool::new(false),
+            blocked: Blocked::default(),
+            certificate: OnceLock::new(),
+            commands: AtomicU64::new(0),
+            watched: AtomicUsize::new(0),
+        })
+    }
+
+    /// Stores the task that serves the connection, so that `CLIENT KILL` and the idle timeout can
+    /// end it.
+    pub(crate) fn set_task(client: &Client, task: AbortHandle) {
+        *client.task.lock() = Some(task);
+    }
+
+    /// Removes a closed connection from the list.
+    pub(crate) fn close(&self, client: &Client) {
+        client.closed.store(true, Relaxed);
+        self.open.lock().remove(&client.id);
+    }
+
+    /// The connection with this id.
+    pub(crate) fn find(&self, id: u64) -> Option<Arc<Client>> {
+        self.open.lock().get(&id).cloned()
+    }
+
+    /// All open connections, the oldest first.
+    pub(crate) fn list(&self) -> Vec<Arc<Client>> {
+        self.open.lock().values().cloned().collect()
+    }
+
+    /// Closes connections that must authenticate and have not done so within `limit`, because they use up
+    /// connection slots.
+    pub(crate) fn close_unauthenticated(&self, limit: Duration, now: Instant) {
+        let is_late =
+            |client: &&Arc<Client>| !client.known.load(Relaxed) && now.duration_since(client.opened) > limit;
+        self.list().iter().filter(is_late).for_each(|client| client.kill());
+    }
+
+    /// Closes connections that have been idle for longer than `limit`.
+    pub(crate) fn close_idle(&self, limit: Duration, now: Instant) {
+        for client in self.list() {
+            // Subscribers, monitors and clients of the Sentinel listener only receive, so a lack of input does not mean that they are idle.
+            let listens = || {
+                client.is_subscriber()
+                    || client.facts.lock().is_monitor
+                    || client.endpoint == Endpoint::Sentinel
+            };
+            let idle = !client.busy.load(Relaxed) && client.idle(now) > limit && !listens();
+            if idle {
+                client.kill();
+            }
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! `CLIENT PAUSE`: delays the commands of clients.
+
+use kvorum_model::{CommandSpec, Run, SessionCommand};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+/// The current pause, if any.
+#[derive(Default)]
+pub(crate) struct Pause {
+    is_on: AtomicBool,
+    held: Mutex<Option<ActivePause>>,
+    ended: Notify,
+}
+
+#[derive(Clone, Copy)]
+struct ActivePause {
+    writes_until: Instant,
+    /// The end of the delay for all other commands; never after `writes_until`.
+    reads_until: Instant,
+}
+
+impl Pause {
+    /// Starts a pause. A running pause can be extended, but not shortened or relaxed.
+    pub(crate) fn begin(&self, length: Duration, only_writes: bool) {
+        let now = crate::base::time::now();
+        let mut held = self.held.lock();
+        let pause = held.get_or_insert(ActivePause { writes_until: now, reads_until: now });
+        pause.writes_until = pause.writes_until.max(now + length);
+        if !only_writes {
+            pause.reads_until = pause.reads_until.max(now + length);
+        }
+        self.is_on.store(true, Relaxed);
+    }
+
+    /// Ends the pause.
+    pub(crate) fn end(&self) {
+        *self.held.lock() = None;
+        self.is_on.store(false, Relaxed);
+        self.ended.notify_waiters();
+    }
+
+    /// Whether a pause is active.
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Relaxed)
+    }
+
+    /// Returns the time until which a command is delayed, if it is. `writes` is whether the command may
+    /// write.
+    pub(crate) fn holds(&self, spec: &CommandSpec, writes: bool) -> Option<Instant> {
+        use SessionCommand::{ClientPause, ClientUnpause};
+        if !self.is_on() || matches!(spec.run, Run::Session(ClientPause | ClientUnpause)) {
+            return None;
+        }
+        let held = (*self.held.lock())?;
+        let now = crate::base::time::now();
+        if held.writes_until <= now {
+            self.end();
+            return None;
+        }
+        let until = if writes { held.writes_until } else { held.reads_until };
+        (until > now).then_some(until)
+    }
+
+    /// Waits until `until` or until the pause ends, whichever comes first.
+    pub(crate) async fn wait(&self, until: Instant) {
+        let ended = self.ended.notified();
+        if self.is_on() {
+            // Ignore the timeout: it means that `CLIENT PAUSE` has run its full duration.
+            let _ = timeout_at(until, ended).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Regression: the mode of the last pause replaced that of a running one.
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_of_writes_does_not_relax_a_pause_of_all_commands() {
+        let (pause, spec) = (Pause::default(), kvorum_model::lookup(b"GET").unwrap());
+        let (now, second) = (crate::base::time::now(), Duration::from_secs(1));
+        let ends = || [false, true].map(|writes| pause.holds(spec, writes));
+        pause.begin(2 * second, false);
+        pause.begin(second, true);
+        assert_eq!(ends(), [Some(now + 2 * second); 2]);
+        pause.begin(3 * second, true);
+        tokio::time::advance(2 * second).await;
+        assert_eq!(ends(), [None, Some(now + 3 * second)]);
+    }
+}

@@ -1,0 +1,73 @@
+//! Watches whether changes to users reach this node.
+//!
+//! A node that is cut off from its cluster cannot know whether a user has been deleted or has lost rights.
+//! After a while it stops serving all users but `default`, until it reaches a majority again.
+
+use super::renewal::reload_users;
+use crate::acl::trust::POLL_EVERY;
+use crate::base::time;
+use crate::shared::Shared;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How long a node may be cut off from its cluster before it refuses all users but `default`.
+const ISOLATED_MAX: Duration = Duration::from_secs(10);
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// How long the node trusts its copy of the users after checking it. A longer gap between two checks means
+/// that the process was paused.
+const CHECK_VALID_FOR: Duration = Duration::from_secs(4);
+
+/// How long a node tries to catch up with changes to users after the process has started or resumed, before
+/// it continues with its local copy.
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
+
+/// The time allowed for a process that resumes from a pause to read the outdated heartbeats that other nodes
+/// sent in the meantime.
+const BACKLOG_READ_WITHIN: Duration = Duration::from_millis(500);
+
+/// Periodically checks whether this node's copy of the users is current, until the server stops.
+pub(crate) async fn watch(shared: Arc<Shared>) {
+    let (node, trust) = (&shared.node, &shared.acl.trust);
+    if !node.is_clustered() {
+        return;
+    }
+    // Wait until a joining node has received the cluster's users. It has no stored users to fall back on, and
+    // by its own settings it might need no password at all.
+    while !node.started_with_users() && !node.has_current_users() {
+        sleep(POLL_EVERY).await;
+    }
+    let mut current_at = time::now();
+    loop {
+        let has_lapsed = !trust.holds();
+        if has_lapsed {
+            let deadline = time::now() + CATCH_UP_WITHIN;
+            while !node.has_current_users() && time::now() < deadline {
+                sleep(POLL_EVERY).await;
+            }
+        }
+        // A node that was refusing users serves them again only once it has caught up with the changes to
+        // them.
+        if node.has_current_users() || !has_lapsed && node.reaches_majority() && !is_stale(current_at) {
+            current_at = time::now();
+        }
+        reload_users(&shared);
+        let is_stale = is_stale(current_at);
+        let has_changed = shared.acl.is_stale.swap(is_stale, Relaxed) != is_stale;
+        if has_changed || has_lapsed {
+            shared.invalidate_sessions();
+        }
+        trust.set(CHECK_VALID_FOR);
+        sleep(CHECK_EVERY).await;
+        if !trust.holds() {
+            sleep(BACKLOG_READ_WITHIN).await;
+        }
+    }
+}
+
+fn is_stale(current_at: tokio::time::Instant) -> bool {
+    current_at.elapsed() >= ISOLATED_MAX
+}

@@ -1,0 +1,92 @@
+//! Automatic idempotency keys for writes that another node executes.
+//!
+//! If a leader dies before it replies, the forwarding node cannot know whether the write was executed, and
+//! reports an unknown outcome. A popped element would then be lost, and so would a job that a queue library
+//! moves with a script or a transaction. With an idempotency key the request can be repeated, and the next
+//! leader returns the original reply.
+//!
+//! The result of other ("plain") writes could be read back, but few programs do that: a worker exits when its
+//! heartbeat returns `UNKNOWN`. Plain writes get an idempotency key too if they are not pipelined and their
+//! rate is low.
+
+use crate::base::time;
+use crate::execute::request_ids::RequestIds;
+use kvorum_model::{Flags, Run};
+use kvorum_node::{Mode, Request, Session};
+
+/// The maximum number of arguments with which a plain write (neither a pop nor a script) gets an automatic
+/// idempotency key. A longer write might be split within a shard.
+const PLAIN_WORDS_MAX: usize = 1_000;
+
+fn is_taking(request: &Request<'_>) -> bool {
+    let spec = request.spec;
+    spec.is_write() && (spec.runs_scripts() || spec.flags.has(Flags::TAKES))
+}
+
+impl RequestIds {
+    /// Gives `session` an idempotency key if `requests` need one, and returns how many of the requests to
+    /// forward together. An idempotency key covers one write, so a pipeline of pops or scripts is forwarded
+    /// in several batches.
+    pub(crate) fn assign(&self, session: &mut Session, requests: &[Request<'_>]) -> usize {
+        let writes = |at: &usize| requests.get(*at).is_some_and(|request| request.spec.is_write());
+        let Some(taking) = requests.iter().position(is_taking) else {
+            if let [write] = requests
+                && write.spec.is_write()
+                && self.has_spare_for(write)
+            {
+                self.assign_if_unset(session);
+            }
+            return requests.len();
+        };
+        let other = (0..requests.len()).filter(|at| *at != taking).find(writes);
+        if other.is_some() && !self.has_spare(time::now()) {
+            return requests.len();
+        }
+        if other.is_some_and(|other| other < taking) {
+            return taking;
+        }
+        self.assign_if_unset(session);
+        other.unwrap_or(requests.len())
+    }
+
+    /// Gives `session` an idempotency key if the transaction made of `requests` contains a write.
+    pub(crate) fn assign_to_transaction(&self, session: &mut Session, requests: &[Request<'_>]) {
+        if requests.iter().any(|request| request.spec.is_write() && matches!(request.spec.run, Run::Data(_)))
+        {
+            self.assign_if_unset(session);
+        }
+    }
+
+    fn has_spare_for(&self, write: &Request<'_>) -> bool {
+        let can_have_one = matches!(write.spec.run, Run::Data(_)) && write.namespace.mode() == Mode::Strong;
+        can_have_one && write.args.len() <= PLAIN_WORDS_MAX && self.has_spare_for_plain(time::now())
+    }
+
+    /// Generates an idempotency key for `session`, unless the client has chosen one.
+    fn assign_if_unset(&self, session: &mut Session) {
+        session.request_id.get_or_insert_with(|| self.make());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_model::{Args, resolve};
+    use kvorum_node::NamespaceId;
+
+    /// Regression: `HGETDEL` was not flagged as a command that removes the data it returns, so in a pipeline
+    /// it got no automatic idempotency key.
+    #[test]
+    fn a_pipelined_hgetdel_gets_an_idempotency_key() {
+        for (line, gets_key) in [("HGETDEL h FIELDS 1 f", true), ("LPOP l", true), ("HDEL h f", false)] {
+            let lines = [line, "GET k"].map(|line| line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+            let requests = lines.each_ref().map(|words| {
+                let args = Args::new(words);
+                Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
+            });
+            let mut session = Session::new();
+            assert_eq!(RequestIds::default().assign(&mut session, &requests), 2, "{line}");
+            assert_eq!(session.request_id.is_some(), gets_key, "{line}");
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Runs commands on the node, in the same way for RESP, HTTP and the server itself.
+
+pub(crate) mod auto_idempotency;
+pub(crate) mod caller;
+pub(crate) mod expiry;
+mod own;
+pub(crate) mod request_ids;
+pub(crate) mod retryable_errors;

@@ -1,0 +1,23 @@
+//! Commands that the server runs for itself.
+
+use super::caller::publish_messages;
+use crate::shared::Shared;
+use kvorum_model::{Args, Publication, Reply, resolve};
+use kvorum_node::{NamespaceId, Request, Session};
+
+/// Runs a write on behalf of the server, and returns its reply once it is durable, or `None` if it failed.
+///
+/// No client waits for the outcome, so the write gets no automatic idempotency key.
+pub(crate) async fn run_internal(shared: &Shared, namespace: NamespaceId, words: &[&[u8]]) -> Option<Reply> {
+    let args = Args::new(words);
+    let request = Request { namespace, spec: resolve(args).ok()?, args };
+    let mut session = Session::new();
+    let mut replies = shared.node.serve(&mut session, &[request]).await;
+    publish_messages(shared, &mut session, &mut replies);
+    let reply = replies.pop()?;
+    if reply.error().is_some_and(|error| error.code() == "UNKNOWN") && shared.node.pubsub().publishes_writes()
+    {
+        shared.publish(Publication::any_written(), None);
+    }
+    Some(reply).filter(|reply| !reply.is_error())
+}

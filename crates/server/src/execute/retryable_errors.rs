@@ -1,0 +1,72 @@
+//! Errors after which client libraries repeat commands.
+//!
+//! After errors such as `TRYAGAIN`, which say that nothing was executed, some libraries repeat the
+//! command. In a pipeline they check only the first reply and repeat everything, so such an error
+//! must not appear beside executed writes.
+
+use kvorum_model::{ErrorReply, Reply};
+use kvorum_node::Request;
+
+const RETRYABLE_CODES: [&str; 7] =
+    ["TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "BUSY", "LOADING", "MASTERDOWN", "READONLY"];
+
+/// Whether a reply says that nothing was executed, and that the client may try again.
+pub(crate) fn is_retryable(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(error) if RETRYABLE_CODES.contains(&error.code()))
+}
+
+/// If a pipeline contains executed writes, replaces the codes of errors that would make a client repeat it.
+/// `is_split` means that other writes of the pipeline are executed separately.
+pub(crate) fn mask_retryable_errors(requests: &[Request<'_>], replies: &mut [Reply], is_split: bool) {
+    if replies.len() < 2 && !is_split || !replies.iter().any(is_retryable) {
+        return;
+    }
+    // A write with any reply other than a retryable error may have taken effect, so it counts as executed.
+    let has_written = requests
+        .iter()
+        .zip(&*replies)
+        .any(|(request, reply)| request.spec.is_write() && !is_retryable(reply));
+    if !has_written && !is_split {
+        return;
+    }
+    for reply in replies.iter_mut().filter(|reply| is_retryable(reply)) {
+        if let Reply::Error(error) = reply {
+            let why = error.text().strip_prefix(error.code()).unwrap_or_default().trim_start();
+            *error = ErrorReply::new(format!("UNAVAILABLE {why}")).because_of(error.cause());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_model::{Args, resolve};
+    use kvorum_node::NamespaceId;
+
+    // Regression: go-redis repeated a whole pipeline because its first command was refused, and so
+    // executed the others twice.
+    #[test]
+    fn a_pipeline_with_executed_writes_returns_no_retryable_error() {
+        let codes_of = |lines: [&[&[u8]]; 2], replies: [Reply; 2], is_split: bool| {
+            let requests = lines.map(|words| {
+                let args = Args::new(words);
+                Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
+            });
+            let mut replies = replies;
+            mask_retryable_errors(&requests, &mut replies, is_split);
+            replies.map(|reply| match reply {
+                Reply::Error(error) => error.text().to_owned(),
+                _ => "done".to_owned(),
+            })
+        };
+        let codes = |lines, replies| codes_of(lines, replies, false);
+        let refused = || Reply::Error(ErrorReply::new("TRYAGAIN no leader"));
+        let (get, incr): (&[&[u8]], &[&[u8]]) = (&[b"GET", b"a"], &[b"INCR", b"b"]);
+        assert_eq!(codes([get, incr], [refused(), Reply::Integer(1)]), ["UNAVAILABLE no leader", "done"]);
+        let unknown = Reply::Error(ErrorReply::new("UNKNOWN lost"));
+        assert_eq!(codes([get, incr], [refused(), unknown]), ["UNAVAILABLE no leader", "UNKNOWN lost"]);
+        assert_eq!(codes([incr, get], [refused(), Reply::Nil]), ["TRYAGAIN no leader", "done"]);
+        assert_eq!(codes([incr, incr], [refused(), refused()]), ["TRYAGAIN no leader", "TRYAGAIN no leader"]);
+        assert_eq!(codes_of([incr, get], [refused(), Reply::Nil], true), ["UNAVAILABLE no leader", "done"]);
+    }
+}

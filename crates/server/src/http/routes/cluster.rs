@@ -1,0 +1,129 @@
+//! `/v1/cluster`: the state of the cluster, and operations on its nodes.
+
+use crate::http::answer::ShortResponse;
+use crate::http::body::Body;
+use crate::http::permit::Caller;
+use crate::http::query::Query;
+use crate::shared::Shared;
+use hyper::{Method, Response, StatusCode};
+use kvorum_node::{Error, NodeStatus, Removal};
+use serde_json::Value;
+
+/// `GET /v1/cluster`.
+pub(crate) fn status(shared: &Shared) -> Result<Response<Body>, ShortResponse> {
+    json(serde_json::to_value(shared.node.cluster_status().ok_or_else(standalone_error)?))
+}
+
+/// `GET /v1/cluster/verify`: compares the replicas of all shards.
+pub(crate) async fn verify(shared: &Shared) -> Result<Response<Body>, ShortResponse> {
+    if !shared.node.is_clustered() {
+        return Err(standalone_error());
+    }
+    let verified = shared.node.verify_cluster().await.map_err(|error| ShortResponse::of(&error))?;
+    json(Ok(serde_json::json!({
+        "differing": verified.differing(),
+        "unknown": verified.unknown(),
+        "shards": verified.shards,
+    })))
+}
+
+/// `DELETE /v1/cluster/nodes/{name}`.
+pub(crate) async fn remove(caller: &Caller<'_>, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
+    let (nodes, name) = (caller.shared.node.nodes(), name_of(caller.shared, name)?);
+    removal(audited(caller, "node_removed", &name, nodes.remove(&name)).await)
+}
+
+/// `DELETE /v1/cluster/nodes/{name}/force`.
+pub(crate) async fn remove_lost(caller: &Caller<'_>, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
+    let (nodes, name) = (caller.shared.node.nodes(), name_of(caller.shared, name)?);
+    removal(audited(caller, "node_removed", &name, nodes.remove_lost(&name)).await)
+}
+
+/// `POST`, `DELETE /v1/cluster/nodes/{name}/drain`.
+pub(crate) async fn drain(
+    caller: &Caller<'_>,
+    name: &[u8],
+    method: &Method,
+) -> Result<Response<Body>, ShortResponse> {
+    let (nodes, name) = (caller.shared.node.nodes(), name_of(caller.shared, name)?);
+    let change = async {
+        if method == Method::POST { nodes.drain(&name).await } else { nodes.end_drain(&name).await }
+    };
+    node(audited(caller, "node_drained", &name, change).await)
+}
+
+/// `GET /v1/cluster/nodes/{name}/may-stop`: 200 if the node may be stopped, otherwise 409 with the reasons.
+pub(crate) fn may_stop(shared: &Shared, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
+    shared.node.nodes().may_stop(&name_of(shared, name)?).map_err(|error| ShortResponse::of(&error))?;
+    json(Ok(serde_json::json!({ "may_stop": true })))
+}
+
+/// `/v1/cluster/recover`: `GET` describes the recovery, and `POST` carries it out.
+pub(crate) async fn recover(
+    caller: &Caller<'_>,
+    query: &Query,
+    method: &Method,
+) -> Result<Response<Body>, ShortResponse> {
+    let (nodes, names) =
+        (caller.shared.node.nodes(), name_of(caller.shared, query.get("lost").unwrap_or_default())?);
+    let lost: Vec<String> = names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
+    let recovery = if method == Method::POST {
+        audited(caller, "cluster_recovered", &names, nodes.recover(&lost)).await
+    } else {
+        nodes.plan_recovery(&lost)
+    };
+    json(serde_json::to_value(recovery.map_err(|error| ShortResponse::of(&error))?))
+}
+
+/// `/v1/cluster/upgrade`: `GET` shows the cluster version and the nodes' releases, and `POST` finalizes the
+/// upgrade. A node without a cluster has a version too.
+pub(crate) async fn upgrade(caller: &Caller<'_>, method: &Method) -> Result<Response<Body>, ShortResponse> {
+    let node = &caller.shared.node;
+    if method != Method::POST {
+        return json(serde_json::to_value(node.upgrade()));
+    }
+    let upgrade = node.finalize_upgrade().await.map_err(|error| ShortResponse::of(&error))?;
+    caller.audit_action("upgrade_finalized", "object", upgrade.newest.to_string().as_bytes());
+    json(serde_json::to_value(upgrade))
+}
+
+/// Runs a change to the nodes named in `object`, and audits it unless it is refused.
+fn audited<T>(
+    caller: &Caller<'_>,
+    event: &'static str,
+    object: &str,
+    change: impl Future<Output = Result<T, Error>>,
+) -> impl Future<Output = Result<T, Error>> {
+    caller.shared.audit.change(caller.event(event).with("object", object), Box::pin(change))
+}
+
+/// Decodes the name of a node. Fails on a standalone node.
+fn name_of(shared: &Shared, name: &[u8]) -> Result<String, ShortResponse> {
+    if !shared.node.is_clustered() {
+        return Err(standalone_error());
+    }
+    Ok(String::from_utf8_lossy(name).into_owned())
+}
+
+fn removal(done: Result<Removal, Error>) -> Result<Response<Body>, ShortResponse> {
+    let removal = done.map_err(|error| ShortResponse::of(&error))?;
+    let status = if removal.node.state == "left" { StatusCode::OK } else { StatusCode::ACCEPTED };
+    let mut answer = json(serde_json::to_value(&removal))?;
+    *answer.status_mut() = status;
+    Ok(answer)
+}
+
+fn node(done: Result<NodeStatus, Error>) -> Result<Response<Body>, ShortResponse> {
+    json(serde_json::to_value(done.map_err(|error| ShortResponse::of(&error))?))
+}
+
+fn json(value: serde_json::Result<Value>) -> Result<Response<Body>, ShortResponse> {
+    let value =
+        value.map_err(|error| ShortResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    Ok(ShortResponse::json(StatusCode::OK, &value).into_response())
+}
+
+fn standalone_error() -> ShortResponse {
+    let text = "this node is standalone: it was started without --peer, --peers and --join";
+    ShortResponse::text(StatusCode::NOT_FOUND, text)
+}

@@ -1,0 +1,394 @@
+//! `POST /v1/ns/{namespace}/commands`: executes any commands of the Redis protocol in order, as on
+//! a connection of their own.
+
+use super::batch::OPERATIONS_MAX;
+use crate::execute::caller::{Execution, publish_messages};
+use crate::http::answer::ShortResponse;
+use crate::http::body::Body;
+use crate::http::consistency::consistency;
+use crate::http::execute::{Job, read_failed, run, settle};
+use crate::http::permit::Caller;
+use crate::http::query::Query;
+use crate::http::text::JsonText;
+use crate::http::trace;
+use crate::http::upload::{Numbers, Upload, collect_json};
+use crate::memory::Reservation;
+use crate::session::{self, Admitted, Session};
+use crate::shared::Shared;
+use crate::status::info;
+use base64::Engine as _;
+use hyper::header::HeaderMap;
+use hyper::{Response, StatusCode};
+use kvorum_model::{Args, ErrorReply, Reply, Run, SessionCommand, double_text, parse_u64, resolve};
+use kvorum_node::{NamespaceId, Request};
+use serde_json::Value;
+use std::sync::Arc;
+
+/// The largest magnitude up to which every JSON parser reads integers exactly.
+const EXACT_MAX: u64 = 1 << 53;
+
+/// Executes the commands of a body.
+pub(crate) async fn commands(
+    shared: &Arc<Shared>,
+    caller: &Caller<'_>,
+    namespace: NamespaceId,
+    query: &Query,
+    headers: &HeaderMap,
+    body: Upload,
+) -> Result<Response<Body>, ShortResponse> {
+    let consistency = consistency(query)?;
+    let reservation = body.reservation();
+    let parsed = collect_json(shared, headers, body, Numbers::Verbatim).await?;
+    let commands = parse(&parsed).map_err(|what| ShortResponse::text(StatusCode::BAD_REQUEST, what))?;
+    permit(caller, namespace, &commands)?;
+    refuse_open_transaction(&commands)?;
+    if headers.contains_key("idempotency-key") {
+        let text = "this route cannot honour Idempotency-Key: put CLIENT REQUESTID before each write; no command was executed";
+        return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
+    }
+    let rights = Arc::clone(&caller.rights);
+    let mut session = Session::of_request(shared, reservation.account(), namespace, rights);
+    session.node.consistency = consistency;
+    let condition = condition(query, &commands)?;
+    if let Some((key, version)) = condition {
+        caller.check(namespace, &[b"WATCH", key])?;
+        session.watched.expect(namespace, key, version);
+    }
+    let execution = Execution::new(shared, session, reservation.account());
+    let mut running = Running { shared, execution, reservation, replies: Vec::new(), bytes: 0 };
+    let ran = running.run(&commands).await;
+    trace::waited(running.execution.waited());
+    ran?;
+    if condition.is_some() && matches!(running.replies.last(), Some(Reply::NilArray)) {
+        let text = "the key does not have the expected version; no command was executed";
+        return Err(ShortResponse::text(StatusCode::PRECONDITION_FAILED, text));
+    }
+    Ok(running.answer())
+}
+
+/// Returns the key and the version that a request is conditional on. Such a request must be exactly one
+/// transaction, because any other command would be executed regardless of the condition.
+fn condition<'q>(
+    query: &'q Query,
+    commands: &[Vec<Vec<u8>>],
+) -> Result<Option<(&'q [u8], u64)>, ShortResponse> {
+    let bad = |text: &str| Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
+    let condition = match (query.get("if_key"), query.get("if_version").map(parse_u64)) {
+        (None, None) => return Ok(None),
+        (Some(key), Some(Some(version))) => (key, version),
+        _ => return bad("a condition needs if_key and a numeric if_version, which is 0 for an absent key"),
+    };
+    let is = |words: &[Vec<u8>], name: &str| {
+        words.first().is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    let ends = |words: &Vec<Vec<u8>>| ["EXEC", "DISCARD", "RESET", "QUIT"].iter().any(|name| is(words, name));
+    match commands {
+        [first, queued @ .., last]
+            if is(first, "MULTI") && first.len() == 1 && is(last, "EXEC") && !queued.iter().any(ends) =>
+        {
+            Ok(Some(condition))
+        }
+        _ => bad("with if_version, the commands must be one transaction from MULTI to EXEC"),
+    }
+}
+
+/// Rejects the whole request if the user may not run one of its commands. Commands after a change of user are
+/// checked individually when they are executed.
+fn permit(
+    caller: &Caller<'_>,
+    namespace: NamespaceId,
+    commands: &[Vec<Vec<u8>>],
+) -> Result<(), ShortResponse> {
+    let all: Vec<Vec<&[u8]>> =
+        commands.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
+    caller.check_reading(all.iter().map(|words| Args::new(words)))?;
+    if caller.rights.is_all() {
+        return Ok(());
+    }
+    let mut namespace = namespace;
+    for words in &all {
+        let args = Args::new(words);
+        // An invalid command gets its own error reply later.
+        let Ok(spec) = resolve(args) else { continue };
+        match spec.run {
+            Run::Session(SessionCommand::Auth | SessionCommand::Hello | SessionCommand::Reset) => break,
+            _ => caller.check_command(namespace, spec, args)?,
+        }
+        if matches!(spec.run, Run::Session(SessionCommand::Select)) {
+            namespace = caller.shared.node.namespace(args.at(1)).unwrap_or(namespace);
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a request that ends within a transaction. Its session ends with it, so the queued commands would be
+/// acknowledged and forgotten, and those of the next request executed at once.
+fn refuse_open_transaction(commands: &[Vec<Vec<u8>>]) -> Result<(), ShortResponse> {
+    let opens = |words: &Vec<Vec<u8>>| {
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        match resolve(Args::new(&words)).ok()?.run {
+            Run::Session(SessionCommand::Multi) => Some(true),
+            Run::Session(SessionCommand::Exec | SessionCommand::Discard | SessionCommand::Reset) => {
+                Some(false)
+            }
+            _ => None,
+        }
+    };
+    if commands.iter().rev().find_map(opens) != Some(true) {
+        return Ok(());
+    }
+    let text = "MULTI needs EXEC or DISCARD in the same request; no command was executed";
+    Err(ShortResponse::text(StatusCode::BAD_REQUEST, text))
+}
+
+/// The state of one HTTP request while its commands are executed.
+struct Running<'s> {
+    shared: &'s Arc<Shared>,
+    execution: Execution<'s, Session>,
+    /// Memory of the replies.
+    reservation: Reservation,
+    replies: Vec<Reply>,
+    bytes: u64,
+}
+
+impl Running<'_> {
+    async fn run(&mut self, commands: &[Vec<Vec<u8>>]) -> Result<(), ShortResponse> {
+        let all: Vec<Vec<&[u8]>> =
+            commands.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
+        // Consecutive data commands go to the node together, as in a pipeline.
+        let mut pending: Vec<&[&[u8]]> = Vec::new();
+        for words in &all {
+            let namespace = self.execution.session.namespace;
+            match self.execution.session.admit(Args::new(words)) {
+                Admitted::Request(_) => pending.push(words),
+                admitted => {
+                    // Convert `admitted` to an owned value first, because it borrows the session that the
+                    // next call needs.
+                    let step = Step::of(admitted);
+                    self.execute(namespace, &mut pending).await?;
+                    let reply = self.step(step, Args::new(words)).await?;
+                    self.add(reply);
+                }
+            }
+            if self.execution.session.closing || self.bytes > self.shared.memory.client_bytes_max() {
+                break;
+            }
+        }
+        self.execute(self.execution.session.namespace, &mut pending).await?;
+        let left_out =
+            || Reply::Error(ErrorReply::new("ERR not executed: the preceding replies exceed the size limit"));
+        self.replies.resize_with(all.len(), left_out);
+        Ok(())
+    }
+
+    /// Executes the pending data commands.
+    async fn execute(
+        &mut self,
+        namespace: NamespaceId,
+        pending: &mut Vec<&[&[u8]]>,
+    ) -> Result<(), ShortResponse> {
+        if !pending.is_empty() {
+            let rules = self.execution.session.node.rules.clone();
+            // As on a connection, `CLIENT REQUESTID` applies to the next write.
+            let writes =
+                pending.iter().any(|words| resolve(Args::new(words)).is_ok_and(|spec| spec.is_write()));
+            let id = self.execution.session.node.request_id.take_if(|_| writes);
+            let job = Job::in_order(namespace, self.execution.session.node.consistency);
+            let job = Job { rules: rules.as_ref(), request_id: id.as_deref(), ..job };
+            let mut replies = run(self.shared, job, pending).await?;
+            for (words, reply) in pending.iter().zip(replies.iter_mut().flatten()) {
+                let args = Args::new(words);
+                if let Ok(spec) = resolve(args) {
+                    let request = Request { namespace, spec, args };
+                    self.execution.session.filter(&[request], std::slice::from_mut(reply));
+                }
+            }
+            replies.into_iter().flatten().for_each(|reply| self.add(reply));
+            pending.clear();
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, mut reply: Reply) {
+        publish_messages(self.shared, &mut self.execution.session.node, std::slice::from_mut(&mut reply));
+        self.bytes += reply.value_bytes();
+        self.reservation.set(usize::try_from(self.bytes).unwrap_or(usize::MAX));
+        self.replies.push(reply);
+    }
+
+    async fn step(&mut self, step: Step, args: Args<'_>) -> Result<Reply, ShortResponse> {
+        let spec = match step {
+            Step::Answered(reply) => return Ok(reply),
+            Step::Exec => return self.exec().await,
+            Step::Own(spec) => spec,
+        };
+        info::prepare(self.shared, spec, args).await;
+        Ok(match spec.run {
+            Run::Session(command) if session::needs_connection(command) => {
+                let name = spec.name.to_ascii_uppercase().replace('|', " ");
+                Reply::Error(ErrorReply::new(format!("ERR {name} requires a Redis protocol connection")))
+            }
+            Run::Session(command)
+                if session::is_waiting(command) || session::is_blocking_config_set(command, args) =>
+            {
+                self.execution.session.wait_for(command, args).await
+            }
+            _ => self
+                .execution
+                .session
+                .own(spec, args)
+                .map_or_else(Reply::Error, |reply| reply.unwrap_or(Reply::Nil)),
+        })
+    }
+
+    /// Executes the commands since `MULTI` as a transaction.
+    async fn exec(&mut self) -> Result<Reply, ShortResponse> {
+        let queue = match self.execution.session.take_queue() {
+            Ok(queue) => queue,
+            Err(error) => return Ok(Reply::Error(error)),
+        };
+        let executed = session::run_queue(&mut self.execution, &queue).await.map_err(read_failed)?;
+        let settled = settle(executed.commit).await;
+        if let Some(invalidation) = executed.invalidation {
+            self.shared.publish(invalidation, None);
+        }
+        settled.map(|()| executed.reply)
+    }
+
+    fn answer(self) -> Response<Body> {
+        let mut text = JsonText::default();
+        text.push("{\"replies\":");
+        add_all(&mut text, self.replies);
+        text.push("}\n");
+        text.into_response(self.reservation)
+    }
+}
+
+/// The action to take for a command in an HTTP request that does not access data directly, such as `EXEC` or
+/// `SELECT`.
+enum Step {
+    Answered(Reply),
+    Exec,
+    Own(&'static kvorum_model::CommandSpec),
+}
+
+impl Step {
+    fn of(admitted: Admitted<'_>) -> Step {
+        let refused = |text: &'static str| Step::Answered(Reply::Error(ErrorReply::new(text)));
+        match admitted {
+            Admitted::Refused(error) => Step::Answered(Reply::Error(error)),
+            Admitted::Queued => Step::Answered(Reply::Simple("QUEUED".into())),
+            Admitted::Exec => Step::Exec,
+            Admitted::Watch(_) => refused("ERR WATCH requires a Redis protocol connection"),
+            Admitted::Own(spec, _) => Step::Own(spec),
+            Admitted::Request(_) | Admitted::Hostile => refused("ERR unknown command"),
+        }
+    }
+}
+
+fn add_all(to: &mut JsonText, replies: Vec<Reply>) {
+    to.push("[");
+    for (at, reply) in replies.into_iter().enumerate() {
+        if at > 0 {
+            to.push(",");
+        }
+        add(to, reply);
+    }
+    to.push("]");
+}
+
+/// Appends a reply as JSON. A map becomes a list of pairs, because its keys may be any bytes.
+fn add(to: &mut JsonText, reply: Reply) {
+    let text = |text: &str| Value::from(text).to_string();
+    match reply {
+        Reply::Ok => to.push("\"OK\""),
+        Reply::Simple(words) => to.push(&text(&words)),
+        Reply::Verbatim(words) => to.push(&text(&words)),
+        Reply::Error(error) => to.push(&format!("{{\"error\":{}}}", text(error.text()))),
+        Reply::Integer(number) if number.unsigned_abs() <= EXACT_MAX => to.push(&number.to_string()),
+        Reply::Integer(number) => to.push(&format!("{{\"integer\":\"{number}\"}}")),
+        Reply::Bulk(bytes) => to.push_bytes(&bytes),
+        Reply::Nil | Reply::NilArray => to.push("null"),
+        Reply::Array(all) | Reply::Set(all) => add_all(to, all),
+        Reply::Strings(strings) => add(to, strings.unpack()),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
+            add_all(to, pairs.into_iter().map(|(key, value)| Reply::Array(vec![key, value])).collect());
+        }
+        Reply::Double(number) | Reply::Decimal(number) if number.is_finite() => {
+            to.push(&Value::from(number).to_string());
+        }
+        Reply::Double(number) | Reply::Decimal(number) => to.push(&text(&double_text(number))),
+        Reply::Boolean(truth) => to.push(if truth { "true" } else { "false" }),
+        Reply::Publishing(publishing) => add(to, publishing.reply),
+    }
+}
+
+fn parse(body: &Value) -> Result<Vec<Vec<Vec<u8>>>, String> {
+    let commands = body.as_array().ok_or("the body must be a list of commands: [[\"GET\", \"a\"], ...]")?;
+    if commands.len() > OPERATIONS_MAX {
+        return Err(format!("a request can have at most {OPERATIONS_MAX} commands"));
+    }
+    let command = |(at, command): (usize, &Value)| {
+        let words = command.as_array().filter(|words| !words.is_empty());
+        let words = words.ok_or_else(|| format!("command {at} must be a list of arguments"))?;
+        words.iter().map(|one| word(one).map_err(|what| format!("command {at}: {what}"))).collect()
+    };
+    commands.iter().enumerate().map(command).collect()
+}
+
+/// Decodes an argument. Numbers arrive here as strings: see [`Numbers::Verbatim`].
+fn word(word: &Value) -> Result<Vec<u8>, String> {
+    match word {
+        Value::String(text) => Ok(text.clone().into_bytes()),
+        Value::Object(fields) if fields.len() == 1 => {
+            let text = fields
+                .get("base64")
+                .and_then(Value::as_str)
+                .ok_or("an object argument must have the string field base64")?;
+            let decoded = base64::engine::general_purpose::STANDARD.decode(text);
+            decoded.map_err(|error| format!("base64: {error}"))
+        }
+        _ => Err("an argument must be a string, a number or {\"base64\": ...}".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+
+    #[test]
+    fn replies_of_every_kind_are_encoded_as_json() {
+        let all = vec![
+            Reply::Ok,
+            Reply::Integer(-5),
+            Reply::Integer(i64::MAX),
+            Reply::Bulk(Bytes::from_static(b"a\"b")),
+            Reply::Bulk(Bytes::from_static(b"\xff")),
+            Reply::Nil,
+            Reply::Map(vec![(Reply::text("k"), Reply::Boolean(true))]),
+            Reply::Double(1.5),
+            Reply::Double(f64::INFINITY),
+            Reply::Error(ErrorReply::syntax()),
+        ];
+        let mut text = JsonText::default();
+        add_all(&mut text, all);
+        let written: Vec<u8> = std::iter::from_fn(|| text.next()).flatten().collect();
+        let wanted = r#"["OK",-5,{"integer":"9223372036854775807"},"a\"b",{"base64":"/w=="},null,[["k",true]],1.5,"inf",{"error":"ERR syntax error"}]"#;
+        assert_eq!(String::from_utf8(written).unwrap(), wanted);
+    }
+
+    #[test]
+    fn words_are_text_or_base64() {
+        let parse = |text: &str| parse(&serde_json::from_str(text).unwrap());
+        assert_eq!(
+            parse(r#"[["SET","a","5",{"base64":"/w=="}]]"#).unwrap(),
+            [[b"SET".to_vec(), b"a".to_vec(), b"5".to_vec(), vec![0xff]]]
+        );
+        for bad in
+            ["{}", "[1]", "[[]]", "[[null]]", r#"[["GET",{"base64":"?"}]]"#, r#"[["GET",{"text":"a"}]]"#]
+        {
+            assert!(parse(bad).is_err(), "{bad}");
+        }
+    }
+}

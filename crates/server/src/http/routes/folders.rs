@@ -1,0 +1,169 @@
+//! `GET /v1/ns/{namespace}/keys` with `delimiter` or `details`: a sorted listing across all shards, in which
+//! keys with a common prefix are grouped into folders.
+
+use crate::acl::KeyVisibility;
+use crate::http::answer::ShortResponse;
+use crate::http::body::Body;
+use crate::http::consistency::consistency;
+use crate::http::execute::{Job, error_response, run};
+use crate::http::other_nodes::number_within;
+use crate::http::permit::Caller;
+use crate::http::query::Query;
+use crate::http::text::{text, value_of};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use hyper::{Response, StatusCode};
+use kvorum_model::{Reply, type_name};
+use kvorum_node::{FolderEntry, FolderQuery, KeyMetadata, Mode, NamespaceId};
+use serde_json::{Map, Value, json};
+
+/// The default and maximum number of entries (keys and common prefixes) in one page of a listing.
+const LISTED: u64 = 100;
+const LISTED_MAX: u64 = 1000;
+
+/// The maximum number of keys examined under a prefix to find one that the user may see, when the permissions
+/// alone do not decide it.
+const TRIED_KEYS: u32 = 1000;
+
+/// Returns whether a request asks for the sorted listing of keys, with `delimiter` or `details`.
+pub(crate) fn is_wanted(query: &Query) -> bool {
+    query.get("delimiter").is_some() || query.get("details").is_some()
+}
+
+/// Returns the requested page of the listing.
+pub(crate) async fn list(
+    caller: &Caller<'_>,
+    namespace: NamespaceId,
+    query: &Query,
+) -> Result<Response<Body>, ShortResponse> {
+    let bad = |text: &str| ShortResponse::text(StatusCode::BAD_REQUEST, text);
+    let with_details = match query.get("details") {
+        None | Some(b"false") => false,
+        Some(b"true") => true,
+        Some(_) => return Err(bad("details must be true or false")),
+    };
+    let from = URL_SAFE_NO_PAD.decode(query.get("cursor").unwrap_or_default());
+    let owned = |name: &str| Bytes::copy_from_slice(query.get(name).unwrap_or_default());
+    let wanted = FolderQuery {
+        prefix: owned("prefix"),
+        delimiter: owned("delimiter"),
+        from: from.map_err(|_| bad("cursor must be the next field of an earlier page"))?.into(),
+        entries_max: number_within(query, "limit", (1, LISTED_MAX), LISTED)? as u32,
+    };
+    let job = Job::in_order(namespace, consistency(query)?);
+    let page = caller
+        .shared
+        .node
+        .folders(namespace, &wanted)
+        .await
+        .map_err(|error| error_response(&Reply::Error(error)))?;
+    let (mut prefixes, mut keys) = (Vec::new(), Vec::new());
+    for entry in page.entries {
+        match entry {
+            FolderEntry::Folder(name) => {
+                if visibility_under(caller, namespace, &name).await? {
+                    prefixes.push(value_of(&name));
+                }
+            }
+            FolderEntry::Key(key, facts) => {
+                if caller.sees(namespace, &key) {
+                    keys.push((key, facts));
+                }
+            }
+        }
+    }
+    let keys = if with_details {
+        detailed(caller, job, &keys).await?
+    } else {
+        keys.iter().map(|(key, _)| json!({ "key": value_of(key) })).collect()
+    };
+    let next = page.next.map(|next| URL_SAFE_NO_PAD.encode(next));
+    let response_body = json!({ "prefixes": prefixes, "keys": keys, "next": next });
+    Ok(ShortResponse::json(StatusCode::OK, &response_body).into_response())
+}
+
+/// Returns whether the user may see any key under a common prefix ("folder"). Listing the prefix must not
+/// reveal that hidden keys exist.
+async fn visibility_under(
+    caller: &Caller<'_>,
+    namespace: NamespaceId,
+    folder: &[u8],
+) -> Result<bool, ShortResponse> {
+    let places = match caller.visibility_under(namespace, folder) {
+        KeyVisibility::All => return Ok(true),
+        KeyVisibility::Some(places) => places,
+    };
+    for prefix in places {
+        let query = FolderQuery { prefix, entries_max: TRIED_KEYS, ..FolderQuery::default() };
+        let page = caller.shared.node.folders(namespace, &query).await;
+        let page = page.map_err(|error| error_response(&Reply::Error(error)))?;
+        if page.entries.iter().any(|entry| caller.sees(namespace, entry.name())) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the keys with their type, size, time to live and version. Details that the listing lacks are
+/// fetched with commands.
+async fn detailed(
+    caller: &Caller<'_>,
+    job: Job<'_>,
+    keys: &[(Bytes, Option<KeyMetadata>)],
+) -> Result<Vec<Value>, ShortResponse> {
+    let is_available = job.namespace.mode() == Mode::Available;
+    let words: Vec<Vec<&[u8]>> = keys
+        .iter()
+        .flat_map(|(key, _)| match is_available {
+            true => vec![vec![&b"GETV"[..], key], vec![&b"PTTL"[..], key]],
+            false => vec![vec![&b"MEMORY"[..], b"USAGE", key]],
+        })
+        .collect();
+    let commands: Vec<&[&[u8]]> = words.iter().map(Vec::as_slice).collect();
+    let replies = run(caller.shared, job, &commands).await?.unwrap_or_default();
+    let now_ms = caller.shared.node.now_ms();
+    let each = if is_available { 2 } else { 1 };
+    let row = |((key, facts), replies): (&(Bytes, Option<KeyMetadata>), &[Reply])| {
+        let mut row = Map::new();
+        row.insert("key".into(), value_of(key));
+        let about = match facts {
+            Some(facts) if !is_available => of_facts(facts, now_ms, replies),
+            _ => of_replies(key, replies),
+        };
+        row.extend(about.as_object().cloned().unwrap_or_default());
+        Value::Object(row)
+    };
+    Ok(keys.iter().zip(replies.chunks(each)).map(row).collect())
+}
+
+fn of_facts(facts: &KeyMetadata, now_ms: u64, replies: &[Reply]) -> Value {
+    let bytes = match replies {
+        [Reply::Integer(bytes)] => Some(*bytes),
+        // There is no size, because the key was deleted after it was listed.
+        _ => None,
+    };
+    json!({
+        "type": type_name(facts.tag),
+        "bytes": bytes,
+        "ttl_ms": facts.expires_at.map(|at| at.saturating_sub(now_ms)),
+        "version": facts.version.to_string(),
+    })
+}
+
+/// Builds the listing entry (type, size, time to live and version) of a key in a leaderless namespace, where
+/// every value is a string.
+fn of_replies(key: &[u8], replies: &[Reply]) -> Value {
+    let (value, version) = match replies.first() {
+        Some(Reply::Array(parts)) => match parts.as_slice() {
+            [Reply::Bulk(value), Reply::Bulk(version), ..] => (Some(value), text(version)),
+            _ => (None, "0".to_owned()),
+        },
+        _ => (None, "0".to_owned()),
+    };
+    let ttl_ms = match replies.get(1) {
+        Some(Reply::Integer(ms)) if *ms >= 0 => Some(*ms),
+        _ => None,
+    };
+    json!({ "type": "string", "bytes": value.map(|value| value.len() + key.len()), "ttl_ms": ttl_ms, "version": version })
+}

@@ -1,0 +1,37 @@
+//! `/healthz`, `/readyz` and `/metrics`.
+
+use crate::http::answer::ShortResponse;
+use crate::http::body::Body;
+use crate::shared::Shared;
+use crate::status::metrics::{self, Format};
+use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Response, StatusCode};
+
+/// `GET /metrics`, in a format that the scraper accepts. `former=no` omits the deprecated metric names.
+pub(crate) fn measures(shared: &Shared, head: &Parts) -> Response<Body> {
+    let accept: Vec<&str> =
+        head.headers.get_all(ACCEPT).iter().filter_map(|kinds| kinds.to_str().ok()).collect();
+    let format = Format::wanted(&accept.join(","));
+    let with_former = !head.uri.query().unwrap_or_default().split('&').any(|pair| pair == "former=no");
+    let mut response = Response::new(Body::full(metrics::text(shared, format, with_former)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(format.content_type()));
+    response
+}
+
+/// Handles `/healthz` or `/readyz`. `tells_why` is whether the user may see why the node is not ready.
+pub(crate) fn about(shared: &Shared, path: &str, tells_why: bool) -> Response<Body> {
+    let trouble = if path != "/readyz" {
+        None
+    } else if shared.shutdown.is_stopping() {
+        Some(String::from("stopping"))
+    } else {
+        shared.node.unready().map(|problem| format!("{}: {}", problem.text, problem.remedy))
+    };
+    match trouble {
+        Some(_) if !tells_why => ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, "not ready"),
+        Some(trouble) => ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, trouble),
+        None => ShortResponse::text(StatusCode::OK, "ok"),
+    }
+    .into_response()
+}

@@ -1,0 +1,130 @@
+//! `/v1/ns`: the namespaces and their settings.
+
+use crate::http::answer::ShortResponse;
+use crate::http::body::Body;
+use crate::http::conditions::Conditions;
+use crate::http::permit::Caller;
+use crate::http::upload::{Numbers, Upload, collect_json};
+use crate::shared::Shared;
+use hyper::header::IF_MATCH;
+use hyper::http::request::Parts;
+use hyper::{Method, Response, StatusCode};
+use kvorum_node::{Error, NamespaceChange, NamespaceId, NamespaceInfo, NamespaceSettings};
+use serde_json::{Map, Value, json};
+
+/// A placeholder version for evaluating `If-Match` and `If-None-Match` on a namespace. Namespaces have no
+/// versions, so only `*` can match.
+const UNTAGGED: u64 = u64::MAX;
+
+/// `GET /v1/ns`.
+pub(crate) fn list(caller: &Caller<'_>) -> Response<Body> {
+    let is_visible = |one: &&NamespaceInfo| caller.rights.may_observe("namespace|list", one.name.as_bytes());
+    let all: Vec<_> = caller.shared.node.namespaces().list().iter().filter(is_visible).map(object).collect();
+    ShortResponse::json(StatusCode::OK, &json!({ "namespaces": all })).into_response()
+}
+
+/// The namespace of this name, or 404.
+pub(crate) fn named(shared: &Shared, name: &[u8]) -> Result<NamespaceId, ShortResponse> {
+    shared.node.namespace(name).ok_or_else(|| of(&Error::NoNamespace(text(name))))
+}
+
+/// `GET`, `PUT`, `DELETE /v1/ns/{namespace}`.
+pub(crate) async fn one(
+    caller: &Caller<'_>,
+    name: &[u8],
+    head: &Parts,
+    body: Upload,
+) -> Result<Response<Body>, ShortResponse> {
+    let (shared, name) = (caller.shared, &text(name));
+    let namespaces = shared.node.namespaces();
+    let known = namespaces.get(name.as_bytes());
+    if head.method == Method::DELETE {
+        namespaces.drop(name).await.map_err(|error| of(&error))?;
+        caller.audit_action("namespace_dropped", "namespace", name.as_bytes());
+        return Ok(ShortResponse::json(StatusCode::OK, &json!({ "dropped": name })).into_response());
+    }
+    if head.method == Method::GET {
+        let known = known.ok_or_else(|| of(&Error::NoNamespace(name.clone())))?;
+        return Ok(ShortResponse::json(StatusCode::OK, &object(&known)).into_response());
+    }
+    let asked = collect_json(shared, &head.headers, body, Numbers::Parsed).await?;
+    let changes = changes(&asked)?;
+    let is_other = |known: &NamespaceInfo| {
+        changes.iter().any(|change| match change {
+            NamespaceChange::Mode(mode) => *mode != known.settings.mode,
+            NamespaceChange::Shards(shards) => *shards != known.settings.shards,
+            _ => false,
+        })
+    };
+    let conditions = Conditions::of(&head.headers)?;
+    let version = |known: Option<&NamespaceInfo>| if known.is_some() { UNTAGGED } else { 0 };
+    let is_matched = conditions.is_matched(version(known.as_ref()));
+    // A numbered database always exists. If its mode or number of shards differs, try to recreate it, unless
+    // `If-Match` shows that the client wants to modify the existing one.
+    let stays = |known: &NamespaceInfo| {
+        known.id.number().is_none() || !is_other(known) || head.headers.contains_key(IF_MATCH)
+    };
+    let known = known.filter(stays);
+    if !is_matched || !conditions.is_changed(version(known.as_ref())) {
+        let name = name.clone();
+        let error = if known.is_some() { Error::Exists(name) } else { Error::NoNamespace(name) };
+        return Err(ShortResponse::text(StatusCode::PRECONDITION_FAILED, error.to_string()));
+    }
+    let (status, made) = match known {
+        Some(known) => {
+            if is_other(&known) {
+                let text = format!(
+                    "{name} already exists with a different mode or number of shards, which cannot be changed"
+                );
+                return Err(ShortResponse::text(StatusCode::CONFLICT, text));
+            }
+            (StatusCode::OK, namespaces.set(name, changes).await)
+        }
+        None => {
+            // For a numbered database the route has checked only the permission for `NAMESPACE SET`, which
+            // does not allow creating it.
+            caller.check(NamespaceId::ZERO, &[b"NAMESPACE", b"CREATE", name.as_bytes()])?;
+            let settings = NamespaceSettings::from_changes(&changes).map_err(|error| of(&error))?;
+            (StatusCode::CREATED, namespaces.create(name, settings).await)
+        }
+    };
+    let made = made.map_err(|error| of(&error))?;
+    let event = if status == StatusCode::CREATED { "namespace_created" } else { "namespace_changed" };
+    caller.audit_action(event, "namespace", name.as_bytes());
+    Ok(ShortResponse::json(status, &object(&made)).into_response())
+}
+
+/// A namespace with its settings.
+fn object(info: &NamespaceInfo) -> Value {
+    let mut object = Map::new();
+    object.insert("name".into(), info.name.clone().into());
+    for (word, value) in info.settings.pairs() {
+        let number =
+            matches!(word, "shards" | "groups" | "replication").then(|| value.parse::<u64>().ok()).flatten();
+        object.insert(word.into(), number.map_or_else(|| value.into(), Value::from));
+    }
+    Value::Object(object)
+}
+
+/// The settings in a request; an empty body changes nothing.
+fn changes(body: &Value) -> Result<Vec<NamespaceChange>, ShortResponse> {
+    let bad = |text: String| ShortResponse::text(StatusCode::BAD_REQUEST, text);
+    let object = body.as_object().ok_or_else(|| bad("the body must be an object of settings".into()))?;
+    let change = |(word, value): (&String, &Value)| {
+        let text = match value {
+            Value::String(text) => text.clone(),
+            Value::Number(number) => number.to_string(),
+            _ => return Err(bad(format!("{word} must be a string or a number"))),
+        };
+        NamespaceChange::parse(word, &text).map_err(|error| of(&error))
+    };
+    object.iter().filter(|(word, _)| *word != "name").map(change).collect()
+}
+
+fn of(error: &Error) -> ShortResponse {
+    ShortResponse::of(error)
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

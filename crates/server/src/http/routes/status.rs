@@ -1,0 +1,133 @@
+//! `/v1/status`: a node's identity, its current load and its problems. It also works on a standalone node,
+//! which has no `/v1/cluster`.
+
+use crate::http::answer::ShortResponse;
+use crate::http::body::Body;
+use crate::http::other_nodes;
+use crate::http::query::Query;
+use crate::shared::Shared;
+use crate::status::history::{LatestPoint, last};
+use crate::status::info;
+use hyper::{Response, StatusCode};
+use kvorum_node::{ClusterStatus, Mode, NamespaceStats, Problem};
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::sync::LazyLock;
+
+/// The default replication factor of a leaderless ("available") namespace.
+const COPIES_DEFAULT: usize = 3;
+
+/// The number of cores. It is cached because determining it reads several cgroup files.
+static CORES: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
+
+/// The response for `scope=cluster`. An open console polls it constantly, so its largest part is serialized
+/// directly rather than through a [`Value`].
+#[derive(Serialize)]
+struct OfCluster<'a> {
+    #[serde(flatten)]
+    own: &'a Value,
+    nodes: Vec<&'a Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<ClusterStatus>,
+}
+
+/// `GET /v1/status`; `scope=cluster` adds the state of the cluster and the status of each node.
+pub(crate) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Body>, ShortResponse> {
+    let is_for_cluster = other_nodes::is_for_cluster(query)?;
+    let own = &own(shared);
+    if !is_for_cluster {
+        return Ok(ShortResponse::json(StatusCode::OK, own).into_response());
+    }
+    let (others, silent) = other_nodes::ask(shared, &json!({ "ask": "status" })).await;
+    let nodes = [own].into_iter().chain(&others).chain(&silent).collect();
+    let status = OfCluster { own, nodes, cluster: shared.node.cluster_status() };
+    Ok(ShortResponse::json(StatusCode::OK, &status).into_response())
+}
+
+/// Returns the status of this node.
+pub(crate) fn own(shared: &Shared) -> Value {
+    let node = &shared.node;
+    let (problems, cluster) = node.problems_and_cluster();
+    let (latest, measures) = (shared.history.latest(), node.measures());
+    let (store, settings) = (&measures.store, shared.settings());
+    let now = |name: &str| number(last(&latest, name));
+    json!({
+        "node": node.name(),
+        "version": env!("CARGO_PKG_VERSION"),
+        "mode": if node.is_clustered() { "replicated" } else { "standalone" },
+        "time": node.now_ms(),
+        "ready": !shared.shutdown.is_stopping()
+            && !problems.iter().any(Problem::is_unready),
+        "uptime_seconds": shared.started.elapsed().as_secs(),
+        "durability": kvorum_node::durability_name(node.durability()),
+        "rates": {
+            "commands": now("commands"), "reads": now("reads"), "writes": now("writes"), "errors": now("errors"),
+            "http_requests": now("http_requests"), "input_bytes": now("input_bytes"), "output_bytes": now("output_bytes"),
+        },
+        "latencies": {
+            "command": { "p50": now("command_p50"), "p99": now("command_p99"), "p999": now("command_p999") },
+            "commit": { "p50": now("commit_p50"), "p99": now("commit_p99"), "p999": now("commit_p999") },
+            "log_sync": { "p50": now("log_sync_p50"), "p99": now("log_sync_p99"), "p999": now("log_sync_p999") },
+            "disk_read": { "p99": now("disk_read_p99") },
+        },
+        "cpu": { "used": now("cpu"), "cores": *CORES },
+        "memory": {
+            "budget": node.settings().memory_bytes, "resident": info::resident_bytes(), "memtable": store.memtable_bytes,
+            "cache": store.cache_bytes, "pinned": store.pinned_bytes, "clients": shared.memory.held_bytes(),
+        },
+        "disk": {
+            "free": measures.disk_free_bytes, "used": store.table_bytes + store.blob_bytes + store.wal_bytes,
+            "tables": store.table_bytes, "blobs": store.blob_bytes, "log": store.wal_bytes,
+        },
+        "connections": {
+            "resp": shared.clients.list().len(), "http": shared.clients.http_count(), "max": settings.max_clients,
+        },
+        "namespaces": namespaces(shared, cluster.as_ref(), &latest),
+        "problems": problems,
+    })
+}
+
+/// Converts a number to JSON, with no decimal point for whole numbers and null for an unknown value.
+pub(crate) fn number(value: Option<f64>) -> Value {
+    match value.filter(|value| value.is_finite()) {
+        Some(whole) if whole.fract() == 0.0 && whole >= 0.0 => (whole as u64).into(),
+        Some(value) => value.into(),
+        None => Value::Null,
+    }
+}
+
+/// Describes the namespaces in use, each with the share of its key count that is attributed to this node.
+fn namespaces(shared: &Shared, cluster: Option<&ClusterStatus>, latest: &LatestPoint) -> Vec<Value> {
+    let of = |one: &NamespaceStats| {
+        let keys = one.census.map_or(one.keys_estimate, |census| census.keys);
+        let part = cluster.map_or(1.0, |cluster| own_part(shared, cluster, one));
+        let rates = latest.namespaces.get(&one.name);
+        json!({
+            "name": one.name,
+            "keys": (keys as f64 * part).round() as u64,
+            "bytes": one.bytes,
+            "reads": number(rates.map(|rates| rates[0])),
+            "writes": number(rates.map(|rates| rates[1])),
+        })
+    };
+    shared.node.stats().namespaces.iter().map(of).collect()
+}
+
+/// Returns the fraction of the keys stored on this node that count as its own, so that the sum over all nodes
+/// equals the size of the namespace. It counts the keys of the shards that it leads or, in a leaderless
+/// namespace, its keys divided by the number of replicas.
+fn own_part(shared: &Shared, cluster: &ClusterStatus, namespace: &NamespaceStats) -> f64 {
+    if namespace.namespace.mode() == Mode::Available {
+        let known = shared.node.namespaces().get(namespace.name.as_bytes());
+        let copies = known.and_then(|known| known.settings.replication).map_or(COPIES_DEFAULT, usize::from);
+        return 1.0 / copies.min(cluster.nodes.len()).max(1) as f64;
+    }
+    let me = shared.node.name();
+    let mine =
+        cluster.shards.iter().filter(|shard| shard.namespace == namespace.name && shard.here.is_some());
+    let (kept, led) = mine.fold((0_u32, 0_u32), |(kept, led), shard| {
+        (kept + 1, led + u32::from(shard.leader.as_deref() == me))
+    });
+    if kept == 0 { 1.0 } else { f64::from(led) / f64::from(kept) }
+}

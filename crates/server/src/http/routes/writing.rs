@@ -1,0 +1,105 @@
+//! Conditional writes of a single key.
+
+use crate::http::answer::ShortResponse;
+use crate::http::conditions::{Conditions, WriteCondition, conflict};
+use crate::http::execute::{Job, error_response, error_response_for_key, run_one, version_in};
+use crate::http::once::claim;
+use crate::shared::Shared;
+use hyper::StatusCode;
+use kvorum_model::{Reply, parse_u64};
+use kvorum_node::{Consistency, NamespaceId};
+
+/// The maximum number of attempts to read a key's version and write conditionally on it, while other clients
+/// write the key.
+const TRIES_MAX: usize = 8;
+
+/// The write that an HTTP request makes to a key: a put or a delete.
+pub(crate) enum Change<'c> {
+    Put {
+        value: &'c [u8],
+        /// Time to live in milliseconds, as an argument for the option `PX`.
+        expiry: Option<String>,
+    },
+    Delete,
+}
+
+/// A request that writes a key.
+pub(crate) struct Write<'w> {
+    pub(crate) shared: &'w Shared,
+    pub(crate) namespace: NamespaceId,
+    pub(crate) consistency: Consistency,
+    /// The idempotency key of the request.
+    pub(crate) id: Option<&'w [u8]>,
+    pub(crate) key: &'w [u8],
+}
+
+impl Write<'_> {
+    /// Makes the change if the conditions are satisfied; otherwise the response is 412.
+    pub(crate) async fn run(
+        &self,
+        change: &Change<'_>,
+        conditions: &Conditions,
+    ) -> Result<Reply, ShortResponse> {
+        let demand = conditions.demand();
+        if demand != WriteCondition::Compared {
+            return self.change(change, demand).await?.map_err(|version| conflict(&version));
+        }
+        if self.id.is_some() {
+            let text = "with an Idempotency-Key, a condition must be a single version or *";
+            return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
+        }
+        for _ in 0..TRIES_MAX {
+            let job = Job::in_order(self.namespace, self.consistency);
+            let found = run_one(self.shared, job, &[b"GETV", self.key]).await?;
+            if found.is_error() {
+                return Err(error_response_for_key(self.shared, job, self.key, &found).await);
+            }
+            let version = version_in(&found)?;
+            let number = parse_u64(version.as_bytes()).unwrap_or(0);
+            if !conditions.is_matched(number) || !conditions.is_changed(number) {
+                return Err(conflict(&version));
+            }
+            if let Ok(reply) = self.change(change, WriteCondition::Version(number)).await? {
+                return Ok(reply);
+            }
+        }
+        Err(ShortResponse::text(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the key is being modified concurrently: try again",
+        ))
+    }
+
+    /// Applies the change. Returns the reply, or the key's current version if it is not the required one.
+    async fn change(
+        &self,
+        change: &Change<'_>,
+        demand: WriteCondition,
+    ) -> Result<Result<Reply, String>, ShortResponse> {
+        let version = match demand {
+            WriteCondition::Version(version) => Some(version.to_string()),
+            _ => None,
+        };
+        let mut words = match change {
+            Change::Put { value, .. } => vec![&b"SETV"[..], self.key, value],
+            Change::Delete if version.is_some() => vec![&b"DELEX"[..], self.key],
+            Change::Delete => vec![&b"DEL"[..], self.key],
+        };
+        if let Some(version) = &version {
+            words.extend([&b"IFVERSION"[..], version.as_bytes()]);
+        }
+        if let Change::Put { expiry, .. } = change {
+            words.extend(expiry.iter().flat_map(|expiry| [&b"PX"[..], expiry.as_bytes()]));
+            words.extend((demand == WriteCondition::Exists).then_some(&b"XX"[..]));
+        }
+        claim(self.shared, self.id, self.namespace, &[&words], &[]).await?;
+        let job = Job { request_id: self.id, ..Job::in_order(self.namespace, self.consistency) };
+        match run_one(self.shared, job, &words).await? {
+            Reply::Nil | Reply::Integer(0) if demand == WriteCondition::Exists => Ok(Err("0".to_owned())),
+            Reply::Error(error) if error.code() == "CONFLICT" => {
+                Ok(Err(error.text().strip_prefix("CONFLICT ").unwrap_or("0").to_owned()))
+            }
+            error @ Reply::Error(_) => Err(error_response(&error)),
+            reply => Ok(Ok(reply)),
+        }
+    }
+}

@@ -1,0 +1,356 @@
+//! Binds the listeners, accepts connections and passes them to the worker threads.
+
+use crate::acl;
+use crate::acl::audit::{Audit, AuditReopen};
+use crate::base::endpoint::Endpoint;
+use crate::base::time;
+use crate::clients::{renewal, staleness};
+use crate::execute::expiry;
+use crate::http;
+use crate::listen::worker::{self};
+use crate::net::arrival::{Arrival, TOO_MANY_CLIENTS};
+use crate::net::tls::ClientTls;
+use crate::observe::log_lines::LogLines;
+use crate::session::execute_for_script;
+use crate::settings::ServerSettings;
+use crate::shared::{LiveSettings, Shared, ShutdownHandle};
+use crate::status::history;
+use kvorum_node::Node;
+use kvorum_node::certificates::Certificates;
+use std::io;
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::AbortHandle;
+
+/// Interval of the search for idle connections.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// Extra connections beyond `maxclients` for local clients, so that an operator can find out who is using all
+/// the others.
+const OPERATORS_MAX: usize = 16;
+
+/// The time within which a client must authenticate, if authentication is required.
+const LOGIN_WITHIN: Duration = Duration::from_secs(60);
+
+/// Pause after `accept` failed, usually for lack of file descriptors, so that the loop does not
+/// spin.
+const ACCEPT_RETRY: Duration = Duration::from_millis(20);
+
+/// A listener could not be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {address}: {source}")]
+pub struct BindError {
+    /// The requested address.
+    pub address: SocketAddr,
+    /// The setting with this address: `resp`, `resp_cluster`, `sentinel` or `http`.
+    pub setting: &'static str,
+    /// The system's error.
+    pub source: io::Error,
+}
+
+/// The server could not start to serve: the system refused a thread, an event queue or the
+/// registration of a listener.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot serve: {0}")]
+pub struct ServeError(#[from] io::Error);
+
+/// A server that does not listen yet.
+pub struct Server;
+
+impl Server {
+    /// Binds all listeners. Writes no files.
+    pub fn bind(settings: &ServerSettings) -> Result<Bound, BindError> {
+        let listen = |address, setting| {
+            let bound = TcpListener::bind(address).and_then(|listener| {
+                listener.set_nonblocking(true)?;
+                Ok((listener.local_addr()?, listener))
+            });
+            bound.map_err(|source| BindError { address, setting, source })
+        };
+        let (resp_address, resp) = listen(settings.resp, "resp")?;
+        let cluster = settings.resp_cluster.map(|address| listen(address, "resp_cluster")).transpose()?;
+        let sentinel = settings.sentinel.map(|address| listen(address, "sentinel")).transpose()?;
+        let http = settings.http.map(|address| listen(address, "http")).transpose()?;
+        let mut settings = settings.clone();
+        settings.resp = resp_address;
+        settings.http = http.as_ref().map(|(address, _)| *address);
+        settings.resp_cluster = cluster.as_ref().map(|(address, _)| *address);
+        settings.sentinel = sentinel.as_ref().map(|(address, _)| *address);
+        let of = |bound: Option<(SocketAddr, TcpListener)>| bound.map(|(_, listener)| listener);
+        let listeners = [Some(resp), of(cluster), of(sentinel), of(http)];
+        Ok(Bound {
+            settings: LiveSettings::new(settings),
+            listeners,
+            shutdown: ShutdownHandle::new(),
+            tidy: None,
+            reopen: AuditReopen::default(),
+            audit: None,
+            certificates: None,
+            log: LogLines::default(),
+        })
+    }
+}
+
+/// A server that listens but does not serve yet: connections wait in the backlog.
+pub struct Bound {
+    settings: LiveSettings,
+    /// The listeners for the Redis protocol, for Redis Cluster clients, for Sentinel clients, and for HTTP.
+    listeners: [Option<TcpListener>; 4],
+    shutdown: ShutdownHandle,
+    tidy: Option<fn()>,
+    reopen: AuditReopen,
+    audit: Option<Audit>,
+    certificates: Option<Arc<Certificates<ClientTls>>>,
+    log: LogLines,
+}
+
+impl Bound {
+    /// The address of the Redis protocol, with the actual port.
+    pub fn resp_address(&self) -> SocketAddr {
+        self.settings.now().resp
+    }
+
+    /// The address for cluster clients, with the actual port.
+    pub fn resp_cluster_address(&self) -> Option<SocketAddr> {
+        self.settings.now().resp_cluster
+    }
+
+    /// The address for Sentinel clients, with the actual port.
+    pub fn sentinel_address(&self) -> Option<SocketAddr> {
+        self.settings.now().sentinel
+    }
+
+    /// The address of HTTP, with the actual port.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.settings.now().http
+    }
+
+    /// Returns the number of threads that will serve clients.
+    pub fn threads(&self) -> usize {
+        self.settings.now().threads.max(1)
+    }
+
+    /// Stops [`run`](Bound::run) from another thread.
+    pub fn shutdown_handle(&self) -> ShutdownHandle {
+        self.shutdown.clone()
+    }
+
+    /// The settings, which can be changed while the server runs.
+    pub fn live_settings(&self) -> LiveSettings {
+        self.settings.clone()
+    }
+
+    /// Returns a handle that makes the audit log reopen its file.
+    pub fn audit_reopen(&self) -> AuditReopen {
+        self.reopen.clone()
+    }
+
+    /// Opens the audit log ahead of [`run`](Bound::run), so that a wrong path is reported before the node
+    /// announces that it has started.
+    pub fn audited(mut self, node: &Node) -> Result<Bound, ServeError> {
+        self.audit = Some(self.open_audit(node)?);
+        Ok(self)
+    }
+
+    fn open_audit(&self, node: &Node) -> io::Result<Audit> {
+        let name = node.settings().cluster.as_ref().map_or("", |cluster| cluster.name.as_str());
+        Audit::start(&self.settings.now().audit, name, self.reopen.clone())
+    }
+
+    /// Calls `tidy` on each worker thread several times a second. Some allocators release the
+    /// memory of a thread only from that thread.
+    #[must_use]
+    pub fn tidying(self, tidy: fn()) -> Bound {
+        Bound { tidy: Some(tidy), ..self }
+    }
+
+    /// Accepts TLS connections on all addresses. Plaintext connections are refused unless the certificate
+    /// settings allow them. Changed certificate files are reloaded while the server runs.
+    #[must_use]
+    pub fn secured(self, certificates: Arc<Certificates<ClientTls>>) -> Bound {
+        Bound { certificates: Some(certificates), ..self }
+    }
+
+    /// Exposes these log lines to users who may read the slow log.
+    #[must_use]
+    pub fn logging(self, log: LogLines) -> Bound {
+        Bound { log, ..self }
+    }
+
+    /// Serves `node` until `SHUTDOWN` or the shutdown handle stops the server, then replies to the commands
+    /// already read and closes the connections. Blocks the calling thread. The node stays open.
+    pub fn run(mut self, node: Node) -> Result<(), ServeError> {
+        let audit = match self.audit.take() {
+            Some(opened) => opened,
+            None => self.open_audit(&node)?,
+        };
+        let mut shared = Shared::new(node, self.settings, self.shutdown, audit);
+        (shared.certificates, shared.log) = (self.certificates, self.log);
+        let shared = Arc::new(shared);
+        let noting = Arc::downgrade(&shared);
+        let guard =
+            move |rules: &[u8], namespace: &str| Ok(acl::script_guard(noting.clone(), rules, namespace));
+        shared.node.guard_scripts(guard);
+        let server = Arc::downgrade(&shared);
+        shared
+            .node
+            .serve_scripts(move |command, args| execute_for_script(&*server.upgrade()?, command, args));
+        http::register_peer_query_handler(&shared);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(renewal::prepare(&shared)).map_err(io::Error::other)?;
+        let (workers, senders) = worker::start_all(&shared, self.tidy)?;
+        let accepting = runtime.block_on(accept_all(&shared, self.listeners, senders));
+        for worker in workers {
+            worker.join(&runtime)?;
+        }
+        Ok(accepting?)
+    }
+}
+
+/// Accepts connections until the server stops. Dropping `threads` ends the worker threads.
+async fn accept_all(
+    shared: &Arc<Shared>,
+    listeners: [Option<TcpListener>; 4],
+    threads: Vec<mpsc::Sender<Arrival>>,
+) -> io::Result<()> {
+    let [resp, cluster, sentinel, http] =
+        listeners.map(|listener| listener.map(tokio::net::TcpListener::from_std).transpose());
+    let (resp, cluster, sentinel, http) = (resp?, cluster?, sentinel?, http?);
+    let mut sweep = tokio::time::interval(SWEEP_EVERY);
+    let mut next = 0;
+    let probes = Arc::new(Semaphore::new(http::probes::CONNECTIONS_MAX));
+    let _expiry = AbortOnDrop(tokio::spawn(expiry::run(Arc::clone(shared))).abort_handle());
+    let _history = AbortOnDrop(tokio::spawn(history::run(Arc::clone(shared))).abort_handle());
+    let _staleness = AbortOnDrop(tokio::spawn(staleness::watch(Arc::clone(shared))).abort_handle());
+    let _users = AbortOnDrop(tokio::spawn(renewal::follow(Arc::clone(shared))).abort_handle());
+    let _primaries = AbortOnDrop(tokio::spawn(crate::sentinel::watch(Arc::clone(shared))).abort_handle());
+    let followed = shared.certificates.clone().map(|certificates| tokio::spawn(certificates.follow()));
+    let _followed = followed.map(|task| AbortOnDrop(task.abort_handle()));
+    loop {
+        let (accepted, endpoint) = tokio::select! {
+            accepted = accept_some(resp.as_ref()) => (accepted, Endpoint::Resp),
+            accepted = accept_some(cluster.as_ref()) => (accepted, Endpoint::RespCluster),
+            accepted = accept_some(sentinel.as_ref()) => (accepted, Endpoint::Sentinel),
+            accepted = accept_some(http.as_ref()) => (accepted, Endpoint::Http),
+            _ = sweep.tick() => {
+                shared.rate.tick(crate::base::counters::read(&shared.counters.commands));
+                shared.wait_queues.sweep(&shared.node);
+                shared.clients.close_unauthenticated(LOGIN_WITHIN, time::now());
+                let seconds = shared.settings().timeout_seconds;
+                if seconds > 0 {
+                    shared.clients.close_idle(Duration::from_secs(seconds), time::now());
+                }
+                continue;
+            }
+            () = shared.shutdown.stopping() => return Ok(()),
+        };
+        match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
+            Ok((stream, peer)) => {
+                let Some(arrival) = admit(shared, &probes, stream, peer, endpoint) else { continue };
+                // Round robin: connections that arrive together tend to cause the same load.
+                next = (next + 1) % threads.len();
+                let Some(thread) = threads.get(next) else { continue };
+                if thread.send(arrival).await.is_err() {
+                    return Err(io::Error::other("a network thread has exited"));
+                }
+            }
+            Err(error) => {
+                tracing::warn!(event = "accept_failed", "cannot accept a connection: {error}");
+                tokio::time::sleep(ACCEPT_RETRY).await;
+            }
+        }
+    }
+}
+
+/// Aborts a task when it is dropped.
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+async fn accept_some(
+    listener: Option<&tokio::net::TcpListener>,
+) -> io::Result<(tokio::net::TcpStream, SocketAddr)> {
+    match listener {
+        Some(listener) => listener.accept().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Returns the connection limit that applies to a new client from `peer`.
+fn connection_limit(clients_max: usize, peer: IpAddr, own: IpAddr) -> usize {
+    let is_near = peer.to_canonical().is_loopback() || peer == own;
+    clients_max.saturating_add(if is_near { OPERATORS_MAX } else { 0 })
+}
+
+/// The error for clients of other machines in protected mode.
+const DENIED: &str = "DENIED Kvorum is running in protected mode because no password is set and this client comes from another machine. \
+     Set a password (--requirepass SECRET, or CONFIG SET requirepass SECRET from this machine), or start it with --protected-mode no if \
+     everybody who can reach it may use it.";
+
+/// Admits a connection, or refuses it with a reason if it exceeds `maxclients` or is denied by protected
+/// mode. Clients that may be using TLS get the protected mode error after the handshake. An HTTP connection
+/// beyond `maxclients` is accepted for a health check or a scrape if `probes` has a permit.
+fn admit(
+    shared: &Shared,
+    probes: &Arc<Semaphore>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    endpoint: Endpoint,
+) -> Option<Arrival> {
+    let settings = shared.settings();
+    let foreign = !peer.ip().to_canonical().is_loopback();
+    let own = stream.local_addr().map_or(peer.ip(), |own| own.ip());
+    let connection_limit = connection_limit(settings.max_clients, peer.ip(), own);
+    let is_denied = settings.protected_mode && foreign && shared.acl.table().is_open(&settings);
+    let is_plain = shared.certificates.is_none();
+    let denied = is_denied.then_some(DENIED);
+    let (status, reason) = if is_denied && is_plain {
+        ("403 Forbidden", DENIED)
+    } else if shared.clients.try_acquire_slot(connection_limit) {
+        crate::base::counters::add(&shared.counters.connections, 1);
+        crate::base::counters::add(
+            &shared.counters.http_connections,
+            usize::from(endpoint == Endpoint::Http),
+        );
+        return Some(Arrival { stream, peer, endpoint, denied, probe_permit: None });
+    } else if endpoint == Endpoint::Http
+        && let Ok(permit) = Arc::clone(probes).try_acquire_owned()
+    {
+        return Some(Arrival { stream, peer, endpoint, denied, probe_permit: Some(permit) });
+    } else {
+        crate::base::counters::add(&shared.counters.refused, 1);
+        ("503 Service Unavailable", TOO_MANY_CLIENTS)
+    };
+    if is_plain {
+        // The text is short and the socket buffer empty, so this does not block. The connection is
+        // closed in any case.
+        let _ = io::Write::write(&mut &stream, endpoint.refusal(status, reason).as_bytes());
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_local_clients_may_exceed_maxclients() {
+        let connection_limit =
+            |peer: &str, own: &str| connection_limit(100, peer.parse().unwrap(), own.parse().unwrap());
+        for (peer, own) in [
+            ("127.0.0.1", "127.0.0.1"),
+            ("::1", "::1"),
+            ("::ffff:127.0.0.1", "::1"),
+            ("10.0.0.7", "10.0.0.7"),
+        ] {
+            assert_eq!(connection_limit(peer, own), 100 + OPERATORS_MAX, "{peer}");
+        }
+        assert_eq!(connection_limit("10.0.0.8", "10.0.0.7"), 100);
+    }
+}

@@ -1,0 +1,201 @@
+//! A worker: serves its share of the connections on one thread.
+
+use crate::base::endpoint::Endpoint;
+use crate::clients::Clients;
+use crate::memory::Reservation;
+use crate::net::arrival::Arrival;
+use crate::net::local::WorkerState;
+use crate::net::threads::Thread;
+use crate::net::{socket, tls};
+use crate::shared::Shared;
+use crate::{http, resp, sentinel};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+/// Capacity of the queue of accepted connections.
+const ARRIVALS_MAX: usize = 1024;
+
+/// Threads that each worker may use for disk reads.
+const COLD_READERS_MAX: usize = 8;
+
+/// How often the allocator may release memory: clients with long values free a quarter of the
+/// memory setting in less than a second.
+const TIDY_EVERY: Duration = Duration::from_millis(200);
+
+/// The longest interval at which an idle worker thread lets the allocator release memory. This continues
+/// while no client sends anything, because other threads may still free memory that this thread allocated.
+const TIDY_EVERY_MAX: Duration = Duration::from_secs(3);
+
+/// How long open requests may take after the server was stopped.
+const FINISH_WITHIN: Duration = Duration::from_secs(5);
+
+/// A running worker. It exits once the sender of its connections is dropped and the connections have
+/// finished.
+pub(crate) enum Worker {
+    /// The worker runs on a dedicated thread.
+    Thread(JoinHandle<()>),
+    /// The worker runs as a task on a thread that also carries traffic between nodes and lives as long as the
+    /// node.
+    Task(tokio::task::JoinHandle<()>),
+}
+
+impl Worker {
+    /// Waits for the worker to exit. Fails if it panicked.
+    pub(crate) fn join(self, runtime: &Runtime) -> io::Result<()> {
+        let is_well = match self {
+            Worker::Thread(thread) => thread.join().is_ok(),
+            // The task is cancelled if the node, which owns the thread, stops before the server.
+            Worker::Task(task) => runtime.block_on(task).map_or_else(|error| error.is_cancelled(), |()| true),
+        };
+        if is_well { Ok(()) } else { Err(io::Error::other("a network thread panicked")) }
+    }
+}
+
+/// Starts the workers, on the node's network threads if it has any. Returns the workers and a sender of
+/// connections for each.
+pub(crate) fn start_all(
+    shared: &Arc<Shared>,
+    tidy: Option<fn()>,
+) -> io::Result<(Vec<Worker>, Vec<mpsc::Sender<Arrival>>)> {
+    let (settings, of_node) = (shared.settings(), shared.node.network_threads());
+    let own = if of_node.is_empty() { settings.threads.max(1) } else { 0 };
+    let own: Vec<Runtime> = (0..own).map(runtime).collect::<io::Result<_>>()?;
+    let handles = of_node.iter().chain(own.iter().map(Runtime::handle)).cloned();
+    let threads = shared.threads.begin(handles, settings.threads_follow_load);
+    let mut own = own.into_iter();
+    let start = |thread: &Arc<Thread>| {
+        let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
+        let serving = serve(Arc::clone(shared), Arc::clone(thread), tidy, arrivals);
+        let worker = match own.next() {
+            Some(runtime) => {
+                let builder = std::thread::Builder::new().name(format!("net-{}", thread.number));
+                Worker::Thread(builder.spawn(move || runtime.block_on(serving))?)
+            }
+            None => Worker::Task(thread.runtime.spawn(serving)),
+        };
+        Ok((worker, sender))
+    };
+    threads.iter().map(start).collect()
+}
+
+fn runtime(number: usize) -> io::Result<Runtime> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().max_blocking_threads(COLD_READERS_MAX).thread_name(format!("cold-{number}")).build()
+}
+
+async fn tidied(tidy: fn(), local: Arc<WorkerState>) {
+    let mut pause = TIDY_EVERY;
+    loop {
+        if tokio::time::timeout(pause, local.until_active()).await.is_ok() {
+            pause = TIDY_EVERY;
+            tokio::time::sleep(pause).await;
+        } else {
+            pause = (pause * 2).min(TIDY_EVERY_MAX);
+        }
+        tidy();
+    }
+}
+
+async fn serve(
+    shared: Arc<Shared>,
+    thread: Arc<Thread>,
+    tidy: Option<fn()>,
+    mut arrivals: mpsc::Receiver<Arrival>,
+) {
+    let local = &thread.local;
+    // A `JoinSet` aborts the worker's tasks when this function returns, even if the thread keeps running.
+    let mut tasks = JoinSet::new();
+    if let Some(tidy) = tidy {
+        tasks.spawn(tidied(tidy, Arc::clone(local)));
+    }
+    loop {
+        let arrival = tokio::select! {
+            arrival = arrivals.recv() => arrival,
+            Some(_) = tasks.join_next() => continue,
+        };
+        let Some(arrival) = arrival else { break };
+        if arrival.probe_permit.is_some() {
+            tasks.spawn(http::probes::serve(arrival, Arc::clone(&shared)));
+        } else if let Err(error) = take(&shared, &thread, arrival, &mut tasks) {
+            shared.clients.release_slot();
+            tracing::debug!("a connection was lost before it was served: {error}");
+        }
+    }
+    if tokio::time::timeout(FINISH_WITHIN, local.until_idle()).await.is_err() {
+        tracing::warn!("closed connections that were still busy after {} s", FINISH_WITHIN.as_secs());
+    }
+    tasks.shutdown().await;
+}
+
+fn take(
+    shared: &Arc<Shared>,
+    thread: &Arc<Thread>,
+    arrival: Arrival,
+    tasks: &mut JoinSet<()>,
+) -> io::Result<()> {
+    socket::prepare(&arrival.stream)?;
+    let local_address = arrival.stream.local_addr()?;
+    let descriptor = arrival.stream.as_raw_fd();
+    let stream = tokio::net::TcpStream::from_std(arrival.stream)?;
+    let (shared, thread) = (Arc::clone(shared), Arc::clone(thread));
+    let place = ConnectionSlot(Arc::clone(&shared));
+    let Arrival { peer, endpoint, denied, .. } = arrival;
+    let account = shared.memory.account(peer);
+    let reservation = Reservation::new(&shared.memory, &account);
+    match endpoint {
+        Endpoint::Resp | Endpoint::RespCluster | Endpoint::Sentinel => {
+            let client = shared.clients.open(Arc::clone(&account), descriptor, local_address, endpoint);
+            let known = Arc::clone(&client);
+            let task = tasks.spawn(async move {
+                let _place = place;
+                let _listed = ClientRegistration(&shared, &client);
+                let Some(stream) = tls::open(stream, peer, endpoint, denied, &shared).await else { return };
+                let certificates = shared.certificates.as_ref().map(|known| known.in_use());
+                client.set_certificate(certificates.and_then(|known| known.user_names(&stream)));
+                let (shared, client) = (Arc::clone(&shared), Arc::clone(&client));
+                if endpoint == Endpoint::Sentinel {
+                    return Box::pin(sentinel::serve(stream, shared, client, local_address, reservation))
+                        .await;
+                }
+                resp::serve(stream, shared, thread, client, reservation).await;
+            });
+            account.set_task(task.clone());
+            Clients::set_task(&known, task);
+        }
+        Endpoint::Http => {
+            let known = Arc::clone(&account);
+            let task = tasks.spawn(async move {
+                let _place = place;
+                let Some(stream) = tls::open(stream, peer, endpoint, denied, &shared).await else { return };
+                http::serve(stream, shared, Arc::clone(&thread.local), known).await;
+            });
+            account.set_task(task);
+        }
+    }
+    Ok(())
+}
+
+/// A connection's share of `maxclients`; released on drop, however its task ends.
+struct ConnectionSlot(Arc<Shared>);
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        self.0.clients.release_slot();
+    }
+}
+
+/// A client's entry in the list of open connections. It is removed on drop, however the connection's task
+/// ends.
+struct ClientRegistration<'c>(&'c Shared, &'c crate::clients::Client);
+
+impl Drop for ClientRegistration<'_> {
+    fn drop(&mut self) {
+        self.0.clients.close(self.1);
+    }
+}

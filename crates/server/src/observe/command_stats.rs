@@ -1,0 +1,416 @@
+//! Statistics for each command of the Redis protocol since the start: `INFO commandstats`,
+//! `errorstats`, `latencystats`, and keyspace hits.
+//!
+//! The commands of an input buffer are counted together, so that a pipeline pays for it once.
+
+use crate::base::counters::{add, read};
+use kvorum_model::{CommandSpec, ErrorReply, Flags, Reply, Run, table};
+use kvorum_node::{DurationCounter, Durations, NamespaceId, NamespaceStats, Request};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// The number of namespaces that are counted individually. Namespaces created later share one set of
+/// counters.
+pub(crate) const NAMESPACES_MAX: usize = 100;
+
+/// Limit for the number of distinct error codes.
+const CODES_MAX: usize = 128;
+
+/// Statistics of all commands.
+pub(crate) struct CommandStats {
+    /// The counters of each command, in the order of the command table, followed by those of all subcommands.
+    commands: Box<[CommandCounters]>,
+    errors: Mutex<BTreeMap<String, u64>>,
+    /// The counters of each namespace, indexed by its id. The last entry is shared by all namespaces that
+    /// have none of their own.
+    namespaces: Box<[NamespaceCounters]>,
+}
+
+#[derive(Default)]
+struct NamespaceCounters {
+    reads: AtomicU64,
+    writes: AtomicU64,
+    hits: AtomicU64,
+    misses: AtomicU64,
+}
+
+/// Operation counts for a namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct NamespaceCounts {
+    pub(crate) reads: u64,
+    pub(crate) writes: u64,
+    /// Keys that reads found, and keys that they did not find.
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+}
+
+struct CommandCounters {
+    spec: &'static CommandSpec,
+    failed: AtomicU64,
+    times: DurationCounter,
+}
+
+impl Default for CommandStats {
+    fn default() -> CommandStats {
+        let of =
+            |spec| CommandCounters { spec, failed: AtomicU64::new(0), times: DurationCounter::default() };
+        let all = table().iter().chain(table().iter().flat_map(|spec| spec.subcommands));
+        CommandStats {
+            commands: all.map(of).collect(),
+            errors: Mutex::default(),
+            namespaces: (0..=NAMESPACES_MAX).map(|_| NamespaceCounters::default()).collect(),
+        }
+    }
+}
+
+impl CommandStats {
+    /// Records requests that were executed together in `took`.
+    pub(crate) fn requests(&self, requests: &[Request<'_>], replies: &[Reply], took: Duration) {
+        let each = took / u32::try_from(replies.len()).unwrap_or(u32::MAX).max(1);
+        // Requests that are executed together all belong to one namespace.
+        let Some(namespace) = requests.first().map(|request| request.namespace) else { return };
+        let (mut hits, mut misses, mut reads, mut writes) = (0, 0, 0, 0);
+        let mut rest = requests.iter().zip(replies).peekable();
+        while let Some((first, reply)) = rest.next() {
+            let (mut calls, mut failed) = (1, self.failed(reply));
+            let mut count = |request: &Request<'_>, reply: &Reply| {
+                let found = found(request, reply);
+                (hits, misses) = (hits + found.0, misses + found.1);
+            };
+            count(first, reply);
+            while let Some((request, reply)) = rest.next_if(|(next, _)| std::ptr::eq(next.spec, first.spec)) {
+                (calls, failed) = (calls + 1, failed + self.failed(reply));
+                count(request, reply);
+            }
+            self.add(first.spec, calls, failed, each);
+            *(if first.spec.is_write() { &mut writes } else { &mut reads }) += calls;
+        }
+        let Some(of) = self.namespace(namespace) else { return };
+        // Skip the atomic updates for counts of zero: most batches contain only reads or only writes.
+        for (counter, count) in
+            [(&of.hits, hits), (&of.misses, misses), (&of.reads, reads), (&of.writes, writes)]
+        {
+            if count > 0 {
+                add(counter, count);
+            }
+        }
+    }
+
+    /// Records single-string reads that were executed together in `took`. `hits` is the number that found
+    /// their key.
+    pub(crate) fn strings(&self, requests: &[Request<'_>], hits: usize, took: Duration) {
+        let each = took / u32::try_from(requests.len()).unwrap_or(u32::MAX).max(1);
+        for alike in requests.chunk_by(|one, next| std::ptr::eq(one.spec, next.spec)) {
+            alike.first().into_iter().for_each(|first| self.add(first.spec, alike.len(), 0, each));
+        }
+        let Some(of) = requests.first().and_then(|first| self.namespace(first.namespace)) else { return };
+        let misses = requests.len() - hits;
+        for (counter, count) in [(&of.hits, hits), (&of.misses, misses), (&of.reads, requests.len())] {
+            if count > 0 {
+                add(counter, count);
+            }
+        }
+    }
+
+    /// Records one command.
+    pub(crate) fn command(&self, spec: &CommandSpec, reply: &Reply, took: Duration) {
+        self.add(spec, 1, self.failed(reply), took);
+    }
+
+    /// Counts a command of a transaction as a read or a write in the statistics of its namespace.
+    pub(crate) fn in_transaction(&self, spec: &CommandSpec, namespace: NamespaceId) {
+        if let (Run::Data(_) | Run::Keyspace(_), Some(of)) = (spec.run, self.namespace(namespace)) {
+            add(if spec.is_write() { &of.writes } else { &of.reads }, 1);
+        }
+    }
+
+    fn namespace(&self, namespace: NamespaceId) -> Option<&NamespaceCounters> {
+        self.namespaces.get(usize::from(namespace.id()).min(NAMESPACES_MAX))
+    }
+
+    /// Returns the counts for these namespaces. Namespaces that are not counted individually are reported as
+    /// `other`.
+    pub(crate) fn namespaces(&self, all: &[NamespaceStats]) -> Vec<(String, NamespaceCounts)> {
+        let mut found: Vec<_> = all
+            .iter()
+            .filter(|one| usize::from(one.namespace.id()) < NAMESPACES_MAX)
+            .filter_map(|one| Some((one.name.clone(), self.namespace(one.namespace)?.read())))
+            .collect();
+        let other = self
+            .namespaces
+            .last()
+            .map(NamespaceCounters::read)
+            .filter(|counts| counts.reads + counts.writes > 0);
+        found.extend(other.map(|counts| ("other".to_owned(), counts)));
+        found
+    }
+
+    /// Returns the counts, including hits and misses, summed over all namespaces.
+    pub(crate) fn found(&self) -> NamespaceCounts {
+        let add = |sum: NamespaceCounts, one: NamespaceCounts| NamespaceCounts {
+            reads: sum.reads + one.reads,
+            writes: sum.writes + one.writes,
+            hits: sum.hits + one.hits,
+            misses: sum.misses + one.misses,
+        };
+        self.namespaces.iter().map(NamespaceCounters::read).fold(NamespaceCounts::default(), add)
+    }
+
+    /// Returns the number of errors by error code.
+    pub(crate) fn errors(&self) -> BTreeMap<String, u64> {
+        self.errors.lock().clone()
+    }
+
+    /// Returns the latency histogram of each command that has been called.
+    pub(crate) fn times(&self) -> impl Iterator<Item = (&'static str, Durations)> {
+        self.called().map(|(of, _)| (of.spec.name, of.times.read()))
+    }
+
+    /// Counts a reply if it is an error.
+    #[inline]
+    pub(crate) fn failed(&self, reply: &Reply) -> usize {
+        reply.error().map_or(0, |error| self.note_error(error))
+    }
+
+    #[cold]
+    fn note_error(&self, error: &ErrorReply) -> usize {
+        let code = printable_code(error);
+        let mut errors = self.errors.lock();
+        if let Some(count) = errors.get_mut(&code) {
+            *count += 1;
+        } else if errors.len() < CODES_MAX {
+            errors.insert(code, 1);
+        }
+        1
+    }
+
+    fn add(&self, spec: &CommandSpec, calls: usize, failed: usize, each: Duration) {
+        let Some(of) = self.of(spec) else { return };
+        of.times.note(each, calls as u64);
+        if failed > 0 {
+            add(&of.failed, failed);
+        }
+    }
+
+    /// Resets all statistics.
+    pub(crate) fn reset(&self) {
+        for of in &self.commands {
+            of.failed.store(0, Relaxed);
+            of.times.reset();
+        }
+        for NamespaceCounters { reads, writes, hits, misses } in &self.namespaces {
+            [reads, writes, hits, misses].into_iter().for_each(|counter| counter.store(0, Relaxed));
+        }
+        self.errors.lock().clear();
+    }
+
+    /// `LATENCY HISTOGRAM [command …]`: cumulative numbers of calls by duration in microseconds.
+    pub(crate) fn histogram(&self, names: &[&[u8]]) -> Reply {
+        let is_wanted = |of: &CommandCounters| {
+            names.is_empty() || names.iter().any(|name| name.eq_ignore_ascii_case(of.spec.name.as_bytes()))
+        };
+        let integer = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
+        let row = |(of, calls): (&CommandCounters, u64)| {
+            let (mut sum, mut times) = (0, Vec::new());
+            for (bucket, count) in
+                of.times.read().counts.into_iter().enumerate().filter(|(_, count)| *count > 0)
+            {
+                sum += count;
+                times.push((integer(1 << bucket), integer(sum)));
+            }
+            let told = vec![
+                (Reply::text("calls"), integer(calls)),
+                (Reply::text("histogram_usec"), Reply::Map(times)),
+            ];
+            (Reply::text(of.spec.name), Reply::Map(told))
+        };
+        Reply::Map(self.called().filter(|(of, _)| is_wanted(of)).map(row).collect())
+    }
+
+    #[inline]
+    fn of(&self, spec: &CommandSpec) -> Option<&CommandCounters> {
+        // Most command definitions are elements of the static command table, so their index can be computed
+        // from their address.
+        let from_start = std::ptr::from_ref(spec).addr().wrapping_sub(table().as_ptr().addr());
+        let place = from_start / size_of::<CommandSpec>();
+        if place < table().len() { self.commands.get(place) } else { self.named(spec) }
+    }
+
+    fn named(&self, spec: &CommandSpec) -> Option<&CommandCounters> {
+        match kvorum_model::place(spec.name.as_bytes()) {
+            Some(place) => self.commands.get(place),
+            None => self.commands.iter().find(|of| of.spec.name == spec.name),
+        }
+    }
+
+    fn called(&self) -> impl Iterator<Item = (&CommandCounters, u64)> {
+        self.commands.iter().map(|of| (of, of.times.read().count())).filter(|(_, calls)| *calls > 0)
+    }
+
+    pub(crate) fn write_commands(&self, out: &mut String) -> std::fmt::Result {
+        for (of, calls) in self.called() {
+            let (name, micros) = (of.spec.name, of.times.read().total.as_micros());
+            let mean = micros as f64 / calls as f64;
+            let failed = read(&of.failed);
+            write!(
+                out,
+                "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={mean:.2},rejected_calls=0,failed_calls={failed}\r\n"
+            )?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn write_errors(&self, out: &mut String) -> std::fmt::Result {
+        let errors = self.errors.lock();
+        errors.iter().try_for_each(|(code, count)| write!(out, "errorstat_{code}:count={count}\r\n"))
+    }
+
+    pub(crate) fn write_times(&self, out: &mut String) -> std::fmt::Result {
+        for (of, _) in self.called() {
+            let times = of.times.read();
+            let [p50, p99, p999] = [500, 990, 999].map(|permille| percentile(&times, permille));
+            let name = of.spec.name;
+            write!(out, "latency_percentiles_usec_{name}:p50={p50}.000,p99={p99}.000,p99.9={p999}.000\r\n")?;
+        }
+        Ok(())
+    }
+}
+
+/// The duration in microseconds that `permille` of the calls did not exceed, rounded up to the end
+/// of its bucket.
+pub(crate) fn percentile(times: &Durations, permille: u64) -> u64 {
+    let wanted = (times.count() * permille).div_ceil(1000);
+    let mut sum = 0;
+    let reaches = |count: &u64| {
+        sum += count;
+        sum >= wanted
+    };
+    1 << times.counts.iter().position(reaches).unwrap_or(0)
+}
+
+impl NamespaceCounters {
+    fn read(&self) -> NamespaceCounts {
+        let NamespaceCounters { reads, writes, hits, misses } = self;
+        let [reads, writes, hits, misses] = [reads, writes, hits, misses].map(read);
+        NamespaceCounts { reads, writes, hits, misses }
+    }
+}
+
+/// Numbers of keys that a read found and did not find.
+#[inline]
+fn found(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
+    match reply {
+        // For reads of a single string, the most frequent case, the reply alone shows whether it was a hit or
+        // a miss.
+        Reply::Bulk(_) if request.spec.reads_string => (1, 0),
+        Reply::Nil if request.spec.reads_string => (0, 1),
+        _ => found_of(request, reply),
+    }
+}
+
+fn found_of(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
+    if request.spec.is_write() {
+        return (0, 0);
+    }
+    let keys = || request.spec.keys_of(request.args).count();
+    match reply {
+        Reply::Bulk(_) => (keys(), 0),
+        Reply::Nil => (0, keys()),
+        Reply::Array(all) if keys() == all.len() => {
+            let misses = all.iter().filter(|one| **one == Reply::Nil).count();
+            (all.len() - misses, misses)
+        }
+        // `EXISTS` and `TOUCH` return the number of existing keys. Other commands with an integer reply, such
+        // as `TTL`, return -2 for a missing key.
+        Reply::Integer(count) if request.spec.flags.has(Flags::COUNTS_KEYS) => {
+            let hits = usize::try_from(*count).unwrap_or(0).min(keys());
+            (hits, keys() - hits)
+        }
+        Reply::Integer(-2) => (0, keys()),
+        Reply::Integer(_) | Reply::Double(_) => (keys(), 0),
+        // A missing collection reads as an empty one; `GETV` returns nil in an array.
+        Reply::Array(all) if matches!(all.first(), None | Some(Reply::Nil)) => (0, keys()),
+        Reply::Set(all) if all.is_empty() => (0, keys()),
+        Reply::Map(all) | Reply::Pairs(all) if all.is_empty() => (0, keys()),
+        Reply::ByKey(found) => (found.len(), keys().saturating_sub(found.len())),
+        Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::Strings(_) => (keys(), 0),
+        _ => (0, 0),
+    }
+}
+
+/// Returns an error's code as a field name of `INFO`. Scripts choose their own codes, so the length is limited,
+/// and control characters and separators are escaped.
+fn printable_code(error: &ErrorReply) -> String {
+    const CODE_BYTES_MAX: usize = 64;
+    let mut code = String::new();
+    for byte in error.code().bytes().take(CODE_BYTES_MAX) {
+        if byte.is_ascii_graphic() && !b":#\\".contains(&byte) {
+            code.push(char::from(byte));
+        } else {
+            // Writing to a `String` cannot fail.
+            let _ = write!(code, "\\x{byte:02x}");
+        }
+    }
+    code
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_model::{Args, resolve};
+    use kvorum_node::NamespaceId;
+
+    #[test]
+    fn a_buffer_is_counted_command_by_command() {
+        let lines: [&[&[u8]]; 6] = [
+            &[b"GET", b"a"],
+            &[b"GET", b"b"],
+            &[b"MGET", b"a", b"b"],
+            &[b"INCR", b"a"],
+            &[b"EXISTS", b"a", b"b"],
+            &[b"GET", b"a"],
+        ];
+        let requests = lines.map(|words| {
+            let args = Args::new(words);
+            Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
+        });
+        let value = || Reply::bulk("x");
+        let error = Reply::Error(ErrorReply::not_an_integer());
+        let replies =
+            [value(), Reply::Nil, Reply::Array(vec![value(), Reply::Nil]), error, Reply::Integer(1), value()];
+        let command_stats = CommandStats::default();
+        command_stats.requests(&requests, &replies, Duration::from_micros(60));
+        let counts = NamespaceCounts { reads: 5, writes: 1, hits: 4, misses: 3 };
+        assert_eq!(command_stats.found(), counts);
+        let written = |write: fn(&CommandStats, &mut String) -> std::fmt::Result| {
+            let mut out = String::new();
+            write(&command_stats, &mut out).unwrap();
+            out
+        };
+        let commands = written(CommandStats::write_commands);
+        assert!(
+            commands.contains(
+                "cmdstat_get:calls=3,usec=30,usec_per_call=10.00,rejected_calls=0,failed_calls=0\r\n"
+            ),
+            "{commands}"
+        );
+        assert!(
+            commands.contains("cmdstat_incr:calls=1,") && commands.contains("failed_calls=1\r\n"),
+            "{commands}"
+        );
+        assert_eq!(written(CommandStats::write_errors), "errorstat_ERR:count=1\r\n");
+        assert!(
+            written(CommandStats::write_times)
+                .contains("latency_percentiles_usec_get:p50=16.000,p99=16.000,p99.9=16.000\r\n")
+        );
+        command_stats.command(
+            resolve(Args::new(&[b"CLIENT", b"ID"])).unwrap(),
+            &Reply::Integer(1),
+            Duration::ZERO,
+        );
+        assert!(written(CommandStats::write_commands).contains("cmdstat_client|id:calls=1,"));
+    }
+}

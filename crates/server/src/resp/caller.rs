@@ -1,0 +1,116 @@
+//! Implements the node's `Caller` trait, the hooks of command execution, for a RESP connection. It is used by
+//! `WATCH`, `EXEC`, and each attempt of a blocking command.
+
+use super::pipeline::Pipeline;
+use super::wire::ClientSocket;
+use crate::base::time;
+use crate::session::{self, Executed, Session};
+use kvorum_model::{Args, Reply};
+use kvorum_node::{Caller, Fetched, Node, Prefetch, Request, Waited};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// The kind of error with which an execution reports that its client has disconnected.
+pub(super) const CLIENT_GONE: io::ErrorKind = io::ErrorKind::ConnectionAborted;
+
+/// Runs commands for a connection, and sends its earlier replies while it waits for the disk.
+pub(super) struct ConnectionCaller<'c> {
+    pipeline: &'c mut Pipeline,
+    wire: &'c mut ClientSocket,
+    /// The time from which a disconnect ends the wait for other nodes with [`CLIENT_GONE`].
+    pub(super) abandon_from: Option<Instant>,
+    disk_time: Duration,
+}
+
+impl<'c> ConnectionCaller<'c> {
+    pub(super) fn new(pipeline: &'c mut Pipeline, wire: &'c mut ClientSocket) -> ConnectionCaller<'c> {
+        ConnectionCaller { pipeline, wire, abandon_from: None, disk_time: Duration::ZERO }
+    }
+
+    /// Returns the time that the execution has spent waiting.
+    pub(super) fn waited(self) -> Waited {
+        self.pipeline.session.node.waited() + Waited { disk: self.disk_time, ..Waited::default() }
+    }
+}
+
+impl AsMut<Session> for ConnectionCaller<'_> {
+    fn as_mut(&mut self) -> &mut Session {
+        &mut self.pipeline.session
+    }
+}
+
+impl Caller for ConnectionCaller<'_> {
+    type Error = io::Error;
+
+    fn session(&mut self) -> &mut kvorum_node::Session {
+        &mut self.pipeline.session.node
+    }
+
+    async fn fetch(&mut self, prefetch: Prefetch) -> io::Result<Fetched> {
+        let (fetched, took) = self.pipeline.fetch(prefetch, self.wire).await?;
+        self.disk_time += took;
+        Ok(fetched)
+    }
+
+    /// Forwards requests without assigning an idempotency key, because a blocking command keeps one
+    /// idempotency key for all its attempts.
+    async fn forward(&mut self, node: &Node, requests: &[Request<'_>]) -> io::Result<Vec<Reply>> {
+        tokio::select! {
+            biased;
+            () = until_gone(self.wire, self.abandon_from) => Err(CLIENT_GONE.into()),
+            replies = node.serve(&mut self.pipeline.session.node, requests) => Ok(replies),
+        }
+    }
+
+    fn before_forwarding_transaction(&mut self, requests: &[Request<'_>]) {
+        let session = &mut self.pipeline.session;
+        session.shared.request_ids.assign_to_transaction(&mut session.node, requests);
+    }
+}
+
+/// Resolves when the client has closed its side of the connection, but not before `from`. Never resolves if
+/// `from` is `None`.
+async fn until_gone(wire: &mut ClientSocket, from: Option<Instant>) {
+    match from {
+        None => return std::future::pending().await,
+        Some(from) if from > time::now() => sleep_until(from).await,
+        Some(_) => {}
+    }
+    wire.until_ended().await;
+}
+
+impl Pipeline {
+    pub(super) async fn watch(&mut self, args: Args<'_>, wire: &mut ClientSocket) -> io::Result<Reply> {
+        let (shared, namespace) = (Arc::clone(&self.session.shared), self.session.namespace);
+        let mut watched = std::mem::take(&mut self.session.watched);
+        let mut caller = ConnectionCaller::new(self, wire);
+        let done = shared.node.run_watch(&mut caller, namespace, args.from(1), &mut watched).await;
+        self.session.watched = watched;
+        Ok(done?.map_or_else(Reply::Error, |()| Reply::Ok))
+    }
+
+    pub(super) async fn exec(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
+        let queue = match self.session.take_queue() {
+            Ok(queue) => queue,
+            Err(error) => return self.answer(Reply::Error(error), wire).await,
+        };
+        self.session.note_queue_reads(&queue, self.output.is_publishing());
+        let (begun, mut caller) = (time::now(), ConnectionCaller::new(self, wire));
+        let Executed { reply, commit, invalidation } = session::run_queue(&mut caller, &queue).await?;
+        let waited = caller.waited();
+        self.session.confirm_reads();
+        self.count_queue(&queue, &reply, begun, waited);
+        if let Some(invalidation) = invalidation {
+            self.output.publish(invalidation);
+        }
+        self.replies.push(reply);
+        self.reserve_reply(wire).await?;
+        // Use the session's current protocol version: as in Redis, a `HELLO` in the transaction changes the
+        // format of this reply.
+        self.output.append(&mut self.replies, commit, self.session.protocol);
+        self.output.wake_waiting(&self.session.shared);
+        self.send_if_long(wire).await
+    }
+}

@@ -1,0 +1,226 @@
+//! A connection to the Sentinel listener.
+
+use super::commands::Directory;
+use super::events::Event;
+use super::services;
+use super::subscriptions::{Push, Subscriptions};
+use crate::base::protocol::Protocol;
+use crate::base::time;
+use crate::clients::Client;
+use crate::memory::Reservation;
+use crate::net::stream::Stream;
+use crate::resp::parser::{Batch, Limits, Parser};
+use crate::resp::writer;
+use crate::session::{FAILED_LOGIN_PAUSE, Session, is_http};
+use crate::shared::Shared;
+use kvorum_model::{Args, ErrorReply, Reply, Run, SessionCommand, resolve};
+use kvorum_node::Primaries;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// The maximum length of a command. The longest useful one is a `HELLO` with a password.
+const COMMAND_BYTES_MAX: usize = 16 << 10;
+
+const READ_BYTES: usize = 512;
+
+/// Output of this length is sent before the next command or event is handled.
+const SEND_BYTES: usize = 16 << 10;
+
+/// A client that reads nothing for this long is disconnected.
+const SEND_WITHIN: Duration = Duration::from_secs(10);
+
+struct Connection {
+    stream: Stream,
+    session: Session,
+    local_address: SocketAddr,
+    subscriptions: Subscriptions,
+    output: Vec<u8>,
+}
+
+/// Serves a client until either side closes the connection.
+pub(crate) async fn serve(
+    stream: Stream,
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    local_address: SocketAddr,
+    mut reservation: Reservation,
+) {
+    let mut events = shared.sentinel_events.0.subscribe();
+    let session = Session::new(shared, client);
+    let mut connection = Connection {
+        stream,
+        session,
+        local_address,
+        subscriptions: Subscriptions::default(),
+        output: Vec::new(),
+    };
+    let (mut input, mut parser) = (Vec::new(), Parser::default());
+    while !connection.session.closing {
+        input.reserve(READ_BYTES);
+        reservation.set(input.capacity());
+        let handled = tokio::select! {
+            read = connection.stream.read_buf(&mut input) => match read {
+                Ok(1..) => connection.execute_input(&mut input, &mut parser).await,
+                Ok(0) | Err(_) => return,
+            },
+            events = events.recv() => match events {
+                Ok(events) => connection.deliver(&events).await,
+                // The client has missed events, so close the connection. It asks for the primary again when
+                // it reconnects.
+                Err(_) => return,
+            },
+        };
+        if handled.is_err() || connection.send().await.is_err() {
+            return;
+        }
+    }
+}
+
+impl Connection {
+    /// Executes the complete commands of `input`, and removes them from it.
+    async fn execute_input(&mut self, input: &mut Vec<u8>, parser: &mut Parser) -> io::Result<()> {
+        self.session.client.begin(time::now());
+        let limits = Limits { bulk_bytes_max: COMMAND_BYTES_MAX as u64, authenticated: true };
+        loop {
+            let mut batch = Batch::default();
+            let parsed = parser.parse(input, limits, &mut batch);
+            let words: Vec<&[u8]> = batch
+                .spans()
+                .iter()
+                .map(|span| input.get(span.start..span.end).unwrap_or_default())
+                .collect();
+            for args in batch.commands(&words) {
+                self.execute(args).await?;
+                if self.session.closing {
+                    return Ok(());
+                }
+            }
+            input.drain(..parsed.consumed);
+            let too_long = "ERR Protocol error: the command is too long for the Sentinel listener";
+            let error = parsed.error.map(|error| error.to_string());
+            if let Some(error) = error
+                .or_else(|| (!parsed.more && input.len() > COMMAND_BYTES_MAX).then(|| too_long.to_owned()))
+            {
+                self.reply(&Reply::Error(ErrorReply::new(error)));
+                self.session.closing = true;
+            }
+            if !parsed.more {
+                self.session.client.end();
+                return Ok(());
+            }
+        }
+    }
+
+    async fn execute(&mut self, args: Args<'_>) -> io::Result<()> {
+        if is_http(args.name()) {
+            self.session.closing = true;
+            return Ok(());
+        }
+        if self.session.needs_users() {
+            self.session.wait_for_users(&[args]).await;
+        }
+        self.session.settings();
+        if let Err(error) = self.dispatch(args).await {
+            if error.code() == "WRONGPASS" {
+                tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
+            }
+            self.reply(&Reply::Error(error));
+        }
+        self.send_if_long().await
+    }
+
+    async fn dispatch(&mut self, args: Args<'_>) -> Result<(), ErrorReply> {
+        use SessionCommand as C;
+        let is = |name: &str| args.name().eq_ignore_ascii_case(name.as_bytes());
+        if is("sentinel") || is("role") || is("info") {
+            self.session.permit_sentinel()?;
+            let shared = &self.session.shared;
+            let state = shared.sentinel_failover.reachable_primaries(&shared.node).await;
+            let directory = self.directory(state);
+            let reply = match (is("role"), is("info")) {
+                (true, _) => directory.role(),
+                (_, true) => directory.info(self.local_address.port()),
+                _ => directory.sentinel(args)?,
+            };
+            self.reply(&reply);
+            return Ok(());
+        }
+        let spec = resolve(args)?;
+        if !matches!(spec.run, Run::Session(C::Auth | C::Hello | C::Quit)) {
+            self.session.permit_sentinel()?;
+        }
+        match spec.run {
+            Run::Session(command @ (C::Subscribe | C::PSubscribe | C::Unsubscribe | C::PUnsubscribe)) => {
+                self.subscriptions.change(command, args.from(1))?.iter().for_each(|push| self.push(push));
+            }
+            Run::Answer(_)
+                if is("ping") && self.subscriptions.len() > 0 && self.session.protocol == Protocol::Two =>
+            {
+                self.push(&vec![Reply::text("pong"), Reply::bulk(args.get(1).unwrap_or_default())]);
+            }
+            Run::Answer(answer) if is("ping") => self.reply(&answer(args)?),
+            Run::Session(
+                C::Auth
+                | C::Hello
+                | C::Quit
+                | C::ClientId
+                | C::ClientGetName
+                | C::ClientSetName
+                | C::ClientSetInfo,
+            ) => {
+                let reply = self.session.own(spec, args)?;
+                self.reply(&reply.unwrap_or(Reply::Nil));
+            }
+            _ => {
+                let name = spec.name.replace('|', " ");
+                return Err(ErrorReply::new(format!(
+                    "ERR unknown command '{name}' on the Sentinel listener: SENTINEL GET-MASTER-ADDR-BY-NAME returns the address for data"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn directory(&self, state: Primaries) -> Directory {
+        let shared = &self.session.shared;
+        let mut services = services::list(&state, &shared.settings(), self.local_address.ip());
+        services.retain(|service| self.session.may_discover(&service.namespace));
+        Directory { state, services }
+    }
+
+    async fn deliver(&mut self, events: &[Event]) -> io::Result<()> {
+        self.session.settings();
+        for event in events {
+            if self.session.may_discover(&event.namespace) {
+                self.subscriptions.messages(event).iter().for_each(|push| self.push(push));
+                self.send_if_long().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn reply(&mut self, reply: &Reply) {
+        writer::write(&mut self.output, reply, self.session.protocol);
+    }
+
+    fn push(&mut self, push: &Push) {
+        writer::push_length(&mut self.output, push.len(), self.session.protocol);
+        push.iter().for_each(|part| self.reply(part));
+    }
+
+    async fn send_if_long(&mut self) -> io::Result<()> {
+        if self.output.len() >= SEND_BYTES { self.send().await } else { Ok(()) }
+    }
+
+    async fn send(&mut self) -> io::Result<()> {
+        let output = std::mem::take(&mut self.output);
+        let sending = async {
+            self.stream.write_all(&output).await?;
+            self.stream.flush().await
+        };
+        tokio::time::timeout(SEND_WITHIN, sending).await?
+    }
+}

@@ -1,0 +1,51 @@
+//! Keeps Sentinel clients from being sent to a primary that has just died.
+//!
+//! The cluster map names a dead leader until its successor is nominated, which takes about a second if the
+//! control plane has to elect a leader too. A client whose connection is refused in that time backs off for
+//! longer than the failover takes, and Celery's worker can crash.
+
+use crate::base::time;
+use kvorum_node::{Node, Primaries, SentinelNode};
+use parking_lot::Mutex;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long after the loss of a primary the replies of the sentinel wait for its successor. It is less than
+/// the timeout of one second that the manual recommends for sentinels.
+const SUCCESSOR_WITHIN: Duration = Duration::from_millis(800);
+
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+
+/// The time since which some primary has been disconnected from this node, if one is.
+#[derive(Default)]
+pub(crate) struct Failover(Mutex<Option<Instant>>);
+
+impl Failover {
+    /// Records whether a primary is disconnected, and returns whether it is still worth waiting for a new one.
+    pub(super) fn observe(&self, state: &Primaries) -> bool {
+        let is_lost = state.primaries.iter().any(|primary| !is_connected(&state.nodes, primary.node));
+        let mut since = self.0.lock();
+        *since = (is_lost && state.is_current).then(|| since.unwrap_or_else(time::now));
+        since.is_some_and(|since| since.elapsed() < SUCCESSOR_WITHIN)
+    }
+
+    /// Returns the primaries to report to a client. If one is disconnected and gets no successor in time, this
+    /// node stands in for it. That is correct because every node forwards commands to the leader.
+    pub(super) async fn reachable_primaries(&self, node: &Node) -> Primaries {
+        let mut state = node.primaries();
+        while self.observe(&state) {
+            tokio::time::sleep(CHECK_EVERY).await;
+            state = node.primaries();
+        }
+        for primary in state.primaries.iter_mut().filter(|primary| !is_connected(&state.nodes, primary.node))
+        {
+            // The list of nodes begins with this one.
+            primary.node = 0;
+        }
+        state
+    }
+}
+
+fn is_connected(nodes: &[SentinelNode], index: usize) -> bool {
+    nodes.get(index).is_some_and(|node| node.is_connected)
+}

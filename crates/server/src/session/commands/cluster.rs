@@ -1,0 +1,192 @@
+//! The Redis Cluster protocol: the distribution of slots, and `MOVED` errors.
+
+use crate::base::endpoint::Endpoint;
+use crate::session::Session;
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, SLOTS, SessionCommand, parse_i64, slot};
+use kvorum_node::{ReadMode, SlotRange, Topology, TopologyNode};
+use std::net::SocketAddr;
+
+/// Keys that `CLUSTER GETKEYSINSLOT` returns at most.
+const KEYS_MAX: usize = 100_000;
+
+impl Session {
+    /// Refuses a command unless its keys are in a single slot that this node leads.
+    pub(crate) fn check_slot(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
+        let mut slots = spec.keys_of(args).map(slot);
+        let Some(of) = slots.next() else { return Ok(()) };
+        if slots.any(|other| other != of) {
+            return Err(ErrorReply::new("CROSSSLOT Keys in request don't hash to the same slot"));
+        }
+        // After `READONLY` this node serves reads for all slots.
+        if self.node.consistency.read == Some(ReadMode::Follower) && !spec.is_write() {
+            return Ok(());
+        }
+        match self.shared.node.moved_to(of) {
+            Some(address) => {
+                let (host, port) = split(&address).unwrap_or_default();
+                Err(ErrorReply::new(format!("MOVED {of} {host}:{port}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// `CLUSTER …`, `ASKING`, `READONLY`, `READWRITE`.
+    pub(crate) fn cluster(&mut self, command: SessionCommand, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        use SessionCommand as C;
+        if self.client.endpoint != Endpoint::RespCluster {
+            return Err(disabled());
+        }
+        let topology = || self.shared.node.topology(&self.own_address());
+        Ok(match command {
+            C::Asking => Reply::Ok,
+            C::ReadOnly => {
+                self.node.consistency.read = Some(ReadMode::Follower);
+                Reply::Ok
+            }
+            C::ReadWrite => {
+                self.node.consistency.read = None;
+                Reply::Ok
+            }
+            C::ClusterKeySlot => Reply::Integer(slot(args.at(2)).into()),
+            C::ClusterMyId => {
+                let nodes = topology().nodes;
+                Reply::bulk(nodes.first().map(|node| node.id.as_str()).unwrap_or_default())
+            }
+            C::ClusterInfo => Reply::Verbatim(info(&topology())),
+            C::ClusterNodes => Reply::Verbatim(nodes(&topology())),
+            C::ClusterSlots => slot_ranges(&topology()),
+            _ => shards(&topology()),
+        })
+    }
+}
+
+impl Session {
+    /// Returns the address of this node's listener for Redis Cluster clients. If the listener is bound to all
+    /// addresses, the host is the one that this client connected to.
+    fn own_address(&self) -> String {
+        let advertised = self.shared.cluster_address();
+        match advertised.parse::<SocketAddr>() {
+            Ok(address) if address.ip().is_unspecified() => {
+                SocketAddr::new(self.client.local_address.ip().to_canonical(), address.port()).to_string()
+            }
+            _ => advertised,
+        }
+    }
+}
+
+fn disabled() -> ErrorReply {
+    ErrorReply::new("ERR This instance has cluster support disabled")
+}
+
+/// `CLUSTER COUNTKEYSINSLOT slot` and `CLUSTER GETKEYSINSLOT slot count`.
+pub(crate) async fn keys_in_slot(session: &Session, args: Args<'_>) -> Reply {
+    match find_keys(session, args).await {
+        Ok(reply) => reply,
+        Err(error) => Reply::Error(error),
+    }
+}
+
+async fn find_keys(session: &Session, args: Args<'_>) -> Result<Reply, ErrorReply> {
+    if session.client.endpoint != Endpoint::RespCluster {
+        return Err(disabled());
+    }
+    let number = |at: usize| args.get(at).and_then(parse_i64);
+    let of = number(2).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
+    let of = of.ok_or_else(|| ErrorReply::new("ERR Invalid slot"))?;
+    let counts = args.get(3).is_none();
+    let wanted =
+        if counts { Some(usize::MAX) } else { number(3).and_then(|count| usize::try_from(count).ok()) };
+    let wanted = wanted.ok_or_else(|| ErrorReply::new("ERR Invalid number of keys"))?;
+    let max = if counts { wanted } else { wanted.min(KEYS_MAX) };
+    let keys = session.shared.node.keys_in_slot(of, max).await;
+    let keys = keys.map_err(|error| ErrorReply::new(error.resp()))?;
+    Ok(if counts {
+        Reply::count(keys.len())
+    } else {
+        Reply::Array(keys.into_iter().map(Reply::Bulk).collect())
+    })
+}
+
+/// Returns the host and port at which a node serves Redis Cluster clients.
+fn host_and_port(node: &TopologyNode) -> Option<(&str, i64)> {
+    split(node.address.as_deref()?)
+}
+
+/// Host and port of an address. Clients expect IPv6 without brackets.
+fn split(address: &str) -> Option<(&str, i64)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+}
+
+/// Returns each slot range that has a leader, together with that leader.
+fn led(topology: &Topology) -> impl Iterator<Item = (&SlotRange, &TopologyNode)> {
+    topology.slots.iter().filter_map(|range| Some((range, topology.nodes.get(range.leader?)?)))
+}
+
+/// The slot ranges that the node with this index leads.
+fn led_by(topology: &Topology, at: usize) -> impl Iterator<Item = &SlotRange> {
+    topology.slots.iter().filter(move |range| range.leader == Some(at))
+}
+
+fn slot_ranges(topology: &Topology) -> Reply {
+    let row = |(range, node): (&SlotRange, &TopologyNode)| {
+        let (host, port) = host_and_port(node)?;
+        let more = Reply::Array(Vec::new());
+        let leader = vec![Reply::bulk(host), Reply::Integer(port), Reply::bulk(&node.id), more];
+        let (first, last) = (Reply::Integer(range.first.into()), Reply::Integer(range.last.into()));
+        Some(Reply::Array(vec![first, last, Reply::Array(leader)]))
+    };
+    Reply::Array(led(topology).filter_map(row).collect())
+}
+
+fn shards(topology: &Topology) -> Reply {
+    let row = |(at, node): (usize, &TopologyNode)| {
+        let (host, port) = host_and_port(node)?;
+        let ends = led_by(topology, at).flat_map(|range| [range.first, range.last]);
+        let slots = ends.map(|slot| Reply::Integer(slot.into())).collect();
+        let member = Reply::Map(vec![
+            (Reply::text("id"), Reply::bulk(&node.id)),
+            (Reply::text("port"), Reply::Integer(port)),
+            (Reply::text("ip"), Reply::bulk(host)),
+            (Reply::text("endpoint"), Reply::bulk(host)),
+            (Reply::text("role"), Reply::text("master")),
+            (Reply::text("replication-offset"), Reply::Integer(0)),
+            (Reply::text("health"), Reply::text(if node.is_up { "online" } else { "fail" })),
+        ]);
+        Some(Reply::Map(vec![
+            (Reply::text("slots"), Reply::Array(slots)),
+            (Reply::text("nodes"), Reply::Array(vec![member])),
+        ]))
+    };
+    Reply::Array(topology.nodes.iter().enumerate().filter_map(row).collect())
+}
+
+fn nodes(topology: &Topology) -> String {
+    let line = |(at, node): (usize, &TopologyNode)| {
+        let (host, port) = host_and_port(node)?;
+        let flags = match (at, node.is_up) {
+            (0, _) => "myself,master",
+            (_, true) => "master",
+            _ => "master,fail",
+        };
+        let link = if node.is_up { "connected" } else { "disconnected" };
+        let slots: String =
+            led_by(topology, at).map(|range| format!(" {}-{}", range.first, range.last)).collect();
+        let (id, version) = (&node.id, topology.version);
+        Some(format!("{id} {host}:{port}@0 {flags} - 0 0 {version} {link}{slots}\n"))
+    };
+    topology.nodes.iter().enumerate().filter_map(line).collect()
+}
+
+fn info(topology: &Topology) -> String {
+    let served = topology.slots.iter().filter(|range| range.is_served);
+    let served: u32 = served.map(|range| u32::from(range.last - range.first) + 1).sum();
+    let size = (0..topology.nodes.len()).filter(|at| led_by(topology, *at).next().is_some()).count();
+    let (all, known, version) = (u32::from(SLOTS), topology.nodes.len(), topology.version);
+    let (state, lost) = (if served == all { "ok" } else { "fail" }, all - served);
+    format!(
+        "cluster_enabled:1\r\ncluster_state:{state}\r\ncluster_slots_assigned:{all}\r\ncluster_slots_ok:{served}\r\n\
+         cluster_slots_pfail:0\r\ncluster_slots_fail:{lost}\r\ncluster_known_nodes:{known}\r\ncluster_size:{size}\r\n\
+         cluster_current_epoch:{version}\r\ncluster_my_epoch:{version}\r\n"
+    )
+}

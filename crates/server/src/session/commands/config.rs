@@ -1,0 +1,169 @@
+//! `CONFIG GET` and `CONFIG SET`.
+
+use crate::acl::DEFAULT;
+use crate::net::tls::files;
+use crate::session::Session;
+use crate::status::configuration::{self, Entry};
+use kvorum_model::{Args, Case, ErrorReply, EventClasses, Reply, SessionCommand, glob_match};
+use kvorum_node::NamespaceChange;
+
+impl Session {
+    /// `CONFIG GET pattern …`: the matching settings, each once.
+    pub(crate) fn config_get(&self, args: Args<'_>) -> Reply {
+        let matches = |entry: &&Entry| {
+            args.from(2).iter().any(|pattern| glob_match(pattern, entry.name.as_bytes(), Case::Ignored))
+        };
+        // Omit `requirepass` unless the server needs no password, because tools store the settings that they
+        // read.
+        let is_open = self.settings.requirepass.is_none() && self.shared.acl.table().is_open(&self.settings);
+        let is_shown = |entry: &&Entry| entry.name != PASSWORD || is_open;
+        let pair = |entry: &Entry| (Reply::text(entry.name), Reply::bulk((entry.get)(&self.shared)));
+        Reply::Map(configuration::TABLE.iter().filter(matches).filter(is_shown).map(pair).collect())
+    }
+
+    /// Executes a `CONFIG SET` that includes settings whose change may block: TLS files must be read,
+    /// `notify-keyspace-events` belongs to the namespace, and `requirepass` belongs to the user `default` if
+    /// [that user is stored](Session::is_password_stored). These settings are changed after the others.
+    pub(crate) async fn config_set_blocking(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let (pairs, rest) = args.from(2).as_chunks::<2>();
+        if !rest.is_empty() {
+            return Err(ErrorReply::wrong_arity("config|set"));
+        }
+        let is_stored = self.is_password_stored();
+        let (events, others): (Vec<&[&[u8]; 2]>, _) = pairs.iter().partition(|[name, _]| is_events(name));
+        let (passwords, others): (Vec<&[&[u8]; 2]>, Vec<_>) =
+            others.into_iter().partition(|[name, _]| is_stored && is_password(name));
+        let (tls_files, others): (Vec<&[&[u8]; 2]>, Vec<_>) =
+            others.into_iter().partition(|[name, _]| files::is_file(name));
+        let is_twice = |name: &&str| {
+            let same = |[other, _]: &&[&[u8]; 2]| other.eq_ignore_ascii_case(name.as_bytes());
+            pairs.iter().filter(same).count() > 1
+        };
+        let twice = [EVENTS, PASSWORD, files::CERTIFICATE, files::KEY].into_iter().find(is_twice);
+        if let Some(name) = twice {
+            return Err(failed(name, "duplicate parameter"));
+        }
+        let classes = |[_, letters]: &&[&[u8]; 2]| {
+            let classes = std::str::from_utf8(letters).ok().and_then(EventClasses::parse);
+            classes.ok_or_else(|| failed(EVENTS, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."))
+        };
+        let classes = events.first().map(classes).transpose()?;
+        let certificates = match tls_files.first() {
+            None => None,
+            Some([name, _]) => {
+                let name = name.to_ascii_lowercase();
+                let checked = files::check(&self.shared, &tls_files).await;
+                checked.map_err(|why| failed(&String::from_utf8_lossy(&name), &why))?
+            }
+        };
+        if !others.is_empty() {
+            let mut words = vec![args.name(), args.at(1)];
+            words.extend(others.into_iter().flatten());
+            self.config_set(Args::new(&words))?;
+        }
+        if let (Some(in_use), Some(new)) = (&self.shared.certificates, certificates) {
+            in_use.replace(new);
+            for [name, _] in tls_files {
+                self.shared.audit.add(self.event("config_changed").with("object", name.to_ascii_lowercase()));
+            }
+        }
+        if let Some([_, password]) = passwords.first() {
+            let rules = match password {
+                [] => vec![b"nopass".to_vec()],
+                password => vec![b"resetpass".to_vec(), [&b">"[..], password].concat()],
+            };
+            self.set_rules(DEFAULT, &rules).await?;
+        }
+        if let Some(classes) = classes {
+            let changed =
+                self.shared.node.namespaces().set("0", vec![NamespaceChange::Events(classes)]).await;
+            changed.map_err(|error| ErrorReply::new(error.resp()))?;
+            self.shared.audit.add(self.event("config_changed").with("object", EVENTS));
+        }
+        Ok(Reply::Ok)
+    }
+
+    /// Whether `CONFIG SET requirepass` changes the stored user `default` instead of this node's settings. In
+    /// a cluster it always does, because only stored users reach the other nodes.
+    fn is_password_stored(&self) -> bool {
+        self.shared.node.is_clustered() || !self.shared.acl.table().default_follows_settings()
+    }
+
+    /// `CONFIG SET name value …`: changes all settings or none.
+    pub(crate) fn config_set(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let words = args.from(2);
+        let (pairs, rest) = words.as_chunks::<2>();
+        if !rest.is_empty() {
+            return Err(ErrorReply::wrong_arity("config|set"));
+        }
+        let mut changes = Vec::with_capacity(pairs.len());
+        for [name, value] in pairs {
+            let shown = String::from_utf8_lossy(name.get(..64).unwrap_or(name)).into_owned();
+            let entry =
+                configuration::TABLE.iter().find(|entry| entry.name.as_bytes().eq_ignore_ascii_case(name));
+            let Some(entry) = entry else {
+                return Err(ErrorReply::new(format!(
+                    "ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
+                )));
+            };
+            if entry.name == PASSWORD && self.is_password_stored() {
+                return Err(failed(entry.name, "not possible inside MULTI"));
+            }
+            if changes.iter().any(|(other, _): &(&Entry, _)| other.name == entry.name) {
+                return Err(failed(entry.name, "duplicate parameter"));
+            }
+            // Tools write back what they have read, so the current value is accepted for an immutable
+            // setting.
+            if entry.set.is_some() || (entry.get)(&self.shared).as_bytes() != *value {
+                changes.push((entry, *value));
+            }
+        }
+        let had_password = self.shared.settings().requirepass.is_some();
+        self.shared.change(|settings| {
+            let mut apply_after = Vec::new();
+            for (entry, value) in &changes {
+                let text = std::str::from_utf8(value)
+                    .map_err(|_| failed(entry.name, "argument is not valid UTF-8"))?;
+                let set = entry.set.ok_or_else(|| failed(entry.name, "can't set immutable config"))?;
+                apply_after.extend(set(settings, text).map_err(|reason| failed(entry.name, &reason))?);
+            }
+            for durability in apply_after {
+                self.shared.node.set_durability(durability);
+            }
+            Ok(())
+        })?;
+        if had_password && self.shared.settings().requirepass.is_none() {
+            tracing::warn!(
+                event = "password_off",
+                "clients need no password: CONFIG SET has cleared `requirepass`"
+            );
+        }
+        // Audit only the names of the settings, because a value may be a password.
+        for (entry, _) in &changes {
+            self.shared.audit.add(self.event("config_changed").with("object", entry.name));
+        }
+        Ok(Reply::Ok)
+    }
+}
+
+const EVENTS: &str = "notify-keyspace-events";
+const PASSWORD: &str = "requirepass";
+
+fn is_events(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(EVENTS.as_bytes())
+}
+
+fn is_password(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(PASSWORD.as_bytes())
+}
+
+/// Returns whether a command may block because it changes a setting that all nodes may share or that names
+/// files.
+pub(crate) fn is_blocking_config_set(command: SessionCommand, args: Args<'_>) -> bool {
+    let is_slow = |name: &&[u8]| is_events(name) || is_password(name) || files::is_file(name);
+    command == SessionCommand::ConfigSet && args.from(2).iter().step_by(2).any(is_slow)
+}
+
+fn failed(name: &str, reason: &str) -> ErrorReply {
+    ErrorReply::new(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"))
+}

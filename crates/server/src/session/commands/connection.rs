@@ -1,0 +1,168 @@
+//! `SELECT`, `AUTH`, `HELLO`, `RESET`, `TIME`, `SHUTDOWN`.
+
+use crate::base::endpoint::Endpoint;
+use crate::base::protocol::Protocol;
+use crate::session::Session;
+use crate::status::info::REDIS_VERSION;
+use kvorum_model::{Args, ErrorReply, Reply, parse_i64};
+use kvorum_node::NamespaceId;
+
+impl Session {
+    /// `SELECT number` or `SELECT name`.
+    pub(crate) fn select(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let namespace = self.find_namespace(args.at(1)).map_err(|error| match parse_i64(args.at(1)) {
+            Some(_) => error,
+            None => ErrorReply::new("ERR no such namespace"),
+        })?;
+        if self.client.endpoint == Endpoint::RespCluster && namespace.number() != Some(0) {
+            return Err(ErrorReply::new("ERR SELECT is not allowed in cluster mode"));
+        }
+        self.namespace = namespace;
+        self.client.facts.lock().namespace = self.namespace;
+        Ok(Reply::Ok)
+    }
+
+    /// The namespace with this number or name.
+    pub(crate) fn find_namespace(&self, name: &[u8]) -> Result<NamespaceId, ErrorReply> {
+        if let Some(namespace) = self.shared.node.namespace(name) {
+            return Ok(namespace);
+        }
+        Err(match parse_i64(name) {
+            Some(_) => ErrorReply::new("ERR DB index is out of range"),
+            None => ErrorReply::not_an_integer(),
+        })
+    }
+
+    /// `AUTH [user] password`.
+    pub(crate) fn auth(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let (user, password) = match args.from(1) {
+            [password] => {
+                self.settings();
+                let table = self.shared.acl.table();
+                if table.is_open(&self.settings) {
+                    return Err(ErrorReply::new(
+                        "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration \
+                         is correct?",
+                    ));
+                }
+                (&b"default"[..], *password)
+            }
+            [user, password] => (*user, *password),
+            _ => return Err(ErrorReply::syntax()),
+        };
+        self.log_in(user, password)?;
+        Ok(Reply::Ok)
+    }
+
+    /// `HELLO [version [AUTH user password] [SETNAME name]]`. Takes effect atomically.
+    pub(crate) fn hello(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let mut protocol = self.protocol;
+        if let Some(version) = args.get(1) {
+            protocol = match parse_i64(version) {
+                Some(2) => Protocol::Two,
+                Some(3) => Protocol::Three,
+                Some(_) => return Err(ErrorReply::new("NOPROTO unsupported protocol version")),
+                None => {
+                    return Err(ErrorReply::new("ERR Protocol version is not an integer or out of range"));
+                }
+            };
+        }
+        let (mut credentials, mut name) = (None, None);
+        let mut at = 2;
+        while let Some(option) = args.get(at) {
+            let (first, second) = (args.get(at + 1), args.get(at + 2));
+            if let (true, Some(user), Some(password)) = (option.eq_ignore_ascii_case(b"AUTH"), first, second)
+            {
+                credentials = Some((user, password));
+                at += 3;
+            } else if let (true, Some(given)) = (option.eq_ignore_ascii_case(b"SETNAME"), first) {
+                super::client::check_name(given)?;
+                name = Some(given);
+                at += 2;
+            } else {
+                let option = String::from_utf8_lossy(option.get(..64).unwrap_or(option));
+                return Err(ErrorReply::new(format!("ERR Syntax error in HELLO option '{option}'")));
+            }
+        }
+        if let Some((user, password)) = credentials {
+            self.log_in(user, password)?;
+        }
+        self.settings();
+        if !self.is_authenticated() && !self.is_anonymous_sentinel_client() {
+            return Err(ErrorReply::new(
+                "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option \
+                 can be used to authenticate the client and select the RESP protocol version at the same time",
+            ));
+        }
+        if let Some(name) = name {
+            self.set_client_name(name)?;
+        }
+        self.protocol = protocol;
+        self.client.facts.lock().protocol = protocol.number();
+        Ok(self.greeting())
+    }
+
+    fn greeting(&self) -> Reply {
+        Reply::Map(vec![
+            (Reply::text("server"), Reply::text("redis")),
+            (Reply::text("version"), Reply::text(REDIS_VERSION)),
+            (Reply::text("proto"), Reply::Integer(i64::from(self.protocol.number()))),
+            (Reply::text("id"), Reply::Integer(i64::try_from(self.client.id).unwrap_or(i64::MAX))),
+            (Reply::text("mode"), Reply::text(self.client.endpoint.redis_mode())),
+            (Reply::text("role"), Reply::text("master")),
+            (Reply::text("modules"), Reply::Array(Vec::new())),
+            (Reply::text("kvorum_version"), Reply::text(env!("CARGO_PKG_VERSION"))),
+        ])
+    }
+
+    /// `RESET`: restores the state of a new connection.
+    pub(crate) fn reset(&mut self) -> Reply {
+        let fresh = Session::new(std::sync::Arc::clone(&self.shared), std::sync::Arc::clone(&self.client));
+        let closing = self.closing;
+        *self = Session { closing, ..fresh };
+        self.client.empty_mailbox();
+        self.client.account().spare(false);
+        let mut facts = self.client.facts.lock();
+        facts.name.clear();
+        facts.trace.clear();
+        facts.user = self.login.rights.user().clone();
+        facts.namespace = NamespaceId::ZERO;
+        facts.protocol = Protocol::default().number();
+        facts.queued = None;
+        (facts.tracking, facts.is_monitor, facts.no_touch) = (None, false, false);
+        Reply::Simple("RESET".into())
+    }
+
+    /// Executes `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. The options about saving have no effect,
+    /// because acknowledged writes are already as durable as configured.
+    pub(crate) fn stop_server(&mut self, args: Args<'_>) -> Result<(), ErrorReply> {
+        let is = |option: &[u8], name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+        let (mut save, mut nosave, mut abort, mut others) = (false, false, false, false);
+        for option in args.from(1) {
+            save |= is(option, "SAVE");
+            nosave |= is(option, "NOSAVE");
+            abort |= is(option, "ABORT");
+            others |= is(option, "NOW") || is(option, "FORCE");
+            if !["SAVE", "NOSAVE", "ABORT", "NOW", "FORCE"].iter().any(|name| is(option, name)) {
+                return Err(ErrorReply::syntax());
+            }
+        }
+        if (save && nosave) || (abort && (save || nosave || others)) {
+            return Err(ErrorReply::syntax());
+        }
+        if abort {
+            return Err(ErrorReply::new("ERR No shutdown in progress."));
+        }
+        tracing::info!(event = "shutdown", "a client requested SHUTDOWN");
+        self.shared.audit.add(self.event("shutdown"));
+        self.closing = true;
+        self.shared.shutdown.shutdown();
+        Ok(())
+    }
+}
+
+/// `TIME`: the Unix time as seconds and microseconds.
+pub(crate) fn time() -> Reply {
+    let now = crate::base::time::since_epoch();
+    Reply::Array(vec![Reply::bulk(now.as_secs().to_string()), Reply::bulk(now.subsec_micros().to_string())])
+}

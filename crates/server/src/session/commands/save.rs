@@ -1,0 +1,45 @@
+//! `BGSAVE`, `SAVE`, `LASTSAVE`: checkpoints in the data directory.
+
+use crate::session::Session;
+use kvorum_model::{Args, ErrorReply, Reply};
+use kvorum_node::{Node, Result};
+
+impl Session {
+    /// `BGSAVE [SCHEDULE]`. No other kind of background job could delay the checkpoint, so
+    /// `SCHEDULE` makes no difference.
+    pub(crate) fn background_save(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        match args.from(1) {
+            [] => {}
+            [option] if option.eq_ignore_ascii_case(b"SCHEDULE") => {}
+            _ => return Err(ErrorReply::syntax()),
+        }
+        self.shared.audit.add(self.event("backup"));
+        begun(self.shared.node.save_in_background())?;
+        Ok(Reply::Simple("Background saving started".into()))
+    }
+
+    /// `LASTSAVE`.
+    pub(crate) fn last_save(&self) -> Reply {
+        let seconds = self.shared.node.stats().saves.last_ms / 1000;
+        Reply::Integer(i64::try_from(seconds).unwrap_or(i64::MAX))
+    }
+}
+
+/// `SAVE`: waits for the checkpoint on a thread that may block.
+pub(crate) async fn save(node: Node) -> Reply {
+    let saved = tokio::task::spawn_blocking(move || node.save()).await;
+    match saved.map(begun) {
+        Ok(Ok(())) => Reply::Ok,
+        Ok(Err(error)) => Reply::Error(error),
+        Err(error) => Reply::Error(ErrorReply::new(format!("ERR the checkpoint failed: {error}"))),
+    }
+}
+
+/// Converts the node's result to an error reply if the save did not start.
+fn begun(save: Result<bool>) -> Result<(), ErrorReply> {
+    match save {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(ErrorReply::new("ERR Background save already in progress")),
+        Err(error) => Err(ErrorReply::new(error.resp())),
+    }
+}

@@ -1,0 +1,211 @@
+//! `MULTI`, `EXEC`, `DISCARD`.
+
+use crate::execute::caller::Execution;
+use crate::session::queue::Queued;
+use crate::session::{Queue, Session, waits_for_replicas};
+use bytes::Bytes;
+use kvorum_model::{Args, ErrorReply, Publication, Reply, Run, SessionCommand};
+use kvorum_node::{Caller, Commit, Held, Request, Transaction, TransactionOutcome, Waited};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The result of `EXEC`.
+pub(crate) struct Executed {
+    pub(crate) reply: Reply,
+    /// The commit that must resolve before the reply is sent.
+    pub(crate) commit: Option<Commit>,
+    /// A message that invalidates all client-side caches. It is set if the invalidations attached to the
+    /// reply of `EXEC` may not cover every key that the transaction wrote.
+    pub(crate) invalidation: Option<Publication>,
+}
+
+/// Runs a transaction: first its data commands, atomically, then those about the connection. The replies have
+/// the order of the queue.
+pub(crate) async fn run_queue<C>(caller: &mut C, queue: &Queue) -> Result<Executed, C::Error>
+where
+    C: Caller + AsMut<Session>,
+{
+    let words = queue.words();
+    let session = caller.as_mut();
+    let (shared, requests) = (Arc::clone(&session.shared), session.requests(queue, &words));
+    let (watched, has_client_id) = (std::mem::take(&mut session.watched), session.node.request_id.is_some());
+    let held =
+        if queue.asks_for_replicas() { shared.node.held_now(&session.node).await } else { Held::default() };
+    let Transaction { outcome, commit } = shared.node.run_transaction(caller, &requests, &watched).await?;
+    let session = caller.as_mut();
+    let reply = match outcome {
+        TransactionOutcome::Done(replies) => session.merge_replies(queue, &words, replies, held),
+        TransactionOutcome::Changed => Reply::NilArray,
+        TransactionOutcome::Error(error) => Reply::Error(error),
+    };
+    let is_incomplete = session.node.lost_answer() || has_client_id || reply.is_error() || queue.flushes();
+    let invalidation =
+        (is_incomplete && shared.node.pubsub().publishes_writes()).then(Publication::any_written);
+    Ok(Executed { reply, commit, invalidation })
+}
+
+impl AsMut<kvorum_node::Session> for Session {
+    fn as_mut(&mut self) -> &mut kvorum_node::Session {
+        &mut self.node
+    }
+}
+
+impl AsMut<Session> for Execution<'_, Session> {
+    fn as_mut(&mut self) -> &mut Session {
+        &mut self.session
+    }
+}
+
+impl Session {
+    pub(crate) fn multi(&mut self) -> Result<Reply, ErrorReply> {
+        if self.queue.is_some() {
+            return Err(ErrorReply::new("ERR MULTI calls can not be nested"));
+        }
+        self.queue = Some(Queue::default());
+        self.client.facts.lock().queued = Some(0);
+        Ok(Reply::Ok)
+    }
+
+    pub(crate) fn discard(&mut self) -> Result<Reply, ErrorReply> {
+        if self.queue.is_none() {
+            return Err(ErrorReply::new("ERR DISCARD without MULTI"));
+        }
+        self.leave_multi();
+        self.watched.clear();
+        Ok(Reply::Ok)
+    }
+
+    fn leave_multi(&mut self) -> Option<Queue> {
+        self.client.facts.lock().queued = None;
+        self.queue.take()
+    }
+
+    /// Memory of the queued commands in bytes.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| usize::try_from(queue.bytes).unwrap_or(usize::MAX))
+    }
+
+    /// Ends `MULTI` and returns the queue, or the error of `EXEC`.
+    pub(crate) fn take_queue(&mut self) -> Result<Queue, ErrorReply> {
+        let Some(mut queue) = self.leave_multi() else {
+            return Err(ErrorReply::new("ERR EXEC without MULTI"));
+        };
+        if queue.is_aborted {
+            self.watched.clear();
+            return Err(ErrorReply::new("EXECABORT Transaction discarded because of previous errors."));
+        }
+        self.settings();
+        if !self.login.is_unrestricted {
+            self.check_queue(&mut queue);
+        }
+        Ok(queue)
+    }
+
+    /// Checks the permissions for the commands of a transaction again, because they may have changed since
+    /// the commands were queued. Only the commands that are no longer allowed fail.
+    fn check_queue(&self, queue: &mut Queue) {
+        let mut namespace = self.namespace;
+        for command in &mut queue.commands {
+            let words: Vec<&[u8]> = command.words.iter().map(Bytes::as_ref).collect();
+            let args = Args::new(&words);
+            command.denied = self.check_rights(command.spec, args, namespace).err().map(|reason| {
+                ErrorReply::new(format!(
+                    "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no longer \
+                     allowed for the following reason: {reason}"
+                ))
+            });
+            if matches!(command.spec.run, Run::Session(SessionCommand::Select)) && command.denied.is_none() {
+                namespace = self.find_namespace(args.at(1)).unwrap_or(namespace);
+            }
+        }
+    }
+
+    /// Builds the reply to `EXEC`. Merges the replies of the transaction's data commands with those of its
+    /// connection commands, such as `SELECT`, which are executed here.
+    fn merge_replies(
+        &mut self,
+        queue: &Queue,
+        words: &[Vec<&[u8]>],
+        replies: Vec<Reply>,
+        held: Held,
+    ) -> Reply {
+        let mut replies = replies.into_iter();
+        let mut all = Vec::with_capacity(queue.commands.len());
+        for (command, words) in queue.commands.iter().zip(words) {
+            if let Some(denied) = &command.denied {
+                all.push(Reply::Error(denied.clone()));
+                continue;
+            }
+            let reply = match command.spec.run {
+                Run::Data(_) | Run::Keyspace(_) => {
+                    let mut reply = replies.next();
+                    let args = Args::new(words);
+                    let request = Request { namespace: self.namespace, spec: command.spec, args };
+                    if let Some(reply) = &mut reply {
+                        self.filter(&[request], std::slice::from_mut(reply));
+                    }
+                    reply
+                }
+                Run::Session(command) if waits_for_replicas(command) => {
+                    let reply = Session::replicas_now(command, Args::new(words), held);
+                    Some(reply.unwrap_or_else(Reply::Error))
+                }
+                _ => Some(match self.own(command.spec, Args::new(words)) {
+                    Ok(reply) => reply.unwrap_or(Reply::Nil),
+                    Err(error) => Reply::Error(error),
+                }),
+            };
+            all.push(reply.unwrap_or(Reply::Nil));
+        }
+        Reply::Array(all)
+    }
+
+    /// Records the commands of a transaction for `LATENCY` and `SLOWLOG` if they were slow. `took` is their
+    /// total duration. Returns the id of the first new slow log entry.
+    pub(crate) fn note_queue_latency(&self, queue: &Queue, took: Duration, waited: Waited) -> Option<i64> {
+        let each = took / u32::try_from(queue.len()).unwrap_or(u32::MAX).max(1);
+        if !self.settings.records_as_slow(each) {
+            return None;
+        }
+        let words = queue.words();
+        self.note_latency(&self.requests(queue, &words), took, waited)
+    }
+
+    /// Calls [`Session::note_reads`] for the commands of a transaction, honouring a queued `CLIENT CACHING`.
+    pub(crate) fn note_queue_reads(&mut self, queue: &Queue, mut follows_write: bool) {
+        if self.tracking.is_none() {
+            return;
+        }
+        let words = queue.words();
+        let mut requests = self.requests(queue, &words).into_iter();
+        for (command, words) in queue.commands.iter().zip(&words).filter(|(one, _)| one.denied.is_none()) {
+            match command.spec.run {
+                Run::Data(_) | Run::Keyspace(_) => self.note_reads(requests.next().as_slice(), follows_write),
+                // An error is reported when the command is executed.
+                Run::Session(SessionCommand::ClientCaching) => _ = self.set_caching(Args::new(words).at(2)),
+                _ => {}
+            }
+            follows_write |= command.spec.is_write();
+        }
+    }
+
+    /// The data commands of the queue, each in the namespace that the preceding `SELECT`s choose.
+    fn requests<'w>(&self, queue: &Queue, words: &'w [Vec<&'w [u8]>]) -> Vec<Request<'w>> {
+        let mut namespace = self.namespace;
+        let mut requests = Vec::with_capacity(queue.commands.len());
+        let allowed = |(command, _): &(&Queued, _)| command.denied.is_none();
+        for (command, words) in queue.commands.iter().zip(words).filter(allowed) {
+            let args = Args::new(words);
+            match command.spec.run {
+                Run::Data(_) | Run::Keyspace(_) => {
+                    requests.push(Request { namespace, spec: command.spec, args });
+                }
+                Run::Session(SessionCommand::Select) => {
+                    namespace = self.find_namespace(args.at(1)).unwrap_or(namespace);
+                }
+                _ => {}
+            }
+        }
+        requests
+    }
+}

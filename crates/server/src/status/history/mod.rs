@@ -1,0 +1,59 @@
+//! In-memory time series of a node's last hour, sampled every few seconds. The web console plots them, and
+//! the status takes its rates from the most recent point.
+
+mod ring;
+mod series;
+
+pub(crate) use ring::{HISTORY_BYTES_MAX, History, LatestPoint, POINTS_MAX};
+pub(crate) use series::{SERIES, last};
+
+use crate::shared::Shared;
+use series::SeriesSnapshot;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, MissedTickBehavior};
+
+/// Keys are counted periodically while the status is being requested. One count may take a second, so
+/// counting is limited to `1 / COUNT_PART` of the time: an open console should cost almost nothing.
+const COUNT_PART: u32 = 4000;
+const COUNT_EVERY: Duration = Duration::from_secs(10);
+const COUNT_AT_LEAST_EVERY: Duration = Duration::from_secs(3600);
+
+/// Samples the node's metrics into the in-memory history at the configured interval, until the server stops.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    let mut steps = tokio::time::interval(shared.settings().history_step);
+    steps.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut count_at = crate::base::time::now();
+    loop {
+        steps.tick().await;
+        let shared = Arc::clone(&shared);
+        // Sampling reads system files, so it may block.
+        let noted = tokio::task::spawn_blocking(move || {
+            note(&shared);
+            count_keys(&shared, count_at)
+        });
+        count_at = noted.await.unwrap_or(count_at);
+    }
+}
+
+/// Samples each of the node's metrics once, and appends the values to the in-memory history.
+fn note(shared: &Shared) {
+    let moment = SeriesSnapshot::of(shared);
+    let readings = SERIES.iter().map(|series| (series.read)(&moment)).collect();
+    let (step, now) = (shared.settings().history_step, crate::base::time::now());
+    shared.history.add(readings, moment.namespaces(), step, now, shared.node.now_ms());
+}
+
+/// Counts the node's keys if a count is due and `/v1/status` has been requested since the last one. Returns
+/// when the next count is due.
+fn count_keys(shared: &Shared, count_at: Instant) -> Instant {
+    let begun = crate::base::time::now();
+    if begun < count_at || !shared.history.was_requested() {
+        return count_at;
+    }
+    if let Err(error) = shared.node.count_keys() {
+        tracing::debug!(%error, "cannot count the keys");
+    }
+    let took = begun.elapsed();
+    begun + (took * COUNT_PART).clamp(COUNT_EVERY, COUNT_AT_LEAST_EVERY)
+}

@@ -1,0 +1,124 @@
+//! The definitions of the time series that a node keeps in its in-memory metrics history.
+
+use super::ring::{LatestPoint, Reading, SERIES_COUNT};
+use crate::base::counters::read;
+use crate::net::cores;
+use crate::observe::command_stats::NamespaceCounts;
+use crate::shared::Shared;
+use crate::status::info;
+use kvorum_node::{Durations, NodeMetrics};
+use std::collections::BTreeMap;
+
+/// The definition of a time series in the metrics history: its name and the function that samples it.
+pub(crate) struct Series {
+    pub(crate) name: &'static str,
+    pub(super) read: fn(&SeriesSnapshot<'_>) -> Reading,
+}
+
+/// A snapshot of the node's statistics, from which one value of every time series is read.
+pub(crate) struct SeriesSnapshot<'s> {
+    shared: &'s Shared,
+    measures: NodeMetrics,
+    /// The latencies of all commands combined.
+    commands: Durations,
+    found: NamespaceCounts,
+}
+
+impl SeriesSnapshot<'_> {
+    /// Takes a snapshot of the node's statistics. May block on the file system.
+    pub(crate) fn of(shared: &Shared) -> SeriesSnapshot<'_> {
+        let mut commands = Durations::default();
+        for (_, times) in shared.command_stats.times() {
+            commands.counts.iter_mut().zip(times.counts).for_each(|(sum, count)| *sum += count);
+        }
+        SeriesSnapshot {
+            shared,
+            measures: shared.node.measures(),
+            commands,
+            found: shared.command_stats.found(),
+        }
+    }
+
+    pub(super) fn namespaces(&self) -> BTreeMap<String, NamespaceCounts> {
+        self.shared.command_stats.namespaces(&self.shared.node.stats().namespaces).into_iter().collect()
+    }
+
+    fn peers(&self, bytes: impl Fn(&kvorum_node::PeerMetrics) -> u64) -> Reading {
+        total(self.measures.peers.iter().map(bytes).sum())
+    }
+}
+
+fn total(number: u64) -> Reading {
+    Reading::Total(number as f64)
+}
+
+fn now(number: u64) -> Reading {
+    Reading::Now(Some(number as f64))
+}
+
+fn times(durations: &Durations, permille: u64) -> Reading {
+    Reading::Times(Box::new(*durations), permille)
+}
+
+const fn series(name: &'static str, read: fn(&SeriesSnapshot<'_>) -> Reading) -> Series {
+    Series { name, read }
+}
+
+/// Returns the newest value of the time series with this name, if there is one.
+pub(crate) fn last(latest: &LatestPoint, name: &str) -> Option<f64> {
+    latest.get(SERIES.iter().position(|series| series.name == name)?)
+}
+
+/// The definitions of all time series in the metrics history.
+pub(crate) const SERIES: [Series; SERIES_COUNT] = [
+    // The following series are rates per second.
+    series("commands", |moment| total(read(&moment.shared.counters.commands))),
+    series("reads", |moment| total(moment.found.reads)),
+    series("writes", |moment| total(moment.found.writes)),
+    series("errors", |moment| total(moment.shared.command_stats.errors().values().sum())),
+    series("http_requests", |moment| total(read(&moment.shared.counters.requests))),
+    series("input_bytes", |moment| total(read(&moment.shared.counters.input_bytes))),
+    series("output_bytes", |moment| total(read(&moment.shared.counters.output_bytes))),
+    series("disk_reads", |moment| total(moment.measures.disk_read_times.count())),
+    series("cache_misses", |moment| total(moment.measures.store.cache_misses)),
+    series("keyspace_hits", |moment| total(moment.found.hits)),
+    series("keyspace_misses", |moment| total(moment.found.misses)),
+    series("flushes", |moment| total(moment.measures.store.flushes)),
+    series("compaction_read_bytes", |moment| total(moment.measures.store.compaction.read_bytes)),
+    series("compaction_written_bytes", |moment| total(moment.measures.store.compaction.written_bytes)),
+    series("peer_bytes_in", |moment| moment.peers(|peer| peer.bytes_in)),
+    series("peer_bytes_out", |moment| moment.peers(|peer| peer.bytes_out)),
+    // Cores in use, and the fraction of time in which writes were stalled, both in seconds per second.
+    series("cpu", |_| {
+        cores::cpu_seconds().map_or(Reading::Now(None), |(user, system)| Reading::Total(user + system))
+    }),
+    series("write_stalls", |moment| Reading::Total(moment.measures.stalled.as_secs_f64())),
+    // The following series are latency percentiles, in microseconds.
+    series("command_p50", |moment| times(&moment.commands, 500)),
+    series("command_p99", |moment| times(&moment.commands, 990)),
+    series("command_p999", |moment| times(&moment.commands, 999)),
+    series("commit_p50", |moment| times(&moment.measures.commit_times, 500)),
+    series("commit_p99", |moment| times(&moment.measures.commit_times, 990)),
+    series("commit_p999", |moment| times(&moment.measures.commit_times, 999)),
+    series("log_sync_p50", |moment| times(&moment.measures.log_sync_times, 500)),
+    series("log_sync_p99", |moment| times(&moment.measures.log_sync_times, 990)),
+    series("log_sync_p999", |moment| times(&moment.measures.log_sync_times, 999)),
+    series("disk_read_p99", |moment| times(&moment.measures.disk_read_times, 990)),
+    // The following series are sizes in bytes.
+    series("memory_resident", |_| now(info::resident_bytes())),
+    series("memory_memtable", |moment| now(moment.measures.store.memtable_bytes)),
+    series("memory_cache", |moment| now(moment.measures.store.cache_bytes)),
+    series("memory_clients", |moment| now(moment.shared.memory.held_bytes())),
+    series("disk_free", |moment| Reading::Now(moment.measures.disk_free_bytes.map(|bytes| bytes as f64))),
+    series("storage_tables", |moment| now(moment.measures.store.table_bytes)),
+    series("storage_blobs", |moment| now(moment.measures.store.blob_bytes)),
+    series("storage_log", |moment| now(moment.measures.store.wal_bytes)),
+    series("compaction_pending_bytes", |moment| now(moment.measures.store.compaction_debt_bytes)),
+    // The largest replication lag, in seconds.
+    series("replication_lag", |moment| {
+        let worst = moment.measures.lags.iter().map(|lag| lag.time).max();
+        Reading::Now(worst.map(|lag| lag.as_secs_f64()))
+    }),
+    series("connections_resp", |moment| now(moment.shared.clients.list().len() as u64)),
+    series("connections_http", |moment| now(moment.shared.clients.http_count() as u64)),
+];

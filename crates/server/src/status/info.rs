@@ -1,0 +1,289 @@
+//! `INFO`.
+
+use crate::base::counters::read;
+use crate::base::endpoint::Endpoint;
+use crate::shared::Shared;
+use kvorum_model::{Args, CommandSpec, Run, SessionCommand};
+use kvorum_node::{Census, NodeStats};
+use std::fmt::Write as _;
+use std::time::Duration;
+
+/// The Redis version whose semantics the commands follow.
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
+
+/// A section's lines, without its heading.
+type Section = fn(&SectionInput<'_>, &mut String) -> std::fmt::Result;
+
+/// Sections that appear only if requested by name, or with `all` or `everything`.
+const NON_DEFAULT_SECTIONS: [&str; 2] = ["Commandstats", "Latencystats"];
+
+/// The input of each section.
+struct SectionInput<'a> {
+    shared: &'a Shared,
+    figures: NodeStats,
+    /// The listener that accepted the requesting client.
+    endpoint: Endpoint,
+}
+
+const SECTIONS: &[(&str, Section)] = &[
+    ("Server", server),
+    ("Clients", clients),
+    ("Memory", memory),
+    ("Persistence", persistence),
+    ("Stats", stats),
+    ("Replication", replication),
+    ("CPU", cpu),
+    ("Commandstats", |about, out| about.shared.command_stats.write_commands(out)),
+    ("Errorstats", |about, out| about.shared.command_stats.write_errors(out)),
+    ("Latencystats", |about, out| about.shared.command_stats.write_times(out)),
+    ("Cluster", cluster),
+    ("Keyspace", |about, out| keyspace(about, out, true)),
+    // Redis has no such section. Named namespaces are not listed under `Keyspace`, where tools expect
+    // numbered databases.
+    ("Namespaces", |about, out| keyspace(about, out, false)),
+];
+
+/// Whether `INFO` with these arguments includes the section `heading`. No argument or `default` selects the
+/// default sections, and `all` or `everything` selects all sections.
+fn includes_section(args: Args<'_>, heading: &str) -> bool {
+    let names = args.from(1);
+    let has = |word: &str| names.iter().any(|name| name.eq_ignore_ascii_case(word.as_bytes()));
+    let by_default = (names.is_empty() || has("default")) && !NON_DEFAULT_SECTIONS.contains(&heading);
+    by_default || has("all") || has("everything") || has(heading)
+}
+
+fn reports_keys(args: Args<'_>) -> bool {
+    includes_section(args, "Keyspace") || includes_section(args, "Namespaces")
+}
+
+/// Returns the text of `INFO` on a thread that may block, after counting the keys if it reports their number.
+pub(crate) fn text_blocking(shared: &Shared, args: Args<'_>) -> String {
+    if reports_keys(args)
+        && let Err(error) = shared.node.count_keys()
+    {
+        tracing::debug!(%error, "cannot count the keys");
+    }
+    text(shared, Endpoint::Resp, args)
+}
+
+/// Counts the keys if a command reports their number. Counting may block on the disk, so it runs on
+/// another thread.
+pub(crate) async fn prepare(shared: &Shared, spec: &CommandSpec, args: Args<'_>) {
+    if matches!(spec.run, Run::Session(SessionCommand::Info)) && reports_keys(args) {
+        count_keys(shared).await;
+    }
+}
+
+/// Counts the keys of all namespaces, for `/metrics` too.
+pub(crate) async fn count_keys(shared: &Shared) {
+    let node = shared.node.clone();
+    // If counting fails, the previous key count stays in use.
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || node.count_keys()).await {
+        tracing::debug!(%error, "cannot count the keys");
+    }
+}
+
+/// `INFO [section …]`.
+pub(crate) fn text(shared: &Shared, endpoint: Endpoint, args: Args<'_>) -> String {
+    let about = SectionInput { shared, figures: shared.node.stats(), endpoint };
+    let mut text = String::new();
+    for (heading, section) in SECTIONS {
+        if includes_section(args, heading) {
+            let gap = if text.is_empty() { "" } else { "\r\n" };
+            // Writing to a `String` cannot fail.
+            let _ = write!(text, "{gap}# {heading}\r\n");
+            let _ = section(&about, &mut text);
+        }
+    }
+    text
+}
+
+fn server(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let shared = about.shared;
+    let uptime = crate::base::time::now().duration_since(shared.started);
+    write!(out, "redis_version:{REDIS_VERSION}\r\nkvorum_version:{}\r\n", env!("CARGO_PKG_VERSION"))?;
+    let mode = about.endpoint.redis_mode();
+    write!(out, "redis_mode:{mode}\r\nos:{} {}\r\n", std::env::consts::OS, std::env::consts::ARCH)?;
+    write!(
+        out,
+        "arch_bits:{}\r\nprocess_id:{}\r\nrun_id:{}\r\n",
+        usize::BITS,
+        std::process::id(),
+        shared.run_id
+    )?;
+    write!(out, "tcp_port:{}\r\n", shared.resp_address().port())?;
+    if let Some(http) = shared.settings().http {
+        write!(out, "http_port:{}\r\n", http.port())?;
+    }
+    write!(out, "network_threads:{}\r\n", shared.settings().threads)?;
+    write!(out, "network_threads_active:{}\r\n", shared.threads.active())?;
+    write!(out, "uptime_in_seconds:{}\r\nuptime_in_days:{}\r\n", uptime.as_secs(), uptime.as_secs() / 86_400)
+}
+
+fn clients(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let shared = about.shared;
+    write!(out, "connected_clients:{}\r\n", shared.clients.list().len())?;
+    write!(
+        out,
+        "http_connections:{}\r\n",
+        shared.clients.count().saturating_sub(shared.clients.list().len())
+    )?;
+    write!(
+        out,
+        "maxclients:{}\r\nblocked_clients:{}\r\n",
+        shared.settings().max_clients,
+        shared.wait_queues.clients()
+    )?;
+    let subscribers = shared.clients.list().iter().filter(|client| client.is_subscriber()).count();
+    write!(out, "pubsub_clients:{subscribers}\r\ntracking_clients:{}\r\n", shared.tracking_table.counts()[0])
+}
+
+fn memory(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let shared = about.shared;
+    let resident = resident_bytes();
+    write!(out, "used_memory:{resident}\r\nused_memory_human:{}\r\n", human(resident))?;
+    write!(out, "used_memory_rss:{resident}\r\nused_memory_rss_human:{}\r\n", human(resident))?;
+    let (peak, total) = (of_proc("/proc/self/status", "VmHWM:"), of_proc("/proc/meminfo", "MemTotal:"));
+    write!(out, "used_memory_peak:{peak}\r\nused_memory_peak_human:{}\r\n", human(peak))?;
+    write!(out, "total_system_memory:{total}\r\ntotal_system_memory_human:{}\r\n", human(total))?;
+    // The allocator does not report what it retains, so all resident memory counts as used.
+    write!(out, "mem_fragmentation_ratio:1.00\r\nmem_allocator:{}\r\n", shared.settings().allocator)?;
+    let budget = shared.node.settings().memory_bytes;
+    write!(out, "memory_budget:{budget}\r\nmemory_budget_human:{}\r\n", human(budget))?;
+    write!(out, "mem_clients_normal:{}\r\n", shared.memory.held_bytes())?;
+    write!(out, "maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:noeviction\r\n")
+}
+
+fn persistence(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let shared = about.shared;
+    let figures = &about.figures;
+    write!(out, "loading:0\r\nasync_loading:0\r\n")?;
+    let saves = &figures.saves;
+    let status = if saves.last_failed { "err" } else { "ok" };
+    let seconds =
+        |time: Option<Duration>| time.map_or(-1, |time| i64::try_from(time.as_secs()).unwrap_or(-1));
+    write!(out, "rdb_changes_since_last_save:{}\r\n", saves.changes)?;
+    write!(out, "rdb_bgsave_in_progress:{}\r\n", u8::from(saves.running.is_some()))?;
+    write!(out, "rdb_last_save_time:{}\r\nrdb_last_bgsave_status:{status}\r\n", saves.last_ms / 1000)?;
+    write!(out, "rdb_last_bgsave_time_sec:{}\r\n", seconds(saves.last_took))?;
+    write!(out, "rdb_current_bgsave_time_sec:{}\r\nrdb_saves:{}\r\n", seconds(saves.running), saves.saves)?;
+    write!(out, "backup_in_progress:{}\r\n", u8::from(saves.streaming))?;
+    write!(out, "aof_enabled:1\r\naof_rewrite_in_progress:0\r\naof_last_bgrewrite_status:ok\r\n")?;
+    write!(out, "durability:{}\r\n", kvorum_node::durability_name(shared.node.durability()))?;
+    for (name, value) in &figures.engine {
+        write!(out, "engine_{name}:{value}\r\n")?;
+    }
+    Ok(())
+}
+
+fn stats(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let shared = about.shared;
+    let counters = &shared.counters;
+    for (name, counter) in [
+        ("total_connections_received", &counters.connections),
+        ("total_commands_processed", &counters.commands),
+        ("total_http_requests", &counters.requests),
+        ("total_net_input_bytes", &counters.input_bytes),
+        ("total_net_output_bytes", &counters.output_bytes),
+        ("rejected_connections", &counters.refused),
+        ("client_query_buffer_limit_disconnections", &counters.closed_long_command),
+        ("client_output_buffer_limit_disconnections", &counters.closed_over_limit),
+        ("cold_reads", &counters.cold_reads),
+        ("unknown_outcomes", &counters.unknown_outcomes),
+    ] {
+        write!(out, "{name}:{}\r\n", read(counter))?;
+    }
+    let found = shared.command_stats.found();
+    write!(out, "keyspace_hits:{}\r\nkeyspace_misses:{}\r\n", found.hits, found.misses)?;
+    write!(out, "total_error_replies:{}\r\n", shared.command_stats.errors().values().sum::<u64>())?;
+    let pubsub = shared.node.pubsub().stats();
+    write!(out, "pubsub_channels:{}\r\npubsub_patterns:{}\r\n", pubsub.channels, pubsub.patterns)?;
+    write!(out, "pubsubshard_channels:{}\r\n", pubsub.shard_channels)?;
+    write!(out, "tracking_total_keys:{}\r\n", shared.tracking_table.counts()[1])?;
+    write!(out, "failed_logins:{}\r\n", shared.logins.failed())?;
+    write!(out, "instantaneous_ops_per_sec:{}\r\n", shared.rate.per_second())?;
+    // `evicted_keys` is always 0, because Kvorum never evicts keys.
+    write!(out, "expired_keys:{}\r\nevicted_keys:0\r\n", about.figures.expired_keys)
+}
+
+fn replication(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let offset = about.figures.engine.iter().find(|(name, _)| *name == "visible_sequence");
+    write!(out, "role:master\r\nconnected_slaves:0\r\nmaster_failover_state:no-failover\r\n")?;
+    // Redis' replication id has 40 digits, a store's id 32.
+    write!(out, "master_replid:{:0<40}\r\nmaster_replid2:{:0<40}\r\n", about.figures.store_id, "")?;
+    write!(out, "master_repl_offset:{}\r\nsecond_repl_offset:-1\r\n", offset.map_or(0, |(_, at)| *at))
+}
+
+fn cpu(_: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let Some((user, system)) = crate::net::cores::cpu_seconds() else { return Ok(()) };
+    write!(out, "used_cpu_sys:{system:.2}\r\nused_cpu_user:{user:.2}\r\n")
+}
+
+fn cluster(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let figures = &about.figures;
+    let enabled = u8::from(about.endpoint == Endpoint::RespCluster);
+    if let Some(status) = about.shared.node.cluster_status() {
+        let up = status.nodes.iter().filter(|node| node.state == "up" && node.reachable).count();
+        write!(out, "cluster_id:{}\r\ncluster_map_version:{}\r\n", status.cluster, status.version)?;
+        write!(out, "cluster_control_leader:{}\r\n", status.control.as_deref().unwrap_or_default())?;
+        write!(out, "cluster_nodes:{}\r\ncluster_nodes_up:{up}\r\n", status.nodes.len())?;
+        let led = status.shards.iter().filter(|shard| shard.led).count();
+        write!(out, "cluster_shards:{}\r\ncluster_shards_led:{led}\r\n", status.shards.len())?;
+        write!(
+            out,
+            "cluster_groups:{}\r\ncluster_version:{}\r\n",
+            status.groups.len(),
+            status.upgrade.version
+        )?;
+    }
+    // The same result as `/readyz`, for load balancers that run health checks over the Redis protocol.
+    let is_ready = !about.shared.shutdown.is_stopping() && about.shared.node.unready().is_none();
+    write!(out, "kvorum_ready:{}\r\n", u8::from(is_ready))?;
+    write!(out, "cluster_enabled:{enabled}\r\nstore_id:{}\r\nepoch:{}\r\n", figures.store_id, figures.epoch)
+}
+
+/// Writes the key counts of the numbered databases if `numbered` is set, and otherwise those of the named
+/// namespaces.
+fn keyspace(about: &SectionInput<'_>, out: &mut String, numbered: bool) -> std::fmt::Result {
+    for namespace in &about.figures.namespaces {
+        let Some(Census { keys, expires, mean_ttl_ms }) = namespace.census.filter(|census| census.keys > 0)
+        else {
+            continue;
+        };
+        match namespace.namespace.number() {
+            Some(number) if numbered => write!(out, "db{number}")?,
+            None if !numbered => write!(out, "namespace_{}", namespace.name)?,
+            _ => continue,
+        }
+        write!(out, ":keys={keys},expires={expires},avg_ttl={mean_ttl_ms}\r\n")?;
+    }
+    Ok(())
+}
+
+/// Resident memory of this process in bytes; 0 if the system does not report it.
+pub(crate) fn resident_bytes() -> u64 {
+    of_proc("/proc/self/status", "VmRSS:")
+}
+
+/// Peak resident memory of this process in bytes.
+pub(crate) fn peak_bytes() -> u64 {
+    of_proc("/proc/self/status", "VmHWM:")
+}
+
+/// The bytes in the line `name` of a file in `/proc`; 0 if it is missing.
+fn of_proc(path: &str, name: &str) -> u64 {
+    let status = std::fs::read_to_string(path).unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+    line.split_whitespace().next().and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) * 1024
+}
+
+fn human(bytes: u64) -> String {
+    let (mut value, mut unit) = (bytes as f64, "B");
+    for larger in ["K", "M", "G", "T"] {
+        if value < 1024.0 {
+            break;
+        }
+        (value, unit) = (value / 1024.0, larger);
+    }
+    format!("{value:.2}{unit}")
+}

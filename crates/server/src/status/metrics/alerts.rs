@@ -1,0 +1,158 @@
+//! The table of alerts, from which `ops/alerts.yml` is generated. Problems that a node detects itself are
+//! reported through `kvorum_problem`; the other alerts are derived from metrics.
+
+pub(super) struct Alert {
+    pub(super) name: &'static str,
+    pub(super) severity: &'static str,
+    /// A PromQL expression. The alert applies to every series that it returns.
+    pub(super) expression: &'static str,
+    /// How long the condition must hold before the alert fires.
+    pub(super) lasts: &'static str,
+    /// A description of the condition.
+    pub(super) when: &'static str,
+    pub(super) remedy: &'static str,
+}
+
+impl Alert {
+    /// The name in `ops/alerts.yml`: `KvorumReadOnly`.
+    pub(super) fn title(&self) -> String {
+        let words = self.name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]);
+        std::iter::once("Kvorum".to_owned()).chain(words).collect()
+    }
+}
+
+const fn alert(
+    name: &'static str,
+    severity: &'static str,
+    (expression, lasts): (&'static str, &'static str),
+    when: &'static str,
+    remedy: &'static str,
+) -> Alert {
+    Alert { name, severity, expression, lasts, when, remedy }
+}
+
+pub(super) const ALERTS: &[Alert] = &[
+    alert(
+        "shard_without_leader",
+        "critical",
+        ("max by (job, namespace) (kvorum_shards{state=\"no_leader\"}) > 0", "5s"),
+        "some keys of a namespace have been unavailable for reads and writes for 5 s",
+        "start the nodes that store them; see `kvorum cluster status --shards`",
+    ),
+    alert(
+        "node_unreachable",
+        "warning",
+        ("min by (job, node) (kvorum_peer_up) == 0 or up{job=\"kvorum\"} == 0", "30s"),
+        "a node has been unreachable for 30 s",
+        "start the node; if it is permanently lost, run `kvorum cluster remove --force NAME`",
+    ),
+    alert(
+        "read_only",
+        "critical",
+        ("kvorum_read_only == 1", "0s"),
+        "a store refuses writes",
+        "free space on its disk; after a failed write or sync, restart the node",
+    ),
+    alert(
+        "under_replicated",
+        "warning",
+        ("max by (job, namespace) (kvorum_shards{state=\"under_replicated\"}) > 0", "5m"),
+        "shards have had fewer live replicas than their namespace requires for 5 min",
+        "start the nodes that are down, or add one",
+    ),
+    alert(
+        "replica_lag",
+        "warning",
+        ("max by (job, namespace, node) (kvorum_replication_lag_seconds) > 10", "5m"),
+        "a node has been more than 10 s behind for 5 min",
+        "check its disk, CPU and network",
+    ),
+    alert(
+        "outcome_unknown",
+        "warning",
+        (
+            "increase(kvorum_unknown_outcomes_total[10m]) > 0 or increase(kvorum_errors_total{code=\"UNKNOWN\"}[10m]) > 0",
+            "0s",
+        ),
+        "a write was reported to a client with an unknown outcome in the last 10 min",
+        "read the keys to see whether they were written; the log shows the cause",
+    ),
+    alert(
+        "hints_dropped",
+        "warning",
+        ("increase(kvorum_hints_total{outcome=\"dropped\"}[10m]) > 0", "0s"),
+        "hints were dropped in the last 10 min because a replica was down for a long time",
+        "anti-entropy repairs the entries automatically; start the node that is down",
+    ),
+    alert(
+        "disk_filling",
+        "warning",
+        (
+            "kvorum_disk_free_bytes / on (job, instance) (kvorum_disk_free_bytes + on (job, instance) sum by (job, instance) (kvorum_storage_bytes{kind!=\"dead_blobs\"})) < 0.1 or predict_linear(kvorum_disk_free_bytes[6h], 86400) < 0",
+            "10m",
+        ),
+        "free space is below 10% of data plus free space, or the disk will be full within 24 h at the rate of the last 6 h",
+        "free disk space, or add a node",
+    ),
+    alert(
+        "write_stalls",
+        "warning",
+        ("rate(kvorum_write_stall_seconds_total[1m]) > 0.05", "1m"),
+        "writes were stalled for more than 5% of the last minute",
+        "the disk cannot keep up with the writes: add memory, use a faster disk, or add nodes",
+    ),
+    alert(
+        "slow_commits",
+        "warning",
+        (
+            "histogram_quantile(0.99, sum by (job, instance, le) (rate(kvorum_commit_duration_seconds_bucket[5m]))) > 0.1",
+            "5m",
+        ),
+        "the 99th percentile of commit latency has been above 100 ms for 5 min",
+        "check `kvorum_wal_sync_duration_seconds`; `--wal-dir` can put the log on a faster disk",
+    ),
+    alert(
+        "clock_skew",
+        "warning",
+        ("abs(kvorum_clock_difference_seconds) > 0.25", "5m"),
+        "a clock has differed from the majority by more than 250 ms for 5 min",
+        "synchronize the clock (NTP)",
+    ),
+    alert(
+        "no_cluster_secret",
+        "warning",
+        ("kvorum_problem{code=\"no_cluster_secret\"} == 1", "0s"),
+        "the peer port is reachable from other machines and accepts unauthenticated peers",
+        "give all nodes the same `--cluster-secret-file`",
+    ),
+    alert(
+        "certificate_expires",
+        "warning",
+        ("kvorum_problem{code=~\"certificate_expires|certificate_refused\"} == 1", "0s"),
+        "a certificate for connections between nodes expires soon or is unusable",
+        "replace the certificate file with a renewed one",
+    ),
+    alert(
+        "backup_old",
+        "warning",
+        ("time() - topk by (job) (1, kvorum_backup_last_success_timestamp_seconds) > 2 * 86400", "1h"),
+        "the last backup is older than 2 days; does not fire before the first backup",
+        "run `kvorum backup TARGET` or `BGSAVE`",
+    ),
+];
+
+/// Generates `ops/alerts.yml`, the Prometheus alerting rules.
+pub(super) fn rules() -> String {
+    let mut text = "# Generated from the table of alerts in crates/server/src/status/metrics/alerts.rs.\ngroups:\n  - name: kvorum\n    rules:\n".to_owned();
+    for alert @ Alert { name, severity, expression, lasts, when, remedy } in ALERTS {
+        let quoted = |text: &str| serde_json::Value::from(text).to_string();
+        text += &format!(
+            "      - alert: {}\n        expr: {}\n        for: {lasts}\n        labels:\n          severity: {severity}\n          problem: {name}\n        annotations:\n          summary: {}\n          remedy: {}\n",
+            alert.title(),
+            quoted(expression),
+            quoted(when),
+            quoted(remedy),
+        );
+    }
+    text
+}

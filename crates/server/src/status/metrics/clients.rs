@@ -1,0 +1,209 @@
+//! Metrics about clients, their commands and namespaces.
+
+use super::table::{Metric, Samples, Sources, counter, gauge, histogram};
+use crate::base::counters::read;
+use crate::observe::command_stats::NAMESPACES_MAX;
+use kvorum_node::NamespaceStats;
+
+/// Error codes that get a label of their own. Scripts may return arbitrary other codes.
+const CODES: [&str; 20] = [
+    "ERR",
+    "WRONGTYPE",
+    "CONFLICT",
+    "BUSY",
+    "UNKNOWN",
+    "UNAVAILABLE",
+    "NOREPLICAS",
+    "TRYAGAIN",
+    "CLUSTERDOWN",
+    "MISCONF",
+    "NOAUTH",
+    "WRONGPASS",
+    "NOPERM",
+    "EXECABORT",
+    "CROSSSLOT",
+    "MOVED",
+    "NOSCRIPT",
+    "OOM",
+    "READONLY",
+    "NOPROTO",
+];
+
+pub(super) const METRICS: &[Metric] = &[
+    counter("commands", &[], "Commands received over the Redis protocol", |from, to| {
+        to.one(read(&from.shared.counters.commands));
+    }),
+    histogram(
+        "command_duration_seconds",
+        &["command"],
+        "Duration of Redis protocol commands, excluding the wait for their commit; pipelined commands record their mean",
+        |from, to| {
+            from.shared.command_stats.times().for_each(|(name, times)| to.with([name], times));
+        },
+    ),
+    counter(
+        "errors",
+        &["code"],
+        "Error replies sent to Redis protocol clients, by error code",
+        |from, to| {
+            let errors = from.shared.command_stats.errors();
+            let mut other = 0;
+            for (code, count) in &errors {
+                match CODES.contains(&code.as_str()) {
+                    true => to.with([code], *count),
+                    false => other += count,
+                }
+            }
+            if other > 0 {
+                to.with(["other"], other);
+            }
+        },
+    ),
+    histogram(
+        "http_request_duration_seconds",
+        &["route", "method", "status"],
+        "Time from receiving the headers of a request to sending the headers of its response",
+        |from, to| {
+            for ((route, method, status), times) in from.shared.http_times.all() {
+                to.with([route, method, &status.to_string()], times);
+            }
+        },
+    ),
+    gauge("open_connections", &["protocol"], "Open connections", |from, to| {
+        let (all, resp) = (from.shared.clients.count(), from.shared.clients.list().len());
+        to.with(["resp"], resp);
+        to.with(["http"], all.saturating_sub(resp));
+    }),
+    counter("connections", &["protocol"], "Accepted connections", |from, to| {
+        let http = read(&from.shared.counters.http_connections);
+        to.with(["resp"], read(&from.shared.counters.connections).saturating_sub(http));
+        to.with(["http"], http);
+    }),
+    counter("connections_rejected", &["reason"], "Rejected connections", |from, to| {
+        to.with(["maxclients"], read(&from.shared.counters.refused));
+        to.with(["plain"], read(&from.shared.counters.plain_refused));
+        to.with(["tls_handshake"], read(&from.shared.counters.handshakes_failed));
+    }),
+    counter(
+        "client_output_buffer_limit_disconnections",
+        &[],
+        "Connections closed because they exceeded the per-client or the shared memory limit",
+        |from, to| to.one(read(&from.shared.counters.closed_over_limit)),
+    ),
+    counter(
+        "subscriber_output_limit_disconnections",
+        &[],
+        "Subscribers closed because they did not read their messages; a subset of the output buffer limit disconnections",
+        |from, to| to.one(read(&from.shared.counters.closed_subscribers)),
+    ),
+    counter(
+        "client_query_buffer_limit_disconnections",
+        &[],
+        "Connections closed because a command exceeded the query buffer limit",
+        |from, to| to.one(read(&from.shared.counters.closed_long_command)),
+    ),
+    counter("input_bytes", &[], "Bytes received over the Redis protocol", |from, to| {
+        to.one(read(&from.shared.counters.input_bytes));
+    }),
+    counter("output_bytes", &[], "Bytes sent over the Redis protocol", |from, to| {
+        to.one(read(&from.shared.counters.output_bytes));
+    }),
+    counter("unknown_outcomes", &[], "Writes whose outcome was reported as unknown", |from, to| {
+        to.one(read(&from.shared.counters.unknown_outcomes));
+    }),
+    counter("login_failures", &[], "Failed logins", |from, to| to.one(from.shared.logins.failed())),
+    gauge(
+        "tls_certificate_seconds_left",
+        &[],
+        "Time until the earliest expiry of a certificate for client connections; 0 if one has expired",
+        |from, to| {
+            let status = from.shared.certificates.as_ref().map(|certificates| certificates.status());
+            let ends = status.map(|status| u64::try_from(status.ends_unix_seconds).unwrap_or(0));
+            let now = crate::base::time::since_epoch().as_secs();
+            ends.into_iter().for_each(|ends| to.one(ends.saturating_sub(now)));
+        },
+    ),
+    gauge(
+        "tls_certificate_refused",
+        &[],
+        "1 if the changed certificate files for client connections are unusable, so that the previous ones remain in use",
+        |from, to| {
+            let status = from.shared.certificates.as_ref().map(|certificates| certificates.status());
+            status.into_iter().for_each(|status| to.one(u64::from(status.refused.is_some())));
+        },
+    ),
+    counter("audit_events_lost", &[], "Events that could not be written to the audit log", |from, to| {
+        to.one(from.shared.audit.lost());
+    }),
+    gauge("blocked_clients", &[], "Clients blocked on lists, sorted sets or streams", |from, to| {
+        to.one(from.shared.wait_queues.clients());
+    }),
+    counter(
+        "late_wakeups",
+        &[],
+        "Blocked clients that found elements by a periodic retry because they were not notified of the write",
+        |from, to| to.one(read(&from.shared.counters.late_wakeups)),
+    ),
+    gauge(
+        "pubsub_subscribed_names",
+        &[],
+        "Channels, patterns and shard channels that clients of this node have subscribed to",
+        |from, to| to.one(from.pubsub.channels + from.pubsub.patterns + from.pubsub.shard_channels),
+    ),
+    counter(
+        "pubsub_messages_lost",
+        &[],
+        "Messages for subscribers on other nodes that were dropped because there was no connection or its queue was full",
+        |from, to| to.one(from.pubsub.lost),
+    ),
+];
+
+pub(super) const OF_NAMESPACES: &[Metric] = &[
+    counter(
+        "namespace_operations",
+        &["namespace", "kind"],
+        "Data commands that this node received over the Redis protocol; kind is read or write",
+        |from, to| {
+            for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
+                to.with([&name, "read"], counts.reads);
+                to.with([&name, "write"], counts.writes);
+            }
+        },
+    ),
+    counter("keyspace_hits", &["namespace"], "Reads of keys that exist", |from, to| {
+        let all = from.shared.command_stats.namespaces(&from.node.namespaces);
+        all.into_iter().for_each(|(name, counts)| to.with([&name], counts.hits));
+    }),
+    counter("keyspace_misses", &["namespace"], "Reads of keys that do not exist", |from, to| {
+        let all = from.shared.command_stats.namespaces(&from.node.namespaces);
+        all.into_iter().for_each(|(name, counts)| to.with([&name], counts.misses));
+    }),
+    counter(
+        "expired_keys",
+        &["namespace"],
+        "Keys that have expired on this node, each counted once: when a read finds it expired, or when a flush or compaction removes it",
+        |from, to| of_each(from, to, |namespace| namespace.expired),
+    ),
+    gauge("namespace_keys", &["namespace"], "Keys on this node: exact up to 100,000", |from, to| {
+        of_each(from, to, |namespace| namespace.census.map_or(namespace.keys_estimate, |census| census.keys));
+    }),
+    gauge(
+        "namespace_bytes",
+        &["namespace"],
+        "Size of the data on this node, in memory and in tables",
+        |from, to| {
+            of_each(from, to, |namespace| namespace.bytes);
+        },
+    ),
+];
+
+/// Adds a sample for each namespace. Namespaces that are not counted individually are summed as `other`, as
+/// in the other metrics.
+fn of_each(from: &Sources<'_>, to: &mut Samples, value: impl Fn(&NamespaceStats) -> u64) {
+    let is_apart = |namespace: &&NamespaceStats| usize::from(namespace.namespace.id()) < NAMESPACES_MAX;
+    let (apart, others): (Vec<_>, Vec<_>) = from.node.namespaces.iter().partition(is_apart);
+    apart.into_iter().for_each(|namespace| to.with([&namespace.name], value(namespace)));
+    if !others.is_empty() {
+        to.with(["other"], others.into_iter().map(value).sum::<u64>());
+    }
+}

@@ -1,0 +1,210 @@
+//! Metrics about the node and its view of the cluster.
+
+use super::table::{Metric, Samples, Sources, counter, gauge};
+use kvorum_node::{Problem, ShardStatus};
+use std::collections::BTreeMap;
+
+/// Defines a gauge that has no sample on a standalone node.
+macro_rules! of_cluster {
+    ($name:literal, $help:literal, |$cluster:ident| $value:expr) => {
+        gauge($name, &[], $help, |from, to| {
+            if let Some($cluster) = &from.cluster {
+                to.one($value);
+            }
+        })
+    };
+}
+
+pub(super) const METRICS: &[Metric] = &[
+    gauge("ready", &[], "Whether this node serves reads and writes", |from, to| {
+        to.one(!from.problems.iter().any(Problem::is_unready));
+    }),
+    gauge(
+        "problems",
+        &[],
+        "Number of current problems of this node and its cluster; see /v1/status",
+        |from, to| {
+            to.one(from.problems.len());
+        },
+    ),
+    gauge(
+        "problem",
+        &["code", "severity", "node"],
+        "1 for each current problem; node is empty unless the problem concerns another node",
+        |from, to| {
+            for problem in &from.problems {
+                let node = problem.node.as_deref().unwrap_or_default();
+                to.with([&problem.code, problem.severity.word(), node], 1_u64);
+            }
+        },
+    ),
+    gauge("build_info", &["version"], "Always 1; the label holds the version of Kvorum", |_, to| {
+        to.with([env!("CARGO_PKG_VERSION")], 1_u64);
+    }),
+    gauge("epoch", &[], "The store's epoch, which increases with every start", |from, to| {
+        to.one(from.node.epoch);
+    }),
+    gauge(
+        "shards",
+        &["namespace", "state"],
+        "Shards by state: led, no_leader, under_replicated, or rebuilding (a replica is being filled)",
+        shards,
+    ),
+    counter(
+        "leader_changes",
+        &["namespace", "reason"],
+        "Leader changes of a namespace's groups in the whole cluster; reason is transfer, timeout or slow_disk",
+        |from, to| {
+            for changes in &from.measures.leader_changes {
+                to.with([&changes.namespace, changes.reason], changes.count);
+            }
+        },
+    ),
+    gauge(
+        "replication_lag_seconds",
+        &["namespace", "node"],
+        "How long a follower has been missing entries other than those in flight; the maximum over the groups that this node leads",
+        |from, to| {
+            let lags = from.measures.lags.iter();
+            lags.for_each(|lag| to.with([&lag.namespace, &lag.node], lag.time.as_secs_f64()));
+        },
+    ),
+    gauge(
+        "replication_lag_entries",
+        &["namespace", "node"],
+        "Log entries that a follower has not acknowledged; the maximum over the groups that this node leads",
+        |from, to| {
+            let lags = from.measures.lags.iter();
+            lags.for_each(|lag| to.with([&lag.namespace, &lag.node], lag.entries));
+        },
+    ),
+    gauge("peer_up", &["node"], "Whether this node is connected to the other node", |from, to| {
+        from.measures.peers.iter().for_each(|peer| to.with([&peer.node], peer.is_up));
+    }),
+    counter(
+        "peer_bytes",
+        &["node", "direction"],
+        "Bytes sent to (out) and received from (in) another node",
+        |from, to| {
+            for peer in &from.measures.peers {
+                to.with([&peer.node, "in"], peer.bytes_in);
+                to.with([&peer.node, "out"], peer.bytes_out);
+            }
+        },
+    ),
+    gauge("peer_queue_bytes", &["node"], "Bytes queued for sending to another node", |from, to| {
+        from.measures.peers.iter().for_each(|peer| to.with([&peer.node], peer.queued_bytes));
+    }),
+    counter(
+        "peer_rejected_messages",
+        &["node"],
+        "Messages for another node that were dropped because its send queue was full",
+        |from, to| from.measures.peers.iter().for_each(|peer| to.with([&peer.node], peer.rejected_messages)),
+    ),
+    of_cluster!("cluster_map_version", "Version of the cluster map", |cluster| cluster.version),
+    of_cluster!("cluster_version", "Cluster version, which rises when an upgrade is finalized", |cluster| {
+        u64::from(cluster.upgrade.version)
+    }),
+    gauge(
+        "replica_groups",
+        &["namespace", "leader"],
+        "Replica groups by namespace and by the node that leads them",
+        groups,
+    ),
+    of_cluster!("cluster_nodes", "Nodes in the cluster", |cluster| cluster.nodes.len()),
+    of_cluster!(
+        "cluster_nodes_reachable",
+        "Nodes that this node is connected to, including itself",
+        |cluster| cluster.nodes.iter().filter(|node| node.reachable).count()
+    ),
+    of_cluster!("cluster_members", "Shards that have a replica on this node", |cluster| {
+        cluster.shards.iter().filter(|shard| shard.here.is_some()).count()
+    }),
+    of_cluster!("cluster_leads", "Shards that this node leads", |cluster| {
+        let here = cluster.shards.iter().filter_map(|shard| shard.here.as_ref());
+        here.filter(|member| member.role == "leader").count()
+    }),
+    of_cluster!("cluster_clocks_wrong", "Nodes whose clocks differ from those of most nodes", |cluster| {
+        cluster.nodes.iter().filter(|node| node.clock_wrong).count()
+    }),
+    of_cluster!(
+        "clock_difference_seconds",
+        "Offset of this node's clock from the majority of nodes; positive if it is ahead",
+        |cluster| {
+            let own = cluster.nodes.iter().find(|node| node.id == cluster.me);
+            own.and_then(|node| node.clock_ahead_ms).unwrap_or(0) as f64 / 1000.0
+        }
+    ),
+];
+
+pub(super) const OF_AVAILABLE: &[Metric] = &[
+    gauge(
+        "hints_bytes",
+        &[],
+        "Size of the hints, which are writes stored for replicas that are down",
+        |from, to| {
+            to.one(from.available("hint_bytes"));
+        },
+    ),
+    counter("hints", &["outcome"], "Hints by outcome: kept, delivered or dropped", |from, to| {
+        for outcome in ["kept", "delivered", "dropped"] {
+            to.with([outcome], from.available(&format!("hints_{outcome}")));
+        }
+    }),
+    counter(
+        "repaired_entries",
+        &["by"],
+        "Missing entries that were repaired on a replica, by read repair (read) or by anti-entropy (comparison)",
+        |from, to| {
+            to.with(["read"], from.available("entries_repaired"));
+            to.with(["comparison"], from.available("entries_compared_and_moved"));
+        },
+    ),
+    counter("superseded_writes", &[], "Acknowledged writes that found a newer version", |from, to| {
+        to.one(from.available("writes_superseded"));
+    }),
+    counter(
+        "versions_refused",
+        &[],
+        "Versions rejected because their timestamp was too far in the future",
+        |from, to| {
+            to.one(from.available("versions_refused_ahead"));
+        },
+    ),
+    gauge(
+        "namespaces_rebuilding",
+        &[],
+        "Namespaces whose replica on this node is being rebuilt",
+        |from, to| {
+            to.one(from.available("namespaces_rebuilding"));
+        },
+    ),
+];
+
+/// Adds the number of replica groups that each node leads in each namespace.
+fn groups(from: &Sources<'_>, to: &mut Samples) {
+    let mut counts: BTreeMap<[&str; 2], u64> = BTreeMap::new();
+    for group in from.cluster.iter().flat_map(|cluster| &cluster.groups) {
+        *counts.entry([&group.namespace, group.leader.as_deref().unwrap_or_default()]).or_default() += 1;
+    }
+    counts.into_iter().for_each(|(labels, count)| to.with(labels, count));
+}
+
+/// Adds, for each namespace, the number of shards that have a leader, have none, are under-replicated, or are
+/// rebuilding. A shard can be in several of these states.
+fn shards(from: &Sources<'_>, to: &mut Samples) {
+    let mut counts: BTreeMap<&str, [u64; 4]> = BTreeMap::new();
+    for shard in from.cluster.iter().flat_map(|cluster| &cluster.shards) {
+        let ShardStatus { led, replicas, wanted, learners, here, .. } = shard;
+        let is_rebuilding = !learners.is_empty() || here.as_ref().is_some_and(|here| !here.readable);
+        let states = [*led, !led, replicas < wanted, is_rebuilding].map(u64::from);
+        let counts = counts.entry(&shard.namespace).or_default();
+        counts.iter_mut().zip(states).for_each(|(count, state)| *count += state);
+    }
+    for (namespace, [led, no_leader, under_replicated, rebuilding]) in counts {
+        to.with([namespace, "led"], led);
+        to.with([namespace, "no_leader"], no_leader);
+        to.with([namespace, "under_replicated"], under_replicated);
+        to.with([namespace, "rebuilding"], rebuilding);
+    }
+}

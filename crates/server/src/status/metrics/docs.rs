@@ -1,0 +1,98 @@
+//! Generates `docs/metrics.md`, `ops/alerts.yml` and `ops/grafana.json` from the tables. A test keeps them
+//! current.
+
+use super::alert_tests;
+use super::alerts::{self, ALERTS};
+use super::dashboard;
+use super::former::FORMER;
+use super::table::{Kind, Metric};
+use super::{GROUPS, all};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+const HEAD: &str = "# Metrics
+
+Every node exports its metrics at `GET /metrics` in the OpenMetrics text format, or in the older Prometheus
+format if the request has `Accept: text/plain`. If a password is set, send it as `Authorization: Bearer`.
+[`ops/alerts.yml`](../ops/alerts.yml) contains alert rules and [`ops/grafana.json`](../ops/grafana.json) a
+dashboard. Both expect one job that scrapes all nodes.
+
+```yaml
+scrape_configs:
+  - job_name: kvorum
+    static_configs:
+      - targets: [n1:8379, n2:8379, n3:8379]
+```
+
+Histogram buckets double from 64 µs to 8.4 s. `redis_exporter` and its dashboards also work, because they read
+`INFO`.
+
+Keys expire lazily. `kvorum_expired_keys_total` and `expired_keys` in `INFO` count a key when a read finds it
+expired, or when a flush or compaction removes it. A key that is overwritten after it has expired is counted
+only if it was read in between. In a cluster, each node counts the keys that it stores, so use the maximum over
+all nodes as the cluster's value, not the sum.
+";
+
+fn page() -> String {
+    let mut page = HEAD.to_owned();
+    for (title, metrics) in GROUPS {
+        page +=
+            &format!("\n## {title}\n\n| metric | type | labels | description |\n| --- | --- | --- | --- |\n");
+        for metric in *metrics {
+            let Metric { kind, labels, help, .. } = metric;
+            let (suffix, kind) = match kind {
+                Kind::Counter => ("_total", "counter"),
+                Kind::Gauge => ("", "gauge"),
+                Kind::Histogram => ("", "histogram"),
+            };
+            let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
+            page += &format!("| `{}{suffix}` | {kind} | {} | {help} |\n", metric.family(), labels.join(" "));
+        }
+    }
+    page += "\n## Alerts\n\n| alert | severity | when | remedy |\n| --- | --- | --- | --- |\n";
+    for alert in ALERTS {
+        page += &format!("| `{}` | {} | {} | {} |\n", alert.name, alert.severity, alert.when, alert.remedy);
+    }
+    page += "\n## Former names\n\nThese deprecated names are also exported until version 1.0. `GET /metrics?former=no` omits them.\n\n| former name | replacement |\n| --- | --- |\n";
+    for (former, now) in FORMER {
+        let now = match *now {
+            "" => "none: an internal metric for developers of the storage engine".to_owned(),
+            now if now.starts_with("process_") => format!("`{now}`"),
+            now => format!("`kvorum_{now}`"),
+        };
+        page += &format!("| `kvorum_{former}` | {now} |\n");
+    }
+    page
+}
+
+#[test]
+fn generated_files_are_up_to_date() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let files = [
+        ("docs/metrics.md", page()),
+        ("ops/alerts.yml", alerts::rules()),
+        ("ops/alerts_test.yml", alert_tests::tests()),
+        ("ops/grafana.json", dashboard::json()),
+    ];
+    for (name, wanted) in files {
+        let path = root.join(name);
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(&path, &wanted).unwrap();
+        }
+        let found = std::fs::read_to_string(&path).unwrap_or_default();
+        assert!(found == wanted, "{name} is stale: UPDATE_DOCS=1 cargo test -p kvorum-server --lib metrics");
+    }
+}
+
+/// Two families of one name would make the whole page unreadable for scrapers.
+#[test]
+fn metric_names_are_unique() {
+    let mut names = BTreeSet::new();
+    for name in all().map(Metric::family).chain(FORMER.iter().map(|(former, _)| format!("kvorum_{former}"))) {
+        assert!(names.insert(name.clone()), "{name} comes twice");
+    }
+    for metric in all() {
+        assert!(!metric.name.ends_with("_total") && !metric.help.ends_with('.'), "{}", metric.name);
+    }
+}

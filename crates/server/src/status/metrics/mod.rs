@@ -1,0 +1,53 @@
+//! `/metrics`: metrics for Prometheus and compatible scrapers. They are defined in one table, from which
+//! `docs/metrics.md` is generated.
+
+#[cfg(test)]
+mod alert_tests;
+#[cfg(test)]
+mod alerts;
+mod clients;
+mod cluster;
+#[cfg(test)]
+mod dashboard;
+#[cfg(test)]
+mod docs;
+mod former;
+mod process;
+mod storage;
+mod table;
+mod text;
+
+pub(crate) use text::Format;
+
+use crate::shared::Shared;
+use table::{Metric, Samples, Sources};
+use text::Text;
+
+/// The groups of metrics, each with its heading in `docs/metrics.md`.
+const GROUPS: &[(&str, &[Metric])] = &[
+    ("Clients and commands", clients::METRICS),
+    ("Namespaces", clients::OF_NAMESPACES),
+    ("Storage", storage::METRICS),
+    ("Node and cluster", cluster::METRICS),
+    ("Available namespaces", cluster::OF_AVAILABLE),
+    ("Process", process::METRICS),
+];
+
+fn all() -> impl Iterator<Item = &'static Metric> {
+    GROUPS.iter().flat_map(|(_, metrics)| *metrics)
+}
+
+/// Renders all metrics. With `with_former`, the deprecated names are included.
+pub(crate) fn text(shared: &Shared, format: Format, with_former: bool) -> String {
+    let sources = Sources::of(shared);
+    let mut text = Text::new(format);
+    for metric in all() {
+        let mut samples = Samples::default();
+        (metric.read)(&sources, &mut samples);
+        text.family(metric, &samples);
+    }
+    if with_former {
+        former::write(&sources, &mut text);
+    }
+    text.finish()
+}

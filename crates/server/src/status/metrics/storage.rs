@@ -1,0 +1,128 @@
+//! Metrics about the storage engine and its disk.
+
+use super::table::{Metric, counter, gauge, histogram};
+
+pub(super) const METRICS: &[Metric] = &[
+    histogram(
+        "commit_duration_seconds",
+        &[],
+        "Time from the execution of a write until it reached the requested durability; in a cluster, until a majority had it",
+        |from, to| to.one(from.measures.commit_times),
+    ),
+    histogram("wal_sync_duration_seconds", &[], "Duration of syncs of the write-ahead log", |from, to| {
+        to.one(from.measures.log_sync_times);
+    }),
+    histogram(
+        "disk_read_duration_seconds",
+        &[],
+        "How long commands waited for keys that were not in memory",
+        |from, to| to.one(from.measures.disk_read_times),
+    ),
+    gauge(
+        "storage_bytes",
+        &["kind"],
+        "Disk space in use: tables, blobs (large values), dead_blobs (the obsolete part of blobs) and wal",
+        |from, to| {
+            let store = &from.measures.store;
+            to.with(["tables"], store.table_bytes);
+            to.with(["blobs"], store.blob_bytes);
+            to.with(["dead_blobs"], store.dead_blob_bytes);
+            to.with(["wal"], store.wal_bytes);
+        },
+    ),
+    gauge("level_bytes", &["level"], "Size of the tables in each level", |from, to| {
+        let levels = from.measures.store.levels.iter().enumerate();
+        levels.for_each(|(number, level)| to.with([&number.to_string()], level.bytes));
+    }),
+    gauge("disk_free_bytes", &[], "Free space on the disk that holds the data directory", |from, to| {
+        from.measures.disk_free_bytes.into_iter().for_each(|bytes| to.one(bytes));
+    }),
+    gauge(
+        "memory_bytes",
+        &["kind"],
+        "Memory in use: memtable, cache, pinned (indexes and filters) and clients (their buffers); budget is the configured limit",
+        |from, to| {
+            let store = &from.measures.store;
+            to.with(["memtable"], store.memtable_bytes);
+            to.with(["cache"], store.cache_bytes);
+            to.with(["pinned"], store.pinned_bytes);
+            to.with(["clients"], from.shared.memory.held_bytes());
+            to.with(["budget"], from.shared.node.settings().memory_bytes);
+        },
+    ),
+    counter(
+        "written_bytes",
+        &["by"],
+        "Bytes written by clients, and the resulting writes by the log, flushes and compactions",
+        |from, to| {
+            let store = &from.measures.store;
+            to.with(["clients"], store.user_bytes);
+            to.with(["wal"], store.log_written_bytes);
+            to.with(["flushes"], store.flushed_bytes);
+            to.with(["compactions"], store.compaction.written_bytes);
+        },
+    ),
+    counter("flushes", &[], "Memtables that were written to tables", |from, to| {
+        to.one(from.measures.store.flushes);
+    }),
+    counter("compactions", &[], "Compactions that rewrote tables", |from, to| {
+        to.one(from.measures.store.compaction.jobs);
+    }),
+    counter(
+        "orphans_purged",
+        &[],
+        "Large collections that were purged because their key was overwritten or had expired",
+        |from, to| to.one(from.node.orphans_purged),
+    ),
+    counter(
+        "compaction_bytes",
+        &["direction"],
+        "Bytes that compactions have read and written",
+        |from, to| {
+            to.with(["read"], from.measures.store.compaction.read_bytes);
+            to.with(["written"], from.measures.store.compaction.written_bytes);
+        },
+    ),
+    gauge("compaction_pending_bytes", &[], "Bytes waiting to be compacted", |from, to| {
+        to.one(from.measures.store.compaction_debt_bytes);
+    }),
+    counter(
+        "write_stall_seconds",
+        &[],
+        "Time during which writes were stalled because the disk could not keep up",
+        |from, to| {
+            to.one(from.measures.stalled.as_secs_f64());
+        },
+    ),
+    counter(
+        "cache_requests",
+        &["result"],
+        "Cache lookups of blocks and large values, by hit or miss; reads served from hot rows are not counted",
+        |from, to| {
+            to.with(["hit"], from.measures.store.cache_hits);
+            to.with(["miss"], from.measures.store.cache_misses);
+        },
+    ),
+    counter("cache_misses", &[], "Blocks that were not in the cache", |from, to| {
+        to.one(from.measures.store.cache_misses);
+    }),
+    gauge(
+        "read_only",
+        &["reason"],
+        "1 if the store refuses writes; reason is disk_full, or failure after a failed write or sync",
+        |from, to| {
+            to.with(["disk_full"], from.measures.is_full);
+            to.with(["failure"], from.measures.has_failed);
+        },
+    ),
+    gauge(
+        "backup_last_success_timestamp_seconds",
+        &[],
+        "Time at which this node last finished sending a backup or created a checkpoint; absent until the first one",
+        |from, to| {
+            if let Some(taken_ms) = from.node.saves.last_success_ms {
+                to.one(taken_ms as f64 / 1000.0);
+            }
+        },
+    ),
+];
