@@ -1,4 +1,4 @@
-# Made from the table in crates/server/src/metrics/alert_tests.rs.
+# Generated from the table in crates/server/src/status/metrics/alert_tests.rs.
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:
@@ -20,8 +20,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, problem: shard_without_leader, job: kvorum, namespace: '0'}
             exp_annotations:
-              summary: "keys of a namespace can't be read or written, for 5 s"
-              remedy: "start the nodes that keep them: `kvorum cluster status --shards`"
+              summary: "some keys of a namespace have been unavailable for reads and writes for 5 s"
+              remedy: "start the nodes that store them; see `kvorum cluster status --shards`"
   - interval: 15s
     input_series:
       - series: 'kvorum_peer_up{job="kvorum",instance="n1:8379",node="n2"}'
@@ -40,8 +40,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: node_unreachable, job: kvorum, node: n2}
             exp_annotations:
-              summary: "a node can't be reached, for 30 s"
-              remedy: "start it; if it is gone for good: `kvorum cluster remove --force NAME`"
+              summary: "a node has been unreachable for 30 s"
+              remedy: "start the node; if it is permanently lost, run `kvorum cluster remove --force NAME`"
   - interval: 15s
     input_series:
       - series: 'kvorum_read_only{job="kvorum",instance="n1:8379",reason="disk_full"}'
@@ -60,8 +60,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, problem: read_only, job: kvorum, instance: 'n1:8379', reason: disk_full}
             exp_annotations:
-              summary: "a store takes no writes"
-              remedy: "free space on its device; after a failed write or sync, start the node again"
+              summary: "a store refuses writes"
+              remedy: "free space on its disk; after a failed write or sync, restart the node"
   - interval: 15s
     input_series:
       - series: 'kvorum_shards{job="kvorum",instance="n1:8379",namespace="0",state="under_replicated"}'
@@ -80,7 +80,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: under_replicated, job: kvorum, namespace: '0'}
             exp_annotations:
-              summary: "shards have fewer live replicas than their namespace asks for, for 5 min"
+              summary: "shards have had fewer live replicas than their namespace requires for 5 min"
               remedy: "start the nodes that are down, or add one"
   - interval: 15s
     input_series:
@@ -100,8 +100,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: replica_lag, job: kvorum, namespace: '0', node: n2}
             exp_annotations:
-              summary: "a node is more than 10 s behind, for 5 min"
-              remedy: "look at its disk, CPU and network"
+              summary: "a node has been more than 10 s behind for 5 min"
+              remedy: "check its disk, CPU and network"
   - interval: 15s
     input_series:
       - series: 'kvorum_unknown_outcomes_total{job="kvorum",instance="n1:8379"}'
@@ -120,8 +120,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: outcome_unknown, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "clients were told in the last 10 min that the outcome of a write is unknown"
-              remedy: "read what was written; the log names the failure"
+              summary: "a write was reported to a client with an unknown outcome in the last 10 min"
+              remedy: "read the keys to see whether they were written; the log shows the cause"
   - interval: 15s
     input_series:
       - series: 'kvorum_hints_total{job="kvorum",instance="n1:8379",outcome="dropped"}'
@@ -140,8 +140,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: hints_dropped, job: kvorum, instance: 'n1:8379', outcome: dropped}
             exp_annotations:
-              summary: "hints were dropped in the last 10 min: a replica was down for long"
-              remedy: "repair brings the entries by itself; start the node that is down"
+              summary: "hints were dropped in the last 10 min because a replica was down for a long time"
+              remedy: "anti-entropy repairs the entries automatically; start the node that is down"
   - interval: 15s
     input_series:
       - series: 'kvorum_disk_free_bytes{job="kvorum",instance="n1:8379"}'
@@ -164,8 +164,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: disk_filling, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "less than a tenth of data and free space is free, or the device is full within 24 h at the rate of the last 6 h"
-              remedy: "free space, or add a node"
+              summary: "free space is below 10% of data plus free space, or the disk will be full within 24 h at the rate of the last 6 h"
+              remedy: "free disk space, or add a node"
   - interval: 15s
     input_series:
       - series: 'kvorum_write_stall_seconds_total{job="kvorum",instance="n1:8379"}'
@@ -184,8 +184,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: write_stalls, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "writes were held back for more than 5 % of the last minute"
-              remedy: "the device is slower than the writes: more memory, a faster device, or more nodes"
+              summary: "writes were stalled for more than 5% of the last minute"
+              remedy: "the disk cannot keep up with the writes: add memory, use a faster disk, or add nodes"
   - interval: 15s
     input_series:
       - series: 'kvorum_commit_duration_seconds_bucket{job="kvorum",instance="n1:8379",le="0.016384"}'
@@ -212,8 +212,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: slow_commits, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "one write in a hundred takes over 100 ms to become durable, for 5 min"
-              remedy: "look at `kvorum_wal_sync_duration_seconds`: `--wal-dir` puts the log on a faster device"
+              summary: "the 99th percentile of commit latency has been above 100 ms for 5 min"
+              remedy: "check `kvorum_wal_sync_duration_seconds`; `--wal-dir` can put the log on a faster disk"
   - interval: 15s
     input_series:
       - series: 'kvorum_clock_difference_seconds{job="kvorum",instance="n1:8379"}'
@@ -232,8 +232,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: clock_skew, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "a clock differs from most others by more than 250 ms, for 5 min"
-              remedy: "set it right (NTP)"
+              summary: "a clock has differed from the majority by more than 250 ms for 5 min"
+              remedy: "synchronize the clock (NTP)"
   - interval: 15s
     input_series:
       - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="no_cluster_secret"}'
@@ -252,7 +252,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: no_cluster_secret, job: kvorum, instance: 'n1:8379', code: no_cluster_secret}
             exp_annotations:
-              summary: "other machines reach the peer port, and unauthenticated peers are let in"
+              summary: "the peer port is reachable from other machines and accepts unauthenticated peers"
               remedy: "give all nodes the same `--cluster-secret-file`"
   - interval: 15s
     input_series:
@@ -272,8 +272,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: certificate_expires, job: kvorum, instance: 'n1:8379', code: certificate_refused}
             exp_annotations:
-              summary: "a certificate between nodes ends soon, or can't be used"
-              remedy: "renew it in its file"
+              summary: "a certificate for connections between nodes expires soon or is unusable"
+              remedy: "replace the certificate file with a renewed one"
   - interval: 15s
     input_series:
       - series: 'kvorum_backup_last_success_timestamp_seconds{job="kvorum",instance="n1:8379"}'
@@ -292,5 +292,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: backup_old, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "the last backup is older than 2 days; only once there has been one"
-              remedy: "`kvorum backup TARGET`, or `BGSAVE`"
+              summary: "the last backup is older than 2 days; does not fire before the first backup"
+              remedy: "run `kvorum backup TARGET` or `BGSAVE`"

@@ -14,5 +14,5 @@ USER 65532:65532
 ENV KVORUM_DATA=/data KVORUM_RESP=0.0.0.0:6379 KVORUM_HTTP=0.0.0.0:8379
 VOLUME /data
 EXPOSE 6379 8379 7379
-HEALTHCHECK --start-period=30s CMD ["/usr/bin/kvorum", "cluster", "status"]
+HEALTHCHECK --start-period=30s CMD ["/usr/bin/kvorum", "ready"]
 ENTRYPOINT ["/usr/bin/kvorum"]

@@ -1,12 +1,11 @@
 # A cluster of three nodes on one machine:
-#   export KVORUM_REQUIREPASS=... KVORUM_CLUSTER_SECRET=...      # openssl rand -base64 32
+#   export KVORUM_REQUIREPASS=$(openssl rand -hex 32) KVORUM_CLUSTER_SECRET=$(openssl rand -hex 32)
 #   docker compose -f packaging/compose.yaml up
 # Redis clients connect to any of the ports 6371 to 6373, HTTP clients to 8371 to 8373.
 
 name: kvorum
 
 x-node: &node
-  image: kvorum
   build:
     context: ..
     dockerfile: packaging/Dockerfile
@@ -15,11 +14,10 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   restart: unless-stopped
   stop_grace_period: 2m
-  secrets: [cluster]
   environment: &environment
     KVORUM_PEERS: n1=n1:7379,n2=n2:7379,n3=n3:7379
     KVORUM_PEER: 0.0.0.0:7379
-    KVORUM_CLUSTER_SECRET_FILE: /run/secrets/cluster
+    KVORUM_CLUSTER_SECRET: ${KVORUM_CLUSTER_SECRET:?the secret that the nodes share}
     KVORUM_REQUIREPASS: ${KVORUM_REQUIREPASS:?the password for clients}
 
 services:
@@ -38,10 +36,6 @@ services:
     environment: { <<: *environment, KVORUM_NAME: n3, KVORUM_ADVERTISE: n3 }
     ports: ["6373:6379", "8373:8379"]
     volumes: ["n3:/data"]
-
-secrets:
-  cluster:
-    environment: KVORUM_CLUSTER_SECRET
 
 volumes:
   n1:

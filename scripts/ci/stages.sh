@@ -1,4 +1,4 @@
-# Sourced by .ci/run and scripts/ci/extended: runs stages with a time limit each, and sums them up.
+# Sourced by .ci/run and scripts/ci/extended. Runs stages, each with a time limit, and prints a summary.
 
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
 target=${CARGO_TARGET_DIR:-$PWD/target}
@@ -12,7 +12,8 @@ failing='FAILED|OVER THE LIMIT|panicked at|^error|^warning: unused|Error:|: fail
 # The exit status of a stage that this machine cannot run.
 not_run=77
 
-# stage NAME MINUTES COMMAND…: runs the command, and counts the tests that it reports. The limit only ends a hang.
+# stage NAME MINUTES COMMAND…: runs the command and counts the tests that it reports. The time limit only
+# guards against hangs.
 stage() {
   local name=$1 minutes=$2 began=$SECONDS log=$folder/$1.log status passed failed
   shift 2
@@ -26,7 +27,7 @@ stage() {
   elif [ "$status" -ne 0 ]; then
     [ "$failed" -eq 0 ] && failed=1
     [ "$status" -eq 124 ] && echo "== $name: over its limit of ${minutes} min"
-    { echo "== what failed in $name"; grep -aE "$failing" "$log" | head -40; echo "== its last lines"; tail -n 15 "$log"; } >>"$failures"
+    { echo "== what failed in $name"; grep -aE -A3 "$failing" "$log" | head -80; echo "== its last lines"; tail -n 15 "$log"; } >>"$failures"
   fi
   echo "$name $status $passed $failed $((SECONDS - began))" >>"$results"
   echo "== $name: exit $status, $((SECONDS - began)) s"

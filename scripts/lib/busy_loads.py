@@ -1,4 +1,4 @@
-"""Collections that are read while they are written: what `scripts/bench-collections busy` measures."""
+"""The workloads of `scripts/bench/collection-loads busy`, which read collections while they are written."""
 
 import subprocess
 from typing import NamedTuple
@@ -10,7 +10,7 @@ DISTINCT = 100_000_000
 
 
 class Part(NamedTuple):
-    """A command, how often it is sent in a round, and how many values its random parts have."""
+    """A command, how often it is sent in a round, and the range of its random arguments."""
 
     words: list[str]
     times: int
@@ -19,9 +19,9 @@ class Part(NamedTuple):
 
 class Load(NamedTuple):
     name: str
-    # Once before the first round.
+    # Runs once, before the first round.
     before: list[Part]
-    # At the same time, each by clients of its own.
+    # These run concurrently, each with its own clients.
     parts: list[Part]
 
 
@@ -45,14 +45,14 @@ LOADS = [
         plain("ZINCRBY z 1 ?", 60_000, 100_000), plain("ZINCRBY z 1 ?", 40_000, 50), plain("ZREVRANGE z 0 9", 10_000), plain("ZREVRANK z ?", 10_000, 100_000),
     ]),
     Load("counters in a hash", [plain("HSET h ? value", 5_000, 300)], [plain("HINCRBY h c? 1", 150_000, 5), plain("HGETALL h", 1_600)]),
-    Load("places that move", [], [script(MOVE, "g ? ?", 50_000, 20_000), plain("GEOSEARCH g FROMLONLAT 10.05 50.05 BYRADIUS 200 m", 2_000)]),
+    Load("moving locations", [], [script(MOVE, "g ? ?", 50_000, 20_000), plain("GEOSEARCH g FROMLONLAT 10.05 50.05 BYRADIUS 200 m", 2_000)]),
     Load("a consumer group", [plain("XGROUP CREATE x g 0 MKSTREAM", 1)], [script(JOB, "x", 30_000), plain("XPENDING x g", 1_000), plain("XAUTOCLAIM x g d 100000 0", 1_000)]),
-    Load("ever new members", [plain("SADD s ?", 300, DISTINCT)], [script(REPLACE, "s ?", 40_000, DISTINCT), plain("SMEMBERS s", 1_000)]),
+    Load("replaced members", [plain("SADD s ?", 300, DISTINCT)], [script(REPLACE, "s ?", 40_000, DISTINCT), plain("SMEMBERS s", 1_000)]),
 ]
 
 
 def run(server: Server, parts: list[Part]) -> float:
-    """CPU µs of each command."""
+    """Runs the commands concurrently, and returns the CPU µs per command."""
     def begin(part: Part) -> subprocess.Popen[bytes]:
         clients, pipeline = (16, 8) if part.times >= 1_000 else (1, 1)
         words = ["-p", server.port, "-c", clients, "-P", pipeline, "-n", part.times, "-r", part.values]

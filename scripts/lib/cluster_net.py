@@ -1,4 +1,4 @@
-"""Nodes in network namespaces on one bridge, and what can be done to them."""
+"""Runs nodes in network namespaces on one bridge, and injects faults into them."""
 
 import asyncio
 import http.client
@@ -15,7 +15,8 @@ import time
 from typing import Any
 
 RESP, HTTP, PEER = 6379, 8379, 7379
-# Frames to this address reach nobody: a neighbour that "is" there cannot be heard, while it hears us. No kernel module is needed for it.
+# No interface has this MAC address. A neighbour entry with it drops packets in one direction, and needs no
+# kernel module.
 NOWHERE = "02:00:00:00:00:01"
 
 # Whether pauses are compared with their limits. They depend on the machine, so otherwise they are only printed.
@@ -30,14 +31,14 @@ def run(*words, check=True):
 
 
 def until(what, seconds, condition, every=0.05):
-    """Waits for a condition; answers what it answered."""
+    """Polls `condition` until its result is truthy, and returns that result."""
     deadline = time.monotonic() + seconds
     while True:
         answer = condition()
         if answer:
             return answer
         if time.monotonic() > deadline:
-            raise TimeoutError(f"not within {seconds} s: {what}")
+            raise TimeoutError(f"timed out after {seconds} s waiting until: {what}")
         time.sleep(every)
 
 
@@ -81,7 +82,7 @@ class Net:
         return f"{self.subnet}.{number}"
 
     def cut(self, sender, receiver):
-        """What `sender` sends reaches `receiver` no more; the other way stays open."""
+        """Drops the packets from `sender` to `receiver`. The other direction stays open."""
         run("ip", "-n", self.space(sender), "neigh", "replace", self.address(receiver), "lladdr", NOWHERE, "nud", "permanent", "dev", "eth0")
 
     def mend(self, sender, receiver):
@@ -89,7 +90,7 @@ class Net:
         run("ip", "-n", self.space(sender), "neigh", "del", self.address(receiver), "dev", "eth0", check=False)
 
     def part(self, left, right):
-        """Two sides that do not hear each other. Clients hear both."""
+        """Partitions the nodes `left` from the nodes `right`. Clients still reach both sides."""
         for a in left:
             for b in right:
                 self.cut(a, b)
@@ -110,11 +111,12 @@ class Net:
 
 
 class Links:
-    """Relays on the bridge, one before each node's peer port: whatever nodes say to each other goes through them, as slowly as is wished."""
+    """Relays on the bridge, one in front of each node's peer port. They can delay all traffic between nodes.
+    """
 
     def __init__(self, net):
         self.net = net
-        # Seconds that what goes to a node, and what comes back, is under way.
+        # The delay in seconds, in each direction, on the connections to each node.
         self.delays = dict.fromkeys(net.numbers, 0.0)
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
@@ -139,11 +141,12 @@ class Links:
         await asyncio.start_server(accepted, host, int(port))
 
     async def carry(self, number, reader, writer):
-        """Carries bytes one way, each part at its time and in order; bounded by what may be under way at once."""
-        under_way: asyncio.Queue[tuple[float, bytes] | None] = asyncio.Queue(maxsize=256)
+        """Forwards bytes in one direction, delayed and in order. The number of chunks in flight is bounded.
+        """
+        in_flight: asyncio.Queue[tuple[float, bytes] | None] = asyncio.Queue(maxsize=256)
 
         async def deliver():
-            while (part := await under_way.get()) is not None:
+            while (part := await in_flight.get()) is not None:
                 due, data = part
                 await asyncio.sleep(max(0.0, due - self.loop.time()))
                 writer.write(data)
@@ -152,8 +155,8 @@ class Links:
         delivers = asyncio.ensure_future(deliver())
         try:
             while data := await reader.read(1 << 16):
-                await under_way.put((self.loop.time() + self.delays[number], data))
-            await under_way.put(None)
+                await in_flight.put((self.loop.time() + self.delays[number], data))
+            await in_flight.put(None)
             await delivers
         except OSError:
             delivers.cancel()
@@ -175,7 +178,7 @@ class Node:
         self.process: Any = None
         self.mounted = False
         self.is_paused = False
-        # Further flags, and what is set in its environment.
+        # Additional flags and environment variables.
         self.flags, self.environment = [], {}
 
     @property
@@ -187,12 +190,17 @@ class Node:
         return f"{self.address}:{RESP}"
 
     def start(self, join=None, alone=False, apart=False, seconds=60):
-        """Starts the node and waits for its last start line. `alone`: others may join it. `apart`: without a cluster."""
+        """Starts the node and waits until it is ready.
+
+        With `alone`, it starts a single-node cluster that others may join. With `apart`, it has no cluster
+        settings.
+        """
         ready = self.launch(join, alone, apart)
         until(f"n{self.number} is ready", seconds, ready)
 
     def launch(self, join=None, alone=False, apart=False):
-        """Starts the node; answers a function that says whether its last start line is there, and fails if it has ended."""
+        """Starts the node. Returns a function that checks whether it is ready, and raises if it has exited.
+        """
         how = [] if alone or apart else ["--join", self.cluster.peer(join)] if join else ["--peers", self.cluster.peers()]
         words = ["ip", "netns", "exec", self.cluster.net.space(self.number), self.cluster.program, "serve",
                  "--data", self.data, "--memory", "64MiB", "--protected-mode", "no", "--resp", self.resp, "--http", f"{self.address}:{HTTP}",
@@ -206,7 +214,7 @@ class Node:
 
         def ready():
             if self.process.poll() is not None:
-                raise RuntimeError(f"n{self.number} ended: {self.tail()}")
+                raise RuntimeError(f"n{self.number} exited: {self.tail()}")
             with open(self.log, "rb") as log:
                 log.seek(begun)
                 return b"\nstop with" in log.read()
@@ -218,7 +226,7 @@ class Node:
             return log.read()[-3000:].decode(errors="replace")
 
     def send(self, number):
-        # `ip netns exec` becomes the program: the process is the node itself.
+        # `ip netns exec` execs the program, so this process is the node itself.
         os.kill(self.process.pid, number)
 
     def kill(self):
@@ -229,12 +237,12 @@ class Node:
         self.is_paused = True
         self.send(signal.SIGSTOP)
 
-    def go_on(self):
+    def resume(self):
         self.send(signal.SIGCONT)
         self.is_paused = False
 
     def stop(self):
-        """An orderly end."""
+        """Shuts the node down cleanly."""
         self.send(signal.SIGTERM)
         self.process.wait(timeout=60)
 
@@ -245,7 +253,7 @@ class Node:
         shutil.rmtree(self.data)
 
     def mount(self, megabytes):
-        """Puts the node's data on a small device of its own."""
+        """Mounts a small tmpfs as the node's data directory."""
         os.makedirs(self.data, exist_ok=True)
         run("mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", self.data)
         self.mounted = True
@@ -256,7 +264,9 @@ class Node:
             self.mounted = False
 
     def call(self, *words, timeout=2.0):
-        """One request over RESP; the reply's first line and body as text, `None` without a connection."""
+        """Sends one RESP command. Returns the body of a bulk string, the first line of any other reply, or
+        `None` if the connection fails.
+        """
         try:
             with socket.create_connection((self.address, RESP), timeout=timeout) as stream:
                 stream.settimeout(timeout)
@@ -272,7 +282,7 @@ class Node:
 
 
 class Cluster:
-    """Some nodes that form one cluster, in a folder of their own; more may be added later."""
+    """The nodes of one cluster, in a temporary directory. `later` more nodes can be added."""
 
     def __init__(self, program, sim, nodes, later=0):
         self.program, self.sim = program, sim
@@ -285,14 +295,16 @@ class Cluster:
         self.founders = range(1, nodes + 1)
         self.nodes = [Node(self, number) for number in self.founders]
         self.links = None
-        # Where all of them listen for each other.
+        # The peer port of every node.
         self.port = PEER
+        # The number of replica groups that `start` asks for. By default there is one, with a single leader.
+        self.groups: int | None = None
 
     def node(self, number):
         return self.nodes[number - 1]
 
     def relay(self):
-        """From the first start on, nodes reach each other through relays."""
+        """Routes the traffic between nodes through relays. Must be called before the first start."""
         self.links = Links(self.net)
 
     def peer(self, number):
@@ -302,33 +314,50 @@ class Cluster:
         return ",".join(f"n{number}={self.peer(number)}" for number in self.founders)
 
     def add(self):
-        """One more node, which is not started yet."""
+        """Adds a node without starting it."""
         self.nodes.append(Node(self, len(self.nodes) + 1))
         return self.nodes[-1]
 
     def start(self):
         for node in self.nodes:
             node.start()
-        self.wait_whole()
+        self.wait_healthy()
+        if self.groups:
+            self.regroup(self.groups)
+
+    def regroup(self, count: int) -> None:
+        """Divides namespace 0 into `count` replica groups, and waits until as many nodes as possible lead one."""
+        until(f"groups {count} is accepted", 60, lambda: self.nodes[0].call("NAMESPACE", "SET", "0", "groups", str(count)) == "+OK")
+
+        def spread() -> bool:
+            status = self.status() or {"groups": []}
+            groups = [group for group in status["groups"] if group["namespace"] == "0" and group["led"] and not group["sealed"]]
+            return len(groups) == count and len({group["leader"] for group in groups}) == min(count, len(self.nodes))
+
+        until(f"there are {count} groups, and their leaders are spread", 120, spread, every=0.2)
+        self.wait_healthy()
 
     def status(self, ask=None):
-        """The cluster as a running node sees it; `None` if none answers."""
+        """Returns the cluster status according to a running node, or `None` if no node responds."""
         for node in ([ask] if ask else self.nodes):
             if not node.is_running() or node.is_paused:
                 continue
             try:
-                door = http.client.HTTPConnection(node.address, HTTP, timeout=2)
-                # Without a password a node answers only those who mean it.
-                door.request("GET", "/v1/cluster", headers={"Host": f"127.0.0.1:{HTTP}"})
-                answer = door.getresponse()
+                connection = http.client.HTTPConnection(node.address, HTTP, timeout=2)
+                # Without a password, a node accepts only requests with a local Host header.
+                connection.request("GET", "/v1/cluster", headers={"Host": f"127.0.0.1:{HTTP}"})
+                answer = connection.getresponse()
                 if answer.status == 200:
                     return json.loads(answer.read())
             except OSError:
                 pass
         return None
 
-    def wait_whole(self, seconds=60, members=None):
-        """Waits until every shard is led and has all its members, none behind as a learner. A store that left is listed by its id: it is no member."""
+    def wait_healthy(self, seconds=60, members=None):
+        """Waits until every shard has a leader, all its members and no learners.
+
+        A store that has left is listed by its id instead of a name, and does not count as a member.
+        """
         wanted = min(3, len(self.nodes)) if members is None else members
 
         def whole():
@@ -343,28 +372,28 @@ class Cluster:
         return until(f"every shard has a leader and {wanted} members", seconds, whole, every=0.2)
 
     def leaders(self):
-        """For each node how many shards it leads."""
+        """Returns the number of shards that each node leads."""
         counts = {node.number: 0 for node in self.nodes}
         for shard in self.status()["shards"]:
-            # One that left is listed by its store's id.
+            # A node that has left is listed by its store id.
             if shard["leader"] and shard["leader"].startswith("n"):
                 counts[int(shard["leader"][1:])] += 1
         return counts
 
     def busiest(self):
-        """The node that leads most shards."""
+        """Returns the node that leads the most shards."""
         counts = self.leaders()
         return self.node(max(counts, key=lambda number: counts[number]))
 
     def wait_writable(self, without: list[int]) -> None:
         """Waits until all shards accept writes through a node whose number is not in `without`."""
         node = next(node for node in self.nodes if node.number not in without)
-        # So many keys reach each of the 16 shards.
+        # This many keys cover all 16 shards.
         for number in range(100):
             until(f"a write is accepted without nodes {without}", 60, lambda: node.call("SET", f"probe:{number}", "1") == "+OK")
 
     def torture(self, seconds, *flags, nodes=None, gap_max_ms=None):
-        """Clients in the background, of these nodes; `judge` waits for what they say."""
+        """Starts clients of `nodes` in the background. `check_history` waits for their verdict."""
         nodes = ",".join(node.resp for node in nodes or self.nodes)
         name = f"t{time.monotonic_ns()}"
         if TIMED and gap_max_ms:

@@ -1,4 +1,4 @@
-"""Commands of all families as applications send them, and clients that send them to a node."""
+"""A realistic mix of commands from all families, and clients that send it to a node."""
 
 import random
 import socket
@@ -6,9 +6,9 @@ import sys
 from collections.abc import Callable
 from typing import BinaryIO
 
-from peers import Words, encoded
+from peers import Words, encode
 
-# Makes the commands of one step. The first argument draws a number below its own.
+# Generates the commands of one step. Its argument is a function that returns a random number below a bound.
 Family = Callable[[Callable[[int], int]], list[Words]]
 
 CLIENTS = 32
@@ -74,17 +74,18 @@ def jobs(draw: Callable[[int], int]) -> list[Words]:
     return choices[draw(len(choices))]
 
 
-# In this order: large collections grow before they are read and shrink. With each the steps of a client in a full run.
+# Each family with the number of steps per client in a full run. The order matters: large collections grow
+# before they are read and shrink.
 FAMILIES: list[tuple[Family, int]] = [(strings, 1000), (small_collections, 3000), (growing, 3000), (large_reads, 500), (shrinking, 2000), (jobs, 600)]
 
 
 def skip_reply(replies: BinaryIO) -> None:
-    """Reads one reply. An error ends the program: the command would not be doing what it is here for."""
+    """Reads and discards one reply. Exits on an error, because a failing command trains the wrong code."""
     left = 1
     while left:
         line = replies.readline()
         if not line or line.startswith(b"-"):
-            sys.exit(f"a command of the mix failed: {line.decode(errors='replace') or 'the connection ended'}")
+            sys.exit(f"a command of the mix failed: {line.decode(errors='replace') or 'the connection was closed'}")
         left -= 1
         if line.startswith(b"*"):
             left += max(0, int(line[1:]))
@@ -93,20 +94,21 @@ def skip_reply(replies: BinaryIO) -> None:
 
 
 def send_mix(address: str, share: float) -> None:
-    """Sends that share of a full run: half of the steps of each family one by one, and half in pipelines of 16."""
+    """Sends the fraction `share` of a full run: half of each family's steps singly, half in pipelines of 16.
+    """
     host, port = address.split(":")
     draw = random.Random(1).randrange
-    doors = [socket.create_connection((host, int(port)), timeout=60) for _ in range(CLIENTS)]
-    readers = [door.makefile("rb") for door in doors]
+    connections = [socket.create_connection((host, int(port)), timeout=60) for _ in range(CLIENTS)]
+    readers = [connection.makefile("rb") for connection in connections]
     for family, steps in FAMILIES:
         for pipeline in (1, 16):
             for _ in range(1 + int(steps * share / 2 / pipeline)):
-                buffers = [[words for _ in range(pipeline) for words in family(draw)] for _ in doors]
-                for door, data in zip(doors, [b"".join(map(encoded, commands)) for commands in buffers]):
-                    door.sendall(data)
+                buffers = [[words for _ in range(pipeline) for words in family(draw)] for _ in connections]
+                for connection, data in zip(connections, [b"".join(map(encode, commands)) for commands in buffers]):
+                    connection.sendall(data)
                 for reader, commands in zip(readers, buffers):
                     for _ in commands:
                         skip_reply(reader)
-    for reader, door in zip(readers, doors):
+    for reader, connection in zip(readers, connections):
         reader.close()
-        door.close()
+        connection.close()

@@ -1,4 +1,4 @@
-"""Nodes on free ports of this machine, and load on them by `kvorum bench`: what scripts that measure are made of."""
+"""Runs nodes on free local ports, and loads them with `kvorum bench`."""
 
 import http.client
 import json
@@ -19,28 +19,28 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 
 
 def program():
-    """The binary that KVORUM names, or that of scripts/dist, which is made if it is missing."""
-    said = os.environ.get("KVORUM")
-    built = said or os.path.join(os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target")), "dist", "kvorum")
+    """Returns the binary in KVORUM, or else that of scripts/release/dist, which is built if it is missing."""
+    text = os.environ.get("KVORUM")
+    built = text or os.path.join(os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target")), "dist", "kvorum")
     if not os.access(built, os.X_OK):
-        if said:
-            sys.exit(f"KVORUM={said} is no program")
+        if text:
+            sys.exit(f"KVORUM={text} is not an executable")
         if not shutil.which("cargo"):
-            sys.exit(f"{built} is missing, and so is cargo, to build it: name a binary with KVORUM=path")
-        subprocess.run([os.path.join(ROOT, "scripts", "dist")], cwd=ROOT, check=True)
+            sys.exit(f"{built} is missing and cargo is not installed: set KVORUM=path")
+        subprocess.run([os.path.join(ROOT, "scripts", "release", "dist")], cwd=ROOT, check=True)
     return built
 
 
 def free_ports(count):
     held = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [door.getsockname()[1] for door in held]
-    for door in held:
-        door.close()
+    ports = [connection.getsockname()[1] for connection in held]
+    for connection in held:
+        connection.close()
     return ports
 
 
 class Node:
-    """A node; its ports and data stay when it is killed and started again."""
+    """A node that keeps its ports and data across restarts."""
 
     def __init__(self, machine, name, *flags):
         self.name, self.program, self.flags = name, machine.program, flags
@@ -51,7 +51,7 @@ class Node:
         self.process: Any = None
 
     def begin(self, *flags):
-        """Starts the process. `ready` waits for it."""
+        """Starts the process without waiting for it. Poll `is_ready` to wait."""
         out = open(self.log, "ab")
         self.begun = out.tell()
         words = [self.program, "serve", "--name", self.name, "--data", self.data, "--resp", self.resp, "--http", self.http, "--peer", self.peer, "--memory", "256MiB", "--log", "warn"]
@@ -60,10 +60,10 @@ class Node:
     def is_ready(self):
         with open(self.log, "rb") as log:
             log.seek(self.begun)
-            said = log.read()
+            text = log.read()
         if self.process.poll() is not None:
-            sys.exit(f"{self.name} ended: {said[-2000:].decode(errors='replace')}")
-        return b"\nstop with" in said
+            sys.exit(f"{self.name} exited: {text[-2000:].decode(errors='replace')}")
+        return b"\nstop with" in text
 
     def start(self, *flags):
         self.begin(*flags)
@@ -74,16 +74,18 @@ class Node:
         self.process.wait()
 
     def status(self):
-        """What `kvorum cluster status` is told; `None` while it does not answer."""
-        door = http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=10)
+        """Returns the node's view of the cluster, as for `kvorum cluster status`, or `None` without a
+        response.
+        """
+        connection = http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=10)
         try:
-            door.request("GET", "/v1/cluster")
-            answer = door.getresponse()
+            connection.request("GET", "/v1/cluster")
+            answer = connection.getresponse()
             return json.loads(answer.read()) if answer.status == 200 else None
         except OSError:
             return None
         finally:
-            door.close()
+            connection.close()
 
     def cpu_seconds(self):
         with open(f"/proc/{self.process.pid}/stat") as stat:
@@ -92,7 +94,7 @@ class Node:
 
 
 class Machine:
-    """A folder and the nodes in it; killed and removed at the end."""
+    """A temporary directory with nodes. On exit the nodes are killed and the directory is removed."""
 
     def __init__(self):
         self.program = program()
@@ -115,7 +117,7 @@ class Machine:
         return self.nodes[-1]
 
     def three(self, *flags):
-        """Three nodes that begin a cluster, all shards led and on all of them."""
+        """Starts a cluster of three nodes, and waits until every shard has a leader and three members."""
         nodes = [self.node(f"n{number}", *flags) for number in (1, 2, 3)]
         peers = ",".join(f"{node.name}={node.peer}" for node in nodes)
         for node in nodes:
@@ -123,7 +125,7 @@ class Machine:
             node.begin()
         for node in nodes:
             until(f"{node.name} is ready", 60, node.is_ready)
-        wait_whole(nodes)
+        wait_healthy(nodes)
         return nodes
 
     def load(self, nodes, *flags):
@@ -131,7 +133,7 @@ class Machine:
         return self.loads[-1]
 
     def disk_mb_per_second(self, mb=256):
-        """How fast the disk takes one file, in pieces of 1 MB and to its end."""
+        """Returns the disk's throughput for one file that is written in chunks of 1 MB and then synced."""
         piece = os.urandom(1_000_000)
         path = os.path.join(self.dir, "pace")
         with open(path, "wb", buffering=0) as file:
@@ -145,40 +147,42 @@ class Machine:
 
 
 def shards_of(node):
-    """Its shards by name; empty while it does not answer."""
+    """Returns the shards by namespace and index, or nothing if the node does not respond."""
     status = node.status()
     return {(shard["namespace"], shard["place"]): shard for shard in status["shards"]} if status else {}
 
 
-def wait_whole(nodes, seconds=120):
-    """Until every shard is led, all of these nodes keep it, and each of them knows."""
+def wait_healthy(nodes, seconds=120):
+    """Waits until each of `nodes` reports that every shard has a leader and is replicated on all of them."""
     def whole():
-        told = [shards_of(node) for node in nodes]
-        return all(shards and all(shard["led"] and len(shard["members"]) == len(nodes) and not shard["learners"] for shard in shards.values()) for shards in told)
+        views = [shards_of(node) for node in nodes]
+        return all(shards and all(shard["led"] and len(shard["members"]) == len(nodes) and not shard["learners"] for shard in shards.values()) for shards in views)
     until("every shard is led and has all members", seconds, whole)
 
 
 class Load:
-    """`kvorum bench` on some nodes, until its end or until it is ended."""
+    """A run of `kvorum bench` against some nodes."""
 
     def __init__(self, program, nodes, *flags):
         words = [program, "bench", "--nodes", ",".join(node.resp for node in nodes), *map(str, flags)]
         self.process = subprocess.Popen(words, stdout=subprocess.PIPE, text=True)
         assert self.process.stdout
-        # Said before the first operation.
+        # This line is printed before the first operation.
         self.process.stdout.readline()
 
     def end(self):
-        """Ends it; what came of it."""
+        """Interrupts the run and returns its result."""
         self.process.send_signal(signal.SIGINT)
         return self.result()
 
     def result(self):
-        """Waits for its end: of all operations the rate, and `p50`, `p99` and `max` in ms; `remarks`: errors, if there were any."""
+        """Waits for the run to finish. Returns `operations`, `rate`, the latencies `p50`, `p99` and `max` in
+        ms, and `remarks`, which lists any errors.
+        """
         assert self.process.stdout
-        said = self.process.stdout.read()
-        found = re.search(r"^all +(\d+) +(\d+) +([\d.]+) +[\d.]+ +([\d.]+) +[\d.]+ +([\d.]+)$", said, re.MULTILINE)
+        text = self.process.stdout.read()
+        found = re.search(r"^all +(\d+) +(\d+) +([\d.]+) +[\d.]+ +([\d.]+) +[\d.]+ +([\d.]+)$", text, re.MULTILINE)
         if self.process.wait() != 0 or not found:
-            sys.exit(f"the load ended: {said}")
+            sys.exit(f"kvorum bench failed: {text}")
         numbers = dict(zip(["operations", "rate", "p50", "p99", "max"], map(float, found.groups())))
-        return numbers | {"remarks": "; ".join(line for line in said.splitlines() if line.endswith("connections broke") or " errors: " in line)}
+        return numbers | {"remarks": "; ".join(line for line in text.splitlines() if line.endswith("connections broke") or " errors: " in line)}

@@ -1,11 +1,11 @@
-# Sourced by scripts: builds the release binary, or takes the one that KVORUM names, starts a node on free ports, reads them back from its start lines.
+# Shell functions that build the binary, start a node on free ports, and count checks. Meant to be sourced.
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 kvorum=${KVORUM:-$target/release/kvorum}
 passed=0 failed=0
 
-# Not if KVORUM names a program.
+# Builds the release binary, unless KVORUM names another one.
 build_release() { [ -n "${KVORUM:-}" ] || (cd "$root" && cargo build --release --quiet); }
 
 # require_network_namespaces: exits with 77 unless network namespaces and bridges can be created.
@@ -14,7 +14,7 @@ require_network_namespaces() {
   command -v ip >/dev/null || { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq iproute2 >/dev/null; } || exit 1
   local probe=kvprobe$$
   if ! { ip netns add "$probe" && ip link add "$probe" type bridge && ip link del "$probe" && ip netns del "$probe"; } 2>/tmp/"$probe"; then
-    echo "NOT RUN: this machine gives out no network namespaces or bridges: $(cat /tmp/"$probe")"
+    echo "NOT RUN: this machine cannot create network namespaces or bridges: $(cat /tmp/"$probe")"
     ip netns del "$probe" 2>/dev/null
     rm -f /tmp/"$probe"
     exit 77
@@ -22,14 +22,15 @@ require_network_namespaces() {
   rm -f /tmp/"$probe"
 }
 
-# node_start DATA FLAG…: starts a node; sets node_pid, resp_port, cluster_port (with --resp-cluster), http_port.
+# node_start DATA FLAG…: starts a node, and sets node_pid, resp_port, http_port and (with --resp-cluster)
+# cluster_port from its startup output.
 node_start() {
   local data=$1 lines
   shift
   lines=$(mktemp)
   "$kvorum" --data "$data" --resp 127.0.0.1:0 --http 127.0.0.1:0 "$@" >"$lines" &
   node_pid=$!
-  # `tail --pid` ends when the node dies, so that a failed start is not waited for.
+  # `tail --pid` exits when the node dies, so a failed start is detected at once.
   timeout 60 grep -q -m1 '^stop with' <(exec tail -n +1 -f --pid="$node_pid" "$lines" 2>/dev/null) || { echo "the node did not start"; cat "$lines"; return 1; }
   resp_port=$(sed -nE 's/^resp [^ ]*:([0-9]+).*/\1/p' "$lines")
   cluster_port=$(sed -nE 's/^resp-cluster [^ ]*:([0-9]+).*/\1/p' "$lines")
@@ -37,21 +38,21 @@ node_start() {
   rm -f "$lines"
 }
 
-# node_stop [SIGNAL]: ends the node and waits for its end.
+# node_stop [SIGNAL]: signals the node and waits for it to exit.
 node_stop() {
   kill -s "${1:-INT}" "$node_pid" 2>/dev/null
   wait "$node_pid" 2>/dev/null
   node_pid=""
 }
 
-# check NAME COMMAND…: counts a check.
+# check NAME COMMAND…: runs the command and counts it as passed or failed.
 check() {
   local name=$1
   shift
   if "$@"; then passed=$((passed + 1)); else failed=$((failed + 1)) && echo "FAILED: $name"; fi
 }
 
-# finish: the summary that CI counts; the exit status.
+# finish: prints the summary that CI parses. Fails if a check failed or none ran.
 finish() {
   echo "checks: $passed passed, $failed failed"
   [ "$failed" -eq 0 ] && [ "$passed" -gt 0 ]

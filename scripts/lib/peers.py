@@ -1,4 +1,4 @@
-"""Kvorum and servers that it is compared with, on one command at a time: what scripts/bench-collections is made of."""
+"""Starts Kvorum and the servers that it is compared with, and measures one command at a time."""
 
 import os
 import re
@@ -13,25 +13,25 @@ from cluster_net import until
 from local_nodes import free_ports, program
 
 Words = tuple[bytes | str, ...]
-# Commands that are sent before their replies are read.
-AT_ONCE = 500
+# The number of commands that are sent before their replies are read.
+PIPELINE = 500
 
 
 def peers() -> list[str]:
-    """Kvorum, Redis, and kvrocks if it is on the path."""
+    """Returns the servers to compare: Kvorum, Redis, and kvrocks if it is on the PATH."""
     for tool in ("redis-server", "redis-benchmark"):
         if not shutil.which(tool):
             sys.exit(f"{tool} is missing: apt-get install redis-server redis-tools")
     return ["kvorum", "redis", *filter(shutil.which, ["kvrocks"])]
 
 
-def encoded(words: Words) -> bytes:
+def encode(words: Words) -> bytes:
     parts = [word if isinstance(word, bytes) else word.encode() for word in words]
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts)
 
 
 class Server:
-    """One of them, with a connection for single commands."""
+    """A running server, with a connection for single commands."""
 
     def __init__(self, name: str, folder: str, *flags: str):
         self.name, self.port, self.data = name, free_ports(1)[0], os.path.join(folder, name)
@@ -40,16 +40,17 @@ class Server:
         words = {
             "kvorum": lambda: [program(), "serve", "--data", f"{self.data}/data", "--resp", f"127.0.0.1:{port}", "--http", "127.0.0.1:0", "--durability", "written"],
             "redis": lambda: ["redis-server", "--port", port, "--bind", "127.0.0.1", "--dir", self.data, "--save", "", "--appendonly", "yes", "--appendfsync", "everysec"],
-            # As it is delivered: its log is written for each command, and synced by the system.
+            # The default configuration: the log is written for each command, and the operating system syncs
+            # it.
             "kvrocks": lambda: ["kvrocks", "--port", port, "--bind", "127.0.0.1", "--dir", self.data, "--log-dir", self.data, "--pidfile", f"{self.data}/pid"],
         }[name]()
         self.process = subprocess.Popen([*words, *flags], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         until(f"{name} is ready", 60, self.is_ready, every=0.05)
-        self.door = self.connect()
+        self.connection = self.connect()
 
     def is_ready(self) -> bool:
         if self.process.poll() is not None:
-            sys.exit(f"{self.name} ended with status {self.process.returncode}")
+            sys.exit(f"{self.name} exited with status {self.process.returncode}")
         try:
             self.connect().close()
             return True
@@ -61,15 +62,15 @@ class Server:
         self.process.wait()
 
     def connect(self) -> socket.socket:
-        door = socket.create_connection(("127.0.0.1", self.port))
-        door.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return door
+        connection = socket.create_connection(("127.0.0.1", self.port))
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return connection
 
     def call(self, *words: bytes | str) -> float:
-        """Executes a command with a short reply. Answers how many ms it took."""
+        """Executes a command that has a short reply, and returns its latency in ms."""
         begun = time.perf_counter()
-        self.door.sendall(encoded(words))
-        reply = self.door.recv(4096)
+        self.connection.sendall(encode(words))
+        reply = self.connection.recv(4096)
         if reply.startswith(b"-"):
             sys.exit(f"{self.name}: {words[0]!r}: {reply.decode()}")
         return (time.perf_counter() - begun) * 1e3
@@ -78,20 +79,20 @@ class Server:
         """Executes commands whose replies are integers."""
         buffer, count = bytearray(), 0
         for words in commands:
-            buffer += encoded(words)
+            buffer += encode(words)
             count += 1
-            if count == AT_ONCE or len(buffer) > 1 << 20:
+            if count == PIPELINE or len(buffer) > 1 << 20:
                 self.flush(buffer, count)
                 buffer, count = bytearray(), 0
         self.flush(buffer, count)
 
     def flush(self, buffer: bytearray, count: int) -> None:
-        self.door.sendall(buffer)
+        self.connection.sendall(buffer)
         while count > 0:
-            said = self.door.recv(1 << 16)
-            if not said or b"-" in said:
-                sys.exit(f"{self.name} refuses data: {said[:200].decode()}")
-            count -= said.count(b"\n")
+            output = self.connection.recv(1 << 16)
+            if not output or b"-" in output:
+                sys.exit(f"{self.name} refuses data: {output[:200].decode()}")
+            count -= output.count(b"\n")
 
     def cpu_us(self) -> float:
         with open(f"/proc/{self.process.pid}/stat") as stat:
@@ -99,20 +100,22 @@ class Server:
         return (int(fields[11]) + int(fields[12])) * 1e6 / os.sysconf("SC_CLK_TCK")
 
     def measure(self, command: str, pipeline: int, count: int, keys: int) -> tuple[float, float]:
-        """Operations per second, and CPU µs of each. `keys`: how many values a random part of the command has."""
+        """Returns the operations per second and the CPU µs per operation. `keys` is the range of the
+        command's random arguments.
+        """
         before = self.cpu_us()
         words = ["redis-benchmark", "-p", str(self.port), "-c", "50", "-P", str(pipeline), "-n", str(count), "-r", str(keys), "--csv", *command.split()]
-        said = subprocess.run(words, capture_output=True, text=True, check=True).stdout
-        # The system counts in steps of 10 ms.
-        return float(re.findall(r'","([\d.]+)"', said)[0]), max(1, self.cpu_us() - before) / count
+        output = subprocess.run(words, capture_output=True, text=True, check=True).stdout
+        # CPU time has a resolution of 10 ms, so the difference can be zero.
+        return float(re.findall(r'","([\d.]+)"', output)[0]), max(1, self.cpu_us() - before) / count
 
     def memory_mb(self) -> float:
-        """Resident memory that is no part of a file."""
+        """Returns the resident memory, without mapped files."""
         with open(f"/proc/{self.process.pid}/status") as status:
             found = re.search(r"^RssAnon:\s+(\d+) kB", status.read(), re.MULTILINE)
         return int(found[1]) * 1024 / 1e6 if found else 0
 
     def disk_mb(self) -> float:
-        """What its folder takes on the disk."""
+        """Returns the disk usage of the data directory."""
         files = [os.path.join(folder, name) for folder, _, names in os.walk(self.data) for name in names]
         return sum(os.stat(file).st_blocks * 512 for file in files if os.path.exists(file)) / 1e6

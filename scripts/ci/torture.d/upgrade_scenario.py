@@ -1,0 +1,298 @@
+"""The scenario of scripts/ci/upgrade. It uses the nodes, workloads and health checks of the torture tool."""
+
+import hashlib
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from client import Client
+from cluster import Cluster
+from cluster_net import HTTP
+from dataset import PREFIX, Contents, difference, read_contents, write_fixed
+from fault_damage import erase
+from fault_transient import killed, stopped
+from faults import UNREACHABLE
+from health import await_clean, await_whole
+from load_append import AppendWorkload
+from load_bank import BankWorkload
+from load_model import ModelWorkload
+from load_queues import QueueWorkload
+from logs import LogReader, check_logs
+from node import PREVIOUS_VERSION, Node, Program
+from report import Report, brief
+from resp import Command, Connection, Error
+from shim import build_library
+from trial import Interrupts, await_threads
+from upgrade import await_newest_version
+
+SEED = 1
+BOUND_SECONDS = 120
+SPLIT_GROUPS = 4
+# Without hash tags, these keys belong to many shards.
+SCATTERED = [f"scattered:{number}" for number in range(32)]
+APPEND_TO_ALL = "for _, key in ipairs(KEYS) do redis.call('APPEND', key, ARGV[1]) end return #KEYS"
+
+
+class Scenario:
+    def __init__(self, cluster: Cluster, previous: str) -> None:
+        self.cluster, self.report = cluster, cluster.report
+        self.current, self.previous = cluster.program.path, previous
+        self.passed = 0
+        self._fixed: Contents = {}
+
+    def run(self) -> None:
+        cluster = self.cluster
+        cluster.found(3, previous={1, 2, 3})
+        self.report.spawn("supervisor", cluster.supervise)
+        await_whole(cluster)
+        self.client = Client(cluster, "operator", Random(SEED))
+        self._fixed = write_fixed(self.client)
+        workloads = [kind(cluster, SEED) for kind in (ModelWorkload, QueueWorkload, BankWorkload, AppendWorkload)]
+        for workload in workloads:
+            workload.start()
+
+        self._go_forward()
+        self._check_unfinalized()
+        self._go_back()
+        self._go_forward_again()
+        self._finalize()
+        self._split()
+
+        for workload in workloads:
+            workload.stopping.set()
+        await_threads(cluster, workloads, "pending requests complete")
+        await_clean(cluster)
+        for workload in workloads:
+            workload.start_check()
+        await_threads(cluster, workloads, "the final reads complete")
+        self.passed += sum(workload.name not in self.report.violations for workload in workloads)
+        self._check_finalized()
+        self.report.halted.set()
+
+    def _go_forward(self) -> None:
+        first, second, third = self.cluster.nodes
+        self._rebuild(first, previous=False)
+        upgrade = first.get_json("/v1/cluster/upgrade")
+        versions = [row["newest"] for row in upgrade["nodes"]] if upgrade else None
+        expected = [PREVIOUS_VERSION + 1, PREVIOUS_VERSION, PREVIOUS_VERSION]
+        if versions != expected:
+            self.report.fail("builds", f"the builds must differ by one version, but the nodes can run {versions}")
+            self.report.sleep(0)
+        self._pass("the builds differ in version")
+        self._switch(second, previous=False)
+        self._expect_finalize_refused(first, f"`{third.name}` runs a release")
+        self._switch(third, previous=False)
+
+    def _check_unfinalized(self) -> None:
+        node = self.cluster.nodes[0]
+        reply = _call(node, ["NAMESPACE", "SET", 0, "groups", 1])
+        self._expect("groups is refused before finalizing", _is_error(reply, "--finalize"), reply)
+        backup = self._back_up("backup-before")
+        with self._restored(backup, previous=True) as restored:
+            self._expect_contents("the previous release restores a backup", restored, self._fixed, PREFIX)
+
+    def _go_back(self) -> None:
+        for node in self.cluster.nodes:
+            self._switch(node, previous=True)
+
+    def _go_forward_again(self) -> None:
+        cluster = self.cluster
+        first, second, third = cluster.nodes
+        self._switch(first, previous=False)
+        with killed(cluster, [first, second]):
+            self.report.note(f"kill {first.name} and {second.name}, which run different builds")
+        await_whole(cluster)
+        self._switch(second, previous=False)
+        self._rebuild(third, previous=True)
+        self._switch(third, previous=False)
+
+    def _finalize(self) -> None:
+        cluster = self.cluster
+        first, _, third = cluster.nodes
+
+        def reachable() -> str | None:
+            upgrade = first.get_json("/v1/cluster/upgrade")
+            return None if upgrade and {"name": third.name, "newest": None} in upgrade["nodes"] else brief(upgrade)
+
+        with stopped(cluster, third):
+            self.report.wait_until(f"{first.name} misses {third.name}", cluster.bound, reachable, every=0.1)
+            self._expect_finalize_refused(first, f"`{third.name}` cannot be reached")
+        await_whole(cluster)
+        self._expect("each shard is a group before finalizing", len(cluster.groups(first, 7)) == 16, cluster.groups(first))
+        status, output = self._operate(first, "cluster", "upgrade", "--finalize")
+        self._expect("finalizing is accepted", status == 0, output)
+        await_newest_version(cluster)
+        # No new feature is in use yet, so only the recorded version can cause this refusal.
+        with stopped(cluster, third):
+            self._expect_start_refused("the previous release refuses a finalized directory", third, "version")
+        await_whole(cluster, groups=1)
+        self._pass("the groups merge without a request")
+
+        self.client.retry(["MSET", *(word for key in SCATTERED for word in (key, key))])
+        self.client.write_once(["EVAL", APPEND_TO_ALL, len(SCATTERED), *SCATTERED, "!"])
+        values = self.client.retry(["MGET", *SCATTERED])
+        self._expect("MSET and a script take any keys", values == [f"{key}!" for key in SCATTERED], values)
+
+    def _split(self) -> None:
+        self.client.retry(["NAMESPACE", "SET", 0, "groups", SPLIT_GROUPS])
+        await_whole(self.cluster, groups=SPLIT_GROUPS)
+        reply = _call(self.cluster.nodes[0], ["MSET", *(word for key in SCATTERED for word in (key, "lost"))])
+        self._expect("MSET over several groups is refused", _is_error(reply, "CROSSSLOT"), reply)
+
+    def _check_finalized(self) -> None:
+        cluster = self.cluster
+        first = cluster.nodes[0]
+        self._expect_contents("the data survives the split", first, self._fixed, PREFIX)
+        contents = read_contents(self.report, first)
+        backup = self._back_up("backup-after")
+        with self._restored(backup, previous=False) as restored:
+            self._expect_contents("a backup of several groups is restored", restored, contents)
+        with cluster.outsider() as node:
+            status, output = _run(self.previous, "restore", str(backup), "--data", str(node.data))
+            self._expect("the previous release refuses the backup", status == 1 and "version" in output, output)
+        self._expect_join_refused(first)
+        with ExitStack() as stack:
+            for node in cluster.nodes:
+                stack.enter_context(stopped(cluster, node))
+            for node in cluster.nodes:
+                before = _data_files(node)
+                self._expect_start_refused(f"the previous release refuses the directory of {node.name}", node, "cannot open")
+                changed = before.items() - _data_files(node).items()
+                self._expect(f"the data files of {node.name} are unchanged", bool(before) and not changed, changed)
+        await_whole(cluster, groups=SPLIT_GROUPS)
+        await_clean(cluster)
+        self._expect_contents("the refusals have changed no data", first, contents)
+
+    def _switch(self, node: Node, previous: bool) -> None:
+        with stopped(self.cluster, node):
+            node.runs_previous = previous
+        await_whole(self.cluster)
+        self._expect_contents(f"{node.name} serves with {_build_name(previous)}", node, self._fixed, PREFIX)
+
+    def _rebuild(self, node: Node, previous: bool) -> None:
+        """Wipes a node and starts it with the build that the other nodes do not run."""
+        with killed(self.cluster, [node]):
+            erase(node)
+            node.runs_previous = previous
+        await_whole(self.cluster)
+        self._expect_contents(f"{node.name} is wiped, and rebuilt with {_build_name(previous)}", node, self._fixed, PREFIX)
+
+    def _back_up(self, name: str) -> Path:
+        backup = self.cluster.directory / name
+        status, output = self._operate(self.cluster.nodes[0], "backup", str(backup))
+        self._expect(f"{name} is taken", status == 0, output)
+        return backup
+
+    @contextmanager
+    def _restored(self, backup: Path, previous: bool) -> Iterator[Node]:
+        with self.cluster.outsider() as node:
+            status, output = _run(self.previous if previous else self.current, "restore", str(backup), "--data", str(node.data))
+            self._expect(f"{_build_name(previous)} accepts {backup.name}", status == 0, output)
+            node.runs_previous = previous
+            node.start()
+            yield node
+
+    def _operate(self, node: Node, *words: str) -> tuple[int, str]:
+        return _run(self.current, *words, "--http", f"{node.address}:{HTTP}")
+
+    def _pass(self, claim: str) -> None:
+        self.passed += 1
+        self.report.note(f"ok: {claim}")
+
+    def _expect(self, claim: str, holds: bool, evidence: object) -> None:
+        if holds:
+            self._pass(claim)
+            self.report.note(brief(evidence), quiet=True)
+        else:
+            self.report.violation("upgrade", f"FAILED: {claim}: {brief(evidence)}")
+
+    def _expect_contents(self, claim: str, node: Node, expected: Contents, prefix: str = "") -> None:
+        mismatch = difference(read_contents(self.report, node, prefix), expected)
+        self._expect(claim, mismatch is None, mismatch)
+
+    def _expect_finalize_refused(self, node: Node, reason: str) -> None:
+        status, output = self._operate(node, "cluster", "upgrade", "--finalize")
+        upgrade = node.get_json("/v1/cluster/upgrade")
+        is_unchanged = upgrade["version"] == PREVIOUS_VERSION and not upgrade["finalizing"]
+        self._expect(f"finalizing is refused: {reason}", status == 1 and reason in output and is_unchanged, (output, upgrade))
+
+    def _expect_join_refused(self, member: Node) -> None:
+        with self.cluster.outsider() as node:
+            node.bootstrap, node.runs_previous = ["--join", member.peer], True
+            node.start()
+
+            def obstacle() -> str | None:
+                status, body = node.request("GET", "/readyz")
+                return None if status == 503 and "refuses this node" in body and "version" in body else f"HTTP {status}: {body}"
+
+            self.report.wait_until("the previous release reports that it is refused", self.cluster.bound, obstacle, every=0.1)
+            names = [row["name"] for row in self.cluster.view(member)["nodes"]]
+            self._expect("the previous release cannot join", member.name in names and node.name not in names, names)
+
+    def _expect_start_refused(self, claim: str, node: Node, reason: str) -> None:
+        """Starts the previous release, which must exit with an error that contains `reason`."""
+        # The expected errors are kept out of the log that is checked at the end.
+        usual_log, node.log = node.log, node.log.with_name(f"refused-{node.name}.log")
+        node.log.write_bytes(b"")
+        node.runs_previous = True
+        node.start()
+        self.report.wait_until(claim, self.cluster.bound, lambda: "it runs" if node.exit_status() is None else None, every=0.05)
+        errors = [entry.get("msg", "") for entry in LogReader(node.log).new_entries() if entry.get("level") == "error"]
+        self._expect(claim, node.exit_status() == 1 and any(reason in error for error in errors), errors)
+        node.kill()
+        node.log, node.runs_previous = usual_log, False
+
+
+def _build_name(previous: bool) -> str:
+    return "the previous release" if previous else "this release"
+
+
+def _run(*words: str) -> tuple[int, str]:
+    result = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=BOUND_SECONDS, check=False)
+    return result.returncode, (result.stdout + result.stderr).strip()
+
+
+def _call(node: Node, command: Command) -> Any:
+    with closing(Connection(node.address)) as connection:
+        return connection.pipeline(command)[0]
+
+
+def _is_error(reply: Any, part: str) -> bool:
+    return isinstance(reply, Error) and part in reply.text
+
+
+def _data_files(node: Node) -> dict[Path, str]:
+    paths = [path for kind in ("tables", "blobs") for path in node.data.glob(f"{kind}/*")]
+    return {path: hashlib.sha256(path.read_bytes()).hexdigest() for path in paths}
+
+
+def main() -> int:
+    current, previous = sys.argv[1:]
+    interrupts, directory = Interrupts(), Path(tempfile.mkdtemp(prefix="kvorum-upgrade-"))
+    report = Report(directory / "upgrade.txt")
+    program = Program(current, build_library(directory), stress=False, previous=previous)
+    cluster = Cluster(program, directory, report, 3, BOUND_SECONDS)
+    try:
+        scenario = Scenario(cluster, previous)
+        report.spawn("upgrade", scenario.run)
+        while not (report.halted.wait(0.1) or interrupts.received):
+            pass
+    finally:
+        cluster.close()
+    check_logs(directory, set(UNREACHABLE), report)
+    if report.violations:
+        print(f"FAILED with {dict(report.violations)}; logs and data are kept in {directory}")
+    else:
+        shutil.rmtree(directory)
+    print(f"checks: {scenario.passed} passed, {report.violations.total()} failed")
+    return 128 + interrupts.received if interrupts.received else int(bool(report.violations))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
