@@ -19,8 +19,8 @@ pub fn now() -> Moment {
     moment(clock_gettime(CLOCK))
 }
 
-/// Returns the CPU time that the calling thread has used, in microseconds. Unlike [`now`], this makes a system
-/// call.
+/// Returns the CPU time that the calling thread has used, in microseconds. Unlike [`now`], this makes a
+/// system call.
 pub fn thread_cpu_micros() -> u64 {
     moment(clock_gettime(ClockId::ThreadCPUTime)).0
 }

@@ -65,7 +65,8 @@ pub enum Error {
     /// The operation is not supported in an available namespace.
     #[error("needs a strong namespace")]
     NeedsStrong,
-    /// The store could not be read or opened: the message names file, offset, what was expected and what was found.
+    /// The store could not be read or opened: the message names file, offset, what was expected and what was
+    /// found.
     #[error("{0}")]
     Storage(String),
     /// The store cannot be opened, because it is damaged or was rolled back.

@@ -3,7 +3,7 @@
 use kvorum_engine::Durability;
 use serde::{Deserialize, Serialize};
 
-/// Which replicas may answer a read in a strong namespace.
+/// Which replicas may serve a read in a strong namespace.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReadMode {
     /// The shard's leader, after confirming its leadership. The read sees the newest acknowledged write.

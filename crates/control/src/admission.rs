@@ -173,7 +173,7 @@ impl Admission<'_> {
 
     /// Decides whether a copied directory may start. The original could be restarted while it reaches no node
     /// that would report the store as in use. The copy therefore needs confirmations that the original is
-    /// unused from so many nodes that the original cannot form a majority without one of them.
+    /// unused, from at least one node of every majority that the original could form.
     fn check_copy(&self, answers: &[StoreUsage], waited: u64) -> Verdict {
         let time_limit = match (self.replaces, self.lives.is_whole) {
             (true, _) => REPLACED_AFTER_MICROS,

@@ -69,8 +69,8 @@ pub enum Change {
     Whole { of: u64, bytes: usize },
     /// Applies a change to users whose pieces, `bytes` in total, have all arrived.
     WholeUsers { of: u64, bytes: usize },
-    /// Tells every node to record the cluster version `to` in its store, if the cluster has no other nodes
-    /// than `nodes`, which were found to support it. Earlier releases cannot read this entry.
+    /// Makes every node record the cluster version `to` in its store, provided that the cluster has no nodes
+    /// other than `nodes`, which were found to support it. Earlier releases cannot read this entry.
     Finalize { to: u16, nodes: Vec<StoreId> },
     /// Raises the cluster version to `to`, which every node has recorded.
     Finalized { to: u16 },
@@ -79,8 +79,8 @@ pub enum Change {
     Seal { groups: Vec<(ShardId, Epoch)> },
     /// Lets a sealed replica group accept commands again, because its split or merge was given up.
     Unseal { shard: ShardId },
-    /// Replaces sealed groups, whose members have all applied the whole log in the given epochs, by new groups
-    /// over the same shards. Each new group is given by its number of shards and its first leader.
+    /// Replaces sealed groups, whose members have all applied the whole log in the given epochs, by new
+    /// groups over the same shards. Each new group is given by its number of shards and its first leader.
     Regroup { groups: Vec<(ShardId, Epoch)>, into: Vec<(u16, StoreId)> },
 }
 

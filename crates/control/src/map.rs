@@ -223,7 +223,8 @@ pub struct GroupRow {
 /// The split or merge that created a replica group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
-    /// The epoch with which the group's log begins. It is above all epochs of the groups that it has replaced.
+    /// The epoch with which the group's log begins. It is above all epochs of the groups that it has
+    /// replaced.
     pub epoch: Epoch,
     /// The epoch in which the replaced groups were sealed (stopped accepting commands) for the split or
     /// merge.

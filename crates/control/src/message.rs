@@ -148,7 +148,7 @@ impl StoreUsage {
 /// Asks the node at `address` whether the cluster can do without the store of the node `name`.
 ///
 /// # Errors
-/// The reasons why it cannot, or why there is no answer.
+/// Returns the reasons why the store is still needed, or why the node did not reply.
 pub async fn may_be_replaced(links: &dyn Links, address: &str, name: &str) -> Result<(), String> {
     let question = encode(&Question::MayReplace { name: name.to_owned() })?;
     let answer = links.ask(address, question, Duration::from_secs(2)).await;

@@ -28,8 +28,8 @@ pub(crate) fn even_groups(namespace: u16, shards: u16, groups: u16) -> Vec<Shard
     (0..groups).map(group).collect()
 }
 
-/// Chooses the initial members of the replica groups of a namespace. Draining nodes are used only if there are not
-/// enough others.
+/// Chooses the initial members of the replica groups of a namespace. Draining nodes are used only if there
+/// are not enough others.
 pub(crate) fn first_members(map: &Map, groups: Vec<ShardRange>) -> Vec<(ShardRange, Vec<StoreId>)> {
     let mut kept = map.kept();
     let of = |drains: bool| {

@@ -133,7 +133,8 @@ impl Inner {
         metrics.current_leader.map(StoreId).filter(|_| metrics.running_state.is_ok())
     }
 
-    /// A node that can pass a proposal on, if a broken link keeps this one from the leader. Each round tries another.
+    /// Returns a node that can relay a proposal if a broken link separates this node from the leader. Each
+    /// round tries a different node.
     fn relay_for(&self, leader: Option<StoreId>, round: usize) -> Option<StoreId> {
         if leader.is_some_and(|leader| leader == self.me || self.links.is_up(leader)) {
             return None;

@@ -19,7 +19,8 @@ use std::collections::BTreeMap;
 /// | 3 | a follower sends its epoch with forwarded reads, which confirms the leader without another round |
 /// | 4 | cluster versions; replica groups |
 ///
-/// From version 3 on, it is also the newest [cluster version](kvorum_catalog::version) that the build can run.
+/// From version 3 on, it is also the newest [cluster version](kvorum_catalog::version) that the build can
+/// run.
 pub const PROTOCOL: u16 = kvorum_catalog::version::NEWEST;
 
 impl NodeInfo {

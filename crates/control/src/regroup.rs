@@ -19,8 +19,8 @@ impl Map {
         self.nodes.len() == 1
     }
 
-    /// Returns the rows of `groups`, if they are neighbours, are still in the given epochs, and have a leader,
-    /// the same members and no learners.
+    /// Returns the rows of `groups`, if they are neighbours, are still in the given epochs, and have a
+    /// leader, the same members and no learners.
     fn steady_rows(&self, groups: &[(ShardId, Epoch)]) -> Option<Vec<&GroupRow>> {
         let (mut rows, mut next) = (Vec::<&GroupRow>::new(), groups.first()?.0);
         for (shard, epoch) in groups {

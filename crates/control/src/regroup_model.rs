@@ -317,7 +317,8 @@ impl State {
     }
 }
 
-/// Searches breadth first. Returns all reachable states, or the first violation with the steps that lead to it.
+/// Searches breadth first. Returns all reachable states, or the first violation with the steps that lead to
+/// it.
 fn search(disabled: Option<Rule>) -> Result<Vec<State>, String> {
     let first = State::first();
     let mut origins: HashMap<Fingerprint, Option<(Fingerprint, &str)>> =

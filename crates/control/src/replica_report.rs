@@ -10,7 +10,8 @@ const SHARDS_MAX: usize = 1024;
 /// The maximum number of data transfers between replicas that one heartbeat reports.
 const TRANSFERS_MAX: usize = 64;
 
-/// The state of a node's replicas. It is empty on a healthy node with little data, and on nodes of earlier releases.
+/// The state of a node's replicas. It is empty on a healthy node with little data, and on nodes of earlier
+/// releases.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaReport {

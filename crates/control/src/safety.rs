@@ -99,7 +99,7 @@ pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
         && missing_replicas(map, view, store) == 0
 }
 
-/// Whether a majority of the voters is running, as far as this node or one that it hears can tell.
+/// Whether a majority of the voters is running, according to this node or a node that it hears from.
 pub(crate) fn has_majority(map: &Map, view: &View) -> bool {
     map.voters.iter().filter(|voter| view.is_running(**voter)).count() > map.voters.len() / 2
 }

@@ -1,8 +1,9 @@
 //! Raises the cluster version when an operator finalizes an upgrade.
 //!
-//! That takes two log entries. After `Finalize`, each node records the new version in its store, which earlier
-//! releases then refuse to open. The planner proposes `Finalized` when all nodes have reported that, and only
-//! then are the new features allowed. So no new data reaches a store that an earlier release would open.
+//! That takes two log entries. After `Finalize`, each node records the new version in its store, which
+//! earlier releases then refuse to open. The planner proposes `Finalized` when all nodes have reported that,
+//! and only then are the new features allowed. So no new data reaches a store that an earlier release would
+//! open.
 
 use crate::change::{Applied, Change};
 use crate::detector::{DEAD_AFTER_MICROS, HEARTBEAT_EVERY_MICROS, View};

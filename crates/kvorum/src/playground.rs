@@ -172,7 +172,8 @@ fn say_ready(running: &[Running]) -> std::io::Result<()> {
     out.flush()
 }
 
-/// Waits until all listeners are closed, then closes the nodes, all at once: there is no node left to transfer leadership to.
+/// Waits until all listeners are closed, then closes the nodes, all at once: there is no node left to
+/// transfer leadership to.
 fn end(running: Vec<Running>) -> Result<(), String> {
     let mut outcome = Ok(());
     let mut nodes = Vec::with_capacity(running.len());

@@ -18,12 +18,12 @@ pub struct MappedGroup {
 }
 
 impl HardStates {
-    /// Makes the stored replicas of a namespace match `groups`, which must be all its groups in the cluster map.
-    /// Returns the groups that must not be opened or removed, because the store already has their successors
-    /// and the map is out of date.
+    /// Makes the stored replicas of a namespace match `groups`, which must be all its groups in the cluster
+    /// map. Returns the groups that must not be opened or removed, because the store already has their
+    /// successors and the map is out of date.
     ///
-    /// A store that was a member of the sealed groups continues with their data. Any other store discards what
-    /// it has of them. The replicas that are replaced must not be open. Blocks.
+    /// A store that was a member of the sealed groups continues with their data. Any other store discards
+    /// what it has of them. The replicas that are replaced must not be open. Blocks.
     ///
     /// # Errors
     /// Returns any error from the store, which is then unchanged.
@@ -59,8 +59,8 @@ impl HardStates {
     }
 }
 
-/// Returns the first state of a replica of `group`, or `None` unless the `former` replicas hold the final data
-/// of all its shards. All members compute the same state.
+/// Returns the first state of a replica of `group`, or `None` unless the `former` replicas hold the final
+/// data of all its shards. All members compute the same state.
 fn continued(group: Group, sealed_in: Epoch, former: &[&(Group, HardState)]) -> Option<HardState> {
     let is_final = |row: &HardState| {
         row.replica_state == ReplicaState::Complete

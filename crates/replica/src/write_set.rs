@@ -69,8 +69,8 @@ impl WriteSet {
         WriteSet { bytes, hashes: Vec::with_capacity(keys), shard: 0, last_shard: 0, cleared: Vec::new() }
     }
 
-    /// Selects the shard for the following writes and clears, by its offset within the replica group. At first
-    /// the group's first shard is selected.
+    /// Selects the shard for the following writes and clears, by its offset within the replica group. At
+    /// first the group's first shard is selected.
     pub fn in_shard(&mut self, offset: u16) -> &mut WriteSet {
         (self.shard, self.last_shard) = (offset, self.last_shard.max(offset));
         self

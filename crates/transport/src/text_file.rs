@@ -12,8 +12,8 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The byte-order mark in UTF-8.
 pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Reads and [decodes](decode) a file, and converts its line endings to `\n`. Fails if the file is larger than
-/// 4 MiB or contains a zero byte.
+/// Reads and [decodes](decode) a file, and converts its line endings to `\n`. Fails if the file is larger
+/// than 4 MiB or contains a zero byte.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut text = decode(&read_bytes(path)?).filter(|text| !text.contains(&0)).ok_or_else(not_text)?;
     let mut previous = 0;
@@ -46,8 +46,8 @@ pub fn read_at_most(input: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Removes a byte-order mark, and converts the text to UTF-8 if the mark is that of UTF-16. Returns `None` for
-/// invalid UTF-16.
+/// Removes a byte-order mark, and converts the text to UTF-8 if the mark is that of UTF-16. Returns `None`
+/// for invalid UTF-16.
 pub fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let (unit, rest): (fn([u8; 2]) -> u16, _) = match bytes {
         [0xff, 0xfe, rest @ ..] => (u16::from_le_bytes, rest),

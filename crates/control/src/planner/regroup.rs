@@ -95,8 +95,8 @@ impl<'a> Round<'a> {
         all
     }
 
-    /// Returns whether a namespace is known to be small enough for one group. The nodes report its size, so all
-    /// of them must have been running for a while.
+    /// Returns whether a namespace is known to be small enough for one group. The nodes report its size, so
+    /// all of them must have been running for a while.
     fn fits_one_group(&self, namespace: u16, shards: u16) -> bool {
         let has_reported = |(store, _): &(StoreId, String)| {
             self.view
@@ -168,8 +168,8 @@ impl<'a> Round<'a> {
         regrouping.new.iter().map(|shards| shards.count).zip(turns).collect()
     }
 
-    /// Returns a nomination that moves the leader of a group to a member that it keeps when it is merged, if the
-    /// present leader has to leave the group.
+    /// If a merge removes the current leader from the group, returns a nomination that transfers leadership
+    /// to a member that stays.
     pub(super) fn leader_for_merge(
         &mut self,
         shard: ShardId,

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 /// A sync latency below this is never considered slow.
 const SLOW_MICROS_MIN: u64 = 100_000;
 
-/// A sync that takes this long is slow even if the other nodes are idle, as they are while they wait for its node.
+/// A sync that takes this long counts as slow even if no other node has synced recently, as happens when they
+/// all wait for the slow node.
 const STALLED_MICROS: u64 = 1_000_000;
 /// A disk is slow if its latency is this many times the median of the other nodes.
 const SLOW_TIMES: u64 = 8;

@@ -1,4 +1,5 @@
-//! `kvorum bench`: a load generator for both protocols, in open and closed loop, with percentiles and the breaking point of a rising rate.
+//! `kvorum bench`: a load generator for both protocols. It runs in an open or a closed loop, reports latency
+//! percentiles, and can raise the rate until the latency exceeds a limit.
 
 mod client;
 mod http;

@@ -95,7 +95,8 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
     })
 }
 
-/// Returns the node of the settings. Their certificates imply TLS only for that node, and only if it requires TLS.
+/// Returns the URL of the node that the settings name. Configured certificates imply TLS only for that node,
+/// and only if it requires TLS.
 fn configured_url(matches: &ArgMatches, settings: &Settings) -> Result<Url, String> {
     let (scheme, address) = split(&settings.resp);
     let is_other_server = matches.contains_id("host") || matches.contains_id("port");

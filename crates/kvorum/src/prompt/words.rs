@@ -29,8 +29,8 @@ pub(crate) fn split(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
-/// Splits input into its commands: one for each line, except that a line break within quotes is part of a word.
-/// A quote that is never closed takes all that follows it, so that none of that is executed.
+/// Splits input into its commands: one for each line, except that a line break within quotes is part of a
+/// word. A quote that is never closed takes all that follows it, so that none of that is executed.
 pub(crate) fn commands(input: &[u8]) -> Vec<&[u8]> {
     let (mut commands, mut start, mut rest) = (Vec::new(), input, input);
     while let [byte, after @ ..] = rest {

@@ -20,7 +20,8 @@ pub(super) fn share_bytes() -> u64 {
 
 fn share_of(allowed_bytes: Option<u64>) -> u64 {
     let Some(allowed) = allowed_bytes else { return LEAST_BYTES };
-    // The limit also covers socket buffers and the page cache, and the process can exceed its budget slightly.
+    // The limit also covers socket buffers and the page cache, and the process can exceed its budget
+    // slightly.
     let share = (allowed / SHARE).max(LEAST_BYTES).min(allowed / 3 * 2);
     (share >> 20 << 20).max(MEMORY_BYTES_MIN)
 }

@@ -53,7 +53,8 @@ pub(crate) fn read_cluster_secret(file: &Path) -> Result<Vec<u8>, String> {
 mod tests {
     use super::*;
 
-    /// Regression test: a byte-order mark was part of the secret, so nodes with the same text rejected each other.
+    /// Regression test: a byte-order mark was part of the secret, so nodes with the same text rejected each
+    /// other.
     #[test]
     fn the_cluster_secret_does_not_depend_on_the_encoding_of_its_file() {
         let file = tempfile::NamedTempFile::new().unwrap();

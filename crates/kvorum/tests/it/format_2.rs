@@ -1,8 +1,9 @@
 //! Stores of format 2, as build ec7580b wrote them, open whole: a standalone node, its backup, and a cluster.
 //!
-//! Each got large collections with the elements 0 to 199 and a flush. Then, only in the log, it got the elements
-//! 200 to 249, two deletions of elements, two of whole sets, a function and a user. The nodes ran with
-//! `--memory 16MiB`, the cluster with `--database-shards 1`. The zeros at the end of the log files are left out.
+//! Each got large collections with the elements 0 to 199 and a flush. Then, only in the log, it got the
+//! elements 200 to 249, two deletions of elements, two of whole sets, a function and a user. The nodes ran
+//! with `--memory 16MiB`, the cluster with `--database-shards 1`. The zeros at the end of the log files are
+//! left out.
 
 use crate::backup::{restore, succeeded};
 use crate::process::{Node, Reply, run};

@@ -7,7 +7,8 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::Path;
 
-/// Runs `kvorum cli` in `dir`, with `node` as its default server. Returns its output, as an error if it failed.
+/// Runs `kvorum cli` in `dir`, with `node` as its default server. Returns its output, as an error if it
+/// failed.
 fn cli(node: &Node, dir: &Path, arguments: &str, input: &[u8]) -> Result<String, String> {
     fs::write(dir.join("input"), input).unwrap();
     let mut command = program();

@@ -1,4 +1,5 @@
-//! Clusters of real processes that repair damaged stores, say when maintenance is safe, and recover from the loss of a majority.
+//! Tests with clusters of real processes: repair of damaged stores, checks that maintenance is safe, and
+//! recovery from the loss of a majority.
 
 use crate::cluster::{Cluster, call_with_retry, check, wait_formed, write_all};
 use crate::process::{Client, Node, Reply, encode, run};
@@ -411,8 +412,8 @@ fn a_node_that_starts_joins_or_resumes_never_accepts_an_old_password() {
     expect_refused(&mut client, "resumed");
 }
 
-/// Regression: a joining node held a `BRPOP` back until it knew its users, and then popped a job for the client
-/// although that had disconnected seconds before.
+/// Regression: a joining node held a `BRPOP` back until it knew its users, and then popped a job for the
+/// client although that had disconnected seconds before.
 #[test]
 fn a_pop_that_was_held_back_takes_nothing_for_a_client_that_has_left() {
     let cluster = Cluster::new(2);

@@ -1,4 +1,5 @@
-//! Rules about the tree that no compiler checks: which crate may use which, under what licences, and house rules.
+//! Checks of the source tree that the compiler does not make: the allowed dependencies between crates, their
+//! licences, and the project's conventions.
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::BTreeMap;

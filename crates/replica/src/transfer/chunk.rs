@@ -217,8 +217,8 @@ fn begin(piece: &Bytes) -> Result<Reader<'_>, Expected> {
     Ok(reader)
 }
 
-/// Reads an entry of the list of files. The stem of the name must be a number, so that the name cannot refer to a path
-/// outside the directory.
+/// Reads an entry of the list of files. The stem of the name must be a number, so that the name cannot refer
+/// to a path outside the directory.
 fn listed_file(reader: &mut Reader<'_>) -> Result<ListedFile, Expected> {
     let bytes = reader.counted("a file's name")?;
     let name = std::str::from_utf8(&bytes).map_err(|_| "a file's name")?;

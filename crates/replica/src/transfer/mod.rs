@@ -40,8 +40,8 @@ fn folder(store: &Path, shard: ShardId, which: &str) -> PathBuf {
     store.join(FOLDER).join(format!("{}-{which}", stem(shard)))
 }
 
-/// Returns the directory for one tree's files, given the directory of the transfer and the offset of the tree's
-/// shard within the group.
+/// Returns the directory for one tree's files, given the directory of the transfer and the offset of the
+/// tree's shard within the group.
 fn folder_of_tree(transfer: &Path, shard: u16) -> PathBuf {
     let mut name = transfer.as_os_str().to_owned();
     if shard > 0 {

@@ -42,7 +42,8 @@ pub struct ShardMessage {
     /// The writes of a `Write` message or the transferred data of a `Piece` message; empty for all other
     /// messages.
     pub payload: Bytes,
-    /// The [origin](crate::Group::origin) of the sender's group. A replica of another group ignores the message.
+    /// The [origin](crate::Group::origin) of the sender's group. A replica of another group ignores the
+    /// message.
     pub origin: Epoch,
 }
 

@@ -1,7 +1,8 @@
 //! Access control: every command and every HTTP request passes through here.
 //!
-//! The node keeps the users' rules as text. They are compiled when they change; connections keep the compiled [`Rights`] of their user and renew
-//! them when the generation of the settings has changed, which they read once per input buffer.
+//! The node keeps the users' rules as text. They are compiled when they change; connections keep the compiled
+//! [`Rights`] of their user and renew them when the generation of the settings has changed, which they read
+//! once per input buffer.
 
 mod absent_commands;
 pub(crate) mod audit;

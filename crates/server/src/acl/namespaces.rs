@@ -23,8 +23,8 @@ pub(super) fn affects_all_namespaces(spec: &CommandSpec, args: Args<'_>) -> bool
 }
 
 impl Rights {
-    /// Returns whether the output of `command`, such as `slowlog|get`, may include entries of a namespace. One
-    /// selector must allow both.
+    /// Returns whether the output of `command`, such as `slowlog|get`, may include entries of a namespace.
+    /// One selector must allow both.
     pub(crate) fn may_observe(&self, command: &str, namespace: &[u8]) -> bool {
         self.is_all() || self.selectors_with(command).any(|one| one.may_use_namespace(namespace))
     }

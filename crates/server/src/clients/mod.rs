@@ -373,7 +373,8 @@ impl Clients {
     /// Closes connections that have been idle for longer than `limit`.
     pub(crate) fn close_idle(&self, limit: Duration, now: Instant) {
         for client in self.list() {
-            // Subscribers, monitors and clients of the Sentinel listener only receive, so a lack of input does not mean that they are idle.
+            // Subscribers, monitors and clients of the Sentinel listener only receive, so a lack of input
+            // does not mean that they are idle.
             let listens = || {
                 client.is_subscriber()
                     || client.facts.lock().is_monitor

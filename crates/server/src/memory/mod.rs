@@ -24,8 +24,8 @@ use tokio::time::{Instant, timeout};
 /// The memory limit for all client connections together, in sixteenths of the node's memory budget.
 pub(crate) const MEMORY_SIXTEENTHS: u64 = 3;
 
-/// A connection counts as the only user of memory while the others use at most `1 / SOLE_USER_DIVISOR` of the shared
-/// limit.
+/// A connection counts as the only user of memory while the others use at most `1 / SOLE_USER_DIVISOR` of the
+/// shared limit.
 const SOLE_USER_DIVISOR: u64 = 16;
 
 /// How long connections wait for memory before the largest user is disconnected.

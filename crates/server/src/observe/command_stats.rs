@@ -341,8 +341,8 @@ fn found_of(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
     }
 }
 
-/// Returns an error's code as a field name of `INFO`. Scripts choose their own codes, so the length is limited,
-/// and control characters and separators are escaped.
+/// Returns an error's code as a field name of `INFO`. Scripts choose their own codes, so the length is
+/// limited, and control characters and separators are escaped.
 fn printable_code(error: &ErrorReply) -> String {
     const CODE_BYTES_MAX: usize = 64;
     let mut code = String::new();

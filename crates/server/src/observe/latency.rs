@@ -14,7 +14,7 @@ const SAMPLES_MAX: usize = 160;
 const COLUMNS_MAX: usize = 80;
 const ROWS: u64 = 4;
 
-/// The data behind `LATENCY`: the samples that exceeded `latency-monitor-threshold`, by event name.
+/// The data that `LATENCY` reports: the samples that exceeded `latency-monitor-threshold`, by event name.
 #[derive(Default)]
 pub(crate) struct Latency(Mutex<BTreeMap<&'static str, Event>>);
 

@@ -140,8 +140,8 @@ fn sentinel((node, address): (&SentinelNode, Address)) -> Reply {
     instance(&node.id, &address, &node.id, flags, &details)
 }
 
-/// Describes a primary or a sentinel. The timers of Redis' own monitoring are always zero; some clients require
-/// the fields.
+/// Describes a primary or a sentinel. The timers of Redis' own monitoring are always zero; some clients
+/// require the fields.
 fn instance(name: &str, address: &Address, id: &str, flags: &str, details: &[(&'static str, &str)]) -> Reply {
     let common = [
         ("name", name),

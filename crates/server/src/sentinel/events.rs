@@ -101,8 +101,8 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     }
 }
 
-/// Closes the connections that this node can no longer serve. Most clients ask a sentinel again only when their
-/// connection breaks.
+/// Closes the connections that this node can no longer serve. Most clients ask a sentinel again only when
+/// their connection breaks.
 fn disconnect_clients(shared: &Shared) {
     let mut clients = shared.clients.list();
     clients.retain(|client| {

@@ -21,7 +21,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 pub(crate) struct Failover(Mutex<Option<Instant>>);
 
 impl Failover {
-    /// Records whether a primary is disconnected, and returns whether it is still worth waiting for a new one.
+    /// Records whether a primary is disconnected, and returns whether it is still worth waiting for a new
+    /// one.
     pub(super) fn observe(&self, state: &Primaries) -> bool {
         let is_lost = state.primaries.iter().any(|primary| !is_connected(&state.nodes, primary.node));
         let mut since = self.0.lock();
@@ -29,8 +30,8 @@ impl Failover {
         since.is_some_and(|since| since.elapsed() < SUCCESSOR_WITHIN)
     }
 
-    /// Returns the primaries to report to a client. If one is disconnected and gets no successor in time, this
-    /// node stands in for it. That is correct because every node forwards commands to the leader.
+    /// Returns the primaries to report to a client. If one is disconnected and gets no successor in time,
+    /// this node stands in for it. That is correct because every node forwards commands to the leader.
     pub(super) async fn reachable_primaries(&self, node: &Node) -> Primaries {
         let mut state = node.primaries();
         while self.observe(&state) {

@@ -1,7 +1,7 @@
 //! The protocol of Redis Sentinel, through which ordinary clients find a running node and follow a failover.
 //!
-//! It has a listener of its own, because clients check that a sentinel reports `redis_mode:sentinel`, and some
-//! subscribe to every channel there.
+//! It has a listener of its own, because clients check that a sentinel reports `redis_mode:sentinel`, and
+//! some subscribe to every channel there.
 
 mod commands;
 mod connection;

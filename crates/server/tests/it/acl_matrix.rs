@@ -1,4 +1,5 @@
-//! Every command of the table and every route, tried by users who may not use them. A new command or route without a check fails here.
+//! Tries every command in the command table and every HTTP route as a user who may not use it. A new command
+//! or route without a permission check fails these tests.
 
 use crate::client::{Client, TestServer, encode, start, start_with};
 use crate::http::ask;

@@ -77,7 +77,8 @@ fn tracked_keys_match_a_real_redis() {
         });
         let context = format!("SEED={seed}: {pipeline}: ours {early:?} then {ours:?}, theirs {theirs:?}");
         if may_write {
-            // Invalidations for the pipeline's own writes follow all its replies, so they cover its reads too.
+            // Invalidations for the pipeline's own writes follow all its replies, so they cover its reads
+            // too.
             assert!(theirs.is_subset(&(&early | &ours)), "{context}");
         } else {
             assert!(early.is_empty() && ours == theirs, "{context}");

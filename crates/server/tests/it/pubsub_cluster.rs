@@ -59,7 +59,8 @@ impl Cluster {
         }
     }
 
-    /// Divides database 0 into this many replica groups, and waits until every running node sees their leaders.
+    /// Divides database 0 into this many replica groups, and waits until every running node sees their
+    /// leaders.
     pub(crate) fn regroup(&self, groups: usize) {
         let running = || self.servers.iter().flatten();
         let reply = running().next().unwrap().connect().call(&format!("NAMESPACE SET 0 groups {groups}"));

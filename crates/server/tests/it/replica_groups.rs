@@ -178,8 +178,8 @@ fn groups_split_and_merge_under_load_without_an_error() {
     }
 }
 
-/// Regression test: after a split, the retry of an executed transaction was answered with `CROSSSLOT`, which
-/// means that nothing was executed.
+/// Regression test: after a split, the retry of an executed transaction returned `CROSSSLOT`, which means
+/// that nothing was executed.
 #[test]
 fn a_retry_gets_the_stored_reply_after_a_split_has_separated_its_keys() {
     let cluster = Cluster::new();

@@ -252,7 +252,8 @@ fn scripts_call_blocking_and_server_commands() {
     }
 }
 
-/// Regression: all scripts had 16 MiB, too little to decode 3 MB of JSON, and the error did not name the limit.
+/// Regression: all scripts had 16 MiB, too little to decode 3 MB of JSON, and the error did not name the
+/// limit.
 #[test]
 fn a_script_may_use_a_quarter_of_the_memory() {
     let server = start();

@@ -1,4 +1,5 @@
-//! The Sentinel listener of a standalone node. Failovers are tested with real processes, in the crate `kvorum`.
+//! The Sentinel listener of a standalone node. Failovers are tested with real processes, in the crate
+//! `kvorum`.
 
 use crate::client::{Client, TestServer, encode, start_with};
 use kvorum_server::ServerSettings;

@@ -33,8 +33,8 @@ fn collection_key(kind: u8, key: Key, value: Value) -> Vec<u8> {
 /// it, so the checkers reject it.
 const LOST_ELEMENT: u64 = u64::MAX;
 
-/// Returns the version and value of `key` as of `at` in the tree of its shard, or `None` if the store cannot be
-/// read.
+/// Returns the version and value of `key` as of `at` in the tree of its shard, or `None` if the store cannot
+/// be read.
 pub(super) fn look(up: &RunningNode, key: Key, at: OpId) -> Option<(u64, Value)> {
     let tree = up.member.trees().get(shard_of(up, key))?;
     let get = |key: &[u8]| tree.get(key, &View::at(at.version())).ok();

@@ -121,8 +121,8 @@ fn permit(
     Ok(())
 }
 
-/// Refuses a request that ends within a transaction. Its session ends with it, so the queued commands would be
-/// acknowledged and forgotten, and those of the next request executed at once.
+/// Refuses a request that ends within a transaction. Its session ends with it, so the queued commands would
+/// be acknowledged and forgotten, and those of the next request executed at once.
 fn refuse_open_transaction(commands: &[Vec<Vec<u8>>]) -> Result<(), ShortResponse> {
     let opens = |words: &Vec<Vec<u8>>| {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();

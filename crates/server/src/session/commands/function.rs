@@ -5,7 +5,8 @@ use bytes::Bytes;
 use kvorum_model::{Args, Case, ErrorReply, Reply, SessionCommand, glob_match};
 use kvorum_node::{Libraries, LibraryRow, Node, RestorePolicy, SentTo};
 
-/// `FUNCTION LOAD [REPLACE] code`, `FUNCTION DELETE name`, `FUNCTION FLUSH [ASYNC | SYNC]`, `FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]`.
+/// `FUNCTION LOAD [REPLACE] code`, `FUNCTION DELETE name`, `FUNCTION FLUSH [ASYNC | SYNC]`,
+/// `FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]`.
 pub(crate) async fn change(
     node: &Node,
     endpoint: Endpoint,
