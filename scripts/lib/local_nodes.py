@@ -16,6 +16,7 @@ from typing import Any
 from cluster_net import until
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+RESERVATIONS: list[socket.socket] = []
 
 
 def program():
@@ -31,12 +32,18 @@ def program():
     return built
 
 
-def free_ports(count):
-    held = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [connection.getsockname()[1] for connection in held]
-    for connection in held:
-        connection.close()
-    return ports
+def free_ports(count: int) -> list[int]:
+    """Returns unused ports, which stay reserved until this process ends.
+
+    A socket that is bound but does not listen keeps the kernel from giving its port to any other socket, even while
+    the server is down. The server can still listen there, because both set `SO_REUSEADDR`.
+    """
+    sockets = [socket.socket() for _ in range(count)]
+    for reservation in sockets:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+    RESERVATIONS.extend(sockets)
+    return [reservation.getsockname()[1] for reservation in sockets]
 
 
 class Node:
