@@ -18,6 +18,7 @@ use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, NotSent, own_lane};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 /// The interval between checks for requests that have passed their deadline.
@@ -204,13 +205,19 @@ impl LeaderlessService {
                     CoordinatorAction::Hint(to, entry) => {
                         let (service, wanted) = (Arc::clone(self), &request.wanted);
                         let hint = Hint { to, namespace: wanted.namespace, key: wanted.key.clone(), entry };
-                        tokio::spawn(async move { service.store_hint(hint).await });
+                        // `stop` runs outside any runtime, and may block.
+                        match Handle::try_current() {
+                            Ok(runtime) => _ = runtime.spawn(async move { service.store_hint(hint).await }),
+                            Err(_) => service.count_hint(service.hints.lock().add(&hint)),
+                        }
                     }
                     CoordinatorAction::Repair(to, entry) => {
+                        // After `stop`, no other node can be reached, and anti-entropy does the repair.
+                        let Ok(runtime) = Handle::try_current() else { continue };
                         counts::add(&self.counts.repaired, 1);
                         let (service, context) = (Arc::clone(self), request.context.clone());
                         let key = request.wanted.key.clone();
-                        tokio::spawn(async move {
+                        runtime.spawn(async move {
                             service
                                 .ask(
                                     &context,

@@ -80,7 +80,7 @@ impl LivenessLease {
     }
 
     /// Returns the latest time, in process uptime, at which the lease was renewed. That is the time by which
-    /// so many peers had heard from this node that no majority could consider it silent.
+    /// enough peers had heard from this node that no majority could consider it silent.
     fn renewed_ms(&self, local: LocalTime, others: &[StoreId]) -> i64 {
         let needed = peers_needed(others.len() + 1);
         if needed == 0 {

@@ -166,7 +166,12 @@ impl LeaderlessService {
 
     pub(super) async fn store_hint(&self, hint: Hint) {
         let hints = Arc::clone(&self.hints);
-        match blocking(move || hints.lock().add(&hint)).await {
+        self.count_hint(blocking(move || hints.lock().add(&hint)).await);
+    }
+
+    /// Counts or logs the outcome of storing a hint.
+    pub(super) fn count_hint<T>(&self, stored: Result<Option<T>>) {
+        match stored {
             Ok(Some(_)) => counts::add(&self.counts.hinted, 1),
             Ok(None) => {
                 tracing::debug!("no capacity for a hint: anti-entropy will repair it");

@@ -59,6 +59,27 @@ fn a_sync_that_hangs_is_reported_and_its_node_loses_the_leadership() {
     });
 }
 
+/// Regression: shutting down ended the unanswered requests of available namespaces, and panicked when it
+/// spawned the tasks that store their hints, because it runs outside any Tokio runtime.
+#[test]
+fn a_node_shuts_down_while_a_replica_has_not_acknowledged_its_write() {
+    run(async {
+        let (mut world, _) = world().await;
+        let release = hang(&world, 2);
+        assert_eq!(
+            world
+                .node(0)
+                .serve(&mut Session::new(), &requests(NamespaceId::ENTITY, &words(["SET k v"])))
+                .await,
+            [Reply::Ok]
+        );
+        let node = world.nodes[0].take().unwrap();
+        let stopped = std::thread::spawn(move || node.shutdown()).join();
+        drop(release);
+        stopped.unwrap().unwrap();
+    });
+}
+
 /// Regression: after a failover, a pipelined read was retried on the next leader, where it saw a later write
 /// of the same pipeline.
 #[test]
