@@ -1,8 +1,8 @@
 //! The cluster version, which decides what a node may store.
 //!
-//! A new release writes nothing that the previous release would refuse or drop until an operator has raised the
-//! version. So nodes can be upgraded one at a time, and each can go back until then. A node without a cluster
-//! has a version of its own and follows the same rule.
+//! A new release writes nothing that the previous release would refuse or drop until an operator has raised
+//! the version. So nodes can be upgraded one at a time, and each can go back until then. A node without a
+//! cluster has a version of its own and follows the same rule.
 
 use crate::error::{Error, Result};
 
@@ -17,6 +17,8 @@ pub const NEWEST: u16 = 4;
 pub enum Feature {
     /// One replicated log for several shards, and the namespace setting `groups`.
     ReplicaGroups,
+    /// Commands that run without latches and store a collection in pieces before they publish it.
+    LongCommands,
 }
 
 impl Feature {
@@ -24,6 +26,7 @@ impl Feature {
     fn describe(self) -> (u16, &'static str) {
         match self {
             Feature::ReplicaGroups => (4, "the setting groups"),
+            Feature::LongCommands => (4, "a long command"),
         }
     }
 

@@ -146,6 +146,9 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     node.background_bytes_per_second = settings.background_bytes_per_second;
     node.scrub_bytes_per_second = settings.scrub_bytes_per_second;
     node.stress = settings.stress;
+    if settings.stress {
+        node.short_elements_max = 100;
+    }
     node.durability = settings.durability;
     node.entity_namespace.clone_from(&settings.entity_namespace);
     node.initial_version = settings.initial_version as u16;

@@ -4,6 +4,7 @@ use crate::args::Args;
 use crate::effects::{Effect, Effects, Value};
 use crate::element::{ElementChanges, Expanded, Incarnation, pages_of};
 use crate::error::{Cause, ErrorReply, Stop};
+use crate::pace::{Pace, Staged};
 use crate::packed::{Packed, Unreadable};
 use crate::reply::Reply;
 use crate::room::ReplyBudget;
@@ -12,7 +13,7 @@ use crate::view::{
 };
 use bytes::Bytes;
 use smallvec::SmallVec;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 /// The implementation of a command that reads and writes keys. The arity has already been checked. Call it
 /// through [`evaluate`].
@@ -20,6 +21,9 @@ pub type DataFn = for<'r> fn(&mut Context<'_, 'r>, Args<'r>) -> Result<Reply, St
 
 /// The maximum number of bytes of a key that an error message quotes.
 const QUOTED_BYTES_MAX: usize = 128;
+
+/// The number of arguments that a command may have besides its elements, without counting as work.
+const OTHER_ARGUMENTS: usize = 16;
 
 /// Everything that a data command depends on: a view of the keys, the time, and a buffer for its effects.
 pub struct Context<'a, 'r> {
@@ -30,6 +34,10 @@ pub struct Context<'a, 'r> {
     keeps_effects: bool,
     /// The collections that the command has read and that are stored with one entry per element.
     seen: RefCell<SmallVec<[ReadCollection; 1]>>,
+    pub(crate) pace: Pace<'a>,
+    /// The number of elements that the command has read, with large ones counted several times.
+    pub(crate) work: Cell<usize>,
+    pub(crate) staged: Option<Box<Staged<'r>>>,
 }
 
 /// A collection that the command has read and that is stored with one entry per element. Those entries become
@@ -55,9 +63,28 @@ pub fn evaluate<'r>(
     now_ms: u64,
     effects: &mut Effects<'r>,
 ) -> Result<Reply, Stop> {
+    evaluate_at(Pace::Unlimited, run, args, view, now_ms, effects)
+}
+
+/// Like [`evaluate`], with a budget or as a long command.
+pub fn evaluate_at<'r>(
+    pace: Pace<'_>,
+    run: DataFn,
+    args: Args<'r>,
+    view: &dyn View,
+    now_ms: u64,
+    effects: &mut Effects<'r>,
+) -> Result<Reply, Stop> {
     effects.clear();
     let mut context = Context::reading(view, now_ms, effects);
-    let outcome = run(&mut context, args);
+    context.pace = pace;
+    // An element takes at most two arguments, and even parsing very many of them takes too long.
+    context.expect_work(args.len().saturating_sub(OTHER_ARGUMENTS) / 2)?;
+    let mut outcome = run(&mut context, args);
+    if context.staged.is_some() {
+        context.store_piece();
+        outcome = context.check_staging().and(outcome);
+    }
     let is_kept = matches!(&outcome, Ok(reply) if context.keeps_effects || !reply.is_error());
     if !is_kept {
         effects.clear();
@@ -68,7 +95,17 @@ pub fn evaluate<'r>(
 impl<'a, 'r> Context<'a, 'r> {
     /// Creates a context. Also used for reads outside the evaluation of a command.
     pub(crate) fn reading(view: &'a dyn View, now_ms: u64, effects: &'a mut Effects<'r>) -> Context<'a, 'r> {
-        Context { view, now_ms, effects, keeps_effects: false, seen: RefCell::default() }
+        let (seen, work) = (RefCell::default(), Cell::default());
+        Context {
+            view,
+            now_ms,
+            effects,
+            keeps_effects: false,
+            seen,
+            pace: Pace::Unlimited,
+            work,
+            staged: None,
+        }
     }
 }
 

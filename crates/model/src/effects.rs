@@ -123,7 +123,7 @@ pub struct Effects<'r> {
     /// collection's own key is in `list`, with the other changed keys.
     elements: ElementChanges<'r>,
     /// Keyspace events that cannot be derived from the command's name.
-    events: Vec<(&'r [u8], &'static str)>,
+    events: Vec<(Value<'r>, &'static str)>,
     /// The number of new incarnations (ids of newly expanded collections) that the command has requested.
     requested: u16,
 }
@@ -207,12 +207,12 @@ impl<'r> Effects<'r> {
 
     /// Records a keyspace event for `key`.
     pub(crate) fn record_event(&mut self, key: &'r [u8], event: &'static str) {
-        self.events.push((key, event));
+        self.events.push((Value::Borrowed(key), event));
     }
 
     /// Returns the events that the command has recorded for `key`.
     pub(crate) fn recorded_events(&self, key: &[u8]) -> impl Iterator<Item = &'static str> {
-        self.events.iter().filter(move |(of, _)| *of == key).map(|(_, event)| *event)
+        self.events.iter().filter(move |(of, _)| of.as_slice() == key).map(|(_, event)| *event)
     }
 
     /// Returns the changes inside collections that are stored with one entry per element: to their elements,
@@ -255,8 +255,20 @@ impl<'r> Effects<'r> {
     pub fn into_owned(self) -> Effects<'static> {
         let mut owned = Effects { clears: self.clears, requested: self.requested, ..Effects::default() };
         owned.elements = self.elements.into_owned();
+        owned.events = self.events.into_iter().map(|(key, event)| (key.into_owned(), event)).collect();
         self.list.into_iter().for_each(|effect| owned.push(effect.into_owned()));
         owned
+    }
+
+    /// Replaces the expiry time `old` with `new` in all puts.
+    pub fn replace_expiry(&mut self, old: u64, new: u64) {
+        for effect in &mut self.list {
+            if let Effect::Put { expires_at: Some(at), .. } = effect
+                && *at == old
+            {
+                *at = new;
+            }
+        }
     }
 
     /// Replaces the placeholder ids (incarnations) of newly expanded collections with final ones: each gets

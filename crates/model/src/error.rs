@@ -136,6 +136,8 @@ impl std::error::Error for ErrorReply {}
 pub enum Stop {
     /// Data must be read from the disk first; then evaluate the command again.
     WouldRead,
+    /// The command exceeds the budget of a [short](crate::Pace::Short) evaluation.
+    TooLong,
     /// The client gets this error; the command has no effects.
     Error(ErrorReply),
 }

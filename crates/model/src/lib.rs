@@ -26,6 +26,7 @@ mod hyperloglog;
 mod long_double;
 mod notice;
 mod number;
+mod pace;
 mod packed;
 mod page;
 mod publication;
@@ -43,7 +44,7 @@ pub use command::keyspace::{SCAN_COUNT_DEFAULT, ScanOptions, check_flush, patter
 pub use command::part::STRING_BYTES_MAX;
 pub use command::rename::cross_database_spec;
 pub use command::script::with_caller_rules;
-pub use context::{Context, evaluate};
+pub use context::{Context, evaluate, evaluate_at};
 pub use effects::{Effect, Effects, Value};
 pub use element::{
     Anchor, ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
@@ -56,6 +57,7 @@ pub use float::{decimal_text, double_text};
 pub use glob::{Case, glob_match, literal_prefix};
 pub use notice::{Listeners, NotificationSettings};
 pub use number::{parse_i64, parse_u64};
+pub use pace::{Pace, Staging};
 pub use packed::{PACKED_BYTES_MAX, PackedLimits};
 pub use page::{coming_from_redis, command_reference};
 pub use publication::{Audience, CHANNEL_BYTES_MAX, Publication, Publishing, check_channel};

@@ -12,6 +12,7 @@ use crate::cache::cursor::Cursors;
 use crate::cache::ranks::Ranks;
 use crate::counters::hot_keys::AccessSampler;
 use crate::counters::timings::Timings;
+use crate::execute::long::LongCommands;
 use crate::execute::{CodeRegistry, ExecutionServices, LongScripts};
 use crate::functions::Functions;
 use crate::namespaces::Table;
@@ -22,7 +23,7 @@ use crate::settings::{Durability, NodeSettings};
 use kvorum_catalog::clock::{HybridClock, Time};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::system::System;
-use kvorum_catalog::version;
+use kvorum_catalog::version::{self, Feature};
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Result, ShardId};
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Clock, Sequence, Store, Tree};
@@ -54,6 +55,7 @@ pub(crate) struct LocalStore {
     pub(crate) scripts: CodeRegistry,
     pub(crate) users: UserCache,
     pub(crate) long_scripts: LongScripts,
+    pub(crate) long_commands: LongCommands,
     pub(crate) other_nodes: OtherNodes,
     pub(crate) pubsub: Arc<PubSub>,
     pub(crate) limits: Limits,
@@ -65,6 +67,8 @@ pub(crate) struct LocalStore {
     candidates: Candidates,
     /// The bytes of the memory budget that are used outside the node. The caches shrink by this amount.
     lent_bytes: AtomicU64,
+    /// The bytes of the memory budget that a long command uses.
+    long_command_bytes: AtomicU64,
     /// Tracks whether this node is still the only one of its cluster (standalone) or replicates its writes.
     /// Unused without a cluster, where a node is always standalone.
     pub(crate) standalone_mode: Arc<StandaloneMode>,
@@ -108,12 +112,14 @@ impl LocalStore {
             scripts: CodeRegistry::new(SCRIPTS_BYTES_MAX, Functions::new(found.functions)),
             users: UserCache::new(found.users),
             long_scripts: LongScripts::default(),
+            long_commands: LongCommands::default(),
             other_nodes: OtherNodes::default(),
             pubsub: Arc::new(PubSub::new(epoch)),
             limits: Limits::of(&settings),
             ranks: Ranks::new(settings.ranks, settings.memory_bytes),
             candidates: Candidates::default(),
             lent_bytes: AtomicU64::new(0),
+            long_command_bytes: AtomicU64::new(0),
             standalone_mode: Arc::default(),
             version: AtomicU16::new(found.version.max(version::OLDEST)),
             founding_version: found.version.max(found.created_at.min(settings.initial_version)),
@@ -176,18 +182,27 @@ impl LocalStore {
             candidates: &self.candidates,
             expired: &self.timings.expired,
             supports_elements: self.store.format() >= FORMAT_WITH_ELEMENTS,
+            has_long_commands: Feature::LongCommands.is_in(self.version()),
+            holds: &self.long_commands.holds,
         }
     }
 
     /// Shrinks the caches by `bytes` used outside the node, plus the memory of the sorted set caches.
     pub(crate) fn lend_memory(&self, bytes: u64) {
         self.lent_bytes.store(bytes, Relaxed);
-        self.store.lend_memory(bytes + self.ranks.bytes());
+        self.lend_ranks();
+    }
+
+    /// Shrinks the caches by the `bytes` that a long command keeps in memory.
+    pub(crate) fn lend_to_long_command(&self, bytes: u64) {
+        self.long_command_bytes.store(bytes, Relaxed);
+        self.lend_ranks();
     }
 
     /// Updates the memory accounting after the sorted set caches have grown.
     pub(crate) fn lend_ranks(&self) {
-        self.store.lend_memory(self.lent_bytes.load(Relaxed) + self.ranks.bytes());
+        let others = self.lent_bytes.load(Relaxed) + self.long_command_bytes.load(Relaxed);
+        self.store.lend_memory(others + self.ranks.bytes());
     }
 
     /// Raises the data directory's format to support collections stored with one entry per element. Releases

@@ -56,6 +56,8 @@ pub struct NodeSettings {
     /// [`PACKED_BYTES_MAX`](kvorum_model::PACKED_BYTES_MAX).
     #[doc(hidden)]
     pub packed: Option<PackedLimits>,
+    /// A command that reads or writes more elements than this runs without latches, on a thread of its own.
+    pub short_elements_max: usize,
     /// Settings of the caches for large sorted sets.
     #[doc(hidden)]
     pub ranks: RankSettings,
@@ -84,6 +86,7 @@ impl NodeSettings {
             max_clock_skew_ms: 500,
             backup_retry_ms: 20_000,
             packed: Some(PackedLimits::default()),
+            short_elements_max: 8_192,
             ranks: RankSettings::default(),
             cluster: None,
         }

@@ -7,10 +7,12 @@ use super::stream;
 use crate::args::Args;
 use crate::context::Context;
 use crate::element::Due;
-use crate::error::{ErrorReply, Stop};
+use crate::error::{Cause, ErrorReply, Stop};
 use crate::number::integer;
 use crate::packed::Packer;
-use crate::rdb::{load_value, save_collection, save_hash_with_times, save_stream, save_string};
+use crate::rdb::{
+    Loaded, is_string, load_value, save_collection, save_hash_with_times, save_stream, save_string,
+};
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, VALUE};
 use crate::spec::flags::{Categories, Flags, Group};
@@ -19,6 +21,10 @@ use crate::view::{
     Record, TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING, expired_since,
 };
 use bytes::Bytes;
+
+/// The size of an element in a payload that is assumed in order to estimate the work of `RESTORE`. Compression
+/// can make elements much smaller than they are in memory.
+const PAYLOAD_BYTES_PER_ELEMENT: usize = 4;
 
 const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Generic, Run::Data(run)).category(Categories::KEYSPACE)
@@ -115,6 +121,24 @@ fn options(mut words: &[&[u8]]) -> Result<Options, ErrorReply> {
     Ok(options)
 }
 
+/// Decodes the payload of `RESTORE`.
+fn load(context: &Context<'_, '_>, payload: &[u8]) -> Result<Loaded, Stop> {
+    if !is_string(payload) {
+        context.expect_work(payload.len() / PAYLOAD_BYTES_PER_ELEMENT)?;
+    }
+    let (bytes_max, mut limits) = (context.reply_bytes_max(), context.view().write_limits());
+    if context.is_long() {
+        // The elements are staged, so only the memory for validating them limits their number. That is less
+        // than half of their size in a batch.
+        limits.batch_bytes_max = bytes_max.saturating_mul(2);
+    }
+    let string_bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX).min(STRING_BYTES_MAX);
+    load_value(payload, string_bytes_max, limits).map_err(|error| match error.cause() {
+        Cause::TooLarge => context.over_limit(error),
+        _ => error.into(),
+    })
+}
+
 fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (key, options) = (args.at(1), options(args.from(4))?);
     if !options.replaces && context.meta(key)?.is_some() {
@@ -123,9 +147,7 @@ fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     let Ok(ttl) = u64::try_from(integer(args.at(2))?) else {
         return Err(ErrorReply::new("ERR Invalid TTL value, must be >= 0").into());
     };
-    let string_bytes_max = usize::try_from(context.reply_bytes_max()).unwrap_or(usize::MAX);
-    let loaded =
-        load_value(args.at(3), string_bytes_max.min(STRING_BYTES_MAX), context.view().write_limits())?;
+    let loaded = load(context, args.at(3))?;
     let begin = if options.is_absolute { 0 } else { context.now_ms() };
     let expires_at = (ttl > 0).then(|| begin.saturating_add(ttl).min(i64::MAX as u64));
     if context.is_past(expires_at) {

@@ -104,12 +104,13 @@ fn give<'r>(
             context.put_value(to, Value::Owned(record.value), expires_at, tag);
             context.set_owner(to, incarnation);
         }
+        Some(_) if tag == TAG_STREAM => stream::copy(context, from, to)?,
+        Some(_) if context.is_long() => context.copy_entries(from, to, &record)?,
         Some(_) if tag == TAG_PAGED => {
             if let Some(whole) = context.whole_record(from)? {
                 context.put_owned(to, whole.value, expires_at);
             }
         }
-        Some(_) if tag == TAG_STREAM => stream::copy(context, from, to)?,
         Some(_) if context.hash_with_times(from).is_some() => context.copy_hash(from, to, record)?,
         Some(_) => {
             let elements = context.elements_of(from, record)?;

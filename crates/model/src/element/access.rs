@@ -13,12 +13,11 @@
 
 use super::expanded::put_varint;
 use super::{
-    ElementChange, ElementKey, ElementRange, Expanded, INCARNATION_BYTES, Incarnation, OWNER_KIND,
-    PURGE_KIND, Space, TreeKey,
+    ElementChange, ElementKey, Expanded, INCARNATION_BYTES, Incarnation, OWNER_KIND, PURGE_KIND, Space,
+    TreeKey,
 };
 use crate::context::{Context, damaged};
 use crate::effects::Value;
-use crate::element::changes::Visit;
 use crate::error::{ErrorReply, Stop};
 use crate::view::TAG_HASH;
 use bytes::Bytes;
@@ -39,23 +38,22 @@ impl<'r> Context<'_, 'r> {
 
     /// The value of an element.
     pub(crate) fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
+        self.count_work(0)?;
         self.view().element(key)
-    }
-
-    /// Visits a range of a collection's elements. `each` receives each element's storage key without the
-    /// common prefix, and its value; it can end the visit by returning `Break`.
-    pub(crate) fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        self.view().elements(range, each)
     }
 
     /// Requests a new id (incarnation) for a collection under `key`, and writes the record that maps the id
     /// back to `key`.
     pub(crate) fn new_incarnation(&mut self, key: &'r [u8]) -> Result<Incarnation, Stop> {
-        let before = self.view().requested_incarnations();
-        let index = self.effects_mut().request_incarnation(before);
-        let index =
-            index.ok_or_else(|| ErrorReply::new("ERR too many large collections are written at once"))?;
-        let incarnation = Incarnation::requested(index);
+        let incarnation = match self.begin_staging(key)? {
+            Some(staged) => staged,
+            None => {
+                let before = self.view().requested_incarnations();
+                let index = self.effects_mut().request_incarnation(before);
+                let too_many = || ErrorReply::new("ERR too many large collections are written at once");
+                Incarnation::requested(index.ok_or_else(too_many)?)
+            }
+        };
         self.set_owner(key, incarnation);
         Ok(incarnation)
     }
@@ -72,8 +70,10 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Fails if the elements that the command has changed so far, plus `more_bytes`, exceed its write limit.
-    pub(super) fn check_written(&self, more_bytes: u64) -> Result<(), ErrorReply> {
-        self.view().write_limits().check_batch(self.changed_elements().batch_bytes() + more_bytes)
+    pub(super) fn check_written(&self, more_bytes: u64) -> Result<(), Stop> {
+        self.check_staging()?;
+        let bytes = self.changed_elements().batch_bytes() + more_bytes;
+        self.view().write_limits().check_batch(bytes).map_err(|error| self.over_limit(error))
     }
 
     /// Deletes an element.
@@ -91,6 +91,7 @@ impl<'r> Context<'_, 'r> {
     /// Marks all `count` elements of the collection with the id `incarnation` as garbage, in constant time.
     /// No key may refer to that id afterwards.
     pub(crate) fn purge(&mut self, key: &'r [u8], incarnation: Incarnation, count: u64) {
+        self.end_staging(incarnation);
         self.mark(key, &entry(PURGE_KIND, incarnation), count, &[]);
         self.change(key, &entry(OWNER_KIND, incarnation), None);
     }
@@ -105,6 +106,7 @@ impl<'r> Context<'_, 'r> {
         (from, end): (&[u8], Option<&[u8]>),
         count: u64,
     ) {
+        self.end_staging(incarnation);
         let mut marker = entry(PURGE_KIND, incarnation);
         marker.push(space.0);
         marker.extend_from_slice(from);
@@ -127,6 +129,7 @@ impl<'r> Context<'_, 'r> {
         let (shard, change) =
             (self.view().shard(owner), ElementChange { owner: Value::Borrowed(owner), value, was_there });
         self.effects_mut().elements_mut().set(shard, tree_key, change);
+        self.store_full_piece();
     }
 }
 

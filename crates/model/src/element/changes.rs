@@ -1,16 +1,14 @@
-//! Pending changes of elements, ordered by key, and range reads that merge them with the stored elements.
+//! Pending changes of elements, ordered by key.
 
+use super::empty_ranges::EmptyRanges;
 use super::expanded::varint;
-use super::{
-    ELEMENT_KIND, ElementRange, Incarnation, PURGE_KIND, Space, TreeKey, first_key, incarnation_of, rest_of,
-};
+use super::{ELEMENT_KIND, ElementRange, Incarnation, PURGE_KIND, Space, TreeKey, first_key, incarnation_of};
 use crate::effects::Value;
 use crate::error::Stop;
 use crate::write_limits::WRITE_OVERHEAD_BYTES;
-use bytes::Bytes;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow};
+use std::ops::Bound;
 
 /// The maximum number of element changes that are kept in a sorted array instead of a `BTreeMap`. Most
 /// commands change only one or two elements.
@@ -53,13 +51,14 @@ pub struct ElementChanges<'r> {
     many: BTreeMap<TreeKey, ElementChange<'r>>,
     /// The total size of the changes in a write batch.
     batch_bytes: u64,
+    pub(super) empty_ranges: EmptyRanges,
 }
 
 impl<'r> ElementChanges<'r> {
     /// Adds a change, replacing an earlier one of the same key. A range deletion (purge marker) also drops
     /// the earlier changes in its range: once stored, they would have the same version as the deletion, so it
     /// would not cover them.
-    pub(crate) fn set(&mut self, shard: u16, tree_key: &[u8], change: ElementChange<'r>) {
+    pub fn set(&mut self, shard: u16, tree_key: &[u8], change: ElementChange<'r>) {
         if tree_key.first() == Some(&PURGE_KIND)
             && let Some(value) = &change.value
         {
@@ -72,6 +71,9 @@ impl<'r> ElementChanges<'r> {
     /// ensure that it covers no earlier change.
     fn insert(&mut self, key: TreeKey, mut change: ElementChange<'r>) {
         let key_bytes = tree_key(&key).len();
+        if change.value.is_some() {
+            self.empty_ranges.fill(&key);
+        }
         self.batch_bytes += change.batch_bytes(key_bytes);
         if !self.many.is_empty() {
             if let Some(former) = self.many.get(&key) {
@@ -89,7 +91,7 @@ impl<'r> ElementChanges<'r> {
                     *former = change;
                 }
             }
-            Err(_) if self.few.len() == FEW => {
+            Err(_) if self.few.len() >= FEW => {
                 self.many = self.few.drain(..).collect();
                 self.many.insert(key, change);
             }
@@ -135,11 +137,11 @@ impl<'r> ElementChanges<'r> {
     }
 
     /// Returns the changes from `low` (inclusive) to `high` (exclusive).
-    fn range(
+    pub(super) fn range(
         &self,
         low: &[u8],
         high: &[u8],
-    ) -> impl DoubleEndedIterator<Item = (&TreeKey, &ElementChange<'r>)> + Clone {
+    ) -> impl DoubleEndedIterator<Item = (&TreeKey, &ElementChange<'r>)> + Clone + use<'_, 'r> {
         let place = |key: &[u8]| self.place(key).unwrap_or_else(|place| place);
         let few = self.few.get(place(low)..place(high)).unwrap_or_default();
         few.iter().map(|(key, change)| (key, change)).chain(self.many.range::<[u8], _>(between(low, high)))
@@ -232,11 +234,31 @@ impl<'r> ElementChanges<'r> {
         self.few.clear();
         self.many.clear();
         self.batch_bytes = 0;
+        self.empty_ranges.clear();
     }
 
     fn take(&mut self) -> impl Iterator<Item = (TreeKey, ElementChange<'r>)> + use<'r> {
         let ElementChanges { few, many, .. } = std::mem::take(self);
         few.into_iter().chain(many)
+    }
+
+    /// Returns the changes of one collection's elements.
+    pub fn of_collection(
+        &self,
+        shard: u16,
+        incarnation: Incarnation,
+    ) -> impl Iterator<Item = (&[u8], &ElementChange<'r>)> {
+        let key = |space| in_shard(shard, &first_key(incarnation, Space(space)));
+        self.range(&key(u8::MIN), &key(u8::MAX)).map(|(key, change)| (tree_key(key), change))
+    }
+
+    /// Removes the changes of one collection's elements, and returns them.
+    pub(crate) fn take_elements(&mut self, shard: u16, incarnation: Incarnation) -> ElementChanges<'r> {
+        let prefix = in_shard(shard, &[&[ELEMENT_KIND], incarnation.as_bytes()].concat());
+        let (few, others): (Vec<_>, Vec<_>) = self.take().partition(|(key, _)| key.starts_with(&prefix));
+        others.into_iter().for_each(|(key, change)| self.insert(key, change));
+        let batch_bytes = few.iter().map(|(key, change)| change.batch_bytes(tree_key(key).len())).sum();
+        ElementChanges { few, batch_bytes, ..ElementChanges::default() }
     }
 
     /// Replaces the placeholder ids (incarnations) of new collections in the changed keys with the final ids
@@ -280,13 +302,13 @@ impl<'r> ElementChanges<'r> {
 }
 
 /// Prefixes a tree key with its shard number, which keeps the changes of different shards apart.
-fn in_shard(shard: u16, tree_key: &[u8]) -> TreeKey {
+pub(super) fn in_shard(shard: u16, tree_key: &[u8]) -> TreeKey {
     let mut key = TreeKey::from_slice(&shard.to_be_bytes());
     key.extend_from_slice(tree_key);
     key
 }
 
-fn tree_key(key: &[u8]) -> &[u8] {
+pub(super) fn tree_key(key: &[u8]) -> &[u8] {
     key.get(SHARD_BYTES..).unwrap_or_default()
 }
 
@@ -323,89 +345,14 @@ fn between<'k>(low: &'k [u8], high: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8
     (Bound::Included(low), Bound::Excluded(high.max(low)))
 }
 
-/// A visitor for a range of a collection's elements. It receives each element's storage key without the
-/// common prefix, and its value.
-pub type Visit<'v> = &'v mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>;
-
-/// Visits a range of a collection's elements in one shard, with the pending `changes` applied. `below` visits
-/// the range passed to it in the state before the changes.
-pub fn merge_changes(
-    (shard, range): (u16, &ElementRange<'_>),
-    changes: &ElementChanges<'_>,
-    each: Visit<'_>,
-    below: impl FnOnce(&ElementRange<'_>, Visit<'_>) -> Result<(), Stop>,
-) -> Result<(), Stop> {
-    let (low, high) = range.bounds();
-    if low >= high || range.elements_max() == 0 {
-        return Ok(());
-    }
-    if changes.is_empty() {
-        return below(range, each);
-    }
-    let (low, high) = (&in_shard(shard, low), &in_shard(shard, high));
-    let inside = changes.range(low, high);
-    let changed = inside.clone().count();
-    if changed == 0 {
-        return below(range, each);
-    }
-    let mut changes: Box<dyn Iterator<Item = _>> = match range.is_backward() {
-        false => Box::new(inside),
-        true => Box::new(inside.rev()),
-    };
-    let mut next = changes.next();
-    let mut visitor = Visitor { each, left: range.elements_max() };
-    // Each change may delete a stored element, so read one more stored element per change.
-    let wider = range.clone().limit(range.elements_max().saturating_add(changed));
-    below(&wider, &mut |rest, value| {
-        while let Some((key, change)) = next {
-            let order = rest_of(tree_key(key)).cmp(rest);
-            let order = if range.is_backward() { order.reverse() } else { order };
-            if order.is_gt() {
-                break;
-            }
-            next = changes.next();
-            if let Some(value) = &change.value {
-                visitor.give(rest_of(tree_key(key)), &value.to_bytes())?;
-            }
-            if order.is_eq() {
-                return ControlFlow::Continue(());
-            }
-        }
-        visitor.give(rest, value)
-    })?;
-    while let Some((key, change)) = next {
-        next = changes.next();
-        if let Some(value) = &change.value
-            && visitor.give(rest_of(tree_key(key)), &value.to_bytes()).is_break()
-        {
-            break;
-        }
-    }
-    Ok(())
-}
-
-/// Forwards elements to a visitor, up to a limit.
-struct Visitor<'v> {
-    each: Visit<'v>,
-    /// The number of elements still wanted; 0 once the visit has ended.
-    left: usize,
-}
-
-impl Visitor<'_> {
-    fn give(&mut self, rest: &[u8], value: &Bytes) -> ControlFlow<()> {
-        if self.left > 0 && (self.each)(rest, value).is_break() {
-            self.left = 0;
-        }
-        self.left = self.left.saturating_sub(1);
-        if self.left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::element::{ElementKey, Incarnation, Space};
+    use crate::element::{ElementKey, Incarnation, Space, Visit, merge_changes, rest_of};
+    use crate::error::Stop;
+    use bytes::Bytes;
     use proptest::prelude::*;
+    use std::ops::ControlFlow;
 
     const OWNER: &[u8] = b"list";
 

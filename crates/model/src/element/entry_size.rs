@@ -7,11 +7,15 @@ use crate::packed::Packed;
 use crate::view::{TAG_HASH, TAG_LIST, TAG_SET};
 use crate::write_limits::WRITE_OVERHEAD_BYTES;
 
-/// The size of an entry in a write batch, without the suffix of its key and its value.
+/// The fixed size of an element's entry in a write batch: the key prefix and the store's overhead. Excludes
+/// the rest of the key, and the value.
 const ENTRY_BYTES: u64 = REST as u64 + WRITE_OVERHEAD_BYTES;
 
 /// The size of a list's entry in a write batch, without the element.
 pub(super) const LIST_ENTRY_BYTES: u64 = ENTRY_BYTES + size_of::<u64>() as u64;
+
+/// The size of the two entries of a sorted set's member in a write batch, without its name and score.
+pub(super) const SORTED_MEMBER_BYTES: u64 = 2 * ENTRY_BYTES + (HASH_BYTES + SCORE_BYTES) as u64;
 
 /// Returns a lower bound for the bytes that storing a collection of type `tag` with separate entries writes.
 pub(crate) fn expanded_bytes_min(tag: u8, elements: &Packed) -> u64 {
@@ -22,6 +26,6 @@ pub(crate) fn expanded_bytes_min(tag: u8, elements: &Packed) -> u64 {
         TAG_SET => contents + strings * by_name,
         TAG_HASH => contents + strings / 2 * by_name,
         // A member of a sorted set has a second entry, which is ordered by score.
-        _ => contents + strings / 2 * (by_name + ENTRY_BYTES + SCORE_BYTES as u64),
+        _ => contents + strings / 2 * SORTED_MEMBER_BYTES,
     }
 }

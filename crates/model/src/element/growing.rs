@@ -36,7 +36,8 @@ impl Context<'_, '_> {
         let record = found.as_ref().filter(|record| record.tag == tag);
         let all = record.and_then(|record| Expanded::read(&record.value, record.expires_at));
         match (all, Shape::of(tag)) {
-            (Some(all), Some(shape)) if all.state.is_empty() => {
+            // A long command works on a part, because that can be stored by building the collection anew.
+            (Some(all), Some(shape)) if all.state.is_empty() && !self.is_long() => {
                 let members = Members { key, shape, incarnation: all.incarnation };
                 Ok(HashOrSet::Long(LongMembers { members, tag, all }))
             }

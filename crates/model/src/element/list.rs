@@ -6,6 +6,7 @@
 //! state = 0 · position of the first element 8
 //! ```
 
+use super::cursor::Cursor;
 use super::entry_size::LIST_ENTRY_BYTES;
 use super::sparse::{Entries, SPARSE, Sparse, Stretch};
 use super::{ElementRange, Expanded, LongReply, PageItems, Space};
@@ -190,6 +191,7 @@ impl<'k> LongList<'k> {
 
     /// Returns the elements of `ranks`.
     pub(crate) fn range(&self, context: &Context<'_, '_>, ranks: Range<usize>) -> Result<Vec<Bytes>, Stop> {
+        context.expect_work(ranks.len())?;
         let mut found = Vec::with_capacity(ranks.len());
         self.visit(context, ranks, false, &mut |element| found.push(element.clone()))?;
         Ok(found)
@@ -261,6 +263,42 @@ impl<'k> LongList<'k> {
     }
 }
 
+impl LongList<'_> {
+    /// Stores a copy of the list under `key`.
+    pub(super) fn copy<'r>(&self, context: &mut Context<'_, 'r>, key: &'r [u8]) -> Result<(), Stop> {
+        self.rebuilt(context, key, &[])?.store(context);
+        Ok(())
+    }
+
+    /// Writes the elements into a new dense list for `key`, except those at the ascending ranks `removed`. The
+    /// caller must store the new list's metadata.
+    fn rebuilt<'r>(
+        &self,
+        context: &mut Context<'_, 'r>,
+        key: &'r [u8],
+        removed: &[usize],
+    ) -> Result<LongList<'r>, Stop> {
+        let entries = Entries { key, incarnation: context.new_incarnation(key)? };
+        let (mut removed, mut rank, mut count) = (removed.iter().peekable(), 0, 0);
+        for range in self.places(context, &(0..self.len()))? {
+            let mut cursor = Cursor::new(range);
+            while let Some((_, element)) = cursor.next(context)? {
+                if removed.next_if_eq(&&rank).is_none() {
+                    context.set_element(&entries.at(position(count)), Value::Owned(element));
+                    context.check_staging()?;
+                    count += 1;
+                }
+                rank += 1;
+            }
+        }
+        if rank != self.len() {
+            return Err(self.missing());
+        }
+        let all = Expanded { incarnation: entries.incarnation, count, ..self.all.clone() };
+        Ok(LongList { key, all, layout: Layout::Dense(position(0)) })
+    }
+}
+
 impl<'r> LongList<'r> {
     /// Writes the list's metadata under its key, or deletes the key if the list is empty. This is required
     /// after every change.
@@ -283,7 +321,12 @@ impl<'r> LongList<'r> {
         new: impl Iterator<Item = Value<'r>>,
         end: End,
     ) -> Result<usize, Stop> {
-        context.check_written(new.size_hint().0 as u64 * LIST_ENTRY_BYTES)?;
+        let (added, mut bytes) = (new.size_hint().0, new.size_hint().0 as u64 * LIST_ENTRY_BYTES);
+        context.expect_work(added)?;
+        if context.should_rebuild(added as u64, self.all.count, bytes) {
+            (self, bytes) = (self.rebuilt(context, self.key, &[])?, 0);
+        }
+        context.check_written(bytes)?;
         let entries = self.entries();
         for element in new {
             let position = match &mut self.layout {
@@ -476,6 +519,12 @@ impl<'r> LongList<'r> {
         let is_left = *last < self.len() - first;
         let changed = if is_left { 0..last + 1 } else { *first..self.len() };
         let moved_max = MOVED_MAX.max(ranks.len().saturating_mul(CLOSE));
+        let written =
+            if changed.len() - ranks.len() <= moved_max { changed.len() } else { ranks.len() } as u64;
+        if context.should_rebuild(written, self.all.count, written * LIST_ENTRY_BYTES) {
+            self.rebuilt(context, self.key, ranks)?.store(context);
+            return Ok(());
+        }
         let (entries, left) = (self.entries(), self.len() - ranks.len());
         let mut gone = ranks.iter().copied().peekable();
         let mut is_kept = |rank: usize| gone.next_if_eq(&rank).is_none();

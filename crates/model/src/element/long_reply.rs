@@ -5,12 +5,12 @@
 
 use super::members::{Members, Shape};
 use super::name::{HASH_BYTES, NAME_BYTES_MAX, SCORE_BYTES, score, split};
+use super::range::Selection;
 use super::{ElementRange, Expanded, Part, TreeKey};
 use crate::args::Args;
 use crate::context::{Context, damaged};
 use crate::effects::Effects;
 use crate::error::{Cause, ErrorReply, Stop};
-use crate::number::places;
 use crate::reply::Reply;
 use crate::room::ITEM_BYTES;
 use crate::view::{TAG_SORTED_SET, View};
@@ -100,20 +100,8 @@ impl Context<'_, '_> {
         let found = self.record(key)?.filter(|record| record.tag == TAG_SORTED_SET);
         let Some(all) = found.and_then(|record| Expanded::read(&record.value, None)) else { return Ok(None) };
         let members = Members { key, shape: Shape::Sorted, incarnation: all.incarnation };
-        let (range, is_reversed, passed, most) = match part {
-            Part::Ranks { start, stop, is_reversed } => {
-                let ranks = places(*start, *stop, size(all.count));
-                (members.by_score(), *is_reversed, ranks.start, ranks.len())
-            }
-            Part::Scores { scores, is_reversed, skip, count } => {
-                (members.of_scores(*scores), *is_reversed, *skip, *count)
-            }
-            Part::Names { names, is_reversed, skip, count } => match self.of_names(&members, names)? {
-                Some(range) => (range, *is_reversed, *skip, *count),
-                None => return Ok(None),
-            },
-            Part::Named(_) | Part::Random(_) | Part::AllScores(_) => return Ok(None),
-        };
+        let Some((range, selection)) = self.selection(&members, all.count, part)? else { return Ok(None) };
+        let Selection { is_reversed, skip: passed, count: most } = selection;
         let range = if is_reversed { range.backward() } else { range };
         let count = match part {
             Part::Ranks { .. } => most,

@@ -10,7 +10,7 @@ use crate::view::{TAG_HASH, TAG_SET, TAG_SORTED_SET};
 use bytes::Bytes;
 
 /// A name and its value: a field's value, the packed score of a sorted set's member, or empty for a set.
-pub(super) type Member = (Vec<u8>, Vec<u8>);
+pub(crate) type Member = (Vec<u8>, Vec<u8>);
 
 /// A collection type whose elements are identified by name: hash, set or sorted set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +28,15 @@ impl Shape {
             TAG_SET => Some(Shape::Set),
             TAG_SORTED_SET => Some(Shape::Sorted),
             _ => None,
+        }
+    }
+
+    /// Returns the type tag of this collection type.
+    pub(super) fn tag(self) -> u8 {
+        match self {
+            Shape::Hash => TAG_HASH,
+            Shape::Set => TAG_SET,
+            Shape::Sorted => TAG_SORTED_SET,
         }
     }
 
@@ -53,20 +62,23 @@ impl Shape {
             let place = |value: &[u8]| name::ordered(score(value));
             all.sort_by(|one, other| (place(&one.1), &one.0).cmp(&(place(&other.1), &other.0)));
         }
-        for (name, value) in &all {
-            match self {
-                Shape::Set => packer.push(name),
-                Shape::Hash => {
-                    packer.push(name);
-                    packer.push(value);
-                }
-                Shape::Sorted => {
-                    packer.push(value);
-                    packer.push(name);
-                }
+        all.iter().for_each(|member| self.push(&mut packer, member));
+        packer
+    }
+
+    /// Appends a name and its value to a packed collection.
+    pub(super) fn push(self, packer: &mut Packer, (name, value): &Member) {
+        match self {
+            Shape::Set => packer.push(name),
+            Shape::Hash => {
+                packer.push(name);
+                packer.push(value);
+            }
+            Shape::Sorted => {
+                packer.push(value);
+                packer.push(name);
             }
         }
-        packer
     }
 }
 

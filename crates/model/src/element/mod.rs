@@ -11,7 +11,11 @@
 //! an element also writes that entry, so its version is the version of the whole collection.
 
 mod access;
+mod builder;
 mod changes;
+mod copy;
+mod cursor;
+mod empty_ranges;
 mod entry_size;
 mod expanded;
 mod field_times;
@@ -19,17 +23,21 @@ mod growing;
 mod list;
 mod long_reply;
 mod members;
+mod merge;
 mod name;
 mod operands;
 mod pages;
 mod part;
 mod range;
 mod runs;
+mod set_merge;
 mod small;
+mod span;
 mod sparse;
 mod whole;
 
-pub use changes::{Anchor, ElementChange, ElementChanges, Visit, covered, merge_changes};
+pub(crate) use builder::Builder;
+pub use changes::{Anchor, ElementChange, ElementChanges, covered};
 pub(crate) use entry_size::expanded_bytes_min;
 pub(crate) use expanded::{Expanded, put_varint, varint};
 pub use field_times::earliest_field_expiry;
@@ -38,6 +46,7 @@ pub(crate) use growing::HashOrSet;
 pub(crate) use list::{End, List};
 pub(crate) use long_reply::PageItems;
 pub use long_reply::{LongReply, LongReplyFn};
+pub use merge::{Visit, merge_changes};
 pub use name::is_named_by_key;
 pub(crate) use operands::{Operand, ResultBound};
 pub(crate) use pages::Text;
@@ -45,6 +54,7 @@ pub(crate) use pages::pages_of;
 pub use pages::string_bytes;
 pub(crate) use part::{INDEPENDENT_POPS_MEMBERS_MAX, Part, ScoreRange};
 pub(crate) use range::{NameLimit, NameRange};
+pub(crate) use set_merge::{MergedMember, SetMerge};
 pub(crate) use small::{INTEGERS_MAX, SHORT_BYTES_MAX, in_reply_order, sort_if_intset};
 
 use smallvec::SmallVec;
@@ -104,6 +114,11 @@ impl Incarnation {
     /// Decodes the collection id (incarnation) at the start of `bytes`.
     pub fn read(bytes: &[u8]) -> Option<Incarnation> {
         bytes.first_chunk().copied().map(Incarnation)
+    }
+
+    /// Returns the id of the log entry that created the collection.
+    pub fn op_id(self) -> u64 {
+        self.0.first_chunk().copied().map_or(0, u64::from_be_bytes)
     }
 
     /// Returns the index that distinguishes collections created by the same log item (write transaction).

@@ -9,7 +9,7 @@ use crate::packed::Packed;
 use std::collections::HashSet;
 
 /// The cost of looking up one member, as a number of members read sequentially.
-const LOOKUP_MEMBERS: usize = 4;
+pub(super) const LOOKUP_MEMBERS: usize = 4;
 
 /// The minimum number of members that the first step of a search for common members examines. Each further step
 /// examines four times as many.
@@ -24,6 +24,17 @@ pub(crate) enum ResultBound {
     Smallest,
     /// The result is a subset of the first operand, as in a difference.
     First,
+}
+
+impl ResultBound {
+    /// Returns the index of the operand that contains the whole result.
+    pub(super) fn index_in(self, all: &[Operand]) -> Option<usize> {
+        match self {
+            ResultBound::None => None,
+            ResultBound::Smallest => (0..all.len()).min_by_key(|at| all.get(*at).map(|operand| operand.size)),
+            ResultBound::First => (0..all.len()).min(),
+        }
+    }
 }
 
 /// A set or sorted set; an absent one is empty.
@@ -48,12 +59,7 @@ impl Context<'_, '_> {
         admit: &mut dyn FnMut(&Operand) -> Result<(), ErrorReply>,
     ) -> Result<Vec<Operand>, Stop> {
         let mut all = keys.iter().map(|key| self.unread(key, tags)).collect::<Result<Vec<_>, _>>()?;
-        let places = 0..all.len();
-        let bound = match within {
-            ResultBound::None => None,
-            ResultBound::Smallest => places.min_by_key(|at| all.get(*at).map(|operand| operand.size)),
-            ResultBound::First => places.min(),
-        };
+        let bound = within.index_in(&all);
         let mut bounding = None;
         if let Some((key, operand)) = bound.and_then(|at| keys.get(at).zip(all.get_mut(at))) {
             operand.elements = self.all_members(key, operand)?;
@@ -106,7 +112,8 @@ impl Context<'_, '_> {
         Ok(found >= wanted)
     }
 
-    fn unread(&self, key: &[u8], tags: &[u8]) -> Result<Operand, Stop> {
+    /// Returns the type and size of the set under `key`, which must have one of `tags`, without its members.
+    pub(crate) fn unread(&self, key: &[u8], tags: &[u8]) -> Result<Operand, Stop> {
         let Some(tag) = self.record(key)?.map(|record| record.tag) else { return Ok(Operand::default()) };
         if !tags.contains(&tag) {
             return Err(ErrorReply::wrong_type().into());

@@ -3,6 +3,8 @@
 //! small *packed* (single-value) collection and treats it like a whole one. The collection that it writes
 //! back is compared with the one that it read, and only the difference is stored.
 
+use super::builder::Builder;
+use super::entry_size::expanded_bytes_min;
 use super::members::{Member, Members, Shape};
 use super::name::{HASH_BYTES, SCORE_BYTES, by_score, hash, ordered};
 use super::range::{NameRange, Selection};
@@ -126,7 +128,8 @@ impl<'r> Context<'_, 'r> {
     /// read such a set, or if it has more than `count_max` members.
     pub(crate) fn whole_read(&self, key: &[u8], count_max: u64) -> Option<WholeRead> {
         let (incarnation, _) = self.seen(key).filter(|(_, count)| *count <= count_max)?;
-        Some(self.view().whole_read(&Members { key, shape: Shape::Set, incarnation }.by_name()))
+        let all = Members { key, shape: Shape::Set, incarnation }.by_name();
+        Some(self.view().whole_read(&self.within_budget(&all)))
     }
 
     /// Returns about `count` elements starting at `cursor`, and the next cursor, which is 0 at the end.
@@ -296,16 +299,30 @@ impl<'r> Context<'_, 'r> {
         skip: usize,
         count: usize,
     ) -> Result<Vec<Member>, Stop> {
-        let (mut found, mut seen, mut is_damaged, mut bytes) = (Vec::new(), 0, false, 0);
-        let bytes_max = self.reply_bytes_max();
         let range = range.clone().limit(skip.saturating_add(count).min(range.elements_max()));
-        self.elements(&range, &mut |rest, value| {
+        let mut found = Vec::new();
+        self.visit_members(members, &range, (skip, size_of::<Member>()), &mut |member| found.push(member))?;
+        Ok(found)
+    }
+
+    /// Calls `each` with the name and value of the fields or members in `range`, after skipping the first
+    /// `skip`. Each counts against the limit on reads with its size plus `overhead_bytes`.
+    pub(super) fn visit_members(
+        &self,
+        members: &Members<'_>,
+        range: &ElementRange<'_>,
+        (skip, overhead_bytes): (usize, usize),
+        each: &mut dyn FnMut(Member),
+    ) -> Result<(), Stop> {
+        let (mut seen, mut is_damaged, mut bytes) = (0, false, 0);
+        let bytes_max = self.reply_bytes_max();
+        self.elements(range, &mut |rest, value| {
             seen += 1;
             if seen > skip {
-                match members.read(&range, rest, value) {
+                match members.read(range, rest, value) {
                     Some((name, value)) => {
-                        bytes += (name.len() + value.len()) as u64;
-                        found.push((name, value));
+                        bytes += (name.len() + value.len() + overhead_bytes) as u64;
+                        each((name, value));
                     }
                     None => is_damaged = true,
                 }
@@ -315,8 +332,7 @@ impl<'r> Context<'_, 'r> {
         if is_damaged {
             return Err(damaged(members.key, "is damaged"));
         }
-        self.check_read(bytes)?;
-        Ok(found)
+        Ok(self.check_read(bytes)?)
     }
 
     /// Returns an error if `bytes` exceeds the limit on the elements that a command may read.
@@ -343,6 +359,11 @@ impl<'r> Context<'_, 'r> {
             shape.unpack(old).map(|(name, value)| (name, Some(value))).collect();
         former.sort_unstable_by_key(|(name, _)| *name);
         let size = |part: &Packed| (part.len() / shape.width()) as u64;
+        let bytes = || expanded_bytes_min(tag, old).max(expanded_bytes_min(tag, new));
+        if self.is_long() && self.should_rebuild(size(old).max(size(new)), count, bytes()) {
+            let is_kept = |name: &[u8]| former.binary_search_by_key(&name, |(name, _)| *name).is_err();
+            return self.rebuild((&members, count), is_kept, new);
+        }
         let count = count + size(new) - size(old);
         for (name, value) in shape.unpack(new) {
             let place = former.binary_search_by_key(&name, |(name, _)| *name).ok();
@@ -364,5 +385,23 @@ impl<'r> Context<'_, 'r> {
         let (state, expires_at) = (Bytes::new(), new.expires_at());
         self.put_expanded(key, tag, &Expanded { incarnation, count, state, expires_at });
         Ok(())
+    }
+
+    /// Replaces a collection of `count` elements with one that has those for which `is_kept` returns true, and
+    /// the elements of `new`.
+    fn rebuild(
+        &mut self,
+        (members, count): (&Members<'r>, u64),
+        is_kept: impl Fn(&[u8]) -> bool,
+        new: &Packed,
+    ) -> Result<(), Stop> {
+        let mut builder = Builder::new(members.key, members.shape);
+        if builder.add_range(self, (members, &members.by_name()), is_kept)? != count {
+            return Err(damaged(members.key, "has lost elements"));
+        }
+        for (name, value) in members.shape.unpack(new) {
+            builder.add(self, (name.to_vec(), value.to_vec()))?;
+        }
+        builder.finish(self, new.expires_at()).map(drop)
     }
 }

@@ -8,6 +8,7 @@ use super::{ElementRange, Expanded, Part, ScoreRange};
 use crate::context::Context;
 use crate::error::Stop;
 use crate::float::score;
+use crate::number::places;
 use crate::view::TAG_SORTED_SET;
 use std::ops::Range;
 
@@ -64,6 +65,29 @@ impl Context<'_, '_> {
             _ => None,
         };
         range.map(|range| Ok(size(self.view().count(&range)?))).transpose()
+    }
+
+    /// Returns the key range that contains a part of a sorted set of `all` members, and which members of that
+    /// range belong to the part. Returns `None` if the part is not a range of keys.
+    pub(super) fn selection<'k>(
+        &self,
+        members: &Members<'k>,
+        all: u64,
+        part: &Part<'_>,
+    ) -> Result<Option<(ElementRange<'k>, Selection)>, Stop> {
+        Ok(match *part {
+            Part::Ranks { start, stop, is_reversed } => {
+                let ranks = places(start, stop, size(all));
+                Some((members.by_score(), Selection { is_reversed, skip: ranks.start, count: ranks.len() }))
+            }
+            Part::Scores { scores, is_reversed, skip, count } => {
+                Some((members.of_scores(scores), Selection { is_reversed, skip, count }))
+            }
+            Part::Names { names, is_reversed, skip, count } => {
+                self.of_names(members, &names)?.map(|range| (range, Selection { is_reversed, skip, count }))
+            }
+            Part::Named(_) | Part::Random(_) | Part::AllScores(_) => None,
+        })
     }
 
     /// Returns the key range of the members with names in `names`. Returns `None` if the scores differ, or if

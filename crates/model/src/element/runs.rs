@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! runs  = for each run: its first position less the end of the run before, zigzag varint · 4 × number of elements + flags, varint
-//! flags = 1: the rest of its area is free before the run · 2: behind it
+//! flags = 1: the rest of its area is free before the run · 2: after it
 //! ```
 
 use super::End;

@@ -7,9 +7,9 @@
 //! space R · number of the leaf 8 → its runs
 //! ```
 
-use super::changes::merge_changes;
 use super::expanded::{put_varint, varint};
 use super::list::{LongList, PURGED_MIN};
+use super::merge::merge_changes;
 use super::runs::{self, Run};
 use super::{ElementKey, ElementRange, End, Incarnation, Space};
 use crate::context::{Context, damaged};

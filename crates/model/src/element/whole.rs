@@ -5,6 +5,7 @@
 use super::entry_size::expanded_bytes_min;
 use super::list::{LongList, position};
 use super::members::{Members, Shape};
+use super::name::NAME_BYTES_MAX;
 use super::{ElementKey, ElementRange, Expanded, Space, pages_of};
 use crate::context::{Context, damaged, read_packed};
 use crate::effects::Value;
@@ -32,15 +33,31 @@ impl<'r> Context<'_, 'r> {
         }
         let all = Expanded::read(&record.value, record.expires_at).filter(|_| is_expandable(record.tag));
         let all = all.ok_or_else(|| damaged(key, "is damaged"))?;
+        self.expect_work(usize::try_from(all.count).unwrap_or(usize::MAX))?;
         let Some(shape) = Shape::of(record.tag) else { return self.gather_list(key, &all) };
-        let members = Members { key, shape, incarnation: all.incarnation };
-        let mut elements = self.members(&members, &members.in_order(), 0, usize::MAX)?;
-        if elements.len() as u64 != all.count {
-            return Err(damaged(key, "has lost elements"));
+        self.gather_members(&Members { key, shape, incarnation: all.incarnation }, &all)
+    }
+
+    fn gather_members(&self, members: &Members<'_>, all: &Expanded) -> Result<Packed, Stop> {
+        let (gone, range) = (self.expired_field_names(members, all, None)?, members.in_order());
+        let (mut packer, mut count, mut has_long_names) = (Packer::new(0), 0, false);
+        self.visit_members(members, &range, (0, 0), &mut |member| {
+            count += 1;
+            has_long_names |= member.0.len() > NAME_BYTES_MAX;
+            if gone.is_empty() || !gone.contains(&member.0) {
+                members.shape.push(&mut packer, &member);
+            }
+        })?;
+        if count != all.count {
+            return Err(damaged(members.key, "has lost elements"));
         }
-        let gone = self.expired_field_names(&members, &all, None)?;
-        elements.retain(|(name, _)| !gone.contains(name));
-        Ok(shape.pack(elements).into_packed(all.expires_at)?)
+        let packed = packer.into_packed(all.expires_at)?;
+        if members.shape != Shape::Sorted || !has_long_names {
+            return Ok(packed);
+        }
+        // Keys contain only the beginning of a long name, so their order may differ from that of the names.
+        let owned = Shape::Sorted.unpack(&packed).map(|(name, score)| (name.to_vec(), score.to_vec()));
+        Ok(Shape::Sorted.pack(owned.collect()).into_packed(all.expires_at)?)
     }
 
     fn gather_list(&self, key: &[u8], all: &Expanded) -> Result<Packed, Stop> {
@@ -91,7 +108,10 @@ impl<'r> Context<'_, 'r> {
 
     /// Writes a collection with one entry per element (the expanded encoding).
     fn expand(&mut self, key: &'r [u8], tag: u8, elements: &Packed) -> Result<(), Stop> {
-        self.check_written(expanded_bytes_min(tag, elements))?;
+        self.expect_work(elements.len() / Shape::of(tag).map_or(1, Shape::width))?;
+        if !self.is_long() {
+            self.check_written(expanded_bytes_min(tag, elements))?;
+        }
         let incarnation = self.new_incarnation(key)?;
         if let Some(shape) = Shape::of(tag) {
             let members = Members { key, shape, incarnation };

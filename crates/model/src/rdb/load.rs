@@ -13,7 +13,6 @@ use crate::packed::{Packed, Packer};
 use crate::view::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING};
 use crate::write_limits::WriteLimits;
 use bytes::Bytes;
-use std::collections::HashSet;
 
 /// The limit for the decompressed size of one collection, in bytes. If the limit for a string is higher, that
 /// applies instead.
@@ -48,6 +47,11 @@ pub(crate) fn load_value(
     limits: WriteLimits,
 ) -> Result<Loaded, ErrorReply> {
     body(unseal(payload)?, string_bytes_max, limits).map_err(|why| why.into_error("ERR Bad data format"))
+}
+
+/// Returns whether a payload claims to hold a string.
+pub(crate) fn is_string(payload: &[u8]) -> bool {
+    payload.first() == Some(&kind::STRING)
 }
 
 fn body(body: &[u8], string_bytes_max: usize, limits: WriteLimits) -> Read<Loaded> {
@@ -94,9 +98,11 @@ fn body(body: &[u8], string_bytes_max: usize, limits: WriteLimits) -> Read<Loade
     if is_right { Ok(Loaded { times, ..Loaded::new(value, tag) }) } else { Err(Unreadable::Damaged) }
 }
 
-fn are_distinct<'e>(mut names: impl Iterator<Item = &'e [u8]>) -> bool {
-    let mut seen = HashSet::new();
-    names.all(|name| seen.insert(name))
+fn are_distinct<'e>(names: impl Iterator<Item = &'e [u8]>) -> bool {
+    // Sorting takes less than half the memory of a hash table.
+    let mut names: Vec<&[u8]> = names.collect();
+    names.sort_unstable();
+    names.is_sorted_by(|one, other| one < other)
 }
 
 /// Reads the elements of a collection, with each score after its member. Returns the tag of its type.
@@ -183,7 +189,7 @@ fn sorted(all: &Packed) -> Read<Bytes> {
     if !is_right {
         return Err(Unreadable::Damaged);
     }
-    entries.sort_by(Entry::place);
+    entries.sort_unstable_by(Entry::place);
     let mut set = Packer::new(all.bytes());
     entries.iter().for_each(|entry| entry.pack(&mut set));
     set.into_packed(None).map(|set| set.value()).map_err(Unreadable::Refused)

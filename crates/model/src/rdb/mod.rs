@@ -24,7 +24,7 @@ mod stream;
 
 pub(crate) use hash_times::save_hash_with_times;
 pub use libraries::{dumped_libraries, restored_libraries};
-pub(crate) use load::load_value;
+pub(crate) use load::{Loaded, is_string, load_value};
 pub(crate) use save::{save_collection, save_string};
 pub(crate) use stream::{DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, save_stream};
 

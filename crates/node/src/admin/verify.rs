@@ -197,7 +197,10 @@ impl Verifier<'_> {
             check.is_over = false;
             let detail = match silent.is_empty() {
                 true => "its replicas could not be read at the same version".to_owned(),
-                false => format!("no answer from {}", self.names(silent.iter())),
+                false => format!(
+                    "no answer from {} (down, slow, or unable to read a damaged file)",
+                    self.names(silent.iter())
+                ),
             };
             return self.verified(shard, &members, None, detail);
         }

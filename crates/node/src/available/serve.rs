@@ -190,7 +190,7 @@ impl<'n> QuorumRequest<'n> {
                     return Ok((reply, writes));
                 }
                 Err(Stop::Error(error)) => return Err(error),
-                Err(Stop::WouldRead) => self.read(request, &mut known).await?,
+                Err(Stop::WouldRead | Stop::TooLong) => self.read(request, &mut known).await?,
             }
         }
     }

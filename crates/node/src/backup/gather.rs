@@ -145,8 +145,7 @@ impl ClusterBackup {
         let map = self.cluster.control.map();
         let (absent, namespaces) = self.begin(&map).await?;
         let marked = self.mark().await?;
-        // Reload the map: every write acknowledged before the pause was in a namespace that one of the nodes
-        // knew.
+        // Reload the map, so that the backup includes namespaces that were created while it was starting.
         let map = self.cluster.control.map();
         let mut by_store: BTreeMap<StoreId, Vec<ShardId>> = BTreeMap::new();
         let mut without_leader: BTreeMap<u16, Vec<u16>> = BTreeMap::new();

@@ -84,6 +84,8 @@ pub(crate) struct Limits {
     /// Collections beyond these limits are stored with one entry per element instead of as a single value.
     /// `None` disables this.
     pub(crate) packed: Option<PackedLimits>,
+    /// A command that reads or writes more elements than this is a long command.
+    pub(crate) short_elements_max: usize,
 }
 
 impl Limits {
@@ -95,6 +97,7 @@ impl Limits {
             batch_bytes_max: eighth + USER_KEY_BYTES_MAX as u64 + WRITE_OVERHEAD_BYTES,
             reply_bytes_max: (settings.memory_bytes / 4).max(REPLY_BYTES_MIN),
             packed: settings.packed,
+            short_elements_max: settings.short_elements_max,
         };
         match settings.cluster {
             Some(_) => by_memory.among_nodes(),
@@ -120,7 +123,7 @@ impl Limits {
             value_bytes_max: self.value_bytes_max.min(VALUE_BYTES_MAX),
             batch_bytes_max: self.batch_bytes_max.min(ITEM_BYTES_MAX),
             reply_bytes_max: self.reply_bytes_max.min(REPLIES_BYTES_MAX),
-            packed: self.packed,
+            ..self
         }
     }
 }

@@ -1,10 +1,11 @@
 //! The steps that every data command goes through, whether a client or a script has called it.
 
+use super::long::call::{Call, LongHost};
 use crate::base::limits::{Limits, check_size, effects_bytes};
 use crate::namespaces::Table;
 use crate::pubsub::PubSub;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::{Args, CommandSpec, DataFn, Effects, Flags, Group, Reply, Stop, View};
+use kvorum_model::{Effects, Flags, Group, Pace, Reply, Stop};
 
 /// The state of the node that a data command depends on, apart from the data.
 pub(super) struct CommandEnv<'e> {
@@ -13,21 +14,17 @@ pub(super) struct CommandEnv<'e> {
     pub(super) pubsub: &'e PubSub,
     pub(super) namespaces: &'e Table,
     pub(super) limits: &'e Limits,
+    /// Set if a command that needs much work can be executed as a long command.
+    pub(super) long: Option<&'e dyn LongHost>,
 }
 
 impl CommandEnv<'_> {
     /// Evaluates a command into `effects` and attaches its events to the reply. Fails if the effects exceed
     /// the namespace's `max-size` or the node's size limits.
     #[inline]
-    pub(super) fn evaluate<'r>(
-        &self,
-        run: DataFn,
-        spec: &'static CommandSpec,
-        args: Args<'r>,
-        view: &dyn View,
-        effects: &mut Effects<'r>,
-    ) -> Result<Reply, Stop> {
-        let mut reply = kvorum_model::evaluate(run, args, view, self.now_ms, effects)?;
+    pub(super) fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
+        let Call { spec, args, view, .. } = *call;
+        let mut reply = self.evaluate_short_or_long(call, effects)?;
         if spec.flags.has(Flags::BLOCKING) && spec.group == Group::Stream && spec.is_write() {
             spec.keys_of(args).for_each(|key| self.pubsub.group_streams.insert(key));
         }
@@ -40,5 +37,28 @@ impl CommandEnv<'_> {
         }
         check_size(self.limits, effects)?;
         Ok(reply)
+    }
+
+    #[inline]
+    fn evaluate_short_or_long<'r>(
+        &self,
+        call: &Call<'_, 'r>,
+        effects: &mut Effects<'r>,
+    ) -> Result<Reply, Stop> {
+        let Call { run, spec, args, view, .. } = *call;
+        if let Some(long) = self.long.filter(|_| !spec.runs_scripts()) {
+            if long.has_results()
+                && let Some(reply) = long.accept(call, effects)?
+            {
+                return Ok(reply);
+            }
+            let pace = Pace::Short(self.limits.short_elements_max);
+            match kvorum_model::evaluate_at(pace, run, args, view, self.now_ms, effects) {
+                Err(Stop::TooLong) => long.postpone(call)?,
+                Err(Stop::WouldRead) if long.has_read_too_much() => long.postpone(call)?,
+                outcome => return outcome,
+            }
+        }
+        kvorum_model::evaluate(run, args, view, self.now_ms, effects)
     }
 }

@@ -4,6 +4,7 @@
 use super::command::CommandEnv;
 use super::disk::cache_miss::Needs;
 use super::idempotency::IdempotencyRecord;
+use super::long::call::Call;
 use super::overlay::Change;
 use super::site::{ExecutionServices, Isolation, Site};
 use super::view::BufferView;
@@ -83,7 +84,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
                 self.effects.clear();
                 Reply::Error(error)
             }
-            Err(Stop::WouldRead) => return Err(self.view.take_needs(Some(request))),
+            Err(Stop::WouldRead | Stop::TooLong) => return Err(self.view.take_needs(Some(request))),
         };
         if !is_apart {
             self.add_to_overlay();
@@ -110,8 +111,11 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
         let (view, effects) = (&self.view, &mut self.effects);
         let ExecutionServices { pubsub, namespaces, limits, .. } = view.services;
-        let env = CommandEnv { namespace: view.namespace, now_ms: view.now_ms, pubsub, namespaces, limits };
-        let reply = env.evaluate(run, request.spec, request.args, view, effects)?;
+        let (namespace, now_ms, long) = (view.namespace, view.now_ms, view.long_host());
+        let env = CommandEnv { namespace, now_ms, pubsub, namespaces, limits, long };
+        let call = Call { run, spec: request.spec, args: request.args, view, script_effects: None };
+        let reply = env.evaluate(&call, effects)?;
+        view.check_holds(effects)?;
         view.settle_incarnations(effects)?;
         let command = (request.namespace, request.spec, request.args);
         view.services.accesses.note(view.now_ms, command, || reply.value_bytes());

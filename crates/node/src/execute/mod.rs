@@ -10,6 +10,7 @@ mod evaluation;
 mod idempotency;
 pub(crate) mod keyspace;
 pub(crate) mod leader;
+pub(crate) mod long;
 mod overlay;
 mod script;
 mod seeds;

@@ -1,6 +1,7 @@
 //! Abstracts where commands are executed, as far as their reads are concerned. A standalone node reads what
 //! it has written. The leader of a shard also reads items that may still be cancelled, and must track which.
 
+use super::long::holds::KeyHolds;
 use super::script::code::CodeRegistry;
 use crate::base::limits::Limits;
 use crate::cache::candidates::Candidates;
@@ -17,6 +18,7 @@ use kvorum_engine::{Sequence, Tree};
 use kvorum_model::Label;
 use kvorum_sync::OpId;
 use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// Whether requests are executed individually or as a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,6 +44,9 @@ pub(crate) struct ExecutionServices<'n> {
     pub(crate) expired: &'n ExpiredKeys,
     /// Whether the data directory's format supports storing each element of a collection as a separate entry.
     pub(crate) supports_elements: bool,
+    /// Whether the cluster version allows long commands.
+    pub(crate) has_long_commands: bool,
+    pub(crate) holds: &'n Arc<KeyHolds>,
 }
 
 /// The state of a namespace at the moment when a command read all of its keys.

@@ -43,7 +43,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             Err(Stop::Error(error)) => {
                 return TransactionResult::Refused(Error::Invalid(without_code(&error)));
             }
-            Err(Stop::WouldRead) => {
+            Err(Stop::WouldRead | Stop::TooLong) => {
                 return TransactionResult::Blocked(requests.len(), self.view.take_needs(None));
             }
         }
@@ -56,7 +56,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
                 Err(Stop::Error(error)) => {
                     return TransactionResult::Refused(Error::Storage(without_code(&error)));
                 }
-                Err(Stop::WouldRead) => {
+                Err(Stop::WouldRead | Stop::TooLong) => {
                     let keys = watched.iter().map(|(namespace, key, _)| (*namespace, key.to_vec())).collect();
                     return TransactionResult::Blocked(requests.len(), self.needs_versions(keys));
                 }
@@ -115,7 +115,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
                 // shard's next write. Any write of the key from that version on counts as a change.
                 Ok(now) => watches.push(Watch::begin(now, self.view.site.next_version(namespace, key, None))),
                 Err(Stop::Error(error)) => return Err(Error::Storage(without_code(&error))),
-                Err(Stop::WouldRead) => {
+                Err(Stop::WouldRead | Stop::TooLong) => {
                     return Ok(Err(
                         self.needs_versions(keys.iter().map(|key| (namespace, key.to_vec())).collect())
                     ));

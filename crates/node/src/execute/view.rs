@@ -54,6 +54,8 @@ pub(crate) struct BufferView<'f, 'r, S> {
     /// Whether more commands follow this one in the same pipeline or transaction.
     pub(super) has_next_command: bool,
     pub(super) read_ahead: Cell<Option<ReadAhead>>,
+    /// A bit for each of the request's results of long commands that this evaluation has accepted.
+    pub(super) used_results: Cell<u32>,
 }
 
 /// The missing data that prevented a command from being evaluated.
@@ -129,6 +131,15 @@ impl<S: Site> BufferView<'_, '_, S> {
             None => Read::NoEntry,
         });
         Ok(found)
+    }
+
+    /// Returns the version of a key's value in its tree, ignoring the overlay.
+    pub(super) fn stored_version(&self, key: &[u8]) -> Result<Option<u64>, Stop> {
+        let found = self.newest::<FoundVersion>(key)?;
+        // Compaction may drop a tombstone or an expired value at any time, which changes nothing.
+        let is_live =
+            |found: &FoundVersion| found.kind == FoundKind::Value && !self.is_expired(found.expires_at);
+        Ok(found.filter(is_live).map(|found| found.version))
     }
 
     /// Returns the entry of a key if it is live.
@@ -272,7 +283,7 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     /// Requests that a long script be executed speculatively: without latches, with its reads validated
     /// afterwards. Returns an error instead if that cannot succeed.
-    fn postpone(&self, script: LongScript) -> Stop {
+    fn postpone_script(&self, script: LongScript) -> Stop {
         // A speculative script reads directly from the trees, so it would miss the earlier writes of its
         // transaction, which are not stored there yet.
         let is_apart = self.isolation == Isolation::Each || self.overlay.is_empty();
@@ -428,7 +439,8 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             next: self.site.led_group().map(|(_, next)| next),
             speculated: self.fetched.speculated.as_deref(),
             holds: &|seen| self.holds(seen),
-            postpone: &|script| self.postpone(script),
+            long: self.long_host(),
+            postpone: &|script| self.postpone_script(script),
         };
         let env = ScriptEnv {
             view: self,

@@ -63,10 +63,10 @@ impl StandaloneMode {
 
     /// Returns a guard for executing commands, if the node is standalone.
     pub(crate) fn guard(&self) -> Option<StandaloneGuard<'_>> {
-        Some(StandaloneGuard { held: Some(self.hold()?) })
+        Some(StandaloneGuard { held: Some(self.lock_shared()?) })
     }
 
-    fn hold(&self) -> Option<RwLockReadGuard<'_, ()>> {
+    fn lock_shared(&self) -> Option<RwLockReadGuard<'_, ()>> {
         if self.replication_mode() != ReplicationMode::Standalone {
             return None;
         }
@@ -102,9 +102,9 @@ mod tests {
     #[test]
     fn the_switch_to_replicated_waits_for_running_evaluations() {
         let (standalone, is_done) = (StandaloneMode::default(), AtomicBool::new(false));
-        assert!(standalone.hold().is_none(), "it is not known yet");
+        assert!(standalone.lock_shared().is_none(), "it is not known yet");
         standalone.begin();
-        let first = standalone.hold().unwrap();
+        let first = standalone.lock_shared().unwrap();
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 standalone.end();
@@ -113,11 +113,14 @@ mod tests {
             while standalone.replication_mode() == ReplicationMode::Standalone {
                 std::thread::yield_now();
             }
-            assert!(standalone.hold().is_none(), "no evaluation begins any more, and none waits for that");
+            assert!(
+                standalone.lock_shared().is_none(),
+                "no evaluation begins any more, and none waits for that"
+            );
             is_done.store(true, SeqCst);
             drop(first);
         });
         assert_eq!(standalone.replication_mode(), ReplicationMode::Replicated);
-        assert!(standalone.hold().is_none());
+        assert!(standalone.lock_shared().is_none());
     }
 }

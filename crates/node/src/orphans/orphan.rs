@@ -7,6 +7,7 @@
 //! not older than the owner record, and another lookup under the shard's latch agrees.
 
 use super::entries::{OWNER, key, may_be_expanded, names};
+use crate::execute::long::pieces::STAGED_TAG;
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, end_of_prefix, user_key};
@@ -29,10 +30,13 @@ pub(super) struct OwnerRecord {
     /// The tree key of the record that maps a collection's id to its user key.
     pub(super) record: Bytes,
     /// The user key that the collection belongs to.
-    owner: Bytes,
+    pub(super) owner: Bytes,
     /// The version of this record. The metadata entry under the collection's key was written together with
     /// it.
     version: Version,
+    /// Whether a long command has staged the collection without publishing it. The key may then have an older
+    /// value.
+    is_staged: bool,
 }
 
 /// A large collection whose elements are garbage: no key referred to them when they were read.
@@ -100,7 +104,12 @@ pub(super) fn page(tree: &Tree, after: Option<&[u8]>, records: u64) -> Result<Ve
     let range = tree.range((low, Bound::Excluded(&[OWNER + 1][..])), &View::newest(), Direction::Forward)?;
     let owned = |entry: kvorum_engine::Result<(Bytes, Found)>| {
         let (record, found) = entry?;
-        Ok(OwnerRecord { record, owner: found.value, version: found.version })
+        Ok(OwnerRecord {
+            record,
+            owner: found.value,
+            version: found.version,
+            is_staged: found.tag == STAGED_TAG,
+        })
     };
     range.take(usize::try_from(records).unwrap_or(usize::MAX)).map(owned).collect()
 }
@@ -141,7 +150,7 @@ fn confirm(tree: &Tree, view: &View<'_>, owned: OwnerRecord) -> Result<Option<Or
         Scanned::Entry(_, found) => Some(found.version),
         _ => None,
     };
-    if !reads_agree(looked_up, scanned, owned.version) {
+    if !reads_agree(looked_up, scanned, if owned.is_staged { 0 } else { owned.version }) {
         // Compaction may have turned an expired entry into a tombstone between the two reads.
         if tree.version_of(&metadata, view)? == looked_up {
             tracing::error!(

@@ -36,7 +36,7 @@ fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> R
         return Ok(0);
     }
     let now_ms = local.time.now();
-    let still = still(tree, orphans, now_ms, &|_| true)?;
+    let still = still((local, shard, tree), orphans, now_ms, &|_| true)?;
     if still.is_empty() {
         return Ok(0);
     }
@@ -83,7 +83,7 @@ fn purge_as_leader(
         };
         let wall_ms = local.time.now();
         let now_ms = replica.time_ms(wall_ms);
-        let still = still(tree, orphans, now_ms, &|version| !replica.is_pending(version))?;
+        let still = still((local, shard, tree), orphans, now_ms, &|version| !replica.is_pending(version))?;
         if still.is_empty() {
             return Ok(0);
         }
@@ -108,14 +108,15 @@ fn purge_as_leader(
 }
 
 fn still<'o>(
-    tree: &Tree,
+    (local, shard, tree): (&LocalStore, ShardId, &Tree),
     orphans: &'o [Orphan],
     now_ms: u64,
     is_final: &dyn Fn(u64) -> bool,
 ) -> Result<Vec<&'o Orphan>> {
     let mut still = Vec::new();
     for orphan in orphans {
-        if is_still_orphan(tree, orphan, now_ms, is_final)? {
+        let may_be_published = local.long_commands.holds.may_publish(shard.namespace, &orphan.owned.owner);
+        if !may_be_published && is_still_orphan(tree, orphan, now_ms, is_final)? {
             still.push(orphan);
         }
     }

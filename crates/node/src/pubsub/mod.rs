@@ -3,10 +3,10 @@
 //!
 //! - A subscription is confirmed once all reachable nodes know it. Later messages then arrive, on
 //!   whichever node they are published.
-//! - Messages of one publisher to one channel stay in order, because the name of the channel
-//!   selects the lane to another node.
-//! - Delivery is at most once: a message without a subscriber, a connection or queue capacity is
-//!   dropped.
+//! - Messages from one publisher to one channel stay in order, because the channel name determines which
+//!   connection carries them to another node.
+//! - Delivery is at most once: a message is dropped if there is no subscriber, no connection or no room in
+//!   the queue.
 
 mod enabled_events;
 mod expiring;

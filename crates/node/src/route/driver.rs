@@ -155,8 +155,9 @@ impl Caller for Session {
         self
     }
 
-    async fn fetch(&mut self, prefetch: Prefetch) -> Result<Fetched, Error> {
+    async fn fetch(&mut self, mut prefetch: Prefetch) -> Result<Fetched, Error> {
         let begun = now();
+        prefetch.wait_for_turn().await;
         let fetched = tokio::task::spawn_blocking(move || prefetch.run()).await;
         self.waits.read(begun);
         fetched.map_err(|error| Error::Storage(error.to_string()))

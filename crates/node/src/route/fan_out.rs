@@ -156,5 +156,7 @@ impl Router<'_> {
 
 /// Returns whether every command for one group has a final outcome.
 pub(super) fn is_whole(part: &ShardPart<'_>, all: &[CommandOutcome]) -> bool {
-    all.len() == part.pieces.len() && !all.contains(&CommandOutcome::Again)
+    let is_open =
+        |outcome: &CommandOutcome| matches!(outcome, CommandOutcome::Again | CommandOutcome::NeedsTime);
+    all.len() == part.pieces.len() && !all.iter().any(is_open)
 }

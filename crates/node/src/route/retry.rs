@@ -10,6 +10,12 @@ use kvorum_sync::StoreId;
 /// How long a command waits for its group to accept it before it fails as not executed.
 pub(crate) const TIMEOUT_MS: u64 = 5_000;
 
+/// How long one attempt of a long command may take.
+pub(crate) const LONG_TIMEOUT_MS: u64 = 3_600_000;
+
+/// The maximum number of attempts of one command with the timeout for long commands.
+const LONG_ATTEMPTS_MAX: u32 = 8;
+
 /// The bounds of the exponential backoff between attempts, in milliseconds.
 const PAUSE_MIN_MS: u64 = 2;
 const PAUSE_MAX_MS: u64 = 100;
@@ -17,6 +23,11 @@ const PAUSE_MAX_MS: u64 = 100;
 /// The maximum number of leader hints followed without a pause. This prevents a busy loop between two nodes
 /// that name each other.
 const HINTS_MAX: u32 = 3;
+
+/// Returns whether a request with `left_micros` to go was sent with the timeout for long commands.
+pub(crate) fn is_long_timeout(left_micros: u64) -> bool {
+    left_micros > TIMEOUT_MS * 1000
+}
 
 /// Why an attempt produced no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +39,8 @@ pub(crate) enum RetryReason {
     /// The request was certainly not executed: there was no capacity, or its log entry or one that it read
     /// was cancelled.
     Again,
+    /// The request was certainly not executed, because it needs the timeout for long commands.
+    NeedsTime,
     /// The request certainly did not leave this node.
     NotSent,
     /// The request may have arrived, but there was no reply, or the reply says that the outcome is unknown.
@@ -68,6 +81,9 @@ pub(crate) struct Attempt {
     may_be_done: bool,
     pause_ms: u64,
     hints: u32,
+    /// Whether the next attempt gets the timeout for long commands, and how many have got it.
+    is_long: bool,
+    long_attempts: u32,
 }
 
 impl Attempt {
@@ -78,6 +94,8 @@ impl Attempt {
             may_be_done: false,
             pause_ms: PAUSE_MIN_MS,
             hints: 0,
+            is_long: false,
+            long_attempts: 0,
         }
     }
 
@@ -91,14 +109,14 @@ impl Attempt {
         self.may_be_done
     }
 
-    /// Returns the time left until the deadline, in milliseconds.
+    /// Returns the timeout for the next attempt, in milliseconds.
     pub(crate) fn timeout_ms(&self, now_ms: u64) -> u64 {
-        self.deadline_ms.saturating_sub(now_ms)
+        if self.is_long { LONG_TIMEOUT_MS } else { self.deadline_ms.saturating_sub(now_ms) }
     }
 
     /// Resets the backoff after some of the commands got replies.
     pub(crate) fn advanced(&mut self) {
-        (self.pause_ms, self.hints) = (PAUSE_MIN_MS, 0);
+        (self.pause_ms, self.hints, self.long_attempts) = (PAUSE_MIN_MS, 0, 0);
     }
 
     /// Treats further attempts as reads, because the outcome of all writes is known.
@@ -109,6 +127,14 @@ impl Attempt {
 
     /// Decides what to do after a failed attempt.
     pub(crate) fn next(&mut self, now_ms: u64, retry_reason: RetryReason) -> RetryDecision {
+        if std::mem::take(&mut self.is_long) {
+            // The time that a long command has taken does not count as waiting for a leader.
+            self.deadline_ms = now_ms + TIMEOUT_MS;
+        }
+        if retry_reason == RetryReason::NeedsTime && self.long_attempts < LONG_ATTEMPTS_MAX {
+            (self.is_long, self.long_attempts) = (true, self.long_attempts + 1);
+            return RetryDecision::Pause(0);
+        }
         if retry_reason == RetryReason::Lost {
             match self.kind {
                 RetrySafety::Read => {}
@@ -135,6 +161,17 @@ impl Attempt {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_command_gets_a_long_timeout_and_then_time_to_find_the_next_leader() {
+        let mut attempt = Attempt::new(0, TIMEOUT_MS, RetrySafety::Write);
+        assert_eq!(attempt.next(1, RetryReason::NeedsTime), RetryDecision::Pause(0));
+        assert!(is_long_timeout(attempt.timeout_ms(1) * 1000));
+        assert_eq!(attempt.next(60_000, RetryReason::Again), RetryDecision::Pause(PAUSE_MIN_MS));
+        assert_eq!(attempt.timeout_ms(60_000), TIMEOUT_MS);
+        assert!(!is_long_timeout(TIMEOUT_MS * 1000));
+        assert_eq!(attempt.next(60_000 + TIMEOUT_MS, RetryReason::Again), RetryDecision::Refuse);
+    }
 
     const A: StoreId = StoreId(1);
     const B: StoreId = StoreId(2);

@@ -6,7 +6,7 @@ use super::leader::leader_executor::LeaderExecutor;
 use super::leader::shard_scan::ShardScan;
 use super::long_reads::next_page;
 use super::partial_replies::{self, PartialReplies, outcome_bytes};
-use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
+use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS, is_long_timeout};
 use super::split::{Piece, ShardPart, SplitRequests};
 use super::wire::forward_codec::{
     COMMANDS_MAX, CommandOutcome, ForwardReply, Work, decode_reply, encode_request,
@@ -335,6 +335,7 @@ impl Router<'_> {
                 Ok(ForwardReply::CommandOutcome { last, all }) => match all.into_iter().next() {
                     Some(CommandOutcome::Unknown) => RetryReason::Lost,
                     Some(CommandOutcome::Again) | None => RetryReason::Again,
+                    Some(CommandOutcome::NeedsTime) => RetryReason::NeedsTime,
                     Some(reply) => {
                         return ShardResponse::ForwardReply(ForwardReply::CommandOutcome {
                             last,
@@ -369,7 +370,9 @@ impl Router<'_> {
         id: Option<&[u8]>,
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
-        let left = Duration::from_micros(until.micros_since(now())).min(ANSWER_WITHIN);
+        let left = until.micros_since(now());
+        let is_long = is_long_timeout(left) && matches!(work, Work::Commands(_) | Work::Transaction { .. });
+        let left = Duration::from_micros(left).min(if is_long { Duration::MAX } else { ANSWER_WITHIN });
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
         let body = encode_request(shard, timeout_ms, id, &work);
         if body.len() > FRAME_BYTES_MAX {
@@ -382,7 +385,11 @@ impl Router<'_> {
         // Allow extra time for the reply to a request that times out on the other node.
         let within = left + Duration::from_millis(250);
         let begun = now();
-        let called = self.cluster.transport.call(to, with_data(shard), Channel::Forward, body, within).await;
+        let call = self.cluster.transport.call(to, with_data(shard), Channel::Forward, body, within);
+        let called = match is_long {
+            true => Box::pin(self.while_leading(to, shard, call)).await.ok_or(RetryReason::Lost)?,
+            false => call.await,
+        };
         self.waits.forwarded(begun);
         match called {
             Ok(body) => decode_reply(body).map_err(|expected| {
@@ -401,6 +408,24 @@ impl Router<'_> {
             }
             // A refusal means the command was not executed.
             Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),
+        }
+    }
+
+    /// Awaits `call` for as long as the node `to` leads the group, and for the usual timeout afterwards.
+    async fn while_leading<T>(
+        &self,
+        to: StoreId,
+        shard: ShardId,
+        call: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut call = std::pin::pin!(call);
+        loop {
+            let manager = self.cluster.control.map().group_of(shard).and_then(|(_, row)| row.manager());
+            let leads = manager.is_some_and(|(_, manager)| manager == to);
+            match tokio::time::timeout(ANSWER_WITHIN, &mut call).await {
+                Err(_) if leads => {}
+                done => return done.ok(),
+            }
         }
     }
 
@@ -429,6 +454,9 @@ impl Router<'_> {
     /// Waits for `pause_ms` before a retry, or until a group's leader may have changed or a leader can accept
     /// more writes.
     pub(super) async fn pause(&self, pause_ms: u64) {
+        if pause_ms == 0 {
+            return;
+        }
         let begun = now();
         let mut maps = self.cluster.control.changes();
         maps.mark_unchanged();
@@ -537,14 +565,20 @@ fn at_once(part: &ShardPart<'_>, left: &[usize]) -> Vec<usize> {
     left.iter().take(COMMANDS_MAX).take_while(fits).copied().collect()
 }
 
-/// Returns the retry reason for these outcomes. With an idempotency key, unknown outcomes are marked for a
-/// retry.
+/// Returns the retry reason for these outcomes, and marks those that are retried as `Again`. With an
+/// idempotency key, that includes unknown outcomes.
 fn mark_for_retry(all: &mut [CommandOutcome], is_remembered: bool) -> RetryReason {
-    let unknown = all.iter_mut().filter(|one| is_remembered && **one == CommandOutcome::Unknown);
-    match unknown.map(|one| *one = CommandOutcome::Again).count() {
-        0 => RetryReason::Again,
-        _ => RetryReason::Lost,
+    let mut reason = RetryReason::Again;
+    for one in all {
+        match one {
+            CommandOutcome::Unknown if is_remembered => reason = RetryReason::Lost,
+            CommandOutcome::NeedsTime if reason == RetryReason::Again => reason = RetryReason::NeedsTime,
+            CommandOutcome::NeedsTime => {}
+            _ => continue,
+        }
+        *one = CommandOutcome::Again;
     }
+    reason
 }
 
 pub(super) fn set<T>(outcomes: &mut [T], at: usize, one: T) {

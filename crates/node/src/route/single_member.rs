@@ -20,7 +20,7 @@ enum Members {
     Us,
     /// Other nodes have replicas of the shards as well.
     Others,
-    /// It is not known yet which nodes have replicas of the shards.
+    /// The nodes that have replicas of the shards are not known yet.
     None,
 }
 

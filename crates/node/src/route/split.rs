@@ -203,7 +203,7 @@ impl ReplyMerger {
             Slot::Whole(reply) => {
                 *reply = Some(match outcome {
                     CommandOutcome::Reply(outcome) => outcome,
-                    CommandOutcome::Again => Reply::Error(refusal()),
+                    CommandOutcome::Again | CommandOutcome::NeedsTime => Reply::Error(refusal()),
                     CommandOutcome::Unknown => Reply::Error(unknown()),
                 });
                 return;
@@ -243,7 +243,7 @@ impl ReplyMerger {
                 "ERR the nodes of this cluster do not agree on the reply type of {}",
                 piece.spec.name
             ))),
-            (CommandOutcome::Again, _) => Failure::NotDone(refusal()),
+            (CommandOutcome::Again | CommandOutcome::NeedsTime, _) => Failure::NotDone(refusal()),
             (CommandOutcome::Unknown, _) => Failure::Unknown(unknown()),
         };
         let gravity = |failure: &Failure| match failure {

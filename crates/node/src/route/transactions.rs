@@ -21,8 +21,7 @@ use kvorum_catalog::tasks::Boxed;
 use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
 use std::sync::Arc;
 
-const CROSS_NAMESPACE: &str =
-    "CROSSSLOT Keys in request are in different namespaces, and an atomic operation needs one";
+const CROSS_NAMESPACE: &str = "CROSSSLOT Keys in request are in different namespaces: in a cluster, an atomic operation can use only one namespace";
 
 impl Node {
     /// Executes requests atomically on the replica group that has all their keys, unless a watched key has changed.
@@ -220,7 +219,7 @@ fn one_group(
     for Request { namespace, spec, args } in requests {
         if let Run::Keyspace(Keyspace::Scan | Keyspace::FlushAll) = spec.run {
             return Err(ErrorReply::new(format!(
-                "CROSSSLOT {} accesses all shards: inside MULTI it requires a node that holds the only replica of each",
+                "CROSSSLOT {} accesses all shards, and cannot be used inside MULTI in this cluster: send it separately",
                 spec.name.to_ascii_uppercase()
             )));
         }

@@ -2,6 +2,7 @@
 //! takes one [`Token`] from it for each expected result. The tokens pass through the groups, and
 //! [`Completions::complete`] delivers each result, from any thread.
 
+use kvorum_catalog::boot_time::now;
 use kvorum_sync::Token;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -9,7 +10,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::Thread;
+use std::time::Duration;
 
 /// The maximum number of outstanding results. Further requests are refused as busy.
 const TOKENS_MAX: usize = 1 << 20;
@@ -131,6 +134,25 @@ impl<A> Completion<A> {
     /// Returns whether no result is expected.
     pub(crate) fn is_empty(&self) -> bool {
         self.tokens.is_empty()
+    }
+
+    /// Blocks the thread until all results have arrived. Returns `None` if that takes longer than `timeout`.
+    pub(crate) fn wait_blocking(mut self, timeout: Duration) -> Option<Vec<(Token, A)>> {
+        let (waker, begun) = (Waker::from(Arc::new(Unpark(std::thread::current()))), now());
+        loop {
+            if let Poll::Ready(answers) = Pin::new(&mut self).poll(&mut Context::from_waker(&waker)) {
+                return Some(answers);
+            }
+            std::thread::park_timeout(timeout.checked_sub(Duration::from_micros(now().micros_since(begun)))?);
+        }
+    }
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
     }
 }
 

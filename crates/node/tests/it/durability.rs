@@ -1,4 +1,4 @@
-//! What replies wait for, and what clients get when the disk fails.
+//! Tests of when replies are sent, and of the errors that clients get when the disk fails.
 
 use crate::support::{Client, TestClock, parse, request, show, try_open};
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};

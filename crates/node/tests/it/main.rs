@@ -20,6 +20,8 @@ mod durability;
 mod expiry;
 mod fixture;
 mod folders;
+mod long_commands;
+mod long_commands_cluster;
 mod namespaces;
 mod problems;
 mod restart;

@@ -81,7 +81,7 @@ fn execute(meter: &Meter, words: &[Word]) -> mlua::Result<Result<Reply, String>>
     match done.ok_or_else(|| raised("commands can only be called while a script runs"))? {
         Ok(Reply::Error(error)) | Err(Stop::Error(error)) => Ok(Err(error_text(error.text()))),
         Ok(reply) => Ok(Ok(reply)),
-        Err(Stop::WouldRead) => Err(meter.end(Ended::WouldRead)),
+        Err(Stop::WouldRead | Stop::TooLong) => Err(meter.end(Ended::WouldRead)),
     }
 }
 

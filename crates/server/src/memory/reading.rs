@@ -17,11 +17,12 @@ const FREE_BYTES: u64 = 64 << 10;
 /// Returns the reservation as well. If this future is dropped because the client has left or was
 /// disconnected, the read ends after the current value.
 pub(crate) async fn read(
-    prefetch: Prefetch,
+    mut prefetch: Prefetch,
     memory: &Arc<Memory>,
     account: &Arc<Account>,
     expected_bytes: usize,
 ) -> io::Result<(Fetched, Reservation)> {
+    prefetch.wait_for_turn().await;
     let (_wanted, mut given_up) = oneshot::channel::<()>();
     let (mut reservation, runtime) = (Reservation::new(memory, account), Handle::current());
     let reading = tokio::task::spawn_blocking(move || {

@@ -3,11 +3,11 @@
 use super::super::distinct::Distinct;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{ResultBound, sort_if_intset};
+use crate::element::{Builder, ResultBound, SetMerge, in_reply_order, sort_if_intset};
 use crate::error::{Cause, ErrorReply, Stop};
 use crate::number::at_least;
 use crate::packed::{Packed, Packer};
-use crate::reply::Reply;
+use crate::reply::{Container, Reply};
 use crate::view::TAG_SET;
 
 /// A member, and the set that contains it.
@@ -85,6 +85,16 @@ fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
 }
 
 fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) -> Result<Reply, Stop> {
+    if context.is_long() {
+        let mut merge = SetMerge::new(context, (args.from(1), &[TAG_SET]), within)?;
+        let (mut result, mut room) = (Packer::new(0), context.room());
+        while let Some(member) = merge.next(context)? {
+            room.take(member.name.len())?;
+            result.push(&member.name);
+        }
+        let result = in_reply_order(result.into_packed(None)?)?;
+        return Ok(Reply::strings(Container::Set, &result, result.iter().rest()));
+    }
     let sets = sets(context, args.from(1), within)?;
     let mut members = combine(&sets);
     sort_if_intset(&mut members, |(_, member)| member);
@@ -96,6 +106,14 @@ fn store<'r>(
     args: Args<'r>,
     (combine, within): Combine,
 ) -> Result<Reply, Stop> {
+    if context.is_long() {
+        let mut merge = SetMerge::new(context, (args.from(2), &[TAG_SET]), within)?;
+        let mut result = Builder::set(args.at(1));
+        while let Some(member) = merge.next(context)? {
+            result.add(context, (member.name, Vec::new()))?;
+        }
+        return result.finish(context, None).map(Reply::count);
+    }
     let sets = sets(context, args.from(2), within)?;
     let members = combine(&sets);
     if members.is_empty() {
@@ -142,6 +160,10 @@ pub(super) fn sintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
         return Err(ErrorReply::new("ERR Number of keys can't be greater than number of args").into());
     };
     let limit = intersection_limit(options)?;
+    if context.is_long() {
+        let merge = SetMerge::new(context, (keys, &[TAG_SET]), ResultBound::Smallest)?;
+        return merge.count(context, limit).map(Reply::count);
+    }
     if context.finds_common_members(keys, &[TAG_SET], limit)? {
         return Ok(Reply::count(limit));
     }

@@ -2,18 +2,18 @@
 //! members have the score 1.
 
 use super::change::store;
-use super::entry::{Entry, reply};
+use super::entry::{Entry, entries, reply};
 use super::{READ, STORE, spec};
 use crate::args::Args;
 use crate::command::access::{OW_UPDATE, RO_ACCESS};
 use crate::command::set::intersection_limit;
 use crate::context::Context;
-use crate::element::{Operand, ResultBound};
+use crate::element::{Builder, MergedMember, Operand, ResultBound, SetMerge};
 use crate::error::{Cause, ErrorReply, Stop};
 use crate::event::result_stored;
 use crate::float;
 use crate::number;
-use crate::packed::Packed;
+use crate::packed::{Packed, Packer};
 use crate::reply::Reply;
 use crate::room::ITEM_BYTES;
 use crate::spec::argument::{Argument, KEYS};
@@ -38,10 +38,10 @@ const AGGREGATE: Argument = Argument::one_of(
 const WITH_SCORES: Argument = Argument::word("withscores", "WITHSCORES").optional();
 
 const ALL_INPUTS: &str = "O(N log(N)) where N is the number of members of all sets.";
-const LIMIT: &str = "The total size of the input sets is limited to a quarter of `memory`.";
+const TAGS: &[u8] = &[TAG_SET, TAG_SORTED_SET];
 
 const fn read(name: &'static str, run: DataFn) -> CommandSpec {
-    spec(name, -3, run).key_specs(SOURCES).flags(READ).costs(ALL_INPUTS).differs(LIMIT)
+    spec(name, -3, run).key_specs(SOURCES).flags(READ).costs(ALL_INPUTS)
 }
 
 const fn storing(name: &'static str, run: DataFn) -> CommandSpec {
@@ -50,7 +50,6 @@ const fn storing(name: &'static str, run: DataFn) -> CommandSpec {
         .flags(STORE)
         .events(result_stored)
         .costs(ALL_INPUTS)
-        .differs(LIMIT)
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[
@@ -85,6 +84,16 @@ enum Operation {
     Diff,
 }
 
+impl Operation {
+    fn bound(self) -> ResultBound {
+        match self {
+            Operation::Union => ResultBound::None,
+            Operation::Inter => ResultBound::Smallest,
+            Operation::Diff => ResultBound::First,
+        }
+    }
+}
+
 /// How the scores of a member are combined.
 #[derive(Debug, Clone, Copy)]
 enum Aggregate {
@@ -110,7 +119,9 @@ fn number_or_zero(score: f64) -> f64 {
 }
 
 /// One input of a set operation, with its weight.
-struct Input {
+struct Input<'r> {
+    key: &'r [u8],
+    /// The members that can affect the result. A long command reads them later, page by page.
     elements: Packed,
     is_set: bool,
     /// The total number of members, including those that were not read.
@@ -118,10 +129,10 @@ struct Input {
     weight: f64,
 }
 
-impl Input {
-    fn of(operand: Operand) -> Input {
+impl<'r> Input<'r> {
+    fn of((key, operand): (&&'r [u8], Operand)) -> Input<'r> {
         let is_set = operand.tag == Some(TAG_SET);
-        Input { elements: operand.elements, is_set, size: operand.size, weight: 1.0 }
+        Input { key, elements: operand.elements, is_set, size: operand.size, weight: 1.0 }
     }
 
     /// The members with their scores, not weighted yet.
@@ -144,8 +155,8 @@ struct Found<'v> {
 }
 
 /// A parsed command, with its input sets already read.
-struct Request {
-    inputs: Vec<Input>,
+struct Request<'r> {
+    inputs: Vec<Input<'r>>,
     aggregate: Aggregate,
     has_scores: bool,
 }
@@ -157,16 +168,16 @@ enum Outcome {
     Stored,
 }
 
-impl Request {
+impl<'r> Request<'r> {
     /// Parses the words starting with the number of keys at index `at`, and reads the keys. As in Redis, the
     /// keys are checked before the options that follow them.
-    fn read<'r>(
+    fn read(
         context: &Context<'_, 'r>,
         args: Args<'r>,
         at: usize,
         operation: Operation,
         outcome: Outcome,
-    ) -> Result<Request, Stop> {
+    ) -> Result<Request<'r>, Stop> {
         let keys = input_keys(args, at)?;
         let options = args.from(at + 1 + keys.len());
         let inputs = read_inputs(context, keys, operation)?;
@@ -212,12 +223,35 @@ impl Request {
         Ok(())
     }
 
-    /// Computes the result, sorted by score and member.
-    fn combine(&mut self, operation: Operation) -> Vec<(&Packed, Entry<'_>)> {
+    /// Puts the smallest set first. Redis sums the scores in this order, which affects rounding.
+    fn order_inputs(&mut self, operation: Operation) {
         if operation != Operation::Diff {
-            // Redis sums the scores starting with the smallest set. The order affects rounding.
             self.inputs.sort_by_key(|input| input.size);
         }
+    }
+
+    /// Starts to compute the result of a long command.
+    fn merge(&mut self, context: &Context<'_, '_>, operation: Operation) -> Result<SetMerge<'r>, Stop> {
+        self.order_inputs(operation);
+        let keys: Vec<&[u8]> = self.inputs.iter().map(|input| input.key).collect();
+        SetMerge::new(context, (&keys, TAGS), operation.bound())
+    }
+
+    /// Returns the score of a member that [`merge`](Self::merge) has found.
+    fn score_of(&self, member: &MergedMember, operation: Operation) -> f64 {
+        let weighted =
+            |(at, score): &(usize, f64)| self.inputs.get(*at).map_or(1.0, |input| input.weight) * score;
+        let mut scores = member.scores.iter().map(weighted);
+        let first = number_or_zero(scores.next().unwrap_or_default());
+        let is_union = operation == Operation::Union;
+        scores.fold(first, |total, next| {
+            self.aggregate.join(total, if is_union { number_or_zero(next) } else { next })
+        })
+    }
+
+    /// Computes the result, sorted by score and member.
+    fn combine(&mut self, operation: Operation) -> Vec<(&Packed, Entry<'_>)> {
+        self.order_inputs(operation);
         let Some((first, others)) = self.inputs.split_first() else { return Vec::new() };
         let mut found: HashMap<&[u8], Found<'_>> = HashMap::with_capacity(first.size);
         let weight = if operation == Operation::Diff { 1.0 } else { first.weight };
@@ -271,14 +305,16 @@ fn input_keys<'r>(args: Args<'r>, at: usize) -> Result<&'r [&'r [u8]], ErrorRepl
     args.from(at + 1).get(..usize::try_from(count).unwrap_or(usize::MAX)).ok_or_else(ErrorReply::syntax)
 }
 
-fn read_inputs(context: &Context<'_, '_>, keys: &[&[u8]], operation: Operation) -> Result<Vec<Input>, Stop> {
-    let within = match operation {
-        Operation::Union => ResultBound::None,
-        Operation::Inter => ResultBound::Smallest,
-        Operation::Diff => ResultBound::First,
-    };
+fn read_inputs<'r>(
+    context: &Context<'_, '_>,
+    keys: &[&'r [u8]],
+    operation: Operation,
+) -> Result<Vec<Input<'r>>, Stop> {
+    if context.is_long() {
+        return keys.iter().map(|key| Ok(Input::of((key, context.unread(key, TAGS)?)))).collect();
+    }
     let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
-    let all = context.operands((keys, &[TAG_SET, TAG_SORTED_SET]), within, &mut |set| {
+    let all = context.operands((keys, TAGS), operation.bound(), &mut |set| {
         let members = set.elements.len() / if set.tag == Some(TAG_SET) { 1 } else { 2 };
         bytes = bytes.saturating_add(set.elements.bytes() as u64 + ITEM_BYTES * members as u64);
         if bytes > bytes_max {
@@ -287,17 +323,38 @@ fn read_inputs(context: &Context<'_, '_>, keys: &[&[u8]], operation: Operation) 
         }
         Ok(())
     })?;
-    Ok(all.into_iter().map(Input::of).collect())
+    Ok(keys.iter().zip(all).map(Input::of).collect())
 }
 
 fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -> Result<Reply, Stop> {
     let mut request = Request::read(context, args, 1, operation, Outcome::Members)?;
     let has_scores = request.has_scores;
-    Ok(reply(request.combine(operation).into_iter(), has_scores))
+    if !context.is_long() {
+        return Ok(reply(request.combine(operation).into_iter(), has_scores));
+    }
+    let (mut merge, mut result, mut room) =
+        (request.merge(context, operation)?, Packer::new(0), context.room());
+    while let Some(member) = merge.next(context)? {
+        room.take_items(1)?;
+        room.take(member.name.len())?;
+        Entry { score: request.score_of(&member, operation), member: &member.name }.pack(&mut result);
+    }
+    let result = result.into_packed(None)?;
+    let mut sorted: Vec<_> = entries(&result).collect();
+    sorted.sort_unstable_by(Entry::place);
+    Ok(reply(sorted.into_iter().map(|entry| (&result, entry)), has_scores))
 }
 
 fn keep<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, operation: Operation) -> Result<Reply, Stop> {
     let mut request = Request::read(context, args, 2, operation, Outcome::Stored)?;
+    if context.is_long() {
+        let (mut merge, mut result) = (request.merge(context, operation)?, Builder::sorted_set(args.at(1)));
+        while let Some(member) = merge.next(context)? {
+            let score = float::score_bytes(request.score_of(&member, operation) + 0.0);
+            result.add(context, (member.name, score.to_vec()))?;
+        }
+        return result.finish(context, None).map(Reply::count);
+    }
     let entries: Vec<_> = request.combine(operation).into_iter().map(|(_, entry)| entry).collect();
     store(context, args.at(1), &entries)
 }
@@ -318,8 +375,12 @@ fn zintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply
     let keys = input_keys(args, 1)?;
     // As in Redis, a key of the wrong type is reported before an invalid option.
     let limit = intersection_limit(args.from(2 + keys.len()));
+    if context.is_long() {
+        let merge = SetMerge::new(context, (keys, TAGS), ResultBound::Smallest)?;
+        return merge.count(context, limit?).map(Reply::count);
+    }
     if let Ok(limit) = limit
-        && context.finds_common_members(keys, &[TAG_SET, TAG_SORTED_SET], limit)?
+        && context.finds_common_members(keys, TAGS, limit)?
     {
         return Ok(Reply::count(limit));
     }

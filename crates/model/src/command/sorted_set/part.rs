@@ -86,7 +86,13 @@ fn zremrangebylex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
 }
 
 fn remove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, bounds: Bounds<'r>) -> Result<Reply, Stop> {
-    let set = context.part(args.at(1), TAG_SORTED_SET, &bounds.part(false, ALL))?;
+    let part = bounds.part(false, ALL);
+    if let Some(span) = context.span(args.at(1), &part)?
+        && let Some(removed) = span.remove(context)?
+    {
+        return Ok(Reply::count(removed));
+    }
+    let set = context.part(args.at(1), TAG_SORTED_SET, &part)?;
     let places = places(context, args.at(1), &set, bounds);
     if !places.is_empty() {
         context.put_collection(args.at(1), TAG_SORTED_SET, without(&set, &places), set.expires_at())?;

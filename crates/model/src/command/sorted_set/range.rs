@@ -238,6 +238,9 @@ fn zrevrangebylex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
 
 fn zrangestore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let query = Query::parse(args, 2, None, None, true)?;
+    if let Some(span) = context.span(args.at(2), &query.part())? {
+        return span.store(context, args.at(1)).map(Reply::count);
+    }
     let set = context.part(args.at(2), TAG_SORTED_SET, &query.part())?;
     let found = query.select(&set, context.is_part(args.at(2)));
     store(context, args.at(1), &found)

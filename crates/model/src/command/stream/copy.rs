@@ -4,23 +4,18 @@ use super::entries::{ENTRIES, Stream};
 use super::group::SPACES;
 use crate::context::Context;
 use crate::error::Stop;
-use std::ops::ControlFlow;
 
 /// Copies the stream under `from` to `to`, if it exists.
 pub(crate) fn copy<'r>(context: &mut Context<'_, 'r>, from: &'r [u8], to: &'r [u8]) -> Result<(), Stop> {
     let Some(stream) = Stream::open(context, from)? else { return Ok(()) };
-    let mut copy = Stream::create_like(context, to, &stream)?;
+    context.expect_work(usize::try_from(stream.state.length).unwrap_or(usize::MAX))?;
+    let copy = Stream::create_like(context, to, &stream)?;
     // Skip trimmed entries that are still stored: those below the first id, or all of them if the stream is
     // empty.
     let entries = stream.all(ENTRIES).from(&stream.state.first_id.to_bytes());
     let entries = (stream.state.length > 0).then_some((ENTRIES, entries));
     for (space, range) in SPACES.map(|space| (space, stream.all(space))).into_iter().chain(entries) {
-        let mut elements = Vec::new();
-        stream.visit(context, &range, |rest, value| {
-            elements.push((rest.to_vec(), value.clone()));
-            Ok(ControlFlow::Continue(()))
-        })?;
-        elements.into_iter().for_each(|(rest, value)| copy.set(context, space, &[&rest], value));
+        copy.copy_range(context, space, range)?;
     }
     copy.save(context);
     Ok(())

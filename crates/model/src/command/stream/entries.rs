@@ -162,6 +162,16 @@ impl<'r> Stream<'r> {
         self.is_changed = true;
     }
 
+    /// Copies a range of another stream's entries into the same space of this stream.
+    pub(super) fn copy_range(
+        &self,
+        context: &mut Context<'_, 'r>,
+        space: Space,
+        range: ElementRange<'_>,
+    ) -> Result<(), Stop> {
+        context.copy_range(range, (self.key, self.incarnation, space)).map(drop)
+    }
+
     pub(super) fn remove(&mut self, context: &mut Context<'_, 'r>, space: Space, rest: &[&[u8]]) {
         context.delete_element(&self.at(space, rest));
         self.is_changed = true;

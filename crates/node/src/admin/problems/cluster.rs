@@ -125,7 +125,7 @@ fn regain_majority(status: &ClusterStatus) -> String {
     match names_of_down(status, " ") {
         _ if down(status).next().is_none() && !status.broken_links.is_empty() => "repair the network between the nodes".to_owned(),
         lost if lost.is_empty() => {
-            "wait for the election or the transfers; if a majority of the replicas is permanently lost: kvorum cluster recover --dry-run".to_owned()
+            "wait for the election or the transfers; if a majority of the replicas is permanently lost: kvorum cluster recover --dry-run. If a majority reports damaged files, first stop those nodes, and add their names to that command".to_owned()
         }
         lost => format!("start {}; if permanently lost: kvorum cluster recover --dry-run {lost}", names_of_down(status, ", ")),
     }

@@ -43,7 +43,7 @@ pub(super) fn damaged(node: &Inner) -> Option<Finding> {
     let (severity, remedy) = if is_repaired {
         (
             Severity::Warning,
-            "the data is copied again from other nodes once they are a majority; check the device",
+            "the data is copied again from the other replicas, provided that a majority of all replicas can still elect a leader; check the device",
         )
     } else {
         (

@@ -6,6 +6,9 @@ use crate::execute::collections::window_scan::WindowScan;
 use crate::execute::disk::pending_read::PendingRead;
 use crate::execute::disk::prefetch::{WantedKey, Work};
 use crate::execute::keyspace::KeyspaceCommand;
+use crate::execute::long::call::LongCall;
+use crate::execute::long::holds::TurnWait;
+use crate::execute::long::job::LongJob;
 use crate::execute::script::speculation::LongScript;
 use crate::session::Request;
 use kvorum_catalog::ShardId;
@@ -20,7 +23,7 @@ use std::time::Duration;
 /// exceed it.
 const LOOKAHEAD_KEYS_MAX: usize = 64;
 
-/// What a blocked request needs.
+/// The data or the event that a blocked request needs.
 #[derive(Debug)]
 pub(crate) enum Needs {
     /// The request needs these keys from disk, either all with their values or all without.
@@ -49,6 +52,10 @@ pub(crate) enum Needs {
     AllShards,
     /// Speculative execution of a long-running script.
     Script(Arc<LongScript>),
+    /// The evaluation of a long command.
+    Long(Box<LongCall>),
+    /// The end of another request's long command, which holds one of the keys.
+    Turn(Box<TurnWait>),
     /// No data is missing, but the preceding writes must be stored and their replies sent before the request
     /// is evaluated.
     NewRound,
@@ -109,6 +116,12 @@ impl Needs {
             Needs::Capacity(capacity) => Work::Capacity(capacity.retry_after),
             Needs::AllShards => Work::AllShards,
             Needs::Script(script) => Work::Script(script),
+            Needs::Long(call) => {
+                let keys = call.input.keys.iter().map(|state| &state.key);
+                let sources = keys.map(|key| source(shard_of(call.namespace, key), key)).collect();
+                Work::Long(Box::new(LongJob { call: *call, sources, writer: None, permit: None }))
+            }
+            Needs::Turn(wait) => Work::Turn(wait),
             Needs::NewRound | Needs::ResponseFull => Work::Yield,
         }
     }

@@ -80,7 +80,7 @@ impl Pages {
         let view = self.state.view(self.namespace);
         self.reply.next(&view, self.state.now_ms, PAGE_BYTES as u64).map_err(|stop| match stop {
             Stop::Error(error) => Error::Storage(error.text().to_owned()),
-            Stop::WouldRead => Error::Storage("a page was not read".into()),
+            Stop::WouldRead | Stop::TooLong => Error::Storage("a page was not read".into()),
         })
     }
 }

@@ -2,6 +2,9 @@
 
 use crate::execute::disk::pending_read::{PendingRead, ProgressCallback};
 use crate::execute::keyspace::{KeyspaceCommand, KeyspaceResult};
+use crate::execute::long::call::LongState;
+use crate::execute::long::holds::TurnWait;
+use crate::execute::long::job::LongJob;
 use crate::execute::{LongScript, RankScan, Source, SpeculationResult, WantedElements, WindowScan};
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
@@ -22,6 +25,9 @@ const LOOKAHEAD_BYTES_MAX: u64 = 1 << 20;
 /// the bytes discarded for it exceed this multiple of the reply size limit. A request whose elements stay
 /// cached discards about three reads.
 const LOST_REPLIES_MAX: u64 = 8;
+
+/// The maximum size of the elements that one read fetches for a command that is not a long command.
+const SHORT_READ_BYTES_MAX: u64 = 4 << 20;
 
 /// The maximum size of a value that is copied out of the block it was read from. Longer values are stored
 /// separately and do not share a block with others.
@@ -62,6 +68,10 @@ pub(crate) enum Work {
     /// Executes a long script speculatively, without latches. The outcome is accepted only if the keys that
     /// the script read are still unchanged afterwards.
     Script(Arc<LongScript>),
+    /// Evaluates a long command without latches.
+    Long(Box<LongJob>),
+    /// Waits until no long command of an earlier request holds these keys.
+    Turn(Box<TurnWait>),
     /// No I/O: yields to the thread's other connections.
     Yield,
     /// No I/O: retries the request with the latches of all shards of its namespace held.
@@ -119,6 +129,7 @@ pub struct Fetched {
     /// these executions.
     pub(crate) speculated: Option<Box<SpeculationResult>>,
     pub(crate) speculations: usize,
+    pub(crate) long: LongState,
     /// How long the request has waited for capacity in the write buffers.
     pub(crate) waited: Duration,
     /// The error with which the prefetch failed. It becomes the reply to the blocked request.
@@ -163,8 +174,33 @@ impl FetchedKey {
 
 impl Prefetch {
     /// Creates a prefetch. `had` is data fetched earlier that the same request still needs.
-    pub(crate) fn new(local: &Arc<LocalStore>, work: Work, had: Fetched) -> Prefetch {
+    pub(crate) fn new(local: &Arc<LocalStore>, mut work: Work, mut had: Fetched) -> Prefetch {
+        match &mut work {
+            Work::Long(job) => {
+                had.long.add_hold(job.call.hold.take());
+                had.long.discard(job.call.replaces);
+            }
+            Work::Turn(wait) => {
+                had.long.turn = Some(wait.turn);
+                had.long.add_hold(wait.hold.take());
+            }
+            _ => {}
+        }
         Prefetch { local: Arc::clone(local), job: Box::new((work, had)) }
+    }
+
+    /// Waits for the long commands of other requests, as far as the work depends on them. Call this before
+    /// [`run`](Prefetch::run), so that waiting requests occupy no thread.
+    pub async fn wait_for_turn(&mut self) {
+        let (long_commands, (work, fetched)) = (&self.local.long_commands, &mut *self.job);
+        fetched.long.set_busy(true);
+        match work {
+            Work::Long(job) => {
+                job.permit = Box::pin(Arc::clone(&long_commands.running).acquire_owned()).await.ok()
+            }
+            Work::Turn(wait) => Box::pin(long_commands.holds.wait(wait)).await,
+            _ => {}
+        }
     }
 
     /// Does the work. May block for a long time (`KEYS` reads all keys), so run it on a thread that nothing
@@ -214,7 +250,12 @@ impl Prefetch {
                 fetched.speculated = Some(Box::new(script.speculate(&local)));
                 Ok(())
             }
-            Work::Yield => Ok(()),
+            Work::Long(job) => {
+                fetched.latched = true;
+                fetched.long.results.push(job.run(&local));
+                Ok(())
+            }
+            Work::Yield | Work::Turn(_) => Ok(()),
             Work::AllShards => {
                 fetched.all_shards = true;
                 Ok(())
@@ -226,6 +267,7 @@ impl Prefetch {
                 reading.run(&local).map(|scanned| fetched.add_scanned(at, scanned))
             }
         };
+        fetched.long.set_busy(false);
         fetched.error = done.err();
         fetched
     }
@@ -233,7 +275,15 @@ impl Prefetch {
     /// Returns whether the request needs enough elements that a paged reply is preferable, if the command
     /// supports one.
     pub fn reads_many(&self) -> bool {
-        matches!(&self.job.0, Work::Elements(all) if all.iter().any(|(wanted, _)| wanted.are_many()))
+        match &self.job.0 {
+            Work::Elements(all) => all.iter().any(|(wanted, _)| wanted.are_many()),
+            _ => self.is_long_command(),
+        }
+    }
+
+    /// Returns whether the work is the evaluation of a long command.
+    pub fn is_long_command(&self) -> bool {
+        matches!(self.job.0, Work::Long(_))
     }
 }
 
@@ -255,6 +305,7 @@ impl Fetched {
             all_shards: false,
             speculated: None,
             speculations: 0,
+            long: LongState::NONE,
             waited: Duration::ZERO,
             error: None,
         };
@@ -270,6 +321,7 @@ impl Fetched {
         let has_more = self.latched
             || self.all_shards
             || self.speculated.is_some()
+            || !self.long.is_empty()
             || self.seed.is_some()
             || !self.waited.is_zero();
         !has_read && !has_more && self.error.is_none()
@@ -363,6 +415,10 @@ impl Fetched {
                 "command aborted without changes: it needs more of a collection than the caches hold, while others keep writing to it".into(),
             ));
         }
+        // The first read that is too large for a short command is abandoned, so that the command can become a
+        // long one. If it cannot, it asks again.
+        let may_become_long = local.services().has_long_commands && !self.long.has_read_too_much;
+        let bytes_max = if may_become_long { bytes_max.min(bytes + SHORT_READ_BYTES_MAX) } else { bytes_max };
         let (mut is_given_up, mut is_lost, mut new) = (false, false, Vec::with_capacity(all.len()));
         for (wanted, (tree, pending_read)) in all {
             let shard = shard_of(wanted.namespace, &wanted.owner);
@@ -384,6 +440,10 @@ impl Fetched {
             };
             if bytes > bytes_max {
                 self.elements.clear();
+                if may_become_long {
+                    self.long.has_read_too_much = true;
+                    return Ok(());
+                }
                 return Err(Error::TooLarge(format!(
                     "the command reads more than {bytes_max} bytes of elements (a quarter of memory)"
                 )));

@@ -179,6 +179,7 @@ impl<'g> EvalContext<'g> {
             crossed: Cell::default(),
             has_next_command: false,
             read_ahead: Cell::default(),
+            used_results: Cell::default(),
         };
         Evaluation { view, effects: Effects::new(), idempotency_key }
     }

@@ -76,6 +76,7 @@ struct World {
     ranks: Ranks,
     candidates: Candidates,
     expired: ExpiredKeys,
+    holds: Arc<crate::execute::long::holds::KeyHolds>,
 }
 
 impl World {
@@ -98,9 +99,11 @@ impl World {
             pending_reads: PendingReads::default(),
             fetched: Fetched::default(),
             full: None,
+            holds: Arc::default(),
             seeds: Seeds::default(),
             cursors: Mutex::new(Cursors::new(1)),
             limits: Limits {
+                short_elements_max: usize::MAX,
                 value_bytes_max: 1 << 20,
                 batch_bytes_max: 1 << 20,
                 reply_bytes_max: 1 << 20,
@@ -152,6 +155,8 @@ impl World {
                 candidates: &self.candidates,
                 expired: &self.expired,
                 supports_elements: true,
+                has_long_commands: false,
+                holds: &self.holds,
             },
             full: self.full.as_ref(),
             replied_bytes: 0,
@@ -454,8 +459,13 @@ fn a_command_too_large_to_forward_is_refused_before_anything_is_done() {
     let whole = transaction(&world.context(), &text.list(), &[], None);
     assert!(matches!(whole, (TransactionResult::Refused(_), None, _)), "its replies are too long");
     // The limits of a leader with a large memory budget.
-    let limits =
-        Limits { value_bytes_max: 1 << 30, batch_bytes_max: 1 << 30, reply_bytes_max: 1 << 30, packed: None };
+    let limits = Limits {
+        short_elements_max: usize::MAX,
+        value_bytes_max: 1 << 30,
+        batch_bytes_max: 1 << 30,
+        reply_bytes_max: 1 << 30,
+        packed: None,
+    };
     let services = ExecutionServices { limits: &limits, ..world.context().services };
     let context = EvalContext { services, ..world.context() };
     let text = lines("SET a 1 · APPEND k y");

@@ -9,6 +9,7 @@ pub(super) mod script_keys;
 pub(super) mod speculation;
 
 use super::command::CommandEnv;
+use super::long::call::{Call as CommandCall, LongHost};
 use super::seeds::seed_of;
 use super::site::KeyspaceSnapshot;
 use crate::base::limits::{Limits, effect_bytes};
@@ -77,6 +78,8 @@ pub(crate) struct SpeculationHooks<'s> {
     /// Checks whether the keyspace is unchanged since the script read all keys. If so, records that the
     /// script's reply depends on that state.
     pub(super) holds: &'s dyn Fn(&KeyspaceSnapshot) -> Result<bool, Stop>,
+    /// Set if the script's commands can be executed as long commands.
+    pub(super) long: Option<&'s dyn LongHost>,
     /// Requests the speculative execution of a script.
     pub(super) postpone: &'s dyn Fn(LongScript) -> Stop,
 }
@@ -314,8 +317,11 @@ impl Host for Running<'_, '_, '_> {
         let view = StagedView { below: self.env.view, effects: self.effects, seed };
         let mut effects = Effects::new();
         let ScriptEnv { namespace, namespaces, pubsub, ref limits, .. } = *self.env;
-        let env = CommandEnv { namespace, now_ms: self.now_ms, pubsub, namespaces, limits };
-        let mut reply = env.evaluate(run, command, words, &view, &mut effects)?;
+        let long = self.env.latched.as_ref().and_then(|latched| latched.long);
+        let env = CommandEnv { namespace, now_ms: self.now_ms, pubsub, namespaces, limits, long };
+        let call =
+            CommandCall { run, spec: command, args: words, view: &view, script_effects: Some(self.effects) };
+        let mut reply = env.evaluate(&call, &mut effects)?;
         self.take(effects)?;
         if reply.is_publishing() {
             let mut messages = Vec::new();

@@ -145,6 +145,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                 crossed: Cell::default(),
                 has_next_command: false,
                 read_ahead: Cell::default(),
+                used_results: Cell::default(),
             },
             effects: Effects::new(),
             idempotency_key: idempotency_key.map(|key| (0, key)),

@@ -120,7 +120,9 @@ fn begin<'w>(
     while !batch.parts.is_empty() {
         let mut begun = match here.begin(&batch.commands, &|at| batch.end_of(at)) {
             Ok(begun) => begun,
-            Err(not) => return deliver_replies(batch.told(not.answer(batch.commands.len())), 0, replies),
+            Err(not) => {
+                return deliver_replies(batch.split_reply(not.answer(batch.commands.len())), 0, replies);
+            }
         };
         let Some(at) = begun.waits_at() else {
             return running.push(Some(Box::pin(settle(here, batch, begun.split()))));
@@ -136,7 +138,7 @@ fn begin<'w>(
             let of_stuck = outcomes.split_off(before.commands.len().min(outcomes.len()));
             // The receiver is gone only if the node is shutting down.
             let _ = tell.send((last, of_stuck));
-            (before.told(ForwardReply::CommandOutcome { last, all: outcomes }), 0)
+            (before.split_reply(ForwardReply::CommandOutcome { last, all: outcomes }), 0)
         })));
         running.push(Some(Box::pin(resume_blocked(here, stuck, first, begun, told))));
         batch = behind;
@@ -147,7 +149,7 @@ fn begin<'w>(
 async fn settle<'w>(here: LeaderExecutor<'w>, batch: CommandBatch<'w>, rounds: Rounds) -> (PartReplies, u64) {
     let (last, mut all) = here.settled(rounds).await;
     all.resize(batch.commands.len(), CommandOutcome::Again);
-    (batch.told(ForwardReply::CommandOutcome { last, all }), 0)
+    (batch.split_reply(ForwardReply::CommandOutcome { last, all }), 0)
 }
 
 async fn finish<'w>(
@@ -161,7 +163,7 @@ async fn finish<'w>(
         }
         Err(not) => (not.answer(batch.commands.len()), 0),
     };
-    (batch.told(answer), read_micros)
+    (batch.split_reply(answer), read_micros)
 }
 
 /// Executes one connection's commands from index `first`, which waits for the disk. The outcomes of the
@@ -181,7 +183,7 @@ async fn resume_blocked<'w>(
     // If the earlier outcomes never arrived, they are unknown.
     all.resize(first, CommandOutcome::Unknown);
     match done {
-        Err(not) if first == 0 => return (stuck.told(not.answer(stuck.commands.len())), 0),
+        Err(not) if first == 0 => return (stuck.split_reply(not.answer(stuck.commands.len())), 0),
         Err(_) => {}
         Ok(BatchResult { last: higher, all: outcomes, read_micros }) => {
             all.extend(outcomes);
@@ -189,7 +191,7 @@ async fn resume_blocked<'w>(
         }
     }
     all.resize(stuck.commands.len(), CommandOutcome::Again);
-    (stuck.told(ForwardReply::CommandOutcome { last, all }), read)
+    (stuck.split_reply(ForwardReply::CommandOutcome { last, all }), read)
 }
 
 /// Commands for one replica group that are executed together. They may come from different connections and nodes.
@@ -289,7 +291,7 @@ impl<'w> CommandBatch<'w> {
     }
 
     /// Splits the reply for the whole batch into a reply per connection.
-    fn told(&self, answer: ForwardReply) -> PartReplies {
+    fn split_reply(&self, answer: ForwardReply) -> PartReplies {
         let (last, mut all) = match answer {
             ForwardReply::CommandOutcome { last, all } => {
                 (if self.writes { last } else { 0 }, all.into_iter())

@@ -69,7 +69,9 @@ impl LeaderExecutor<'_> {
                 Ok(Ok(reply)) => reply,
                 Ok(Err(Stop::Error(error))) => Reply::Error(error),
                 Err(AtLeader) => return None,
-                Ok(Err(Stop::WouldRead)) => snapshot.evaluate_uncached(spec, *args, seed).await?,
+                Ok(Err(Stop::WouldRead | Stop::TooLong)) => {
+                    snapshot.evaluate_uncached(spec, *args, seed).await?
+                }
             };
             bytes += reply.value_bytes();
             all.push(CommandOutcome::Reply(reply));
@@ -199,7 +201,7 @@ impl FollowerSnapshot {
         match tokio::task::spawn_blocking(read).await.ok()?.ok()? {
             Ok(reply) => Some(reply),
             Err(Stop::Error(error)) => Some(Reply::Error(error)),
-            Err(Stop::WouldRead) => None,
+            Err(Stop::WouldRead | Stop::TooLong) => None,
         }
     }
 

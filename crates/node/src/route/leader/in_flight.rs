@@ -5,6 +5,7 @@ use crate::cache::ranks::RankChanges;
 use crate::execute::leader::{Evaluated, Item, Ops, ReadDependencies};
 use crate::execute::{IdempotencyRecord, add_effect, add_element};
 use crate::namespaces::pending_reads::PendingReads;
+use crate::route::retry::TIMEOUT_MS;
 use crate::route::wire::forward_codec::CommandOutcome;
 use crate::runtime::{Completion, now};
 use kvorum_catalog::keys::shard_of;
@@ -189,7 +190,8 @@ impl LeaderExecutor<'_> {
             return all(ItemOutcome::Again);
         }
         let begun = now();
-        let left = Duration::from_micros(self.until.micros_since(begun));
+        let left =
+            Duration::from_micros(self.until.micros_since(begun)).min(Duration::from_millis(TIMEOUT_MS));
         let settled = tokio::time::timeout(left, wait).await;
         if items > 0 {
             let took = Duration::from_micros(now().micros_since(begun));

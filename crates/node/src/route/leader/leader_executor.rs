@@ -2,6 +2,7 @@
 //! batch, and awaited after the latch is released.
 
 use super::in_flight::InFlight;
+use super::pieces::ReplicatedWriter;
 use super::shard_scan::pending;
 use crate::base::waits::Waits;
 use crate::base::watched::Watch;
@@ -13,6 +14,7 @@ use crate::namespaces::pending_reads::PendingReads;
 use crate::namespaces::shard::Writer;
 use crate::node::Node;
 use crate::route::layout::shards_used;
+use crate::route::retry::is_long_timeout;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
 use crate::session::Request;
@@ -25,6 +27,11 @@ use kvorum_replica::{Done, Outbox, ReplicaRole, ShardReplica};
 use kvorum_sync::{Confirmation, Epoch, Holders, Moment, OpId, StoreId};
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How often, and how many times, a finished long command checks whether the leader can take its write.
+const CAPACITY_CHECK_EVERY: Duration = Duration::from_millis(2);
+const CAPACITY_CHECKS_MAX: u32 = 2_500;
 
 /// This node's replica of a group, and the caller's deadline.
 #[derive(Clone, Copy)]
@@ -47,7 +54,7 @@ pub(crate) struct BatchContext<'t> {
     pub(crate) now: Moment,
     /// Set if the disk is full and no other replica with more space could take over as leader. Only writes
     /// that delete data are then accepted.
-    full: Option<&'t Error>,
+    pub(super) full: Option<&'t Error>,
 }
 
 /// Why a request was certainly not executed.
@@ -159,6 +166,9 @@ impl LeaderExecutor<'_> {
                 Ok(Ok(done)) => break done,
                 Ok(Err(_)) if prefetched.fetched.scans >= list.len() + SCANS_MAX => {
                     return ForwardReply::Refused(KEEPS_CHANGING.to_owned());
+                }
+                Ok(Err(cache_miss)) if self.needs_time(&cache_miss) => {
+                    return ForwardReply::one(0, CommandOutcome::NeedsTime);
                 }
                 Ok(Err(cache_miss)) => match self.prefetch_values(cache_miss, prefetched, false).await {
                     Ok(more) => prefetched = more,
@@ -451,19 +461,44 @@ impl LeaderExecutor<'_> {
         })
     }
 
+    /// Returns whether the work may take longer than the gateway node is waiting.
+    pub(crate) fn needs_time(&self, (_, work): &CacheMiss) -> bool {
+        matches!(work, Work::Long(_) | Work::Turn(_)) && !is_long_timeout(self.until.micros_since(now()))
+    }
+
+    /// Waits a limited time until the leader can take a write. A request that is refused for lack of capacity
+    /// starts again from the beginning, which would waste the work of a long command.
+    async fn await_capacity(&self) {
+        let has_capacity = |replica: &mut ShardReplica| replica.capacity().map_err(|_| NotExecuted::Capacity);
+        for _ in 0..CAPACITY_CHECKS_MAX {
+            if !matches!(self.at_leader(|replica, _, _, _| has_capacity(replica)), Err(NotExecuted::Capacity))
+            {
+                return;
+            }
+            tokio::time::sleep(CAPACITY_CHECK_EVERY).await;
+        }
+    }
+
     /// Performs the disk read or other work that a command is waiting for, on a thread that may block.
     /// `advanced` means that the data in `prefetched` was read for earlier commands, so it is discarded.
     pub(crate) async fn prefetch_values(
         &self,
-        (epoch, work): CacheMiss,
+        (epoch, mut work): CacheMiss,
         prefetched: Prefetched,
         advanced: bool,
     ) -> Result<Prefetched, Reply> {
         let Prefetched { epoch: former, fetched, seeds } = prefetched;
         let had = if advanced || former != epoch { Fetched::default() } else { fetched };
-        let prefetch = Prefetch::new(&self.node.inner.local, work, had);
+        if let Work::Long(job) = &mut work {
+            job.writer = Some(Box::new(ReplicatedWriter::new(self, epoch)));
+        }
+        let mut prefetch = Prefetch::new(&self.node.inner.local, work, had);
+        prefetch.wait_for_turn().await;
         let reading = tokio::task::spawn_blocking(move || prefetch.run());
         let mut fetched = reading.await.map_err(|error| Error::Storage(error.to_string()).reply())?;
+        if !fetched.long.results.is_empty() {
+            Box::pin(self.await_capacity()).await;
+        }
         match fetched.error.take() {
             // The replica is damaged. Drop the error: the caller evaluates again, and is then told to wait
             // for the next leader.

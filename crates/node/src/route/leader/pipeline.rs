@@ -105,7 +105,12 @@ impl LeaderExecutor<'_> {
         mut begun: BatchProgress,
     ) -> Result<BatchResult, NotExecuted> {
         let begun_at = begun.waits_at().map(|_| now());
+        let mut needs_time = false;
         while let Some((cache_miss, advanced)) = begun.cache_miss.take() {
+            needs_time = self.needs_time(&cache_miss);
+            if needs_time {
+                break;
+            }
             let prefetched = std::mem::take(&mut begun.prefetched);
             match self.prefetch_values(cache_miss, prefetched, advanced).await {
                 Ok(prefetched) => begun.prefetched = prefetched,
@@ -117,7 +122,10 @@ impl LeaderExecutor<'_> {
             self.advance(list, record_key, &|_| list.len(), &mut begun)?;
         }
         let read_micros = begun_at.map_or(0, |begun_at| now().micros_since(begun_at));
+        // Release the keys of long commands before waiting for the commits.
+        drop(begun.prefetched);
         let (last, mut all) = self.settled(begun.rounds).await;
+        all.extend(needs_time.then_some(CommandOutcome::NeedsTime));
         all.resize(list.len(), CommandOutcome::Again);
         Ok(BatchResult { last, all, read_micros })
     }

@@ -87,6 +87,9 @@ pub(crate) enum CommandOutcome {
     Again,
     /// The command may have been executed, or may yet be.
     Unknown,
+    /// The command was certainly not executed, because it is a long command or must wait for one. Retry with
+    /// the timeout for long commands. Sent only at cluster version 4 and later.
+    NeedsTime,
 }
 
 /// The reply to a forwarded request.
@@ -334,6 +337,7 @@ const HELD_IS: u8 = 8;
 const OUTCOME_REPLY: u8 = 0;
 const OUTCOME_AGAIN: u8 = 1;
 const OUTCOME_UNKNOWN: u8 = 2;
+const OUTCOME_NEEDS_TIME: u8 = 3;
 
 impl ForwardReply {
     /// The outcome of one command, or of a transaction, and the highest op id that it wrote.
@@ -352,7 +356,7 @@ impl ForwardReply {
         let ForwardReply::CommandOutcome { all, .. } = self else { return 0 };
         let bytes_of = |outcome: &CommandOutcome| match outcome {
             CommandOutcome::Reply(reply) => 1 + reply_bytes(reply) as usize,
-            CommandOutcome::Again | CommandOutcome::Unknown => 1,
+            CommandOutcome::Again | CommandOutcome::Unknown | CommandOutcome::NeedsTime => 1,
         };
         size_of::<u8>() + size_of::<u64>() + size_of::<u32>() + all.iter().map(bytes_of).sum::<usize>()
     }
@@ -429,6 +433,7 @@ impl CommandOutcome {
             }
             CommandOutcome::Again => to.put_u8(OUTCOME_AGAIN),
             CommandOutcome::Unknown => to.put_u8(OUTCOME_UNKNOWN),
+            CommandOutcome::NeedsTime => to.put_u8(OUTCOME_NEEDS_TIME),
         }
     }
 
@@ -437,6 +442,7 @@ impl CommandOutcome {
             OUTCOME_REPLY => CommandOutcome::Reply(reply::get(from)?),
             OUTCOME_AGAIN => CommandOutcome::Again,
             OUTCOME_UNKNOWN => CommandOutcome::Unknown,
+            OUTCOME_NEEDS_TIME => CommandOutcome::NeedsTime,
             _ => return Err(DecodeError("a command outcome")),
         })
     }

@@ -150,7 +150,7 @@ impl Transfer<'_> {
             }
             TransactionOutcome::Changed => Ok(None),
             TransactionOutcome::Error(error) if error.code() == "CROSSSLOT" => Err(ErrorReply::new(
-                "CROSSSLOT the databases of a cluster have separate leaders: only a standalone node can change two of them atomically",
+                "CROSSSLOT the databases of a cluster have separate leaders, so two of them cannot be changed atomically",
             )),
             TransactionOutcome::Error(error) => Err(error),
         }

@@ -1,0 +1,100 @@
+//! Builds a hash, set or sorted set one element at a time. In a [long command](crate::pace) this takes memory
+//! for one piece, however large the collection becomes.
+
+use super::cursor::Cursor;
+use super::members::{Member, Members, Shape};
+use super::small::INTEGERS_MAX;
+use super::{ElementRange, Expanded};
+use crate::context::{Context, damaged};
+use crate::error::Stop;
+use crate::packed::Packed;
+use bytes::Bytes;
+
+/// The size of the elements, in bytes, beyond which a collection is certainly not packed.
+const BUFFERED_BYTES_MAX: usize = 64 << 10;
+
+/// A new collection, which replaces the value of its key when it is finished.
+pub(crate) struct Builder<'r> {
+    key: &'r [u8],
+    shape: Shape,
+    /// The elements so far, as long as the collection may turn out to be small enough to be packed.
+    buffered: Vec<Member>,
+    buffered_bytes: usize,
+    /// The location of the elements, once they are stored as separate entries.
+    members: Option<Members<'r>>,
+    count: u64,
+}
+
+impl<'r> Builder<'r> {
+    pub(crate) fn set(key: &'r [u8]) -> Builder<'r> {
+        Builder::new(key, Shape::Set)
+    }
+
+    pub(crate) fn sorted_set(key: &'r [u8]) -> Builder<'r> {
+        Builder::new(key, Shape::Sorted)
+    }
+
+    pub(super) fn new(key: &'r [u8], shape: Shape) -> Builder<'r> {
+        Builder { key, shape, buffered: Vec::new(), buffered_bytes: 0, members: None, count: 0 }
+    }
+
+    /// Adds an element, whose name must differ from all earlier ones.
+    pub(crate) fn add(&mut self, context: &mut Context<'_, 'r>, element: Member) -> Result<(), Stop> {
+        self.count += 1;
+        self.buffered_bytes += element.0.len() + element.1.len();
+        self.buffered.push(element);
+        let members = match self.members {
+            Some(members) => members,
+            None if self.buffered.len() <= INTEGERS_MAX && self.buffered_bytes <= BUFFERED_BYTES_MAX => {
+                return Ok(());
+            }
+            None => {
+                let incarnation = context.new_incarnation(self.key)?;
+                *self.members.insert(Members { key: self.key, shape: self.shape, incarnation })
+            }
+        };
+        for (name, value) in self.buffered.drain(..) {
+            members.set(context, &Packed::default(), (&name, &value), None);
+        }
+        context.check_staging()
+    }
+
+    /// Adds the elements in a range of another collection for whose names `is_wanted` returns true. Returns
+    /// the number of elements in the range.
+    pub(super) fn add_range(
+        &mut self,
+        context: &mut Context<'_, 'r>,
+        (source, range): (&Members<'_>, &ElementRange<'_>),
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<u64, Stop> {
+        let (mut cursor, mut count) = (Cursor::new(range.clone()), 0);
+        while let Some((rest, stored)) = cursor.next(context)? {
+            let element =
+                source.read(range, &rest, &stored).ok_or_else(|| damaged(source.key, "is damaged"))?;
+            count += 1;
+            if is_wanted(&element.0) {
+                self.add(context, element)?;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Stores the collection under its key, or deletes the key if there are no elements. Returns their number.
+    pub(crate) fn finish(
+        self,
+        context: &mut Context<'_, 'r>,
+        expires_at: Option<u64>,
+    ) -> Result<usize, Stop> {
+        let Builder { key, shape, count, .. } = self;
+        context.replace(key)?;
+        match self.members {
+            Some(Members { incarnation, .. }) => {
+                let all = Expanded { incarnation, count, state: Bytes::new(), expires_at };
+                context.put_expanded(key, shape.tag(), &all);
+            }
+            None if count == 0 => _ = context.delete_present(key)?,
+            None => context.put_collection(key, shape.tag(), shape.pack(self.buffered), expires_at)?,
+        }
+        Ok(usize::try_from(count).unwrap_or(usize::MAX))
+    }
+}

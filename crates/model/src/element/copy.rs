@@ -1,0 +1,55 @@
+//! Copies an expanded collection, or a string in pages, entry by entry.
+
+use super::cursor::Cursor;
+use super::list::LongList;
+use super::members::Shape;
+use super::{ElementKey, ElementRange, Expanded, Incarnation, Space};
+use crate::context::{Context, damaged};
+use crate::effects::Value;
+use crate::error::Stop;
+use crate::view::{Record, TAG_LIST};
+
+impl<'r> Context<'_, 'r> {
+    /// Copies the expanded value `record` of the key `from` to the key `to`. It must not be a stream.
+    pub(crate) fn copy_entries(&mut self, from: &[u8], to: &'r [u8], record: &Record) -> Result<(), Stop> {
+        let all =
+            Expanded::read(&record.value, record.expires_at).ok_or_else(|| damaged(from, "is damaged"))?;
+        if record.tag == TAG_LIST {
+            return LongList::new(from, all).ok_or_else(|| damaged(from, "is damaged"))?.copy(self, to);
+        }
+        // Each space has a flag that says whether it holds exactly one entry for each element.
+        let spaces: &[(Space, bool)] = match Shape::of(record.tag) {
+            Some(Shape::Hash) => {
+                &[(Space::FIELDS, true), (Space::FIELD_TIMES, false), (Space::DUE_FIELDS, false)]
+            }
+            Some(Shape::Set) => &[(Space::MEMBERS, true)],
+            Some(Shape::Sorted) => &[(Space::MEMBERS, true), (Space::SCORES, true)],
+            None => &[(Space::PAGES, false)],
+        };
+        let incarnation = self.new_incarnation(to)?;
+        for (space, is_counted) in spaces {
+            let range = ElementRange::all(from, all.incarnation, *space);
+            // `RENAME` deletes the original, so a read that missed elements must not go unnoticed.
+            if self.copy_range(range, (to, incarnation, *space))? != all.count && *is_counted {
+                return Err(damaged(from, "has lost elements"));
+            }
+        }
+        self.put_expanded(to, record.tag, &Expanded { incarnation, ..all });
+        Ok(())
+    }
+
+    /// Copies a range of entries into a space of another collection. Returns their number.
+    pub(crate) fn copy_range(
+        &mut self,
+        range: ElementRange<'_>,
+        (key, incarnation, space): (&'r [u8], Incarnation, Space),
+    ) -> Result<u64, Stop> {
+        let (mut cursor, mut count) = (Cursor::new(range), 0);
+        while let Some((rest, value)) = cursor.next(self)? {
+            self.set_element(&ElementKey::new(key, incarnation, space, &[&rest]), Value::Owned(value));
+            self.check_written(0)?;
+            count += 1;
+        }
+        Ok(count)
+    }
+}

@@ -1,0 +1,181 @@
+//! Unions, intersections and differences in bounded memory. All sets store their members in the same order,
+//! that of the hashes of their names, so they can be merged like sorted files.
+
+use super::cursor::{Cursor, PAGE_BYTES};
+use super::members::{Member, Members, Shape};
+use super::operands::{LOOKUP_MEMBERS, ResultBound};
+use super::{Expanded, Incarnation, Space, TreeKey, name, rest_of};
+use crate::context::{Context, damaged};
+use crate::error::Stop;
+use crate::float::score;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+/// The number of inputs up to which each gets a whole page. More inputs share the memory of that many pages.
+const WHOLE_PAGES_MAX: usize = 16;
+
+/// A member of the result, with the index and the score of each input that contains it, in ascending order of
+/// the index. The members of a plain set have the score 1.
+pub(crate) struct MergedMember {
+    pub(crate) name: Vec<u8>,
+    pub(crate) scores: Vec<(usize, f64)>,
+}
+
+/// Produces the members of the result of a set operation, in the order of their hashes.
+pub(crate) struct SetMerge<'k> {
+    inputs: Vec<Input<'k>>,
+    bound: ResultBound,
+    /// The index of the input that contains the whole result, unless the result is a union.
+    first: usize,
+    /// For a union, the next key of each input that has one.
+    heads: BinaryHeap<Reverse<(TreeKey, usize)>>,
+}
+
+enum Input<'k> {
+    /// The members of a packed set with their keys, in descending order.
+    Packed(Vec<(TreeKey, Member)>),
+    Scanned(Members<'k>, Cursor<'k>),
+    /// A set that is much larger than the result, and in which members are therefore looked up.
+    LookedUp(Members<'k>),
+}
+
+impl<'k> SetMerge<'k> {
+    /// Opens the sets under `keys`, which must have one of `tags`.
+    pub(crate) fn new(
+        context: &Context<'_, '_>,
+        (keys, tags): (&[&'k [u8]], &[u8]),
+        bound: ResultBound,
+    ) -> Result<SetMerge<'k>, Stop> {
+        let sets = keys.iter().map(|key| context.unread(key, tags)).collect::<Result<Vec<_>, _>>()?;
+        let first = bound.index_in(&sets);
+        let scanned_max =
+            first.and_then(|at| sets.get(at)).map(|set| set.size.saturating_mul(LOOKUP_MEMBERS));
+        let page_bytes = PAGE_BYTES * WHOLE_PAGES_MAX / keys.len().max(WHOLE_PAGES_MAX);
+        let mut merge =
+            SetMerge { inputs: Vec::new(), bound, first: first.unwrap_or(0), heads: BinaryHeap::new() };
+        for (at, (key, set)) in keys.iter().zip(&sets).enumerate() {
+            let is_scanned = scanned_max.is_none_or(|size| set.size <= size);
+            let mut input = Input::open(context, key, is_scanned.then_some(page_bytes))?;
+            if first.is_none() {
+                merge.heads.extend(input.next_key(context)?.map(|key| Reverse((key, at))));
+            }
+            merge.inputs.push(input);
+        }
+        Ok(merge)
+    }
+
+    /// Returns the next member of the result.
+    pub(crate) fn next(&mut self, context: &Context<'_, '_>) -> Result<Option<MergedMember>, Stop> {
+        if self.bound == ResultBound::None {
+            return self.next_of_union(context);
+        }
+        'members: loop {
+            let Some(first) = self.inputs.get_mut(self.first) else { return Ok(None) };
+            let Some((key, (name, value))) = first.take(context)? else { return Ok(None) };
+            let mut scores = Vec::new();
+            for (at, input) in self.inputs.iter_mut().enumerate() {
+                if at == self.first {
+                    scores.push((at, score_of(&value)));
+                    continue;
+                }
+                match (input.find(context, &key, &name)?, self.bound) {
+                    (Some(value), ResultBound::Smallest) => scores.push((at, score_of(&value))),
+                    (None, ResultBound::First) => {}
+                    _ => continue 'members,
+                }
+            }
+            return Ok(Some(MergedMember { name, scores }));
+        }
+    }
+
+    /// Returns the number of members of the result, or `limit` if there are more.
+    pub(crate) fn count(mut self, context: &Context<'_, '_>, limit: usize) -> Result<usize, Stop> {
+        let mut count = 0;
+        while count < limit && self.next(context)?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    fn next_of_union(&mut self, context: &Context<'_, '_>) -> Result<Option<MergedMember>, Stop> {
+        let Some(Reverse((lowest, _))) = self.heads.peek().cloned() else { return Ok(None) };
+        let mut member = MergedMember { name: Vec::new(), scores: Vec::new() };
+        while let Some(at) = self.heads.peek().filter(|head| head.0.0 == lowest).map(|head| head.0.1) {
+            self.heads.pop();
+            let Some(input) = self.inputs.get_mut(at) else { continue };
+            if let Some((_, (name, value))) = input.take(context)? {
+                member.name = name;
+                member.scores.push((at, score_of(&value)));
+            }
+            self.heads.extend(input.next_key(context)?.map(|key| Reverse((key, at))));
+        }
+        Ok(Some(member))
+    }
+}
+
+fn score_of(value: &[u8]) -> f64 {
+    if value.is_empty() { 1.0 } else { score(value) }
+}
+
+impl<'k> Input<'k> {
+    /// Opens the set under `key`. An expanded set is scanned in pages of `page_bytes`, if that is given.
+    fn open(context: &Context<'_, '_>, key: &'k [u8], page_bytes: Option<usize>) -> Result<Input<'k>, Stop> {
+        let Some(record) = context.record(key)? else { return Ok(Input::Packed(Vec::new())) };
+        let shape = Shape::of(record.tag).ok_or_else(|| damaged(key, "is damaged"))?;
+        if let Some(incarnation) = Expanded::incarnation(&record.value) {
+            let members = Members { key, shape, incarnation };
+            return Ok(match page_bytes {
+                Some(bytes) => Input::Scanned(members, Cursor::with_page_bytes(members.by_name(), bytes)),
+                None => Input::LookedUp(members),
+            });
+        }
+        // Only the part of a key after the incarnation is compared, so any incarnation will do.
+        let place = (Incarnation::new(0, 0), Space::MEMBERS);
+        let with_key = |(name, value): (&[u8], &[u8])| {
+            (rest_of(name::by_name(key, place, name).tree_key()).into(), (name.to_vec(), value.to_vec()))
+        };
+        let mut all: Vec<(TreeKey, Member)> =
+            shape.unpack(&context.elements_of(key, record)?).map(with_key).collect();
+        all.sort_unstable_by(|one, other| other.0.cmp(&one.0));
+        Ok(Input::Packed(all))
+    }
+
+    fn next_key(&mut self, context: &Context<'_, '_>) -> Result<Option<TreeKey>, Stop> {
+        Ok(match self {
+            Input::Packed(all) => all.last().map(|(key, _)| TreeKey::from_slice(key)),
+            Input::Scanned(_, cursor) => cursor.peek(context)?.map(|(key, _)| TreeKey::from_slice(key)),
+            Input::LookedUp(_) => None,
+        })
+    }
+
+    /// Returns the next member with its key, and advances past it.
+    fn take(&mut self, context: &Context<'_, '_>) -> Result<Option<(TreeKey, Member)>, Stop> {
+        match self {
+            Input::Packed(all) => Ok(all.pop()),
+            Input::Scanned(members, cursor) => {
+                let Some((key, stored)) = cursor.next(context)? else { return Ok(None) };
+                let member = members.read(&members.by_name(), &key, &stored);
+                Ok(Some((key, member.ok_or_else(|| damaged(members.key, "is damaged"))?)))
+            }
+            Input::LookedUp(_) => Ok(None),
+        }
+    }
+
+    /// Returns the value of the member `name`, whose key is `key`. Calls must come in ascending order of keys.
+    fn find(&mut self, context: &Context<'_, '_>, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+        if let Input::LookedUp(members) = self {
+            let Some(stored) = context.element(&members.key_of(name))? else { return Ok(None) };
+            return members
+                .value_of(name, &stored)
+                .map(Some)
+                .ok_or_else(|| damaged(members.key, "is damaged"));
+        }
+        while let Some(next) = self.next_key(context)?.filter(|next| **next <= *key) {
+            let member = self.take(context)?;
+            if *next == *key {
+                return Ok(member.map(|(_, (_, value))| value));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,250 @@
+//! Evaluates a long command without latches, on a thread that may block.
+//!
+//! The command reads the newest elements. If its keys are written meanwhile, it may see an inconsistent state,
+//! but then its result is not accepted.
+
+use super::call::{LongCall, LongResult};
+use super::pieces::{Piece, PieceError, PieceWriter, StandaloneWriter};
+use crate::execute::disk::pending_read::PendingRead;
+use crate::local_store::LocalStore;
+use bytes::Bytes;
+use kvorum_catalog::Error;
+use kvorum_catalog::keys::shard_of;
+use kvorum_engine::{Direction, Found, Tree, View as TreeView};
+use kvorum_model::{
+    Args, Effects, ElementChanges, ElementKey, ElementRange, ErrorReply, Incarnation, Pace, PackedLimits,
+    Record, Staging, Stop, Value, View, Visit, WriteLimits, merge_changes, rest_of,
+};
+use parking_lot::MutexGuard;
+use std::cell::{Cell, RefCell};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// How long a piece may wait for capacity in the write buffers or in the replicated log.
+const BUSY_MAX: Duration = Duration::from_secs(60);
+
+/// A command that reads more than this many bytes of elements in one visit is assumed to keep them in memory.
+const STREAMED_BYTES_MAX: u64 = 1 << 20;
+
+/// The memory that a command needs for each element that it keeps, in addition to twice its size.
+const KEPT_ELEMENT_BYTES: u64 = 64;
+
+/// A long command with everything that its evaluation needs.
+pub(crate) struct LongJob {
+    pub(crate) call: LongCall,
+    /// For each key, its tree if that is not the shard's, and the registration that detects writes.
+    pub(crate) sources: Vec<(Option<Tree>, Option<PendingRead>)>,
+    /// The writer of a group's leader. `None` on a standalone node.
+    pub(crate) writer: Option<Box<dyn PieceWriter>>,
+    /// The job's share of the limit on concurrent long commands.
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
+}
+
+impl LongJob {
+    pub(crate) fn run(self, local: &Arc<LocalStore>) -> LongResult {
+        let LongJob { call, sources, writer, permit: _permit } = self;
+        let (trees, pending_reads): (Vec<_>, Vec<_>) = sources.into_iter().unzip();
+        let writer = writer.unwrap_or_else(|| Box::new(StandaloneWriter(Arc::clone(local))));
+        let view = JobView {
+            local,
+            call: &call,
+            trees,
+            writer: RefCell::new(writer),
+            has_staged: Cell::new(false),
+            expired_ms: Cell::new(None),
+            memory: RefCell::new(None),
+        };
+        let (words, mut effects) = (call.words.iter().collect::<Vec<_>>(), Effects::new());
+        let pace = Pace::Long(&view);
+        let reply =
+            kvorum_model::evaluate_at(pace, call.run, Args::new(&words), &view, call.now_ms, &mut effects);
+        let reply = match view.has_staged.get() {
+            true => reply.and_then(|reply| view.retry(|writer| writer.finish()).map(|()| reply)),
+            false => reply,
+        };
+        let outcome = match reply {
+            Ok(reply) => Some(Ok((reply, effects.into_owned()))),
+            Err(Stop::Error(error)) => Some(Err(error)),
+            Err(Stop::WouldRead | Stop::TooLong) => None,
+        };
+        let expired_ms = view.expired_ms.get();
+        drop(view);
+        LongResult { call, pending_reads: pending_reads.into_iter().flatten().collect(), outcome, expired_ms }
+    }
+}
+
+/// The view of a long command: the recorded state of its keys, and the elements in their trees.
+struct JobView<'j> {
+    local: &'j LocalStore,
+    call: &'j LongCall,
+    trees: Vec<Option<Tree>>,
+    writer: RefCell<Box<dyn PieceWriter>>,
+    has_staged: Cell<bool>,
+    expired_ms: Cell<Option<u64>>,
+    /// The right to keep many elements in memory, and the bytes that the caches have given up for them.
+    memory: RefCell<Option<(MutexGuard<'j, ()>, u64)>>,
+}
+
+impl JobView<'_> {
+    fn index(&self, key: &[u8]) -> Result<usize, Stop> {
+        let found = self.call.input.keys.binary_search_by(|state| state.key.as_slice().cmp(key));
+        found.map_err(|_| ErrorReply::new("ERR the command uses a key that it does not name").into())
+    }
+
+    fn tree(&self, key: &[u8]) -> Result<Option<&Tree>, Stop> {
+        let own = self.trees.get(self.index(key)?).and_then(Option::as_ref);
+        Ok(own.or_else(|| self.local.tree(shard_of(self.call.namespace, key))))
+    }
+
+    /// Visits a range of elements, including the changes of earlier commands.
+    fn visit(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
+        merge_changes((self.shard(range.owner()), range), &self.call.input.changes, each, |range, each| {
+            let Some(tree) = self.tree(range.owner())? else { return Ok(()) };
+            let direction = if range.is_backward() { Direction::Backward } else { Direction::Forward };
+            let (low, high) = range.bounds();
+            let entries = tree.range(low..high, &TreeView::newest(), direction).map_err(failed)?;
+            for entry in entries.take(range.elements_max()) {
+                let (key, found) = entry.map_err(failed)?;
+                if each(rest_of(&key), &found.value).is_break() {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Takes `bytes` more from the caches. The first call waits until no other command has done so.
+    fn borrow_memory(&self, bytes: u64) {
+        let mut memory = self.memory.borrow_mut();
+        let (_, borrowed) = memory.get_or_insert_with(|| (self.local.long_commands.much_memory.lock(), 0));
+        *borrowed = (*borrowed + bytes).min(self.local.limits.reply_bytes_max);
+        self.local.lend_to_long_command(*borrowed);
+    }
+
+    /// Repeats a step of the writer until there is capacity for it.
+    fn retry<T>(&self, step: impl Fn(&mut dyn PieceWriter) -> Result<T, PieceError>) -> Result<T, Stop> {
+        let mut waited = Duration::ZERO;
+        loop {
+            let error = match step(&mut **self.writer.borrow_mut()) {
+                Ok(done) => return Ok(done),
+                Err(PieceError::Interrupted) => return Err(Stop::WouldRead),
+                Err(PieceError::Failed(error)) => Some(error),
+                Err(PieceError::Busy(retry_after)) if waited >= BUSY_MAX => Some(Error::Busy { retry_after }),
+                Err(PieceError::Busy(retry_after)) => {
+                    waited += retry_after;
+                    self.local.pause_for_capacity(retry_after).err()
+                }
+            };
+            if let Some(error) = error {
+                return Err(error.error_reply().into());
+            }
+        }
+    }
+
+    fn store(&self, owner: &[u8], piece: Piece<'_>) -> Result<u64, Stop> {
+        self.has_staged.set(true);
+        self.retry(|writer| writer.write(shard_of(self.call.namespace, owner), piece))
+    }
+}
+
+impl Drop for JobView<'_> {
+    fn drop(&mut self) {
+        if self.memory.get_mut().is_some() {
+            self.local.lend_to_long_command(0);
+        }
+    }
+}
+
+fn failed(error: kvorum_engine::Error) -> ErrorReply {
+    Error::from(error).error_reply()
+}
+
+impl Staging for JobView<'_> {
+    fn short_elements_max(&self) -> usize {
+        self.local.limits.short_elements_max
+    }
+
+    fn begin(&self, owner: &[u8]) -> Result<Incarnation, Stop> {
+        Ok(Incarnation::new(self.store(owner, Piece::Owner(owner))?, 0))
+    }
+
+    fn write(&self, owner: &[u8], piece: &ElementChanges<'_>) -> Result<(), Stop> {
+        let LongCall { namespace, spec, .. } = *self.call;
+        // One element can make a piece larger than any batch may be.
+        self.write_limits().check_batch(piece.batch_bytes())?;
+        let space = self.local.namespaces.take_space(namespace, spec, || piece.batch_bytes());
+        space.map_err(|full| full.error_reply())?;
+        self.store(owner, Piece::Elements(piece)).map(drop)
+    }
+}
+
+impl View for JobView<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        Ok(self.call.input.keys.get(self.index(key)?).and_then(|state| state.record.clone()))
+    }
+
+    fn note_expired(&self, last_ms: u64) {
+        self.expired_ms.set(self.expired_ms.get().max(Some(last_ms)));
+    }
+
+    fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
+        if let Some(change) = self.call.input.changes.get(self.shard(key.owner()), key.tree_key()) {
+            return Ok(change.value.as_ref().map(Value::to_bytes));
+        }
+        let Some(tree) = self.tree(key.owner())? else { return Ok(None) };
+        let found = tree.get(key.tree_key(), &TreeView::newest()).map_err(failed)?;
+        // Copy the value, so that it does not keep a whole block in memory.
+        Ok(found.filter(Found::is_value).map(|found| Bytes::copy_from_slice(&found.value)))
+    }
+
+    fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
+        let mut bytes = 0;
+        self.visit(range, &mut |rest, value| {
+            if bytes >= STREAMED_BYTES_MAX {
+                self.borrow_memory(std::mem::take(&mut bytes));
+            }
+            bytes += 2 * (rest.len() + value.len()) as u64 + KEPT_ELEMENT_BYTES;
+            each(rest, value)
+        })
+    }
+
+    fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
+        let mut count = 0;
+        self.visit(range, &mut |_, _| {
+            count += 1;
+            ControlFlow::Continue(())
+        })?;
+        Ok(count)
+    }
+
+    fn packed_limits(&self) -> Option<PackedLimits> {
+        self.local.limits.packed
+    }
+
+    fn shard(&self, key: &[u8]) -> u16 {
+        shard_of(self.call.namespace, key).index
+    }
+
+    /// Returns 0. A command that uses the version of its write is never a long command.
+    fn next_version(&self, _key: &[u8]) -> u64 {
+        0
+    }
+
+    fn write_limits(&self) -> WriteLimits {
+        self.local.limits.of_writes()
+    }
+
+    fn reply_bytes_max(&self) -> u64 {
+        self.local.limits.reply_bytes_max
+    }
+
+    fn is_script(&self) -> bool {
+        self.call.is_script
+    }
+
+    fn seed(&self) -> u64 {
+        self.call.seed
+    }
+}

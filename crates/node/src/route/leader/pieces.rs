@@ -1,0 +1,96 @@
+//! Replicates the pieces of the collections that a long command stages on a group's leader.
+
+use super::leader_executor::{LeaderExecutor, NotExecuted};
+use crate::execute::long::pieces::{Piece, PieceError, PieceWriter};
+use crate::node::Node;
+use crate::runtime::{Cluster, Completion, now};
+use kvorum_catalog::ShardId;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_engine::{Batch, Durability};
+use kvorum_replica::{Done, Draft, WriteSet};
+use kvorum_sync::Epoch;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The maximum number of uncommitted pieces. Other writes of the group are replicated after them.
+const UNCOMMITTED_MAX: usize = 2;
+
+/// How long a piece may take to be committed.
+const COMMIT_WITHIN: Duration = Duration::from_secs(30);
+
+/// The pause after the leader had no capacity for a piece.
+const RETRY_AFTER: Duration = Duration::from_millis(2);
+
+/// Proposes pieces as long as this node leads in the epoch in which the command began. Any other leader may
+/// have purged the earlier pieces as orphans.
+pub(super) struct ReplicatedWriter {
+    node: Node,
+    cluster: Arc<Cluster>,
+    namespace: NamespaceId,
+    epoch: Epoch,
+    uncommitted: VecDeque<Completion<Done>>,
+}
+
+impl ReplicatedWriter {
+    pub(super) fn new(leader: &LeaderExecutor<'_>, epoch: Epoch) -> ReplicatedWriter {
+        let (node, cluster) = (leader.node.clone(), Arc::clone(leader.cluster));
+        ReplicatedWriter { node, cluster, namespace: leader.namespace, epoch, uncommitted: VecDeque::new() }
+    }
+
+    /// Waits until at most `left` pieces are uncommitted.
+    fn await_commits(&mut self, left: usize) -> Result<(), PieceError> {
+        while self.uncommitted.len() > left {
+            let answers = self.uncommitted.pop_front().and_then(|wait| wait.wait_blocking(COMMIT_WITHIN));
+            if !answers.is_some_and(|answers| matches!(answers[..], [(_, Done::Committed)])) {
+                return Err(PieceError::Interrupted);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl PieceWriter for ReplicatedWriter {
+    fn write(&mut self, shard: ShardId, piece: Piece<'_>) -> Result<u64, PieceError> {
+        self.await_commits(UNCOMMITTED_MAX - 1)?;
+        let ReplicatedWriter { node, cluster, namespace, .. } = &*self;
+        let (namespace, until) = (*namespace, now());
+        let leader =
+            LeaderExecutor { node, cluster, shard, namespace, until, waits: None, confirmation: None };
+        let mut wait = cluster.completions.begin();
+        let proposed = leader.at_leader(|replica, _, turn, out| {
+            if let Some(full) = turn.full {
+                return Ok(Err(PieceError::Failed(full.clone())));
+            }
+            replica.capacity().map_err(|_| NotExecuted::Capacity)?;
+            let op = replica.next_op().ok_or(NotExecuted::Capacity)?;
+            let offset = replica.group().shards.offset(shard).filter(|_| op.epoch() == self.epoch);
+            let (offset, mut writes) = (offset.ok_or(NotExecuted::NotLeader(None))?, WriteSet::new());
+            writes.in_shard(offset);
+            piece.entries(op.version(), |key, value, attributes| match value {
+                Some(value) => writes.put(key, value, attributes),
+                None => writes.delete(key, attributes),
+            });
+            let token = Some(wait.token().ok_or(NotExecuted::Capacity)?);
+            let (draft, mut batch) =
+                (Draft { token, wall_ms: node.inner.time.now(), writes, ..Draft::default() }, Batch::new());
+            replica.propose(turn.now, draft, &mut batch, out).map_err(|_| NotExecuted::Capacity)?;
+            match node.inner.store.write_reserved(&batch, Durability::Synced) {
+                Ok(commit) => replica.stored(commit.sequence(), out),
+                Err(error) => replica.lost(error, out),
+            }
+            Ok(Ok(op.version()))
+        });
+        match proposed {
+            Ok(version) => version.inspect(|_| self.uncommitted.push_back(wait)),
+            Err(NotExecuted::Capacity) => Err(PieceError::Busy(RETRY_AFTER)),
+            Err(_) => Err(PieceError::Interrupted),
+        }
+    }
+
+    /// Sync may commit an item before an earlier one, so every piece must be committed before the item that
+    /// publishes them is proposed.
+    fn finish(&mut self) -> Result<(), PieceError> {
+        self.await_commits(0)
+    }
+}
