@@ -67,7 +67,7 @@ pub(crate) struct LocalStore {
     candidates: Candidates,
     /// The bytes of the memory budget that are used outside the node. The caches shrink by this amount.
     lent_bytes: AtomicU64,
-    /// The bytes of the memory budget that a long command uses.
+    /// The bytes of the memory budget that long commands use.
     long_command_bytes: AtomicU64,
     /// Tracks whether this node is still the only one of its cluster (standalone) or replicates its writes.
     /// Unused without a cluster, where a node is always standalone.
@@ -193,9 +193,9 @@ impl LocalStore {
         self.lend_ranks();
     }
 
-    /// Shrinks the caches by the `bytes` that a long command keeps in memory.
-    pub(crate) fn lend_to_long_command(&self, bytes: u64) {
-        self.long_command_bytes.store(bytes, Relaxed);
+    /// Changes the number of bytes by which the caches shrink for long commands.
+    pub(crate) fn lend_to_long_commands(&self, change: impl Fn(u64) -> u64) {
+        self.long_command_bytes.update(Relaxed, Relaxed, change);
         self.lend_ranks();
     }
 

@@ -348,7 +348,7 @@ fn between<'k>(low: &'k [u8], high: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::element::{ElementKey, Incarnation, Space, Visit, merge_changes, rest_of};
+    use crate::element::{ElementKey, Incarnation, Space, Visit, merge_changes};
     use crate::error::Stop;
     use bytes::Bytes;
     use proptest::prelude::*;

@@ -24,19 +24,26 @@ impl Side {
     }
 
     pub(super) fn with_memory(bytes: u64) -> Side {
-        Side::on(SimFs::new(1), bytes)
+        Side::on(SimFs::new(1), |settings| settings.memory_bytes = bytes)
+    }
+
+    /// Creates a node that evaluates every command under the latches, however many elements it needs.
+    pub(super) fn without_long_commands(memory_bytes: u64) -> Side {
+        Side::on(SimFs::new(1), |settings| {
+            (settings.memory_bytes, settings.short_elements_max) = (memory_bytes, usize::MAX);
+        })
     }
 
     /// Creates a node whose files are never in the page cache.
     pub(super) fn cold(memory_bytes: u64) -> Side {
         let fs = SimFs::new(1);
         fs.set_cold_reads(1);
-        Side::on(fs, memory_bytes)
+        Side::on(fs, |settings| settings.memory_bytes = memory_bytes)
     }
 
-    fn on(fs: SimFs, bytes: u64) -> Side {
+    fn on(fs: SimFs, configure: impl FnOnce(&mut NodeSettings)) -> Side {
         let mut settings = NodeSettings::new("/data");
-        settings.memory_bytes = bytes;
+        configure(&mut settings);
         let storage = Parts::new(Arc::new(fs), TestClock::at(1_780_000_000_000));
         let parts = NodeParts { storage, seed: 1, background_threads: false };
         Side { node: Node::open_with(settings, parts).unwrap(), session: Session::new() }

@@ -196,7 +196,7 @@ impl Prefetch {
         fetched.long.set_busy(true);
         match work {
             Work::Long(job) => {
-                job.permit = Box::pin(Arc::clone(&long_commands.running).acquire_owned()).await.ok()
+                job.permit = Box::pin(Arc::clone(&long_commands.running).acquire_owned()).await.ok();
             }
             Work::Turn(wait) => Box::pin(long_commands.holds.wait(wait)).await,
             _ => {}

@@ -1,6 +1,7 @@
 //! The input and the result of a long command, and what a request remembers about its long commands.
 
 use super::holds::Hold;
+use super::memory::BorrowedMemory;
 use crate::execute::disk::pending_read::PendingRead;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
@@ -104,6 +105,8 @@ pub(crate) struct LongResult {
     pub(crate) outcome: Option<Result<(Reply, Effects<'static>), ErrorReply>>,
     /// The latest expiry time of a hash field that the command has treated as expired.
     pub(crate) expired_ms: Option<u64>,
+    /// Covers the reply, which stays in memory with the result.
+    pub(super) _memory: BorrowedMemory,
 }
 
 /// What a request remembers about its long commands between evaluations.

@@ -4,6 +4,7 @@
 //! but then its result is not accepted.
 
 use super::call::{LongCall, LongResult};
+use super::memory::BorrowedMemory;
 use super::pieces::{Piece, PieceError, PieceWriter, StandaloneWriter};
 use crate::execute::disk::pending_read::PendingRead;
 use crate::local_store::LocalStore;
@@ -16,7 +17,7 @@ use kvorum_model::{
     Record, Staging, Stop, Value, View, Visit, WriteLimits, merge_changes, rest_of,
 };
 use parking_lot::MutexGuard;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,10 @@ const STREAMED_BYTES_MAX: u64 = 1 << 20;
 
 /// The memory that a command needs for each element that it keeps, in addition to twice its size.
 const KEPT_ELEMENT_BYTES: u64 = 64;
+
+/// The memory that a command needs for each of its arguments, in addition to `ARGUMENT_COPIES` times its size.
+const ARGUMENT_BYTES: u64 = 192;
+const ARGUMENT_COPIES: u64 = 6;
 
 /// A long command with everything that its evaluation needs.
 pub(crate) struct LongJob {
@@ -47,6 +52,11 @@ impl LongJob {
         let LongJob { call, sources, writer, permit: _permit } = self;
         let (trees, pending_reads): (Vec<_>, Vec<_>) = sources.into_iter().unzip();
         let writer = writer.unwrap_or_else(|| Box::new(StandaloneWriter(Arc::clone(local))));
+        let (words, mut effects) = (call.words.iter().collect::<Vec<_>>(), Effects::new());
+        let mut memory = BorrowedMemory::new(local);
+        let for_arguments =
+            words.iter().map(|word| ARGUMENT_COPIES * word.len() as u64 + ARGUMENT_BYTES).sum();
+        memory.grow(for_arguments, 2 * local.limits.reply_bytes_max);
         let view = JobView {
             local,
             call: &call,
@@ -54,9 +64,9 @@ impl LongJob {
             writer: RefCell::new(writer),
             has_staged: Cell::new(false),
             expired_ms: Cell::new(None),
-            memory: RefCell::new(None),
+            memory: RefCell::new(memory),
+            much_memory: OnceCell::new(),
         };
-        let (words, mut effects) = (call.words.iter().collect::<Vec<_>>(), Effects::new());
         let pace = Pace::Long(&view);
         let reply =
             kvorum_model::evaluate_at(pace, call.run, Args::new(&words), &view, call.now_ms, &mut effects);
@@ -69,9 +79,12 @@ impl LongJob {
             Err(Stop::Error(error)) => Some(Err(error)),
             Err(Stop::WouldRead | Stop::TooLong) => None,
         };
-        let expired_ms = view.expired_ms.get();
-        drop(view);
-        LongResult { call, pending_reads: pending_reads.into_iter().flatten().collect(), outcome, expired_ms }
+        let (expired_ms, _memory) = {
+            let view = view;
+            (view.expired_ms.get(), view.memory.into_inner())
+        };
+        let pending_reads = pending_reads.into_iter().flatten().collect();
+        LongResult { call, pending_reads, outcome, expired_ms, _memory }
     }
 }
 
@@ -83,8 +96,9 @@ struct JobView<'j> {
     writer: RefCell<Box<dyn PieceWriter>>,
     has_staged: Cell<bool>,
     expired_ms: Cell<Option<u64>>,
-    /// The right to keep many elements in memory, and the bytes that the caches have given up for them.
-    memory: RefCell<Option<(MutexGuard<'j, ()>, u64)>>,
+    memory: RefCell<BorrowedMemory>,
+    /// The right to keep many elements in memory.
+    much_memory: OnceCell<MutexGuard<'j, ()>>,
 }
 
 impl JobView<'_> {
@@ -115,12 +129,10 @@ impl JobView<'_> {
         })
     }
 
-    /// Takes `bytes` more from the caches. The first call waits until no other command has done so.
-    fn borrow_memory(&self, bytes: u64) {
-        let mut memory = self.memory.borrow_mut();
-        let (_, borrowed) = memory.get_or_insert_with(|| (self.local.long_commands.much_memory.lock(), 0));
-        *borrowed = (*borrowed + bytes).min(self.local.limits.reply_bytes_max);
-        self.local.lend_to_long_command(*borrowed);
+    /// Accounts for `bytes` more of elements in memory. The first call waits until no other command keeps many.
+    fn keep(&self, bytes: u64) {
+        self.much_memory.get_or_init(|| self.local.long_commands.much_memory.lock());
+        self.memory.borrow_mut().grow(bytes, 2 * self.local.limits.reply_bytes_max);
     }
 
     /// Repeats a step of the writer until there is capacity for it.
@@ -149,14 +161,6 @@ impl JobView<'_> {
     }
 }
 
-impl Drop for JobView<'_> {
-    fn drop(&mut self) {
-        if self.memory.get_mut().is_some() {
-            self.local.lend_to_long_command(0);
-        }
-    }
-}
-
 fn failed(error: kvorum_engine::Error) -> ErrorReply {
     Error::from(error).error_reply()
 }
@@ -176,6 +180,8 @@ impl Staging for JobView<'_> {
         self.write_limits().check_batch(piece.batch_bytes())?;
         let space = self.local.namespaces.take_space(namespace, spec, || piece.batch_bytes());
         space.map_err(|full| full.error_reply())?;
+        // Flushing and compacting this many small entries takes memory beyond that of the write buffers.
+        self.memory.borrow_mut().grow(piece.batch_bytes() * 2, self.local.limits.reply_bytes_max);
         self.store(owner, Piece::Elements(piece)).map(drop)
     }
 }
@@ -203,7 +209,7 @@ impl View for JobView<'_> {
         let mut bytes = 0;
         self.visit(range, &mut |rest, value| {
             if bytes >= STREAMED_BYTES_MAX {
-                self.borrow_memory(std::mem::take(&mut bytes));
+                self.keep(std::mem::take(&mut bytes));
             }
             bytes += 2 * (rest.len() + value.len()) as u64 + KEPT_ELEMENT_BYTES;
             each(rest, value)

@@ -76,7 +76,9 @@ fn a_mostly_popped_set_is_rewritten() {
 // tombstones, and the pops of other clients then invalidated the result.
 #[test]
 fn the_last_members_of_a_set_are_prefetched_once_for_all_popping_clients() {
-    let mut side = filled(100);
+    // As a long command, this pop would build a new set, which has no tombstones.
+    let mut side = Side::without_long_commands(64 << 20);
+    fill(&mut side, 100);
     side.run("SPOP s 99800");
     // This read makes the memtable sort the tombstones.
     side.run("SRANDMEMBER s");
@@ -169,10 +171,10 @@ fn clients_that_pop_a_sparse_set_share_prefetches() {
 // Regression: a write to a collection invalidates the data prefetched from it. A command that needed many
 // elements of a frequently written collection prefetched them again forever.
 #[test]
-fn a_long_command_finishes_although_its_collection_is_written_during_each_prefetch() {
+fn a_latched_command_finishes_although_its_collection_is_written_during_each_prefetch() {
     for (words, writes) in [("SINTERCARD 1 s", 1), ("SINTERCARD 1 s", 3), ("SUNIONSTORE t s", 1)] {
         let words: Vec<_> = words.split(' ').map(str::as_bytes).collect();
-        let (mut side, mut session) = (Side::with_memory(1 << 30), Session::new());
+        let (mut side, mut session) = (Side::without_long_commands(1 << 30), Session::new());
         fill(&mut side, 20);
         let (mut members, mut reads) = (20_000, 0);
         let reply = loop {
@@ -195,7 +197,7 @@ fn a_long_command_finishes_although_its_collection_is_written_during_each_prefet
 // Regression: while a command holds its shard's latch, it reads only from memory. If its prefetched elements
 // had already been evicted from the caches by then, it prefetched them again forever.
 #[test]
-fn a_long_command_is_refused_if_its_busy_collection_never_stays_in_the_caches() {
+fn a_latched_command_is_refused_if_its_busy_collection_never_stays_in_the_caches() {
     let (mut side, mut session) = (Side::cold(1 << 20), Session::new());
     let elements = vec!["e".repeat(1_000); 40].join(" ");
     for _ in 0..100 {
