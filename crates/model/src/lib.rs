@@ -43,7 +43,7 @@ pub use args::Args;
 pub use command::keyspace::{SCAN_COUNT_DEFAULT, ScanOptions, check_flush, pattern_matches};
 pub use command::part::STRING_BYTES_MAX;
 pub use command::rename::cross_database_spec;
-pub use command::script::with_caller_rules;
+pub use command::script::{script_name, with_caller_rules};
 pub use context::{Context, evaluate, evaluate_at};
 pub use effects::{Effect, Effects, Value};
 pub use element::{

@@ -55,16 +55,18 @@ impl FunctionLibrary {
             let Some(value) = value else {
                 return Err(error(&format!("Invalid metadata value given: {word}")));
             };
+            let unquoted = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+            let value = unquoted('"').or_else(|| unquoted('\'')).unwrap_or(value);
             if name.replace(value.to_owned()).is_some() {
                 return Err(error("Invalid metadata value, name argument was given multiple times"));
             }
         }
         let name = name.ok_or_else(|| error("Library name was not given"))?;
-        if !is_name(&name) {
-            return Err(error(BAD_NAME));
-        }
         if !engine.eq_ignore_ascii_case("lua") {
             return Err(error(&format!("Engine '{engine}' not found")));
+        }
+        if !is_name(&name) {
+            return Err(error(BAD_NAME));
         }
         Ok(FunctionLibrary { digest: Digest::of(&text), text, name, lua_at })
     }

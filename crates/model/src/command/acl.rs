@@ -108,7 +108,12 @@ fn categories(args: Args<'_>) -> Result<Reply, ErrorReply> {
             let name = String::from_utf8_lossy(name.get(..NAME_SHOWN_BYTES).unwrap_or(name)).into_owned();
             ErrorReply::new(format!("ERR Unknown category '{name}'"))
         })?,
-        _ => return Err(ErrorReply::wrong_arity("acl|cat")),
+        _ => {
+            let name = String::from_utf8_lossy(args.at(1));
+            let text =
+                format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try ACL HELP.");
+            return Err(ErrorReply::new(text));
+        }
     };
     let all = table().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     let names = all.filter(|spec| spec.all_categories().has(wanted)).map(|spec| Reply::text(spec.name));

@@ -70,6 +70,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         "A container for commands about the most frequently accessed keys.",
     ),
     container("memory", MEMORY, "4.0.0", "A container for commands about memory."),
+    container("module", MODULE, "4.0.0", "A container for commands about modules."),
     container("debug", DEBUG, "1.0.0", "A container for debugging commands.")
         .flags(ADMIN)
         .differs("Rejected unless the server was started with `debug_commands`."),
@@ -154,6 +155,15 @@ const MEMORY: &[CommandSpec] = &[
     help("memory|help", memory_help).docs("4.0.0", "Lists the subcommands of MEMORY."),
 ];
 
+const MODULE: &[CommandSpec] = &[
+    CommandSpec::new("module|list", 2, Group::Server, Run::Answer(|_| Ok(Reply::Array(Vec::new()))))
+        .flags(Flags::ADMIN.with(Flags::NOSCRIPT))
+        .tips(&["nondeterministic_output_order"])
+        .differs("Always empty, because modules cannot be loaded.")
+        .docs("4.0.0", "Returns the loaded modules."),
+    help("module|help", module_help).docs("5.0.0", "Lists the subcommands of MODULE."),
+];
+
 const DEBUG: &[CommandSpec] = &[
     session("debug|sleep", 3, SessionCommand::DebugSleep)
         .arguments(&[Argument::new("seconds", crate::spec::argument::ArgumentKind::Double)])
@@ -202,6 +212,10 @@ fn hot_keys_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {
 
 fn memory_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {
     Ok(explain::of("memory", MEMORY))
+}
+
+fn module_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {
+    Ok(explain::of("module", MODULE))
 }
 
 fn debug_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {

@@ -86,7 +86,8 @@ pub(super) fn command_getkeysandflags(args: Args<'_>) -> Result<Reply, ErrorRepl
     let (spec, words) = called(args)?;
     let each = |key, access| Reply::Array(vec![Reply::bulk(key), catalogue::key_flags(access)]);
     Ok(Reply::Array(if spec.key_specs.is_empty() {
-        spec.keys_of(words).map(|key| each(key, spec.key_flags)).collect()
+        let access = spec.key_access.map_or(spec.key_flags, |access| access(words));
+        spec.keys_of(words).map(|key| each(key, access)).collect()
     } else {
         let keys = |of: &'static KeySpec| of.words(words).map(|key| each(key, of.access));
         spec.key_specs.iter().flat_map(keys).collect()

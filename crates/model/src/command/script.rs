@@ -170,10 +170,15 @@ fn run_bound_ro(context: &mut Context<'_, '_>, args: Args<'_>) -> Result<Reply, 
 }
 
 fn bound_name(args: Args<'_>) -> ScriptName<'_> {
-    match args.at(2) {
-        b"evalsha" | b"evalsha_ro" => ScriptName::Digest(args.at(3)),
-        b"fcall" | b"fcall_ro" => ScriptName::Function(args.at(3)),
-        _ => ScriptName::Text(args.at(3)),
+    script_name(args.at(2), args.at(3))
+}
+
+/// Interprets the first argument of a command that runs a script. `command` is its name in lower case.
+pub fn script_name<'r>(command: &[u8], argument: &'r [u8]) -> ScriptName<'r> {
+    match command {
+        b"evalsha" | b"evalsha_ro" => ScriptName::Digest(argument),
+        b"fcall" | b"fcall_ro" => ScriptName::Function(argument),
+        _ => ScriptName::Text(argument),
     }
 }
 

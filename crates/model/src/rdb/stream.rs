@@ -40,6 +40,8 @@ pub(crate) struct DumpedStream {
     pub(crate) max_deleted_id: EntryId,
     pub(crate) entries_added: u64,
     pub(crate) groups: Vec<DumpedGroup>,
+    /// Whether the payload is from before Redis 7.0, which did not count the entries that groups have read.
+    pub(crate) lacks_read_counts: bool,
 }
 
 /// A consumer group.
@@ -211,7 +213,7 @@ pub(super) fn stream(kind: u8, from: &mut Reader<'_>) -> Read<DumpedStream> {
     if !groups.is_sorted_by(|one, next| one.name < next.name) {
         return Err(Unreadable::Damaged);
     }
-    Ok(DumpedStream { entries, last_id, max_deleted_id, entries_added, groups })
+    Ok(DumpedStream { entries, last_id, max_deleted_id, entries_added, groups, lacks_read_counts: !is_newer })
 }
 
 fn read_id(from: &mut Reader<'_>) -> Read<EntryId> {

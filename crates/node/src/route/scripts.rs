@@ -3,7 +3,7 @@
 use crate::execute::{RunningCode, find_script};
 use crate::node::Node;
 use crate::session::Request;
-use kvorum_model::{Args, CommandSpec, ErrorReply, ScriptName, lookup};
+use kvorum_model::{Args, CommandSpec, ErrorReply, ScriptName, lookup, script_name};
 use kvorum_script::{Digest, Script};
 use std::sync::Arc;
 
@@ -52,6 +52,29 @@ impl Node {
     /// Whether the script with this digest is known.
     pub fn knows_script(&self, digest: &[u8]) -> bool {
         Digest::parse(digest).is_some_and(|digest| self.inner.scripts.scripts.lock().contains(&digest))
+    }
+
+    /// Returns the number of cached scripts.
+    pub fn cached_scripts(&self) -> usize {
+        self.inner.scripts.scripts.lock().len()
+    }
+
+    /// Returns whether a command may write. Unlike [`CommandSpec::is_write`], this honours the flag `no-writes`
+    /// of a script or function.
+    pub fn may_write(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+        if !spec.runs_scripts() || !spec.is_write() {
+            return spec.is_write();
+        }
+        match script_name(spec.name.as_bytes(), args.at(1)) {
+            ScriptName::Function(name) => !self.libraries(|all| {
+                let mut functions = all.rows.values().flat_map(|library| &library.functions);
+                let function = functions.find(|function| function.name.as_bytes().eq_ignore_ascii_case(name));
+                function.is_some_and(|function| function.flags.iter().any(|flag| flag == "no-writes"))
+            }),
+            name => {
+                !find_script(&self.inner.scripts.scripts, name).is_ok_and(|script| script.flags().no_writes)
+            }
+        }
     }
 
     /// Kills this node's long-running script, or function if `is_function` is set.

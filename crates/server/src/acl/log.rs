@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kvorum_model::{Args, ErrorReply, Reply, parse_i64};
 use parking_lot::Mutex;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Identical events within this interval are merged into one entry.
@@ -45,6 +45,8 @@ struct Entry {
 struct AclLogState {
     next_id: i64,
     entries: VecDeque<Entry>,
+    /// The number of events for each reason, including those whose entries were evicted.
+    totals: BTreeMap<&'static str, u64>,
 }
 
 /// The entries of `ACL LOG` on this node: denied commands and failed logins.
@@ -62,6 +64,7 @@ impl AclLog {
             }
         }
         let mut kept = self.0.lock();
+        *kept.totals.entry(event.reason).or_default() += 1;
         let is_alike = |entry: &Entry| {
             let Event { reason, context, object, user, .. } = &entry.event;
             (*reason, *context, object, user) == (event.reason, event.context, &event.object, &event.user)
@@ -77,6 +80,17 @@ impl AclLog {
         };
         kept.entries.push_front(entry);
         kept.entries.truncate(entries_max);
+    }
+
+    /// Returns the number of events for each reason, under the name that `INFO` uses for it.
+    pub(crate) fn totals(&self) -> [(&'static str, u64); 5] {
+        let kept = self.0.lock();
+        [("auth", "auth"), ("cmd", "command"), ("key", "key"), ("channel", "channel"), ("db", "database")]
+            .map(|(name, reason)| (name, kept.totals.get(reason).copied().unwrap_or(0)))
+    }
+
+    pub(crate) fn reset_totals(&self) {
+        self.0.lock().totals.clear();
     }
 
     /// `ACL LOG [count | RESET]`.

@@ -361,7 +361,7 @@ impl Rights {
         let by = pairs.any(|(word, pattern)| word.eq_ignore_ascii_case(b"BY") && pattern.contains(&b'*'));
         let option = if by { "BY" } else { "GET" };
         Err(ErrorReply::new(format!(
-            "ERR {option} option of SORT denied due to insufficient ACL permissions"
+            "ERR {option} option of SORT denied due to insufficient ACL permissions."
         )))
     }
 

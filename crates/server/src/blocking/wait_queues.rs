@@ -82,6 +82,11 @@ impl WaitQueues {
         self.blocked.load(Relaxed)
     }
 
+    /// Returns the number of keys that clients wait for.
+    pub(crate) fn keys(&self) -> usize {
+        self.state.lock().by_key.len()
+    }
+
     /// Returns whether no client of this node is waiting in a blocking command.
     pub(crate) fn is_empty(&self) -> bool {
         self.clients.load(Relaxed) == 0

@@ -15,6 +15,8 @@ enum BlockedState {
     #[default]
     No,
     Yes,
+    /// `CLIENT PAUSE` delays the client's command. `CLIENT UNBLOCK` cannot end this state.
+    Paused,
     Unblocked(Unblock),
 }
 
@@ -36,7 +38,15 @@ impl Blocked {
         *self.state.lock() = BlockedState::No;
     }
 
-    /// Returns whether the client is waiting in a blocking command.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        *self.state.lock() = if is_paused { BlockedState::Paused } else { BlockedState::No };
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        matches!(*self.state.lock(), BlockedState::Paused)
+    }
+
+    /// Returns whether the client is waiting in a blocking command or for the end of a pause.
     pub(crate) fn is_on(&self) -> bool {
         !matches!(*self.state.lock(), BlockedState::No)
     }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kvorum_model::Publication;
 use kvorum_node::{Node, Subscriber, Topic};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The memory limit for tracked keys (those that clients may have cached), in bytes. Beyond it some keys are
@@ -104,6 +104,14 @@ impl TrackingTable {
     pub(crate) fn counts(&self) -> [usize; 2] {
         let known = self.known.lock();
         [known.clients.len(), known.readers.len()]
+    }
+
+    /// Returns the number of copies that clients may have cached, and the number of distinct prefixes of clients
+    /// in broadcast mode.
+    pub(crate) fn entries(&self) -> [usize; 2] {
+        let known = self.known.lock();
+        let prefixes = known.clients.values().filter_map(|tracker| tracker.prefixes.as_ref()).flatten();
+        [known.readers.values().map(Vec::len).sum(), prefixes.collect::<BTreeSet<_>>().len()]
     }
 
     /// Registers keys that a client is about to read and cache.

@@ -120,6 +120,13 @@ impl CommandStats {
         self.add(spec, 1, self.failed(reply), took);
     }
 
+    /// Records an `EXEC`, without the commands of its transaction.
+    pub(crate) fn exec(&self, reply: &Reply, took: Duration) {
+        if let Some(spec) = kvorum_model::lookup(b"exec") {
+            self.command(spec, reply, took);
+        }
+    }
+
     /// Counts a command of a transaction as a read or a write in the statistics of its namespace.
     pub(crate) fn in_transaction(&self, spec: &CommandSpec, namespace: NamespaceId) {
         if let (Run::Data(_) | Run::Keyspace(_), Some(of)) = (spec.run, self.namespace(namespace)) {
@@ -210,7 +217,10 @@ impl CommandStats {
     /// `LATENCY HISTOGRAM [command …]`: cumulative numbers of calls by duration in microseconds.
     pub(crate) fn histogram(&self, names: &[&[u8]]) -> Reply {
         let is_wanted = |of: &CommandCounters| {
-            names.is_empty() || names.iter().any(|name| name.eq_ignore_ascii_case(of.spec.name.as_bytes()))
+            // The name of a container selects all its subcommands.
+            let container = of.spec.name.split('|').next().unwrap_or_default();
+            let is_named = |own: &str| names.iter().any(|name| name.eq_ignore_ascii_case(own.as_bytes()));
+            names.is_empty() || is_named(of.spec.name) || is_named(container)
         };
         let integer = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
         let row = |(of, calls): (&CommandCounters, u64)| {

@@ -236,13 +236,11 @@ impl Pipeline {
         };
         shared.wait_queues.subscribe(&shared.node).await;
         let reply = loop {
-            let (paused, generation) = (self.session.paused_until(command.spec), shared.generation());
+            let (paused, generation) = (self.session.paused_until(command.spec, args), shared.generation());
             if paused.is_none() {
                 // The user may have lost permissions in the meantime.
                 if let Err(error) = self.session.permit_again(command.spec, args) {
-                    let refusal = Reply::Error(error);
-                    shared.command_stats.failed(&refusal);
-                    break refusal;
+                    break Reply::Error(error);
                 }
                 match self.try_keys(request, &call, &place, &mut tries, wire).await {
                     Ok(false) => {}
@@ -278,6 +276,8 @@ impl Pipeline {
             }
         };
         drop(place);
+        // As in Redis, the time for which a command was blocked does not count as its duration.
+        shared.command_stats.command(command.spec, &reply, Duration::ZERO);
         self.answer(reply, wire).await
     }
 
@@ -339,8 +339,12 @@ impl Pipeline {
             let attempt = self.attempt(request, tries, wire).await?;
             let is_wrong = attempt.code() == "WRONGTYPE" && !is_first && call.reader.is_none();
             if !(tries.switch_to_separate_keys(&attempt, call) || is_wrong && call.keys.len() > 1) {
-                // The client stays blocked if its key has changed to another type.
-                let is_ignored = is_wrong && self.wrong_type(request, call, 0, wire).await?.is_some();
+                // The client stays blocked if its key has changed to another type. Only a command with a
+                // destination needs a second read to tell which of its keys caused the error.
+                let has_destination =
+                    is_wrong && request.spec.keys_of(request.args).count() > call.keys.len();
+                let is_ignored = is_wrong
+                    && (!has_destination || self.wrong_type(request, call, 0, wire).await?.is_some());
                 return self.settle_unless(is_ignored, request, attempt, tries, wire).await;
             }
         }

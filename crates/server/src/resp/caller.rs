@@ -94,7 +94,11 @@ impl Pipeline {
     pub(super) async fn exec(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
         let queue = match self.session.take_queue() {
             Ok(queue) => queue,
-            Err(error) => return self.answer(Reply::Error(error), wire).await,
+            Err(error) => {
+                let refusal = Reply::Error(error);
+                self.shared().command_stats.exec(&refusal, std::time::Duration::ZERO);
+                return self.answer(refusal, wire).await;
+            }
         };
         self.session.note_queue_reads(&queue, self.output.is_publishing());
         let (begun, mut caller) = (time::now(), ConnectionCaller::new(self, wire));

@@ -19,11 +19,13 @@ impl Pipeline {
         // An unknown command is refused at once.
         let Ok(spec) = resolve(args) else { return Ok(()) };
         let shared = Arc::clone(&self.session.shared);
-        while let Some(until) = self.session.paused_until(spec) {
+        while let Some(until) = self.session.paused_until(spec, args) {
             self.execute(pending, wire).await?;
             self.flush(wire).await?;
             wire.finish().await?;
+            self.session.client.blocked.set_paused(true);
             shared.pause.wait(until).await;
+            self.session.client.blocked.set_paused(false);
         }
         if shared.monitors.is_any() {
             self.session.show(spec, args);

@@ -119,12 +119,17 @@ impl Session {
     }
 
     /// Returns the time until which `CLIENT PAUSE` delays a command, if it does.
-    pub(crate) fn paused_until(&self, spec: &CommandSpec) -> Option<Instant> {
+    pub(crate) fn paused_until(&self, spec: &CommandSpec, args: Args<'_>) -> Option<Instant> {
+        if !self.shared.pause.is_on() {
+            return None;
+        }
+        let writes =
+            |spec: &CommandSpec, args: Args<'_>| spec.is_publish() || self.shared.node.may_write(spec, args);
         let writes = match (&self.queue, spec.run) {
-            (Some(queue), Run::Session(SessionCommand::Exec)) => queue.writes(),
+            (Some(queue), Run::Session(SessionCommand::Exec)) => queue.any(writes),
             // Commands inside `MULTI` are only queued, so the pause applies to their `EXEC` instead.
             (Some(_), _) => return None,
-            (None, _) => spec.is_write() || spec.is_publish(),
+            (None, _) => writes(spec, args),
         };
         self.shared.pause.holds(spec, writes)
     }

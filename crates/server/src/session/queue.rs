@@ -57,10 +57,8 @@ impl Queue {
         reply: &Reply,
         took: Duration,
     ) {
-        let Reply::Array(replies) = reply else {
-            command_stats.failed(reply);
-            return;
-        };
+        command_stats.exec(reply, took);
+        let Reply::Array(replies) = reply else { return };
         let each = took / u32::try_from(replies.len()).unwrap_or(u32::MAX).max(1);
         for (command, reply) in self.commands.iter().zip(replies) {
             command_stats.command(command.spec, reply, each);
@@ -77,9 +75,12 @@ impl Queue {
         self.commands.len()
     }
 
-    /// Whether a command of the transaction may write.
-    pub(super) fn writes(&self) -> bool {
-        self.commands.iter().any(|queued| queued.spec.is_write() || queued.spec.is_publish())
+    /// Whether `predicate` holds for a command of the transaction.
+    pub(super) fn any(&self, predicate: impl Fn(&CommandSpec, Args<'_>) -> bool) -> bool {
+        self.commands
+            .iter()
+            .zip(self.words())
+            .any(|(queued, words)| predicate(queued.spec, Args::new(&words)))
     }
 
     /// Whether a command of the transaction deletes all keys of a namespace.

@@ -254,6 +254,8 @@ impl Session {
     }
 
     fn deny(&self, spec: &CommandSpec, denied: &Denied, namespace: &str) {
+        // The log entry describes the connection, including its current command.
+        self.client.facts.lock().last_command = spec.name;
         self.log_refusal(denied.reason(), denied.object(spec), self.login.rights.user().clone());
         let event = self.described(denied.event(spec, self.login.rights.user()));
         self.shared.audit.add(event.with("namespace", namespace));

@@ -65,6 +65,7 @@ pub(crate) const TABLE: &[Entry] = &[
         },
     ),
     fixed("bind", |shared| shared.resp_address().ip().to_string()),
+    fixed("busy-reply-threshold", script_time_ms),
     live(
         "client-output-buffer-limit",
         |shared| {
@@ -110,6 +111,8 @@ pub(crate) const TABLE: &[Entry] = &[
             Ok(None)
         },
     ),
+    fixed("latency-tracking", |_| "yes".into()),
+    fixed("latency-tracking-info-percentiles", |_| "50 99 99.9".into()),
     live(
         "loglevel",
         |shared| shared.settings().log_level.redis_word().into(),
@@ -121,6 +124,7 @@ pub(crate) const TABLE: &[Entry] = &[
             Ok(None)
         },
     ),
+    fixed("lua-time-limit", script_time_ms),
     live(
         "maxclients",
         |shared| shared.settings().max_clients.to_string(),
@@ -228,6 +232,10 @@ pub(crate) const TABLE: &[Entry] = &[
         |_, _| Err("not possible inside MULTI".into()),
     ),
 ];
+
+fn script_time_ms(shared: &Shared) -> String {
+    shared.node.settings().max_script_time_ms.to_string()
+}
 
 /// Like [`set_bytes`], but accepts only values from 1 MiB up to the node's limit `highest`.
 fn set_bytes_upto(

@@ -6,6 +6,7 @@ use crate::shared::Shared;
 use kvorum_model::{Args, CommandSpec, Run, SessionCommand};
 use kvorum_node::{Census, NodeStats};
 use std::fmt::Write as _;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The Redis version whose semantics the commands follow.
@@ -122,20 +123,23 @@ fn server(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
 
 fn clients(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let shared = about.shared;
-    write!(out, "connected_clients:{}\r\n", shared.clients.list().len())?;
-    write!(
-        out,
-        "http_connections:{}\r\n",
-        shared.clients.count().saturating_sub(shared.clients.list().len())
-    )?;
-    write!(
-        out,
-        "maxclients:{}\r\nblocked_clients:{}\r\n",
-        shared.settings().max_clients,
-        shared.wait_queues.clients()
-    )?;
-    let subscribers = shared.clients.list().iter().filter(|client| client.is_subscriber()).count();
-    write!(out, "pubsub_clients:{subscribers}\r\ntracking_clients:{}\r\n", shared.tracking_table.counts()[0])
+    let clients = shared.clients.list();
+    let watched = || clients.iter().map(|client| client.watched.load(Relaxed));
+    let paused = clients.iter().filter(|client| client.blocked.is_paused()).count();
+    for (name, value) in [
+        ("connected_clients", clients.len()),
+        ("http_connections", shared.clients.count().saturating_sub(clients.len())),
+        ("maxclients", shared.settings().max_clients),
+        ("blocked_clients", shared.wait_queues.clients() + paused),
+        ("total_blocking_keys", shared.wait_queues.keys()),
+        ("pubsub_clients", clients.iter().filter(|client| client.is_subscriber()).count()),
+        ("tracking_clients", shared.tracking_table.counts()[0]),
+        ("watching_clients", watched().filter(|keys| *keys > 0).count()),
+        ("total_watched_keys", watched().sum()),
+    ] {
+        write!(out, "{name}:{value}\r\n")?;
+    }
+    Ok(())
 }
 
 fn memory(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
@@ -151,6 +155,7 @@ fn memory(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let budget = shared.node.settings().memory_bytes;
     write!(out, "memory_budget:{budget}\r\nmemory_budget_human:{}\r\n", human(budget))?;
     write!(out, "mem_clients_normal:{}\r\n", shared.memory.held_bytes())?;
+    write!(out, "number_of_cached_scripts:{}\r\n", shared.node.cached_scripts())?;
     write!(out, "maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:noeviction\r\n")
 }
 
@@ -200,6 +205,11 @@ fn stats(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "pubsub_channels:{}\r\npubsub_patterns:{}\r\n", pubsub.channels, pubsub.patterns)?;
     write!(out, "pubsubshard_channels:{}\r\n", pubsub.shard_channels)?;
     write!(out, "tracking_total_keys:{}\r\n", shared.tracking_table.counts()[1])?;
+    let [items, prefixes] = shared.tracking_table.entries();
+    write!(out, "tracking_total_items:{items}\r\ntracking_total_prefixes:{prefixes}\r\n")?;
+    for (name, count) in shared.acl.log.totals() {
+        write!(out, "acl_access_denied_{name}:{count}\r\n")?;
+    }
     write!(out, "failed_logins:{}\r\n", shared.logins.failed())?;
     write!(out, "instantaneous_ops_per_sec:{}\r\n", shared.rate.per_second())?;
     // `evicted_keys` is always 0, because Kvorum never evicts keys.

@@ -1,6 +1,6 @@
 //! Administrative commands.
 
-use crate::client::{Client, start, start_on, start_with};
+use crate::client::{Client, encode, start, start_on, start_with};
 use kvorum_node::{Node, NodeSettings};
 use std::sync::Arc;
 
@@ -65,6 +65,26 @@ fn paused_clients_wait_until_the_pause_ends() {
     admin.script(&[("GET a", "$-1|"), ("GET a", "$-1|"), ("CLIENT UNPAUSE", "+OK|")]);
     assert_eq!(client.reply(), "*1|:1|");
     admin.script(&[("CLIENT PAUSE 50", "+OK|"), ("GET a", "$1|1|")]);
+}
+
+// Regression: every `EVAL` and `FCALL` counted as a write, and delayed clients did not count as blocked.
+#[test]
+fn a_pause_of_writes_delays_only_scripts_that_may_write() {
+    let server = start();
+    let (mut admin, mut client) = (server.connect(), server.connect());
+    let library = b"#!lua name=\"lib\"\nredis.register_function{function_name='f', flags={'no-writes'}, \
+                    callback=function() return 2 end}";
+    client.send(&encode(&[b"FUNCTION", b"LOAD", library]));
+    assert_eq!(client.reply(), "$3|lib|");
+    assert_eq!(admin.call("CLIENT PAUSE 86400000 WRITE"), "+OK|");
+    client.send(&encode(&[b"EVAL", b"#!lua flags=no-writes\nreturn 1", b"0"]));
+    assert_eq!(client.reply(), ":1|");
+    client.script(&[("MULTI", "+OK|"), ("FCALL f 0", "+QUEUED|"), ("EXEC", "*1|:2|")]);
+    client.send(&encode(&[b"EVAL", b"return 3", b"0"]));
+    while !admin.call("INFO clients").contains("|blocked_clients:1|") {}
+    assert!(admin.call("CLIENT LIST").contains(" flags=b "));
+    assert_eq!(admin.call("CLIENT UNPAUSE"), "+OK|");
+    assert_eq!(client.reply(), ":3|");
 }
 
 #[test]

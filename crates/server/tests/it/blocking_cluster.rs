@@ -199,3 +199,20 @@ fn the_retry_of_a_blocking_pop_never_reports_that_it_took_nothing() {
     let reply = pop();
     assert!(reply.starts_with('-') || reply == "*2|$1|q|$3|job|", "{reply}");
 }
+
+/// Regression: a blocked client got `WRONGTYPE` if its key had another type during an attempt, but no longer
+/// when the type was checked again afterwards.
+#[test]
+fn a_client_stays_blocked_while_its_key_briefly_has_another_type() {
+    let cluster = Cluster::new();
+    for round in 0..30 {
+        let (mut waiter, mut writer) = (cluster.connect(round % 3), cluster.connect(round % 3));
+        ask(&mut waiter, "BLPOP list 0");
+        until_blocked(cluster.server(round % 3), 1);
+        for line in ["MULTI", "LPUSH list a", "DEL list", "SET list text", "EXEC", "DEL list", "LPUSH list b"]
+        {
+            assert!(!writer.call(line).starts_with('-'), "{line}");
+        }
+        assert_eq!(waiter.reply(), "*2|$4|list|$1|b|");
+    }
+}

@@ -67,6 +67,28 @@ fn info_has_the_fields_that_monitoring_tools_read() {
     assert!(times.iter().any(|line| line.starts_with("latency_percentiles_usec_get:p50=")), "{times:?}");
 }
 
+// Regression: transactions, timed-out blocking commands and denied commands were not counted.
+#[test]
+fn info_counts_transactions_timeouts_and_denials() {
+    let server = start();
+    let (mut client, mut admin) = (server.connect(), server.connect());
+    for line in ["MULTI", "NONE", "EXEC", "MULTI", "EXEC", "BLPOP q 0.001", "AUTH u p", "WATCH a b"] {
+        client.call(line);
+    }
+    let info = admin.call("INFO everything");
+    for wanted in [
+        "|cmdstat_exec:calls=2,",
+        "|errorstat_EXECABORT:count=1|",
+        "|cmdstat_blpop:calls=1,",
+        "|acl_access_denied_auth:1|",
+        "|watching_clients:1|total_watched_keys:2|",
+    ] {
+        assert!(info.contains(wanted), "{wanted} is missing in {info}");
+    }
+    admin.call("CONFIG GET port");
+    assert!(admin.call("LATENCY HISTOGRAM config").contains("|config|get|"));
+}
+
 // Regression: `run_id` was the id of the store, so clients did not notice that the script cache was gone.
 #[test]
 fn run_id_changes_at_every_start() {

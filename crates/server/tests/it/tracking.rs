@@ -80,7 +80,8 @@ fn tracking_options_behave_as_in_redis() {
         ("CLIENT TRACKING ON OPTIN BCAST", "-ERR OPTIN and OPTOUT are not compatible with BCAST|"),
         (
             "CLIENT CACHING YES",
-            "-ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.|",
+            "-ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode \
+             enabled|",
         ),
         ("CLIENT TRACKING ON OPTIN", "+OK|"),
         (

@@ -58,13 +58,14 @@ fn expire_at<'r>(
 ) -> Result<Reply, Stop> {
     let wanted = due_time(args.at(2), unit, since_ms, name)?;
     let mut condition = None;
-    let fields = fields_among(args.from(3), 1, |word, _| {
-        let Some(found) = Condition::read(word) else { return Ok(false) };
-        if condition.replace(found).is_some_and(|before| before != found) {
-            return Err(ErrorReply::new("ERR Multiple condition flags specified"));
-        }
-        Ok(true)
-    })?;
+    let fields =
+        fields_among(args.from(3), 1, "ERR Parameter `numFields` should be greater than 0", |word, _| {
+            let Some(found) = Condition::read(word) else { return Ok(false) };
+            if condition.replace(found).is_some_and(|before| before != found) {
+                return Err(ErrorReply::new("ERR Multiple condition flags specified"));
+            }
+            Ok(true)
+        })?;
     let key = args.at(1);
     let hash = context.part(key, TAG_HASH, &Part::Named(fields))?;
     let times = context.due_times(key, fields)?;

@@ -16,11 +16,16 @@ fn wrong_number() -> ErrorReply {
 type Words<'r> = &'r [&'r [u8]];
 
 /// Parses a count followed by that many fields, and returns their words and the remaining words. Each field
-/// has `width` words: 1, or 2 with its value.
-fn counted(words: Words<'_>, width: usize) -> Result<(Words<'_>, Words<'_>), ErrorReply> {
+/// has `width` words: 1, or 2 with its value. `bad_count` is the error for a count that is not positive, which
+/// Redis words differently for each family of commands.
+fn counted<'r>(
+    words: Words<'r>,
+    width: usize,
+    bad_count: &'static str,
+) -> Result<(Words<'r>, Words<'r>), ErrorReply> {
     let (count, words) = words.split_first().ok_or_else(missing)?;
     let count = parse_i64(count).filter(|count| *count > 0);
-    let count = count.ok_or_else(|| ErrorReply::new("ERR Number of fields must be a positive integer"))?;
+    let count = count.ok_or_else(|| ErrorReply::new(bad_count))?;
     let wanted = usize::try_from(count).ok().and_then(|count| count.checked_mul(width));
     wanted.and_then(|wanted| words.split_at_checked(wanted)).ok_or_else(wrong_number)
 }
@@ -28,7 +33,7 @@ fn counted(words: Words<'_>, width: usize) -> Result<(Words<'_>, Words<'_>), Err
 /// Parses the fields of a command that has no options.
 pub(super) fn only_fields<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], ErrorReply> {
     let words = words.split_first().filter(|(first, _)| first.eq_ignore_ascii_case(b"FIELDS"));
-    match counted(words.ok_or_else(missing)?.1, 1)? {
+    match counted(words.ok_or_else(missing)?.1, 1, "ERR Number of fields must be a positive integer")? {
         (fields, []) => Ok(fields),
         _ => Err(wrong_number()),
     }
@@ -39,12 +44,13 @@ pub(super) fn only_fields<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], E
 pub(super) fn fields_among<'r>(
     mut words: &'r [&'r [u8]],
     width: usize,
+    bad_count: &'static str,
     mut option: impl FnMut(&'r [u8], &mut std::slice::Iter<'r, &'r [u8]>) -> Result<bool, ErrorReply>,
 ) -> Result<&'r [&'r [u8]], ErrorReply> {
     let mut fields = None;
     while let Some((word, behind)) = words.split_first() {
         if fields.is_none() && word.eq_ignore_ascii_case(b"FIELDS") {
-            let (found, behind) = counted(behind, width)?;
+            let (found, behind) = counted(behind, width, bad_count)?;
             (fields, words) = (Some(found), behind);
             continue;
         }

@@ -14,6 +14,8 @@ use crate::packed::Packer;
 use crate::reply::Reply;
 use crate::view::TAG_HASH;
 
+const BAD_COUNT: &str = "ERR invalid number of fields";
+
 /// The requested change to the expiry of fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Lifetime {
@@ -57,7 +59,7 @@ fn take<'r>(
 
 pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (key, mut lifetime, now_ms) = (args.at(1), None, context.now_ms());
-    let fields = fields_among(args.from(2), 1, |word, behind| {
+    let fields = fields_among(args.from(2), 1, BAD_COUNT, |word, behind| {
         take(&mut lifetime, (word, behind), ("PERSIST", Lifetime::Endless), (now_ms, "hgetex"))
     })?;
     let hash = context.part(key, TAG_HASH, &Part::Named(fields))?;
@@ -93,7 +95,7 @@ pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 pub(super) fn hsetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (key, mut lifetime, now_ms) = (args.at(1), None, context.now_ms());
     let mut must_exist = None;
-    let pairs = fields_among(args.from(2), 2, |word, behind| {
+    let pairs = fields_among(args.from(2), 2, BAD_COUNT, |word, behind| {
         let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
         if is(b"FNX") || is(b"FXX") {
             if must_exist.replace(is(b"FXX")).is_some() {

@@ -27,6 +27,7 @@ pub(crate) fn dumped<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Opt
         groups.push(dumped_group(context, &stream, &group)?);
     }
     Ok(Some(DumpedStream {
+        lacks_read_counts: false,
         entries,
         last_id: stream.state.last_id.number(),
         max_deleted_id: stream.state.max_deleted_id.number(),
@@ -76,6 +77,10 @@ pub(crate) fn restore<'r>(
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         stream.append(context, StreamId::from_number(*id), &words);
     }
+    let state = stream.state_mut();
+    state.last_id = StreamId::from_number(dumped.last_id);
+    state.max_deleted_id = StreamId::from_number(dumped.max_deleted_id);
+    state.entries_added = dumped.entries_added;
     for group in &dumped.groups {
         let mut consumers: Vec<Consumer> = group
             .consumers
@@ -98,13 +103,14 @@ pub(crate) fn restore<'r>(
             };
             pending.push((StreamId::from_number(*id), own));
         }
-        let new = Group::new(&group.name, StreamId::from_number(group.last_id), group.entries_read);
-        stream.add_group(context, new, &consumers, &pending);
+        let last_id = StreamId::from_number(group.last_id);
+        let entries_read = match dumped.lacks_read_counts {
+            true => stream.state_mut().added_up_to(last_id),
+            false => group.entries_read,
+        };
+        stream.add_group(context, Group::new(&group.name, last_id, entries_read), &consumers, &pending);
     }
-    let state = stream.state_mut();
-    state.last_id = StreamId::from_number(dumped.last_id);
-    state.max_deleted_id = StreamId::from_number(dumped.max_deleted_id);
-    (state.entries_added, state.groups) = (dumped.entries_added, dumped.groups.len() as u64);
+    stream.state_mut().groups = dumped.groups.len() as u64;
     stream.save(context);
     Ok(())
 }

@@ -61,6 +61,7 @@ impl Session {
             C::ConfigResetStat => {
                 shared.counters.reset();
                 shared.command_stats.reset();
+                shared.acl.log.reset_totals();
                 shared.node.reset_stats();
                 Reply::Ok
             }

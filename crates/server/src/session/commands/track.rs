@@ -67,7 +67,12 @@ impl Session {
 
     /// `CLIENT CACHING YES | NO`.
     pub(crate) fn set_caching(&mut self, word: &[u8]) -> Result<Reply, ErrorReply> {
-        let tracking = self.tracking.as_mut().filter(|tracking| tracking.choice != CachingMode::All);
+        let tracking = self.tracking.as_mut().ok_or_else(|| {
+            ErrorReply::new(
+                "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT \
+                 mode enabled",
+            )
+        })?;
         let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
         let (wanted, yes) = match () {
             () if is(b"YES") => (CachingMode::OptIn, true),
@@ -75,7 +80,7 @@ impl Session {
             () => return Err(ErrorReply::syntax()),
         };
         match tracking {
-            Some(tracking) if tracking.choice == wanted => {
+            tracking if tracking.choice == wanted => {
                 tracking.has_override = true;
                 Ok(Reply::Ok)
             }
@@ -110,8 +115,7 @@ impl Session {
                 add(tracking.choice == CachingMode::OptOut && tracking.has_override, "caching-no");
                 add(tracking.no_loop, "noloop");
                 add(tracking.redirect.as_ref().is_some_and(|to| to.is_closed()), "broken_redirect");
-                let all = tracking.prefixes.iter().flatten().filter(|prefix| !prefix.is_empty());
-                prefixes.extend(all.cloned().map(Reply::Bulk));
+                prefixes.extend(tracking.prefixes.iter().flatten().cloned().map(Reply::Bulk));
             }
         }
         Reply::Map(vec![
