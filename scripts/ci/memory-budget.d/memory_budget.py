@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import memory_loads
+from large_collections import peak_mib
 from local_nodes import Machine, shards_of
 from memory_loads import Load, Ports, ping
 
@@ -25,14 +26,6 @@ passed, failed = 0, 0
 
 def row(*cells: str) -> None:
     print("| {:<72} | {:>8} | {:>11} | {:>4} | {}".format(*cells).rstrip(), flush=True)
-
-
-def peak_mib(pid: int) -> float:
-    """Returns the peak resident memory since the last reset."""
-    status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
-    found = re.search(r"^VmHWM:\s+(\d+) kB", status, re.MULTILINE)
-    assert found, "the node has exited"
-    return int(found[1]) / 1024
 
 
 def check_peak(name: str, pids: list[int], load: Callable[[], None]) -> None:

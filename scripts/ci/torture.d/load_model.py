@@ -8,6 +8,9 @@ from models import MODELS, Expectation, Model
 from report import brief
 from workload import Workload
 
+# Leaves the value unchanged. For a large collection, the copy is a long command whose result is staged.
+REPLACE_WITH_COPY = "local copied = redis.call('COPY', KEYS[1], KEYS[2]) redis.call('RENAME', KEYS[2], KEYS[1]) return copied"
+
 
 class ModelWorkload(Workload):
     """One writer per key, with an exact model of every data type, packed and large."""
@@ -30,6 +33,8 @@ class ModelWorkload(Workload):
         model, choice = client.rng.choice(self._models[index]), client.rng.random()
         if choice < 0.01 and model.items:
             self._discard(client, model)
+        elif choice < 0.06 and model.items:
+            self._write(client, model, Expectation(["EVAL", REPLACE_WITH_COPY, 2, model.key, f"{{{model.key}}}:copy"], 1))
         elif choice < 0.6:
             self._write(client, model, model.write())
         elif choice < 0.9:
