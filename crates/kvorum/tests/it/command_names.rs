@@ -16,8 +16,7 @@ const STILL_COMPARED: &[(&str, &str)] = &[
     ("server/src/session/rights.rs", "ping"),
     // The Sentinel listener compares names because its commands are not in the command table.
     ("server/src/sentinel/connection.rs", "let is = "),
-    // These comparisons look up statistics by name, and mention no particular command.
-    ("server/src/observe/command_stats.rs", "eq_ignore_ascii_case(of.spec.name"),
+    // This comparison looks up statistics by name, and mentions no particular command.
     ("server/src/observe/command_stats.rs", "of.spec.name == spec.name"),
 ];
 
