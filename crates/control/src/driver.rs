@@ -6,7 +6,7 @@ use crate::admission::{Admission, RolledBack, Verdict};
 use crate::bootstrap::{Bootstrap, BootstrapProgress, JoinRecord};
 use crate::change::Change;
 use crate::clocks::LocalClock;
-use crate::detector::{Detector, HEARTBEAT_EVERY_MICROS, View};
+use crate::detector::{Detector, HEARTBEAT_EVERY_MICROS};
 use crate::heartbeat::{Heartbeat, Reports};
 use crate::lives::Lives;
 use crate::log_store::LogStore;
@@ -19,9 +19,8 @@ use crate::planner::{Planner, PlannerConfig};
 use crate::protocol::PROTOCOL;
 use crate::raft::{self, Raft};
 use crate::state_machine::StateMachine;
-use crate::voters::{self, DepartedNodes, VoterStep};
+use crate::voters::DepartedNodes;
 use kvorum_sync::StoreId;
-use openraft::ChangeMembers;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -45,9 +44,6 @@ const PLAN_PAUSE: Duration = Duration::from_millis(10);
 
 /// How often a node retries updating its row in the map.
 const ROW_EVERY: Duration = Duration::from_secs(1);
-
-/// The timeout for another voter to take over the leadership: two elections.
-const YIELD_WITHIN: Duration = Duration::from_secs(4);
 
 /// The state loaded from disk.
 struct LoadedState {
@@ -408,9 +404,8 @@ impl Inner {
                 let planner = planner.get_or_insert_with(|| Planner::new(PlannerConfig::new(self.stress)));
                 self.change_map(planner.plan(&map, &view)).await;
                 if votes.as_ref().is_none_or(JoinHandle::is_finished) {
-                    votes = self
-                        .next_voters(&map, &view, &parting.over(&map, now))
-                        .map(|step| tokio::spawn(self.clone().change_voters(step)));
+                    let step = self.next_voters(&mut parting);
+                    votes = step.map(|step| tokio::spawn(self.clone().change_voters(step)));
                 }
             } else {
                 self.change_map(self.first_changes()).await;
@@ -432,63 +427,6 @@ impl Inner {
             }),
             Err(error) => tracing::warn!(%error, "could not propose the planned changes to the cluster map"),
         }
-    }
-
-    fn next_voters(&self, map: &Map, view: &View, parted: &BTreeSet<StoreId>) -> Option<VoterStep> {
-        let metrics = self.raft.metrics();
-        let (nodes, voters) = {
-            let metrics = metrics.borrow();
-            let membership = &metrics.membership_config;
-            // This Raft leader has no membership change in flight, so a joint configuration was left by an
-            // earlier leader and must be resolved.
-            if let [old, new] = membership.membership().get_joint_config().as_slice() {
-                // A leader that is not a voter makes no progress, so revert the change if it excludes this
-                // node.
-                let voters = if new.contains(&self.me.0) { new } else { old };
-                return Some(VoterStep::Vote(voters.iter().copied().map(StoreId).collect()));
-            }
-            (self.raft_nodes(), membership.voter_ids().map(StoreId).collect())
-        };
-        voters::next_step(map, view, self.me, &nodes, &voters, parted)
-    }
-
-    async fn change_voters(self: Arc<Inner>, step: VoterStep) {
-        let told = step.told(&self.map());
-        tracing::info!(event = "voters_changing", "the control plane: {told}");
-        let done = match &step {
-            VoterStep::Learn(store) => {
-                let info = self.map().nodes.get(store).map(|row| row.info.clone()).unwrap_or_default();
-                self.raft.add_learner(store.0, info, false).await
-            }
-            VoterStep::Vote(stores) => {
-                let voters: BTreeSet<u64> = stores.iter().map(|store| store.0).collect();
-                self.raft.change_membership(voters, true).await
-            }
-            VoterStep::Yield => return self.yield_lead().await,
-            VoterStep::Forget(store) => {
-                self.raft.change_membership(ChangeMembers::RemoveNodes([store.0].into()), true).await
-            }
-        };
-        if let Err(error) = done {
-            tracing::warn!(
-                "a membership change of the control plane failed and will be retried: {told}: {error}"
-            );
-        }
-    }
-
-    /// Lets another voter become the Raft leader, by sending nothing until one has.
-    async fn yield_lead(&self) {
-        self.yields.store(true, Relaxed);
-        self.take_part_in_elections(false);
-        let mut metrics = self.raft.metrics();
-        let (me, led) = (self.me.0, openraft::ServerState::Leader);
-        let another =
-            metrics.wait_for(|now| now.state != led && now.current_leader.is_some_and(|id| id != me));
-        if tokio::time::timeout(YIELD_WITHIN, another).await.is_err() {
-            tracing::warn!("no other node has become the control plane's leader yet; will retry");
-        }
-        self.take_part_in_elections(!self.is_diverged());
-        self.yields.store(false, Relaxed);
     }
 
     /// Keeps this node's row in the map up to date.

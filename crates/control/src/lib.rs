@@ -63,6 +63,7 @@ mod upgrade;
 #[cfg(test)]
 mod upgrade_tests;
 mod users;
+mod voter_changes;
 mod voters;
 mod welcome;
 

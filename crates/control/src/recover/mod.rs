@@ -21,8 +21,6 @@ use std::time::Duration;
 /// The maximum number of proposals in one recovery. The map may change while a recovery is proposed, for
 /// example by the first plan of a new leader.
 const ROUNDS_MAX: usize = 64;
-/// The number of proposals that may time out before a recovery gives up.
-const TIMEOUTS_MAX: usize = 3;
 /// How long this node may take to see a change that it has proposed.
 const SEEN_WITHIN: Duration = Duration::from_secs(10);
 
@@ -50,22 +48,13 @@ impl Control {
         if recovery.control_plane {
             self.0.take_over_by_best(&survivors).await.map_err(ControlError::Unknown)?;
         }
-        let mut timeouts = 0;
         for _ in 0..ROUNDS_MAX {
             let version = self.map().version;
             let changes = self.next_recovery_changes(&survivors, &lost);
             if changes.is_empty() {
                 return Ok(recovery);
             }
-            let answers = match self.0.propose(changes).await {
-                // Replacement nodes become voters meanwhile, and nothing is committed until they have the log.
-                // The operator cannot simply repeat the command then, because they have taken the lost names.
-                Err(ControlError::Unknown(_)) if timeouts < TIMEOUTS_MAX => {
-                    timeouts += 1;
-                    continue;
-                }
-                answers => answers?,
-            };
+            let answers = self.0.propose(changes).await?;
             if let Some(refused) = answers.0.into_iter().find_map(Result::err) {
                 return Err(ControlError::Unknown(refused.0));
             }

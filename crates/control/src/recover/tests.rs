@@ -1,8 +1,10 @@
 use crate::map::{Map, NodeState};
 use crate::repair_tests::{stop_all, until};
 use crate::test_network::{Machine, TestNetwork, peers};
-use crate::tests::{all_led, create, has, work_until};
-use crate::{ControlError, Recovery};
+use crate::tests::{all_led, create, has, leader, work_until};
+use crate::voters::VoterStep;
+use crate::{ControlError, Recovery, Report};
+use kvorum_sync::Ask;
 
 async fn cluster(network: &TestNetwork, nodes: usize) -> Vec<Machine> {
     let names = ["a", "b", "c", "d", "e"].into_iter().zip(1..).take(nodes);
@@ -88,5 +90,43 @@ async fn every_node_must_be_running_or_named_as_lost() {
         let refused = control.recover(&lost).await;
         assert!(matches!(&refused, Err(ControlError::Refused(why)) if why.contains(reason)), "{refused:?}");
     }
+    stop_all(&mut machines).await;
+}
+
+/// Starts three nodes, of which the first leads the control plane and can no longer reach the others.
+async fn with_isolated_leader(network: &TestNetwork) -> Vec<Machine> {
+    let mut machines = cluster(network, 3).await;
+    let first = leader(&machines);
+    machines.swap(0, first);
+    network.set_mute(&machines[0], &[&machines[1], &machines[2]], true);
+    machines
+}
+
+/// Regression test: the planner chose the voters from the heartbeats that it had seen before its proposal. If
+/// only the recovery let that proposal finish, the lost nodes became voters again and nothing was committed.
+#[tokio::test(start_paused = true)]
+async fn a_planning_round_that_outlasts_the_majority_gives_the_lost_nodes_no_vote() {
+    let network = TestNetwork::new();
+    let mut machines = with_isolated_leader(&network).await;
+    let control = machines[0].control();
+    let before = control.0.log.last_id();
+    for (shard, row) in &control.map().groups {
+        let above = row.register.epoch();
+        control.report(&Report::Wants { shard: *shard, above, why: Ask::DivergentDigest });
+    }
+    until("the planner has proposed a change", || control.0.log.last_id() > before).await;
+    lose_and_recover(&mut machines, 1).await;
+    stop_all(&mut machines).await;
+}
+
+/// Regression test: the recovery committed the first step of a change of voters, whose second step then
+/// made a lost node a voter again.
+#[tokio::test(start_paused = true)]
+async fn a_change_of_voters_does_not_continue_after_a_recovery() {
+    let network = TestNetwork::new();
+    let mut machines = with_isolated_leader(&network).await;
+    let step = VoterStep::Vote([machines[0].store_id, machines[1].store_id].into());
+    tokio::spawn(machines[0].control().0.clone().change_voters(step));
+    lose_and_recover(&mut machines, 1).await;
     stop_all(&mut machines).await;
 }

@@ -1,0 +1,90 @@
+//! Carries out the membership changes of the control plane that `voters` chooses.
+
+use super::Inner;
+use crate::voters::{self, DepartedNodes, VoterStep};
+use kvorum_sync::StoreId;
+use openraft::ChangeMembers;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The timeout for another voter to take over the leadership: two elections.
+const YIELD_WITHIN: Duration = Duration::from_secs(4);
+
+impl Inner {
+    /// Returns the next membership change. It reads the heartbeats itself, because those of the planning
+    /// round may be many seconds old, and a majority of dead voters would stop the control plane for good.
+    pub(super) fn next_voters(&self, departed: &mut DepartedNodes) -> Option<VoterStep> {
+        let metrics = self.raft.metrics();
+        let (nodes, voters) = {
+            let metrics = metrics.borrow();
+            let membership = &metrics.membership_config;
+            // This Raft leader has no membership change in flight, so a joint configuration was left by an
+            // earlier leader and must be resolved.
+            if let [old, new] = membership.membership().get_joint_config().as_slice() {
+                // A leader that is not a voter makes no progress, so revert the change if it excludes this
+                // node.
+                let voters = if new.contains(&self.me.0) { new } else { old };
+                return Some(VoterStep::Vote(voters.iter().copied().map(StoreId).collect()));
+            }
+            let nodes = membership.nodes().map(|(id, _)| StoreId(*id)).collect();
+            (nodes, membership.voter_ids().map(StoreId).collect())
+        };
+        let (map, now) = (self.map(), self.now());
+        let view = self.detector.lock().view(now);
+        voters::next_step(&map, &view, self.me, &nodes, &voters, &departed.over(&map, now))
+    }
+
+    pub(super) async fn change_voters(self: Arc<Inner>, step: VoterStep) {
+        let told = step.told(&self.map());
+        tracing::info!(event = "voters_changing", "the control plane: {told}");
+        let done = match &step {
+            VoterStep::Learn(store) => {
+                let info = self.map().nodes.get(store).map(|row| row.info.clone()).unwrap_or_default();
+                self.raft.add_learner(store.0, info, false).await
+            }
+            VoterStep::Vote(stores) => {
+                let voters: BTreeSet<u64> = stores.iter().map(|store| store.0).collect();
+                // The change takes two log entries. After an election or a recovery in between, the choice is
+                // outdated, and `next_voters` resolves whatever the first entry has left.
+                tokio::select! {
+                    biased;
+                    () = self.until_next_term() => return,
+                    done = self.raft.change_membership(voters, true) => done,
+                }
+            }
+            VoterStep::Yield => return self.yield_lead().await,
+            VoterStep::Forget(store) => {
+                self.raft.change_membership(ChangeMembers::RemoveNodes([store.0].into()), true).await
+            }
+        };
+        if let Err(error) = done {
+            tracing::warn!(
+                "a membership change of the control plane failed and will be retried: {told}: {error}"
+            );
+        }
+    }
+
+    async fn until_next_term(&self) {
+        let mut metrics = self.raft.metrics();
+        let term = metrics.borrow().current_term;
+        // An error means that openraft has stopped, which also ends the term.
+        drop(metrics.wait_for(|now| now.current_term != term).await);
+    }
+
+    /// Lets another voter become the Raft leader, by sending nothing until one has.
+    async fn yield_lead(&self) {
+        self.yields.store(true, Relaxed);
+        self.take_part_in_elections(false);
+        let mut metrics = self.raft.metrics();
+        let (me, led) = (self.me.0, openraft::ServerState::Leader);
+        let another =
+            metrics.wait_for(|now| now.state != led && now.current_leader.is_some_and(|id| id != me));
+        if tokio::time::timeout(YIELD_WITHIN, another).await.is_err() {
+            tracing::warn!("no other node has become the control plane's leader yet; will retry");
+        }
+        self.take_part_in_elections(!self.is_diverged());
+        self.yields.store(false, Relaxed);
+    }
+}
