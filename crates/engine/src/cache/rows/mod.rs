@@ -31,6 +31,7 @@ mod part;
 mod row;
 #[cfg(test)]
 mod tests;
+mod zeroed_words;
 
 pub(crate) use era::Generation;
 pub(crate) use part::RowLookup;

@@ -11,6 +11,7 @@
 
 use super::large_pages::{self, LARGE_PAGE_BYTES};
 use super::row::{Answer, ROW_WORDS_MAX, RowKey};
+use super::zeroed_words::ZeroedWords;
 use crate::cache::{Cache, Pinned};
 use crate::mutations::{Mutation, is_mutated};
 use crate::prefetch::prefetch;
@@ -21,7 +22,6 @@ use std::sync::atomic::{
     Ordering::{self, Acquire, Relaxed, Release, SeqCst},
     fence,
 };
-use zerocopy::FromZeros;
 
 /// The number of words in an index bucket, which fills one CPU cache line: a write counter and seven row
 /// slots.
@@ -44,11 +44,11 @@ const PLACE: u64 = PENDING - 1;
 type Line = [AtomicU64; LINE];
 
 pub(super) struct Part {
-    lines: Box<[AtomicU64]>,
+    lines: ZeroedWords,
     /// The index of the first word of `lines` that is aligned to a cache line.
     aligned: usize,
     lines_count: u64,
-    log: Box<[AtomicU64]>,
+    log: ZeroedWords,
     /// The write position of the circular log of rows, in words since the part was created. It is advanced
     /// before the words are overwritten.
     claimed: AtomicU64,
@@ -74,11 +74,6 @@ pub(crate) enum RowLookup<T> {
     Unknown(Option<u64>),
 }
 
-fn zeroed(words: u64) -> Option<Box<[AtomicU64]>> {
-    // The system provides zeroed pages lazily, so the memory becomes resident only when it is used.
-    Some(AtomicU64::new_vec_zeroed(usize::try_from(words).ok()?).ok()?.into_boxed_slice())
-}
-
 fn is_of(slot: u64, hash: u64) -> bool {
     slot != 0 && slot >> HASH_SHIFT == hash & ((1 << (64 - HASH_SHIFT)) - 1)
 }
@@ -92,10 +87,10 @@ impl Part {
         if log < LOG_WORDS_MIN {
             return None;
         }
-        let lines = zeroed((lines_count + 1) * LINE as u64)?;
+        let lines = ZeroedWords::new((lines_count + 1) * LINE as u64)?;
         // If the index buckets cannot be aligned to CPU cache lines, they still work, only more slowly.
         let aligned = Some(lines.as_ptr().align_offset(LINE * 8)).filter(|&at| at <= LINE).unwrap_or(0);
-        let log = zeroed(log)?;
+        let log = ZeroedWords::new(log)?;
         large_pages::advise_huge_pages(&lines);
         let growth_bytes = if large_pages::advise_huge_pages(&log) { LARGE_PAGE_BYTES } else { GROWTH_BYTES };
         Some(Part {
