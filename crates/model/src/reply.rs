@@ -6,6 +6,9 @@ use crate::publication::{Publication, Publishing};
 use bytes::Bytes;
 use std::borrow::Cow;
 
+/// The length from which [`Reply::compacted`] converts an array.
+const COMPACTED_ITEMS_MIN: usize = 8_192;
+
 /// The reply to a command. The server encodes it as RESP2 or RESP3; the variants describe how types that
 /// RESP2 lacks are represented.
 #[derive(Debug, Clone, PartialEq)]
@@ -75,6 +78,28 @@ impl Reply {
     pub(crate) fn strings(container: Container, all: &Packed, some: Run<'_>) -> Reply {
         let strings = Strings { encoded: all.share(some.bytes()), count: some.len() as u32, container };
         if strings.count == 0 { strings.unpack() } else { Reply::Strings(strings) }
+    }
+
+    /// Converts a long array of short strings to [`Strings`], which take less memory and are cloned and
+    /// dropped in constant time. Returns other replies unchanged.
+    #[must_use]
+    pub fn compacted(self) -> Reply {
+        let (container, items) = match &self {
+            Reply::Array(items) if items.len() >= COMPACTED_ITEMS_MIN => (Container::Array, items),
+            Reply::Set(items) if items.len() >= COMPACTED_ITEMS_MIN => (Container::Set, items),
+            _ => return self,
+        };
+        let bytes = self.value_bytes() as usize;
+        // Both forms exist for a moment, which is only worthwhile if the items take more than their strings.
+        if bytes > size_of_val(items.as_slice()) {
+            return self;
+        }
+        let mut all = Packer::new(bytes + items.len());
+        for item in items {
+            let Reply::Bulk(string) = item else { return self };
+            all.push(string);
+        }
+        all.into_packed(None).map_or(self, |all| Reply::strings(container, &all, all.iter().rest()))
     }
 
     /// Returns the total size of the values in the reply, in bytes.
@@ -226,6 +251,18 @@ impl StringArray {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_long_array_of_short_strings_is_compacted() {
+        let mut items: Vec<_> = (0..COMPACTED_ITEMS_MIN).map(|at| Reply::bulk(at.to_string())).collect();
+        for reply in [Reply::Array(items.clone()), Reply::Set(items.clone())] {
+            assert!(matches!(reply.clone().compacted(), Reply::Strings(all) if all.unpack() == reply));
+        }
+        items.push(Reply::Nil);
+        for items in [items, vec![Reply::bulk([0; 100]); COMPACTED_ITEMS_MIN], vec![Reply::bulk("a")]] {
+            assert_eq!(Reply::Array(items.clone()).compacted(), Reply::Array(items));
+        }
+    }
 
     #[test]
     fn packed_strings_equal_the_reply_with_separate_items() {

@@ -163,9 +163,9 @@ pub(crate) fn add<'r>(
     options: AddOptions,
     given: &[Entry<'r>],
 ) -> Result<Reply, Stop> {
-    let members: Vec<_> = given.iter().map(|entry| entry.member).collect();
-    let set = context.part(key, TAG_SORTED_SET, &Part::Named(&members))?;
-    let named = Named::find(&set, given.iter().map(|entry| entry.member));
+    let members = || given.iter().map(|entry| entry.member);
+    let set = context.part(key, TAG_SORTED_SET, &Part::Named(&members().collect::<Vec<_>>()))?;
+    let named = Named::find(&set, members());
     let mut scores: Vec<_> = named.iter().map(|(_, score)| score).collect();
     let (mut added, mut changed, mut last) = (0, 0, None);
     for entry in given {
@@ -190,7 +190,10 @@ pub(crate) fn add<'r>(
             let new = named.place(member).and_then(|at| scores.get(at));
             new.is_some_and(|new| *new != named.score(member))
         };
-        context.put_collection(key, TAG_SORTED_SET, rewritten(&set, &new, moves), set.expires_at())?;
+        let changed = rewritten(&set, &new, moves);
+        // Storing many members fills the write buffers, so free the lookup tables first.
+        drop((named, scores, new));
+        context.put_collection(key, TAG_SORTED_SET, changed, set.expires_at())?;
     }
     Ok(match last {
         Some(score) if options.increments => Reply::Double(score),

@@ -75,7 +75,8 @@ impl LongJob {
             false => reply,
         };
         let outcome = match reply {
-            Ok(reply) => Some(Ok((reply, effects.into_owned()))),
+            // The reply is later cloned under the latches.
+            Ok(reply) => Some(Ok((reply.compacted(), effects.into_owned()))),
             Err(Stop::Error(error)) => Some(Err(error)),
             Err(Stop::WouldRead | Stop::TooLong) => None,
         };
