@@ -1,6 +1,7 @@
 //! Implements the interface through which the leaderless service accesses this node.
 
-use crate::execute::disk::prefetch::{Fetched, Prefetch, Work};
+use crate::execute::disk::fetched::Fetched;
+use crate::execute::disk::prefetch::{Prefetch, Work};
 use crate::local_store::LocalStore;
 use crate::node::Node;
 use crate::repair::replica_digest::replica_digest;

@@ -11,7 +11,7 @@ use super::script::{self, ScriptEnv, SpeculationHooks};
 use super::seeds::Seeds;
 use super::site::{ExecutionServices, Isolation, KeyspaceSnapshot, Read, Site};
 use crate::base::watched::Presence;
-use crate::execute::disk::prefetch::{Fetched, FetchedKey, version_of};
+use crate::execute::disk::fetched::{Fetched, FetchedKey, version_of};
 use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};

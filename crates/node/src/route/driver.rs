@@ -5,7 +5,8 @@
 //! inlines the same steps for speed. The driver returns the pending [`Commit`] and never awaits it, because a
 //! connection goes on with its next commands in the meantime.
 
-use crate::execute::disk::prefetch::{Fetched, Prefetch};
+use crate::execute::disk::fetched::Fetched;
+use crate::execute::disk::prefetch::Prefetch;
 use crate::node::Node;
 use crate::runtime::now;
 use crate::session::{Request, Session, Step, Transaction, TransactionOutcome, Watched};

@@ -7,7 +7,7 @@
 use super::tree_elements::{WantedElements, direction};
 use crate::cache::ranks::{EmptyRange, successor};
 use crate::execute::disk::cache_miss::Needs;
-use crate::execute::disk::prefetch::FetchedElements;
+use crate::execute::disk::fetched::FetchedElements;
 use crate::execute::site::Site;
 use crate::execute::view::{BufferView, stop};
 use bytes::Bytes;

@@ -3,8 +3,9 @@
 use crate::execute::collections::rank_scan::RankScan;
 use crate::execute::collections::tree_elements::WantedElements;
 use crate::execute::collections::window_scan::WindowScan;
+use crate::execute::disk::fetched::WantedKey;
 use crate::execute::disk::pending_read::PendingRead;
-use crate::execute::disk::prefetch::{WantedKey, Work};
+use crate::execute::disk::prefetch::Work;
 use crate::execute::keyspace::KeyspaceCommand;
 use crate::execute::long::call::LongCall;
 use crate::execute::long::holds::TurnWait;

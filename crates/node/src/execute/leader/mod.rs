@@ -21,7 +21,7 @@ use super::site::{ExecutionServices, Isolation};
 use super::transaction::TransactionResult;
 use super::view::BufferView;
 use crate::base::watched::Watch;
-use crate::execute::disk::prefetch::Fetched;
+use crate::execute::disk::fetched::Fetched;
 use crate::namespaces::pending_reads::PendingReads;
 use crate::session::Request;
 use kvorum_catalog::keys::shard_of;

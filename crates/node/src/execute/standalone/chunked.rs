@@ -4,7 +4,8 @@
 use super::chunk_progress::{ChunkProgress, Merged};
 use super::execute_round;
 use crate::base::limits::ATOMIC_KEYS_MAX;
-use crate::execute::disk::prefetch::{Fetched, Prefetch, Work};
+use crate::execute::disk::fetched::Fetched;
+use crate::execute::disk::prefetch::{Prefetch, Work};
 use crate::local_store::LocalStore;
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Progress, Request, Session};

@@ -14,7 +14,8 @@ pub(crate) mod transaction;
 
 use super::{Isolation, Needs, Seeds, idempotency, idempotency_record_key};
 use crate::base::limits::REPLIES_BYTES;
-use crate::execute::disk::prefetch::{Fetched, Prefetch, Work};
+use crate::execute::disk::fetched::Fetched;
+use crate::execute::disk::prefetch::{Prefetch, Work};
 use crate::local_store::LocalStore;
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Progress, Request, Session};

@@ -25,7 +25,7 @@ impl StringSink for Vec<Reply> {
             return Ok(Cached::WouldRead);
         };
         Ok(Cached::Ready(found.map(|found| {
-            let version = crate::execute::disk::prefetch::version_of(&found);
+            let version = crate::execute::disk::fetched::version_of(&found);
             if found.kind == FoundKind::Value {
                 self.push(Reply::Bulk(found.value));
             }

@@ -1,6 +1,7 @@
 //! `MULTI`/`EXEC` and `WATCH`: atomic execution of several requests.
 
-use crate::execute::disk::prefetch::{Fetched, Prefetch};
+use crate::execute::disk::fetched::Fetched;
+use crate::execute::disk::prefetch::Prefetch;
 use crate::execute::{
     Isolation, LocalEvaluation, Plan, Proposed, Seeds, TransactionResult, commit, idempotency_record_key,
 };
