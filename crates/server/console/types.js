@@ -20,6 +20,12 @@ export const pairs = (items) => (Array.isArray(items[0]) ? items : Array.from({ 
 /** @param {string} line */
 const fieldExpiry = (line) => ({ name: "Seconds until the field expires", line, hint: "never" });
 
+/** Refuses 0 seconds, with which `HSETEX` would delete the field. @param {any} seconds */
+function expiryOption(seconds) {
+  if (seconds && !/^[1-9]\d*$/.test(seconds)) throw new Error("Enter a whole number of seconds above 0, or nothing for no expiry.");
+  return seconds ? ["EX", seconds] : [];
+}
+
 /** @type {Type} */
 const hash = {
   columns: ["field", "value"],
@@ -31,12 +37,12 @@ const hash = {
   },
   add: (key) => ({
     inputs: [{ name: "Field" }, { name: "Value" }, fieldExpiry("")],
-    commands: ([field, value, ttl]) => [["HSETEX", key, "FNX", ...(ttl ? ["EX", ttl] : []), "FIELDS", 1, field, value]],
+    commands: ([field, value, ttl]) => [["HSETEX", key, "FNX", ...expiryOption(ttl), "FIELDS", 1, field, value]],
     ifZero: "This field already exists.",
   }),
   edit: (key, [field, bytes, left]) => ({
     inputs: [{ name: "Value", bytes }, fieldExpiry(left < 0 ? "" : String(left))],
-    commands: ([value, ttl]) => [["HSETEX", key, "FXX", ...(ttl === (left < 0 ? "" : String(left)) ? ["KEEPTTL"] : ttl ? ["EX", ttl] : []), "FIELDS", 1, field, value]],
+    commands: ([value, ttl]) => [["HSETEX", key, "FXX", ...(ttl === (left < 0 ? "" : String(left)) ? ["KEEPTTL"] : expiryOption(ttl)), "FIELDS", 1, field, value]],
     ifZero: "This field no longer exists.",
     current: ["HGET", key, field],
   }),

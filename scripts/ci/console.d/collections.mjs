@@ -79,7 +79,9 @@ async function hashes(keys) {
   await keys.shows([["email", "two\\nlines"]]);
   assert.ok(Number(cli("HTTL", "c:hash", "FIELDS", "1", "email")) > 0);
   await keys.press("Add …");
-  await keys.submit(["email", "x"]);
+  await keys.submit(["email", "x", "0"]);
+  await page.waitForSelector("text=Enter a whole number of seconds above 0");
+  await keys.submit(["email", "x", ""]);
   await page.waitForSelector("text=This field already exists.");
   await keys.press("edit as hex", "dialog .bytes:first-of-type");
   await page.waitForSelector("textarea[name=hex]");
