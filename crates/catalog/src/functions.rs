@@ -125,6 +125,10 @@ impl Libraries {
                     rows.retain(|name, _| !libraries.contains_key(name));
                 }
                 for (name, library) in libraries {
+                    // Redis does not quote the name here, unlike in the error of `FUNCTION LOAD`.
+                    if rows.contains_key(name) {
+                        return Err(format!("Library {name} already exists"));
+                    }
                     add(&mut rows, name, library, false)?;
                 }
             }

@@ -47,8 +47,8 @@ impl FunctionLibrary {
         let lua_at = text.iter().position(|byte| *byte == b'\n');
         let lua_at = lua_at.ok_or_else(|| error("Invalid library metadata"))?;
         let line = String::from_utf8_lossy(text.get(2..lua_at).unwrap_or_default()).into_owned();
-        let mut words = line.split_ascii_whitespace();
-        let engine = words.next().unwrap_or_default();
+        let mut words = line.split_ascii_whitespace().peekable();
+        let engine = words.next_if(|word| !word.contains('=')).unwrap_or_default();
         let mut name = None;
         for word in words {
             let value = word.get(..5).filter(|start| start.eq_ignore_ascii_case("name=")).and(word.get(5..));

@@ -7,7 +7,7 @@ use crate::glob::{Case, glob_match};
 use crate::reply::Reply;
 use crate::spec::CommandSpec;
 use crate::spec::flags::{Categories, Flags};
-use crate::spec::keys::KeySpec;
+use crate::spec::keys::{KeyPlace, KeySpec};
 use crate::table::{find, lookup, resolve, table};
 
 pub(super) fn command(_args: Args<'_>) -> Result<Reply, ErrorReply> {
@@ -71,7 +71,10 @@ fn called<'r>(args: Args<'r>) -> Result<(&'static CommandSpec, Args<'r>), ErrorR
     if !spec.takes_keys() {
         return Err(ErrorReply::new("ERR The command has no key arguments"));
     }
-    if spec.keys_of(words).next().is_none() && !spec.flags.has(Flags::NO_MANDATORY_KEYS) {
+    let has_wrong_count =
+        |keys: &KeySpec| matches!(keys.place, KeyPlace::Counted { .. }) && keys.words(words).next().is_none();
+    let lacks_keys = spec.keys_of(words).next().is_none() || spec.key_specs.iter().any(has_wrong_count);
+    if lacks_keys && !spec.flags.has(Flags::NO_MANDATORY_KEYS) {
         return Err(ErrorReply::new("ERR Invalid arguments specified for command"));
     }
     Ok((spec, words))

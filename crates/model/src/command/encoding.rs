@@ -1,7 +1,7 @@
 //! The encodings that Redis would choose for values.
 
 use crate::context::Context;
-use crate::element::{INTEGERS_MAX, SHORT_BYTES_MAX};
+use crate::element::{INTEGERS_MAX, SHORT_BYTES_MAX, earliest_field_expiry};
 use crate::error::Stop;
 use crate::number::parse_i64;
 use crate::packed::Packed;
@@ -57,7 +57,11 @@ pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> 
             if context.size(key, tag)?.0 > size_max {
                 return Ok(beyond);
             }
-            Ok(of_collection(&context.elements_of(key, record)?, tag))
+            let has_expiry = tag == TAG_HASH && earliest_field_expiry(&record.value).is_some();
+            Ok(match of_collection(&context.elements_of(key, record)?, tag) {
+                "listpack" if has_expiry => "listpackex",
+                name => name,
+            })
         }
         TAG_PAGED => Ok("raw"),
         TAG_STREAM => Ok("stream"),

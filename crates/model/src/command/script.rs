@@ -46,7 +46,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(BY_TEXT)
         .differs(
             "See [Scripts](#scripts) for limits and key access. `redis.call` rejects `FLUSHALL` and \
-             connection commands other than `TIME` and `PUBLISH`.",
+             commands that change the state of the connection. A command that the user may not run raises `NOPERM`, \
+             where Redis has `ERR`.",
         )
         .docs("2.6.0", "Runs a Lua script atomically."),
     runs("evalsha", evalsha)

@@ -49,9 +49,8 @@ pub(crate) struct Client {
     closed: AtomicBool,
     /// Whether the client is logged in, or needs no password.
     known: AtomicBool,
-    /// Whether the connection is deleting its own ACL user and will close itself after the reply, so that it
-    /// must not be killed before.
-    leaving: AtomicBool,
+    /// Set while the connection changes users: whether it must close after its reply.
+    acl_disconnect: Mutex<Option<bool>>,
     /// Whether the client is blocked waiting for elements.
     pub(crate) blocked: Blocked,
     /// The user names in the client's certificate, if certificate authentication is enabled.
@@ -169,16 +168,22 @@ impl Client {
         self.known.store(is_known, Relaxed);
     }
 
-    /// Sets whether the connection is deleting its own ACL user. It then closes itself after the reply
-    /// instead of being killed at once.
-    pub(crate) fn set_closes_itself(&self, leaves: bool) {
-        self.leaving.store(leaves, Relaxed);
+    /// Postpones the effect of [`Client::disconnect_for_acl`] while the connection itself changes users, so that
+    /// it can send its reply first.
+    pub(crate) fn postpone_acl_disconnect(&self) {
+        *self.acl_disconnect.lock() = Some(false);
     }
 
-    /// Closes the connection because of its user's permissions, unless it is about to close itself.
+    /// Ends the postponement. Returns whether the connection must now close itself.
+    pub(crate) fn take_acl_disconnect(&self) -> bool {
+        self.acl_disconnect.lock().take() == Some(true)
+    }
+
+    /// Closes the connection because of its user's permissions.
     pub(crate) fn disconnect_for_acl(&self) {
-        if !self.leaving.load(Relaxed) {
-            self.kill();
+        match &mut *self.acl_disconnect.lock() {
+            Some(is_due) => *is_due = true,
+            None => self.kill(),
         }
     }
 
@@ -228,14 +233,14 @@ impl Client {
         let redirect = facts.tracking.map_or(-1, |(_, to)| i64::try_from(to).unwrap_or(i64::MAX));
         let queued = facts.queued.map_or(-1, |count| i64::try_from(count).unwrap_or(i64::MAX));
         let [input, waiting, unsent] = self.account.parts();
-        let total = input + waiting + unsent;
+        let (total, watched) = (input + waiting + unsent, self.watched.load(Relaxed));
         let [received, sent] = self.account.traffic();
         // Writing to a `String` cannot fail.
         let _ = write!(
             line,
-            " age={} idle={} flags={flags} db={} sub={channels} psub={patterns} ssub={shard_channels} multi={queued} qbuf={input} qbuf-free=0 argv-mem=0 multi-mem={waiting} \
+            " age={} idle={} flags={flags} db={} sub={channels} psub={patterns} ssub={shard_channels} multi={queued} watch={watched} qbuf={input} qbuf-free=0 argv-mem=0 multi-mem={waiting} \
              rbs=0 rbp=0 obl=0 oll={} omem={unsent} tot-mem={total} events=r cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={} \
-             watch={} tot-net-in={received} tot-net-out={sent} tot-cmds={} ns={}",
+             tot-net-in={received} tot-net-out={sent} tot-cmds={} ns={}",
             now.duration_since(self.opened).as_secs(),
             self.idle(now).as_secs(),
             facts.namespace.number().map_or(-1, i32::from),
@@ -245,7 +250,6 @@ impl Client {
             facts.protocol,
             String::from_utf8_lossy(&facts.library),
             String::from_utf8_lossy(&facts.library_version),
-            self.watched.load(Relaxed),
             self.commands.load(Relaxed),
             namespaces.iter().find(|one| one.id == facts.namespace).map_or("", |one| &one.name),
         );
@@ -332,7 +336,7 @@ impl Clients {
             mailbox: OnceLock::new(),
             closed: AtomicBool::new(false),
             known: AtomicBool::new(true),
-            leaving: AtomicBool::new(false),
+            acl_disconnect: Mutex::default(),
             blocked: Blocked::default(),
             certificate: OnceLock::new(),
             commands: AtomicU64::new(0),

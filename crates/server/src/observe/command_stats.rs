@@ -50,13 +50,18 @@ pub(crate) struct NamespaceCounts {
 struct CommandCounters {
     spec: &'static CommandSpec,
     failed: AtomicU64,
+    rejected: AtomicU64,
     times: DurationCounter,
 }
 
 impl Default for CommandStats {
     fn default() -> CommandStats {
-        let of =
-            |spec| CommandCounters { spec, failed: AtomicU64::new(0), times: DurationCounter::default() };
+        let of = |spec| CommandCounters {
+            spec,
+            failed: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
+            times: DurationCounter::default(),
+        };
         let all = table().iter().chain(table().iter().flat_map(|spec| spec.subcommands));
         CommandStats {
             commands: all.map(of).collect(),
@@ -118,6 +123,14 @@ impl CommandStats {
     /// Records one command.
     pub(crate) fn command(&self, spec: &CommandSpec, reply: &Reply, took: Duration) {
         self.add(spec, 1, self.failed(reply), took);
+    }
+
+    /// Counts a known command that was refused before it ran, for example because of its arity.
+    pub(crate) fn rejected(&self, args: kvorum_model::Args<'_>) {
+        let spec = kvorum_model::resolve(args).ok().or_else(|| kvorum_model::lookup(args.name()));
+        if let Some(of) = spec.and_then(|spec| self.of(spec)) {
+            add(&of.rejected, 1);
+        }
     }
 
     /// Records an `EXEC`, without the commands of its transaction.
@@ -206,6 +219,7 @@ impl CommandStats {
     pub(crate) fn reset(&self) {
         for of in &self.commands {
             of.failed.store(0, Relaxed);
+            of.rejected.store(0, Relaxed);
             of.times.reset();
         }
         for NamespaceCounters { reads, writes, hits, misses } in &self.namespaces {
@@ -261,13 +275,17 @@ impl CommandStats {
     }
 
     pub(crate) fn write_commands(&self, out: &mut String) -> std::fmt::Result {
-        for (of, calls) in self.called() {
+        for of in &self.commands {
+            let (calls, rejected) = (of.times.read().count(), read(&of.rejected));
+            if calls + rejected == 0 {
+                continue;
+            }
             let (name, micros) = (of.spec.name, of.times.read().total.as_micros());
-            let mean = micros as f64 / calls as f64;
+            let mean = micros as f64 / calls.max(1) as f64;
             let failed = read(&of.failed);
             write!(
                 out,
-                "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={mean:.2},rejected_calls=0,failed_calls={failed}\r\n"
+                "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={mean:.2},rejected_calls={rejected},failed_calls={failed}\r\n"
             )?;
         }
         Ok(())

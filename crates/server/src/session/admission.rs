@@ -40,15 +40,15 @@ impl Session {
                 self.closing = true;
                 return Admitted::Hostile;
             }
-            Err(error) => return self.refuse(error),
+            Err(error) => return self.reject(args, error),
         };
         if !self.is_allowed_by_fast_path(spec, args)
             && let Err(error) = self.permit(spec, args)
         {
-            return self.refuse(error);
+            return self.reject(args, error);
         }
         if let Err(error) = check_debug(&self.settings, spec) {
-            return self.refuse(error);
+            return self.reject(args, error);
         }
         if matches!(spec.run, Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll)) {
             self.shared.audit.add(self.event("flushed").with("command", spec.name));
@@ -56,12 +56,12 @@ impl Session {
         if self.is_resp2_subscriber()
             && let Err(error) = check_subscriber_command(spec)
         {
-            return self.refuse(error);
+            return self.reject(args, error);
         }
         if self.client.endpoint == Endpoint::RespCluster
             && let Err(error) = self.check_slot(spec, args)
         {
-            return self.refuse(error);
+            return self.reject(args, error);
         }
         if self.queue.is_some() {
             return self.admit_queued(spec, args);
@@ -116,6 +116,13 @@ impl Session {
             queue.mark_aborted();
         }
         Admitted::Refused(error)
+    }
+
+    /// Refuses a command, and counts it among the `rejected_calls` of `INFO commandstats`.
+    #[cold]
+    fn reject<'a>(&mut self, args: Args<'_>, error: ErrorReply) -> Admitted<'a> {
+        self.shared.command_stats.rejected(args);
+        self.refuse(error)
     }
 
     /// Returns the time until which `CLIENT PAUSE` delays a command, if it does.

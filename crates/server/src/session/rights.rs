@@ -180,7 +180,7 @@ impl Session {
         self.shared.logins.fail(self.client.address().ip(), crate::base::time::now());
         // Passwords are sometimes typed in place of the user name, so unknown names are not recorded.
         let name = table.rights(user).map(|rights| rights.user().clone()).unwrap_or_default();
-        self.log_refusal("auth", Bytes::from_static(b"AUTH"), name.clone());
+        self.log_refusal("auth", Bytes::from_static(b"AUTH"), name.clone(), false);
         let event = audit::Event::new("login_failed");
         let event = if name.is_empty() { event } else { event.with("user", name) };
         self.shared.audit.add(self.described(event));
@@ -217,7 +217,7 @@ impl Session {
             return Err(ErrorReply::new(crate::acl::STALE_USERS));
         }
         let namespace = self.namespace_of_next_command();
-        self.check_rights(spec, args, namespace).map_err(|error| {
+        self.check_rights(spec, args, namespace, false).map_err(|error| {
             ErrorReply::new(if error.starts_with("ERR ") { error } else { format!("NOPERM {error}") })
         })
     }
@@ -229,16 +229,20 @@ impl Session {
         args: Args<'_>,
     ) -> Result<(), ErrorReply> {
         self.settings();
-        if self.is_allowed_by_fast_path(spec, args) { Ok(()) } else { self.permit(spec, args) }
+        if self.is_allowed_by_fast_path(spec, args) {
+            return Ok(());
+        }
+        self.permit(spec, args).inspect_err(|_| self.shared.command_stats.rejected(args))
     }
 
     /// Checks whether the user may run a command in a namespace. A denial is logged, and its message is
-    /// returned as the error.
+    /// returned as the error. `is_exec` means that `EXEC` checks a queued command again.
     pub(super) fn check_rights(
         &self,
         spec: &'static CommandSpec,
         args: Args<'_>,
         namespace: NamespaceId,
+        is_exec: bool,
     ) -> Result<(), String> {
         let (rights, name) = (&self.login.rights, || self.shared.name_of(namespace));
         let namespace = Namespace { id: namespace, name: &name };
@@ -247,22 +251,22 @@ impl Session {
                 rights.check_computed_keys(spec, args, namespace).map_err(|error| error.text().to_owned())
             }
             Err(denied) => {
-                self.deny(spec, &denied, &name());
+                self.deny(spec, &denied, &name(), is_exec);
                 Err(rights.error(spec, &denied))
             }
         }
     }
 
-    fn deny(&self, spec: &CommandSpec, denied: &Denied, namespace: &str) {
+    fn deny(&self, spec: &CommandSpec, denied: &Denied, namespace: &str, is_exec: bool) {
         // The log entry describes the connection, including its current command.
-        self.client.facts.lock().last_command = spec.name;
-        self.log_refusal(denied.reason(), denied.object(spec), self.login.rights.user().clone());
+        self.client.facts.lock().last_command = if is_exec { "exec" } else { spec.name };
+        self.log_refusal(denied.reason(), denied.object(spec), self.login.rights.user().clone(), is_exec);
         let event = self.described(denied.event(spec, self.login.rights.user()));
         self.shared.audit.add(event.with("namespace", namespace));
     }
 
-    fn log_refusal(&self, reason: &'static str, object: Bytes, user: Bytes) {
-        let context = if self.queue.is_some() { "multi" } else { "toplevel" };
+    fn log_refusal(&self, reason: &'static str, object: Bytes, user: Bytes, is_exec: bool) {
+        let context = if is_exec || self.queue.is_some() { "multi" } else { "toplevel" };
         let client = self.client.line(crate::base::time::now(), &self.shared.node.namespaces().list());
         let entries_max = self.settings.acl_log_entries_max;
         self.shared.acl.log.add(Event { reason, context, object, user, client }, entries_max);

@@ -421,3 +421,31 @@ fn rules_may_name_redis_commands_that_do_not_exist_here() {
     client.script(&[("AUTH u p", "+OK|"), ("GET a", "$-1|")]);
     assert!(client.call("SET a 1").starts_with("-NOPERM"));
 }
+
+/// Regression test: the connection was closed before its reply was sent.
+#[test]
+fn a_subscriber_that_revokes_its_own_channel_gets_the_reply_and_is_then_closed() {
+    let server = start();
+    assert_eq!(server.connect().call("ACL SETUSER u on >p &news +@all"), "+OK|");
+    let mut user = log_in(&server, "u", "p");
+    user.call("HELLO 3");
+    user.call("SUBSCRIBE news");
+    user.script(&[("ACL SETUSER u &more", "+OK|"), ("ACL SETUSER u resetchannels", "+OK|")]);
+    user.is_closed();
+}
+
+#[test]
+fn refusals_are_counted_and_a_denial_at_exec_is_logged_for_the_transaction() {
+    let server = start();
+    let mut admin = server.connect();
+    assert_eq!(admin.call("ACL SETUSER u on >p ~* +@all -get"), "+OK|");
+    let mut user = log_in(&server, "u", "p");
+    assert!(user.call("GET k").starts_with("-NOPERM") && admin.call("GET").starts_with("-ERR wrong"));
+    let stats = admin.call("INFO commandstats");
+    assert!(stats.contains("cmdstat_get:calls=0,usec=0,usec_per_call=0.00,rejected_calls=2,"), "{stats}");
+    user.script(&[("MULTI", "+OK|"), ("INCR k", "+QUEUED|")]);
+    assert_eq!(admin.call("ACL SETUSER u -incr"), "+OK|");
+    user.call("EXEC");
+    let entry = admin.call("ACL LOG 1");
+    assert!(entry.contains("context|$5|multi|") && entry.contains(" cmd=exec "), "{entry}");
+}

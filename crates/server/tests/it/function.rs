@@ -136,7 +136,7 @@ fn libraries_and_values_can_be_dumped_and_restored_on_another_server() {
     };
     assert_eq!(restore(&[b"FUNCTION", b"RESTORE", &libraries]), "+OK|");
     let twice = restore(&[b"FUNCTION", b"RESTORE", &libraries, b"APPEND"]);
-    assert_eq!(twice, "-ERR Library 'counters' already exists|");
+    assert_eq!(twice, "-ERR Library counters already exists|");
     assert_eq!(restore(&[b"FUNCTION", b"RESTORE", &libraries, b"REPLACE"]), "+OK|");
     assert_eq!(restore(&[b"FUNCTION", b"RESTORE", &libraries, b"FLUSH"]), "+OK|");
     let wrong = "-ERR DUMP payload version or checksum are wrong|";
@@ -246,4 +246,12 @@ fn a_script_that_reads_all_keys_sees_a_consistent_snapshot() {
         (0..20).for_each(|_| assert_eq!(one.reply(), "+OK|"));
     }
     assert!(counted > 0);
+}
+
+#[test]
+fn a_library_without_an_engine_is_reported_as_in_redis() {
+    let server = start();
+    let mut client = server.connect();
+    client.send(&encode(&[b"FUNCTION", b"LOAD", b"#! name=t\nreturn 1"]));
+    assert_eq!(client.reply(), "-ERR Engine '' not found|");
 }

@@ -144,12 +144,12 @@ fn client_list_has_the_same_fields_as_in_redis() {
     // may contain one too.
     let line = list.split_once('|').and_then(|(_, lines)| lines.lines().next()).unwrap_or_default();
     let names: Vec<&str> = line.split(' ').map(|field| field.split_once('=').unwrap().0).collect();
-    let expected = "id addr laddr fd name age idle flags db sub psub ssub multi qbuf qbuf-free argv-mem multi-mem rbs rbp obl oll omem tot-mem \
-                    events cmd user redir resp lib-name lib-ver watch tot-net-in tot-net-out tot-cmds ns";
+    let expected = "id addr laddr fd name age idle flags db sub psub ssub multi watch qbuf qbuf-free argv-mem multi-mem rbs rbp obl oll omem tot-mem \
+                    events cmd user redir resp lib-name lib-ver tot-net-in tot-net-out tot-cmds ns";
     assert_eq!(names.join(" "), expected);
     client.script(&[("SELECT 3", "+OK|"), ("WATCH a b", "+OK|")]);
     let info = client.call("CLIENT INFO");
-    assert!(info.contains(" watch=2 ") && info.contains(" tot-cmds=6 ns=3|"), "{info}");
+    assert!(info.contains(" multi=-1 watch=2 ") && info.contains(" tot-cmds=6 ns=3|"), "{info}");
     let traffic =
         |name: &str| info.split(name).nth(1).and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
     assert!(traffic("tot-net-in=") > Some(100) && traffic("tot-net-out=") > Some(100), "{info}");

@@ -82,7 +82,10 @@ impl Session {
             let word = String::from_utf8_lossy(word);
             ErrorReply::new(format!("ERR Unmatched parenthesis in acl selector starting at '{word}'."))
         })?;
-        self.set_rules(name, &rules).await?;
+        self.client.postpone_acl_disconnect();
+        let changed = self.set_rules(name, &rules).await;
+        self.closing |= self.client.take_acl_disconnect();
+        changed?;
         if has_short_password(&rules) {
             let name = String::from_utf8_lossy(name);
             tracing::warn!(
@@ -114,16 +117,16 @@ impl Session {
             return Err(ErrorReply::new("ERR The 'default' user cannot be removed"));
         }
         let is_own = names.iter().any(|name| self.login.rights.user() == *name);
-        // If the connection deletes its own user, mark it as closing itself, so that it is not disconnected
-        // before it has sent the reply.
-        self.client.set_closes_itself(is_own);
+        self.client.postpone_acl_disconnect();
         let deleted = renewal::change(&self.shared, |table| {
             let known = names.iter().filter(|name| table.rights(name).is_some());
             let rows: std::collections::BTreeMap<_, _> = known.map(|name| (Text::of(name), None)).collect();
             let deleted = rows.keys().map(|name| name.0.clone()).collect::<Vec<_>>();
             Ok((rows, deleted))
         });
-        let deleted = deleted.await.inspect_err(|_| self.client.set_closes_itself(false))?;
+        let deleted = deleted.await;
+        self.closing |= self.client.take_acl_disconnect();
+        let deleted = deleted?;
         self.closing |= is_own;
         for name in &deleted {
             self.shared.audit.add(self.event("user_deleted").with("object", name));

@@ -108,7 +108,7 @@ impl Session {
         for command in &mut queue.commands {
             let words: Vec<&[u8]> = command.words.iter().map(Bytes::as_ref).collect();
             let args = Args::new(&words);
-            command.denied = self.check_rights(command.spec, args, namespace).err().map(|reason| {
+            command.denied = self.check_rights(command.spec, args, namespace, true).err().map(|reason| {
                 ErrorReply::new(format!(
                     "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no longer \
                      allowed for the following reason: {reason}"
