@@ -97,12 +97,13 @@ impl Router<'_> {
         let map = self.cluster.control.map();
         let mut nodes: SmallVec<[LeaderParts; 4]> = SmallVec::new();
         for (index, part) in parts.iter().enumerate() {
+            let (_, leader) = map.group_of(part.shard)?.1.manager()?;
             let at_leader = options.read == ReadMode::Leader
+                || options.read == ReadMode::Follower && leader == self.cluster.me
                 || part.pieces.iter().any(|piece| piece.spec.is_write() || piece.spec.runs_scripts());
             if !at_leader || part.pieces.len() > COMMANDS_MAX {
                 return None;
             }
-            let (_, leader) = map.group_of(part.shard)?.1.manager()?;
             match nodes.iter_mut().find(|(node, _)| *node == leader) {
                 Some((_, places)) => places.push(index),
                 None => nodes.push((leader, SmallVec::from_slice(&[index]))),

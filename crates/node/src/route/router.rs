@@ -2,9 +2,9 @@
 //! where that is safe, and returns the replies in order.
 
 use super::fan_out::is_whole;
+use super::leader::batcher::execute_list;
 use super::leader::leader_executor::LeaderExecutor;
-use super::leader::shard_scan::ShardScan;
-use super::long_reads::next_page;
+use super::leader::work::execute;
 use super::partial_replies::{self, PartialReplies, outcome_bytes};
 use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS, is_long_timeout};
 use super::split::{Piece, ShardPart, SplitRequests};
@@ -14,8 +14,6 @@ use super::wire::forward_codec::{
 use crate::base::limits::FORWARD_BYTES_MAX;
 use crate::base::limits::REPLIES_BYTES;
 use crate::base::waits::Waits;
-use crate::base::watched::decode_watches;
-use crate::cache::cursor::Cursor;
 use crate::execute::leader::Command;
 use crate::node::Node;
 use crate::runtime::{Cluster, now, with_data};
@@ -28,7 +26,7 @@ use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::Change;
 use kvorum_model::{ErrorReply, Reply};
-use kvorum_sync::{Moment, OpId, StoreId};
+use kvorum_sync::{Moment, StoreId};
 use kvorum_transport::{CallError, Channel, FRAME_BYTES_MAX};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -280,7 +278,7 @@ impl Router<'_> {
         }
         let to = self.leader(shard, hint).await?;
         if to == self.cluster.me {
-            return Ok(here.commands(list, id).await);
+            return Ok(execute_list(&here, list, id).await);
         }
         let commands = list.iter().map(|(_, args)| args.words().to_vec()).collect();
         self.forward(to, shard, Work::Commands(commands), id, until).await
@@ -477,71 +475,6 @@ impl Router<'_> {
             "TRYAGAIN {noun} {shards} of namespace {namespace} accepted no command within {TIMEOUT_MS} ms: nothing was executed"
         ))
     }
-}
-
-/// Executes a request on this node's replica.
-pub(super) async fn execute(
-    here: &LeaderExecutor<'_>,
-    work: &Work<Bytes>,
-    id: Option<&[u8]>,
-) -> ForwardReply {
-    let bad = |error: ErrorReply| ForwardReply::Refused(error.text().to_owned());
-    let from_here = |count: u16| ShardRange { first: here.shard, count };
-    match work {
-        Work::Commands(commands) => {
-            let words: Vec<Vec<&[u8]>> =
-                commands.iter().map(|words| words.iter().map(Bytes::as_ref).collect()).collect();
-            match resolved(&words) {
-                Ok(list) => here.commands(&list, id).await,
-                Err(error) => bad(error),
-            }
-        }
-        Work::Transaction { watched, commands } => {
-            let words: Vec<Vec<&[u8]>> =
-                commands.iter().map(|words| words.iter().map(Bytes::as_ref).collect()).collect();
-            match resolved(&words) {
-                Ok(list) => here.transaction(&list, &decode_watches(watched), id).await,
-                Err(error) => bad(error),
-            }
-        }
-        Work::Versions(keys) => here.watch(&keys.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await,
-        Work::Clear => here.clear(here.shard.into()).await,
-        Work::ClearShards(count) => here.clear(from_here(*count)).await,
-        Work::CountShards(count) => here.scan_shards(from_here(*count), ShardScan::Count).await,
-        Work::KeysOfShards(count, pattern) => {
-            here.scan_shards(from_here(*count), ShardScan::Keys(pattern.clone())).await
-        }
-        Work::RecordsOfShards(count, id) => {
-            here.scan_shards(from_here(*count), ShardScan::Records(id.clone())).await
-        }
-        Work::Page { after, looked_at_max, pattern, type_name } => {
-            let (after, pattern, type_name) = (after.clone(), pattern.clone(), type_name.clone());
-            here.scan(ShardScan::Page { after, looked_at_max: *looked_at_max, pattern, type_name }).await
-        }
-        Work::Keys(pattern) => here.scan(ShardScan::Keys(pattern.clone())).await,
-        Work::Folders(query) => here.scan(ShardScan::Folders(query.clone())).await,
-        Work::LongRead(words) => here.begin_long(words).await,
-        Work::NextPage(id) => next_page(here.node, *id).await,
-        Work::Count => here.scan(ShardScan::Count).await,
-        Work::RandomKey => {
-            let seed = here.node.inner.cursors.lock().draw();
-            here.scan(ShardScan::RandomKey { seed }).await
-        }
-        Work::Held { op, wanted } => here.held(OpId::from_version(*op), *wanted).await,
-        Work::ResolveCursor(cursor) => match Cursor::of(*cursor) {
-            Ok(cursor) => here.scan(ShardScan::ResolveCursor(cursor)).await,
-            Err(error) => bad(error),
-        },
-        Work::Scan(_) => ForwardReply::Refused("ERR invalid cursor".to_owned()),
-    }
-}
-
-pub(super) fn resolved<'w>(words: &'w [Vec<&'w [u8]>]) -> Result<Vec<Command<'w>>, ErrorReply> {
-    let one = |words: &'w Vec<&'w [u8]>| {
-        let args = kvorum_model::Args::new(words);
-        Ok((kvorum_model::resolve_forwarded(args)?, args))
-    };
-    words.iter().map(one).collect()
 }
 
 /// Returns whether the commands of `part` may be sent again. `id_at` is the index of the request that has an

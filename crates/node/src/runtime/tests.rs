@@ -3,6 +3,7 @@
 mod all_keys;
 mod available;
 mod backup;
+mod batching;
 mod cache_miss;
 mod clocks;
 #[path = "../../tests/it/cluster_fixture.rs"]

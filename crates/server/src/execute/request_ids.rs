@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::time::Instant;
 
 /// The number of writes per second that get an optional ("spare") idempotency key although a lost reply would
-/// lose no data. An idempotency key costs an extra entry in the shard and prevents batching of the write; at
-/// this rate neither adds noticeable load.
+/// lose no data. An idempotency key costs an extra entry in the shard and a lookup, which at this rate add
+/// no noticeable load.
 const SPARE_PER_SECOND: u64 = 1_000;
 
 /// The maximum burst of optional idempotency keys after an idle period.
@@ -20,8 +20,8 @@ const SPARE_AT_ONCE: u64 = 100;
 const WINDOW_MICROS: u64 = 250_000;
 
 /// The number of plain writes (neither pops nor scripts) per time window above which they get no automatic
-/// idempotency keys. The rate limit would cover at most a random quarter of the writes, and those would
-/// prevent all of them from being batched.
+/// idempotency keys. The rate limit would cover at most a random quarter of the writes, which is not worth
+/// their cost.
 const FLOOD_WRITES: u64 = 4 * SPARE_PER_SECOND * WINDOW_MICROS / 1_000_000;
 
 /// Generates idempotency keys that are unique across servers and across restarts.

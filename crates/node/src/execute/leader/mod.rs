@@ -33,6 +33,7 @@ use kvorum_sync::OpId;
 use site::LeaderSite;
 use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 
 /// The number of keys at which a log entry takes no further commands. A single command may exceed it, because
 /// it is stored atomically.
@@ -98,11 +99,11 @@ pub(crate) struct Item<'r> {
     /// Changes to the elements of collections that store each element as a separate entry. The writes of
     /// those collections' own keys are among `effects`.
     pub(crate) elements: ElementChanges<'r>,
-    /// The idempotency record of the item's request, and the shard that stores it.
-    pub(crate) record: Option<(ShardId, IdempotencyRecord)>,
+    /// The idempotency records of the item's requests, each with the shard that stores it.
+    pub(crate) records: Vec<(ShardId, IdempotencyRecord)>,
     /// The uncommitted log entries that this one depends on.
     pub(crate) reads: Ops,
-    /// The size of the effects and elements, in bytes.
+    /// The size of the item's writes, in bytes.
     pub(crate) bytes: usize,
 }
 
@@ -189,20 +190,23 @@ impl<'g> EvalContext<'g> {
     }
 }
 
-/// Evaluates commands individually. `idempotency_key` holds the index of the command that has an idempotency
-/// key, and the key under which that command's outcome is stored for retries.
-pub(crate) fn commands<'r>(
+/// Evaluates commands individually. A command that has an idempotency key comes with the key of the record
+/// that stores its outcome for retries.
+pub(crate) fn commands<'r, 'k>(
     context: &EvalContext<'_>,
-    list: impl Iterator<Item = Command<'r>>,
-    idempotency_key: Option<(usize, &[u8])>,
+    list: impl Iterator<Item = (Command<'r>, Option<&'k [u8]>)>,
 ) -> EvaluatedBatch<'r> {
-    let mut evaluation = context.evaluation(Isolation::Each, idempotency_key);
-    let (mut done, mut stopped, mut words) = (Vec::new(), None, 0);
-    for (at, command) in list.enumerate() {
-        if words >= HOLD_WORDS_MAX || evaluation.view.site.is_full() {
+    let mut evaluation = context.evaluation(Isolation::Each, None);
+    let mut done = Vec::with_capacity(list.size_hint().0.min(ITEM_KEYS_MAX));
+    let (mut stopped, mut words, mut record_keys) = (None, 0, BTreeSet::new());
+    for (at, (command, record_key)) in list.enumerate() {
+        // A retry looks for the record of its first attempt in the tree, so that attempt must be stored first.
+        let is_retry = record_key.is_some_and(|key| !record_keys.insert(key));
+        if is_retry || words >= HOLD_WORDS_MAX || evaluation.view.site.is_full() {
             stopped = Some(Needs::NewRound);
             break;
         }
+        evaluation.idempotency_key = record_key.map(|key| (at, key));
         words += command.1.len();
         match evaluation.step(&context.request(command), at, false) {
             Ok(reply) => done.push(Evaluated { reply, item: evaluation.view.site.last_item() }),

@@ -322,7 +322,8 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
 
     fn remember(&mut self, shard: ShardId, record: IdempotencyRecord) {
         if let Some(item) = self.items.last_mut() {
-            item.record = Some((shard, record));
+            item.bytes += record.key.len() + record.value.len();
+            item.records.push((shard, record));
         }
     }
 
@@ -339,7 +340,8 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
         let bytes = overlay.batch_bytes();
         site.check(&effects, &elements, record.as_ref().map_or(0, |(_, record)| record.value.len() as u64))?;
         let clears = overlay.is_cleared(site.context.namespace).then_some(site.context.shards);
-        let mut item = Item { clears, effects, elements, record, bytes: bytes as usize, ..Item::default() };
+        let records = record.into_iter().collect();
+        let mut item = Item { clears, effects, elements, records, bytes: bytes as usize, ..Item::default() };
         item.read(site.read.ops.take(), site.next);
         site.items.push(item);
         Ok(())

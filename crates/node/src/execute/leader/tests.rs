@@ -54,6 +54,15 @@ impl Leader for FakeLeader {
     }
 }
 
+/// Evaluates commands that all have the same idempotency record, or none.
+fn commands<'r>(
+    context: &EvalContext<'_>,
+    list: impl Iterator<Item = Command<'r>>,
+    record_key: Option<&[u8]>,
+) -> EvaluatedBatch<'r> {
+    super::commands(context, list.map(|command| (command, record_key)))
+}
+
 fn op_at(serial: u64) -> OpId {
     OpId::new(Epoch::new(7).unwrap(), serial)
 }
@@ -365,10 +374,10 @@ fn a_watched_absent_key_counts_as_changed_if_tombstones_may_be_missing() {
 fn a_request_with_an_id_is_executed_once() {
     let mut world = World::new();
     let key = idempotency_record_key(b"id-1");
-    let idempotency_key = Some((0, &key[..]));
+    let idempotency_key = Some(&key[..]);
     let text = lines("INCR n");
     let evaluated_batch = commands(&world.context(), text.list().into_iter(), idempotency_key);
-    let (_, record) = evaluated_batch.items[0].record.clone().unwrap();
+    let (_, record) = evaluated_batch.items[0].records[0].clone();
     assert_eq!((&record.key, record.expires_at), (&key, NOW_MS + IDEMPOTENCY_MS));
     // Store the first execution's writes in the tree, and mark them as not yet committed.
     let mut batch = Batch::new();

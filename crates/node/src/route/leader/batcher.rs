@@ -3,12 +3,14 @@
 //! that reads do not wait for concurrent writes.
 
 use super::leader_executor::LeaderExecutor;
-use super::pipeline::{BatchProgress, BatchResult, Rounds};
+use super::pipeline::{BatchProgress, BatchResult, Rounds, add_record_key};
 use super::waiting::{BatchReplies, QueuedBatch, stripe};
+use crate::execute::idempotency_record_key;
 use crate::execute::leader::Command;
 use crate::execute::standalone::early_loads;
 use crate::node::Node;
-use crate::route::wire::forward_batch::{ForwardBatch, Words};
+use crate::route::retry::TIMEOUT_MS;
+use crate::route::wire::forward_batch::{self, ForwardBatch, Words};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use kvorum_catalog::ShardId;
@@ -17,9 +19,42 @@ use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::{Confirmation, Moment, StoreId};
 use kvorum_transport::gather;
 use std::future::poll_fn;
+use std::ops::RangeInclusive;
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+
+/// The maximum size of commands with an idempotency key that are copied into a batch.
+const COPIED_BYTES_MAX: usize = 128 << 10;
+
+/// The time that commands with an idempotency key must have left to join a batch, in milliseconds. A batch has
+/// one deadline, so late retries and long commands run by themselves.
+const BATCHED_TIMEOUTS_MS: RangeInclusive<u64> = TIMEOUT_MS - 100..=TIMEOUT_MS;
+
+/// Executes commands for one group. If `id`, the idempotency key of their first write, is set, they may share
+/// log entries with other connections. Commands without one have had that chance in their first attempt.
+pub(crate) async fn execute_list(
+    here: &LeaderExecutor<'_>,
+    list: &[Command<'_>],
+    id: Option<&[u8]>,
+) -> ForwardReply {
+    let left_ms = here.until.micros_since(now()) / 1000;
+    let bytes = || list.iter().flat_map(|(_, args)| args.words()).map(|word| word.len() + 1).sum::<usize>();
+    let Some(id) = id.filter(|_| BATCHED_TIMEOUTS_MS.contains(&left_ms) && bytes() <= COPIED_BYTES_MAX)
+    else {
+        return here.commands(list, id).await;
+    };
+    let asks = forward_batch::with_record_key(left_ms as u32, here.shard, list, idempotency_record_key(id));
+    let reply = execute(here.node, here.cluster.me, asks).await.and_then(|mut replies| {
+        replies.executed_at.into_iter().for_each(|at| here.note_commit(at, replies.read_micros));
+        replies.all.pop()
+    });
+    // Without a reply, the node is shutting down.
+    reply.unwrap_or_else(|| ForwardReply::CommandOutcome {
+        last: 0,
+        all: vec![CommandOutcome::Unknown; list.len()],
+    })
+}
 
 /// Executes commands on this node's replicas, together with whatever else is ready on this thread. `from` is
 /// the gateway node of their connection. Returns `None` if the node shuts down meanwhile.
@@ -118,7 +153,7 @@ fn begin<'w>(
     replies: &mut [Replies],
 ) {
     while !batch.parts.is_empty() {
-        let mut begun = match here.begin(&batch.commands, &|at| batch.end_of(at)) {
+        let mut begun = match here.begin(&batch.commands, &batch.record_keys, &|at| batch.end_of(at)) {
             Ok(begun) => begun,
             Err(not) => {
                 return deliver_replies(batch.split_reply(not.answer(batch.commands.len())), 0, replies);
@@ -157,7 +192,7 @@ async fn finish<'w>(
     batch: CommandBatch<'w>,
     begun: BatchProgress,
 ) -> (PartReplies, u64) {
-    let (answer, read_micros) = match here.finish(&batch.commands, begun).await {
+    let (answer, read_micros) = match here.finish(&batch.commands, &batch.record_keys, begun).await {
         Ok(BatchResult { last, all, read_micros }) => {
             (ForwardReply::CommandOutcome { last, all }, read_micros)
         }
@@ -177,7 +212,7 @@ async fn resume_blocked<'w>(
 ) -> (PartReplies, u64) {
     debug_assert!(first <= stuck.commands.len(), "the blocked command is within its batch");
     let list = stuck.commands.get(first..).unwrap_or_default();
-    let done = here.finish(list, begun).await;
+    let done = here.finish(list, stuck.record_keys.get(first..).unwrap_or_default(), begun).await;
     let (mut last, mut all) = told.await.unwrap_or_default();
     let mut read = 0;
     // If the earlier outcomes never arrived, they are unknown.
@@ -203,6 +238,8 @@ struct CommandBatch<'w> {
     confirmation: Option<Confirmation>,
     until: Moment,
     commands: Vec<Command<'w>>,
+    /// The [`RecordKeys`](super::leader_executor::RecordKeys) of the commands.
+    record_keys: Vec<Option<&'w [u8]>>,
     parts: Vec<BatchPart>,
 }
 
@@ -287,7 +324,8 @@ impl<'w> CommandBatch<'w> {
         });
         let kept = kept.count();
         let (commands, parts) = (self.commands.split_off(from), self.parts.split_off(kept));
-        CommandBatch { shard, namespace, writes, confirmation, until, commands, parts }
+        let record_keys = self.record_keys.split_off(from.min(self.record_keys.len()));
+        CommandBatch { shard, namespace, writes, confirmation, until, commands, record_keys, parts }
     }
 
     /// Splits the reply for the whole batch into a reply per connection.
@@ -332,27 +370,32 @@ fn batches_of<'w>(
             let writes = commands.iter().any(|(spec, _)| spec.is_write());
             let part_of = BatchPart { asks: at, part: number, commands: commands.len() };
             let confirmation = part.epoch.map(|epoch| Confirmation { by: *from, epoch });
-            let goes = |batch: &&mut CommandBatch<'_>| {
+            let goes = |batch: &CommandBatch<'_>| {
                 let is_alike = writes || batch.confirmation == confirmation;
                 batch.shard == part.shard && batch.writes == writes && is_alike
             };
-            match batches.iter_mut().find(goes) {
-                Some(batch) => {
-                    batch.until = batch.until.min(*until);
-                    batch.confirmation = batch.confirmation.filter(|word| Some(*word) == confirmation);
-                    batch.commands.extend(commands);
-                    batch.parts.push(part_of);
-                }
-                None => batches.push(CommandBatch {
-                    shard: part.shard,
+            let index = batches.iter().position(goes).unwrap_or_else(|| {
+                let (shard, until) = (part.shard, *until);
+                let (commands, record_keys, parts) = Default::default();
+                batches.push(CommandBatch {
+                    shard,
                     namespace,
                     writes,
                     confirmation,
-                    until: *until,
-                    commands: commands.into_vec(),
-                    parts: vec![part_of],
-                }),
-            }
+                    until,
+                    commands,
+                    record_keys,
+                    parts,
+                });
+                batches.len() - 1
+            });
+            let Some(batch) = batches.get_mut(index) else { continue };
+            batch.until = batch.until.min(*until);
+            batch.confirmation = batch.confirmation.filter(|word| Some(*word) == confirmation);
+            let start = batch.commands.len();
+            add_record_key(&mut batch.record_keys, (start, &commands), part.record_key.as_deref());
+            batch.commands.extend_from_slice(&commands);
+            batch.parts.push(part_of);
         }
     }
     batches.sort_by_key(|batch| (batch.writes, batch.shard));

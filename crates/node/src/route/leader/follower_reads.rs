@@ -2,6 +2,7 @@
 //! which keys have changed, and stale reads.
 
 use super::leader_executor::LeaderExecutor;
+use super::waiting::KeyStates;
 use crate::base::limits::REPLIES_BYTES;
 use crate::execute::leader::Command;
 use crate::execute::seed_of;
@@ -16,10 +17,10 @@ use kvorum_model::{
     Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Label, Record, Reply, Run, Stop, TAG_HASH,
     View, Visit, earliest_field_expiry, expired_since,
 };
-use kvorum_replica::{Done, Group, ReplicaInput, ShardReplica, Trees, key_hash};
-use kvorum_sync::{KeyHash, KeyState, OpId, ReadScope, ShortList};
+use kvorum_replica::{Group, ShardReplica, Trees, key_hash};
+use kvorum_sync::{KeyState, OpId};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 
 /// The maximum age of a stale read, in milliseconds. If the replica is older, the read goes to the leader.
 pub const STALE_AGE_MAX_MS: u64 = 10_000;
@@ -34,8 +35,8 @@ struct FollowerSnapshot {
     checkpoint: OpId,
     /// The group's time at the applied index, in Unix milliseconds.
     time_ms: u64,
-    keys: Vec<KeyHash>,
-    states: ShortList<KeyState>,
+    /// `None` for a stale read.
+    states: Option<Arc<KeyStates>>,
     /// For a stale read, an upper bound on its age in milliseconds.
     stale: Option<u64>,
     labelled: bool,
@@ -103,7 +104,7 @@ impl LeaderExecutor<'_> {
             ))
         });
         let (shards, trees, checkpoint, time_ms, age_ms) = seen??;
-        let (keys, states, reply_bytes_max) = (Vec::new(), ShortList::empty(), self.reply_bytes_max());
+        let (states, reply_bytes_max) = (None, self.reply_bytes_max());
         let (stale, labelled, first_seed) = (Some(age_ms), false, self.draw());
         Some(FollowerSnapshot {
             namespace: self.namespace,
@@ -111,7 +112,6 @@ impl LeaderExecutor<'_> {
             trees,
             checkpoint,
             time_ms,
-            keys,
             states,
             stale,
             labelled,
@@ -121,27 +121,9 @@ impl LeaderExecutor<'_> {
     }
 
     async fn linearizable_snapshot(&self, list: &[Command<'_>], labelled: bool) -> Option<FollowerSnapshot> {
-        let mut keys: Vec<KeyHash> = Vec::new();
-        for (spec, args) in list {
-            for key in spec.keys_of(*args) {
-                let hash = with_user_key(key, key_hash);
-                if !keys.contains(&hash) {
-                    keys.push(hash);
-                }
-            }
-        }
-        let mut wait = self.cluster.completions.begin();
-        let token = wait.token()?;
-        let what = ReadScope::Keys(ShortList::of(&keys));
-        let asked = self.cluster.with_replica(self.shard, |replica, now, out| {
-            replica.step(now, ReplicaInput::FollowerRead { token, what, labelled }, out);
-            replica.group()
-        })?;
-        let left = Duration::from_micros(self.until.micros_since(now()));
-        let answers = tokio::time::timeout(left, wait).await.ok()?;
-        let (_, Done::ReadHere { applied: checkpoint, keys: states }) = answers.into_iter().next()? else {
-            return None;
-        };
+        let keys = list.iter().flat_map(|(spec, args)| spec.keys_of(*args));
+        let states = self.key_states(keys.map(|key| with_user_key(key, key_hash)).collect()).await?;
+        let (asked, checkpoint, states) = (states.group, states.applied, Some(states));
         let read = |replica: &ShardReplica| (replica.group(), replica.trees().clone(), self.time_of(replica));
         let seen = self.node.inner.namespaces.read_replica(self.shard, read);
         let (Group { shards, .. }, trees, time_ms) = seen.filter(|(group, ..)| *group == asked)?;
@@ -152,7 +134,6 @@ impl LeaderExecutor<'_> {
             trees,
             checkpoint,
             time_ms,
-            keys,
             states,
             stale,
             labelled,
@@ -207,9 +188,7 @@ impl FollowerSnapshot {
 
     /// Returns the state that the leader reported for a key.
     fn state(&self, key: &[u8]) -> Option<KeyState> {
-        let hash = with_user_key(key, key_hash);
-        let index = self.keys.iter().position(|known| *known == hash)?;
-        self.states.as_slice().get(index).copied()
+        self.states.as_ref()?.of(with_user_key(key, key_hash))
     }
 }
 

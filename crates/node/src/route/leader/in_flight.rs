@@ -115,7 +115,7 @@ impl LeaderExecutor<'_> {
                 pending_reads.all_written();
             }
             item.effects.iter().for_each(|effect| pending_reads.written(effect.key()));
-            if let Some((_, record)) = &item.record {
+            for (_, record) in &item.records {
                 pending_reads.written(&record.key);
             }
         }
@@ -160,7 +160,7 @@ impl LeaderExecutor<'_> {
         for (key, change) in item.elements.iter() {
             add_element(writes.in_shard(offset_of(change.owner.as_slice())), (key, change));
         }
-        if let Some((shard, IdempotencyRecord { key, value, expires_at })) = &item.record {
+        for (shard, IdempotencyRecord { key, value, expires_at }) in &item.records {
             writes.in_shard(offset(*shard)).put(
                 key,
                 value,

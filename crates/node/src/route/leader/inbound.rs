@@ -3,12 +3,14 @@
 use super::batcher::{self, home};
 use super::leader_executor::LeaderExecutor;
 use super::waiting::BatchReplies;
+use super::work::{execute, execute_words};
 use crate::base::codec::DecodeError;
 use crate::base::limits::REPLIES_BYTES_MAX;
 use crate::node::Node;
-use crate::route::router::execute;
 use crate::route::wire::forward_batch;
-use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, ForwardRequest, decode_request};
+use crate::route::wire::forward_codec::{
+    BorrowedCommands, CommandOutcome, ForwardReply, ForwardRequest, decode_commands, decode_request,
+};
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::Error;
@@ -40,10 +42,13 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
         fit(&mut answers, &forward_batch::decode(body).map_err(lacks)?.writes());
         return Ok(forward_batch::encode_replies(&answers));
     }
-    let ask = decode_request(body).map_err(lacks)?;
+    let (ask, commands) = match decode_commands(&body).map_err(lacks)? {
+        Some((ask, commands)) => (ask, Some(commands)),
+        None => (decode_request(body.clone()).map_err(lacks)?, None),
+    };
     // Box this future because it is large. Inline, it would also enlarge the future of the command batch path
     // above, which does not use it.
-    let mut answer = Box::pin(answered(node, &ask)).await;
+    let mut answer = Box::pin(answered(node, &ask, commands)).await;
     publish_for(node, from, std::slice::from_mut(&mut answer));
     let answer = answer.encode();
     if answer.len() > FRAME_BYTES_MAX {
@@ -101,7 +106,7 @@ fn fit(answers: &mut [ForwardReply], writes: &[bool]) {
     }
 }
 
-async fn answered(node: &Node, ask: &ForwardRequest) -> ForwardReply {
+async fn answered(node: &Node, ask: &ForwardRequest, commands: Option<BorrowedCommands<'_>>) -> ForwardReply {
     let Some(cluster) = node.inner.cluster.get() else { return ForwardReply::NotHere(None) };
     let namespace = match home(node, ask.shard) {
         Ok(namespace) => namespace,
@@ -110,7 +115,10 @@ async fn answered(node: &Node, ask: &ForwardRequest) -> ForwardReply {
     let until = now().after_micros(u64::from(ask.timeout_ms).saturating_mul(1000));
     let here =
         LeaderExecutor { node, cluster, shard: ask.shard, namespace, until, waits: None, confirmation: None };
-    execute(&here, &ask.work, ask.request_id.as_deref()).await
+    match commands {
+        Some(commands) => execute_words(&here, &commands, ask.request_id.as_deref()).await,
+        None => execute(&here, &ask.work, ask.request_id.as_deref()).await,
+    }
 }
 
 #[cfg(test)]

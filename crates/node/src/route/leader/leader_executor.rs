@@ -95,6 +95,10 @@ pub(crate) struct Prefetched {
 /// (leader term) in which its result is valid.
 pub(crate) type CacheMiss = (Epoch, Work);
 
+/// For each command of a list, the key of its idempotency record if it has one. Commands beyond the end of the
+/// slice have none.
+pub(crate) type RecordKeys<'k> = [Option<&'k [u8]>];
+
 /// The result of evaluating commands under one acquisition of the replica group's latch.
 pub(crate) struct Round {
     pub(crate) done: Vec<Evaluated>,
@@ -375,7 +379,7 @@ impl LeaderExecutor<'_> {
     pub(crate) fn round(
         &self,
         rest: &[Command<'_>],
-        record_key: Option<(usize, &[u8])>,
+        record_keys: &RecordKeys<'_>,
         (after, replied_bytes): (Option<OpId>, u64),
         prefetched: &Prefetched,
         end_of: &dyn Fn(usize) -> usize,
@@ -388,7 +392,8 @@ impl LeaderExecutor<'_> {
             let context =
                 EvalContext { replied_bytes, ..self.context(replica, pending_reads, prefetched, turn)? };
             let epoch = context.next.epoch();
-            let evaluated_batch = leader::commands(&context, rest.iter().copied(), record_key);
+            let record_keys = record_keys.iter().copied().chain(std::iter::repeat(None));
+            let evaluated_batch = leader::commands(&context, rest.iter().copied().zip(record_keys));
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Capacity);
             }

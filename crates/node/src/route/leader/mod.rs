@@ -7,5 +7,7 @@ pub(super) mod inbound;
 pub(super) mod leader_executor;
 mod pieces;
 pub(super) mod pipeline;
+mod read_inquiry;
 pub(super) mod shard_scan;
 pub(super) mod waiting;
+pub(super) mod work;

@@ -2,7 +2,7 @@
 //! otherwise after it has been read from disk.
 
 use super::in_flight::InFlight;
-use super::leader_executor::{CacheMiss, LeaderExecutor, NotExecuted, Prefetched};
+use super::leader_executor::{CacheMiss, LeaderExecutor, NotExecuted, Prefetched, RecordKeys};
 use crate::execute::idempotency_record_key;
 use crate::execute::leader::{Command, Evaluated};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
@@ -49,21 +49,29 @@ impl BatchProgress {
     }
 }
 
-/// The index of the command that has an idempotency key, and the key under which that command's outcome is
-/// stored for retries.
-type RecordKey<'i> = Option<(usize, &'i [u8])>;
+/// Appends the entries for `list` to `record_keys`, in which `list` begins at index `start`. An idempotency key
+/// applies to the first write.
+pub(super) fn add_record_key<'k>(
+    record_keys: &mut Vec<Option<&'k [u8]>>,
+    (start, list): (usize, &[Command<'_>]),
+    key: Option<&'k [u8]>,
+) {
+    if let Some(write) = key.and_then(|_| list.iter().position(|(spec, _)| spec.is_write())) {
+        record_keys.resize(start + write, None);
+        record_keys.push(key);
+    }
+}
 
 impl LeaderExecutor<'_> {
     /// Executes commands individually. `id` is the idempotency key of the first write.
     pub(crate) async fn commands(&self, list: &[Command<'_>], id: Option<&[u8]>) -> ForwardReply {
         let key = id.map(idempotency_record_key);
-        let record_key = list.iter().position(|(spec, _)| spec.is_write()).zip(key.as_deref());
-        let all = |_| list.len();
+        let mut record_keys = Vec::new();
+        add_record_key(&mut record_keys, (0, list), key.as_deref());
         let done = self.with_outbound_batching(async {
-            let mut begun = BatchProgress::default();
-            self.advance(list, record_key, &all, &mut begun)?;
+            let begun = self.begin(list, &record_keys, &|_| list.len())?;
             let executed_at = now();
-            let finished = self.finish_with_key(list, record_key, begun).await?;
+            let finished = self.finish(list, &record_keys, begun).await?;
             self.note_commit(executed_at, finished.read_micros);
             Ok::<_, NotExecuted>(finished)
         });
@@ -80,10 +88,11 @@ impl LeaderExecutor<'_> {
     pub(crate) fn begin(
         &self,
         list: &[Command<'_>],
+        record_keys: &RecordKeys<'_>,
         end_of: &dyn Fn(usize) -> usize,
     ) -> Result<BatchProgress, NotExecuted> {
         let mut begun = BatchProgress::default();
-        self.advance(list, None, end_of, &mut begun)?;
+        self.advance(list, record_keys, end_of, &mut begun)?;
         Ok(begun)
     }
 
@@ -93,15 +102,7 @@ impl LeaderExecutor<'_> {
     pub(crate) async fn finish(
         &self,
         list: &[Command<'_>],
-        begun: BatchProgress,
-    ) -> Result<BatchResult, NotExecuted> {
-        self.finish_with_key(list, None, begun).await
-    }
-
-    async fn finish_with_key(
-        &self,
-        list: &[Command<'_>],
-        record_key: RecordKey<'_>,
+        record_keys: &RecordKeys<'_>,
         mut begun: BatchProgress,
     ) -> Result<BatchResult, NotExecuted> {
         let begun_at = begun.waits_at().map(|_| now());
@@ -119,7 +120,7 @@ impl LeaderExecutor<'_> {
                     break;
                 }
             }
-            self.advance(list, record_key, &|_| list.len(), &mut begun)?;
+            self.advance(list, record_keys, &|_| list.len(), &mut begun)?;
         }
         let read_micros = begun_at.map_or(0, |begun_at| now().micros_since(begun_at));
         // Release the keys of long commands before waiting for the commits.
@@ -146,16 +147,16 @@ impl LeaderExecutor<'_> {
     fn advance(
         &self,
         list: &[Command<'_>],
-        record_key: RecordKey<'_>,
+        record_keys: &RecordKeys<'_>,
         end_of: &dyn Fn(usize) -> usize,
         begun: &mut BatchProgress,
     ) -> Result<(), NotExecuted> {
         while let Some(rest) = list.get(begun.done..).filter(|rest| !rest.is_empty()) {
             let from = begun.done;
-            let record_key = record_key.and_then(|(at, key)| Some((at.checked_sub(from)?, key)));
+            let record_keys = record_keys.get(from..).unwrap_or_default();
             let end_of = |at: usize| end_of(from + at) - from;
             let before = (begun.after, begun.reply_bytes);
-            let round = match self.round(rest, record_key, before, &begun.prefetched, &end_of) {
+            let round = match self.round(rest, record_keys, before, &begun.prefetched, &end_of) {
                 Err(_) if from > 0 => return Ok(()),
                 round => round?,
             };

@@ -2,11 +2,14 @@
 
 use crate::route::wire::forward_batch::ForwardBatch;
 use crate::route::wire::forward_codec::ForwardReply;
-use kvorum_sync::{Moment, StoreId};
+use kvorum_catalog::ShardId;
+use kvorum_replica::Group;
+use kvorum_sync::{KeyHash, KeyState, Moment, OpId, ShortList, StoreId};
 use parking_lot::Mutex;
 use std::cell::Cell;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 /// The number of independent per-thread queues.
@@ -24,6 +27,29 @@ pub(crate) struct Stripe {
     pub(crate) waiting: Vec<QueuedBatch>,
     /// The task that executes the queue once this thread has processed all ready input.
     pub(crate) executor: Option<JoinHandle<()>>,
+    /// The questions to the leaders of groups that follower reads can still join.
+    pub(crate) inquiries: Vec<(ShardId, mpsc::Sender<JoinedRead>)>,
+}
+
+/// A follower read that waits for the answer to another connection's question to the leader.
+pub(crate) struct JoinedRead {
+    pub(crate) keys: Vec<KeyHash>,
+    pub(crate) answer: oneshot::Sender<Arc<KeyStates>>,
+}
+
+/// The leader's report on the writes of some keys after a follower's applied index.
+pub(crate) struct KeyStates {
+    pub(crate) group: Group,
+    pub(crate) applied: OpId,
+    /// The keys in ascending order, which is also the order of `states`.
+    pub(crate) keys: Vec<KeyHash>,
+    pub(crate) states: ShortList<KeyState>,
+}
+
+impl KeyStates {
+    pub(crate) fn of(&self, key: KeyHash) -> Option<KeyState> {
+        self.states.as_slice().get(self.keys.binary_search(&key).ok()?).copied()
+    }
 }
 
 /// One connection's batch, and the channel for its replies, one per group.

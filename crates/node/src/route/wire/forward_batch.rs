@@ -64,6 +64,8 @@ pub(crate) struct BatchPart {
     /// The epoch that the sending node's replica follows, if it sent one. This confirms the recipient's
     /// leadership, so that reads need no quorum round.
     pub(crate) epoch: Option<Epoch>,
+    /// The key of the first write's idempotency record. Only a batch that was built on this node has one.
+    pub(crate) record_key: Option<Vec<u8>>,
     commands: Range<usize>,
 }
 
@@ -73,28 +75,46 @@ pub(crate) fn for_own_node<'p, 'r: 'p>(
     timeout_ms: u32,
     parts: &(impl Iterator<Item = &'p ShardPart<'r>> + Clone),
 ) -> ForwardBatch {
-    let pieces = || parts.clone().flat_map(|part| &part.pieces);
-    let bytes = pieces().flat_map(|piece| &piece.words).map(|word| word.len()).sum();
-    let mut body = BytesMut::with_capacity(bytes);
-    let count = pieces().count();
-    let (mut ends, mut words) = (SmallVec::with_capacity(count), SmallVec::with_capacity(3 * count));
-    for piece in pieces() {
-        for word in &piece.words {
-            let start = body.len();
-            body.put_slice(word);
-            words.push(start..body.len());
-        }
-        ends.push(words.len());
-    }
     let mut first = 0;
     let asked = parts.clone().map(|part| {
         let commands = first..first + part.pieces.len();
         first = commands.end;
-        BatchPart { shard: part.shard, epoch: None, commands }
+        BatchPart { shard: part.shard, epoch: None, record_key: None, commands }
     });
-    let asked = asked.collect();
-    let specs = pieces().map(|piece| piece.spec).collect();
-    ForwardBatch { body: body.freeze(), timeout_ms, parts: asked, ends, words, specs }
+    let commands = parts.clone().flat_map(|part| &part.pieces).map(|piece| (piece.spec, piece.args()));
+    copy_commands(timeout_ms, asked.collect(), commands)
+}
+
+/// Builds a batch for the local node from commands for one group, whose first write has an idempotency key.
+pub(crate) fn with_record_key(
+    timeout_ms: u32,
+    shard: ShardId,
+    list: &[Command<'_>],
+    record_key: Vec<u8>,
+) -> ForwardBatch {
+    let part = BatchPart { shard, epoch: None, record_key: Some(record_key), commands: 0..list.len() };
+    copy_commands(timeout_ms, SmallVec::from_buf([part]), list.iter().copied())
+}
+
+fn copy_commands<'c>(
+    timeout_ms: u32,
+    parts: SmallVec<[BatchPart; 1]>,
+    commands: impl Iterator<Item = Command<'c>> + Clone,
+) -> ForwardBatch {
+    let bytes = commands.clone().flat_map(|(_, args)| args.words()).map(|word| word.len()).sum();
+    let (mut body, count) = (Vec::with_capacity(bytes), parts.last().map_or(0, |part| part.commands.end));
+    let (mut ends, mut words) = (SmallVec::with_capacity(count), SmallVec::with_capacity(3 * count));
+    let mut specs = SmallVec::with_capacity(count);
+    for (spec, args) in commands {
+        for word in args.words() {
+            let start = body.len();
+            body.extend_from_slice(word);
+            words.push(start..body.len());
+        }
+        ends.push(words.len());
+        specs.push(spec);
+    }
+    ForwardBatch { body: body.into(), timeout_ms, parts, ends, words, specs }
 }
 
 /// Encodes a batch of per-group command lists. `epoch_of` returns the epoch that this node confirms for a
@@ -157,7 +177,7 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
             ends.push(words.len());
         }
         let epoch = Some(epoch).filter(|epoch| *epoch != Epoch::ZERO);
-        parts.push(BatchPart { shard, epoch, commands: first..ends.len() });
+        parts.push(BatchPart { shard, epoch, record_key: None, commands: first..ends.len() });
     }
     Ok(ForwardBatch { body, timeout_ms, parts, ends, words, specs: SmallVec::new() })
 }
@@ -212,6 +232,15 @@ impl ForwardBatch {
             words.get(start..end(Some(command)).unwrap_or(start)).unwrap_or_default()
         })
     }
+}
+
+/// Looks up forwarded commands in the command table.
+pub(crate) fn resolved<'w>(words: &'w [Vec<&'w [u8]>]) -> Result<Vec<Command<'w>>, ErrorReply> {
+    let one = |words: &'w Vec<&'w [u8]>| {
+        let args = Args::new(words);
+        Ok((resolve_forwarded(args)?, args))
+    };
+    words.iter().map(one).collect()
 }
 
 /// Encodes the replies to a batch.

@@ -265,24 +265,50 @@ fn put_commands<B: AsRef<[u8]>>(commands: &[Vec<B>], to: &mut BytesMut) {
 /// Decodes a request from another node.
 pub(crate) fn decode_request(body: Bytes) -> Result<ForwardRequest> {
     let mut from = Reader::new(body);
+    let head = get_head(&mut from)?;
+    let work = get_work(&mut from)?;
+    from.end()?;
+    Ok(ForwardRequest { work, ..head })
+}
+
+/// The words of some commands, borrowed from the message that contains them.
+pub(crate) type BorrowedCommands<'b> = Vec<Vec<&'b [u8]>>;
+
+/// Like [`decode_request`] for [`Work::Commands`], but returns the commands separately. A command can have a
+/// million words, and a borrowed one takes a third of the memory. Returns `None` for other work.
+pub(crate) fn decode_commands(body: &Bytes) -> Result<Option<(ForwardRequest, BorrowedCommands<'_>)>> {
+    let mut from = Reader::new(body.clone());
+    let head = get_head(&mut from)?;
+    if from.byte()? != COMMANDS {
+        return Ok(None);
+    }
+    let commands = get_commands(&mut from, |from| {
+        let length = from.count(1)?;
+        let start = body.len() - from.left();
+        from.skip(length)?;
+        Ok(body.get(start..start + length).unwrap_or_default())
+    })?;
+    from.end()?;
+    Ok(Some((head, commands)))
+}
+
+/// Reads a request up to its work, which is left empty.
+fn get_head(from: &mut Reader) -> Result<ForwardRequest> {
     if from.byte()? != VERSION {
         return Err(DecodeError("version 1 of forwarded commands"));
     }
     let shard = ShardId { namespace: from.short()?, index: from.short()? };
-    let timeout_ms = from.word()?;
-    let request_id = from.maybe(Reader::bytes)?;
-    let work = get_work(&mut from)?;
-    from.end()?;
-    Ok(ForwardRequest { shard, timeout_ms, request_id, work })
+    let (timeout_ms, request_id) = (from.word()?, from.maybe(Reader::bytes)?);
+    Ok(ForwardRequest { shard, timeout_ms, request_id, work: Work::Commands(Vec::new()) })
 }
 
 fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
     Ok(match from.byte()? {
-        COMMANDS => Work::Commands(get_commands(from)?),
+        COMMANDS => Work::Commands(get_commands(from, Reader::bytes)?),
         TRANSACTION => {
             let count = from.count(12)?;
             let watched = (0..count).map(|_| Ok((from.bytes()?, from.number()?))).collect::<Result<_>>()?;
-            Work::Transaction { watched, commands: get_commands(from)? }
+            Work::Transaction { watched, commands: get_commands(from, Reader::bytes)? }
         }
         VERSIONS => Work::Versions(get_words(from)?),
         CLEAR => Work::Clear,
@@ -317,12 +343,12 @@ fn get_words(from: &mut Reader) -> Result<Vec<Bytes>> {
     (0..count).map(|_| from.bytes()).collect()
 }
 
-fn get_commands(from: &mut Reader) -> Result<Vec<Vec<Bytes>>> {
+fn get_commands<W>(from: &mut Reader, word: impl Fn(&mut Reader) -> Result<W>) -> Result<Vec<Vec<W>>> {
     let count = from.count(4)?;
     if count > COMMANDS_MAX {
         return Err(DecodeError("at most 65536 commands"));
     }
-    (0..count).map(|_| get_words(from)).collect()
+    (0..count).map(|_| (0..from.count(4)?).map(|_| word(from)).collect()).collect()
 }
 
 const OUTCOMES: u8 = 1;

@@ -179,9 +179,15 @@ proptest! {
     ) {
         let ask = ForwardRequest { shard: ShardId { namespace, index }, timeout_ms, request_id, work };
         let encoded = encode(&ask);
+        let borrowed = decode_commands(&encoded).unwrap().map(|(head, commands)| {
+            let owned = |words: Vec<&[u8]>| words.into_iter().map(Bytes::copy_from_slice).collect();
+            ForwardRequest { work: Work::Commands(commands.into_iter().map(owned).collect()), ..head }
+        });
+        prop_assert_eq!(borrowed.as_ref(), matches!(ask.work, Work::Commands(_)).then_some(&ask));
         prop_assert_eq!(decode_request(encoded.clone()), Ok(ask));
         for cut in 0..encoded.len() {
             prop_assert!(decode_request(encoded.slice(..cut)).is_err(), "cut at {}", cut);
+            prop_assert!(!matches!(decode_commands(&encoded.slice(..cut)), Ok(Some(_))), "cut at {}", cut);
         }
     }
 

@@ -1,0 +1,80 @@
+//! Executes each kind of request that a gateway node sends to the leader of a group.
+
+use super::batcher::execute_list;
+use super::leader_executor::LeaderExecutor;
+use super::shard_scan::ShardScan;
+use crate::base::watched::decode_watches;
+use crate::cache::cursor::Cursor;
+use crate::route::long_reads::next_page;
+use crate::route::wire::forward_batch::resolved;
+use crate::route::wire::forward_codec::{ForwardReply, Work};
+use bytes::Bytes;
+use kvorum_catalog::ShardRange;
+use kvorum_model::ErrorReply;
+use kvorum_sync::OpId;
+
+/// Executes a request on this node's replica.
+pub(crate) async fn execute(
+    here: &LeaderExecutor<'_>,
+    work: &Work<Bytes>,
+    id: Option<&[u8]>,
+) -> ForwardReply {
+    let bad = |error: ErrorReply| ForwardReply::Refused(error.text().to_owned());
+    let from_here = |count: u16| ShardRange { first: here.shard, count };
+    match work {
+        Work::Commands(commands) => {
+            let words: Vec<Vec<&[u8]>> =
+                commands.iter().map(|words| words.iter().map(Bytes::as_ref).collect()).collect();
+            execute_words(here, &words, id).await
+        }
+        Work::Transaction { watched, commands } => {
+            let words: Vec<Vec<&[u8]>> =
+                commands.iter().map(|words| words.iter().map(Bytes::as_ref).collect()).collect();
+            match resolved(&words) {
+                Ok(list) => here.transaction(&list, &decode_watches(watched), id).await,
+                Err(error) => bad(error),
+            }
+        }
+        Work::Versions(keys) => here.watch(&keys.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await,
+        Work::Clear => here.clear(here.shard.into()).await,
+        Work::ClearShards(count) => here.clear(from_here(*count)).await,
+        Work::CountShards(count) => here.scan_shards(from_here(*count), ShardScan::Count).await,
+        Work::KeysOfShards(count, pattern) => {
+            here.scan_shards(from_here(*count), ShardScan::Keys(pattern.clone())).await
+        }
+        Work::RecordsOfShards(count, id) => {
+            here.scan_shards(from_here(*count), ShardScan::Records(id.clone())).await
+        }
+        Work::Page { after, looked_at_max, pattern, type_name } => {
+            let (after, pattern, type_name) = (after.clone(), pattern.clone(), type_name.clone());
+            here.scan(ShardScan::Page { after, looked_at_max: *looked_at_max, pattern, type_name }).await
+        }
+        Work::Keys(pattern) => here.scan(ShardScan::Keys(pattern.clone())).await,
+        Work::Folders(query) => here.scan(ShardScan::Folders(query.clone())).await,
+        Work::LongRead(words) => here.begin_long(words).await,
+        Work::NextPage(id) => next_page(here.node, *id).await,
+        Work::Count => here.scan(ShardScan::Count).await,
+        Work::RandomKey => {
+            let seed = here.node.inner.cursors.lock().draw();
+            here.scan(ShardScan::RandomKey { seed }).await
+        }
+        Work::Held { op, wanted } => here.held(OpId::from_version(*op), *wanted).await,
+        Work::ResolveCursor(cursor) => match Cursor::of(*cursor) {
+            Ok(cursor) => here.scan(ShardScan::ResolveCursor(cursor)).await,
+            Err(error) => bad(error),
+        },
+        Work::Scan(_) => ForwardReply::Refused("ERR invalid cursor".to_owned()),
+    }
+}
+
+/// Executes commands individually. `id` is the idempotency key of the first write.
+pub(super) async fn execute_words(
+    here: &LeaderExecutor<'_>,
+    words: &[Vec<&[u8]>],
+    id: Option<&[u8]>,
+) -> ForwardReply {
+    match resolved(words) {
+        Ok(list) => execute_list(here, &list, id).await,
+        Err(error) => ForwardReply::Refused(error.text().to_owned()),
+    }
+}
