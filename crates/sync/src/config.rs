@@ -13,6 +13,9 @@ pub struct Config {
     /// The number of items kept in memory below the commit index, to fill small gaps and to serve follower
     /// reads.
     pub retain_items: usize,
+    /// The number of keys in the leader's items above which it retains fewer than `retain_items`. A key takes
+    /// about 60 bytes, and one item can have thousands.
+    pub retain_keys: usize,
     /// The number of data connections between two nodes. An item may be sent over any of them.
     pub lanes: u8,
     /// How long a leader-elect that has the log tails of a majority waits for those of the remaining members.
@@ -60,6 +63,7 @@ impl Default for Config {
         Config {
             window_items: 4096,
             retain_items: 1024,
+            retain_keys: 16_384,
             lanes: 2,
             gather_grace_micros: 20_000,
             resend_micros: 100_000,

@@ -44,6 +44,8 @@ impl Writers {
 pub(crate) struct KeyIndex {
     keys: HashMap<KeyHash, Writers, BuildHasherDefault<PassThroughHasher>>,
     all: Writers,
+    /// The number of keys in the indexed items, counting a key once for each item that writes it.
+    writes: usize,
 }
 
 impl Hash for KeyIndex {
@@ -55,10 +57,22 @@ impl Hash for KeyIndex {
 }
 
 impl KeyIndex {
+    pub(crate) fn writes(&self) -> usize {
+        self.writes
+    }
+
+    /// Frees the space that a very large item has left, except for that of `keys` keys.
+    pub(crate) fn shrink(&mut self, keys: usize) {
+        if self.keys.capacity() / 8 > keys.max(self.keys.len()) {
+            self.keys.shrink_to(keys);
+        }
+    }
+
     pub(crate) fn wrote(&mut self, keys: &Keys, op: OpId) {
         match keys {
             Keys::All => self.all.pending = op,
             Keys::Of(keys) => {
+                self.writes += keys.as_slice().len();
                 for key in keys.as_slice() {
                     self.keys.entry(*key).or_default().pending = op;
                 }
@@ -89,6 +103,7 @@ impl KeyIndex {
     /// wrote.
     pub(crate) fn forget(&mut self, keys: &Keys, op: OpId) {
         let Keys::Of(keys) = keys else { return };
+        self.writes = self.writes.saturating_sub(keys.as_slice().len());
         for key in keys.as_slice() {
             if self
                 .keys

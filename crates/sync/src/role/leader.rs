@@ -358,7 +358,8 @@ impl Leader {
         core.advance_applied(out);
     }
 
-    /// Evicts the items that all streaming replicas have acknowledged, except for the newest `retain_items`.
+    /// Evicts the items that all streaming replicas have acknowledged, except for the newest ones that
+    /// `retain_items` and `retain_keys` allow.
     fn trim(&mut self, core: &mut Core) {
         let window = core.config.window_items;
         let mut upto = self.committed.min(core.log.durable_serial());
@@ -374,10 +375,11 @@ impl Leader {
                 _ => {}
             }
         }
-        let upto = upto.saturating_sub(core.config.retain_items as u64);
-        while core.log.base() < upto {
+        let (old, keys_max) = (upto.saturating_sub(core.config.retain_items as u64), core.config.retain_keys);
+        while core.log.base() < if self.index.writes() > keys_max { upto } else { old } {
             let Some(slot) = core.log.pop() else { break };
             self.index.forget(&slot.item.keys, slot.item.op);
         }
+        self.index.shrink(keys_max);
     }
 }

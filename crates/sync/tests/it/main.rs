@@ -9,6 +9,7 @@ mod moves;
 mod named;
 mod random;
 mod rebuilt;
+mod retention;
 mod rules;
 mod slow_transfers;
 mod status;
