@@ -5,6 +5,7 @@ pub(super) mod follower_reads;
 pub(super) mod in_flight;
 pub(super) mod inbound;
 pub(super) mod leader_executor;
+pub(super) mod pages;
 mod pieces;
 pub(super) mod pipeline;
 mod read_inquiry;

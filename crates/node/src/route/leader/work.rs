@@ -2,10 +2,10 @@
 
 use super::batcher::execute_list;
 use super::leader_executor::LeaderExecutor;
+use super::pages::next_page;
 use super::shard_scan::ShardScan;
 use crate::base::watched::decode_watches;
 use crate::cache::cursor::Cursor;
-use crate::route::long_reads::next_page;
 use crate::route::wire::forward_batch::resolved;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use bytes::Bytes;
