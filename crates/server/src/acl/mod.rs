@@ -37,7 +37,7 @@ pub(crate) use user::{
 
 use crate::settings::ServerSettings;
 use kvorum_model::{CommandSpec, ErrorReply, Flags};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -49,6 +49,9 @@ pub(crate) const STALE_USERS: &str = "CLUSTERDOWN this node cannot reach a major
 #[derive(Default)]
 pub(crate) struct Acl {
     pub(crate) table: RwLock<Arc<UserTable>>,
+    /// Held while a new table is applied to the connections. A connection that has changed users relies on
+    /// that being finished, whichever thread noticed the change first.
+    pub(crate) reloading: Mutex<()>,
     pub(crate) log: AclLog,
     /// Set while the ACL users are still to be loaded from the ACL file. No client may do anything until
     /// then.

@@ -50,6 +50,7 @@ pub(crate) async fn change<T>(
 /// Compiles the users if there is a newer version. Closes the connections of deleted users and connections
 /// with a subscription that is no longer allowed.
 pub(crate) fn reload_users(shared: &Shared) {
+    let _reloading = shared.acl.reloading.lock();
     let (before, table) = {
         let mut present = shared.acl.table.write();
         let users = shared.node.users();
