@@ -11,6 +11,7 @@ pub mod functions;
 pub mod keys;
 pub mod namespace;
 pub mod namespace_row;
+pub mod offload;
 pub mod op_id;
 pub mod problem;
 pub mod random_key;

@@ -11,6 +11,7 @@ use crate::node::Node;
 use crate::runtime::now;
 use crate::session::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
 use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::offload;
 use kvorum_catalog::{Commit, Error};
 use kvorum_model::{ErrorReply, Reply};
 
@@ -63,6 +64,9 @@ impl Node {
         requests: &[Request<'_>],
         watched: &Watched,
     ) -> Result<Transaction, C::Error> {
+        if requests.len() >= offload::COMMANDS_MIN {
+            offload::begin().await;
+        }
         let done = match drive(caller, |session| self.transaction(session, requests, watched)).await? {
             Some(done) => done,
             None => {

@@ -10,12 +10,15 @@ use super::wire::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
 use crate::base::limits::FORWARD_BYTES_MAX;
 use crate::runtime::{now, with_data};
 use bytes::Bytes;
+use kvorum_catalog::offload;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::words::ReadMode;
 use kvorum_sync::{Epoch, Lane, StoreId};
 use kvorum_transport::{CallError, Channel};
 use smallvec::SmallVec;
 use std::time::Duration;
+
+const _: () = assert!(offload::WORDS_MIN <= COMMANDS_MAX);
 
 /// A node, and the indexes of the per-group command lists whose groups it leads.
 type LeaderParts = (StoreId, SmallVec<[usize; 8]>);
@@ -101,7 +104,9 @@ impl Router<'_> {
             let at_leader = options.read == ReadMode::Leader
                 || options.read == ReadMode::Follower && leader == self.cluster.me
                 || part.pieces.iter().any(|piece| piece.spec.is_write() || piece.spec.runs_scripts());
-            if !at_leader || part.pieces.len() > COMMANDS_MAX {
+            // A batch is executed on a network thread, together with the commands of other connections.
+            let words: usize = part.pieces.iter().map(|piece| piece.words.len()).sum();
+            if !at_leader || words >= offload::WORDS_MIN {
                 return None;
             }
             match nodes.iter_mut().find(|(node, _)| *node == leader) {

@@ -23,7 +23,7 @@ use kvorum_catalog::Error;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::words::ReadMode;
-use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_catalog::{ShardId, ShardRange, offload};
 use kvorum_control::Change;
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_sync::{Moment, StoreId};
@@ -371,6 +371,9 @@ impl Router<'_> {
         let left = until.micros_since(now());
         let is_long = is_long_timeout(left) && matches!(work, Work::Commands(_) | Work::Transaction { .. });
         let left = Duration::from_micros(left).min(if is_long { Duration::MAX } else { ANSWER_WITHIN });
+        if is_long {
+            offload::begin().await;
+        }
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
         let body = encode_request(shard, timeout_ms, id, &work);
         if body.len() > FRAME_BYTES_MAX {

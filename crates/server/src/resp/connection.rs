@@ -14,6 +14,7 @@ use crate::net::stream::Stream;
 use crate::net::threads::Thread;
 use crate::shared::Shared;
 use kvorum_model::{ErrorReply, Reply};
+use kvorum_node::offload;
 use std::io;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -53,10 +54,10 @@ pub(crate) async fn serve(
             thread,
         };
         let moved = if is_home {
-            stay.serve(connection, wire).await
+            offload::allow(stay.serve(connection, wire)).await
         } else {
             let mut away = JoinSet::new();
-            away.spawn_on(stay.serve(connection, wire), &runtime);
+            away.spawn_on(offload::allow(stay.serve(connection, wire)), &runtime);
             away.join_next().await.and_then(Result::ok).flatten()
         };
         let Some(moved) = moved else { return };
@@ -94,6 +95,7 @@ impl ThreadContext {
             let now = time::now();
             client.begin(now);
             let served = connection.serve_batch(&mut wire).await;
+            offload::end().await;
             client.end();
             served.ok()?;
             let is_stopping = shared.shutdown.is_stopping();
@@ -140,7 +142,12 @@ impl Connection {
         loop {
             taken += self.input.unused().len();
             self.serve_input(wire).await?;
-            if self.pipeline.is_closing() || taken >= BATCH_BYTES_MAX {
+            if self.pipeline.is_closing() {
+                break;
+            }
+            if taken >= BATCH_BYTES_MAX {
+                // More input is probably waiting, so the next read would not let other connections run.
+                tokio::task::yield_now().await;
                 break;
             }
             match self.input.receive_more(wire).await {
@@ -166,6 +173,9 @@ impl Connection {
             let bulk_bytes_max = self.pipeline.settings().bulk_bytes_max;
             let limits = Limits { bulk_bytes_max, authenticated: self.pipeline.is_authenticated() };
             let parsed = self.parser.parse(self.input.unused(), limits, &mut self.batch);
+            if self.batch.spans().len() >= offload::WORDS_MIN {
+                offload::begin().await;
+            }
             self.pipeline.run(self.input.unused(), &self.batch, wire).await?;
             self.input.consume(parsed.consumed);
             if self.pipeline.waiting.is_some() {

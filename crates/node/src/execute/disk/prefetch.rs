@@ -10,7 +10,7 @@ use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_catalog::{Error, Result, ShardId};
+use kvorum_catalog::{Error, Result, ShardId, offload};
 use kvorum_engine::{Tree, TreeSettings};
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,6 +88,7 @@ impl Prefetch {
         fetched.long.set_busy(true);
         match work {
             Work::Long(job) => {
+                offload::begin().await;
                 job.permit = Box::pin(Arc::clone(&long_commands.running).acquire_owned()).await.ok();
             }
             Work::Turn(wait) => Box::pin(long_commands.holds.wait(wait)).await,

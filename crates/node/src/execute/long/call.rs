@@ -7,6 +7,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
     Args, CommandSpec, DataFn, Effects, ElementChanges, ErrorReply, Record, Reply, Stop, View,
 };
+use parking_lot::Mutex;
 
 /// A command that a client or a script has called.
 pub(crate) struct Call<'c, 'r> {
@@ -103,6 +104,9 @@ pub(crate) struct LongResult {
     pub(crate) pending_reads: Vec<PendingRead>,
     /// The reply and the effects, or `None` if the evaluation was interrupted.
     pub(crate) outcome: Option<Result<(Reply, Effects<'static>), ErrorReply>>,
+    /// A copy of the reply for the first evaluation that accepts the result, which then need not clone it under
+    /// the latches.
+    pub(super) spare_reply: Mutex<Option<Reply>>,
     /// The latest expiry time of a hash field that the command has treated as expired.
     pub(crate) expired_ms: Option<u64>,
     /// Covers the reply, which stays in memory with the result.

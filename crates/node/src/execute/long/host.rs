@@ -47,7 +47,7 @@ impl<S: Site> LongHost for BufferView<'_, '_, S> {
                     effects.replace_expiry(old, new);
                 }
             }
-            return Ok(Some(reply.clone()));
+            return Ok(Some(result.spare_reply.lock().take().unwrap_or_else(|| reply.clone())));
         }
         Ok(None)
     }

@@ -75,7 +75,6 @@ impl LongJob {
             false => reply,
         };
         let outcome = match reply {
-            // The reply is later cloned under the latches.
             Ok(reply) => Some(Ok((reply.compacted(), effects.into_owned()))),
             Err(Stop::Error(error)) => Some(Err(error)),
             Err(Stop::WouldRead | Stop::TooLong) => None,
@@ -85,7 +84,8 @@ impl LongJob {
             (view.expired_ms.get(), view.memory.into_inner())
         };
         let pending_reads = pending_reads.into_iter().flatten().collect();
-        LongResult { call, pending_reads, outcome, expired_ms, _memory }
+        let spare_reply = outcome.iter().flatten().map(|(reply, _)| reply.clone()).next().into();
+        LongResult { call, pending_reads, outcome, spare_reply, expired_ms, _memory }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::route::wire::forward_codec::{
 };
 use crate::runtime::now;
 use bytes::Bytes;
-use kvorum_catalog::Error;
+use kvorum_catalog::{Error, offload};
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_sync::StoreId;
 use kvorum_transport::FRAME_BYTES_MAX;
@@ -22,9 +22,11 @@ use kvorum_transport::FRAME_BYTES_MAX;
 const REPLY_LOST: &str =
     "UNKNOWN the command was executed, and its reply is too large for the rest of the pipeline";
 
+/// The size from which a request may have too many words for a network thread.
+const OFFLOADED_BYTES_MIN: usize = offload::WORDS_MIN * 8;
+
 /// Handles a call on the `Forward` channel. An error means that nothing was executed.
 pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<Bytes, String> {
-    let lacks = |expected: DecodeError| format!("forwarded commands lack {}", expected.0);
     if forward_batch::is_batch(&body) {
         if node.inner.cluster.get().is_none() {
             return Err("the node is starting".to_owned());
@@ -42,14 +44,24 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
         fit(&mut answers, &forward_batch::decode(body).map_err(lacks)?.writes());
         return Ok(forward_batch::encode_replies(&answers));
     }
+    Box::pin(offload::allow(answer_request(node.clone(), from, body))).await
+}
+
+fn lacks(expected: DecodeError) -> String {
+    format!("forwarded commands lack {}", expected.0)
+}
+
+/// Handles a call with a request for one group.
+async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes, String> {
+    if body.len() >= OFFLOADED_BYTES_MIN {
+        offload::begin().await;
+    }
     let (ask, commands) = match decode_commands(&body).map_err(lacks)? {
         Some((ask, commands)) => (ask, Some(commands)),
         None => (decode_request(body.clone()).map_err(lacks)?, None),
     };
-    // Box this future because it is large. Inline, it would also enlarge the future of the command batch path
-    // above, which does not use it.
-    let mut answer = Box::pin(answered(node, &ask, commands)).await;
-    publish_for(node, from, std::slice::from_mut(&mut answer));
+    let mut answer = answered(&node, &ask, commands).await;
+    publish_for(&node, from, std::slice::from_mut(&mut answer));
     let answer = answer.encode();
     if answer.len() > FRAME_BYTES_MAX {
         // Only the reply to `KEYS` can exceed the size of a message, because the replies to other commands and

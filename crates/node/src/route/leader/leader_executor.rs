@@ -275,11 +275,27 @@ impl LeaderExecutor<'_> {
             &mut Outbox,
         ) -> Result<T, NotExecuted>,
     ) -> Result<T, NotExecuted> {
+        self.at_leader_to(true, work)
+    }
+
+    /// Like [`LeaderExecutor::at_leader`]. Unless `may_write` is set, `work` also runs while the store is
+    /// throttling writes.
+    fn at_leader_to<T>(
+        &self,
+        may_write: bool,
+        work: impl FnOnce(
+            &mut ShardReplica,
+            &mut PendingReads,
+            BatchContext<'_>,
+            &mut Outbox,
+        ) -> Result<T, NotExecuted>,
+    ) -> Result<T, NotExecuted> {
         let (first, shard) =
             self.node.inner.namespaces.first_of_group(self.shard).ok_or(NotExecuted::NotLeader(None))?;
         let full = match self.node.inner.store.admission() {
             Ok(()) => None,
-            Err(kvorum_engine::Error::Busy { .. }) => return Err(NotExecuted::Capacity),
+            Err(kvorum_engine::Error::Busy { .. }) if may_write => return Err(NotExecuted::Capacity),
+            Err(kvorum_engine::Error::Busy { .. }) => None,
             Err(error @ kvorum_engine::Error::DiskFull { .. })
                 if !self.cluster.has_writable_successor(first) =>
             {
@@ -384,9 +400,10 @@ impl LeaderExecutor<'_> {
         prefetched: &Prefetched,
         end_of: &dyn Fn(usize) -> usize,
     ) -> Result<Round, NotExecuted> {
-        self.at_leader(|replica, pending_reads, turn, out| {
+        let may_write = rest.iter().any(|(spec, _)| spec.is_write());
+        self.at_leader_to(may_write, |replica, pending_reads, turn, out| {
             self.check_keys(replica, rest, std::iter::empty())?;
-            if rest.iter().any(|(spec, _)| spec.is_write()) {
+            if may_write {
                 replica.capacity().map_err(|_| NotExecuted::Capacity)?;
             }
             let context =

@@ -9,7 +9,7 @@ use crate::cache::cursor::Cursor;
 use crate::route::wire::forward_batch::resolved;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use bytes::Bytes;
-use kvorum_catalog::ShardRange;
+use kvorum_catalog::{ShardRange, offload};
 use kvorum_model::ErrorReply;
 use kvorum_sync::OpId;
 
@@ -28,6 +28,9 @@ pub(crate) async fn execute(
             execute_words(here, &words, id).await
         }
         Work::Transaction { watched, commands } => {
+            if commands.len() >= offload::COMMANDS_MIN {
+                offload::begin().await;
+            }
             let words: Vec<Vec<&[u8]>> =
                 commands.iter().map(|words| words.iter().map(Bytes::as_ref).collect()).collect();
             match resolved(&words) {
