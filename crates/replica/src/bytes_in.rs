@@ -30,6 +30,7 @@ impl<'b> Reader<'b> {
         if self.is_done() { Ok(()) } else { Err("the end") }
     }
 
+    #[inline]
     pub(super) fn slice(&mut self, length: usize, expected: Expected) -> Result<&'b [u8], Expected> {
         let end = self.at.checked_add(length).ok_or(expected)?;
         let slice = self.whole.get(self.at..end).ok_or(expected)?;
@@ -50,6 +51,7 @@ impl<'b> Reader<'b> {
     }
 
     /// Like [`Reader::counted`], but returns a borrowed slice.
+    #[inline]
     pub(super) fn counted_slice(&mut self, expected: Expected) -> Result<&'b [u8], Expected> {
         let length = self.count(1, expected)?;
         self.slice(length, expected)
@@ -60,10 +62,12 @@ impl<'b> Reader<'b> {
         self.whole.slice_ref(slice)
     }
 
+    #[inline]
     pub(super) fn array<const N: usize>(&mut self, expected: Expected) -> Result<[u8; N], Expected> {
         self.slice(N, expected)?.try_into().map_err(|_| expected)
     }
 
+    #[inline]
     pub(super) fn u8(&mut self, expected: Expected) -> Result<u8, Expected> {
         self.array::<1>(expected).map(|[byte]| byte)
     }
@@ -93,7 +97,15 @@ impl<'b> Reader<'b> {
     }
 
     /// Reads a varint: up to ten bytes with seven bits each, least significant first.
+    #[inline]
     pub(super) fn varint(&mut self, expected: Expected) -> Result<u64, Expected> {
+        match self.whole.get(self.at) {
+            Some(..0x80) => self.u8(expected).map(u64::from),
+            _ => self.long_varint(expected),
+        }
+    }
+
+    fn long_varint(&mut self, expected: Expected) -> Result<u64, Expected> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
             let byte = self.u8(expected)?;
@@ -111,6 +123,7 @@ impl<'b> Reader<'b> {
 
     /// Reads the number of elements in a list whose elements take at least `bytes_each` bytes. Fails if the
     /// remaining input cannot hold that many, so that a corrupt length causes no allocation.
+    #[inline]
     pub(super) fn count(&mut self, bytes_each: usize, expected: Expected) -> Result<usize, Expected> {
         let count = usize::try_from(self.varint(expected)?).map_err(|_| expected)?;
         if count.checked_mul(bytes_each).is_some_and(|bytes| bytes <= self.left()) {

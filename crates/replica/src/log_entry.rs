@@ -46,8 +46,7 @@ pub(super) struct LogEntry {
 
 /// Encodes the log entry for `item`, whose writes are `payload`.
 pub(super) fn encode(item: &Item, origin: Origin, payload: &Payload) -> Bytes {
-    let keys: usize = payload.writes().map(|write| write.key.len() + 3).sum();
-    let mut out = Vec::with_capacity(NOTE_BYTES + keys);
+    let mut out = Vec::with_capacity(NOTE_BYTES + payload.key_bytes + 3 * payload.count);
     let has_shards = !payload.fits(1);
     out.extend_from_slice(&[if has_shards { FORMAT_WITH_SHARDS } else { FORMAT }, origin as u8]);
     put_varint(&mut out, item.time);
@@ -59,7 +58,7 @@ pub(super) fn encode(item: &Item, origin: Origin, payload: &Payload) -> Bytes {
     let reads = item.reads.as_slice();
     put_varint(&mut out, reads.len() as u64);
     reads.iter().for_each(|read| put_u64(&mut out, read.version()));
-    put_varint(&mut out, payload.writes().count() as u64);
+    put_varint(&mut out, payload.count as u64);
     for write in payload.writes() {
         if has_shards {
             put_varint(&mut out, u64::from(write.shard));

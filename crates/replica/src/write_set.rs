@@ -42,6 +42,7 @@ pub fn key_hash(tree_key: &[u8]) -> KeyHash {
 pub struct WriteSet {
     bytes: Vec<u8>,
     hashes: Vec<KeyHash>,
+    key_bytes: usize,
     /// The offset within the group of the shard that the next write or clear applies to.
     shard: u16,
     /// The highest offset, within the replica group, of any shard that was selected for writing.
@@ -66,7 +67,14 @@ impl WriteSet {
     pub fn with_capacity(keys: usize, bytes: usize) -> WriteSet {
         let mut bytes = Vec::with_capacity(1 + bytes);
         bytes.push(0);
-        WriteSet { bytes, hashes: Vec::with_capacity(keys), shard: 0, last_shard: 0, cleared: Vec::new() }
+        WriteSet {
+            bytes,
+            hashes: Vec::with_capacity(keys),
+            key_bytes: 0,
+            shard: 0,
+            last_shard: 0,
+            cleared: Vec::new(),
+        }
     }
 
     /// Selects the shard for the following writes and clears, by its offset within the replica group. At
@@ -130,6 +138,7 @@ impl WriteSet {
     fn head(&mut self, kind: u8, tree_key: &[u8], Attributes { expires_at, tag }: Attributes) {
         push_head(&mut self.bytes, kind, (self.shard, tree_key), expires_at, tag);
         self.hashes.push(key_hash(tree_key));
+        self.key_bytes += tree_key.len();
     }
 
     pub(super) fn finish(mut self) -> Payload {
@@ -144,7 +153,8 @@ impl WriteSet {
             }
         }
         let keys = keys_of(!self.cleared.is_empty(), &self.hashes);
-        Payload { bytes: self.bytes.into(), keys, last_shard: self.last_shard, cleared: self.cleared }
+        let WriteSet { bytes, hashes, key_bytes, last_shard, cleared, .. } = self;
+        Payload { bytes: bytes.into(), keys, count: hashes.len(), key_bytes, last_shard, cleared }
     }
 }
 
@@ -209,6 +219,7 @@ pub(super) struct Write<B = Bytes> {
 
 impl<'b> Write<&'b [u8]> {
     /// Decodes a write that borrows from the reader's buffer.
+    #[inline]
     pub(super) fn borrow(reader: &mut Reader<'b>) -> Result<Write<&'b [u8]>, Expected> {
         let kind = reader.u8("a write")?;
         let tag = reader.u8("a tag")?;
@@ -248,6 +259,10 @@ impl<B: AsRef<[u8]>> Write<B> {
 pub(super) struct Payload {
     bytes: Bytes,
     keys: Keys,
+    /// The number of writes.
+    pub(super) count: usize,
+    /// The total length of the written keys.
+    pub(super) key_bytes: usize,
     /// An upper bound on the offsets, within the replica group, of the shards that are written or emptied.
     last_shard: u16,
     /// The shards that are emptied before the writes are applied, as offsets within the replica group.
@@ -260,13 +275,15 @@ impl Payload {
         let mut reader = Reader::new(&bytes);
         let cleared = read_head(&mut reader)?;
         let (mut hashes, mut last_shard) = (Vec::new(), cleared.iter().copied().max().unwrap_or(0));
+        let mut key_bytes = 0;
         while !reader.is_done() {
             let write = Write::borrow(&mut reader)?;
+            key_bytes += write.key.len();
             hashes.push(key_hash(write.key));
             last_shard = last_shard.max(write.shard);
         }
         let keys = keys_of(!cleared.is_empty(), &hashes);
-        Ok(Payload { bytes, keys, last_shard, cleared })
+        Ok(Payload { bytes, keys, count: hashes.len(), key_bytes, last_shard, cleared })
     }
 
     /// Returns whether all writes and clears are within a group of `shards` shards.

@@ -1,11 +1,18 @@
 //! An index from key hash to the last item that wrote the key, covering the items in the leader's memory.
+//!
+//! Only follower reads need it, so it is built from the log when one arrives, and dropped when they cease.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 use crate::item::Keys;
+use crate::log::{COMMITTED, Log};
 use crate::message::KeyState;
 use crate::types::{KeyHash, OpId};
+
+/// The index is dropped after this many keys were written without a follower read. Maintaining it for so long
+/// costs several times as much as building it again.
+const UNUSED_WRITES_MAX: usize = 65_536;
 
 /// A minimal hasher, which suffices because the map's keys are already hashes.
 #[derive(Clone, Debug, Default)]
@@ -46,13 +53,14 @@ pub(crate) struct KeyIndex {
     all: Writers,
     /// The number of keys in the indexed items, counting a key once for each item that writes it.
     writes: usize,
+    /// The number of further writes for which `keys` is maintained. While this is zero, `keys` is empty.
+    kept_for: usize,
 }
 
 impl Hash for KeyIndex {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let mut entries: Vec<_> = self.keys.iter().collect();
-        entries.sort_unstable_by_key(|(key, _)| **key);
-        (entries, self.all).hash(state);
+        // The other fields follow from the log, and whether `keys` is maintained changes no answer.
+        self.all.hash(state);
     }
 }
 
@@ -73,9 +81,31 @@ impl KeyIndex {
             Keys::All => self.all.pending = op,
             Keys::Of(keys) => {
                 self.writes += keys.as_slice().len();
-                for key in keys.as_slice() {
-                    self.keys.entry(*key).or_default().pending = op;
+                self.kept_for = self.kept_for.saturating_sub(keys.as_slice().len());
+                match self.kept_for {
+                    0 => self.keys = HashMap::default(),
+                    _ => self.add_pending(keys.as_slice(), op),
                 }
+            }
+        }
+    }
+
+    fn add_pending(&mut self, keys: &[KeyHash], op: OpId) {
+        for key in keys {
+            self.keys.entry(*key).or_default().pending = op;
+        }
+    }
+
+    /// Makes the index complete for the items of `log`. Call this before [`KeyIndex::state`].
+    pub(crate) fn prepare(&mut self, log: &Log) {
+        if std::mem::replace(&mut self.kept_for, UNUSED_WRITES_MAX) > 0 {
+            return;
+        }
+        for slot in (log.base() + 1..).map_while(|serial| log.slot(serial)) {
+            let Keys::Of(keys) = &slot.item.keys else { continue };
+            self.add_pending(keys.as_slice(), slot.item.op);
+            if slot.is(COMMITTED) {
+                self.committed(&slot.item.keys, slot.item.op);
             }
         }
     }

@@ -292,7 +292,7 @@ impl Leader {
         }
     }
 
-    fn answer(&self, core: &Core, to: StoreId, ask: &AskRead, out: &mut Effects) {
+    fn answer(&mut self, core: &Core, to: StoreId, ask: &AskRead, out: &mut Effects) {
         let highest = self.highest_committed(&core.log);
         // The key index covers only this epoch's items that are still in memory. A follower whose applied
         // index is below them must first catch up with everything committed.
@@ -302,6 +302,7 @@ impl Leader {
         let wait = |state: KeyState| if behind { KeyState { wait: highest, ..state } } else { state };
         let keys = match &ask.what {
             ReadScope::Keys(keys) => {
+                self.index.prepare(&core.log);
                 let states: Vec<KeyState> =
                     keys.as_slice().iter().map(|key| wait(self.index.state(*key, ask.applied))).collect();
                 ShortList::of(&states)

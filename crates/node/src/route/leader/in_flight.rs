@@ -13,6 +13,7 @@ use kvorum_catalog::{ShardId, ShardRange, SpareBatch};
 use kvorum_engine::{Attributes, Durability};
 use kvorum_replica::{Done, Draft, Outbox, ShardReplica, WriteSet};
 use kvorum_sync::{Moment, OpId, ShortList};
+use smallvec::SmallVec;
 use std::time::Duration;
 
 /// The proposed log entries and the reads of one batch, whose outcome is not known yet.
@@ -154,8 +155,12 @@ impl LeaderExecutor<'_> {
             .iter()
             .flat_map(|cleared| cleared.iter())
             .for_each(|shard| writes.in_shard(offset(shard)).clear());
-        for effect in &item.effects {
-            add_effect(writes.in_shard(offset_of(effect.key())), effect);
+        // Each replica finds a tree and its memtable once for consecutive writes to it.
+        let mut effects: SmallVec<[_; 32]> =
+            item.effects.iter().map(|effect| (offset_of(effect.key()), effect)).collect();
+        effects.sort_unstable_by_key(|(offset, _)| *offset);
+        for (offset, effect) in effects {
+            add_effect(writes.in_shard(offset), effect);
         }
         for (key, change) in item.elements.iter() {
             add_element(writes.in_shard(offset_of(change.owner.as_slice())), (key, change));
