@@ -17,6 +17,10 @@ pub(super) struct GcWatermarks {
     pub(super) time_ms: u64,
     /// Samples of the durable applied index over time, oldest first.
     samples: VecDeque<(Moment, OpId)>,
+    /// The longest retention period for which samples are kept.
+    pub(super) longest_micros: u64,
+    /// The earliest time at which the history is trimmed again.
+    pub(super) trimmed_next: Moment,
     /// The version up to which the tree's history may have been purged.
     pub(super) history: OpId,
     /// The version up to which the tree may have purged tombstones.

@@ -6,6 +6,9 @@ use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use kvorum_sync::{Input, Moment, OpId, RoleName};
 
+/// The minimum interval at which a busy replica trims its history.
+const TRIM_EVERY_MICROS: u64 = 100_000;
+
 impl ShardReplica {
     /// Raises the GC watermarks. Call this about once a second.
     ///
@@ -25,30 +28,69 @@ impl ShardReplica {
         if self.halted.is_some() || !self.waiting.is_empty() {
             return Ok(());
         }
-        self.floors.sample(now, history_micros.max(self.config.tombstone_micros));
-        let pinned = self.sources.lowest_needed().min(self.pause.lowest_needed(now));
-        let history = self.floors.aged(now, history_micros).min(pinned).min(self.replica.floor_limit());
-        if history > self.floors.history {
-            self.trees.iter().try_for_each(|(_, tree)| tree.set_floor(history.version()))?;
-            self.floors.history = history;
-        }
-        let tombstones = self.tombstone_gc_limit(now).min(self.floors.history);
+        self.floors.longest_micros = history_micros.max(self.config.tombstone_micros);
+        let history = self.raise_history(now, history_micros, OpId::from_version(u64::MAX))?;
+        let tombstones = self.tombstone_gc_limit(now).min(history);
         if tombstones > self.floors.tombstones {
             self.trees.iter().try_for_each(|(_, tree)| tree.set_tombstone_floor(tombstones.version()))?;
             self.floors.tombstones = tombstones;
         }
         // Subtract one, because a key still exists during the whole millisecond in which it expires.
         let expired_ms = self.floors.time_ms.min(passed_ms).saturating_sub(1);
-        let GcWatermarks { history, tombstones, .. } = self.floors;
-        for (_, tree) in self.trees.iter() {
-            tree.set_expiry_floor(expired_ms)?;
-            // Trim the log entries (notes) of every tree. Only the group's first tree gets new ones, but any
-            // tree may hold some from before a split or merge.
-            tree.retain_notes_from(history.version() + 1);
+        self.trees.iter().try_for_each(|(_, tree)| tree.set_expiry_floor(expired_ms))?;
+        self.announce_watermarks(now, out);
+        Ok(())
+    }
+
+    /// Lets the trees drop versions that were overwritten more than `history_micros` ago, unless the replica
+    /// knows of something that may need them, such as a member that is behind. Call this several times a second
+    /// while the group is busy, so that flushes need not write those versions.
+    ///
+    /// # Errors
+    /// Returns `Invalid` if the tree was dropped.
+    pub fn trim_history(
+        &mut self,
+        now: Moment,
+        history_micros: u64,
+        out: &mut Outbox,
+    ) -> kvorum_engine::Result<()> {
+        let is_steady = self.replica.leader().is_some() && self.is_readable() && !self.is_behind();
+        if !is_steady || !self.waiting.is_empty() || self.seal.is_on || now < self.floors.trimmed_next {
+            return Ok(());
         }
+        self.floors.trimmed_next = now.after_micros(TRIM_EVERY_MICROS);
+        self.floors.longest_micros = self.floors.longest_micros.max(history_micros);
+        let slowest = self.replica.slowest_applied().unwrap_or(self.replica.applied().op);
+        self.raise_history(now, history_micros, slowest)?;
+        self.announce_watermarks(now, out);
+        Ok(())
+    }
+
+    /// Suspends [`ShardReplica::trim_history`] for a reader that is about to use older versions.
+    pub fn keep_history_until(&mut self, until: Moment) {
+        self.floors.trimmed_next = self.floors.trimmed_next.max(until);
+    }
+
+    /// Raises the history watermark to the applied index of `micros` ago, but not above `limit` or anything that
+    /// is still needed. Returns that op id, which the watermark may have passed already.
+    fn raise_history(&mut self, now: Moment, micros: u64, limit: OpId) -> kvorum_engine::Result<OpId> {
+        self.floors.sample(now, self.floors.longest_micros);
+        let pinned = self.sources.lowest_needed().min(self.pause.lowest_needed(now));
+        let history = self.floors.aged(now, micros).min(pinned).min(self.replica.floor_limit()).min(limit);
+        if history > self.floors.history {
+            self.trees.iter().try_for_each(|(_, tree)| tree.set_floor(history.version()))?;
+            self.floors.history = history;
+        }
+        Ok(history)
+    }
+
+    fn announce_watermarks(&mut self, now: Moment, out: &mut Outbox) {
+        let GcWatermarks { history, tombstones, .. } = self.floors;
+        // Trim the log entries (notes) of every tree. Only the group's first tree gets new ones, but any tree may
+        // hold some from before a split or merge.
+        self.trees.iter().for_each(|(_, tree)| tree.retain_notes_from(history.version() + 1));
         let told = Input::GcWatermarks { floor: history, gc_floor: tombstones };
         self.feed(now, told, Attachment::Nothing, out);
-        Ok(())
     }
 
     /// Returns the op id up to which every member has either received all deletions or been away for longer

@@ -9,7 +9,7 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_engine::Sequence;
 
-/// The minimum time for which replicas keep overwritten versions, for reads in flight.
+/// The time for which replicas keep overwritten versions for a member that is behind, and tombstones in any case.
 const MEMBER_HISTORY_MS: u64 = 5_000;
 
 impl Node {

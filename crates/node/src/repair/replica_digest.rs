@@ -6,6 +6,9 @@ use kvorum_catalog::{Error, Result, ShardId};
 use kvorum_engine::{Direction, Found, FoundKind, Tree, View};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+/// How long after a request the replica keeps its full history, because all replicas are read at one version.
+const HISTORY_KEPT_MICROS: u64 = 60_000_000;
+
 /// The applied index of this node's replica, and the digest of its data at a version. Waits for the disk.
 pub(crate) fn replica_digest(
     local: &LocalStore,
@@ -14,6 +17,10 @@ pub(crate) fn replica_digest(
     expired_ms: u64,
 ) -> Result<(u64, Option<u64>)> {
     let gone = || Error::Storage("this node has no readable replica of the shard".into());
+    if let Some((_, first)) = local.namespaces.first_of_group(shard) {
+        let until = kvorum_catalog::boot_time::now().after_micros(HISTORY_KEPT_MICROS);
+        first.latch().replica.iter_mut().for_each(|replica| replica.keep_history_until(until));
+    }
     let seen = local.namespaces.read_replica(shard, |replica| {
         let tree = replica.tree(shard).filter(|_| replica.is_readable())?;
         Some((replica.applied().op.version(), tree.clone()))
@@ -43,7 +50,11 @@ fn tree_digest(tree: &Tree, at: u64, expired_ms: u64, salt: u64) -> Result<Optio
             && found.expires_at.is_none_or(|expires_at| expires_at > expired_ms)
         {
             // Clients read by lookups, which take another path through the tables than a scan.
-            let looked_up = tree.get(&key, &view)?.filter(Found::is_value);
+            let looked_up = match tree.get(&key, &view) {
+                // The scan holds on to its files, and so may outlast the history.
+                Err(kvorum_engine::Error::HistoryGone { .. }) => Some(found.clone()),
+                looked_up => looked_up?.filter(Found::is_value),
+            };
             let looked_up = looked_up.as_ref().map(|other| (other.version, &other.value[..]));
             digest ^= entry_digest(&key, (found.version, &found.value), looked_up, salt);
         }

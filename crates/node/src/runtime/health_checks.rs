@@ -7,6 +7,10 @@ use kvorum_replica::{Outbox, ReplicaInput, ReplicaRole};
 use kvorum_sync::{Ask, StepDown, StoreId};
 use std::sync::Arc;
 
+/// The minimum time for which a healthy group keeps overwritten versions while it is being written to. It exceeds
+/// the time after which a leader resends an item, whose values it may read from the trees.
+const BUSY_HISTORY_MS: u64 = 250;
+
 impl Cluster {
     /// Returns the first shard of each group that has an open replica on this node.
     pub(crate) fn open_shards(&self) -> Vec<ShardId> {
@@ -30,10 +34,14 @@ impl Cluster {
     fn tick(self: &Arc<Self>, shard: ShardId) -> bool {
         let Some(index) = self.table.shard(shard) else { return false };
         let mut out = Outbox::default();
+        let history_ms = self.table.get(shard.namespace).map_or(u64::MAX, |kept| kept.settings().history_ms);
+        let history_micros = history_ms.max(BUSY_HISTORY_MS).saturating_mul(1000);
         let is_busy = {
             let mut writer = index.latch();
             let is_busy = writer.replica.as_deref_mut().is_some_and(|replica| {
                 replica.step(super::now(), ReplicaInput::Tick, &mut out);
+                // This fails only if the namespace is being dropped.
+                let _ = replica.trim_history(super::now(), history_micros, &mut out);
                 !replica.is_idle()
             });
             if !is_busy {
