@@ -104,6 +104,10 @@ pub trait View {
     /// the log of the key's shard.
     fn next_version(&self, key: &[u8]) -> u64;
 
+    /// Announces a command that reports or compares versions. From then on, a view must not give one version to
+    /// several values of a key that clients can tell apart.
+    fn expose_versions(&self) {}
+
     /// Limit for the values in one reply, in bytes.
     fn reply_bytes_max(&self) -> u64 {
         u64::MAX

@@ -24,6 +24,9 @@ impl CommandEnv<'_> {
     #[inline]
     pub(super) fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
         let Call { spec, args, view, .. } = *call;
+        if (spec.uses_version)(args) {
+            view.expose_versions();
+        }
         let mut reply = self.evaluate_short_or_long(call, effects)?;
         if spec.flags.has(Flags::BLOCKING) && spec.group == Group::Stream && spec.is_write() {
             spec.keys_of(args).for_each(|key| self.pubsub.group_streams.insert(key));

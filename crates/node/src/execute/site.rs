@@ -101,6 +101,9 @@ pub(crate) trait Site {
     /// in the same buffer.
     fn next_version(&self, namespace: NamespaceId, key: &[u8], rewritten_at: Option<u64>) -> u64;
 
+    /// See [`View::expose_versions`](kvorum_model::View::expose_versions).
+    fn expose_versions(&self) {}
+
     /// Returns the version up to which deletes may have left no tombstone in the key's tree, as when the tree
     /// was installed from files whose tombstones were already purged.
     fn without_tombstones(&self, namespace: NamespaceId, key: &[u8]) -> u64;

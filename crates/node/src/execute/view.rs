@@ -396,6 +396,10 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         self.site.next_version(self.namespace, key, self.overlay.version(self.namespace, key))
     }
 
+    fn expose_versions(&self) {
+        self.site.expose_versions();
+    }
+
     fn label(&self, _key: &[u8]) -> Label {
         self.site.label()
     }

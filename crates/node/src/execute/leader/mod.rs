@@ -1,8 +1,8 @@
 //! Evaluates commands on the leader of a group, under the group's latch. The result is the replies, the
 //! *items* to replicate, and the dependencies of each reply.
 //!
-//! - The writes of one buffer form one item until a key is written twice or the item is full. That write
-//!   opens the next item.
+//! - The writes of one buffer form one item until it is full. As in a transaction, the item keeps only the last
+//!   write of each key. Once a command has used versions, a second write of a key opens the next item instead.
 //! - A command that reads a pending item depends on it: its own item lists the dependency or, if it has no
 //!   effects, its reply waits.
 //! - A reply that depends on an expiry later than the time of the group's last item waits for an item that

@@ -34,6 +34,8 @@ pub(crate) struct LeaderSite<'g, 'r> {
     /// that of the next new entry.
     open: Option<OpId>,
     next: OpId,
+    /// Whether a command has used versions, so that each further write of a key needs a version of its own.
+    are_versions_exposed: Cell<bool>,
     /// The index of the log entry that holds the writes of the last command.
     last_item: Option<usize>,
     dependencies: ReadDependencies,
@@ -63,6 +65,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
             items: Vec::new(),
             open: None,
             next: context.next,
+            are_versions_exposed: Cell::new(false),
             last_item: None,
             dependencies: ReadDependencies::default(),
             effect_bytes: 0,
@@ -143,11 +146,13 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
     fn take(&mut self, overlay: &mut Overlay<'r>, effects: &Effects<'r>) {
         let namespace = self.context.namespace;
         let written = |key| overlay.version(namespace, key);
-        let is_written =
-            |op: OpId| effects.as_slice().iter().any(|effect| written(effect.key()) == Some(op.version()));
+        let needs_version = |op: OpId| {
+            self.are_versions_exposed.get()
+                && effects.as_slice().iter().any(|effect| written(effect.key()) == Some(op.version()))
+        };
         // A log entry clears its shards before it applies its other changes, so a command that clears needs a
         // new entry.
-        let open = self.open.filter(|open| !effects.clears_all() && !is_written(*open));
+        let open = self.open.filter(|open| !effects.clears_all() && !needs_version(*open));
         let op = open.unwrap_or(self.next);
         if open.is_none() {
             self.items.push(Item {
@@ -168,9 +173,14 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
             let bytes = effect_bytes(effect);
             item.bytes += bytes as usize;
             self.effect_bytes += bytes;
-            item.effects.push(effect.clone());
-            let (version, effect) = (op.version(), effect.clone());
-            overlay.set(Change { namespace, version, effect, waits_for: None });
+            let version = op.version();
+            let replaced =
+                overlay.set(Change { namespace, version, effect: effect.clone(), waits_for: None });
+            let earlier = replaced.filter(|earlier| earlier.version == version);
+            match earlier.and_then(|_| item.effects.iter_mut().rfind(|other| other.key() == effect.key())) {
+                Some(earlier) => *earlier = effect.clone(),
+                None => item.effects.push(effect.clone()),
+            }
         }
         if !effects.elements().is_empty() {
             let bytes = effects.elements().batch_bytes();
@@ -250,8 +260,13 @@ impl Site for LeaderSite<'_, '_> {
     }
 
     fn next_version(&self, _namespace: NamespaceId, _key: &[u8], rewritten_at: Option<u64>) -> u64 {
-        let open = self.open.filter(|open| rewritten_at != Some(open.version()));
+        let open =
+            self.open.filter(|open| !self.are_versions_exposed.get() || rewritten_at != Some(open.version()));
         open.unwrap_or(self.next).version()
+    }
+
+    fn expose_versions(&self) {
+        self.are_versions_exposed.set(true);
     }
 
     fn without_tombstones(&self, _namespace: NamespaceId, _key: &[u8]) -> u64 {

@@ -464,6 +464,10 @@ impl View for StagedView<'_, '_> {
         self.below.next_version(key)
     }
 
+    fn expose_versions(&self) {
+        self.below.expose_versions();
+    }
+
     fn write_limits(&self) -> WriteLimits {
         self.below.write_limits()
     }
