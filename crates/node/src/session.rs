@@ -38,6 +38,9 @@ pub struct Session {
     pub rules: Option<Bytes>,
     /// An upper bound on the staleness of the last reads, in milliseconds. Zero unless they were stale reads.
     pub age_ms: u64,
+    /// Whether the next replies are probably short, so that they can share a message with those of other
+    /// connections.
+    pub expects_short_replies: bool,
     pub(crate) fetched: Fetched,
     /// Whether the connection has read elements of collections that are stored with one entry per element.
     /// Such reads need the shard's latch, so the connection's later collection reads take it from the start.

@@ -1,7 +1,7 @@
 //! The entry points through which connections execute commands on a cluster.
 
 use super::partial_replies::PartialReplies;
-use super::router::{ReadOptions, Router};
+use super::router::{FirstAttempt, ReadOptions, Router};
 use super::single_member::{ExecutionSite, shards_of};
 use crate::available;
 use crate::base::limits::ReplySizeCounter;
@@ -34,12 +34,33 @@ impl Node {
             self.serve_standalone(session, requests, &mut replies).await;
             return replies;
         };
+        if let Some(route) = self.short_route(cluster, session, requests) {
+            return match self.try_short_route(cluster, route, session, requests).await {
+                Ok(replies) => replies,
+                Err(tried) => self.continue_from(cluster, session, requests, tried).await,
+            };
+        }
         let Some(resolved_scripts) = self.resolve_scripts(requests) else {
             return self.serve_bound(cluster, session, requests).await;
         };
         let words = resolved_scripts.words(requests);
         let requests = resolved_scripts.requests(requests, &words);
         self.serve_bound(cluster, session, &requests).await
+    }
+
+    /// Serves requests of which the short route has left some without a reply.
+    fn continue_from<'s>(
+        &'s self,
+        cluster: &'s Arc<Cluster>,
+        session: &'s mut Session,
+        requests: &'s [Request<'s>],
+        tried: FirstAttempt,
+    ) -> Boxed<'s, Vec<Reply>> {
+        Box::pin(async move {
+            let (lost, waits) = (Arc::clone(&session.lost_answer), Arc::clone(&session.waits));
+            let router = Router { node: self, cluster, own_shards: false, lost_answer: &lost, waits: &waits };
+            self.serve_keys(&router, session, requests, Some(tried)).await
+        })
     }
 
     /// Serves requests, attaching the session's access rules to scripts.
@@ -79,7 +100,8 @@ impl Node {
             }
             let rest = requests.get(replies.len()..).unwrap_or_default();
             if let Some(begun) = session.partial_replies.as_ref().map(PartialReplies::len) {
-                replies.extend(self.serve_keys(&router, session, rest.get(..begun).unwrap_or(rest)).await);
+                replies
+                    .extend(self.serve_keys(&router, session, rest.get(..begun).unwrap_or(rest), None).await);
                 continue;
             }
             if cluster.standalone.replication_mode() != ReplicationMode::Replicated {
@@ -116,8 +138,9 @@ impl Node {
             if router.spans_own(first) {
                 match Box::pin(self.serve_spanning(&router, session, first)).await {
                     Some(reply) => replies.push(reply),
-                    None => replies
-                        .extend(self.serve_keys(&router, session, rest.get(..1).unwrap_or_default()).await),
+                    None => replies.extend(
+                        self.serve_keys(&router, session, rest.get(..1).unwrap_or_default(), None).await,
+                    ),
                 }
                 continue;
             }
@@ -134,7 +157,7 @@ impl Node {
                 replies.extend(Box::pin(self.serve_available(cluster, session, alike)).await);
                 continue;
             }
-            replies.extend(self.serve_keys(&router, session, alike).await);
+            replies.extend(self.serve_keys(&router, session, alike, None).await);
         }
     }
 
@@ -162,6 +185,7 @@ impl Node {
         router: &Router<'_>,
         session: &mut Session,
         requests: &[Request<'_>],
+        tried: Option<FirstAttempt>,
     ) -> Vec<Reply> {
         let Some(first) = requests.first() else { return Vec::new() };
         let first_write = requests.iter().position(|request| request.spec.is_write());
@@ -170,7 +194,7 @@ impl Node {
         let (age_ms, replied) = (AtomicU64::new(0), AtomicU64::new(0));
         let options =
             ReadOptions { read, id: first_write.zip(id.as_deref()), age_ms: &age_ms, replied: &replied };
-        let replies = router.requests(requests, options, session).await;
+        let replies = router.requests(requests, options, session, tried).await;
         session.age_ms = age_ms.into_inner();
         replies
     }
@@ -217,11 +241,11 @@ impl Node {
     }
 
     /// Returns whether a namespace still exists.
-    fn has(&self, namespace: NamespaceId) -> bool {
+    pub(super) fn has(&self, namespace: NamespaceId) -> bool {
         self.inner.namespaces.get(namespace.id()).is_some_and(|kept| !kept.is_dropped())
     }
 
-    fn read_mode(&self, session: &Session, namespace: NamespaceId) -> ReadMode {
+    pub(super) fn read_mode(&self, session: &Session, namespace: NamespaceId) -> ReadMode {
         let of_namespace = || self.inner.namespaces.get(namespace.id()).map(|kept| kept.settings().read);
         session.consistency.read.or_else(of_namespace).unwrap_or_default()
     }

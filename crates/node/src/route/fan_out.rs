@@ -8,12 +8,14 @@ use super::split::ShardPart;
 use super::wire::forward_batch::{self, ForwardBatch};
 use super::wire::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
 use crate::base::limits::FORWARD_BYTES_MAX;
-use crate::runtime::{now, with_data};
+use crate::base::waits::Waits;
+use crate::node::Node;
+use crate::runtime::{Cluster, now, with_data};
 use bytes::Bytes;
-use kvorum_catalog::offload;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::words::ReadMode;
-use kvorum_sync::{Epoch, Lane, StoreId};
+use kvorum_catalog::{ShardId, offload};
+use kvorum_sync::{Epoch, StoreId};
 use kvorum_transport::{CallError, Channel};
 use smallvec::SmallVec;
 use std::time::Duration;
@@ -63,10 +65,13 @@ impl Router<'_> {
         let of_node = || places.iter().filter_map(|index| parts.get(*index));
         if *to == self.cluster.me {
             let asked = forward_batch::for_own_node(TIMEOUT_MS as u32, &of_node());
-            self.execute_here(asked).await
+            execute_here(self.node, *to, asked, self.waits).await
         } else {
             let body = self.encode_for(*to, of_node());
-            self.ask_node(*to, parts, places, body).await
+            let (first, begun) = (of_node().next().ok_or(RetryReason::NotSent)?, now());
+            let replies = call_leader(self.cluster, (*to, first.shard), body, places.len()).await;
+            self.waits.forwarded(begun);
+            replies
         }
     }
 
@@ -82,8 +87,7 @@ impl Router<'_> {
             map.nodes.get(&to).is_some_and(|row| row.info.protocol_version() >= forward_batch::EPOCHS_SINCE);
         let epoch_of = |part: &ShardPart<'_>| {
             let reads = part.pieces.iter().any(|piece| !piece.spec.is_write());
-            let confirmation = if reads { self.cluster.confirmation(part.shard) } else { None };
-            confirmation.map_or(Epoch::ZERO, |confirmation| confirmation.epoch)
+            if reads { confirmed_epoch(self.cluster, part.shard) } else { Epoch::ZERO }
         };
         let epoch_of: &dyn Fn(&ShardPart<'_>) -> Epoch = &epoch_of;
         forward_batch::encode(TIMEOUT_MS as u32, parts, knows_epochs.then_some(epoch_of))
@@ -116,47 +120,54 @@ impl Router<'_> {
         }
         Some(nodes)
     }
+}
 
-    async fn execute_here(&self, asked: ForwardBatch) -> Result<Vec<ForwardReply>, RetryReason> {
-        // If the node is shutting down, the outcome is unknown.
-        let answers = batcher::execute(self.node, self.cluster.me, asked).await.ok_or(RetryReason::Lost)?;
-        if let Some(executed_at) = answers.executed_at {
-            self.waits.committed(executed_at, answers.read_micros);
-        }
-        Ok(answers.all)
+/// Returns the epoch that this node's replica of a group follows, or zero.
+pub(super) fn confirmed_epoch(cluster: &Cluster, shard: ShardId) -> Epoch {
+    cluster.confirmation(shard).map_or(Epoch::ZERO, |confirmation| confirmation.epoch)
+}
+
+/// Executes a batch on this node, whose store is `me`.
+pub(super) async fn execute_here(
+    node: &Node,
+    me: StoreId,
+    asked: ForwardBatch,
+    waits: &Waits,
+) -> Result<Vec<ForwardReply>, RetryReason> {
+    // If the node is shutting down, the outcome is unknown.
+    let answers = batcher::execute(node, me, asked).await.ok_or(RetryReason::Lost)?;
+    if let Some(executed_at) = answers.executed_at {
+        waits.committed(executed_at, answers.read_micros);
     }
+    Ok(answers.all)
+}
 
-    async fn ask_node(
-        &self,
-        to: StoreId,
-        parts: &[ShardPart<'_>],
-        places: &[usize],
-        body: Bytes,
-    ) -> Result<Vec<ForwardReply>, RetryReason> {
-        if body.len() > FORWARD_BYTES_MAX {
-            // The batch is too large for one message. Each group's commands fit when they are retried
-            // separately.
-            return Err(RetryReason::NotSent);
-        }
-        let first = places.first().and_then(|index| parts.get(*index));
-        let lane = first.map_or(Lane::Data(0), |part| with_data(part.shard));
-        // Allow extra time for the reply to a request that times out on the other node.
-        let within = ANSWER_WITHIN + Duration::from_millis(250);
-        let begun = now();
-        let called = self.cluster.transport.call(to, lane, Channel::Forward, body, within).await;
-        self.waits.forwarded(begun);
-        match called {
-            Ok(body) => forward_batch::decode_replies(body, places.len()).map_err(|expected| {
-                let from = self.cluster.control.name(to);
-                tracing::warn!(from, ?expected, "malformed response to forwarded commands");
-                RetryReason::Lost
-            }),
-            Err(CallError::NotSent(_)) => Err(RetryReason::NotSent),
-            Err(CallError::Lost(_)) => Err(RetryReason::Lost),
-            // The other node refused the call without executing anything, so the commands can safely be
-            // retried.
-            Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),
-        }
+/// Sends a batch of `parts` parts, of which the first is for `shard`, to the node `to`.
+pub(super) async fn call_leader(
+    cluster: &Cluster,
+    (to, shard): (StoreId, ShardId),
+    body: Bytes,
+    parts: usize,
+) -> Result<Vec<ForwardReply>, RetryReason> {
+    if body.len() > FORWARD_BYTES_MAX {
+        // The batch is too large for one message. Each group's commands fit when they are retried
+        // separately.
+        return Err(RetryReason::NotSent);
+    }
+    // Allow extra time for the reply to a request that times out on the other node.
+    let within = ANSWER_WITHIN + Duration::from_millis(250);
+    let called = cluster.transport.call(to, with_data(shard), Channel::Forward, body, within).await;
+    match called {
+        Ok(body) => forward_batch::decode_replies(body, parts).map_err(|expected| {
+            let from = cluster.control.name(to);
+            tracing::warn!(from, ?expected, "malformed response to forwarded commands");
+            RetryReason::Lost
+        }),
+        Err(CallError::NotSent(_)) => Err(RetryReason::NotSent),
+        Err(CallError::Lost(_)) => Err(RetryReason::Lost),
+        // The other node refused the call without executing anything, so the commands can safely be
+        // retried.
+        Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),
     }
 }
 

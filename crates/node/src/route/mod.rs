@@ -11,6 +11,7 @@ mod layout;
 mod leader;
 pub(crate) mod long_read;
 mod long_reads;
+mod one_group;
 mod overtaken;
 mod partial_replies;
 mod recall;

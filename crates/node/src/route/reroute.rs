@@ -78,7 +78,7 @@ impl Router<'_> {
                 while replies.is_empty() {
                     let replied = AtomicU64::new(0);
                     replies = self
-                        .requests(&requests, ReadOptions { id, replied: &replied, ..options }, session)
+                        .requests(&requests, ReadOptions { id, replied: &replied, ..options }, session, None)
                         .await;
                 }
                 options.replied.fetch_add(replies.iter().map(Reply::value_bytes).sum(), Relaxed);

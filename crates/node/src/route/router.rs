@@ -2,6 +2,7 @@
 //! where that is safe, and returns the replies in order.
 
 use super::fan_out::is_whole;
+use super::layout::Layout;
 use super::leader::batcher::execute_list;
 use super::leader::leader_executor::LeaderExecutor;
 use super::leader::work::execute;
@@ -89,6 +90,9 @@ pub(super) enum ShardResponse {
 /// wrote in each group. There are several groups if that group was split meanwhile.
 pub(super) type PartResult = (Vec<CommandOutcome>, SmallVec<[(ShardId, u64); 1]>);
 
+/// The outcome of sending all requests to their one group, and the layout by which they were routed.
+pub(super) type FirstAttempt = (Layout, Result<ForwardReply, RetryReason>);
+
 impl Router<'_> {
     /// Executes requests that have keys or that need no data. If the replies are large in total, returns only
     /// the first ones. `session` then records the progress of the others, which must be passed in again. Some
@@ -98,6 +102,7 @@ impl Router<'_> {
         requests: &[Request<'_>],
         options: ReadOptions<'_>,
         session: &mut Session,
+        tried: Option<FirstAttempt>,
     ) -> Vec<Reply> {
         let mut recalled = None;
         if let Some((at, id)) = options.id
@@ -108,7 +113,9 @@ impl Router<'_> {
         }
         let former = session.partial_replies.take();
         let is_new = former.is_none();
-        let layout = former.as_ref().map_or_else(|| self.layout(), |former| former.layout.clone());
+        let (layout, tried) = tried.unzip();
+        let layout =
+            layout.or_else(|| Some(former.as_ref()?.layout.clone())).unwrap_or_else(|| self.layout());
         let (parts, mut merging, mut done) = match former {
             Some(partial_replies) => partial_replies.resume(requests),
             None => {
@@ -118,7 +125,11 @@ impl Router<'_> {
             }
         };
         merging.reply_bytes_max = self.node.inner.limits.reply_bytes_max;
-        let all = self.run(&parts, requests, options).await;
+        let first = match tried {
+            Some(tried) => vec![Some(tried)],
+            None => self.first_attempt(&parts, options).await,
+        };
+        let all = self.run(&parts, requests, options, first).await;
         let is_whole =
             |(part, (outcomes, _)): (&ShardPart<'_>, &PartResult)| outcomes.len() == part.pieces.len();
         let is_done = is_new && parts.iter().zip(&all).all(is_whole);
@@ -149,8 +160,9 @@ impl Router<'_> {
         parts: &[ShardPart<'_>],
         requests: &[Request<'_>],
         options: ReadOptions<'_>,
+        first: Vec<Option<Result<ForwardReply, RetryReason>>>,
     ) -> Vec<PartResult> {
-        let mut first = self.first_attempt(parts, options).await.into_iter();
+        let mut first = first.into_iter();
         let mut outcomes = Vec::with_capacity(parts.len());
         // The first attempt nearly always completes the commands of every group.
         let mut retries: Vec<Boxed<'_, _>> = Vec::new();

@@ -169,21 +169,19 @@ impl Output {
         self.len() - start
     }
 
-    /// Adds the replies that `write` appends to the buffer, and returns their length in bytes. `write`
-    /// returns the number of replies and the commit that they depend on. Must not be called while replies are
-    /// suppressed.
-    pub(crate) fn append_written(
-        &mut self,
-        write: impl FnOnce(&mut Vec<u8>) -> (usize, Option<Commit>),
-    ) -> usize {
+    /// Returns the buffer, for a caller that appends serialized replies and then calls [`Output::appended`]. Must
+    /// not be called while replies are suppressed.
+    pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         self.reserve();
-        let start = self.len();
-        let (count, commit) = write(&mut self.buffer);
+        &mut self.buffer
+    }
+
+    /// Records that `count` replies, which depend on `commit`, were appended when the output had `start` bytes.
+    pub(crate) fn appended(&mut self, start: usize, count: usize, commit: Option<Commit>) {
         self.rest(start, count, commit);
         if self.buffer.len() >= PIECE_BYTES {
             self.cut();
         }
-        self.len() - start
     }
 
     /// Marks the most recent replies, which begin at `start`, as depending on `commit`, if there is one.

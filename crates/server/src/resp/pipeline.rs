@@ -207,7 +207,7 @@ impl Pipeline {
                     self.make_room(rest, wire).await?;
                 }
                 is_halfway = false;
-                let (strings, strings_bytes) = self.read_strings(rest);
+                let (strings, strings_bytes) = self.read_strings(rest).await;
                 if strings > 0 {
                     (done, bytes) = (done + strings, bytes + strings_bytes);
                     self.reserve_reply(wire).await?;
@@ -256,6 +256,7 @@ impl Pipeline {
         *is_split |= sure < requests.len();
         let requests = requests.get(..sure).unwrap_or(requests);
         let (shared, begun) = (&self.session.shared, time::now());
+        self.session.node.expects_short_replies = shared.expected.of(requests) == 0;
         self.replies = shared.node.serve(&mut self.session.node, requests).await;
         self.invalidate_after_lost_reply();
         let refused = self.take_refused(requests);

@@ -3,12 +3,12 @@
 use super::pipeline::Pipeline;
 use super::writer::string_form;
 use crate::base::{counters, time};
-use kvorum_node::{Request, Waited};
+use kvorum_node::{Request, StringsRead, Waited};
 
 impl Pipeline {
     /// Serves the leading requests that each read a single string, such as `GET`, on a fast path. Returns how
     /// many were served and the length of their replies in bytes.
-    pub(super) fn read_strings(&mut self, requests: &[Request<'_>]) -> (usize, usize) {
+    pub(super) async fn read_strings(&mut self, requests: &[Request<'_>]) -> (usize, usize) {
         let Some(first) = requests.first().filter(|first| first.spec.reads_string) else { return (0, 0) };
         let Pipeline { session, output, .. } = self;
         // Skip the fast path if the value is expected to be long: this path copies values into the output
@@ -18,18 +18,20 @@ impl Pipeline {
             return (0, 0);
         }
         let (begun, form) = (time::now(), string_form(session.protocol));
-        let (mut answered, mut found) = (0, 0);
-        let bytes = output.append_written(|buffer| {
-            let read = session.shared.node.read_strings(&mut session.node, requests, buffer, &form);
-            (answered, found) = (read.answered, read.found);
-            (answered, read.commit)
-        });
+        let (node, start, mut waited) = (&session.shared.node, output.len(), Waited::default());
+        let mut read = node.read_strings(&mut session.node, requests, output.buffer(), &form);
+        counters::add(&output.local().string_reads, read.answered);
+        if read.answered == 0 && node.is_clustered() {
+            read = node.read_strings_as_leader(&mut session.node, requests, output.buffer(), &form).await;
+            waited = session.node.waited();
+        }
+        let (StringsRead { answered, found, commit }, bytes) = (read, output.len() - start);
+        output.appended(start, answered, commit);
         if answered > 0 {
             let (executed, took) = (requests.get(..answered).unwrap_or(requests), begun.elapsed());
             output.executed(begun + took);
-            counters::add(&output.local().string_reads, answered);
             session.shared.command_stats.strings(executed, found, took);
-            let slow = session.note_latency(executed, took, Waited::default());
+            let slow = session.note_latency(executed, took, waited);
             output.note_slow(slow);
             session.shared.expected.learn(executed, bytes as u64);
         }

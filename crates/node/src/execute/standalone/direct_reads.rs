@@ -12,7 +12,7 @@ use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Request, Session};
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::Mode;
-use kvorum_engine::{Cached, Durability, FoundKind, Sequence};
+use kvorum_engine::{Cached, Durability, FoundKind, FoundVersion, Sequence, Tree};
 use kvorum_model::{TAG_STRING, expired_since};
 use smallvec::SmallVec;
 
@@ -40,14 +40,35 @@ pub(crate) fn answer(
         return none;
     }
     let durability = namespace_entry.durability(session.consistency.durability, local.durability());
-    let keys = || {
-        let is_alike = |request: &&Request<'_>| request.spec.reads_string && request.namespace == namespace;
-        requests.iter().take_while(is_alike).map(|request| request.args.at(1))
-    };
+    let is_alike = |request: &&Request<'_>| request.spec.reads_string && request.namespace == namespace;
+    let alike = requests.get(..requests.iter().take_while(is_alike).count()).unwrap_or_default();
+    let mut depends_on = 0;
+    let tree_of = |key: &[u8]| local.tree(shard_of(namespace, key));
+    let lengths = read(local, alike, (tree_of, 0), strings, capacity, |found| {
+        depends_on = depends_on.max(found.sequence)
+    });
+    if !lengths.is_empty() {
+        note(local, local.time.now(), requests, &lengths);
+    }
+    (lengths.len(), depends_on, durability)
+}
+
+/// Reads the strings of the leading requests, until one needs the general path or their size reaches `capacity`.
+/// Returns the size of each value, and passes each entry that a reply depends on to `depend_on`. Expiry is checked
+/// against the node's time or `group_ms`, whichever is later.
+pub(crate) fn read<'t>(
+    local: &LocalStore,
+    requests: &[Request<'_>],
+    (tree_of, group_ms): (impl Fn(&[u8]) -> Option<&'t Tree>, u64),
+    strings: &mut impl StringSink,
+    capacity: &mut u64,
+    mut depend_on: impl FnMut(FoundVersion),
+) -> SmallVec<[u64; 16]> {
+    let keys = || requests.iter().map(|request| request.args.at(1));
     early_loads::load(&local.store, keys);
-    let (mut lengths, mut depends_on) = (SmallVec::<[u64; 16]>::new(), 0);
+    let mut lengths = SmallVec::new();
     for key in keys() {
-        let found = match local.tree(shard_of(namespace, key)) {
+        let found = match tree_of(key) {
             Some(tree) => match with_user_key(key, |key| strings.take(tree, key)) {
                 Ok(Cached::Ready(found)) => found,
                 Ok(Cached::WouldRead) | Err(_) => break,
@@ -57,7 +78,8 @@ pub(crate) fn answer(
         match found {
             Some(found) if found.kind == FoundKind::Value => {
                 let has_expired = || {
-                    found.expires_at.is_some() && expired_since(found.expires_at, local.time.now()).is_some()
+                    found.expires_at.is_some()
+                        && expired_since(found.expires_at, local.time.now().max(group_ms)).is_some()
                 };
                 if found.tag != TAG_STRING || has_expired() {
                     strings.undo_last();
@@ -66,17 +88,14 @@ pub(crate) fn answer(
             }
             _ => strings.add_none(),
         }
-        depends_on = depends_on.max(found.map_or(0, |found| found.sequence));
+        found.into_iter().for_each(&mut depend_on);
         lengths.push(strings.last_bytes());
         *capacity = capacity.saturating_sub(strings.last_bytes());
         if *capacity == 0 {
             break;
         }
     }
-    if !lengths.is_empty() {
-        note(local, local.time.now(), requests, &lengths);
-    }
-    (lengths.len(), depends_on, durability)
+    lengths
 }
 
 /// Records the key accesses of executed requests. `lengths` holds the size of each reply's value.

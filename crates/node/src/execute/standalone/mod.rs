@@ -3,13 +3,13 @@
 
 pub(super) mod chunk_progress;
 pub(super) mod chunked;
-pub(super) mod direct_reads;
+pub(crate) mod direct_reads;
 pub(super) mod direct_writes;
 pub(crate) mod early_loads;
 pub(super) mod local;
 pub(super) mod multi_shard;
 pub(super) mod plan;
-pub(super) mod strings;
+pub(crate) mod strings;
 pub(crate) mod transaction;
 
 use super::{Isolation, Needs, Seeds, idempotency, idempotency_record_key};
@@ -32,7 +32,7 @@ use strings::{BufferSink, StringEncoding, StringsRead};
 const ROUND_REQUESTS_MAX: usize = 512;
 
 /// The size of values after which `read_strings` returns to its caller.
-const STRINGS_BYTES: u64 = 128 << 10;
+pub(crate) const STRINGS_BYTES: u64 = 128 << 10;
 
 /// Executes requests in standalone mode, up to the first that cannot run in that mode.
 pub(crate) fn execute(

@@ -4,7 +4,8 @@
 
 use super::leader_executor::LeaderExecutor;
 use super::pipeline::{BatchProgress, BatchResult, Rounds, add_record_key};
-use super::waiting::{BatchReplies, QueuedBatch, stripe};
+use super::waiting::{BatchReplies, QueuedBatch};
+use crate::base::gatherer::stripe;
 use crate::execute::idempotency_record_key;
 use crate::execute::leader::Command;
 use crate::execute::standalone::early_loads;
@@ -29,7 +30,7 @@ const COPIED_BYTES_MAX: usize = 128 << 10;
 
 /// The time that commands with an idempotency key must have left to join a batch, in milliseconds. A batch has
 /// one deadline, so late retries and long commands run by themselves.
-const BATCHED_TIMEOUTS_MS: RangeInclusive<u64> = TIMEOUT_MS - 100..=TIMEOUT_MS;
+pub(super) const BATCHED_TIMEOUTS_MS: RangeInclusive<u64> = TIMEOUT_MS - 100..=TIMEOUT_MS;
 
 /// Executes commands for one group. If `id`, the idempotency key of their first write, is set, they may share
 /// log entries with other connections. Commands without one have had that chance in their first attempt.
@@ -44,7 +45,12 @@ pub(crate) async fn execute_list(
     else {
         return here.commands(list, id).await;
     };
-    let asks = forward_batch::with_record_key(left_ms as u32, here.shard, list, idempotency_record_key(id));
+    let asks = forward_batch::for_own_group(
+        left_ms as u32,
+        here.shard,
+        list.iter().copied(),
+        Some(idempotency_record_key(id)),
+    );
     let reply = execute(here.node, here.cluster.me, asks).await.and_then(|mut replies| {
         replies.executed_at.into_iter().for_each(|at| here.note_commit(at, replies.read_micros));
         replies.all.pop()

@@ -22,6 +22,9 @@ use kvorum_transport::FRAME_BYTES_MAX;
 const REPLY_LOST: &str =
     "UNKNOWN the command was executed, and its reply is too large for the rest of the pipeline";
 
+/// The room in a message for the replies of parts that were not executed.
+const ERRORS_BYTES: usize = 1 << 20;
+
 /// The size from which a request may have too many words for a network thread.
 const OFFLOADED_BYTES_MIN: usize = offload::WORDS_MIN * 8;
 
@@ -37,11 +40,9 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
             return Ok(forward_batch::encode_replies(&forward_batch::decode(body).map_err(lacks)?.lost()));
         };
         publish_for(node, from, &mut answers);
-        let encoded = forward_batch::encode_replies(&answers);
-        if encoded.len() <= FRAME_BYTES_MAX {
-            return Ok(encoded);
+        if answers.iter().map(ForwardReply::outcomes_bytes).sum::<usize>() > FRAME_BYTES_MAX - ERRORS_BYTES {
+            fit(&mut answers, &forward_batch::decode(body).map_err(lacks)?.writes());
         }
-        fit(&mut answers, &forward_batch::decode(body).map_err(lacks)?.writes());
         return Ok(forward_batch::encode_replies(&answers));
     }
     Box::pin(offload::allow(answer_request(node.clone(), from, body))).await

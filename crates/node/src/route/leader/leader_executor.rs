@@ -133,7 +133,19 @@ impl Leader for ShardReplica {
     }
 }
 
-impl LeaderExecutor<'_> {
+impl<'n> LeaderExecutor<'n> {
+    /// Returns an executor for work that belongs to no single connection, or `None` outside a cluster.
+    pub(super) fn shared(
+        node: &'n Node,
+        namespace: NamespaceId,
+        shard: ShardId,
+        timeout_ms: u64,
+    ) -> Option<Self> {
+        let (cluster, until) =
+            (node.inner.cluster.get()?, now().after_micros(timeout_ms.saturating_mul(1000)));
+        Some(LeaderExecutor { node, cluster, shard, namespace, until, waits: None, confirmation: None })
+    }
+
     /// Polls `work` inside this thread's outbound batching, as the batcher does. The thread then syncs the
     /// writes itself instead of waking another one.
     pub(crate) async fn with_outbound_batching<T>(&self, work: impl Future<Output = T> + Send) -> T {
@@ -280,7 +292,7 @@ impl LeaderExecutor<'_> {
 
     /// Like [`LeaderExecutor::at_leader`]. Unless `may_write` is set, `work` also runs while the store is
     /// throttling writes.
-    fn at_leader_to<T>(
+    pub(super) fn at_leader_to<T>(
         &self,
         may_write: bool,
         work: impl FnOnce(
@@ -356,11 +368,11 @@ impl LeaderExecutor<'_> {
 
     /// Whether the replica is damaged and another one is about to take over. Commands then wait for
     /// that one instead of failing here.
-    fn awaits_successor(&self, replica: &ShardReplica) -> bool {
+    pub(super) fn awaits_successor(&self, replica: &ShardReplica) -> bool {
         has_damage(replica) && self.cluster.control.has_successor(self.shard)
     }
 
-    fn context<'g>(
+    pub(super) fn context<'g>(
         &'g self,
         replica: &'g ShardReplica,
         pending_reads: &'g PendingReads,

@@ -10,5 +10,7 @@ mod pieces;
 pub(super) mod pipeline;
 mod read_inquiry;
 pub(super) mod shard_scan;
+mod shared_transactions;
+mod string_reads;
 pub(super) mod waiting;
 pub(super) mod work;

@@ -1,23 +1,30 @@
 //! Queues the commands for this node's replicas until their thread has processed all ready input.
 
+use crate::base::gatherer::{Gatherer, STRIPES};
+use crate::execute::leader::Ops;
+use crate::route::retry::RetryReason;
 use crate::route::wire::forward_batch::ForwardBatch;
 use crate::route::wire::forward_codec::ForwardReply;
+use bytes::Bytes;
 use kvorum_catalog::ShardId;
+use kvorum_catalog::namespace::NamespaceId;
 use kvorum_replica::Group;
-use kvorum_sync::{KeyHash, KeyState, Moment, OpId, ShortList, StoreId};
+use kvorum_sync::{Epoch, KeyHash, KeyState, Moment, OpId, ShortList, StoreId};
 use parking_lot::Mutex;
-use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-
-/// The number of independent per-thread queues.
-const STRIPES: usize = 64;
 
 /// The queued commands of each thread.
 pub(crate) struct Batcher {
     pub(crate) stripes: [Mutex<Stripe>; STRIPES],
+    /// The questions of follower reads to the leaders of their groups.
+    pub(crate) inquiries: Gatherer<(NamespaceId, ShardId), Vec<KeyHash>, Arc<KeyStates>>,
+    /// The confirmations of string reads at a leader, with the uncommitted entries that each has read.
+    pub(crate) read_rounds: Gatherer<(NamespaceId, ShardId, Epoch), Ops, ()>,
+    /// The encoded string commands for a leader. The flag separates writes from reads.
+    pub(crate) calls: Gatherer<(StoreId, ShardId, bool), Bytes, Result<ForwardReply, RetryReason>>,
+    pub(crate) transactions: Gatherer<(NamespaceId, ShardId), QueuedTransaction, Option<ForwardReply>>,
 }
 
 #[derive(Default)]
@@ -27,14 +34,12 @@ pub(crate) struct Stripe {
     pub(crate) waiting: Vec<QueuedBatch>,
     /// The task that executes the queue once this thread has processed all ready input.
     pub(crate) executor: Option<JoinHandle<()>>,
-    /// The questions to the leaders of groups that follower reads can still join.
-    pub(crate) inquiries: Vec<(ShardId, mpsc::Sender<JoinedRead>)>,
 }
 
-/// A follower read that waits for the answer to another connection's question to the leader.
-pub(crate) struct JoinedRead {
-    pub(crate) keys: Vec<KeyHash>,
-    pub(crate) answer: oneshot::Sender<Arc<KeyStates>>,
+/// A transaction that waits to share a log entry with others.
+pub(crate) struct QueuedTransaction {
+    pub(crate) commands: Vec<Vec<Bytes>>,
+    pub(crate) record_key: Option<Vec<u8>>,
 }
 
 /// The leader's report on the writes of some keys after a follower's applied index.
@@ -73,19 +78,12 @@ pub(crate) struct BatchReplies {
 
 impl Default for Batcher {
     fn default() -> Batcher {
-        Batcher { stripes: std::array::from_fn(|_| Mutex::default()) }
+        Batcher {
+            stripes: std::array::from_fn(|_| Mutex::default()),
+            inquiries: Gatherer::default(),
+            read_rounds: Gatherer::default(),
+            calls: Gatherer::default(),
+            transactions: Gatherer::default(),
+        }
     }
-}
-
-thread_local! {
-    static STRIPE: Cell<Option<usize>> = const { Cell::new(None) };
-}
-
-pub(crate) fn stripe() -> usize {
-    static THREADS: AtomicUsize = AtomicUsize::new(0);
-    STRIPE.get().unwrap_or_else(|| {
-        let stripe = THREADS.fetch_add(1, Relaxed) % STRIPES;
-        STRIPE.set(Some(stripe));
-        stripe
-    })
 }

@@ -33,10 +33,16 @@ pub(crate) async fn execute(
             }
             let words: Vec<Vec<&[u8]>> =
                 commands.iter().map(|words| words.iter().map(Bytes::as_ref).collect()).collect();
-            match resolved(&words) {
-                Ok(list) => here.transaction(&list, &decode_watches(watched), id).await,
-                Err(error) => bad(error),
+            let list = match resolved(&words) {
+                Ok(list) => list,
+                Err(error) => return bad(error),
+            };
+            if watched.is_empty()
+                && let Some(reply) = here.share_transaction(commands, &list, id).await
+            {
+                return reply;
             }
+            here.transaction(&list, &decode_watches(watched), id).await
         }
         Work::Versions(keys) => here.watch(&keys.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await,
         Work::Clear => here.clear(here.shard.into()).await,

@@ -1,4 +1,5 @@
-//! Commands for several groups in one body on the `Forward` channel: one connection's batch for one node.
+//! Several lists of commands in one body on the `Forward` channel: those of one connection for several groups, or
+//! those of several connections for one group.
 //!
 //! ```text
 //! batch   := version 2 or 4 (1) · timeout in ms (4) · parts to the end
@@ -10,7 +11,7 @@
 //! With this confirmation from a follower, the leader needs no quorum round for the reads.
 
 use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
-use crate::base::codec::{DecodeError, Reader, put_count};
+use crate::base::codec::{DecodeError, Reader, put_bytes, put_count};
 use crate::execute::leader::Command;
 use crate::route::split::ShardPart;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -85,15 +86,16 @@ pub(crate) fn for_own_node<'p, 'r: 'p>(
     copy_commands(timeout_ms, asked.collect(), commands)
 }
 
-/// Builds a batch for the local node from commands for one group, whose first write has an idempotency key.
-pub(crate) fn with_record_key(
+/// Builds a batch for the local node from commands for one group. `record_key` is set if their first write has an
+/// idempotency key.
+pub(crate) fn for_own_group<'c>(
     timeout_ms: u32,
     shard: ShardId,
-    list: &[Command<'_>],
-    record_key: Vec<u8>,
+    commands: impl ExactSizeIterator<Item = Command<'c>> + Clone,
+    record_key: Option<Vec<u8>>,
 ) -> ForwardBatch {
-    let part = BatchPart { shard, epoch: None, record_key: Some(record_key), commands: 0..list.len() };
-    copy_commands(timeout_ms, SmallVec::from_buf([part]), list.iter().copied())
+    let part = BatchPart { shard, epoch: None, record_key, commands: 0..commands.len() };
+    copy_commands(timeout_ms, SmallVec::from_buf([part]), commands)
 }
 
 fn copy_commands<'c>(
@@ -124,28 +126,53 @@ pub(crate) fn encode<'p, 'r: 'p>(
     parts: impl Iterator<Item = &'p ShardPart<'r>> + Clone,
     epoch_of: Option<&dyn Fn(&ShardPart<'_>) -> Epoch>,
 ) -> Bytes {
-    let pieces = parts.clone().flat_map(|part| &part.pieces);
     let bytes: usize =
-        pieces.map(|piece| COMMAND_BYTES + piece.words.iter().map(|word| word.len()).sum::<usize>()).sum();
+        parts.clone().flat_map(|part| &part.pieces).map(|piece| command_bytes(piece.args())).sum();
     let mut to = BytesMut::with_capacity(bytes + COMMAND_BYTES);
     to.put_u8(if epoch_of.is_some() { WITH_EPOCHS } else { WITHOUT_EPOCHS });
     to.put_u32_le(timeout_ms);
     for part in parts {
-        to.put_u16_le(part.shard.namespace);
-        to.put_u16_le(part.shard.index);
-        if let Some(epoch_of) = epoch_of {
-            to.put_u32_le(epoch_of(part).into());
-        }
-        put_count(part.pieces.len(), &mut to);
-        for piece in &part.pieces {
-            put_count(piece.words.len(), &mut to);
-            for word in &piece.words {
-                put_count(word.len(), &mut to);
-                to.put_slice(word);
-            }
-        }
+        put_group(part.shard, epoch_of.map(|epoch_of| epoch_of(part)), &mut to);
+        put_commands(part.pieces.iter().map(|piece| (piece.spec, piece.args())), &mut to);
     }
     to.freeze()
+}
+
+/// Encodes the commands of one connection, for [`encode_lists`].
+pub(crate) fn encode_commands<'c>(commands: impl ExactSizeIterator<Item = Command<'c>> + Clone) -> Bytes {
+    let mut to = BytesMut::with_capacity(commands.clone().map(|(_, args)| command_bytes(args)).sum());
+    put_commands(commands, &mut to);
+    to.freeze()
+}
+
+/// Encodes a batch for one group, with a part for each connection.
+pub(crate) fn encode_lists(timeout_ms: u32, (shard, epoch): (ShardId, Epoch), lists: Vec<Bytes>) -> Bytes {
+    let mut to = BytesMut::with_capacity(lists.iter().map(|list| list.len() + COMMAND_BYTES).sum());
+    to.put_u8(WITH_EPOCHS);
+    to.put_u32_le(timeout_ms);
+    for list in lists {
+        put_group(shard, Some(epoch), &mut to);
+        to.put_slice(&list);
+    }
+    to.freeze()
+}
+
+fn command_bytes(args: Args<'_>) -> usize {
+    COMMAND_BYTES + args.words().iter().map(|word| word.len()).sum::<usize>()
+}
+
+fn put_group(shard: ShardId, epoch: Option<Epoch>, to: &mut BytesMut) {
+    to.put_u16_le(shard.namespace);
+    to.put_u16_le(shard.index);
+    epoch.into_iter().for_each(|epoch| to.put_u32_le(epoch.into()));
+}
+
+fn put_commands<'c>(commands: impl ExactSizeIterator<Item = Command<'c>>, to: &mut BytesMut) {
+    put_count(commands.len(), to);
+    for (_, args) in commands {
+        put_count(args.len(), to);
+        args.words().iter().for_each(|word| put_bytes(word, to));
+    }
 }
 
 /// Decodes a batch.

@@ -1,0 +1,124 @@
+//! The fast path for string reads on the leader of their group. As on a standalone node, the values go from the
+//! trees into the connection's output without the latch.
+//!
+//! The replies are valid if the replica led the same epoch before and after the reads, so that nothing was
+//! retracted in between, if a quorum confirms that epoch afterwards, and if the entries that were read are
+//! committed. All connections that are ready on a thread share that confirmation.
+
+use super::leader_executor::{LeaderExecutor, NotExecuted};
+use crate::execute::leader::{Ops, ReadDependencies};
+use crate::execute::standalone::strings::BufferSink;
+use crate::execute::standalone::{STRINGS_BYTES, direct_reads};
+use crate::execute::{StringEncoding, StringsRead};
+use crate::node::Node;
+use crate::runtime::now;
+use crate::session::{Request, Session};
+use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::words::ReadMode;
+use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_replica::Trees;
+use kvorum_sync::{Epoch, OpId};
+
+/// The time after which unconfirmed reads take the general path, which has its own timeout.
+const CONFIRMED_WITHIN_MS: u64 = 250;
+
+/// The state of a leader before the reads.
+struct Leadership {
+    namespace: NamespaceId,
+    shards: ShardRange,
+    trees: Trees,
+    epoch: Epoch,
+    committed: OpId,
+    time_ms: u64,
+}
+
+impl Node {
+    /// Like [`Node::read_strings`], for requests that all read a string in one replica group that this node leads.
+    /// The replies may be sent when this returns. If it serves no request, `buffer` is unchanged.
+    pub async fn read_strings_as_leader(
+        &self,
+        session: &mut Session,
+        requests: &[Request<'_>],
+        buffer: &mut Vec<u8>,
+        form: &StringEncoding,
+    ) -> StringsRead {
+        let Some(Leadership { namespace, shards, trees, epoch, committed, time_ms }) =
+            self.leadership(session, requests)
+        else {
+            return StringsRead::default();
+        };
+        let tree_of =
+            |key: &[u8]| trees.as_slice().get(usize::from(shards.offset(shard_of(namespace, key))?));
+        let (local, start) = (&self.inner.local, buffer.len());
+        let (mut strings, mut capacity, mut pending) =
+            (BufferSink::new(buffer, form), STRINGS_BYTES, Ops::new());
+        // A key that a clear has deleted is found as a tombstone with the version of that clear.
+        let lengths =
+            direct_reads::read(local, requests, (tree_of, time_ms), &mut strings, &mut capacity, |found| {
+                pending.extend(Some(OpId::from_version(found.version)).filter(|op| *op > committed));
+            });
+        // If one request needs the general path, all of them take it, and so need only one quorum round.
+        let (is_complete, read_at) = (lengths.len() == requests.len() || capacity == 0, now());
+        let rounds = &self.inner.batcher.read_rounds;
+        if !is_complete
+            || rounds.join(self, (namespace, shards.first, epoch), pending, confirm).await.is_err()
+        {
+            buffer.truncate(start);
+            return StringsRead::default();
+        }
+        session.waits.committed(read_at, 0);
+        direct_reads::note(local, time_ms, requests, &lengths);
+        StringsRead { answered: lengths.len(), found: strings.found, commit: None }
+    }
+
+    /// Returns `None` unless the requests can take the fast path.
+    fn leadership(&self, session: &Session, requests: &[Request<'_>]) -> Option<Leadership> {
+        let first = requests.first()?;
+        let namespace = first.namespace;
+        if namespace.mode() != Mode::Strong || session.has_partial_replies() {
+            return None;
+        }
+        let shard = |request: &Request<'_>| shard_of(namespace, request.args.at(1));
+        let leadership = self.inner.namespaces.read_replica(shard(first), |replica| {
+            let epoch = replica.next_op()?.epoch();
+            let (committed, time_ms) = (replica.commit_index(), replica.time_ms(self.inner.time.now()));
+            let (shards, trees) = (replica.group().shards, replica.trees().clone());
+            Some(Leadership { namespace, shards, trees, epoch, committed, time_ms })
+        })??;
+        let has_all_keys = leadership.shards.count == namespace.shards();
+        let is_alike = |request: &Request<'_>| {
+            request.spec.reads_string
+                && request.namespace == namespace
+                && (has_all_keys || leadership.shards.contains(shard(request)))
+        };
+        let is_plain = self.has(namespace)
+            && self.read_mode(session, namespace) != ReadMode::Stale
+            && self.pubsub().notices(namespace, false).is_none();
+        (is_plain && requests.iter().all(is_alike)).then_some(leadership)
+    }
+}
+
+/// Returns an output for each connection if the reads are valid, and otherwise none.
+async fn confirm(
+    node: Node,
+    (namespace, shard, epoch): (NamespaceId, ShardId, Epoch),
+    pending: Vec<Ops>,
+) -> Vec<()> {
+    let Some(here) = LeaderExecutor::shared(&node, namespace, shard, CONFIRMED_WITHIN_MS) else {
+        return Vec::new();
+    };
+    let mut ops: Ops = pending.iter().flatten().copied().collect();
+    ops.sort_unstable();
+    ops.dedup();
+    let dependencies = ReadDependencies { wanted: true, ops, ..ReadDependencies::default() };
+    let submitted = here.cluster.with_outbound_data(|| {
+        here.at_leader_to(false, |replica, pending_reads, turn, out| {
+            // A split or merge also begins a higher epoch.
+            replica.next_op().filter(|next| next.epoch() == epoch).ok_or(NotExecuted::NotLeader(None))?;
+            Ok(here.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out))
+        })
+    });
+    let Ok(in_flight) = submitted else { return Vec::new() };
+    if here.settle(in_flight).await.are_reads_confirmed() { vec![(); pending.len()] } else { Vec::new() }
+}
