@@ -22,6 +22,9 @@ pub(crate) async fn read(
     account: &Arc<Account>,
     expected_bytes: usize,
 ) -> io::Result<(Fetched, Reservation)> {
+    if let Some(fetched) = prefetch.try_without_blocking().await {
+        return Ok((fetched, Reservation::new(memory, account)));
+    }
     prefetch.wait_for_turn().await;
     let (_wanted, mut given_up) = oneshot::channel::<()>();
     let (mut reservation, runtime) = (Reservation::new(memory, account), Handle::current());

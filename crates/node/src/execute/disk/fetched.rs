@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result, ShardId};
-use kvorum_engine::{Found, FoundVersion, Tree, View};
+use kvorum_engine::{Cached, Found, FoundVersion, Tree, View};
 use kvorum_sync::OpId;
 use std::time::Duration;
 
@@ -43,6 +43,14 @@ pub(crate) struct WantedKey {
     pub(crate) pending_read: Option<PendingRead>,
 }
 
+impl WantedKey {
+    /// Returns whether the key's entry can be found without waiting for the disk.
+    pub(super) fn is_cached(&self, local: &LocalStore) -> bool {
+        let find = |tree: &Tree| with_user_key(&self.key, |key| tree.version_of_cached(key, &View::newest()));
+        matches!(self.tree.as_ref().or_else(|| local.tree(self.shard)).map(find), Some(Ok(Cached::Ready(_))))
+    }
+}
+
 /// The result of a [`Prefetch`](crate::Prefetch), for [`Session::resume`](crate::Session::resume).
 #[derive(Default)]
 pub struct Fetched {
@@ -61,6 +69,8 @@ pub struct Fetched {
     pub(crate) window_scans: usize,
     /// Whether the request needs the latches of its keys, though it only reads.
     pub(crate) latched: bool,
+    /// Whether the keys that the request needs were brought into the caches instead of being fetched.
+    pub(crate) relies_on_caches: bool,
     /// The record of the request's idempotency key. An inner `None` means that it does not exist.
     pub(crate) record: Option<(Option<Found>, PendingRead)>,
     /// The results of keyspace commands, by the command's index in its transaction.
@@ -129,6 +139,7 @@ impl Fetched {
             rank_scans: 0,
             window_scans: 0,
             latched: false,
+            relies_on_caches: false,
             record: None,
             scanned: Vec::new(),
             scans: 0,

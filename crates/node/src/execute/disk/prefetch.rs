@@ -12,8 +12,12 @@ use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, Result, ShardId, offload};
 use kvorum_engine::{Tree, TreeSettings};
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The maximum number of keys whose disk reads a network thread starts for one request.
+const STARTED_KEYS_MAX: usize = 128;
 
 /// The work that a blocked request needs before it can continue, such as reading records from disk or waiting
 /// for capacity in the write buffers.
@@ -94,6 +98,30 @@ impl Prefetch {
             Work::Turn(wait) => Box::pin(long_commands.holds.wait(wait)).await,
             _ => {}
         }
+    }
+
+    /// Tries to get the keys of a request without a blocking thread. If this returns `None`, call
+    /// [`run`](Prefetch::run).
+    ///
+    /// On Linux, a read that misses the page cache and may not wait still starts the I/O. So the misses of all
+    /// connections of a thread are in flight together, and are usually complete when each has had its turn.
+    pub async fn try_without_blocking(&mut self) -> Option<Fetched> {
+        let (Work::Keys(keys), fetched) = &mut *self.job else { return None };
+        // If the request is blocked again, it needs a separately stored value, or the caches are too small.
+        if keys.len() > STARTED_KEYS_MAX || std::mem::take(&mut fetched.relies_on_caches) {
+            return None;
+        }
+        let (local, begun) = (&*self.local, self.local.clock.monotonic());
+        // The read of a single key was started by the evaluation that missed it.
+        let missing: SmallVec<[&WantedKey; 1]> =
+            keys.iter().filter(|key| keys.len() == 1 || !key.is_cached(local)).collect();
+        tokio::task::yield_now().await;
+        if !missing.iter().all(|key| key.is_cached(local)) {
+            return None;
+        }
+        local.timings.disk_reads.note(local.clock.monotonic().saturating_sub(begun), 1);
+        fetched.relies_on_caches = true;
+        Some(std::mem::take(fetched))
     }
 
     /// Does the work. May block for a long time (`KEYS` reads all keys), so run it on a thread that nothing

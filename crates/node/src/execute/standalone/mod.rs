@@ -58,6 +58,7 @@ pub(crate) fn read_strings(
     let (answered, sequence, durability) =
         direct_reads::answer(local, session, requests, &mut written, guard, &mut capacity);
     session.written.sequence = session.written.sequence.max(sequence);
+    session.fetched.relies_on_caches &= answered == 0;
     StringsRead { answered, found: written.found, commit: commit(local, sequence, durability) }
 }
 
@@ -77,6 +78,7 @@ fn execute_by(
     if is_direct {
         (progress.executed, depends_on) =
             execute_directly(local, session, requests, replies, guard, &mut capacity);
+        session.fetched.relies_on_caches &= progress.executed == 0;
     }
     while progress.executed < requests.len()
         && progress.blocked.is_none()

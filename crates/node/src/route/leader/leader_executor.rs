@@ -528,6 +528,9 @@ impl<'n> LeaderExecutor<'n> {
             job.writer = Some(Box::new(ReplicatedWriter::new(self, epoch)));
         }
         let mut prefetch = Prefetch::new(&self.node.inner.local, work, had);
+        if let Some(fetched) = prefetch.try_without_blocking().await {
+            return Ok(Prefetched { epoch, fetched, seeds });
+        }
         prefetch.wait_for_turn().await;
         let reading = tokio::task::spawn_blocking(move || prefetch.run());
         let mut fetched = reading.await.map_err(|error| Error::Storage(error.to_string()).reply())?;
