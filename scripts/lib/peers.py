@@ -119,3 +119,12 @@ class Server:
         """Returns the disk usage of the data directory."""
         files = [os.path.join(folder, name) for folder, _, names in os.walk(self.data) for name in names]
         return sum(os.stat(file).st_blocks * 512 for file in files if os.path.exists(file)) / 1e6
+
+
+def settle(servers: list[Server]) -> None:
+    """Waits up to a minute for the servers to finish their background work."""
+    for _ in range(120):
+        before = sum(server.cpu_us() for server in servers)
+        time.sleep(0.5)
+        if sum(server.cpu_us() for server in servers) - before <= 30_000:
+            return
