@@ -31,6 +31,9 @@ impl Round<'_> {
                 && self.has_majority(row.members())
         };
         let settled: Vec<_> = map.groups.iter().filter(is_settled).collect();
+        if let Some(change) = settled.iter().find_map(|(shard, row)| self.follow_clients(**shard, row)) {
+            return vec![change];
+        }
         // Balance each namespace first, and the nodes' total leader counts second. While the totals are far
         // apart, one node would otherwise get the leftover group of every namespace.
         for evens_totals in [false, true] {
@@ -44,6 +47,21 @@ impl Round<'_> {
 
     pub(super) fn is_up(&self, store: StoreId) -> bool {
         self.map.state(store) == NodeState::Up && !self.unfit.contains_key(&store)
+    }
+
+    /// A node that is still receiving data could lead only once it has all of it, and the group would be
+    /// unavailable until then.
+    fn can_take_over(&self, shard: ShardId, store: StoreId) -> bool {
+        self.is_up(store) && !self.view.behind.contains(&store) && self.view.is_sound(shard, store)
+    }
+
+    /// Moves a group's leader to the member that most of its clients use.
+    fn follow_clients(&mut self, shard: ShardId, row: &GroupRow) -> Option<Change> {
+        let to = self.clients.wanted_leader(shard, self.map, self.view)?;
+        let moves = row.manager()?.1 != to && row.members().contains(to) && self.can_take_over(shard, to);
+        moves.then(|| {
+            self.nominate(shard, row, Epoch::ZERO, to, row.members().clone(), LeaderChange::Transfer)
+        })
     }
 
     /// Moves leaders to nodes that lead fewer groups of their namespace. With `evens_totals`, a tie is
@@ -61,6 +79,9 @@ impl Round<'_> {
         settled.sort_by_key(|(shard, _)| std::cmp::Reverse(shard.namespace));
         for (&shard, row) in settled {
             let Some((_, manager)) = row.manager() else { continue };
+            if self.clients.hold_leader(shard, manager) {
+                continue;
+            }
             // Sentinel clients reconnect, and repeat commands, when the leader of a namespace's first group
             // changes. The namespace's other groups are enough to balance it.
             if shard.index == 0 && self.map.groups.contains_key(&ShardId { index: row.shards, ..shard }) {
@@ -70,11 +91,7 @@ impl Round<'_> {
                 let here = of_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default();
                 (here, self.managed.get(&store).copied().unwrap_or_default())
             };
-            // A node that is still receiving data could lead only once it has all of it, and the group would
-            // be unavailable until then.
-            let is_ready = |store: &StoreId| {
-                self.is_up(*store) && !self.view.behind.contains(store) && self.view.is_sound(shard, *store)
-            };
+            let is_ready = |store: &StoreId| self.can_take_over(shard, *store);
             let members = row.members().as_slice().iter().copied();
             let Some(least) = members.filter(is_ready).min_by_key(|store| load(*store)) else { continue };
             let (here, in_all) = load(least);

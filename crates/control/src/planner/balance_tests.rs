@@ -8,7 +8,11 @@ use kvorum_sync::{Epoch, StoreId};
 /// Runs for a minute in which every nominated node leads immediately. Returns how many shards `store` then
 /// leads.
 fn led_by(case: &mut Case, store: StoreId) -> usize {
-    for _ in 0..60 {
+    led_after(60, case, store)
+}
+
+fn led_after(seconds: u32, case: &mut Case, store: StoreId) -> usize {
+    for _ in 0..seconds {
         case.wait(SECOND);
         for change in case.plan() {
             case.map.apply(&change).unwrap();
@@ -62,4 +66,62 @@ fn a_node_whose_clock_is_wrong_leads_nothing() {
     case.hear_all();
     case.view.off.clear();
     assert_eq!(led_by(&mut case, C), 2);
+}
+
+/// Returns three nodes with three namespaces of one group each, and a namespace that `C` does not lead.
+fn three_namespaces() -> (Case, u16) {
+    let mut case = Case::with_shards(&[A, B, C], 1);
+    for namespace in 1..3 {
+        let (row, group) =
+            (case.map.namespaces[&0].clone(), case.map.groups.values().next().unwrap().clone());
+        case.map.namespaces.insert(namespace, row);
+        case.map.groups.insert(ShardId { namespace, index: 0 }, group);
+    }
+    assert_eq!(led_by(&mut case, C), 1);
+    let namespace = (0..3).rfind(|namespace| leader_of(&case, *namespace).1 != C).unwrap();
+    (case, namespace)
+}
+
+fn leader_of(case: &Case, namespace: u16) -> (Epoch, StoreId) {
+    case.map.groups[&ShardId { namespace, index: 0 }].manager().unwrap()
+}
+
+fn send(case: &mut Case, gateway: StoreId, rates: &[(u16, u64)]) {
+    case.view.replicas.entry(gateway).or_default().command_rates = rates.to_vec();
+}
+
+#[test]
+fn a_leader_follows_steady_clients_once_and_stays_while_most_remain() {
+    let (mut case, namespace) = three_namespaces();
+    let before = leader_of(&case, namespace);
+    // Too few commands, too small a share, and two bursts that are each too short.
+    for (at_c, at_a, seconds) in [(900, 0, 60), (6_000, 4_000, 60), (9_000, 0, 25), (0, 0, 1), (9_000, 0, 25)]
+    {
+        send(&mut case, C, &[(namespace, at_c)]);
+        send(&mut case, A, &[(namespace, at_a)]);
+        led_after(seconds, &mut case, C);
+        assert_eq!(leader_of(&case, namespace), before, "{at_c} and {at_a} for {seconds} s");
+    }
+    led_after(8, &mut case, C);
+    let moved = leader_of(&case, namespace);
+    assert_eq!(moved.1, C);
+    send(&mut case, A, &[(namespace, 7_000)]);
+    assert_eq!(
+        (led_after(300, &mut case, C), leader_of(&case, namespace)),
+        (1, moved),
+        "the idle leader made way"
+    );
+}
+
+#[test]
+fn clients_attract_no_leader_to_a_node_that_is_behind_or_would_be_overloaded() {
+    let (mut case, _) = three_namespaces();
+    send(&mut case, C, &[(0, 6_000), (1, 6_000), (2, 6_000)]);
+    case.view.behind.insert(C);
+    assert_eq!(led_by(&mut case, C), 1);
+    case.view.behind.clear();
+    assert_eq!(led_by(&mut case, C), 2);
+    let leaders = [0, 1, 2].map(|namespace| leader_of(&case, namespace));
+    led_after(300, &mut case, C);
+    assert_eq!([0, 1, 2].map(|namespace| leader_of(&case, namespace)), leaders);
 }

@@ -5,6 +5,7 @@
 mod balance;
 #[cfg(test)]
 mod balance_tests;
+mod clients;
 mod leaders;
 mod members;
 mod nodes;
@@ -73,6 +74,7 @@ pub(crate) struct Planner {
     /// The nodes whose store or clock was unfit for leading, and when that was last observed.
     unfit: BTreeMap<StoreId, u64>,
     slow_disks: slow_disks::SlowDisks,
+    clients: clients::Clients,
     balanced: u64,
 }
 
@@ -102,6 +104,7 @@ struct Round<'a> {
     view: &'a View,
     config: &'a PlannerConfig,
     unfit: &'a BTreeMap<StoreId, u64>,
+    clients: &'a clients::Clients,
     /// The nodes whose disks are much slower than the others'.
     slow: BTreeSet<StoreId>,
     /// The distribution of replicas over the nodes, including the changes of this planning round.
@@ -134,6 +137,7 @@ impl Planner {
             view,
             config: &self.config,
             unfit: &self.unfit,
+            clients: &self.clients,
             slow: self.slow_disks.slow(view.now).collect(),
             spread: spread::Spread::of(map, view),
             surplus: BTreeMap::new(),
@@ -206,6 +210,7 @@ impl Planner {
                 self.unfit.insert(*store, now);
             }
         }
+        self.clients.observe(map, view);
         self.slow_disks.observe(view);
         let slow = self.slow_disks.slow(now);
         let cut_off = view.broken_links.iter().flat_map(|(one, other)| [*one, *other]);

@@ -16,7 +16,7 @@ use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
 use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 impl Node {
     /// Returns whether the node belongs to a cluster. If so, requests may have to go through
@@ -34,6 +34,7 @@ impl Node {
             self.serve_standalone(session, requests, &mut replies).await;
             return replies;
         };
+        self.count_for_leader(session, requests);
         if let Some(route) = self.short_route(cluster, session, requests) {
             return match self.try_short_route(cluster, route, session, requests).await {
                 Ok(replies) => replies,
@@ -238,6 +239,16 @@ impl Node {
         let replies = available::serve(self, &cluster.available, &session.consistency, requests).await;
         session.waits.forwarded(begun);
         replies
+    }
+
+    /// Counts the requests that need a leader, so that it can move to the node that its clients use.
+    pub(super) fn count_for_leader(&self, session: &Session, requests: &[Request<'_>]) {
+        if let Some(first) = requests.first()
+            && (first.spec.is_write() || self.read_mode(session, first.namespace) == ReadMode::Leader)
+            && let Some(namespace) = self.inner.namespaces.get(first.namespace.id())
+        {
+            namespace.commands.fetch_add(requests.len() as u64, Relaxed);
+        }
     }
 
     /// Returns whether a namespace still exists.

@@ -19,3 +19,10 @@ pub(super) struct UnreachedWriters {
     pub(super) map_version: u64,
     pub(super) invalidated: Moment,
 }
+
+/// The commands per second of this node's clients in each busy namespace, and when that was measured.
+#[derive(Default)]
+pub(super) struct CommandRates {
+    pub(super) measured: Moment,
+    pub(super) rates: Vec<(u16, u64)>,
+}

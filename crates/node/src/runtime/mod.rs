@@ -124,6 +124,7 @@ pub(crate) struct Cluster {
     halt: Mutex<Option<Halt>>,
     clock: Arc<dyn kvorum_engine::Clock>,
     running_syncs: Arc<crate::counters::measured_fs::RunningSyncs>,
+    command_rates: Mutex<check_state::CommandRates>,
     shard_sizes: Mutex<check_state::ShardSizes>,
     /// The addresses in the file of known peers.
     known_peers: Mutex<Option<Vec<String>>>,

@@ -1,16 +1,22 @@
 //! Collects the state of this node's replicas for its heartbeats.
 
 use super::Cluster;
-use super::check_state::ShardSizes;
+use super::check_state::{CommandRates, ShardSizes};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::keys::tree_name;
+use kvorum_catalog::version::Feature;
 use kvorum_control::{GroupRow, Map, ReplicaReport, Report, Transfer};
 use kvorum_replica::ShardReplica;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The interval for measuring shard sizes. They change slowly, and measuring them visits every table.
 const MEASURE_EVERY_MICROS: u64 = 10_000_000;
+
+/// The interval over which command rates are averaged, and the lowest rate that is reported.
+const RATES_EVERY_MICROS: u64 = 3_000_000;
+const RATE_MIN: u64 = 50;
 
 impl Cluster {
     pub(super) fn report_replicas(&self, map: &Map) {
@@ -22,6 +28,10 @@ impl Cluster {
             if let Some(replica) = index.latch().replica.as_deref() {
                 add_replica(&mut report, replica, row);
             }
+        }
+        // While nodes of an earlier release may be present, the planner would not see their clients.
+        if Feature::ReplicaGroups.is_in(map.cluster_version()) {
+            report.command_rates = self.command_rates();
         }
         report.damaged = self.damaged_shards(map);
         let is_member =
@@ -47,6 +57,19 @@ impl Cluster {
             .iter()
             .filter_map(|shard| self.store.find_tree(&tree_name(shard)))
             .any(|tree| tree.damage().is_some())
+    }
+
+    fn command_rates(&self) -> Vec<(u16, u64)> {
+        let (mut last, now) = (self.command_rates.lock(), boot_time::now());
+        let micros = now.micros_since(last.measured);
+        if micros >= RATES_EVERY_MICROS {
+            let counts =
+                self.table.all().map(|namespace| (namespace.id.id(), namespace.commands.swap(0, Relaxed)));
+            let rates = counts.map(|(id, count)| (id, count.saturating_mul(1_000_000) / micros));
+            *last =
+                CommandRates { measured: now, rates: rates.filter(|(_, rate)| *rate >= RATE_MIN).collect() };
+        }
+        last.rates.clone()
     }
 
     fn shard_sizes(&self) -> Vec<(u16, u64)> {

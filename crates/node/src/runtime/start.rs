@@ -165,6 +165,7 @@ impl Cluster {
             running_syncs: Arc::clone(&local.timings.running_syncs),
             shard_sizes: Mutex::default(),
             known_peers: Mutex::default(),
+            command_rates: Mutex::default(),
             unreached_writers: Mutex::default(),
             has_caught_up: Default::default(),
             reached: Default::default(),
