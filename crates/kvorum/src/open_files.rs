@@ -1,24 +1,35 @@
 //! Divides the process's limit of open files between client connections and the store.
 
-/// The number of SSTables that the store keeps open if the limit of open files allows it.
-const TABLES_MAX: u64 = 512;
+/// The number of further SSTables that stay open if `max_clients` leaves room for them. A read of a closed table
+/// must open it on a blocking thread, which costs several times as much as the read.
+const MORE_TABLES_MAX: usize = 65_536;
+
+/// The number of SSTables that the store keeps open even if that leaves room for fewer clients.
+const TABLES_RESERVED: u64 = 512;
 
 /// Descriptors for the log, files that are being written, other nodes, a backup, and the connections that
 /// are reserved for operators and probes.
 const OTHER_FILES: u64 = 128;
 
 /// Descriptors that clients cannot use.
-const RESERVED_FILES: u64 = TABLES_MAX + OTHER_FILES;
+const RESERVED_FILES: u64 = TABLES_RESERVED + OTHER_FILES;
 
 /// Returns the number of clients that the limit allows, after raising it as far as possible.
-pub(crate) fn clients_fitting() -> usize {
-    fitting(raise_limit())
+pub(crate) fn clients_fitting(max_clients: usize) -> usize {
+    let limit = raise_limit();
+    fitting(limit) - more_tables(limit, max_clients)
 }
 
 /// Returns the number of SSTables that the store may keep open, after raising the process's limit of open
 /// files as far as possible.
-pub(crate) fn open_tables_max() -> usize {
-    tables_within(raise_limit())
+pub(crate) fn open_tables_max(max_clients: usize) -> usize {
+    let limit = raise_limit();
+    tables_within(limit) + more_tables(limit, max_clients)
+}
+
+/// Returns half of the descriptors that `max_clients` leaves. The other half lets `CONFIG SET` raise that setting.
+fn more_tables(limit: u64, max_clients: usize) -> usize {
+    (fitting(limit).saturating_sub(max_clients) / 2).min(MORE_TABLES_MAX)
 }
 
 fn raise_limit() -> u64 {
@@ -56,6 +67,15 @@ mod tests {
         assert_eq!(fitting(1024), 384);
         assert_eq!(fitting(256), 96);
         assert_eq!(fitting(0), 1);
+    }
+
+    // Regression test: only 512 tables stayed open, so half of the reads in a store of 1,100 had to open a file.
+    #[test]
+    fn tables_get_descriptors_that_clients_do_not_need() {
+        assert_eq!(
+            [1024, 10_640, 20_640, u64::MAX].map(|limit| more_tables(limit, 10_000)),
+            [0, 0, 5_000, 65_536]
+        );
     }
 
     #[test]

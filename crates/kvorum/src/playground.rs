@@ -46,7 +46,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
     let mut server = ServerSettings::default();
     server.allocator = allocator::NAME;
     (server.resp, server.resp_cluster, server.http, server.threads) = (any, Some(any), Some(any), 1);
-    server.max_clients = server.max_clients.min(open_files::clients_fitting() / nodes.max(1));
+    server.max_clients = server.max_clients.min(open_files::clients_fitting(usize::MAX) / nodes.max(1));
     server.log_level = LogLevel::Error;
     let mut bound = Vec::with_capacity(nodes);
     for _ in 0..nodes {
@@ -64,7 +64,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
         let door = bound.resp_cluster_address().unwrap_or(any);
         let mut settings = NodeSettings::new(folder.path().join(name));
         settings.memory_bytes = MEMORY_BYTES;
-        settings.open_files_max = Some(open_files::open_tables_max() / nodes);
+        settings.open_files_max = Some(open_files::open_tables_max(usize::MAX) / nodes);
         let mut cluster = ClusterSettings::new(name, listener);
         cluster.tidy = Some(allocator::collect);
         cluster.threads = bound.threads();

@@ -119,7 +119,7 @@ fn server_settings(settings: &Settings) -> Result<ServerSettings, String> {
     server.audit = settings.audit.clone();
     server.protected_mode = settings.protected_mode;
     server.debug_commands = settings.debug_commands;
-    server.clients_fitting = open_files::clients_fitting();
+    server.clients_fitting = open_files::clients_fitting(settings.max_clients);
     server.max_clients = settings.max_clients.min(server.clients_fitting);
     server.timeout_seconds = settings.timeout_seconds as u64;
     server.http_hosts.clone_from(&settings.http_hosts);
@@ -153,7 +153,7 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     node.entity_namespace.clone_from(&settings.entity_namespace);
     node.initial_version = settings.initial_version as u16;
     node.database_shards = settings.database_shards as u16;
-    node.open_files_max = Some(open_files::open_tables_max());
+    node.open_files_max = Some(open_files::open_tables_max(settings.max_clients));
     node.keep_whole_wal = settings.keep_whole_wal;
     node.max_clock_skew_ms = settings.max_clock_skew_ms as u64;
     node
