@@ -259,7 +259,8 @@ impl<'k> ElementRange<'k> {
         ElementRange { owner, low, high, is_backward: false, limit: usize::MAX }
     }
 
-    fn key(&self, rest: &[u8]) -> TreeKey {
+    /// Returns the tree key of the element whose key without the common prefix is `rest`.
+    pub fn key(&self, rest: &[u8]) -> TreeKey {
         let mut key = TreeKey::from_slice(self.low.get(..REST).unwrap_or(&self.low));
         key.extend_from_slice(rest);
         key

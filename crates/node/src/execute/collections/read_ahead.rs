@@ -40,10 +40,32 @@ impl ReadAhead {
         ReadAhead { low: low.into(), high: high.into(), is_backward, version, elements, is_whole: false }
     }
 
-    fn is_of(&self, range: &ElementRange<'_>, version: Version) -> bool {
-        let is_same =
-            (&self.low[..], &self.high[..]) == range.bounds() && self.is_backward == range.is_backward();
-        is_same && self.version == version
+    /// Returns the cached elements for `range`, if it is the same range or only starts later. After many pops, a
+    /// command skips the elements that the earlier ones have removed.
+    fn continued_at(mut self, range: &ElementRange<'_>, version: Version) -> Option<ReadAhead> {
+        let ((low, high), (own_low, own_high)) = (range.bounds(), (&self.low[..], &self.high[..]));
+        let is_rest = if self.is_backward {
+            low == own_low && high <= own_high
+        } else {
+            high == own_high && low >= own_low
+        };
+        if !is_rest || self.is_backward != range.is_backward() || self.version != version {
+            return None;
+        }
+        if (low, high) != (own_low, own_high) {
+            let skipped = self
+                .elements
+                .iter()
+                .take_while(|(rest, _)| !(low..high).contains(&&range.key(rest)[..]))
+                .count();
+            // A read that starts far ahead, such as at a random member of a set, continues nothing.
+            if skipped == self.elements.len() {
+                return None;
+            }
+            self.elements.drain(..skipped);
+            (self.low, self.high) = (low.into(), high.into());
+        }
+        Some(self)
     }
 
     fn keep(&mut self, rest: &[u8], value: &Bytes) {
@@ -70,7 +92,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         else {
             return self.visit_tree(range, each);
         };
-        let known = known.filter(|known| known.is_of(range, version));
+        let known = known.and_then(|known| known.continued_at(range, version));
         let is_again = known.is_some();
         if !is_again && !is_kept {
             return self.visit_tree(range, each);

@@ -220,3 +220,20 @@ fn a_latched_command_is_refused_if_its_busy_collection_never_stays_in_the_caches
     assert_eq!(side.run("EXISTS t"), Reply::Integer(0));
     assert_eq!(side.run(sort), Reply::Integer(1), "once the others pause");
 }
+
+// Regression: after 128 pops, each further one began a scan of its own, because its range started later.
+#[test]
+fn a_long_run_of_pops_examines_each_member_about_once() {
+    let mut side = Side::new();
+    let members: Vec<_> = (0..2_000).map(|number| format!("{number} m{number:04}")).collect();
+    side.run(&format!("ZADD z {}", members.join(" ")));
+    for command in ["ZPOPMAX z", "ZPOPMIN z"] {
+        let before = LOOKED_AT.get();
+        for (at, reply) in side.run_together(&[command; 500]).iter().enumerate() {
+            let member = format!("m{:04}", if command == "ZPOPMIN z" { at } else { 1_999 - at });
+            assert!(format!("{reply:?}").contains(&member), "{reply:?} is not {member}");
+        }
+        let looked_at = LOOKED_AT.get() - before;
+        assert!(looked_at < 750, "{command}: {looked_at} entries");
+    }
+}
