@@ -118,3 +118,29 @@ fn all_keys_that_a_command_computes_are_prefetched_together() {
     // At most one prefetch each for the list, the weights and the names.
     assert!((1..=3).contains(&client.fetches), "{} rounds", client.fetches);
 }
+
+#[test]
+fn keys_that_reach_the_page_cache_in_time_need_no_blocking_thread() {
+    let (world, fs) = (World::new(), SimFs::new(1));
+    let node = try_open(&world.settings, &world.clock, Arc::new(fs.clone())).unwrap();
+    let mut client = Client::new(&node);
+    let key = |i: usize| format!("{{tag}}{i}").into_bytes();
+    client.pipeline(&(0..100).map(|i| vec![b"SET".to_vec(), key(i), value(i, 500)]).collect::<Vec<_>>());
+    node.flush().unwrap();
+    // This read opens the table.
+    client.get(&key(0));
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    for (i, is_in_time) in [(30, true), (50, true), (70, false), (90, true)] {
+        let (key, mut replies) = (key(i), Vec::new());
+        let words = [&b"GET"[..], &key];
+        let request = [crate::support::request(client.namespace, &words)];
+        fs.set_cold_reads(1);
+        let mut prefetch = node.execute(&mut client.session, &request, &mut replies).blocked.unwrap();
+        fs.set_cold_reads(u64::from(!is_in_time));
+        let fetched = runtime.block_on(prefetch.try_without_blocking());
+        assert_eq!(fetched.is_some(), is_in_time, "{i}");
+        client.session.resume(fetched.unwrap_or_else(|| prefetch.run()));
+        assert!(node.execute(&mut client.session, &request, &mut replies).blocked.is_none());
+        assert_eq!(replies, [Reply::bulk(value(i, 500))]);
+    }
+}

@@ -1,6 +1,7 @@
 //! Integration tests of a node on a real store.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod shared_work;
 mod support;
 
 mod available;

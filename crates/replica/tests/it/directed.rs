@@ -375,3 +375,30 @@ fn a_waiting_read_is_answered_when_the_replica_halts() {
     process.member.lost(error, &mut out);
     assert_eq!(out.done, [(Token(1), Done::Unknown), (Token(3), Done::Again), (Token(2), Done::Again)]);
 }
+
+#[test]
+fn a_busy_replica_trims_its_history_unless_a_reader_has_asked_to_keep_it() {
+    let mut node = Node::new(StoreId(5), 4);
+    lead(&mut node);
+    let (process, mut out, mut ops) = (node.process.as_mut().unwrap(), Outbox::default(), Vec::new());
+    process.member.keep_history_until(Moment(1_500_000));
+    for round in 1..=30 {
+        let (now, mut batch) = (Moment(round * 100_000), Batch::new());
+        ops.push(process.member.propose(now, Draft::default(), &mut batch, &mut out).unwrap());
+        let commit = process.store.write_admitted(&batch, Durability::Synced).unwrap();
+        process.member.stored(commit.sequence(), &mut out);
+        let synced = process.sync();
+        process.member.step(now, ReplicaInput::Durable(synced), &mut out);
+        process.member.step(now, ReplicaInput::Tick, &mut out);
+        process.member.upkeep(now, 5_000_000, u64::MAX, &mut out).unwrap();
+        process.member.trim_history(now, 250_000, &mut out).unwrap();
+        let tree = &process.member.trees().as_slice()[0];
+        let is_readable = |op: &&OpId| tree.get(b"\x10k", &kvorum_engine::View::at(op.version())).is_ok();
+        let readable = ops.iter().filter(is_readable).count() as u64;
+        assert!(
+            if round < 15 { readable == round } else { (3..8).contains(&readable) },
+            "{readable} in round {round}"
+        );
+        assert_eq!(tree.tombstone_floor(), 0, "tombstones are kept for the longer time");
+    }
+}

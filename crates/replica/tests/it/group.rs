@@ -289,6 +289,7 @@ impl Group {
             process.next_upkeep = now + 20_000;
             let mut out = Outbox::default();
             process.member.upkeep(Moment(now), 40_000, u64::MAX, &mut out).unwrap();
+            process.member.trim_history(Moment(now), 2_000, &mut out).unwrap();
             self.carry_out(at, out);
         }
         inputs.into_iter().for_each(|input| self.step(at, input));

@@ -229,7 +229,13 @@ impl World {
         let history_micros = self.dice.range(0, 60_000);
         let Some(up) = &mut self.nodes[node].up else { return };
         let mut out = Outbox::default();
-        let kept = if collects { up.member.upkeep(now, history_micros, u64::MAX, &mut out) } else { Ok(()) };
+        let kept = if collects {
+            up.member
+                .upkeep(now, history_micros, u64::MAX, &mut out)
+                .and_then(|()| up.member.trim_history(now, history_micros / 20, &mut out))
+        } else {
+            Ok(())
+        };
         // Flushes and compactions fail on a full disk. Writers learn of the full disk from the write-ahead
         // log instead.
         let flushed = if flushes { up.store.flush() } else { up.store.run_background().map(|_| ()) };

@@ -206,7 +206,7 @@ fn items(evaluated_batch: &EvaluatedBatch<'_>) -> Vec<Option<usize>> {
 }
 
 #[test]
-fn writes_of_a_buffer_form_one_item_until_a_key_repeats() {
+fn once_versions_are_used_a_repeated_key_opens_the_next_item() {
     let world = World::new();
     let text = lines("SET a 1 · SETV b 2 · GET a · SETV a 3 · SET c 4 · SET b 5 · SET b 6");
     let evaluated_batch = run(&world, &text);
@@ -243,7 +243,7 @@ fn reads_of_pending_items_are_recorded_as_dependencies() {
     world.store_value("other", "x", 91, None);
     world.mark_pending(90);
     world.mark_pending(91);
-    let text = lines("INCR n · INCR settled · GET other · SETNX other y · INCR n");
+    let text = lines("INCR n · SETV settled 6 · GET other · SETNX other y · INCR n");
     let evaluated_batch = run(&world, &text);
     assert_eq!(items(&evaluated_batch), [Some(0), Some(0), None, None, Some(1)]);
     assert_eq!(serials(&evaluated_batch.items[0].reads), [90]);
@@ -547,4 +547,47 @@ fn all_keys_that_a_command_needs_from_disk_are_reported_together() {
         panic!("nothing is in memory");
     };
     assert_eq!(lacks(Some(needs)), all);
+}
+
+#[test]
+fn repeated_writes_of_a_key_share_an_item_that_has_the_last_value() {
+    let world = World::new();
+    let text = lines("INCR n · SET b 1 · INCR n · DEL b · INCR n");
+    let batch = run(&world, &text);
+    assert_eq!(items(&batch), [Some(0); 5]);
+    let [Effect::Put { value, .. }, Effect::Delete { .. }] = &batch.items[0].effects[..] else {
+        panic!("{batch:?}")
+    };
+    assert_eq!(value.as_slice(), b"3");
+}
+
+/// Otherwise a client could compare and set with the version of a value that has since been replaced.
+#[test]
+fn a_version_that_a_client_or_script_has_seen_is_not_reused() {
+    let world = World::new();
+    for text in ["SET a 1 · GETV a · SET a 2", "SET a 1 · EVAL return(redis.call('GETV','a')) 1 a · SET a 2"]
+    {
+        assert_eq!(items(&run(&world, &lines(text))), [Some(0), None, Some(1)], "{text}");
+    }
+}
+
+#[test]
+fn transactions_share_an_item_with_a_record_for_each_unless_one_is_a_retry() {
+    let world = World::new();
+    let text = lines("INCR n · INCR n · SETNX n 0 · INCR n");
+    let keys = [b"a", b"b", b"c"].map(|id| idempotency_record_key(id));
+    let [a, b, c] = keys.each_ref().map(|key| Some(&key[..]));
+    let (all, item, _) = transactions(&world.context(), &text.list(), &[(2, a), (1, b), (1, c)]).unwrap();
+    let numbers = |numbers: &[i64]| Reply::Array(numbers.iter().copied().map(Reply::Integer).collect());
+    assert_eq!(all, [numbers(&[1, 2]), numbers(&[0]), numbers(&[3])]);
+    assert!(transactions(&world.context(), &text.list(), &[(2, a), (2, a)]).is_none());
+    let (item, mut batch) = (item.unwrap(), Batch::new());
+    assert_eq!((item.effects.len(), item.records.len()), (1, 2));
+    for (_, record) in &item.records {
+        batch.put(&world.tree, &record.key, op_at(99).version(), &record.value, Attributes::default());
+    }
+    world.store.write(&batch, Durability::Written).unwrap().wait().unwrap();
+    assert!(transactions(&world.context(), &text.list(), &[(3, None), (1, c)]).is_none());
+    let (retried, item, _) = transaction(&world.context(), &text.list()[3..], &[], c);
+    assert_eq!((replies(retried), item.is_none()), (vec![Reply::Integer(3)], true));
 }
