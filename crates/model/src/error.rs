@@ -32,6 +32,9 @@ impl PartialEq for ErrorReply {
 impl Eq for ErrorReply {}
 
 impl ErrorReply {
+    /// The limit for a reply in a cluster, however much memory the nodes have.
+    pub const FORWARDED_BYTES_MAX: u64 = 62 << 20;
+
     /// An error with this text. Line ends become spaces, because they would break the protocol.
     pub fn new(text: impl Into<Cow<'static, str>>) -> ErrorReply {
         let text = text.into();
@@ -113,7 +116,11 @@ impl ErrorReply {
 
     /// The requested values exceed the limit for one reply.
     pub fn long_reply(bytes_max: u64) -> ErrorReply {
-        let text = format!("ERR the reply is over the limit of {bytes_max} bytes (a quarter of memory)");
+        let limit = match bytes_max {
+            ErrorReply::FORWARDED_BYTES_MAX => "the largest reply between nodes",
+            _ => "a quarter of memory",
+        };
+        let text = format!("ERR the reply is over the limit of {bytes_max} bytes ({limit})");
         ErrorReply(Cow::Owned(text), Cause::TooLarge)
     }
 

@@ -189,7 +189,7 @@ impl Operation {
         };
         let Some(new) = new else { return (Reply::Nil, false) };
         self.write(value, new);
-        (Reply::Integer(if tells_new { new } else { former }), true)
+        (Reply::Integer(if tells_new { new } else { former }), new != former)
     }
 }
 

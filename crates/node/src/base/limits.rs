@@ -54,6 +54,7 @@ pub(crate) const SCRIPTS_BYTES_MAX: usize = 8 << 20;
 const _: () = assert!(STAGED_BYTES_MAX >= 4 * (WINDOW_BYTES_MAX + ITEM_BYTES_MAX as usize));
 const _: () = assert!(VALUE_BYTES_MAX + 4 * USER_KEY_BYTES_MAX as u64 <= ITEM_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX < REPLIES_BYTES_MAX && REPLIES_AT_ONCE_BYTES < REPLIES_BYTES_MAX);
+const _: () = assert!(REPLIES_BYTES_MAX == kvorum_model::ErrorReply::FORWARDED_BYTES_MAX);
 const _: () = assert!(FORWARD_BYTES_MAX < FRAME_BYTES_MAX);
 
 /// A running total of reply sizes.

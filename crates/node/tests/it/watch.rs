@@ -197,3 +197,18 @@ async fn create_and_delete(client: &mut Client, deletion: &str) {
     client.call(deletion).await;
     while client.call("GET {w}k").await != Reply::Nil {}
 }
+
+/// Regression test: `BITFIELD` counted every `SET` as a change, even one that stored the same bits.
+#[test]
+fn a_bitfield_command_that_changes_nothing_aborts_no_transaction() {
+    let world = World::new();
+    let node = world.open();
+    let mut client = support::Client::new(&node);
+    for (command, is_change) in
+        [("SET i5 0 0", true), ("SET i5 0 0", false), ("SET i5 0 1", true), ("SET i5 80 0", true)]
+    {
+        client.watch(&[b"b"]);
+        client.run(&format!("BITFIELD b {command}"));
+        assert_eq!(client.exec("GET b").is_none(), is_change, "{command}");
+    }
+}

@@ -40,10 +40,12 @@ pub(super) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, Vec<u8>>,
                         errors.push(format!("WARNING: Duplicate user '{name}' found on line {number}."));
                     }
                 }
-                Err(what) => errors.push(format!("{file}:{number}: {what}.")),
+                Err(what) => errors.push(format!("{file}:{number}: {what}.{}", hint(line))),
             },
-            _ => errors
-                .push(format!("{file}:{number} should start with user keyword followed by the username.")),
+            _ => errors.push(format!(
+                "{file}:{number} should start with user keyword followed by the username.{}",
+                hint(line)
+            )),
         }
     }
     if errors.is_empty() {
@@ -53,6 +55,19 @@ pub(super) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, Vec<u8>>,
         "WARNING: ACL errors detected, no change to the previously active ACL rules was performed".into(),
     );
     Err(errors.join(" "))
+}
+
+/// Returns advice for an invalid line whose mistake is hard to see.
+fn hint(line: &[u8]) -> &'static str {
+    let is_comment =
+        |word: &[u8]| matches!(word, [b'#', rest @ ..] if !rest.iter().all(u8::is_ascii_hexdigit));
+    if String::from_utf8_lossy(line).contains('\u{a0}') {
+        " The line contains a non-breaking space: separate words with ordinary spaces."
+    } else if words(line).any(is_comment) {
+        " A comment at the end of a line needs a space after its '#'."
+    } else {
+        ""
+    }
 }
 
 fn rules<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<User, String> {
@@ -89,6 +104,19 @@ pub(crate) fn write(file: &Path, users: &UserTable, settings: &ServerSettings) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_name_non_breaking_spaces_and_comments_that_look_like_hashes() {
+        let error = |line: &str| parse(line.as_bytes(), "f").unwrap_err();
+        assert!(
+            error("user\u{a0}a on").contains("non-breaking")
+                && error("user a on\u{a0}+get").contains("non-breaking")
+        );
+        assert!(
+            error("user a on #app").contains("needs a space")
+                && !error("user a on #abc").contains("needs a space")
+        );
+    }
 
     #[test]
     fn a_file_is_rejected_if_any_line_is_invalid() {

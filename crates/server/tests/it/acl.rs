@@ -449,3 +449,17 @@ fn refusals_are_counted_and_a_denial_at_exec_is_logged_for_the_transaction() {
     let entry = admin.call("ACL LOG 1");
     assert!(entry.contains("context|$5|multi|") && entry.contains(" cmd=exec "), "{entry}");
 }
+
+/// Regression test: the connection was closed before its reply was sent.
+#[test]
+fn a_subscriber_that_loses_its_channel_by_loading_the_users_gets_the_reply() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "user u on >p +@all\n").unwrap();
+    let server = crate::client::start_with(|settings| settings.users_file = Some(file.path().to_owned()));
+    assert_eq!(server.connect().call("ACL SETUSER u on >p &news +@all"), "+OK|");
+    let mut user = log_in(&server, "u", "p");
+    user.call("HELLO 3");
+    user.call("SUBSCRIBE news");
+    assert_eq!(user.call("ACL LOAD"), "+OK|");
+    user.is_closed();
+}

@@ -144,9 +144,10 @@ impl Session {
             ));
         };
         if command == SessionCommand::AclLoad {
-            renewal::load(&self.shared, &file)
-                .await
-                .map_err(|error| ErrorReply::new(format!("ERR {error}")))?;
+            self.client.postpone_acl_disconnect();
+            let loaded = renewal::load(&self.shared, &file).await;
+            self.closing |= self.client.take_acl_disconnect();
+            loaded.map_err(|error| ErrorReply::new(format!("ERR {error}")))?;
             self.shared.audit.add(self.event("user_changed").with("object", "*"));
             return Ok(Reply::Ok);
         }

@@ -37,6 +37,10 @@ impl WaitArgs {
         let timeout = parse_i64(timeout)
             .ok_or_else(|| ErrorReply::new("ERR timeout is not an integer or out of range"))?;
         let timeout = u64::try_from(timeout).map_err(|_| ErrorReply::new("ERR timeout is negative"))?;
+        // Redis converts the timeout to a point in time, which must fit in 64 bits.
+        if u128::from(timeout) + crate::base::time::since_epoch().as_millis() > i64::MAX as u128 {
+            return Err(ErrorReply::new("ERR timeout is out of range"));
+        }
         Ok(WaitArgs { held, within: (timeout > 0).then(|| Duration::from_millis(timeout)) })
     }
 }
@@ -102,6 +106,7 @@ mod tests {
         assert_eq!(wait("WAIT -5 0"), wanted(false, 0, None));
         assert_eq!(wait("WAIT a 0"), Err("ERR value is not an integer or out of range".to_owned()));
         assert_eq!(wait("WAIT 1 -1"), Err("ERR timeout is negative".to_owned()));
+        assert_eq!(wait("WAIT 1 9223372036854775807"), Err("ERR timeout is out of range".to_owned()));
         assert_eq!(wait("WAIT 1 x"), Err("ERR timeout is not an integer or out of range".to_owned()));
         let aof = |line| parse(SessionCommand::WaitAof, line);
         assert_eq!(aof("WAITAOF 1 0 7"), wanted(true, 0, Some(7)));
