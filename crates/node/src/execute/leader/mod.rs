@@ -8,6 +8,7 @@
 //! - A reply that depends on an expiry later than the time of the group's last item waits for an item that
 //!   carries the time.
 
+pub(crate) mod blind_writes;
 mod site;
 #[cfg(test)]
 mod tests;
@@ -106,6 +107,8 @@ pub(crate) struct Item<'r> {
     pub(crate) reads: Ops,
     /// The size of the item's writes, in bytes.
     pub(crate) bytes: usize,
+    /// The item's writes, if they were encoded in advance for a group that has all shards of the namespace.
+    pub(crate) encoded: Option<kvorum_replica::WriteSet>,
 }
 
 /// A command's reply.

@@ -591,3 +591,28 @@ fn transactions_share_an_item_with_a_record_for_each_unless_one_is_a_retry() {
     let (retried, item, _) = transaction(&world.context(), &text.list()[3..], &[], c);
     assert_eq!((replies(retried), item.is_none()), (vec![Reply::Integer(3)], true));
 }
+
+#[test]
+fn blind_writes_give_the_item_of_an_evaluation_or_leave_the_commands_to_it() {
+    let (world, mut dice, mut accepted) = (World::new(), fastrand::Rng::with_seed(1), 0);
+    let plain = lines("SET a 1 · SET a 2 PX 50 · SETEX a 9 3 · SET b 4 · PSETEX b 7 5 · SET c 6 EX 1");
+    let other = lines("SET a 7 NX · SET b 8 GET · SET a 9 KEEPTTL · SET c 1 EX 0 · SET c 1 PXAT 1 · DEL a");
+    let (plain, other, context) = (plain.list(), other.list(), world.context());
+    let outcome = |batch: EvaluatedBatch<'_>| {
+        let effects: BTreeSet<_> =
+            batch.items[0].effects.iter().map(|effect| format!("{effect:?}")).collect();
+        (format!("{:?}", batch.done), batch.items[0].effects.len(), effects)
+    };
+    for _ in 0..300 {
+        let list: Vec<_> = (0..10)
+            .map(|_| if dice.u8(..20) == 0 { other[dice.usize(..6)] } else { plain[dice.usize(..6)] })
+            .collect();
+        let blind =
+            blind_writes::BlindWrites::of(&list, context.services.limits, context.now_ms - dice.u64(..2));
+        if let Some(batch) = blind.and_then(|blind| blind.accept(&context)) {
+            assert_eq!(outcome(batch), outcome(commands(&context, list.iter().copied(), None)));
+            accepted += 1;
+        }
+    }
+    assert!(accepted > 50, "{accepted}");
+}

@@ -2,7 +2,8 @@
 
 use super::leader_executor::{BatchContext, LeaderExecutor};
 use crate::cache::ranks::RankChanges;
-use crate::execute::leader::{Evaluated, Item, Ops, ReadDependencies};
+use crate::execute::leader::blind_writes::BlindWrites;
+use crate::execute::leader::{Command, Evaluated, Item, Ops, ReadDependencies};
 use crate::execute::{IdempotencyRecord, add_effect, add_element};
 use crate::namespaces::pending_reads::PendingReads;
 use crate::route::retry::TIMEOUT_MS;
@@ -85,16 +86,17 @@ impl LeaderExecutor<'_> {
         let wall_ms = self.node.inner.time.now();
         let (mut batch, mut ops, mut rank_changes) = (SpareBatch::take(), Ops::new(), RankChanges::default());
         let (ranks, shards) = (&self.node.inner.ranks, replica.group().shards);
-        for item in &items {
+        for item in &mut items {
             let Some(token) = wait.token() else { break };
             let mut reads = item.reads.clone();
             // Chain the items, so that cancelling one cancels those after it and they are re-executed in
             // order.
             reads.extend(ops.last().copied().or(after).filter(|before| !item.reads.contains(before)));
+            let encoded = item.encoded.take().filter(|_| shards.count == self.namespace.shards());
             let draft = Draft {
                 token: Some(token),
                 wall_ms,
-                writes: self.writes(item, shards),
+                writes: encoded.unwrap_or_else(|| self.writes(item, shards)),
                 reads: ShortList::of(&reads),
             };
             match replica.propose(now, draft, &mut batch, out) {
@@ -144,8 +146,17 @@ impl LeaderExecutor<'_> {
         InFlight { wait, items: asked, reads, ops, met, whole }
     }
 
+    /// Builds the item of `list` without the latch, if its commands allow that.
+    pub(super) fn blind_writes<'l, 'r>(&self, list: &'l [Command<'r>]) -> Option<BlindWrites<'l, 'r>> {
+        let mut blind = BlindWrites::of(list, &self.node.inner.limits, self.node.inner.time.now())?;
+        if self.shard.index == 0 {
+            blind.item.encoded = Some(self.writes(&blind.item, ShardRange::all_of(self.namespace)));
+        }
+        Some(blind)
+    }
+
     /// Encodes the changes of an item for the replica of the group with these shards.
-    fn writes(&self, item: &Item<'_>, shards: ShardRange) -> WriteSet {
+    pub(super) fn writes(&self, item: &Item<'_>, shards: ShardRange) -> WriteSet {
         let mut writes = WriteSet::with_capacity(item.effects.len() + item.elements.len(), item.bytes);
         // The replica refuses an item with an offset outside its group.
         let offset = |shard: ShardId| shards.offset(shard).unwrap_or(u16::MAX);

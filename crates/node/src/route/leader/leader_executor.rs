@@ -413,6 +413,7 @@ impl<'n> LeaderExecutor<'n> {
         end_of: &dyn Fn(usize) -> usize,
     ) -> Result<Round, NotExecuted> {
         let may_write = rest.iter().any(|(spec, _)| spec.is_write());
+        let blind = record_keys.is_empty().then(|| self.blind_writes(rest)).flatten();
         self.at_leader_to(may_write, |replica, pending_reads, turn, out| {
             self.check_keys(replica, rest, std::iter::empty())?;
             if may_write {
@@ -422,7 +423,8 @@ impl<'n> LeaderExecutor<'n> {
                 EvalContext { replied_bytes, ..self.context(replica, pending_reads, prefetched, turn)? };
             let epoch = context.next.epoch();
             let record_keys = record_keys.iter().copied().chain(std::iter::repeat(None));
-            let evaluated_batch = leader::commands(&context, rest.iter().copied().zip(record_keys));
+            let evaluate = || leader::commands(&context, rest.iter().copied().zip(record_keys));
+            let evaluated_batch = blind.and_then(|blind| blind.accept(&context)).unwrap_or_else(evaluate);
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Capacity);
             }
