@@ -7,7 +7,7 @@ use super::evaluation::{CommitSite, Evaluation};
 use super::site::Read;
 use super::transaction::WatchedKey;
 use super::view::stop;
-use crate::base::codec::{Reader, reply};
+use crate::base::codec::{Reader, reply, reply_bytes};
 use crate::session::Request;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::keys::{KeyKind, shard_of};
@@ -156,7 +156,7 @@ fn fingerprint(requests: &[Request<'_>]) -> u128 {
 /// Encodes a record. Pub/sub messages are stripped from the reply, so that a retry does not publish them
 /// again.
 fn encode(fingerprint: u128, answer: &Reply) -> Vec<u8> {
-    let mut to = BytesMut::new();
+    let mut to = BytesMut::with_capacity(size_of::<u128>() + reply_bytes(answer) as usize);
     to.put_u128_le(fingerprint);
     if answer.is_publishing() {
         let mut bare = answer.clone();

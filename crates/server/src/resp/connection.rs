@@ -95,7 +95,9 @@ impl ThreadContext {
             let now = time::now();
             client.begin(now);
             let served = connection.serve_batch(&mut wire).await;
-            offload::end().await;
+            if connection.parser.incomplete_words() < offload::WORDS_MIN {
+                offload::end().await;
+            }
             client.end();
             served.ok()?;
             let is_stopping = shared.shutdown.is_stopping();
@@ -142,12 +144,7 @@ impl Connection {
         loop {
             taken += self.input.unused().len();
             self.serve_input(wire).await?;
-            if self.pipeline.is_closing() {
-                break;
-            }
-            if taken >= BATCH_BYTES_MAX {
-                // More input is probably waiting, so the next read would not let other connections run.
-                tokio::task::yield_now().await;
+            if self.pipeline.is_closing() || taken >= BATCH_BYTES_MAX {
                 break;
             }
             match self.input.receive_more(wire).await {
@@ -173,7 +170,7 @@ impl Connection {
             let bulk_bytes_max = self.pipeline.settings().bulk_bytes_max;
             let limits = Limits { bulk_bytes_max, authenticated: self.pipeline.is_authenticated() };
             let parsed = self.parser.parse(self.input.unused(), limits, &mut self.batch);
-            if self.batch.spans().len() >= offload::WORDS_MIN {
+            if self.batch.spans().len().max(self.parser.incomplete_words()) >= offload::WORDS_MIN {
                 offload::begin().await;
             }
             self.pipeline.run(self.input.unused(), &self.batch, wire).await?;

@@ -158,6 +158,11 @@ impl Parser {
         self.partial.words.capacity() * size_of::<Span>()
     }
 
+    /// Returns the number of words that have been received of an incomplete command.
+    pub(crate) fn incomplete_words(&self) -> usize {
+        self.partial.missing.map_or(0, |_| self.partial.words.len())
+    }
+
     /// Releases memory that an unusually large input needed.
     pub(crate) fn shrink(&mut self) {
         if self.partial.missing.is_none() {

@@ -52,7 +52,7 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
         let EvalContext { namespace, services, now_ms, .. } = *context;
         let is_plain = context.full.is_none()
             && services.holds.is_empty()
-            && services.namespaces.get(namespace.id()).is_some_and(Namespace::is_unlimited)
+            && services.namespaces.get(namespace.id()).is_none_or(Namespace::is_unlimited)
             && services.pubsub.notices(namespace, true).is_none()
             && self.time_ms.is_none_or(|time_ms| time_ms == now_ms);
         if !is_plain {

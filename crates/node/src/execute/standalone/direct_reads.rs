@@ -45,7 +45,7 @@ pub(crate) fn answer(
     let mut depends_on = 0;
     let tree_of = |key: &[u8]| local.tree(shard_of(namespace, key));
     let lengths = read(local, alike, (tree_of, 0), strings, capacity, |found| {
-        depends_on = depends_on.max(found.sequence)
+        depends_on = depends_on.max(found.sequence);
     });
     if !lengths.is_empty() {
         note(local, local.time.now(), requests, &lengths);

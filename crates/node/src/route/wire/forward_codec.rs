@@ -258,6 +258,8 @@ fn put_words<B: AsRef<[u8]>>(words: &[B], to: &mut BytesMut) {
 }
 
 fn put_commands<B: AsRef<[u8]>>(commands: &[Vec<B>], to: &mut BytesMut) {
+    let words = commands.iter().flatten().map(|word| size_of::<u32>() + word.as_ref().len());
+    to.reserve(words.sum::<usize>() + (1 + commands.len()) * size_of::<u32>());
     put_count(commands.len(), to);
     commands.iter().for_each(|words| put_words(words, to));
 }
