@@ -172,6 +172,7 @@ impl Connection {
             let parsed = self.parser.parse(self.input.unused(), limits, &mut self.batch);
             if self.batch.spans().len().max(self.parser.incomplete_words()) >= offload::WORDS_MIN {
                 offload::begin().await;
+                self.parser.shrink();
             }
             self.pipeline.run(self.input.unused(), &self.batch, wire).await?;
             self.input.consume(parsed.consumed);

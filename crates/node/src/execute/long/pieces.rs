@@ -62,7 +62,7 @@ impl PieceWriter for StandaloneWriter {
         let local = &*self.0;
         let namespace = local.namespaces.get(shard.namespace);
         let guard = local.standalone().filter(|guard| namespace.is_some_and(|known| guard.covers(known)));
-        let (Some(_guard), Some(latched), Some(tree)) = (guard, local.shard(shard), local.tree(shard)) else {
+        let (Some(guard), Some(latched), Some(tree)) = (guard, local.shard(shard), local.tree(shard)) else {
             return Err(PieceError::Interrupted);
         };
         let (mut writer, mut batch) = (latched.latch(), Batch::new());
@@ -72,11 +72,13 @@ impl PieceWriter for StandaloneWriter {
             Some(value) => batch.put(tree, key, version, value, attributes),
             None => batch.delete(tree, key, version, attributes),
         });
-        match local.store.write(&batch, Durability::Buffered) {
+        match local.store.write(&batch, Durability::Written) {
             Ok(commit) => {
                 writer.taken(commit.sequence());
                 writer.close();
-                Ok(version)
+                drop((writer, guard));
+                // Otherwise the pieces would fill the log's buffers, for which the memory budget has little room.
+                commit.wait().map(|()| version).map_err(refused)
             }
             Err(error) => {
                 writer.refused();
