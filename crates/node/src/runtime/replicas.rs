@@ -10,6 +10,10 @@ use kvorum_replica::{ControlReport, Group, Job, Outbox, ReplicaInput, ShardRepli
 use kvorum_sync::{Alarm, Confirmation, Lane, Message, Moment, StoreId};
 use std::sync::Arc;
 
+/// The size of a frame from which the log thread syncs its items. Such writes keep the disk busy with flushes, so
+/// the clients of a network thread would wait long for the sync, and waking another thread costs little beside it.
+const SYNCED_HERE_BYTES_MAX: usize = 32 << 10;
+
 impl Cluster {
     /// Delivers a frame of messages from another node's replicas.
     pub(super) fn deliver(self: &Arc<Self>, from: StoreId, lane: Lane, body: &Bytes) {
@@ -35,8 +39,8 @@ impl Cluster {
             }
         };
         match lane {
-            Lane::Control => self.with_outbound(step_all),
-            Lane::Data(_) => self.with_outbound_data(step_all),
+            Lane::Data(_) if body.len() < SYNCED_HERE_BYTES_MAX => self.with_outbound_data(step_all),
+            _ => self.with_outbound(step_all),
         }
     }
 
