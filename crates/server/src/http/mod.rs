@@ -74,12 +74,16 @@ pub(crate) async fn serve(
     let service = hyper::service::service_fn(|request: Request<hyper::body::Incoming>| {
         let (shared, local, account) = (Arc::clone(&shared), Arc::clone(&local), Arc::clone(&account));
         let access = access.clone();
-        kvorum_node::offload::allow(async move {
-            let _busy = local.begin();
+        let answer = async move {
             let request = request.map(|body| Upload::new(body, &shared.memory, &account));
             let response = answer_and_record(&shared, access, &account, request).await;
-            Ok::<_, Infallible>(response.map(|body| body.held(Reservation::new(&shared.memory, &account))))
-        })
+            response.map(|body| body.held(Reservation::new(&shared.memory, &account)))
+        };
+        async move {
+            // This must end on the connection's own thread, which then sends the response before it can stop.
+            let _busy = local.begin();
+            Ok::<_, Infallible>(kvorum_node::offload::allow(answer).await)
+        }
     });
     let connection =
         protocol().serve_connection(TokioIo::new(WriteTimeout::new(stream, WRITES_WITHIN)), service);
