@@ -75,7 +75,7 @@ impl NotificationSettings<'_> {
         let is_there = |key: &[u8]| -> Result<bool, Stop> {
             Ok(view.meta(key)?.is_some_and(|meta| expired_since(meta.expires_at, now_ms).is_none()))
         };
-        if self.classes.reports_misses() && reports_key_misses(spec) {
+        if self.classes.reports_misses() && reports_key_misses(spec, args) {
             for key in spec.keys_of(args) {
                 if !is_there(key)? {
                     self.add_messages((EventClasses::MISSED, "keymiss"), key, &mut messages);
@@ -200,7 +200,9 @@ fn may_unblock_clients(
 }
 
 /// Whether a command publishes lookups of missing keys.
-fn reports_key_misses(spec: &CommandSpec) -> bool {
+fn reports_key_misses(spec: &CommandSpec, args: Args<'_>) -> bool {
     let reads = spec.flags.has(Flags::READONLY) || spec.flags.has(Flags::REPORTS_MISSES);
-    reads && !spec.runs_scripts() && !spec.name.contains('|')
+    let returns_old_value =
+        spec.name == "set" && args.from(3).iter().any(|word| word.eq_ignore_ascii_case(b"GET"));
+    (reads || returns_old_value) && !spec.runs_scripts() && !spec.name.contains('|')
 }

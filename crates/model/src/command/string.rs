@@ -119,7 +119,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.6.0", "Sets the value of a key and its time to live in milliseconds."),
     spec("getset", 3, getset)
         .key(RW_ACCESS_UPDATE)
-        .flags(QUICK_WRITE)
+        .flags(QUICK_WRITE.with(Flags::REPORTS_MISSES))
         .arguments(&[KEY, VALUE])
         .available(Available::No)
         .deprecated("6.2.0", "`SET` with the `GET` option")

@@ -207,7 +207,8 @@ fn only_enabled_event_classes_are_published_with_the_reply() {
         b"d",
     ]));
     assert_eq!(client.reply(), ":2|");
-    let events = "a=set b=keymiss c=set c=incrby d=set d=incrby";
+    client.script(&[("GETSET e 1", "$-1|"), ("SET f 1 XX GET", "$-1|")]);
+    let events = "a=set b=keymiss c=set c=incrby d=set d=incrby e=keymiss e=set f=keymiss";
     assert_eq!(received_events(&mut listener, &mut client), events);
     client.script(&[
         ("NAMESPACE CREATE users events KEA", "+OK|"),
