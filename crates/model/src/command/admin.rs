@@ -58,7 +58,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.8.12", "Returns the role of the server."),
     session("monitor", 1, SessionCommand::Monitor)
         .differs(
-            "Shows the commands of this node's clients, but not commands called by scripts. Long commands \
+            "Shows the commands of this node's clients, but not commands called by scripts. Commands \
              are truncated to 128 arguments of 1,024 bytes each. Passwords are redacted.",
         )
         .docs("1.0.0", "Streams the commands of all clients as they arrive."),

@@ -160,6 +160,7 @@ const CLIENT: &[CommandSpec] = &[
             ],
         )])
         .costs("O(N) where N is the number of client connections.")
+        .differs("Does not wait for a command that the connection has already begun, which may still take effect afterwards.")
         .docs("2.4.0", "Closes connections."),
     session("client|pause", -3, SessionCommand::ClientPause)
         .flags(QUIET.with(Flags::ADMIN))
