@@ -14,6 +14,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "kvorum-node",
         &[
             "kvorum-leaderless",
+            "kvorum-commit",
             "kvorum-control",
             "kvorum-replica",
             "kvorum-transport",
@@ -36,7 +37,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("kvorum-control", &["kvorum-catalog", "kvorum-sync", "kvorum-engine"]),
-    ("kvorum-replica", &["kvorum-catalog", "kvorum-sync", "kvorum-engine"]),
+    ("kvorum-commit", &["kvorum-sync"]),
+    ("kvorum-replica", &["kvorum-catalog", "kvorum-commit", "kvorum-sync", "kvorum-engine"]),
     ("kvorum-transport", &["kvorum-sync"]),
     ("kvorum-catalog", &["kvorum-sync", "kvorum-engine", "kvorum-model"]),
     ("kvorum-sim", &["kvorum-control", "kvorum-replica", "kvorum-sync", "kvorum-engine"]),
