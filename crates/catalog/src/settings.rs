@@ -70,6 +70,10 @@ pub struct NamespaceSettings {
     /// one log. `None` leaves the number to the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups: Option<u16>,
+    /// Strong namespaces only: whether the commands of a pipeline may take effect out of order if they are in
+    /// different replica groups.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unordered_pipelines: bool,
 }
 
 /// A change of one setting.
@@ -87,6 +91,7 @@ pub enum NamespaceChange {
     Events(#[serde(with = "events_as_letters")] EventClasses),
     BytesMax(Option<u64>),
     Groups(Option<u16>),
+    UnorderedPipelines(bool),
 }
 
 impl NamespaceSettings {
@@ -104,6 +109,7 @@ impl NamespaceSettings {
             events: EventClasses::default(),
             bytes_max: None,
             groups: None,
+            unordered_pipelines: false,
         }
     }
 
@@ -161,6 +167,7 @@ impl NamespaceSettings {
             NamespaceChange::Events(events) => self.events = events,
             NamespaceChange::BytesMax(bytes) => self.bytes_max = bytes,
             NamespaceChange::Groups(groups) => self.groups = groups,
+            NamespaceChange::UnorderedPipelines(unordered) => self.unordered_pipelines = unordered,
         }
     }
 
@@ -187,6 +194,7 @@ impl NamespaceSettings {
             Mode::Available if self.read != plain.read => invalid(only("read", "strong")),
             Mode::Available if self.events != plain.events => invalid(only("events", "strong")),
             Mode::Available if self.groups != plain.groups => invalid(only("groups", "strong")),
+            Mode::Available if self.unordered_pipelines => invalid(only("pipelines", "strong")),
             _ => Ok(()),
         }
     }
@@ -217,12 +225,15 @@ impl NamespaceSettings {
         }
         pairs.extend(self.bytes_max.map(|bytes| ("max-size", size_text(bytes))));
         pairs.extend(self.groups.map(|groups| ("groups", groups.to_string())));
+        pairs.extend(self.unordered_pipelines.then(|| ("pipelines", "unordered".to_owned())));
         pairs
     }
 
     /// Returns the feature that the cluster version must include before these settings may be stored.
     pub fn feature(&self) -> Option<Feature> {
-        self.groups.map(|_| Feature::ReplicaGroups)
+        self.groups
+            .map(|_| Feature::ReplicaGroups)
+            .or(self.unordered_pipelines.then_some(Feature::PipelineOrder))
     }
 }
 
@@ -232,6 +243,7 @@ impl NamespaceChange {
         // No wildcard, so that each new setting needs a decision on whether earlier releases can read it.
         match self {
             NamespaceChange::Groups(_) => Some(Feature::ReplicaGroups),
+            NamespaceChange::UnorderedPipelines(_) => Some(Feature::PipelineOrder),
             NamespaceChange::Mode(_)
             | NamespaceChange::Shards(_)
             | NamespaceChange::Replication(_)
@@ -260,6 +272,9 @@ impl NamespaceChange {
             }
             "groups" => {
                 (value.parse().ok().map(|groups| NamespaceChange::Groups(Some(groups))), "a number, or auto")
+            }
+            "pipelines" => {
+                (parse_unordered(value).map(NamespaceChange::UnorderedPipelines), "ordered or unordered")
             }
             "replication" if default => (Some(NamespaceChange::Replication(None)), ""),
             "replication" => {
@@ -295,7 +310,7 @@ impl NamespaceChange {
             ),
             _ => {
                 return Err(Error::Invalid(format!(
-                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, replication, durability, history, grace, read, conflicts, events, max-size"
+                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, max-size"
                 )));
             }
         };
@@ -318,6 +333,14 @@ pub(crate) fn mode_name(mode: Mode) -> &'static str {
 
 fn parse_mode(word: &str) -> Option<Mode> {
     [Mode::Strong, Mode::Available].into_iter().find(|mode| word.eq_ignore_ascii_case(mode_name(*mode)))
+}
+
+fn parse_unordered(word: &str) -> Option<bool> {
+    match word.to_ascii_lowercase().as_str() {
+        "ordered" | "default" => Some(false),
+        "unordered" => Some(true),
+        _ => None,
+    }
 }
 
 fn parse_conflicts(word: &str) -> Option<Conflicts> {
@@ -406,6 +429,7 @@ mod tests {
             "SHARDS=1 durability=Written history=36h read=follower",
             "shards=1024 replication=7 history=250ms",
             "events=KEA",
+            "pipelines=unordered",
             "mode=available max-size=50GiB",
             "max-size=1048577",
         ] {
@@ -445,6 +469,8 @@ mod tests {
                 "max-size=50GB",
                 "max-size must be a size such as 500MiB or 50GiB, at least 1MiB, or off, not \"50GB\"",
             ),
+            ("pipelines=fast", "pipelines must be ordered or unordered, not \"fast\""),
+            ("mode=available pipelines=unordered", "only strong namespaces have the setting pipelines"),
             ("mode=weak", "mode must be strong or available, not \"weak\""),
         ] {
             assert_eq!(made(text).unwrap_err().to_string(), error, "{text}");

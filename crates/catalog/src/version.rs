@@ -17,6 +17,8 @@ pub const NEWEST: u16 = 4;
 pub enum Feature {
     /// One replicated log for several shards, and the namespace setting `groups`.
     ReplicaGroups,
+    /// The namespace setting `pipelines`.
+    PipelineOrder,
     /// Commands that run without latches and store a collection in pieces before they publish it.
     LongCommands,
 }
@@ -26,6 +28,7 @@ impl Feature {
     fn describe(self) -> (u16, &'static str) {
         match self {
             Feature::ReplicaGroups => (4, "the setting groups"),
+            Feature::PipelineOrder => (4, "the setting pipelines"),
             Feature::LongCommands => (4, "a long command"),
         }
     }

@@ -97,6 +97,7 @@ impl Map {
             row.settings.check()?;
             let mut row = NamespaceRow { active: false, ..row.clone() };
             row.settings.groups.take_if(|_| !Feature::ReplicaGroups.is_in(lowest));
+            row.settings.unordered_pipelines &= Feature::PipelineOrder.is_in(lowest);
             map.namespaces.insert(*id, row);
         }
         for (id, row) in namespaces {

@@ -12,6 +12,8 @@ use crate::cache::cursor::Cursors;
 use crate::cache::ranks::Ranks;
 use crate::counters::hot_keys::AccessSampler;
 use crate::counters::timings::Timings;
+use crate::counters::traffic::Traffic;
+use crate::counters::transactions::TransactionCounters;
 use crate::execute::long::LongCommands;
 use crate::execute::{CodeRegistry, ExecutionServices, LongScripts};
 use crate::functions::Functions;
@@ -61,6 +63,8 @@ pub(crate) struct LocalStore {
     pub(crate) limits: Limits,
     pub(crate) accesses: AccessSampler,
     pub(crate) timings: Timings,
+    pub(crate) traffic: Arc<Traffic>,
+    pub(crate) transaction_counters: Arc<TransactionCounters>,
     /// The caches for large sorted sets: their first members and empty ranges, which let reads skip
     /// tombstones, and the ranks of their members.
     pub(crate) ranks: Ranks,
@@ -100,6 +104,8 @@ impl LocalStore {
         let local = LocalStore {
             accesses: AccessSampler::new(time.now()),
             timings,
+            traffic: Arc::default(),
+            transaction_counters: Arc::default(),
             time: Arc::new(time),
             // A standalone node uses node slot 0 in its hybrid timestamps. The control plane assigns the
             // other slots.
@@ -177,6 +183,7 @@ impl LocalStore {
             pubsub: &self.pubsub,
             cursors: &self.cursors,
             accesses: &self.accesses,
+            traffic: &self.traffic,
             namespaces: &self.namespaces,
             ranks: &self.ranks,
             candidates: &self.candidates,

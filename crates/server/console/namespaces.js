@@ -19,6 +19,7 @@ const SETTINGS = new Map(
   /** @type {[string, { note: string, words?: string[] }][]} */ ([
     ["replication", { note: "replicas of each key: 1 to 7, or default" }],
     ["groups", { note: "replica groups, each with one leader: 1 to the number of shards, or auto" }],
+    ["pipelines", { note: "whether a pipeline takes effect in order across groups", words: ["ordered", "unordered"] }],
     ["durability", { note: "what an acknowledged write survives", words: ["default", "synced", "written", "buffered"] }],
     ["history", { note: "how long overwritten versions are kept: 0, 90s, 15m, 36h, 10d" }],
     ["read", { note: "which replicas serve reads", words: ["leader", "follower", "stale"] }],
@@ -28,11 +29,11 @@ const SETTINGS = new Map(
   ]),
 );
 
-/** Returns all namespaces. The server omits the setting `groups` if it is `auto`. @returns {Promise<Namespace[]>} */
+/** Returns all namespaces. The server omits the defaults of `groups` and `pipelines`. @returns {Promise<Namespace[]>} */
 async function namespaces() {
   /** @type {Namespace[]} */
   const all = (await get("v1/ns")).namespaces;
-  return all.map((one) => (one.mode === "strong" ? { groups: "auto", ...one } : one));
+  return all.map((one) => (one.mode === "strong" ? { groups: "auto", pipelines: "ordered", ...one } : one));
 }
 
 /** Returns a namespace's usage, summed over all nodes. @param {Status} status @param {string} name @returns {Use} */

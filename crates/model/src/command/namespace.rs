@@ -73,7 +73,8 @@ const NAMESPACE: &[CommandSpec] = &[
         .docs(
             OWN,
             "Creates a namespace, or recreates a numbered database that was never used. Settings: mode, \
-             shards, groups, replication, durability, history, grace, read, conflicts, events, max-size.",
+             shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, \
+             max-size.",
         ),
     session("namespace|set", -5, SessionCommand::NamespaceSet)
         .flags(CHANGE)

@@ -5,3 +5,5 @@ pub(crate) mod hot_keys;
 pub(crate) mod lag;
 pub(crate) mod measured_fs;
 pub(crate) mod timings;
+pub(crate) mod traffic;
+pub(crate) mod transactions;

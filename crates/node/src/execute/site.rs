@@ -9,6 +9,7 @@ use crate::cache::cursor::Cursors;
 use crate::cache::ranks::Ranks;
 use crate::counters::expired::ExpiredKeys;
 use crate::counters::hot_keys::AccessSampler;
+use crate::counters::traffic::Traffic;
 use crate::namespaces::Table;
 use crate::namespaces::pending_reads::PendingReads;
 use crate::pubsub::PubSub;
@@ -38,6 +39,7 @@ pub(crate) struct ExecutionServices<'n> {
     /// The node's cache of `SCAN` cursors, which also holds the random generator for the commands' seeds.
     pub(crate) cursors: &'n Mutex<Cursors>,
     pub(crate) accesses: &'n AccessSampler,
+    pub(crate) traffic: &'n Traffic,
     pub(crate) namespaces: &'n Table,
     pub(crate) ranks: &'n Ranks,
     pub(crate) candidates: &'n Candidates,

@@ -446,9 +446,11 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             long: self.long_host(),
             postpone: &|script| self.postpone_script(script),
         };
+        let sample =
+            self.services.traffic.sample_script(self.namespace, latched.shards.is_some(), script.keys);
         let env = ScriptEnv {
             view: self,
-            reaches: &|key| self.reaches(Some(key)),
+            reaches: &|key| self.reaches(Some(key)).inspect(|()| sample.add(key)),
             reaches_all: &|| self.reaches(None),
             code: self.services.code,
             pubsub: self.services.pubsub,
@@ -458,6 +460,6 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             all_keys: None,
             latched: Some(latched),
         };
-        script::run(&env, script, now_ms, effects)
+        script::run(&env, script, now_ms, effects).inspect(|_| sample.finish())
     }
 }

@@ -14,7 +14,7 @@ use kvorum_engine::{Durability, Store};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::*};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::*};
 
 /// The number of namespaces in one block of the namespace table. Blocks are allocated on demand.
 const ROW: usize = 64;
@@ -41,8 +41,6 @@ pub(crate) struct Namespace {
     /// The minimum durability class as a number, or [`NODE_DEFAULT`] if none is set.
     durability: AtomicU8,
     keeps_siblings: AtomicBool,
-    /// The number of commands that this node's clients have sent to leaders since their rate was last measured.
-    pub(crate) commands: AtomicU64,
     pub(super) space: Space,
     described: RwLock<(String, NamespaceSettings)>,
 }
@@ -211,7 +209,6 @@ impl Table {
             shards: (0..settings.shards).map(|_| Shard::new(epoch)).collect(),
             dropped: AtomicBool::new(false),
             in_use: AtomicBool::new(false),
-            commands: AtomicU64::new(0),
             durability: AtomicU8::new(NODE_DEFAULT),
             keeps_siblings: AtomicBool::new(false),
             space: Space::default(),

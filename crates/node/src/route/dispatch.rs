@@ -5,6 +5,7 @@ use super::router::{FirstAttempt, ReadOptions, Router};
 use super::single_member::{ExecutionSite, shards_of};
 use crate::available;
 use crate::base::limits::ReplySizeCounter;
+use crate::counters::traffic::Unit;
 use crate::execute::RestrictedRequests;
 use crate::execute::disk::prefetch::dropped;
 use crate::namespaces::standalone::ReplicationMode;
@@ -16,7 +17,7 @@ use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
 use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
 
 impl Node {
     /// Returns whether the node belongs to a cluster. If so, requests may have to go through
@@ -34,7 +35,7 @@ impl Node {
             self.serve_standalone(session, requests, &mut replies).await;
             return replies;
         };
-        self.count_for_leader(session, requests);
+        self.count_for_leader(session, requests, None);
         if let Some(route) = self.short_route(cluster, session, requests) {
             return match self.try_short_route(cluster, route, session, requests).await {
                 Ok(replies) => replies,
@@ -241,14 +242,21 @@ impl Node {
         replies
     }
 
-    /// Counts the requests that need a leader, so that it can move to the node that its clients use.
-    pub(super) fn count_for_leader(&self, session: &Session, requests: &[Request<'_>]) {
-        if let Some(first) = requests.first()
-            && (first.spec.is_write() || self.read_mode(session, first.namespace) == ReadMode::Leader)
-            && let Some(namespace) = self.inner.namespaces.get(first.namespace.id())
-        {
-            namespace.commands.fetch_add(requests.len() as u64, Relaxed);
-        }
+    /// Counts the requests that need a leader, for the planner. `watched` is set for a transaction.
+    pub(super) fn count_for_leader(
+        &self,
+        session: &Session,
+        requests: &[Request<'_>],
+        watched: Option<&Watched>,
+    ) {
+        let needs_leader = |request: &Request<'_>| request.spec.is_write() || request.spec.runs_scripts();
+        let unit = || match watched {
+            Some(watched) => Some(Unit::Transaction(&watched.keys)),
+            None => (requests.iter().any(needs_leader)
+                || self.read_mode(session, requests.first()?.namespace) == ReadMode::Leader)
+                .then_some(Unit::Pipeline { is_cluster_client: session.own_shards }),
+        };
+        self.inner.traffic.count_requests(&self.inner.namespaces, requests, unit);
     }
 
     /// Returns whether a namespace still exists.

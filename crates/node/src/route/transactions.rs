@@ -34,7 +34,7 @@ impl Node {
         let Some(cluster) = self.inner.cluster.get() else {
             return TransactionOutcome::Error(ErrorReply::new("ERR this node is not part of a cluster"));
         };
-        self.count_for_leader(session, requests);
+        self.count_for_leader(session, requests, Some(watched));
         let resolved_scripts = self.resolve_scripts(requests);
         let words = resolved_scripts.as_ref().map(|resolved_scripts| resolved_scripts.words(requests));
         let resolved_scripts = resolved_scripts.as_ref().zip(words.as_ref());

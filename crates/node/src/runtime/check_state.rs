@@ -22,7 +22,7 @@ pub(super) struct UnreachedWriters {
 
 /// The commands per second of this node's clients in each busy namespace, and when that was measured.
 #[derive(Default)]
-pub(super) struct CommandRates {
+pub(super) struct LoadMeter {
     pub(super) measured: Moment,
     pub(super) rates: Vec<(u16, u64)>,
 }

@@ -124,7 +124,8 @@ pub(crate) struct Cluster {
     halt: Mutex<Option<Halt>>,
     clock: Arc<dyn kvorum_engine::Clock>,
     running_syncs: Arc<crate::counters::measured_fs::RunningSyncs>,
-    command_rates: Mutex<check_state::CommandRates>,
+    traffic: Arc<crate::counters::traffic::Traffic>,
+    load_meter: Mutex<check_state::LoadMeter>,
     shard_sizes: Mutex<check_state::ShardSizes>,
     /// The addresses in the file of known peers.
     known_peers: Mutex<Option<Vec<String>>>,

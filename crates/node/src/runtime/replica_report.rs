@@ -1,7 +1,7 @@
 //! Collects the state of this node's replicas for its heartbeats.
 
 use super::Cluster;
-use super::check_state::{CommandRates, ShardSizes};
+use super::check_state::{LoadMeter, ShardSizes};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::keys::tree_name;
@@ -9,7 +9,6 @@ use kvorum_catalog::version::Feature;
 use kvorum_control::{GroupRow, Map, ReplicaReport, Report, Transfer};
 use kvorum_replica::ShardReplica;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering::Relaxed;
 
 /// The interval for measuring shard sizes. They change slowly, and measuring them visits every table.
 const MEASURE_EVERY_MICROS: u64 = 10_000_000;
@@ -60,14 +59,15 @@ impl Cluster {
     }
 
     fn command_rates(&self) -> Vec<(u16, u64)> {
-        let (mut last, now) = (self.command_rates.lock(), boot_time::now());
+        let (mut last, now) = (self.load_meter.lock(), boot_time::now());
         let micros = now.micros_since(last.measured);
         if micros >= RATES_EVERY_MICROS {
-            let counts =
-                self.table.all().map(|namespace| (namespace.id.id(), namespace.commands.swap(0, Relaxed)));
-            let rates = counts.map(|(id, count)| (id, count.saturating_mul(1_000_000) / micros));
-            *last =
-                CommandRates { measured: now, rates: rates.filter(|(_, rate)| *rate >= RATE_MIN).collect() };
+            let mut counts = BTreeMap::<u16, u64>::new();
+            for (shard, count) in self.traffic.take().commands {
+                *counts.entry(shard.namespace).or_default() += count;
+            }
+            let rates = counts.into_iter().map(|(id, count)| (id, count.saturating_mul(1_000_000) / micros));
+            *last = LoadMeter { measured: now, rates: rates.filter(|(_, rate)| *rate >= RATE_MIN).collect() };
         }
         last.rates.clone()
     }

@@ -7,6 +7,7 @@ use crate::cache::cursor::Cursors;
 use crate::cache::ranks::{RankSettings, Ranks};
 use crate::counters::expired::ExpiredKeys;
 use crate::counters::hot_keys::AccessSampler;
+use crate::counters::traffic::Traffic;
 use crate::execute::CodeRegistry;
 use crate::execute::idempotency::{IDEMPOTENCY_MS, idempotency_record_key};
 use crate::functions::Functions;
@@ -83,6 +84,7 @@ struct World {
     code: CodeRegistry,
     pubsub: PubSub,
     accesses: AccessSampler,
+    traffic: Traffic,
     namespaces: Table,
     ranks: Ranks,
     candidates: Candidates,
@@ -123,6 +125,7 @@ impl World {
             code: CodeRegistry::new(0, Functions::default()),
             pubsub: PubSub::default(),
             accesses: AccessSampler::new(NOW_MS),
+            traffic: Traffic::default(),
             namespaces,
             ranks: Ranks::new(RankSettings::default(), 1 << 20),
             candidates: Candidates::default(),
@@ -161,6 +164,7 @@ impl World {
                 pubsub: &self.pubsub,
                 cursors: &self.cursors,
                 accesses: &self.accesses,
+                traffic: &self.traffic,
                 namespaces: &self.namespaces,
                 ranks: &self.ranks,
                 candidates: &self.candidates,

@@ -328,6 +328,7 @@ impl<'n> LeaderExecutor<'n> {
                 }
                 Some(replica) => {
                     let turn = BatchContext { now: now(), full: full.as_ref() };
+                    let _timer = self.node.inner.traffic.time_latch(first, turn.now);
                     let answer = work(replica, pending_reads, turn, &mut out);
                     // A read that is answered at once leaves an idle group idle: it needs no ticks.
                     is_idle = out.is_empty() && !out.capacity && out.visible.is_none() && replica.is_idle();

@@ -67,7 +67,7 @@ impl Node {
             buffer.truncate(start);
             return StringsRead::default();
         }
-        self.count_for_leader(session, requests.get(..lengths.len()).unwrap_or(requests));
+        self.count_for_leader(session, requests.get(..lengths.len()).unwrap_or(requests), None);
         session.waits.committed(read_at, 0);
         direct_reads::note(local, time_ms, requests, &lengths);
         StringsRead { answered: lengths.len(), found: strings.found, commit: None }
