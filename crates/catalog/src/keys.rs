@@ -24,6 +24,8 @@ pub enum KeyKind {
     Request = 0x30,
     /// Values of a user key that lost against a concurrent write.
     Sibling = 0x40,
+    /// A prepare record or a decision record of a transaction across replica groups.
+    Transaction = 0x50,
 }
 
 /// Estimates the number of user keys in a tree, including older versions and tombstones.

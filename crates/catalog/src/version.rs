@@ -21,6 +21,8 @@ pub enum Feature {
     PipelineOrder,
     /// Commands that run without latches and store a collection in pieces before they publish it.
     LongCommands,
+    /// The records of transactions across replica groups.
+    CrossGroupTransactions,
 }
 
 impl Feature {
@@ -30,6 +32,7 @@ impl Feature {
             Feature::ReplicaGroups => (4, "the setting groups"),
             Feature::PipelineOrder => (4, "the setting pipelines"),
             Feature::LongCommands => (4, "a long command"),
+            Feature::CrossGroupTransactions => (4, "an atomic operation across replica groups"),
         }
     }
 

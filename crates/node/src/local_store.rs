@@ -190,6 +190,7 @@ impl LocalStore {
             expired: &self.timings.expired,
             supports_elements: self.store.format() >= FORMAT_WITH_ELEMENTS,
             has_long_commands: Feature::LongCommands.is_in(self.version()),
+            can_cross_groups: Feature::CrossGroupTransactions.is_in(self.version()),
             holds: &self.long_commands.holds,
         }
     }

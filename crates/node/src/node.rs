@@ -15,8 +15,9 @@ use crate::local_store::LocalStore;
 use crate::orphans::OrphanSweep;
 use crate::repair::Replacement;
 use crate::route::Batcher;
+use crate::route::TaskQueue;
 use crate::runtime::{Cluster, ClusterStatus};
-use crate::session::{Progress, Request, Session, Step, Transaction, Watched, has_scan};
+use crate::session::{Progress, Request, Session, Step, Transaction, Watched};
 use crate::settings::{Durability, NodeSettings};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
@@ -59,6 +60,8 @@ pub(crate) struct Inner {
     pub(crate) part: Mutex<Option<backup::Participation>>,
     /// Commands that are ready to be executed at this node's own replicas.
     pub(crate) batcher: Batcher,
+    /// The transactions across groups that this node coordinates.
+    pub(crate) across: TaskQueue,
     pub(crate) server_answers: ServerAnswers,
     pub(crate) open_reads: OpenReads,
     /// The runtime that connects this node to its cluster. Empty in a node without a cluster.
@@ -137,6 +140,7 @@ impl Node {
             ledger: ProblemTracker::default(),
             part: Mutex::default(),
             batcher: Batcher::default(),
+            across: TaskQueue::default(),
             server_answers: ServerAnswers::default(),
             open_reads: OpenReads::default(),
             cluster: OnceLock::new(),
@@ -283,7 +287,7 @@ impl Node {
         requests: &[Request<'_>],
         watched: &Watched,
     ) -> Step<Transaction> {
-        let guard = self.inner.standalone().filter(|_| !self.is_clustered() || !has_scan(requests));
+        let guard = self.inner.standalone();
         match guard {
             Some(guard) => {
                 let rules = session.rules.clone();

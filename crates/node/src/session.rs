@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 pub use crate::base::request::Request;
-pub(crate) use crate::base::request::has_scan;
 
 /// The maximum number of keys that a connection may watch.
 const WATCHED_KEYS_MAX: usize = 65_536;

@@ -32,7 +32,7 @@ impl ShardReplica {
             Effect::Settled { op, outcome } => self.settled(op, outcome, out),
             Effect::Deposed => {
                 self.recent.clear();
-                out.deposed = true;
+                (self.transactions, out.deposed) = (None, true);
                 if !self.config.holds(ReplicaRule::DeposedClientsWait) {
                     let waiting = std::mem::take(&mut self.clients);
                     out.done.extend(waiting.into_values().map(|token| (token, Done::Cancelled)));
@@ -54,6 +54,7 @@ impl ShardReplica {
             }
             Effect::DropTransfer { transfer } => self.receiver.drop_transfer(transfer),
             Effect::Lead { epoch } => {
+                self.reset_transactions(epoch, now);
                 out.led = true;
                 out.reports.push(ControlReport::Led { epoch });
             }
@@ -84,6 +85,7 @@ impl ShardReplica {
             out.done.push((token, Done::Committed));
         }
         self.clears.retain(|op| *op < first || *op > last);
+        self.settle_transactions(out);
     }
 
     fn settled(&mut self, op: OpId, outcome: Outcome, out: &mut Outbox) {
@@ -100,10 +102,16 @@ impl ShardReplica {
     fn send(
         &mut self,
         now: Moment,
-        (to, lane, message, after): (StoreId, Lane, Message, After),
+        (to, lane, mut message, after): (StoreId, Lane, Message, After),
         attached: &Attachment,
         out: &mut Outbox,
     ) {
+        if let Message::ReadAnswer(answer) = &mut message
+            && !self.has_resolved_all()
+        {
+            // A follower cannot see prepared writes. Without the states of its keys, it forwards the read here.
+            answer.keys = kvorum_sync::ShortList::default();
+        }
         let payload = match &message {
             Message::Write { item, .. } => {
                 // If the cache lacks the values of an item that is being proposed now, take them from the

@@ -152,6 +152,8 @@ pub struct Outbox {
     /// Whether refused proposals may be retried, because the leader has capacity again or no longer blocks
     /// writes.
     pub capacity: bool,
+    /// Whether a lock of a transaction across groups has been released or narrowed.
+    pub unlocked: bool,
     /// The new applied index, if it advanced.
     pub visible: Option<OpId>,
     /// Whether the replica became the leader in this step.
@@ -178,6 +180,7 @@ impl Outbox {
             && self.written.is_none()
             && self.forgotten.is_none()
             && self.halted.is_none()
+            && !self.unlocked
     }
 
     pub(super) fn must_be_durable(&mut self, sequence: Sequence) {

@@ -114,6 +114,7 @@ impl ShardReplica {
             floors,
             pause: Pause::default(),
             seal: Seal::default(),
+            transactions: None,
             without_tombstones: gc_floor,
             lazy_since: None,
             halted: None,

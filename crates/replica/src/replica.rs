@@ -73,6 +73,8 @@ pub struct ShardReplica {
     pub(super) floors: GcWatermarks,
     pub(super) pause: Pause,
     pub(super) seal: Seal,
+    /// See [`ShardReplica::transactions`].
+    pub(super) transactions: Option<Box<kvorum_commit::Participant<kvorum_catalog::ShardId, Bytes>>>,
     /// The op id up to which the tree may lack tombstones, because the replica from which the tree's files
     /// were copied had purged them.
     pub(super) without_tombstones: OpId,

@@ -77,19 +77,13 @@ fn scripts_read_and_flush_a_namespace_of_one_group() {
     let keys = "local keys = redis.call('KEYS', 'k*') table.sort(keys) redis.call('DEL', keys[1])
         return {#keys, redis.call('DBSIZE')}";
     let flush = "redis.call('FLUSHDB') redis.call('SET', 'new', 1) return redis.call('DBSIZE')";
-    let error = |reply: Reply| match reply {
-        Reply::Error(text) => text,
-        other => panic!("{other:?}"),
-    };
     for node in &nodes {
         let mut client = node.connect();
-        assert!(
-            error(call_with_retry(&mut client, &["MOVE", "key", "3"])).starts_with("CROSSSLOT the databases")
-        );
+        assert_eq!(call_with_retry(&mut client, &["MOVE", "absent", "3"]), Reply::Integer(0));
         crate::repair::until("the namespaces are known", || client.call(&["SELECT", "one"]) == Reply::ok());
         assert_eq!(client.call(&["SELECT", "two"]), Reply::ok());
         let all = call_with_retry(&mut client, &["EVAL", "return redis.call('KEYS', '*')", "0"]);
-        assert!(error(all).contains("in a namespace of one replica group"));
+        assert_eq!(all, Reply::Array(Vec::new()));
         assert_eq!(client.call(&["SELECT", "one"]), Reply::ok());
         assert_eq!(call_with_retry(&mut client, &["MSET", "k1", "1", "k2", "2", "other", "3"]), Reply::ok());
         let counts = |keys, all| Reply::Array(vec![Reply::Integer(keys), Reply::Integer(all)]);

@@ -2,12 +2,12 @@
 
 use crate::admin::{hot_keys_of_nodes, servers};
 use crate::node::{Inner, Node};
-use crate::runtime::{NodeHandler, refuse};
+use crate::runtime::{Cluster, NodeHandler, refuse};
 use crate::{backup, route};
 use bytes::Bytes;
 use kvorum_sync::StoreId;
 use kvorum_transport::Pending;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 impl NodeHandler for Weak<Inner> {
     fn forwarded(&self, from: StoreId, body: Bytes) -> Pending<Result<Bytes, String>> {
@@ -20,6 +20,10 @@ impl NodeHandler for Weak<Inner> {
             Some(inner) => Box::pin(async move { route::answer(&Node { inner }, from, body).await }),
             None => refuse(SHUTTING_DOWN),
         }
+    }
+
+    fn recover_transactions(&self, cluster: Arc<Cluster>) -> Pending<()> {
+        Box::pin(route::recover_transactions(self.clone(), cluster))
     }
 
     fn backup(&self, from: StoreId, body: Bytes) -> Pending<Result<Bytes, String>> {

@@ -100,7 +100,7 @@ pub(super) async fn handle_request(
             json(&BeginResponse { map: cluster.control.map().version, namespaces })
         }
         BackupRequest::Pause => {
-            cluster.pause_shards();
+            cluster.pause_shards().await;
             Ok(Bytes::new())
         }
         BackupRequest::Mark => {

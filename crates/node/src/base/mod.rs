@@ -1,6 +1,7 @@
 //! Small types and limits that the rest of the crate builds on.
 
 pub(crate) mod codec;
+pub(crate) mod commit_records;
 pub(crate) mod consistency;
 pub(crate) mod durations;
 pub(crate) mod gatherer;

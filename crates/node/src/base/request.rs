@@ -1,7 +1,7 @@
 //! A command as passed to the node.
 
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::{Args, CommandSpec, Keyspace, Run};
+use kvorum_model::{Args, CommandSpec};
 
 /// One command to be executed.
 #[derive(Clone, Copy)]
@@ -12,10 +12,4 @@ pub struct Request<'a> {
     pub spec: &'static CommandSpec,
     /// The command's name and arguments.
     pub args: Args<'a>,
-}
-
-/// Returns whether any request is a `SCAN`. Its cursor is continued by later calls, so it cannot be part of
-/// an atomic unit.
-pub(crate) fn has_scan(requests: &[Request<'_>]) -> bool {
-    requests.iter().any(|request| matches!(request.spec.run, Run::Keyspace(Keyspace::Scan)))
 }

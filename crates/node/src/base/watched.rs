@@ -76,6 +76,16 @@ pub(crate) fn encode_watches(keys: &[(NamespaceId, Bytes, Watch)]) -> Vec<(Bytes
     keys.iter().flat_map(|(_, key, watch)| watch.numbers().map(|number| (key.clone(), number))).collect()
 }
 
+/// Converts the concatenated wire forms of distinct `keys` to the output of [`encode_watches`].
+pub(crate) fn decode_versions(keys: Vec<Bytes>, mut numbers: &[u64]) -> Option<Vec<(Bytes, u64)>> {
+    let mut pairs = Vec::with_capacity(numbers.len());
+    for key in keys {
+        let own = numbers.split_off(..if numbers.first() == Some(&0) { 2 } else { 1 })?;
+        pairs.extend(own.iter().map(|number| (key.clone(), *number)));
+    }
+    Some(pairs)
+}
+
 /// Decodes the output of [`encode_watches`].
 pub(crate) fn decode_watches(encoded: &[(Bytes, u64)]) -> Vec<(&[u8], Watch)> {
     let of_one_key = encoded.chunk_by(|(key, _), (next, _)| key == next);

@@ -4,6 +4,7 @@
 use super::command::CommandEnv;
 use super::disk::cache_miss::Needs;
 use super::idempotency::IdempotencyRecord;
+use super::lock_contacts::LockContacts;
 use super::long::call::Call;
 use super::overlay::Change;
 use super::site::{ExecutionServices, Isolation, Site};
@@ -71,6 +72,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         view.now_ms = view.site.begin(request, at);
         let is_apart = view.isolation == Isolation::Each;
         let has_idempotency_key = is_apart && self.idempotency_key.is_some_and(|(of, _)| of == at);
+        self.view.site.lock_contacts().inspect(|contacts| contacts.begin(request, !is_apart));
+        self.check_locks()?;
         let evaluated = match request.spec.run {
             Run::Data(run) => self.data(run, request, has_idempotency_key),
             run => {
@@ -78,6 +81,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
                 self.without_keys(run, request)
             }
         };
+        self.check_locks()?;
         let reply = match evaluated {
             Ok(reply) => reply,
             Err(Stop::Error(error)) => {
@@ -98,6 +102,16 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             self.view.site.remember(shard, record);
         }
         Ok(reply)
+    }
+
+    /// Fails if the keys that have been used so far are locked by a transaction across groups.
+    #[inline]
+    pub(super) fn check_locks(&self) -> Result<(), Needs> {
+        self.view
+            .site
+            .lock_contacts()
+            .and_then(LockContacts::awaited)
+            .map_or(Ok(()), |keys| Err(Needs::Unlock(keys)))
     }
 
     /// Evaluates a data command. The caller stores its effects.
@@ -126,10 +140,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         match run {
             Run::Keyspace(kind) => self.keyspace(kind, request),
             Run::Answer(answer) => Ok(answer(request.args)?),
-            _ => {
-                let text = format!("ERR {} is a connection command, not a data command", request.spec.name);
-                Err(ErrorReply::new(text).into())
-            }
+            _ => Err(not_a_data_command(request)),
         }
     }
 
@@ -145,4 +156,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
         overlay.extend_elements(*namespace, self.effects.elements());
     }
+}
+
+pub(super) fn not_a_data_command(request: &Request<'_>) -> Stop {
+    ErrorReply::new(format!("ERR {} is a connection command, not a data command", request.spec.name)).into()
 }

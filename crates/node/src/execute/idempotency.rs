@@ -36,6 +36,20 @@ pub(crate) struct IdempotencyRecord {
     pub(crate) expires_at: u64,
 }
 
+impl IdempotencyRecord {
+    /// Returns the record, with the tree key `key`, of requests that are executed at `now_ms`.
+    pub(super) fn new(key: &[u8], requests: &[Request<'_>], reply: &Reply, now_ms: u64) -> IdempotencyRecord {
+        let is_own = key.get(1..).is_some_and(|id| id.starts_with(OWN_KEYS));
+        let expires_at = now_ms.saturating_add(if is_own { OWN_MS } else { IDEMPOTENCY_MS });
+        IdempotencyRecord { key: key.to_vec(), value: encode(fingerprint(requests), reply), expires_at }
+    }
+}
+
+/// Returns the error for a request whose idempotency key has a record of other commands.
+pub(super) fn reused_id() -> Stop {
+    ErrorReply::new("ERR the request id was used for another command").into()
+}
+
 /// Returns the tree key of the record for the idempotency key `id`.
 pub(crate) fn idempotency_record_key(id: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(id.len() + 1);
@@ -68,6 +82,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
         let Some((namespace, first)) = self.place(requests, watched) else { return Ok(None) };
         let view = &self.view;
+        view.site.lock_contacts().inspect(|contacts| contacts.use_record(key));
         let Some(tree) = view.site.tree(namespace, first) else { return Ok(None) };
         let found = match tree.get_cached(key, &View::newest()) {
             Ok(Cached::Ready(found)) => found,
@@ -90,7 +105,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         view.site.depend_on(Read::Record { version: found.version, sequence: found.sequence });
         match recorded_reply(&found.value, requests) {
             Some(reply) => Ok(Some(reply)),
-            None => Err(ErrorReply::new("ERR the request id was used for another command").into()),
+            None => Err(reused_id()),
         }
     }
 
@@ -104,10 +119,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     ) -> Option<(ShardId, IdempotencyRecord)> {
         let (_, key) = self.idempotency_key?;
         let (namespace, first) = self.place(requests, watched)?;
-        let value = encode(fingerprint(requests), reply);
-        let is_own = key.get(1..).is_some_and(|id| id.starts_with(OWN_KEYS));
-        let expires_at = self.view.now_ms.saturating_add(if is_own { OWN_MS } else { IDEMPOTENCY_MS });
-        Some((shard_of(namespace, first), IdempotencyRecord { key: key.to_vec(), value, expires_at }))
+        Some((shard_of(namespace, first), IdempotencyRecord::new(key, requests, reply, self.view.now_ms)))
     }
 
     /// Returns the key whose shard stores the record: the requests' first key. The empty key stands in for a

@@ -1,6 +1,7 @@
-//! Evaluates commands on this node's data. The files in this directory are shared by the two execution sites,
-//! [`standalone`] and [`leader`].
+//! Evaluates commands on this node's data. The files in this directory are shared by the execution sites
+//! [`standalone`], [`leader`] and [`across`].
 
+pub(crate) mod across;
 mod collections;
 mod command;
 #[cfg(test)]
@@ -10,12 +11,14 @@ mod evaluation;
 mod idempotency;
 pub(crate) mod keyspace;
 pub(crate) mod leader;
+mod lock_contacts;
 pub(crate) mod long;
 mod overlay;
 mod script;
 mod seeds;
 mod site;
 mod snapshot_view;
+mod staged_view;
 pub(crate) mod standalone;
 mod transaction;
 mod view;

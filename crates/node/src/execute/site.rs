@@ -1,6 +1,7 @@
 //! Abstracts where commands are executed, as far as their reads are concerned. A standalone node reads what
 //! it has written. The leader of a shard also reads items that may still be cancelled, and must track which.
 
+use super::lock_contacts::LockContacts;
 use super::long::holds::KeyHolds;
 use super::script::code::CodeRegistry;
 use crate::base::limits::Limits;
@@ -48,6 +49,8 @@ pub(crate) struct ExecutionServices<'n> {
     pub(crate) supports_elements: bool,
     /// Whether the cluster version allows long commands.
     pub(crate) has_long_commands: bool,
+    /// Whether the cluster version allows transactions across replica groups.
+    pub(crate) can_cross_groups: bool,
     pub(crate) holds: &'n Arc<KeyHolds>,
 }
 
@@ -96,6 +99,11 @@ pub(crate) trait Site {
     /// Returns the disk reads in progress in a key's shard, or `None` if the shard is not latched.
     fn pending_reads(&self, namespace: NamespaceId, key: &[u8]) -> Option<&PendingReads>;
 
+    /// Returns the tracker for locked keys, if a transaction across groups holds any lock here.
+    fn lock_contacts(&self) -> Option<&LockContacts<'_>> {
+        None
+    }
+
     /// Records a dependency of the command's reply.
     fn depend_on(&self, read: Read<'_>);
 
@@ -116,7 +124,7 @@ pub(crate) trait Site {
     /// Returns whether a script may access a key, or all keys if `key` is `None`.
     fn is_held(&self, namespace: NamespaceId, key: Option<&[u8]>) -> bool;
 
-    /// Returns whether a script can get the latches of additional shards.
+    /// Returns whether a script can be run again with access to all shards.
     fn can_hold_all(&self) -> bool;
 
     /// Returns whether no key of the namespace has changed since `seen` was taken. The shards of the

@@ -3,6 +3,7 @@
 use super::disk::cache_miss::{Capacity, Needs};
 use super::evaluation::{CommitSite, Evaluation};
 use super::idempotency::IdempotencyRecord;
+use crate::base::limits::Limits;
 use crate::base::watched::{Presence, Watch};
 use crate::session::Request;
 use kvorum_catalog::namespace::NamespaceId;
@@ -63,22 +64,17 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             }
         }
         let mut replies = Vec::with_capacity(requests.len());
-        let (mut bytes, bytes_max) = (0, self.view.services.limits.reply_bytes_max);
-        let written_max = self.view.services.limits.batch_bytes_max;
+        let mut bytes = 0;
         for (at, request) in requests.iter().enumerate() {
             match self.step(request, at, false) {
                 Ok(reply) => replies.push(reply),
                 Err(needs) => return TransactionResult::Blocked(at, needs),
             }
-            if self.view.overlay.content_bytes() > written_max {
-                let text =
-                    format!("the transaction is over the limit of {written_max} bytes (an eighth of memory)");
-                return TransactionResult::Refused(Error::TooLarge(text));
-            }
             bytes += replies.last().map_or(0, Reply::value_bytes);
-            if bytes > bytes_max {
-                let error = ErrorReply::long_reply(bytes_max);
-                return TransactionResult::Refused(Error::TooLarge(without_code(&error)));
+            if let Err(error) =
+                check_totals(self.view.services.limits, self.view.overlay.content_bytes(), bytes)
+            {
+                return TransactionResult::Refused(error);
             }
         }
         let is_remembered = self.idempotency_key.is_some() && !self.view.overlay.is_empty();
@@ -93,6 +89,9 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         record: Option<(ShardId, IdempotencyRecord)>,
         outcome: TransactionResult,
     ) -> TransactionResult {
+        if let Err(needs) = self.check_locks() {
+            return TransactionResult::Blocked(0, needs);
+        }
         let Err(error) = S::store(self, record) else { return outcome };
         match self.view.may_wait(&error) {
             Some(retry_after) => {
@@ -122,7 +121,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
                 }
             }
         }
-        Ok(Ok(watches))
+        Ok(self.check_locks().map(|()| watches))
     }
 
     /// Returns the version of a key or, if it is absent, the version since which it has been absent. The
@@ -137,6 +136,20 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         self.view.take_needs(None);
         Needs::Keys { keys, with_values: false }
     }
+}
+
+/// Checks the sizes of a transaction's writes and replies so far.
+pub(super) fn check_totals(limits: &Limits, written_bytes: u64, reply_bytes: u64) -> Result<(), Error> {
+    let Limits { batch_bytes_max, reply_bytes_max, .. } = *limits;
+    if written_bytes > batch_bytes_max {
+        let text =
+            format!("the transaction is over the limit of {batch_bytes_max} bytes (an eighth of memory)");
+        return Err(Error::TooLarge(text));
+    }
+    if reply_bytes > reply_bytes_max {
+        return Err(Error::TooLarge(without_code(&ErrorReply::long_reply(reply_bytes_max))));
+    }
+    Ok(())
 }
 
 /// Returns an error's message without its code.

@@ -115,6 +115,7 @@ impl Entry for FoundVersion {
 impl<S: Site> BufferView<'_, '_, S> {
     /// The newest entry of a key in its tree, which may be a tombstone.
     fn newest<E: Entry>(&self, key: &[u8]) -> Result<Option<E>, Stop> {
+        self.site.lock_contacts().inspect(|contacts| contacts.use_key(Some(key)));
         let Some(tree) = self.site.tree(self.namespace, key) else { return Ok(None) };
         let found = match with_user_key(key, |tree_key| E::cached(tree, tree_key, self.is_write)) {
             Ok(Cached::Ready(found)) => found,
@@ -262,6 +263,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// returns an error.
     fn reaches(&self, key: Option<&[u8]>) -> Result<(), Stop> {
         if self.site.is_held(self.namespace, key) {
+            self.site.lock_contacts().inspect(|contacts| contacts.use_key(key));
             return Ok(());
         }
         if self.site.can_hold_all() && !self.fetched.all_shards {
@@ -443,7 +445,6 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             next: self.site.led_group().map(|(_, next)| next),
             speculated: self.fetched.speculated.as_deref(),
             holds: &|seen| self.holds(seen),
-            long: self.long_host(),
             postpone: &|script| self.postpone_script(script),
         };
         let sample =
@@ -458,6 +459,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             limits: *self.services.limits,
             namespaces: self.services.namespaces,
             all_keys: None,
+            long: self.long_host(),
             latched: Some(latched),
         };
         script::run(&env, script, now_ms, effects).inspect(|_| sample.finish())

@@ -4,10 +4,12 @@
 
 use super::entries::key;
 use super::orphan::{Orphan, is_still_orphan};
+use crate::base::commit_records::user_lock;
 use crate::local_store::LocalStore;
 use crate::runtime::Cluster;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Result, ShardId};
+use kvorum_commit::Contact;
 use kvorum_engine::{Attributes, Batch, Durability, Error as EngineError, PurgeKeys, Tree};
 use kvorum_replica::{Draft, WriteSet};
 use std::sync::Arc;
@@ -83,7 +85,12 @@ fn purge_as_leader(
         };
         let wall_ms = local.time.now();
         let now_ms = replica.time_ms(wall_ms);
-        let still = still((local, shard, tree), orphans, now_ms, &|version| !replica.is_pending(version))?;
+        let mut still =
+            still((local, shard, tree), orphans, now_ms, &|version| !replica.is_pending(version))?;
+        // A transaction across groups may be about to publish the collection, or to remove its key's expiry.
+        let is_free =
+            |key| replica.transactions().is_some_and(|all| all.locks.contact(Some(key)) == Contact::Free);
+        still.retain(|orphan| is_free(user_lock(&orphan.owned.owner)));
         if still.is_empty() {
             return Ok(0);
         }

@@ -54,6 +54,19 @@ impl PubSub {
         self.notices(id, true).map(|notices| notices.generic_event(event, key)).unwrap_or_default()
     }
 
+    /// Tracks the expiry times of writes that another node has evaluated, in case that node stops.
+    pub(crate) fn track_expiries(&self, id: NamespaceId, effects: &[kvorum_model::Effect<'_>]) {
+        let notices = self
+            .notices(id, true)
+            .filter(|notices| notices.is_cached || notices.classes.reports_expired_keys());
+        let Some(notices) = notices else { return };
+        for effect in effects {
+            if let kvorum_model::Effect::Put { expires_at: Some(at), .. } = effect {
+                self.due.add(&notices.database, effect.key(), *at);
+            }
+        }
+    }
+
     /// Returns whether any node has clients that use client-side caching.
     pub(super) fn is_cached(&self) -> bool {
         self.enabled.is_cached.load(Relaxed)

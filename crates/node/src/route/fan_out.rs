@@ -173,7 +173,8 @@ pub(super) async fn call_leader(
 
 /// Returns whether every command for one group has a final outcome.
 pub(super) fn is_whole(part: &ShardPart<'_>, all: &[CommandOutcome]) -> bool {
-    let is_open =
-        |outcome: &CommandOutcome| matches!(outcome, CommandOutcome::Again | CommandOutcome::NeedsTime);
+    let is_open = |outcome: &CommandOutcome| {
+        matches!(outcome, CommandOutcome::Again | CommandOutcome::NeedsTime | CommandOutcome::OtherGroups)
+    };
     all.len() == part.pieces.len() && !all.iter().any(is_open)
 }

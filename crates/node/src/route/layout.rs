@@ -43,12 +43,9 @@ impl Layout {
         parts
     }
 
-    /// Returns the command that makes all keys of a namespace usable together, for error messages.
-    pub(crate) fn remedy(&self, namespace: u16) -> String {
-        match Feature::ReplicaGroups.is_in(self.0.cluster_version()) {
-            true => format!("NAMESPACE SET {} groups 1", self.0.namespace_name(namespace)),
-            false => "kvorum cluster upgrade --finalize".to_owned(),
-        }
+    /// Returns whether the cluster version allows atomic operations across groups.
+    pub(crate) fn can_cross_groups(&self) -> bool {
+        Feature::CrossGroupTransactions.is_in(self.0.cluster_version())
     }
 }
 

@@ -40,7 +40,7 @@ impl Node {
         let part = match router.ask(shard.into(), namespace, RetrySafety::Read, &work, None).await {
             ShardResponse::ForwardReply(answer) => RemotePage::of(answer)?,
             // Fall back to normal execution. The leader may run an earlier release that has no paged replies.
-            ShardResponse::Refused(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups => None,
+            ShardResponse::Refused(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups { .. } => None,
         };
         Ok(part.map(|RemotePage { at, id, all, left, page }| {
             (all, page, RemoteRead { node: self.clone(), at, shard, id, left })

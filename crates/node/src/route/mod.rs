@@ -1,6 +1,8 @@
 //! Any node takes any command: this module finds the groups of its keys and their leaders, and
 //! retries while there is no leader.
 
+mod across;
+mod crash_points;
 mod detached;
 mod dispatch;
 mod driver;
@@ -26,6 +28,8 @@ mod transactions;
 mod wait;
 mod wire;
 
+pub(crate) use across::queue::TaskQueue;
+pub(crate) use across::recovery::recover_transactions;
 pub use driver::Caller;
 pub use leader::follower_reads::STALE_AGE_MAX_MS;
 pub(crate) use leader::inbound::answer;
@@ -33,6 +37,8 @@ pub(crate) use leader::waiting::Batcher;
 pub(crate) use long_reads::RemoteRead;
 pub(crate) use partial_replies::PartialReplies;
 pub use wait::Held;
+#[cfg(test)]
+pub(crate) use wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use wire::forward_batch::decode as decode_batch;
 #[cfg(test)]

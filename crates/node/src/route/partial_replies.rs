@@ -83,7 +83,7 @@ pub(super) fn note(done: &mut Vec<(ShardId, usize)>, shard: ShardId, pieces: usi
 pub(super) fn outcome_bytes(all: &[CommandOutcome]) -> u64 {
     let bytes = |outcome: &CommandOutcome| match outcome {
         CommandOutcome::Reply(reply) => reply.value_bytes(),
-        CommandOutcome::Again | CommandOutcome::Unknown | CommandOutcome::NeedsTime => 0,
+        _ => 0,
     };
     all.iter().map(bytes).sum()
 }

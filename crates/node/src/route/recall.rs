@@ -1,9 +1,9 @@
 //! Finds an earlier execution of a request whose keys were in other replica groups at that time.
 //!
-//! A leader looks for the idempotency record of a request in the shard of its first key. That is not enough
-//! after a split or merge. An atomic request that now spans groups reaches no leader at all, and `DEL` is
-//! divided into other per-group commands than before, some of which would find no record and run again. The
-//! gateway node therefore reads the records of such requests itself, before it routes them.
+//! A leader looks for the idempotency record of a request in the shard of its first key. That is not enough for a
+//! `DEL` that was divided among groups, as it is before cluster version 4 or with very many keys. After a split or
+//! merge it is divided into other commands, some of which would find no record and run again. The gateway node
+//! therefore reads the records of such a request itself, before it routes it.
 
 use super::layout::shards_used;
 use super::retry::RetrySafety;
@@ -15,7 +15,6 @@ use crate::execute::{OWN_KEYS, recorded_reply};
 use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;
-use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::version::Feature;
 use kvorum_model::{ErrorReply, Reply};
@@ -30,18 +29,14 @@ impl Router<'_> {
         if id.starts_with(OWN_KEYS) {
             return false;
         }
-        shards_used(request.namespace, request.spec, request.args).is_some_and(|shards| {
-            shards.count > 1 && (is_divisible(request.spec) || !self.layout().is_one_group(shards))
-        })
+        shards_used(request.namespace, request.spec, request.args)
+            .is_some_and(|shards| shards.count > 1 && is_divisible(request.spec))
     }
 
     /// Returns the reply to a command that must not be executed because of an earlier attempt, or `None` if
     /// it can be routed as usual.
     pub(super) async fn recall_command(&self, request: &Request<'_>, id: &[u8]) -> Option<Reply> {
         let whole = std::slice::from_ref(request);
-        if !is_divisible(request.spec) {
-            return self.recall_atomic(whole, id).await;
-        }
         let shards = shards_used(request.namespace, request.spec, request.args)?;
         let records = match self.records(request.namespace, shards, id).await {
             Ok(records) => records,
@@ -61,20 +56,6 @@ impl Router<'_> {
         (!records.iter().all(is_recognized)).then(|| Reply::Error(ErrorReply::new(DIVIDED_DIFFERENTLY)))
     }
 
-    /// Returns the stored reply of a command or transaction that was executed before its keys were separated,
-    /// or the error that prevented the lookup. Returns `None` if it was not executed.
-    pub(super) async fn recall_atomic(&self, requests: &[Request<'_>], id: &[u8]) -> Option<Reply> {
-        let first_key = requests.iter().find_map(|request| {
-            request.spec.keys_of(request.args).next().map(|key| (request.namespace, key))
-        });
-        // The empty key stands in for a transaction without keys, as it does when the record is stored.
-        let (namespace, key) = first_key.or_else(|| Some((requests.first()?.namespace, &b""[..])))?;
-        match self.records(namespace, shard_of(namespace, key).into(), id).await {
-            Ok(records) => records.iter().find_map(|record| recorded_reply(record, requests)),
-            Err(error) => Some(Reply::Error(error)),
-        }
-    }
-
     /// Returns the idempotency records that `shards` have for `id`.
     async fn records(
         &self,
@@ -91,7 +72,7 @@ impl Router<'_> {
         while let Some(group) = left.pop() {
             let work = Work::RecordsOfShards(group.count, Bytes::copy_from_slice(id));
             match self.ask(group, namespace, RetrySafety::Read, &work, None).await {
-                ShardResponse::SeveralGroups => left.extend(self.layout().divide(group)),
+                ShardResponse::SeveralGroups { .. } => left.extend(self.layout().divide(group)),
                 asked => match self.read(group.first, asked)? {
                     ForwardReply::Page { keys: found, .. } => records.extend(found),
                     answer => return Err(unexpected_reply(&answer)),

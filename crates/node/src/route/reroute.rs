@@ -1,9 +1,10 @@
 //! Routes commands again after their replica group was split while they were waiting or being retried.
 
-use super::layout::{Layout, shards_used};
+use super::layout::Layout;
 use super::router::{PartResult, ReadOptions, Router, set};
 use super::split::{Piece, ShardPart};
 use super::wire::forward_codec::CommandOutcome;
+use crate::execute::leader::Command;
 use crate::session::{Request, Session};
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::NamespaceId;
@@ -17,9 +18,35 @@ impl Router<'_> {
         Layout(self.cluster.control.map())
     }
 
-    /// Returns whether the replica group that the commands in `part` were routed to has since been split.
-    pub(super) fn is_split(&self, part: &ShardPart<'_>) -> bool {
-        !self.layout().is_one_group(ShardRange { first: part.shard, count: part.shards })
+    /// Returns whether the group of `part` cannot execute the commands at the indexes `left`, because it has been
+    /// split or the next one uses an undeclared key of another group.
+    pub(super) fn must_reroute(&self, part: &ShardPart<'_>, namespace: NamespaceId, left: &[usize]) -> bool {
+        let (layout, next) = (self.layout(), left.first().and_then(|at| part.pieces.get(*at)));
+        let is_wide = |piece: &Piece<'_>| {
+            self.node.inner.across.expects_undeclared(&Request {
+                namespace,
+                spec: piece.spec,
+                args: piece.args(),
+            })
+        };
+        match next.is_some_and(is_wide) && layout.can_cross_groups() {
+            true => !layout.is_one_group(ShardRange::all_of(namespace)),
+            false => !layout.is_one_group(ShardRange { first: part.shard, count: part.shards }),
+        }
+    }
+
+    /// Remembers the commands of `list` that a leader has returned because they use keys of other groups.
+    pub(super) fn note_undeclared(
+        &self,
+        namespace: NamespaceId,
+        list: &[Command<'_>],
+        outcomes: &[CommandOutcome],
+    ) {
+        for ((spec, args), _) in
+            list.iter().zip(outcomes).filter(|(_, outcome)| **outcome == CommandOutcome::OtherGroups)
+        {
+            self.node.inner.across.note_undeclared(&Request { namespace, spec, args: *args });
+        }
     }
 
     /// Executes the unfinished commands of `part`, at the indexes `left`, after their replica group was
@@ -66,13 +93,6 @@ impl Router<'_> {
                 }
                 let id = options.id.filter(|(at, _)| *at == piece.at).map(|(_, id)| (0, id));
                 let may_have_run = may_be_done && id.is_some();
-                let shards = shards_used(namespace, piece.spec, piece.args());
-                // One idempotency record covers this command's keys. If they now span several replica groups,
-                // the command cannot be repeated on each group separately.
-                if may_have_run && shards.is_some_and(|shards| !self.layout().is_one_group(shards)) {
-                    outcomes.push(CommandOutcome::Unknown);
-                    continue;
-                }
                 let requests = [Request { namespace, spec: piece.spec, args: piece.args() }];
                 let mut replies = Vec::new();
                 while replies.is_empty() {
@@ -95,5 +115,5 @@ impl Router<'_> {
 /// Returns whether `reply` is a routing error, so that this attempt was not executed. That says nothing about
 /// an earlier attempt.
 fn was_not_executed(reply: &Reply) -> bool {
-    reply.error().is_some_and(|error| matches!(error.code(), "TRYAGAIN" | "CROSSSLOT"))
+    reply.error().is_some_and(|error| error.code() == "TRYAGAIN")
 }

@@ -81,9 +81,11 @@ pub(super) enum ShardResponse {
     Refused(ErrorReply),
     /// The request may or may not have been executed.
     Unknown,
-    /// The request was certainly not executed, because its shards are not in one replica group, or no longer
-    /// are.
-    SeveralGroups,
+    /// The request needs several replica groups. With an idempotency key, an earlier attempt may have been executed
+    /// before a split.
+    SeveralGroups {
+        may_be_done: bool,
+    },
 }
 
 /// The outcomes of the commands that were routed to one replica group, and the highest log position that they
@@ -94,15 +96,15 @@ pub(super) type PartResult = (Vec<CommandOutcome>, SmallVec<[(ShardId, u64); 1]>
 pub(super) type FirstAttempt = (Layout, Result<ForwardReply, RetryReason>);
 
 impl Router<'_> {
-    /// Executes requests that have keys or that need no data. If the replies are large in total, returns only
-    /// the first ones. `session` then records the progress of the others, which must be passed in again. Some
-    /// of those may already be executed.
-    pub(super) async fn requests(
+    /// Like [`Router::requests`], but the groups execute their commands concurrently. Some of the requests that get
+    /// no reply yet may already be executed. `tried` is the outcome of a first attempt in a single group.
+    pub(super) async fn at_leaders(
         &self,
+        layout: Layout,
         requests: &[Request<'_>],
         options: ReadOptions<'_>,
         session: &mut Session,
-        tried: Option<FirstAttempt>,
+        tried: Option<Result<ForwardReply, RetryReason>>,
     ) -> Vec<Reply> {
         let mut recalled = None;
         if let Some((at, id)) = options.id
@@ -113,9 +115,7 @@ impl Router<'_> {
         }
         let former = session.partial_replies.take();
         let is_new = former.is_none();
-        let (layout, tried) = tried.unzip();
-        let layout =
-            layout.or_else(|| Some(former.as_ref()?.layout.clone())).unwrap_or_else(|| self.layout());
+        let layout = former.as_ref().map_or(layout, |former| former.layout.clone());
         let (parts, mut merging, mut done) = match former {
             Some(partial_replies) => partial_replies.resume(requests),
             None => {
@@ -205,7 +205,7 @@ impl Router<'_> {
         let mut attempt = Attempt::new(millis(), TIMEOUT_MS, retry_safety(part, id_at));
         let (mut hint, mut wrote) = (None, 0);
         while !left.is_empty() {
-            if first.is_none() && self.is_split(part) {
+            if first.is_none() && self.must_reroute(part, namespace, &left) {
                 let rest = (namespace, &left[..], attempt.may_be_done());
                 return Box::pin(self.finish_in_new_groups(part, rest, options, (outcomes, wrote))).await;
             }
@@ -222,6 +222,7 @@ impl Router<'_> {
             };
             let retry_reason = match tried {
                 Ok(ForwardReply::CommandOutcome { mut all, last }) if all.len() == list.len() => {
+                    self.note_undeclared(namespace, &list, &all);
                     let retry_reason = mark_for_retry(&mut all, attempt.is_remembered());
                     wrote = wrote.max(last);
                     options.replied.fetch_add(outcome_bytes(&all), Relaxed);
@@ -322,11 +323,7 @@ impl Router<'_> {
         let (shard, mut hint) = (shards.first, None);
         loop {
             if !self.layout().is_one_group(shards) {
-                return if attempt.may_be_done() {
-                    ShardResponse::Unknown
-                } else {
-                    ShardResponse::SeveralGroups
-                };
+                return ShardResponse::SeveralGroups { may_be_done: attempt.may_be_done() };
             }
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));
             let tried = async {
@@ -346,6 +343,9 @@ impl Router<'_> {
                     Some(CommandOutcome::Unknown) => RetryReason::Lost,
                     Some(CommandOutcome::Again) | None => RetryReason::Again,
                     Some(CommandOutcome::NeedsTime) => RetryReason::NeedsTime,
+                    Some(CommandOutcome::OtherGroups) => {
+                        return ShardResponse::SeveralGroups { may_be_done: attempt.may_be_done() };
+                    }
                     Some(reply) => {
                         return ShardResponse::ForwardReply(ForwardReply::CommandOutcome {
                             last,
@@ -381,7 +381,8 @@ impl Router<'_> {
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
         let left = until.micros_since(now());
-        let is_long = is_long_timeout(left) && matches!(work, Work::Commands(_) | Work::Transaction { .. });
+        let is_long = is_long_timeout(left)
+            && matches!(work, Work::Commands(_) | Work::Transaction { .. } | Work::Commit(_));
         let left = Duration::from_micros(left).min(if is_long { Duration::MAX } else { ANSWER_WITHIN });
         if is_long {
             offload::begin().await;
@@ -521,7 +522,7 @@ fn mark_for_retry(all: &mut [CommandOutcome], is_remembered: bool) -> RetryReaso
         match one {
             CommandOutcome::Unknown if is_remembered => reason = RetryReason::Lost,
             CommandOutcome::NeedsTime if reason == RetryReason::Again => reason = RetryReason::NeedsTime,
-            CommandOutcome::NeedsTime => {}
+            CommandOutcome::NeedsTime | CommandOutcome::OtherGroups => {}
             _ => continue,
         }
         *one = CommandOutcome::Again;

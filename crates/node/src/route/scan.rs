@@ -29,6 +29,10 @@ impl Router<'_> {
         written: &mut Written,
     ) -> Reply {
         let (namespace, args) = (request.namespace, request.args);
+        if self.is_flush_across(kind, request) {
+            let mut replies = Box::pin(self.run_across(std::slice::from_ref(request), None, written)).await;
+            return replies.pop().unwrap_or_else(|| Reply::Error(super::split::unknown(request.spec)));
+        }
         let done = match kind {
             Keyspace::Scan => self.scan(namespace, args).await,
             Keyspace::Keys => self.keys(namespace, args.at(1)).await,
@@ -47,6 +51,18 @@ impl Router<'_> {
             },
         };
         done.unwrap_or_else(Reply::Error)
+    }
+
+    /// Returns whether a request clears several groups, and can do so atomically.
+    fn is_flush_across(&self, kind: Keyspace, request: &Request<'_>) -> bool {
+        let namespaces = match kind {
+            Keyspace::FlushDb if request.namespace.mode() == Mode::Strong => vec![request.namespace],
+            Keyspace::FlushAll => self.databases_in_use(&[]),
+            _ => return false,
+        };
+        let layout = self.layout();
+        let is_one_group = matches!(namespaces[..], [only] if layout.is_one_group(ShardRange::all_of(only)));
+        !self.own_shards && layout.can_cross_groups() && !is_one_group
     }
 
     /// Sends a request to each shard of a namespace, and returns the results in shard order.
@@ -88,7 +104,7 @@ impl Router<'_> {
             for ((namespace, group), answer) in groups.into_iter().zip(answers) {
                 match answer {
                     // The replica group was split meanwhile, so its shards must be queried again.
-                    ShardResponse::SeveralGroups => left.push((namespace, group)),
+                    ShardResponse::SeveralGroups { .. } => left.push((namespace, group)),
                     answer => all.push((group, answer)),
                 }
             }
@@ -137,7 +153,7 @@ impl Router<'_> {
                 shards => Work::KeysOfShards(shards, pattern.clone()),
             };
             let asked = self.ask(group, namespace, RetrySafety::Read, &work, None).await;
-            if matches!(asked, ShardResponse::SeveralGroups) {
+            if matches!(asked, ShardResponse::SeveralGroups { .. }) {
                 left.extend(self.wanted_groups(group));
                 continue;
             }
@@ -186,7 +202,7 @@ impl Router<'_> {
         match asked {
             ShardResponse::ForwardReply(answer) => Ok(answer),
             ShardResponse::Refused(error) => Err(error),
-            ShardResponse::Unknown | ShardResponse::SeveralGroups => Err(self.refusal(shard)),
+            ShardResponse::Unknown | ShardResponse::SeveralGroups { .. } => Err(self.refusal(shard)),
         }
     }
 
@@ -218,7 +234,9 @@ impl Router<'_> {
                     refused = Some(error);
                     unknown.push(group);
                 }
-                ShardResponse::ForwardReply(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups => {
+                ShardResponse::ForwardReply(_)
+                | ShardResponse::Unknown
+                | ShardResponse::SeveralGroups { .. } => {
                     cleared += 1;
                     unknown.push(group);
                 }

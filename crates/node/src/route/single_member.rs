@@ -1,5 +1,5 @@
 //! Execution without other nodes: all commands in standalone mode, and atomic multi-shard commands when this
-//! node has the only replica of each shard.
+//! node has the only replica of each shard and the cluster version does not allow transactions across groups yet.
 
 use super::driver::drive_to_commit;
 use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
@@ -110,7 +110,7 @@ impl Router<'_> {
         let mut shards = request.spec.keys_of(request.args).map(|key| shard_of(request.namespace, key));
         let Some(first) = shards.next() else { return false };
         let used = shards.fold(ShardRange::from(first), |used, shard| used.join(shard.into()));
-        if used.count == 1 || self.layout().is_one_group(used) {
+        if used.count == 1 || self.layout().can_cross_groups() || self.layout().is_one_group(used) {
             return false;
         }
         let databases = self.node.inner.namespaces.databases();

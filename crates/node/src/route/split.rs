@@ -146,7 +146,7 @@ impl<'r> SplitRequests<'r> {
             return Slot::Whole(None);
         }
         let merged = match cut_of(request.spec) {
-            Cut::Never => return Slot::Whole(Some(Reply::Error(cross_group(layout, first.first.namespace)))),
+            Cut::Never => return Slot::Whole(Some(Reply::Error(cross_group()))),
             Cut::Sum => Merged::Sum(0),
             Cut::List => Merged::List(vec![Reply::Nil; shards.len()], 0),
         };
@@ -203,7 +203,9 @@ impl ReplyMerger {
             Slot::Whole(reply) => {
                 *reply = Some(match outcome {
                     CommandOutcome::Reply(outcome) => outcome,
-                    CommandOutcome::Again | CommandOutcome::NeedsTime => Reply::Error(refusal()),
+                    CommandOutcome::Again | CommandOutcome::NeedsTime | CommandOutcome::OtherGroups => {
+                        Reply::Error(refusal())
+                    }
                     CommandOutcome::Unknown => Reply::Error(unknown()),
                 });
                 return;
@@ -243,7 +245,9 @@ impl ReplyMerger {
                 "ERR the nodes of this cluster do not agree on the reply type of {}",
                 piece.spec.name
             ))),
-            (CommandOutcome::Again | CommandOutcome::NeedsTime, _) => Failure::NotDone(refusal()),
+            (CommandOutcome::Again | CommandOutcome::NeedsTime | CommandOutcome::OtherGroups, _) => {
+                Failure::NotDone(refusal())
+            }
             (CommandOutcome::Unknown, _) => Failure::Unknown(unknown()),
         };
         let gravity = |failure: &Failure| match failure {
@@ -348,12 +352,17 @@ impl View for NoKeys {
     }
 }
 
-/// Returns the error for an atomic operation that spans several replica groups of a namespace.
-pub(crate) fn cross_group(layout: &Layout, namespace: u16) -> ErrorReply {
-    ErrorReply::new(format!(
-        "CROSSSLOT Keys in request are in different replica groups, and an atomic operation needs one: give the keys a common {{tag}}, or run `{}`",
-        layout.remedy(namespace)
-    ))
+/// Returns the error for an atomic operation across replica groups before the cluster version allows that.
+pub(crate) fn cross_group() -> ErrorReply {
+    ErrorReply::new(
+        "CROSSSLOT Keys in request are in different replica groups, and the cluster's upgrade is not finished: run `kvorum cluster upgrade --finalize`",
+    )
+}
+
+pub(crate) fn unknown_transaction() -> ErrorReply {
+    ErrorReply::new(
+        "UNKNOWN the outcome of the transaction is not known: it may have been executed, or may still be",
+    )
 }
 
 /// The error of a command whose outcome is unknown.

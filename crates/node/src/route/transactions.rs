@@ -6,13 +6,13 @@ use super::layout::{Layout, shards_used, without_keys};
 use super::retry::RetrySafety;
 use super::router::{Router, ShardResponse};
 use super::single_member::{ExecutionSite, shards_of};
-use super::split::{cross_group, without_key};
+use super::split::{cross_group, unknown_transaction, without_key};
 use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use crate::base::watched::{Watch, encode_watches};
 use crate::execute::RestrictedRequests;
 use crate::node::Node;
 use crate::runtime::Cluster;
-use crate::session::{Request, Session, TransactionOutcome, Watched, has_scan};
+use crate::session::{Request, Session, TransactionOutcome, Watched};
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::shard_of;
@@ -21,10 +21,8 @@ use kvorum_catalog::tasks::Boxed;
 use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
 use std::sync::Arc;
 
-const CROSS_NAMESPACE: &str = "CROSSSLOT Keys in request are in different namespaces: in a cluster, an atomic operation can use only one namespace";
-
 impl Node {
-    /// Executes requests atomically on the replica group that has all their keys, unless a watched key has changed.
+    /// Executes requests atomically wherever their keys are, unless a watched key has changed.
     pub async fn serve_transaction(
         &self,
         session: &mut Session,
@@ -60,8 +58,7 @@ impl Node {
         let (lost, waits) = (Arc::clone(&session.lost_answer), Arc::clone(&session.waits));
         let router =
             Router { node: self, cluster, own_shards: session.own_shards, lost_answer: &lost, waits: &waits };
-        // `SCAN` in a transaction cannot work in a larger cluster, so it is refused in a small one as well.
-        while !has_scan(requests) {
+        loop {
             let attempt = |session: &mut Session| self.transaction(session, requests, watched);
             if let Some(served) = drive_to_commit(session, attempt).await {
                 return served;
@@ -72,26 +69,14 @@ impl Node {
                 ExecutionSite::None(error) => return TransactionOutcome::Error(error),
             }
         }
-        let (namespace, shards) = match one_group(&router.layout(), requests, watched) {
-            Ok(Some(used)) => used,
-            Ok(None) => return serve_without_keys(requests),
-            Err(error) if error.code() != "CROSSSLOT" || has_scan(requests) => {
-                return TransactionOutcome::Error(error);
+        match place(&router.layout(), requests, watched) {
+            Ok(Place::Nowhere) => serve_without_keys(requests),
+            Ok(Place::Group(namespace, shards)) => {
+                router.transact((namespace, shards), session, requests, watched).await
             }
-            Err(error) => {
-                let shards = shards_of(self.inner.namespaces.databases(), requests, watched);
-                let id = session.request_id.clone();
-                let standalone: Boxed<'_, _> =
-                    Box::pin(router.execute_as_sole_replica(session, requests, watched, &shards));
-                let served = standalone.await;
-                session.request_id = None;
-                return match served {
-                    Some(served) => served,
-                    None => router.refuse_or_recall(requests, id.as_deref(), error).await,
-                };
-            }
-        };
-        router.transact((namespace, shards), session, requests, watched).await
+            Ok(Place::SeveralGroups) => router.transact_in_several(session, requests, watched).await,
+            Err(error) => TransactionOutcome::Error(error),
+        }
     }
 
     /// Adds `keys` to `watched` with their current state.
@@ -134,7 +119,9 @@ impl Node {
                     watched.add(namespace, key, Watch::of_numbers(&versions));
                 }
                 ShardResponse::Refused(error) => return Err(error),
-                ShardResponse::ForwardReply(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups => {
+                ShardResponse::ForwardReply(_)
+                | ShardResponse::Unknown
+                | ShardResponse::SeveralGroups { .. } => {
                     return Err(router.refusal(shard_of(namespace, key)));
                 }
             }
@@ -178,66 +165,89 @@ impl Router<'_> {
                 TransactionOutcome::Error(unknown_transaction())
             }
             ShardResponse::Refused(error) => TransactionOutcome::Error(error),
-            ShardResponse::SeveralGroups => {
-                let error = cross_group(&self.layout(), namespace.id());
-                self.refuse_or_recall(requests, id.as_deref(), error).await
+            ShardResponse::SeveralGroups { may_be_done } => {
+                session.request_id = id;
+                match self.transact_in_several(session, requests, watched).await {
+                    TransactionOutcome::Error(_) if may_be_done => {
+                        TransactionOutcome::Error(unknown_transaction())
+                    }
+                    outcome => outcome,
+                }
             }
         }
     }
 
-    /// Refuses a transaction over several replica groups with `error`, unless it was executed under the
-    /// request id `id` before the groups were split.
-    async fn refuse_or_recall(
-        &self,
-        requests: &[Request<'_>],
-        id: Option<&[u8]>,
-        error: ErrorReply,
-    ) -> TransactionOutcome {
-        let Some(id) = id else { return TransactionOutcome::Error(error) };
-        let recall: Boxed<'_, _> = Box::pin(self.recall_atomic(requests, id));
-        recall.await.map_or(TransactionOutcome::Error(error), |reply| transacted(reply, requests.len()))
+    /// Executes a transaction that no single leader can execute.
+    fn transact_in_several<'f>(
+        &'f self,
+        session: &'f mut Session,
+        requests: &'f [Request<'f>],
+        watched: &'f Watched,
+    ) -> Boxed<'f, TransactionOutcome> {
+        Box::pin(async move {
+            if self.layout().can_cross_groups() {
+                let id = session.request_id.take();
+                return self.transact_across(requests, watched, id.as_deref(), &mut session.written).await;
+            }
+            let shards = shards_of(self.node.inner.namespaces.databases(), requests, watched);
+            let served = self.execute_as_sole_replica(session, requests, watched, &shards).await;
+            session.request_id = None;
+            served.unwrap_or_else(|| TransactionOutcome::Error(cross_group()))
+        })
     }
 }
 
-/// Returns the namespace and the range of shards of all keys that a transaction uses or watches; `None` if
-/// there are no keys. Fails unless they are in one replica group.
-fn one_group(
-    layout: &Layout,
-    requests: &[Request<'_>],
-    watched: &Watched,
-) -> Result<Option<(NamespaceId, ShardRange)>, ErrorReply> {
-    let mut used: Option<(NamespaceId, ShardRange)> = None;
-    let mut add = |namespace: NamespaceId, shards: ShardRange| match *used.get_or_insert((namespace, shards))
+/// Where the keys of a transaction are.
+enum Place {
+    Nowhere,
+    /// In these shards of one replica group.
+    Group(NamespaceId, ShardRange),
+    SeveralGroups,
+}
+
+/// Finds the keys that a transaction uses or watches. Fails if one is in an available namespace.
+fn place(layout: &Layout, requests: &[Request<'_>], watched: &Watched) -> Result<Place, ErrorReply> {
+    // The leader of a group does not evaluate these two commands.
+    if requests
+        .iter()
+        .any(|request| matches!(request.spec.run, Run::Keyspace(Keyspace::Scan | Keyspace::FlushAll)))
     {
-        _ if namespace.mode() == Mode::Available => Err(ErrorReply::needs_strong()),
-        (first, _) if first != namespace => Err(ErrorReply::new(CROSS_NAMESPACE)),
-        (_, before) if !layout.is_one_group(before.join(shards)) => Err(cross_group(layout, namespace.id())),
-        (_, before) => {
-            used = Some((namespace, before.join(shards)));
-            Ok(())
-        }
+        return Ok(Place::SeveralGroups);
+    }
+    // A script without declared keys runs wherever the rest of the transaction does.
+    let is_keyless = |request: &&Request<'_>| {
+        request.spec.runs_scripts() && request.spec.keys_of(request.args).next().is_none()
     };
-    for Request { namespace, spec, args } in requests {
-        if let Run::Keyspace(Keyspace::Scan | Keyspace::FlushAll) = spec.run {
-            return Err(ErrorReply::new(format!(
-                "CROSSSLOT {} accesses all shards, and cannot be used inside MULTI in this cluster: send it separately",
-                spec.name.to_ascii_uppercase()
-            )));
-        }
-        // A script without declared keys runs wherever the rest of the transaction does.
-        if !spec.runs_scripts() || spec.keys_of(*args).next().is_some() {
-            shards_used(*namespace, spec, *args).map_or(Ok(()), |shards| add(*namespace, shards))?;
-        }
+    let of_requests = requests.iter().filter(|request| !is_keyless(request));
+    let of_requests = of_requests.filter_map(|request| {
+        Some((request.namespace, Some(shards_used(request.namespace, request.spec, request.args)?)))
+    });
+    let of_watched =
+        watched.keys.iter().map(|(namespace, key, _)| (*namespace, Some(shard_of(*namespace, key).into())));
+    // Without any declared key, the idempotency record belongs to the shard of such scripts.
+    let needs_own_shard = layout.can_cross_groups() && of_requests.clone().next().is_none();
+    let of_scripts = requests
+        .iter()
+        .filter(is_keyless)
+        .map(|script| (script.namespace, needs_own_shard.then(|| without_keys(script.namespace).into())));
+    let mut place = Place::Nowhere;
+    for (namespace, shards) in of_requests.chain(of_watched).chain(of_scripts) {
+        place = match place {
+            _ if namespace.mode() == Mode::Available => return Err(ErrorReply::needs_strong()),
+            Place::Nowhere => {
+                Place::Group(namespace, shards.unwrap_or_else(|| without_keys(namespace).into()))
+            }
+            Place::Group(first, before) if first == namespace => {
+                Place::Group(first, before.join(shards.unwrap_or(before)))
+            }
+            _ => Place::SeveralGroups,
+        };
     }
-    for (namespace, key, _) in &watched.keys {
-        add(*namespace, shard_of(*namespace, key).into())?;
-    }
-    let script = requests.iter().find(|request| request.spec.runs_scripts());
-    match script.filter(|_| used.is_none()).map(|script| script.namespace) {
-        Some(namespace) if namespace.mode() == Mode::Available => Err(ErrorReply::needs_strong()),
-        Some(namespace) => Ok(Some((namespace, without_keys(namespace).into()))),
-        None => Ok(used),
-    }
+    Ok(if matches!(place, Place::Group(_, shards) if !layout.is_one_group(shards)) {
+        Place::SeveralGroups
+    } else {
+        place
+    })
 }
 
 fn serve_without_keys(requests: &[Request<'_>]) -> TransactionOutcome {
@@ -246,7 +256,7 @@ fn serve_without_keys(requests: &[Request<'_>]) -> TransactionOutcome {
 
 /// Unpacks the leader's reply to a transaction into a reply per command. Its pub/sub messages are attached to
 /// the last one.
-fn transacted(mut reply: Reply, commands: usize) -> TransactionOutcome {
+pub(super) fn transacted(mut reply: Reply, commands: usize) -> TransactionOutcome {
     let mut messages = Vec::new();
     if matches!(reply, Reply::Publishing(_)) {
         reply.take_messages(&mut messages);
@@ -260,10 +270,4 @@ fn transacted(mut reply: Reply, commands: usize) -> TransactionOutcome {
         Reply::Error(error) => TransactionOutcome::Error(error),
         _ => TransactionOutcome::Error(unknown_transaction()),
     }
-}
-
-fn unknown_transaction() -> ErrorReply {
-    ErrorReply::new(
-        "UNKNOWN the outcome of the transaction is not known: it may have been executed, or may still be",
-    )
 }

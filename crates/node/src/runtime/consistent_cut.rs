@@ -12,11 +12,15 @@ use kvorum_engine::{Batch, Durability};
 use kvorum_replica::{Done, Draft, Outbox, ReplicaRole, ShardReplica};
 use kvorum_sync::{Moment, OpId, Token};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The maximum time for which a group's writes stay paused for a backup. Clients wait meanwhile; their
 /// timeout is much longer.
 const PAUSE_MICROS_MAX: u64 = 1_000_000;
+
+/// The maximum wait for open transactions across groups. Other nodes have already paused meanwhile.
+const DRAIN_MICROS_MAX: u64 = 300_000;
 
 /// The timeout for committing the empty log entry that marks a backup's position in a group.
 const MARKED_WITHIN: Duration = Duration::from_secs(10);
@@ -27,11 +31,38 @@ const HISTORY_MICROS: u64 = 600_000_000;
 impl Cluster {
     /// Pauses writes on all groups that this node leads until `mark_shards` is called, for at most one
     /// second.
-    pub(crate) fn pause_shards(self: &Arc<Self>) {
+    pub(crate) async fn pause_shards(self: &Arc<Self>) {
+        self.drain_transactions().await;
         let until = boot_time::now().after_micros(PAUSE_MICROS_MAX);
         for shard in self.open_shards() {
             self.with_replica(shard, |replica, _, _| replica.pause(until));
         }
+    }
+
+    /// Stops new transactions across groups, and waits a limited time until the prepared ones are resolved. A cut
+    /// between a decision and its resolution would contain half of a transaction.
+    async fn drain_transactions(&self) {
+        let begun = boot_time::now();
+        self.locks_refused_until.store(begun.after_micros(PAUSE_MICROS_MAX).0, Relaxed);
+        let is_open = |replica: &ShardReplica| replica.leads() && !replica.has_resolved_all();
+        loop {
+            let unlocked = self.unlocked.notified();
+            let left = DRAIN_MICROS_MAX.saturating_sub(boot_time::now().micros_since(begun));
+            if left == 0
+                || !self
+                    .open_shards()
+                    .into_iter()
+                    .any(|shard| self.table.read_replica(shard, is_open) == Some(true))
+            {
+                return;
+            }
+            _ = tokio::time::timeout(Duration::from_micros(left), unlocked).await;
+        }
+    }
+
+    /// Returns whether locks, prepares and decisions are refused for a backup.
+    pub(crate) fn is_draining_transactions(&self) -> bool {
+        boot_time::now().0 < self.locks_refused_until.load(Relaxed)
     }
 
     /// Resumes all groups that this node leads, and appends to each an empty log entry that marks the
@@ -53,6 +84,7 @@ impl Cluster {
                 }
             }
         });
+        self.locks_refused_until.store(0, Relaxed);
         let until = tokio::time::Instant::now() + MARKED_WITHIN;
         let mut answers = Vec::with_capacity(marked.len());
         for (shards, op, wait) in marked {
@@ -75,7 +107,11 @@ impl Cluster {
         now: Moment,
         out: &mut Outbox,
     ) -> Option<OpId> {
-        if !replica.resume(now, out) || token.is_none() || self.store.admission().is_err() {
+        if !replica.resume(now, out)
+            || token.is_none()
+            || !replica.has_resolved_all()
+            || self.store.admission().is_err()
+        {
             return None;
         }
         let (draft, mut batch) = (Draft { token, wall_ms, ..Draft::default() }, Batch::new());

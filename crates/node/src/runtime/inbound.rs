@@ -13,13 +13,16 @@ use std::sync::{Arc, OnceLock, Weak};
 pub(super) struct Inbound<A> {
     me: StoreId,
     cluster: OnceLock<Weak<Cluster>>,
-    answering: A,
+    pub(super) answering: A,
 }
 
 /// Handles the calls that need access to the whole node: forwarded commands and backup requests.
 pub(crate) trait NodeHandler: Send + Sync + 'static {
     /// Executes forwarded commands. An error means that none of them was executed.
     fn forwarded(&self, from: StoreId, body: Bytes) -> Pending<Result<Bytes, String>>;
+
+    /// Returns the task that completes interrupted transactions across groups while the node runs.
+    fn recover_transactions(&self, cluster: Arc<Cluster>) -> Pending<()>;
 
     /// Handles a request that belongs to a backup of the cluster.
     fn backup(&self, from: StoreId, body: Bytes) -> Pending<Result<Bytes, String>>;

@@ -97,6 +97,12 @@ pub(crate) struct Cluster {
     pub(crate) completions: Completions<Done>,
     /// Notified when a replica regains capacity, makes more writes visible, or gains or loses leadership.
     pub(crate) moved: Notify,
+    /// Notified when a lock of a transaction across groups may have become free.
+    pub(crate) unlocked: Notify,
+    /// Notified when a replica has begun to lead, so that its transaction records are read.
+    pub(crate) began_to_lead: Notify,
+    /// The moment, in microseconds, until which no lock is granted, because a backup waits for open transactions.
+    locks_refused_until: AtomicU64,
     group_commit: Arc<GroupCommit>,
     ticks: Ticks,
     jobs: Jobs,

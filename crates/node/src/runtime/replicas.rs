@@ -69,6 +69,13 @@ impl Cluster {
         Some(answer)
     }
 
+    /// Runs `work` under the latch on each replica that leads. It must not step the replica.
+    pub(crate) fn for_each_leader(&self, mut work: impl FnMut(&mut ShardReplica)) {
+        for shard in self.open_shards().into_iter().filter_map(|shard| self.table.shard(shard)) {
+            shard.latch().replica.as_deref_mut().filter(|replica| replica.leads()).map(&mut work);
+        }
+    }
+
     /// Returns the local replica's confirmation of which leader it follows, for a read that arrived at this
     /// node and is being forwarded to that leader. The confirmation can save the leader a quorum round.
     pub(crate) fn confirmation(&self, shard: ShardId) -> Option<Confirmation> {
@@ -115,7 +122,11 @@ impl Cluster {
             );
             self.control.mark_diverged();
         }
+        if out.unlocked || out.deposed {
+            self.unlocked.notify_waiters();
+        }
         if out.led {
+            self.began_to_lead.notify_one();
             self.led.add(shard);
             self.notify_unreachable(shard);
         }

@@ -19,6 +19,7 @@ use kvorum_control::{
 use kvorum_leaderless::{Host, LeaderlessService};
 use kvorum_replica::{HardStates, ReplicaConfig, ReplicaInput};
 use kvorum_sync::{Epoch, StoreId};
+use kvorum_transport::Pending;
 use kvorum_transport::{Identity, Secret, TlsSettings, Transport, TransportSettings};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -118,7 +119,7 @@ impl Cluster {
         })?;
         let cluster = Cluster::assemble(local, (transport, control), stopped, control_ended)?;
         inbound.open(&cluster);
-        cluster.start_threads(local)?;
+        cluster.start_threads(local, inbound.answering.recover_transactions(Arc::clone(&cluster)))?;
         Ok(cluster)
     }
 
@@ -146,6 +147,9 @@ impl Cluster {
             control,
             completions: Default::default(),
             moved: Default::default(),
+            unlocked: Default::default(),
+            began_to_lead: Default::default(),
+            locks_refused_until: Default::default(),
             group_commit: Default::default(),
             ticks: Default::default(),
             jobs: Jobs::start(JOB_THREADS).map_err(|error| failed("threads", &error))?,
@@ -178,7 +182,7 @@ impl Cluster {
         }))
     }
 
-    fn start_threads(self: &Arc<Self>, local: &Arc<LocalStore>) -> Result<()> {
+    fn start_threads(self: &Arc<Self>, local: &Arc<LocalStore>, recovery: Pending<()>) -> Result<()> {
         let cluster = Arc::clone(self);
         let group_commit = move || {
             let store = cluster.store.clone();
@@ -186,6 +190,7 @@ impl Cluster {
         };
         let runtime = own_runtime()?;
         let (cluster, local) = (Arc::clone(self), Arc::downgrade(local));
+        runtime.spawn(recovery);
         let event_loop = move || runtime.block_on(event_loop::run(cluster, local));
         let runtime = own_runtime()?;
         let (available, mut stopped) = (Arc::clone(&self.available), self.stopped.subscribe());
@@ -268,6 +273,7 @@ fn tls(files: &PeerTls) -> TlsSettings {
 
 fn replica_config(local: &LocalStore) -> ReplicaConfig {
     let mut config = ReplicaConfig::for_memory(local.settings.memory_bytes);
+    config.core.serial_max = kvorum_commit::SERIAL_MAX;
     config.core.time_lead_ms = Time::lead_ms(local.settings.max_clock_skew_ms);
     if local.settings.stress {
         // With these small limits, a replica that is down for a few seconds needs a file transfer in many

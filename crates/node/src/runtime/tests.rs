@@ -12,6 +12,7 @@ mod conflicts;
 mod control_links;
 mod full;
 mod hung_syncs;
+mod interrupted_commits;
 mod long_replies;
 mod lost_outcome;
 mod one_group;

@@ -39,22 +39,22 @@ impl World {
     }
 }
 
-/// Moves a unit between two keys in different shards atomically, until that is refused because the shards are
-/// replicated. Returns the number of successful moves and the number of unknown outcomes.
-async fn shift(mut client: Client) -> (i64, i64) {
+/// Moves a unit between two keys in different shards atomically, until stopped.
+/// Returns the number of successful moves and the number of unknown outcomes.
+async fn shift(mut client: Client, stop: Arc<AtomicBool>) -> (i64, i64) {
     let (mut shifted, mut unknown) = (0, 0);
-    loop {
+    while !stop.load(SeqCst) {
         match client.exec("DECR x:a · INCR x:b", &Watched::new()).await {
             TransactionOutcome::Done(replies) => {
                 assert_eq!(replies.len(), 2);
                 shifted += 1;
             }
-            TransactionOutcome::Error(error) if error.code() == "CROSSSLOT" => return (shifted, unknown),
             TransactionOutcome::Error(error) if error.code() == "UNKNOWN" => unknown += 1,
             TransactionOutcome::Error(error) => assert_eq!(error.code(), "TRYAGAIN"),
             TransactionOutcome::Changed => panic!("nothing is watched"),
         }
     }
+    (shifted, unknown)
 }
 
 /// Sends each request twice with the same idempotency key, until stopped. Returns the number of distinct
@@ -90,7 +90,8 @@ fn no_write_is_lost_or_duplicated_when_nodes_join_under_load() {
         let stop = Arc::new(AtomicBool::new(false));
         let counting: Vec<_> =
             (0..3).map(|_| tokio::spawn(count(world.client(0), Arc::clone(&stop)))).collect();
-        let shifting: Vec<_> = (0..2).map(|_| tokio::spawn(shift(world.client(0)))).collect();
+        let shifting: Vec<_> =
+            (0..2).map(|_| tokio::spawn(shift(world.client(0), Arc::clone(&stop)))).collect();
         let naming = tokio::spawn(once(world.client(0), Arc::clone(&stop)));
         while number_at(&mut client, "n0").await < 50 {}
         world.grow();
@@ -133,10 +134,7 @@ fn no_write_is_lost_or_duplicated_when_nodes_join_under_load() {
         }
         let mut other = world.client(1);
         let crossing = other.exec("SET x:a 1 · SET x:b 2", &Watched::new()).await;
-        assert!(
-            matches!(&crossing, TransactionOutcome::Error(error) if error.code() == "CROSSSLOT"),
-            "{crossing:?}"
-        );
+        assert!(matches!(&crossing, TransactionOutcome::Done(_)), "{crossing:?}");
         assert_eq!(other.call(&format!("SET v 2 IFVERSION {}", versions[0])).await, Reply::Ok);
         let new = text(&other.call("SETV u 2").await);
         let [new, old] = [&new, &versions[1]].map(|version| version.parse::<u64>().unwrap());
@@ -283,10 +281,7 @@ fn shards_with_the_same_single_replica_are_written_atomically() {
             );
         }
         let crossing = client.exec(&format!("INCR {a} · SET {far} x"), &Watched::new()).await;
-        assert!(
-            matches!(&crossing, TransactionOutcome::Error(error) if error.code() == "CROSSSLOT"),
-            "{crossing:?}"
-        );
+        assert!(matches!(&crossing, TransactionOutcome::Done(_)), "{crossing:?}");
     });
 }
 

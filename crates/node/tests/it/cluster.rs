@@ -106,7 +106,7 @@ async fn many_keys(here: &mut Client, there: &mut Client) {
     assert_eq!(replies, expected);
     assert_eq!(there.call("EXISTS a b c none a").await, number(4));
     assert_eq!(there.call("TOUCH a b c").await, number(3));
-    assert_eq!(there.code("MSET a 1 b 2").await, "CROSSSLOT");
+    assert_eq!(there.call("MSET a 1 b 2").await, Reply::Ok);
     assert_eq!(there.call("MSET {t}a 1 {t}b 2").await, Reply::Ok);
     assert_eq!(here.call("MSETNX {t}b 1 {t}c 2").await, number(0));
     assert_eq!(here.call("MGET {t}a {t}b {t}c").await, Reply::Array(vec![bulk("1"), bulk("2"), Reply::Nil]));
@@ -126,8 +126,8 @@ async fn collections(here: &mut Client, there: &mut Client) {
     assert_eq!(there.call("SMEMBERS {c}s").await, Reply::Set(vec![bulk("x"), bulk("y")]));
     assert_eq!(there.call("SDIFF {c}s {c}t").await, Reply::Set(vec![bulk("y")]));
     assert_eq!(here.call("SINTERSTORE {c}t {c}s {c}t").await, number(1));
-    assert_eq!(there.code("SUNION {c}s other").await, "CROSSSLOT");
-    assert_eq!(there.code("RENAME {c}s other").await, "CROSSSLOT");
+    assert_eq!(there.call("SUNION {c}t other").await, Reply::Set(vec![bulk("x")]));
+    assert_eq!(there.call("COPY {c}s other").await, number(1));
     assert_eq!(there.code("GET {c}s").await, "WRONGTYPE");
     assert_eq!(there.call("RENAME {c}t {c}u").await, Reply::Ok);
     let watched = there.watch("{c}u").await;
@@ -138,7 +138,7 @@ async fn collections(here: &mut Client, there: &mut Client) {
     assert_eq!(there.call("RPUSH {c}l 2 1").await, number(2));
     assert_eq!(here.call("SORT {c}l STORE {c}m").await, number(2));
     assert_eq!(there.call("LRANGE {c}m 0 -1").await, Reply::Array(vec![bulk("1"), bulk("2")]));
-    assert_eq!(here.code("SORT {c}l STORE other").await, "CROSSSLOT");
+    assert_eq!(here.call("SORT {c}l STORE other").await, number(2));
     assert_eq!(there.call("ZADD {c}z 1.5 a").await, number(1));
     assert_eq!(here.call("ZSCORE {c}z a").await, Reply::Double(1.5));
     let scored = Reply::Pairs(vec![(bulk("a"), Reply::Double(1.5))]);
@@ -148,7 +148,8 @@ async fn collections(here: &mut Client, there: &mut Client) {
     assert_eq!(here.call("GEOSEARCHSTORE {c}near {c}g FROMMEMBER origin BYRADIUS 1 m").await, number(1));
     let Reply::Array(places) = here.call("GEOPOS {c}near origin").await else { panic!("no places") };
     assert!(matches!(list(&places[0]), [Reply::Decimal(_), Reply::Decimal(_)]), "{places:?}");
-    assert_eq!(here.code("GEORADIUS {c}g 0 0 1 m STORE other").await, "CROSSSLOT");
+    assert_eq!(here.call("GEORADIUS {c}g 0 0 1 m STORE other").await, number(1));
+    assert_eq!(there.call("DEL other").await, number(1));
     let all = ["{c}h", "{c}s", "{c}l", "{c}m", "{c}z", "{c}g", "{c}near"];
     assert_eq!(there.call(&format!("DEL {}", all.join(" "))).await, number(7));
 }
@@ -190,7 +191,8 @@ async fn transactions(here: &mut Client, there: &mut Client) {
     let changed = here.exec("DEL {m}a", &watched).await;
     assert!(matches!(changed, TransactionOutcome::Changed), "{changed:?}");
     let over = here.exec("SET a 1 · SET b 2", &none).await;
-    assert!(matches!(&over, TransactionOutcome::Error(error) if error.code() == "CROSSSLOT"), "{over:?}");
+    assert!(matches!(&over, TransactionOutcome::Done(_)), "{over:?}");
+    assert_eq!(there.call("DEL a b").await, Reply::Integer(2));
     assert_eq!(there.call("MGET {m}a {m}b").await, Reply::Array(vec![Reply::bulk("2!"), Reply::bulk("y")]));
     assert_eq!(there.call("DEL {m}a {m}b").await, Reply::Integer(2));
 }

@@ -40,8 +40,8 @@ fn a_cluster_of_one_serves_commands_over_several_shards_like_a_standalone_node()
         let expected =
             [Reply::Ok, Reply::Ok, Reply::Array(vec![Reply::bulk("f")]), Reply::bulk("f"), Reply::Ok];
         assert!(matches!(&done, TransactionOutcome::Done(replies) if replies[..] == expected), "{done:?}");
-        let scan = client.exec("SCAN 0 · SET a 1", &none).await;
-        assert!(matches!(&scan, TransactionOutcome::Error(error) if error.code() == "CROSSSLOT"), "{scan:?}");
+        let scan = client.exec("SCAN 0 · DEL a", &none).await;
+        assert!(matches!(&scan, TransactionOutcome::Done(_)), "{scan:?}");
         let inactive = NamespaceId::numbered(9).unwrap();
         client.namespace = inactive;
         assert_eq!(client.call("MSET one 1 two 2").await, Reply::Ok, "the namespace was not used before");

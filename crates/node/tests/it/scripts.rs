@@ -134,12 +134,11 @@ fn any_node_runs_a_script_at_the_leader_of_its_keys() {
             let unknown = ["EVALSHA", "0123456789012345678901234567890123456789", "1", "a"];
             assert_eq!(code(&there.words(&unknown).await), "NOSCRIPT");
             let apart = ["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "2", "a", "b", "x"];
-            assert_eq!(code(&here.words(&apart).await), "CROSSSLOT");
-            let Reply::Error(error) = here.words(&["EVAL", "return redis.call('GET', 'b')", "1", "a"]).await
-            else {
-                panic!("a key of another shard");
-            };
-            assert!(error.text().contains("non local key"), "{}", error.text());
+            assert_eq!(here.words(&apart).await, Reply::Ok);
+            assert_eq!(
+                here.words(&["EVAL", "return redis.call('GETDEL', 'a')", "1", "b"]).await,
+                Reply::bulk("x")
+            );
             assert_eq!(
                 there.words(&["EVAL", "return {ARGV[1], {{1}}}", "0", "x"]).await,
                 Reply::Array(vec![

@@ -6,6 +6,7 @@ mod acl_cluster;
 mod acl_matrix;
 mod acl_namespaces;
 mod acl_visibility;
+mod across_groups;
 mod admin;
 mod available_cluster;
 mod blocking;

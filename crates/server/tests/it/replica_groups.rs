@@ -60,9 +60,11 @@ fn random_command(rng: &mut Rng) -> String {
 }
 
 /// Sends the same random commands, transactions and scripts to `reference` and to the nodes of a cluster.
-fn compare_with(reference: &mut Client, seed: u64, steps: usize) {
+fn compare_with(reference: &mut Client, seed: u64, steps: usize, groups: usize) {
     let (cluster, mut rng) = (Cluster::new(), Rng::with_seed(seed));
     let mut nodes = [0, 1, 2].map(|at| cluster.server(at).connect());
+    nodes[0].script(&[("DEL s0", ":0|")]);
+    cluster.regroup(groups);
     let large: Vec<String> = (0..300).map(|number| number.to_string()).collect();
     for step in 0..steps {
         let node = &mut nodes[step % 3];
@@ -80,7 +82,17 @@ fn compare_with(reference: &mut Client, seed: u64, steps: usize) {
                 let head = [["RPUSH", "l0"], ["SADD", "e0"], ["ZADD", "z0"]][rng.usize(..3)];
                 both(&head.into_iter().chain(large.iter().map(String::as_str)).collect::<Vec<_>>());
             }
-            1..8 => each().for_each(|words| both(&words)),
+            1..4 => {
+                let pipeline: Vec<u8> = each()
+                    .flat_map(|words| encode(&words.into_iter().map(str::as_bytes).collect::<Vec<_>>()))
+                    .collect();
+                node.send(&pipeline);
+                reference.send(&pipeline);
+                lines.iter().for_each(|line| {
+                    assert_eq!(node.reply(), reference.reply(), "seed {seed}, step {step}: {line}")
+                });
+            }
+            4..8 => each().for_each(|words| both(&words)),
             8..14 => {
                 both(&["WATCH", &format!("s{}", rng.u8(..12)), &format!("l{}", rng.u8(..12))]);
                 both(&["MULTI"]);
@@ -100,34 +112,24 @@ fn compare_with(reference: &mut Client, seed: u64, steps: usize) {
 #[test]
 fn a_default_cluster_combines_any_keys_like_a_single_node() {
     let standalone = start();
-    compare_with(&mut standalone.connect(), 1, 400);
+    compare_with(&mut standalone.connect(), 1, 400, 1);
+}
+
+#[test]
+fn four_groups_combine_any_keys_like_a_single_node() {
+    let standalone = start();
+    compare_with(&mut standalone.connect(), 2, 600, 4);
 }
 
 #[test]
 #[ignore = "needs a Redis: scripts/ci/compare-redis"]
 fn a_default_cluster_combines_any_keys_like_a_real_redis() {
     let seed = std::env::var("SEED").map_or(1, |text| text.parse().expect("SEED is a number"));
-    compare_with(&mut redis(), seed, 3000);
-}
-
-#[test]
-fn keys_of_different_groups_are_refused_with_the_remedy() {
-    let cluster = Cluster::new();
-    let mut client = cluster.server(1).connect();
-    client.script(&[("MSET a 1 b 2", "+OK|")]);
-    cluster.regroup(2);
-    let refusal = client.call("MSET a 3 b 4");
-    assert!(refusal.starts_with("-CROSSSLOT") && refusal.contains("NAMESPACE SET 0 groups 1"), "{refusal}");
-    client.script(&[
-        ("MGET a b", "*2|$1|1|$1|2|"),
-        ("DBSIZE", ":2|"),
-        ("MULTI", "+OK|"),
-        ("DBSIZE", "+QUEUED|"),
-    ]);
-    assert!(client.call("EXEC").starts_with("-CROSSSLOT"));
-    cluster.regroup(1);
-    client.script(&[("MSET a 3 b 4", "+OK|"), ("FLUSHDB", "+OK|"), ("DBSIZE", ":0|")]);
-    assert!(client.call("NAMESPACE SET 0 groups 17").contains("groups must be 1 to 16"));
+    for groups in [1, 4] {
+        let mut redis = redis();
+        redis.script(&[("FLUSHALL", "+OK|")]);
+        compare_with(&mut redis, seed, 1500, groups);
+    }
 }
 
 /// Increments 24 counters in one pipeline, again and again, and checks every reply. A write that a split or
@@ -198,7 +200,8 @@ fn a_retry_gets_the_stored_reply_after_a_split_has_separated_its_keys() {
     cluster.regroup(2);
     (0..3).for_each(|at| cluster.server(at).connect().script(&requests));
     client.script(&[("CLIENT REQUESTID unused", "+OK|")]);
-    assert!(client.call("MSETNX a 1 b 1").starts_with("-CROSSSLOT"));
+    client.script(&[("MSETNX a 1 b 1", ":0|")]);
+    assert!(client.call("NAMESPACE SET 0 groups 17").contains("groups must be 1 to 16"));
 }
 
 /// Regression test: after a split, the retry of a `DEL` found its idempotency record in only one of the new
@@ -228,8 +231,7 @@ fn a_retried_deletion_is_not_repeated_after_a_split_or_merge() {
     assert_eq!(delete(&mut client, "divided"), ":8|");
     for groups in [4, 1] {
         cluster.regroup(groups);
-        let reply = delete(&mut client, "divided");
-        assert!(reply.starts_with("-UNKNOWN"), "{groups} groups: {reply}");
+        assert_eq!(delete(&mut client, "divided"), ":8|", "{groups} groups");
         assert_eq!(client.call("DBSIZE"), ":8|");
     }
 }
@@ -252,7 +254,7 @@ fn a_watch_on_an_absent_key_survives_a_split_and_a_merge() {
 /// Regression test: the idempotency record of such a transaction was placed outside the group that executed
 /// it, so the transaction was never accepted.
 #[test]
-fn a_script_without_declared_keys_runs_once_in_the_group_of_a_watched_key() {
+fn a_script_without_declared_keys_runs_once_beside_a_watched_key() {
     let cluster = Cluster::new();
     let mut client = cluster.server(1).connect();
     client.script(&[("SET other 1", "+OK|")]);

@@ -15,6 +15,7 @@ use crate::session::Request;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
+use kvorum_commit::Scope;
 use kvorum_engine::Tree;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,6 +58,8 @@ pub(crate) enum Needs {
     Long(Box<LongCall>),
     /// The end of another request's long command, which holds one of the keys.
     Turn(Box<TurnWait>),
+    /// The end of the transactions across groups that have locked these keys.
+    Unlock(Scope),
     /// No data is missing, but the preceding writes must be stored and their replies sent before the request
     /// is evaluated.
     NewRound,
@@ -123,6 +126,7 @@ impl Needs {
                 Work::Long(Box::new(LongJob { call: *call, sources, writer: None, permit: None }))
             }
             Needs::Turn(wait) => Work::Turn(wait),
+            Needs::Unlock(keys) => Work::Unlock(keys),
             Needs::NewRound | Needs::ResponseFull => Work::Yield,
         }
     }

@@ -11,6 +11,7 @@ use crate::namespaces::Namespace;
 use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, Result, ShardId, offload};
+use kvorum_commit::Scope;
 use kvorum_engine::{Tree, TreeSettings};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -58,6 +59,8 @@ pub(crate) enum Work {
     Long(Box<LongJob>),
     /// Waits until no long command of an earlier request holds these keys.
     Turn(Box<TurnWait>),
+    /// Waits for the locks on these keys. The leader of their group does that instead of running a prefetch.
+    Unlock(Scope),
     /// No I/O: yields to the thread's other connections.
     Yield,
     /// No I/O: retries the request with the latches of all shards of its namespace held.
@@ -176,7 +179,7 @@ impl Prefetch {
                 fetched.long.results.push(job.run(&local));
                 Ok(())
             }
-            Work::Yield | Work::Turn(_) => Ok(()),
+            Work::Yield | Work::Turn(_) | Work::Unlock(_) => Ok(()),
             Work::AllShards => {
                 fetched.all_shards = true;
                 Ok(())

@@ -11,6 +11,7 @@ use crate::execute::keyspace::walk::{Page, Walk};
 use crate::local_store::LocalStore;
 use crate::session::Request;
 use bytes::Bytes;
+use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::range;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Result, ShardId};
@@ -33,6 +34,8 @@ pub(crate) struct KeyspaceCommand {
     now_ms: u64,
     /// On a leader: the op id of the shard's next log entry.
     pub(crate) next: Option<OpId>,
+    /// Set if the command reads only one group, for a transaction across groups.
+    pub(crate) group: Option<ShardRange>,
 }
 
 #[derive(Debug)]
@@ -99,7 +102,7 @@ impl KeyspaceCommand {
             Keyspace::Scan => scan(ScanOptions::parse(args)?)?,
             _ => Kind::DbSize,
         };
-        Ok(KeyspaceCommand { namespace, kind, hidden: BTreeSet::new(), now_ms, next: None })
+        Ok(KeyspaceCommand { namespace, kind, hidden: BTreeSet::new(), now_ms, next: None, group: None })
     }
 
     /// Adds a key written by the transaction if it belongs in the result. The scan of the trees excluded it,
@@ -138,6 +141,15 @@ impl KeyspaceCommand {
         matches!(self.kind, Kind::Scan { .. })
     }
 
+    /// Returns the index of the first shard that the command reads.
+    pub(crate) fn first_shard(&self) -> u16 {
+        if let Kind::Scan { cursor, .. } = self.kind { cursor.shard } else { 0 }
+    }
+
+    fn shards(&self) -> ShardRange {
+        self.group.unwrap_or(ShardRange::all_of(self.namespace))
+    }
+
     /// Returns the result for an empty namespace.
     pub(crate) fn empty(&self) -> Answer {
         match self.kind {
@@ -157,7 +169,7 @@ impl KeyspaceCommand {
     pub(crate) fn run(self, local: &LocalStore) -> Result<KeyspaceResult> {
         let snapshot = local.store.snapshot();
         let mut walk = self.walk(&snapshot);
-        let trees = || local.trees(self.namespace).map(|(_, tree)| tree);
+        let trees = || self.shards().iter().filter_map(|shard| local.tree(shard));
         let answer = match &self.kind {
             Kind::Scan { cursor, .. } => self.page(local, *cursor, &mut walk, &snapshot)?,
             Kind::Keys { pattern } => {
@@ -170,7 +182,7 @@ impl KeyspaceCommand {
         let noted = match expired {
             // Persist the time, so that the keys skipped as expired stay expired. A leader need not, because
             // its log items record the time.
-            Some(expires_at) if self.next.is_none() => {
+            Some(expires_at) if self.next.is_none() && self.group.is_none() => {
                 local.note_expiry(expires_at, self.now_ms, local.durability())?
             }
             _ => 0,
@@ -187,9 +199,12 @@ impl KeyspaceCommand {
         snapshot: &Snapshot,
     ) -> Result<Answer> {
         let Some(options) = self.options() else { return Ok(self.empty()) };
-        let mut index = place(local, self.namespace, cursor, snapshot)?;
+        let mut index = match self.shards().first.index {
+            shard if shard > cursor.shard => ScanPosition { shard, after: None },
+            _ => place(local, self.namespace, cursor, snapshot)?,
+        };
         let mut page = Page::default();
-        while index.shard < self.namespace.shards() {
+        while index.shard < self.shards().end() {
             let after = index.after.take();
             if let Some(tree) = local.tree(ShardId::of(self.namespace, index.shard)) {
                 index.after = walk.page(tree, after.as_deref(), &options, &mut page)?;

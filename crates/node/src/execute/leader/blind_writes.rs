@@ -11,7 +11,7 @@ use kvorum_model::{Effect, Reply, StringWrite, TAG_STRING, Value};
 /// The minimum number of writes for which the fast path pays.
 const WRITES_MIN: usize = 8;
 
-/// The item of some commands that all reply with `OK`.
+/// A log item that was built in advance from consecutive string writes, each of which replies with `OK`.
 pub(crate) struct BlindWrites<'l, 'r> {
     commands: &'l [Command<'r>],
     pub(crate) item: Item<'r>,
@@ -51,6 +51,7 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
     pub(crate) fn accept(self, context: &EvalContext<'_>) -> Option<EvaluatedBatch<'r>> {
         let EvalContext { namespace, services, now_ms, .. } = *context;
         let is_plain = context.full.is_none()
+            && context.locks.is_none()
             && services.holds.is_empty()
             && services.namespaces.get(namespace.id()).is_none_or(Namespace::is_unlimited)
             && services.pubsub.notices(namespace, true).is_none()

@@ -22,13 +22,16 @@ use super::site::{ExecutionServices, Isolation};
 use super::transaction::TransactionResult;
 use super::view::BufferView;
 use crate::base::codec::reply_bytes;
+use crate::base::commit_records::RecordKey;
 use crate::base::watched::Watch;
 use crate::execute::disk::fetched::Fetched;
 use crate::namespaces::pending_reads::PendingReads;
 use crate::session::Request;
+use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, ShardId, ShardRange};
+use kvorum_commit::Locks;
 use kvorum_engine::Tree;
 use kvorum_model::{Args, CommandSpec, Effect, Effects, ElementChanges, Reply};
 use kvorum_sync::OpId;
@@ -79,6 +82,8 @@ pub(crate) struct EvalContext<'g> {
     /// The group's time now.
     pub(crate) now_ms: u64,
     pub(crate) pending_reads: &'g PendingReads,
+    /// The group's locks, unless there are none.
+    pub(crate) locks: Option<&'g Locks>,
     pub(crate) fetched: &'g Fetched,
     pub(crate) seeds: &'g Seeds,
     pub(crate) services: ExecutionServices<'g>,
@@ -95,7 +100,7 @@ pub(crate) type Ops = SmallVec<[OpId; 4]>;
 #[derive(Debug, Default)]
 pub(crate) struct Item<'r> {
     /// The shards that are cleared before the effects are applied.
-    pub(crate) clears: Option<ShardRange>,
+    pub(crate) clears: Vec<ShardId>,
     /// The puts and deletes of the log entry, at most one per key.
     pub(crate) effects: Vec<Effect<'r>>,
     /// Changes to the elements of collections that store each element as a separate entry. The writes of
@@ -103,6 +108,10 @@ pub(crate) struct Item<'r> {
     pub(crate) elements: ElementChanges<'r>,
     /// The idempotency records of the item's requests, each with the shard that stores it.
     pub(crate) records: Vec<(ShardId, IdempotencyRecord)>,
+    /// The records of transactions across groups that are written, or deleted if they have no content.
+    pub(crate) commit_records: Vec<(ShardId, RecordKey, Option<Bytes>)>,
+    /// A time that the item records if it is later than the leader's.
+    pub(crate) time_ms: u64,
     /// The uncommitted log entries that this one depends on.
     pub(crate) reads: Ops,
     /// The size of the item's writes, in bytes.
@@ -152,7 +161,7 @@ pub(crate) type Command<'r> = (&'static CommandSpec, Args<'r>);
 impl Item<'_> {
     /// Returns a log entry that deletes everything in these shards.
     pub(crate) fn clear(shards: ShardRange) -> Item<'static> {
-        Item { clears: Some(shards), ..Item::default() }
+        Item { clears: shards.iter().collect(), ..Item::default() }
     }
 }
 

@@ -10,6 +10,7 @@ use crate::execute::disk::cache_miss::Needs;
 use crate::execute::evaluation::{CommitSite, Ended, Evaluation};
 use crate::execute::idempotency::IdempotencyRecord;
 use crate::execute::keyspace::scan::single_shard_error;
+use crate::execute::lock_contacts::LockContacts;
 use crate::execute::overlay::{Change, Overlay};
 use crate::execute::site::{KeyspaceSnapshot, Read, Site};
 use crate::execute::view::BufferView;
@@ -29,6 +30,7 @@ pub(crate) struct LeaderSite<'g, 'r> {
     /// The uncommitted state that has been read, and has not yet been made a dependency of a reply or a log
     /// entry.
     read: UnconfirmedReads,
+    contacts: Option<LockContacts<'g>>,
     items: Vec<Item<'r>>,
     /// The op id (log position) of the entry that later commands can still add writes to, if any. `next` is
     /// that of the next new entry.
@@ -62,6 +64,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         LeaderSite {
             context,
             read: UnconfirmedReads::default(),
+            contacts: context.locks.map(LockContacts::new),
             items: Vec::new(),
             open: None,
             next: context.next,
@@ -76,7 +79,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
     /// Returns whether the batch accepts no more commands. A clear ends the batch: commands that then find a
     /// key absent depend on its item, which the next batch sees in the tree.
     pub(super) fn is_full(&self) -> bool {
-        let has_cleared = self.items.last().is_some_and(|item| item.clears.is_some());
+        let has_cleared = self.items.last().is_some_and(|item| !item.clears.is_empty());
         has_cleared || self.effect_bytes >= self.context.services.limits.batch_bytes_max
     }
 
@@ -155,9 +158,10 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         let open = self.open.filter(|open| !effects.clears_all() && !needs_version(*open));
         let op = open.unwrap_or(self.next);
         if open.is_none() {
-            self.items.push(Item {
-                clears: effects.clears_all().then_some(self.context.shards),
-                ..Item::default()
+            self.items.push(if effects.clears_all() {
+                Item::clear(self.context.shards)
+            } else {
+                Item::default()
             });
             (self.open, self.next) = (Some(op), next_after(op));
         }
@@ -227,9 +231,16 @@ impl Site for LeaderSite<'_, '_> {
         Some(self.context.pending_reads)
     }
 
+    fn lock_contacts(&self) -> Option<&LockContacts<'_>> {
+        self.contacts.as_ref()
+    }
+
     fn depend_on(&self, read: Read<'_>) {
         let (known, leader) = (&self.read, self.context.leader);
-        let expired_at = |at: u64| known.expired_at.set(known.expired_at.get().max(at));
+        let expired_at = |at: u64| {
+            self.contacts.iter().for_each(LockContacts::note_expiry);
+            known.expired_at.set(known.expired_at.get().max(at));
+        };
         // A key may be absent only because of an uncommitted clear of its shard, so reading an absent key
         // depends on that clear.
         let absence = || leader.pending_clear().into_iter().for_each(|clear| known.add(clear, leader));
@@ -283,7 +294,7 @@ impl Site for LeaderSite<'_, '_> {
     }
 
     fn can_hold_all(&self) -> bool {
-        false
+        self.context.services.can_cross_groups
     }
 
     fn is_current(&self, _namespace: NamespaceId, seen: &KeyspaceSnapshot) -> bool {
@@ -354,7 +365,8 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
         let elements = overlay.elements(site.context.namespace).cloned().unwrap_or_default();
         let bytes = overlay.batch_bytes();
         site.check(&effects, &elements, record.as_ref().map_or(0, |(_, record)| record.value.len() as u64))?;
-        let clears = overlay.is_cleared(site.context.namespace).then_some(site.context.shards);
+        let clears =
+            site.context.shards.iter().take_while(|_| overlay.is_cleared(site.context.namespace)).collect();
         let records = record.into_iter().collect();
         let mut item = Item { clears, effects, elements, records, bytes: bytes as usize, ..Item::default() };
         item.read(site.read.ops.take(), site.next);

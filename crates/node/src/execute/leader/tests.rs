@@ -170,10 +170,12 @@ impl World {
                 candidates: &self.candidates,
                 expired: &self.expired,
                 supports_elements: true,
+                can_cross_groups: true,
                 has_long_commands: false,
                 holds: &self.holds,
             },
             full: self.full.as_ref(),
+            locks: None,
             replied_bytes: 0,
         }
     }
@@ -338,7 +340,7 @@ fn a_transaction_stores_only_the_last_write_of_each_key() {
     let version = Reply::version(op_at(100).version());
     let number = Reply::Integer;
     assert_eq!(replies(transacted), [number(6), number(7), version, number(1), Reply::bulk("7")]);
-    assert!(item.effects.len() == 2 && item.clears.is_none());
+    assert!(item.effects.len() == 2 && item.clears.is_empty());
     assert_eq!(serials(&item.reads), [90]);
     assert!(!dependencies.wanted, "its replies share the item's fate");
     let reads = lines("GET n · GET none");

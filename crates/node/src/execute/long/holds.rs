@@ -81,6 +81,16 @@ impl KeyHolds {
         })
     }
 
+    /// Returns whether a running long command holds a key of the namespace that `is_wanted` accepts.
+    pub(crate) fn blocks_any(&self, namespace: NamespaceId, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+        let blocks = |held: &Arc<HeldKeys>| {
+            held.namespace == namespace
+                && now().0 < held.lapses_at.load(Relaxed)
+                && held.keys.iter().any(|key| is_wanted(key))
+        };
+        !self.is_empty() && self.all.lock().iter().any(blocks)
+    }
+
     /// Returns whether a long command may still publish a collection under `key`. Lapsed holds count too.
     pub(crate) fn may_publish(&self, namespace: u16, key: &[u8]) -> bool {
         self.all.lock().iter().any(|held| held.namespace.id() == namespace && held.keys.contains(key))

@@ -4,7 +4,7 @@
 //! but then its result is not accepted.
 
 use super::call::{LongCall, LongResult};
-use super::memory::BorrowedMemory;
+use super::memory::CommandMemory;
 use super::pieces::{Piece, PieceError, PieceWriter, StandaloneWriter};
 use crate::execute::disk::pending_read::PendingRead;
 use crate::local_store::LocalStore;
@@ -16,8 +16,7 @@ use kvorum_model::{
     Args, Effects, ElementChanges, ElementKey, ElementRange, ErrorReply, Incarnation, Pace, PackedLimits,
     Record, Staging, Stop, Value, View, Visit, WriteLimits, merge_changes, rest_of,
 };
-use parking_lot::MutexGuard;
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,12 +24,6 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// How long a piece may wait for capacity in the write buffers or in the replicated log.
 const BUSY_MAX: Duration = Duration::from_secs(60);
-
-/// A command that reads more than this many bytes of elements in one visit is assumed to keep them in memory.
-const STREAMED_BYTES_MAX: u64 = 1 << 20;
-
-/// The memory that a command needs for each element that it keeps, in addition to twice its size.
-const KEPT_ELEMENT_BYTES: u64 = 64;
 
 /// The memory that a command needs for each of its arguments, in addition to `ARGUMENT_COPIES` times its size.
 const ARGUMENT_BYTES: u64 = 192;
@@ -53,10 +46,10 @@ impl LongJob {
         let (trees, pending_reads): (Vec<_>, Vec<_>) = sources.into_iter().unzip();
         let writer = writer.unwrap_or_else(|| Box::new(StandaloneWriter(Arc::clone(local))));
         let (words, mut effects) = (call.words.iter().collect::<Vec<_>>(), Effects::new());
-        let mut memory = BorrowedMemory::new(local);
+        let memory = CommandMemory::new(local);
         let for_arguments =
             words.iter().map(|word| ARGUMENT_COPIES * word.len() as u64 + ARGUMENT_BYTES).sum();
-        memory.grow(for_arguments, 2 * local.limits.reply_bytes_max);
+        memory.grow(for_arguments);
         let view = JobView {
             local,
             call: &call,
@@ -64,8 +57,7 @@ impl LongJob {
             writer: RefCell::new(writer),
             has_staged: Cell::new(false),
             expired_ms: Cell::new(None),
-            memory: RefCell::new(memory),
-            much_memory: OnceCell::new(),
+            memory,
         };
         let pace = Pace::Long(&view);
         let reply =
@@ -81,7 +73,7 @@ impl LongJob {
         };
         let (expired_ms, _memory) = {
             let view = view;
-            (view.expired_ms.get(), view.memory.into_inner())
+            (view.expired_ms.get(), view.memory.into_borrowed())
         };
         let pending_reads = pending_reads.into_iter().flatten().collect();
         let spare_reply = outcome.iter().flatten().map(|(reply, _)| reply.clone()).next().into();
@@ -97,9 +89,7 @@ struct JobView<'j> {
     writer: RefCell<Box<dyn PieceWriter>>,
     has_staged: Cell<bool>,
     expired_ms: Cell<Option<u64>>,
-    memory: RefCell<BorrowedMemory>,
-    /// The right to keep many elements in memory.
-    much_memory: OnceCell<MutexGuard<'j, ()>>,
+    memory: CommandMemory<'j>,
 }
 
 impl JobView<'_> {
@@ -128,12 +118,6 @@ impl JobView<'_> {
             }
             Ok(())
         })
-    }
-
-    /// Accounts for `bytes` more of elements in memory. The first call waits until no other command keeps many.
-    fn keep(&self, bytes: u64) {
-        self.much_memory.get_or_init(|| self.local.long_commands.much_memory.lock());
-        self.memory.borrow_mut().grow(bytes, 2 * self.local.limits.reply_bytes_max);
     }
 
     /// Repeats a step of the writer until there is capacity for it.
@@ -181,8 +165,7 @@ impl Staging for JobView<'_> {
         self.write_limits().check_batch(piece.batch_bytes())?;
         let space = self.local.namespaces.take_space(namespace, spec, || piece.batch_bytes());
         space.map_err(|full| full.error_reply())?;
-        // Flushing and compacting this many small entries takes memory beyond that of the write buffers.
-        self.memory.borrow_mut().grow(piece.batch_bytes() * 2, self.local.limits.reply_bytes_max);
+        self.memory.staged(piece.batch_bytes());
         self.store(owner, Piece::Elements(piece)).map(drop)
     }
 }
@@ -207,14 +190,7 @@ impl View for JobView<'_> {
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        let mut bytes = 0;
-        self.visit(range, &mut |rest, value| {
-            if bytes >= STREAMED_BYTES_MAX {
-                self.keep(std::mem::take(&mut bytes));
-            }
-            bytes += 2 * (rest.len() + value.len()) as u64 + KEPT_ELEMENT_BYTES;
-            each(rest, value)
-        })
+        self.visit(range, &mut self.memory.counting(each))
     }
 
     fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {

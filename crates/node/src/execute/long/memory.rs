@@ -1,7 +1,67 @@
 //! Takes the memory that long commands need away from the caches.
 
 use crate::local_store::LocalStore;
+use bytes::Bytes;
+use kvorum_model::Visit;
+use parking_lot::MutexGuard;
+use std::cell::RefCell;
+use std::ops::ControlFlow;
 use std::sync::Arc;
+
+/// A command that reads more than this many bytes of elements in one visit is assumed to keep them in memory.
+const STREAMED_BYTES_MAX: u64 = 1 << 20;
+
+/// The memory that a command needs for each element that it keeps, in addition to twice its size.
+const KEPT_ELEMENT_BYTES: u64 = 64;
+
+/// The memory of a command that is evaluated on a thread that may block.
+pub(crate) struct CommandMemory<'m> {
+    local: &'m LocalStore,
+    borrowed: RefCell<BorrowedMemory>,
+    /// The right to keep many elements in memory.
+    much_memory: RefCell<Option<MutexGuard<'m, ()>>>,
+}
+
+impl<'m> CommandMemory<'m> {
+    pub(crate) fn new(local: &'m Arc<LocalStore>) -> CommandMemory<'m> {
+        CommandMemory { local, borrowed: BorrowedMemory::new(local).into(), much_memory: RefCell::default() }
+    }
+
+    pub(crate) fn grow(&self, bytes: u64) {
+        self.borrowed.borrow_mut().grow(bytes, 2 * self.local.limits.reply_bytes_max);
+    }
+
+    /// Accounts for a staged piece. Flushing and compacting that many small entries takes memory beyond that of the
+    /// write buffers.
+    pub(crate) fn staged(&self, bytes: u64) {
+        self.borrowed.borrow_mut().grow(2 * bytes, self.local.limits.reply_bytes_max);
+    }
+
+    /// Wraps a visitor so that it accounts for its elements. Once they are many, it waits until no other command
+    /// keeps many.
+    pub(crate) fn counting(&self, each: Visit<'_>) -> impl FnMut(&[u8], &Bytes) -> ControlFlow<()> {
+        let mut bytes = 0;
+        move |rest, value| {
+            if bytes >= STREAMED_BYTES_MAX {
+                self.much_memory
+                    .borrow_mut()
+                    .get_or_insert_with(|| self.local.long_commands.much_memory.lock());
+                self.grow(std::mem::take(&mut bytes));
+            }
+            bytes += 2 * (rest.len() + value.len()) as u64 + KEPT_ELEMENT_BYTES;
+            each(rest, value)
+        }
+    }
+
+    /// Gives up the right to keep many elements.
+    pub(crate) fn drop_elements(&self) {
+        self.much_memory.take();
+    }
+
+    pub(crate) fn into_borrowed(self) -> BorrowedMemory {
+        self.borrowed.into_inner()
+    }
+}
 
 /// Memory that the caches give up until this is dropped.
 pub(crate) struct BorrowedMemory {
@@ -26,6 +86,8 @@ impl BorrowedMemory {
 
 impl Drop for BorrowedMemory {
     fn drop(&mut self) {
-        self.local.lend_to_long_commands(|lent| lent - self.bytes);
+        if self.bytes > 0 {
+            self.local.lend_to_long_commands(|lent| lent - self.bytes);
+        }
     }
 }

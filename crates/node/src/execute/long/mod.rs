@@ -15,7 +15,7 @@ pub(crate) mod call;
 pub(crate) mod holds;
 pub(crate) mod host;
 pub(crate) mod job;
-mod memory;
+pub(crate) mod memory;
 pub(crate) mod pieces;
 
 use holds::KeyHolds;

@@ -12,19 +12,18 @@ use super::command::CommandEnv;
 use super::long::call::{Call as CommandCall, LongHost};
 use super::seeds::seed_of;
 use super::site::KeyspaceSnapshot;
+use super::staged_view::StagedView;
 use crate::base::limits::{Limits, effect_bytes};
 use crate::namespaces::Table;
 use crate::pubsub::PubSub;
-use bytes::Bytes;
 use code::{Code, CodeRegistry, INTERPRETER};
 use guard::ScriptGuard;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::boot_time::{now, thread_cpu_micros};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
-    Anchor, Args, Cause, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Label, Meta,
-    PackedLimits, Publication, Record, Reply, Run, ScriptCall, SessionCommand, Stop, Value, View, Visit,
-    WriteLimits, merge_changes,
+    Args, Cause, CommandSpec, Effects, ErrorReply, Publication, Reply, Run, ScriptCall, SessionCommand, Stop,
+    View,
 };
 use kvorum_script::{Call, Ended, Host, Interpreter, LogLevel};
 use kvorum_sync::{Moment, OpId};
@@ -62,6 +61,8 @@ pub(crate) struct ScriptEnv<'s> {
     pub(super) namespaces: &'s Table,
     /// Runs keyspace commands. Set only when running without latches.
     pub(super) all_keys: Option<ReadAll<'s>>,
+    /// Set if the script's commands can be executed as long commands.
+    pub(super) long: Option<&'s dyn LongHost>,
     /// The hooks for speculative execution. Set only when running under latches.
     pub(super) latched: Option<SpeculationHooks<'s>>,
 }
@@ -78,8 +79,6 @@ pub(crate) struct SpeculationHooks<'s> {
     /// Checks whether the keyspace is unchanged since the script read all keys. If so, records that the
     /// script's reply depends on that state.
     pub(super) holds: &'s dyn Fn(&KeyspaceSnapshot) -> Result<bool, Stop>,
-    /// Set if the script's commands can be executed as long commands.
-    pub(super) long: Option<&'s dyn LongHost>,
     /// Requests the speculative execution of a script.
     pub(super) postpone: &'s dyn Fn(LongScript) -> Stop,
 }
@@ -111,6 +110,25 @@ pub(super) fn run(
         return Ok(reply);
     }
     let code = env.code.find(call.name)?;
+    run_briefly(env, (&code, call), now_ms, effects)?.map_err(|Unfinished { reads_all }| match &env.latched {
+        Some(latched) => (latched.postpone)(LongScript::new(latched, code, call, (now_ms, seed), reads_all)),
+        None => ErrorReply::new("ERR the script takes too long").into(),
+    })
+}
+
+/// A script that must run again as a long script.
+pub(super) struct Unfinished {
+    /// Whether the script runs a command over all keys.
+    reads_all: bool,
+}
+
+/// Runs a script within the budget for scripts that others are waiting for.
+pub(super) fn run_briefly(
+    env: &ScriptEnv<'_>,
+    (code, call): (&Code, &ScriptCall<'_>),
+    now_ms: u64,
+    effects: &mut Effects<'_>,
+) -> Result<Result<Reply, Unfinished>, Stop> {
     let bounds = ScriptBudget {
         instructions_max: LATCHED_INSTRUCTIONS_MAX,
         cpu_time_max: LATCHED_CPU_TIME_MAX,
@@ -118,21 +136,14 @@ pub(super) fn run(
         is_killed: &|| false,
         wants_all_keys: Cell::new(false),
     };
-    let running = Running::new(env, effects, (now_ms, seed), &bounds);
-    match INTERPRETER.with_borrow_mut(|interpreter| running.execute(interpreter, &code, call)) {
-        Ok(reply) => Ok(reply),
+    let running = Running::new(env, effects, (now_ms, env.view.seed()), &bounds);
+    match INTERPRETER.with_borrow_mut(|interpreter| running.execute(interpreter, code, call)) {
+        Ok(reply) => Ok(Ok(reply)),
         Err(Ended::WouldRead) if !bounds.wants_all_keys.get() => Err(Stop::WouldRead),
         Err(Ended::Interrupted(error)) => Err(error.into()),
-        Err(Ended::OverBudget | Ended::WouldRead) => Err(match &env.latched {
-            Some(latched) => (latched.postpone)(LongScript::new(
-                latched,
-                code,
-                call,
-                (now_ms, seed),
-                bounds.wants_all_keys.get(),
-            )),
-            None => ErrorReply::new("ERR the script takes too long").into(),
-        }),
+        Err(Ended::OverBudget | Ended::WouldRead) => {
+            Ok(Err(Unfinished { reads_all: bounds.wants_all_keys.get() }))
+        }
     }
 }
 
@@ -306,7 +317,7 @@ impl Host for Running<'_, '_, '_> {
             }
             Run::Container => return Err(not_allowed(command)),
         };
-        if self.env.latched.is_none() && (command.uses_version)(words) {
+        if self.env.latched.is_none() && self.env.long.is_none() && (command.uses_version)(words) {
             let name = command.name.to_ascii_uppercase();
             return Err(ErrorReply::new(format!("ERR {name} is not allowed in long-running scripts")).into());
         }
@@ -314,10 +325,10 @@ impl Host for Running<'_, '_, '_> {
             (self.env.reaches)(key)?;
         }
         let seed = seed_of(self.seed, self.calls);
-        let view = StagedView { below: self.env.view, effects: self.effects, seed };
+        let view = StagedView { below: self.env.view, effects: self.effects, seed, scripts: None };
         let mut effects = Effects::new();
         let ScriptEnv { namespace, namespaces, pubsub, ref limits, .. } = *self.env;
-        let long = self.env.latched.as_ref().and_then(|latched| latched.long);
+        let long = self.env.long;
         let env = CommandEnv { namespace, now_ms: self.now_ms, pubsub, namespaces, limits, long };
         let call =
             CommandCall { run, spec: command, args: words, view: &view, script_effects: Some(self.effects) };
@@ -347,7 +358,7 @@ impl Host for Running<'_, '_, '_> {
     }
 
     fn has_more_memory(&self) -> bool {
-        self.env.latched.is_some()
+        self.bounds.instructions_max == LATCHED_INSTRUCTIONS_MAX
     }
 
     fn cpu_time(&self) -> Duration {
@@ -373,128 +384,6 @@ fn not_allowed(command: &CommandSpec) -> Stop {
 fn time(now_ms: u64) -> Reply {
     let [seconds, micros] = [now_ms / 1000, now_ms % 1000 * 1000].map(|part| part.to_string());
     Reply::Array(vec![Reply::Bulk(seconds.into()), Reply::Bulk(micros.into())])
-}
-
-/// The view of a script's command: the changes of earlier commands on top of the script's view.
-struct StagedView<'s, 'r> {
-    below: &'s dyn View,
-    effects: &'s Effects<'r>,
-    seed: u64,
-}
-
-impl View for StagedView<'_, '_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        match self.effects.get(key) {
-            None if self.effects.clears_all() => Ok(None),
-            None => self.below.get(key),
-            Some(Effect::Delete { .. }) => Ok(None),
-            Some(Effect::Put { value, expires_at, tag, .. }) => Ok(Some(Record {
-                version: self.below.next_version(key),
-                value: value.to_bytes(),
-                expires_at: *expires_at,
-                tag: *tag,
-            })),
-        }
-    }
-
-    fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
-        match self.effects.get(key) {
-            None if self.effects.clears_all() => Ok(None),
-            None => self.below.meta(key),
-            Some(Effect::Delete { .. }) => Ok(None),
-            Some(Effect::Put { expires_at, tag, .. }) => {
-                Ok(Some(Meta { version: self.below.next_version(key), expires_at: *expires_at, tag: *tag }))
-            }
-        }
-    }
-
-    fn note_expired(&self, last_ms: u64) {
-        self.below.note_expired(last_ms);
-    }
-
-    fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
-        match self.effects.elements().get(self.shard(key.owner()), key.tree_key()) {
-            Some(change) => Ok(change.value.as_ref().map(Value::to_bytes)),
-            None if key.is_requested() => Ok(None),
-            None => self.below.element(key),
-        }
-    }
-
-    fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        merge_changes((self.shard(range.owner()), range), self.effects.elements(), each, |range, each| {
-            match range.is_requested() {
-                true => Ok(()),
-                false => self.below.elements(range, each),
-            }
-        })
-    }
-
-    fn crossed(&self) -> u64 {
-        self.below.crossed()
-    }
-
-    fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
-        let before = if range.is_requested() { 0 } else { self.below.count(range)? };
-        Ok(self.effects.elements().count_after((self.shard(range.owner()), range), before))
-    }
-
-    fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
-        self.effects.elements().anchor_after((self.shard(range.owner()), range), rank, |rank| {
-            if range.is_requested() { Ok(None) } else { self.below.anchor(range, rank) }
-        })
-    }
-
-    fn anchored_every(&self) -> Option<usize> {
-        self.below.anchored_every()
-    }
-
-    fn packed_limits(&self) -> Option<PackedLimits> {
-        self.below.packed_limits()
-    }
-
-    fn requested_incarnations(&self) -> u16 {
-        self.effects.requested_incarnations()
-    }
-
-    fn shard(&self, key: &[u8]) -> u16 {
-        self.below.shard(key)
-    }
-
-    fn next_version(&self, key: &[u8]) -> u64 {
-        self.below.next_version(key)
-    }
-
-    fn expose_versions(&self) {
-        self.below.expose_versions();
-    }
-
-    fn write_limits(&self) -> WriteLimits {
-        self.below.write_limits()
-    }
-
-    fn reply_bytes_max(&self) -> u64 {
-        self.below.reply_bytes_max()
-    }
-
-    fn has_all_slots(&self) -> Result<bool, Stop> {
-        self.below.has_all_slots()
-    }
-
-    fn is_script(&self) -> bool {
-        true
-    }
-
-    fn seed(&self) -> u64 {
-        self.seed
-    }
-
-    fn label(&self, key: &[u8]) -> Label {
-        self.below.label(key)
-    }
-
-    fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
-        self.below.accesses(key)
-    }
 }
 
 /// Returns the error for a script that accesses a key outside the replica group of the keys that it declared.

@@ -49,7 +49,7 @@ impl Running<'_, '_, '_> {
         if latched.is_some_and(|latched| {
             latched.shards.is_some_and(|shards| shards.count < latched.namespace.shards())
         }) {
-            return Err(multi_shard_error());
+            (self.env.reaches_all)()?;
         }
         self.bounds.wants_all_keys.set(true);
         Err(Stop::WouldRead)

@@ -71,7 +71,8 @@ pub(crate) struct SpeculationResult {
     /// The state of the keyspace that the script saw, if it has read all keys.
     all_keys: Option<KeyspaceSnapshot>,
     reads: Reads,
-    reply: Result<Reply, ErrorReply>,
+    /// [`Stop::WouldRead`] means that the script has reached a key of another replica group.
+    reply: Result<Reply, Stop>,
     effects: Effects<'static>,
 }
 
@@ -98,21 +99,28 @@ impl LongScript {
     /// Runs the script speculatively. May block for seconds.
     pub(crate) fn speculate(&self, local: &LocalStore) -> SpeculationResult {
         let _turn = local.long_scripts.turn.lock();
-        let kills = local.long_scripts.kills.load(Relaxed);
-        let is_killed = || local.long_scripts.kills.load(Relaxed) != kills;
-        let _shown = RunningCodeGuard::new(&local.long_scripts, self.running());
         let snapshot = local.store.snapshot();
         let state = SnapshotView::new(local, (&snapshot, None), self.namespace, self.now_ms);
-        let view = RecordingView { script: self, state, limits: local.limits, reads: RefCell::default() };
+        let can_cross_groups = local.services().can_cross_groups;
+        let view = RecordingView {
+            script: self,
+            can_cross_groups,
+            state,
+            limits: local.limits,
+            reads: RefCell::default(),
+        };
+        // Stopping the script makes the gateway node run it again across groups.
+        let leaves = |error: Stop| if can_cross_groups { Stop::WouldRead } else { error };
         let reaches =
             |key: &[u8]| match self.shards.is_none_or(|own| own.contains(shard_of(self.namespace, key))) {
                 true => Ok(()),
-                false => Err(elsewhere(key)),
+                false => Err(leaves(elsewhere(key))),
             };
         let (code, pubsub, limits) = (&local.scripts, &*local.pubsub, local.limits);
-        let reaches_all = || if self.has_all_shards() { Ok(()) } else { Err(multi_shard_error()) };
+        let reaches_all = || if self.has_all_shards() { Ok(()) } else { Err(leaves(multi_shard_error())) };
         let seen = Cell::new(None);
         let all_keys = |kind, spec, words: Args<'_>, effects: &Effects<'_>| {
+            reaches_all()?;
             self.read_all(local, &seen, (kind, spec, words), effects)
         };
         let all_keys = Some(&all_keys as ReadAll<'_>);
@@ -126,6 +134,7 @@ impl LongScript {
             limits,
             namespaces: &local.namespaces,
             all_keys,
+            long: None,
             latched: None,
         };
         let [keys, args] =
@@ -133,16 +142,8 @@ impl LongScript {
         // The name is unused, because the code has already been resolved.
         let (name, rules) = (ScriptName::Text(&[]), self.rules.as_deref());
         let call = ScriptCall { name, keys: &keys, args: &args, read_only: self.read_only, rules };
-        let bounds = ScriptBudget {
-            instructions_max: u64::MAX,
-            cpu_time_max: Duration::from_millis(local.settings.max_script_time_ms),
-            elapsed_max: self.next.map(|_| REPLICATED_ELAPSED_MAX),
-            is_killed: &is_killed,
-            wants_all_keys: Cell::new(false),
-        };
-        let mut effects = Effects::new();
-        let running = Running::new(&env, &mut effects, (self.now_ms, self.seed), &bounds);
-        let reply = running.execute(&mut Interpreter::new(lua_limits(&limits)), &self.code, &call);
+        let (mut effects, elapsed_max) = (Effects::new(), self.next.map(|_| REPLICATED_ELAPSED_MAX));
+        let reply = run_long(local, &env, (&self.code, &call), (self.now_ms, elapsed_max), &mut effects);
         let reads = view.reads.into_inner();
         let is_wide = reads.are_many(&limits) || effects.len() > LONG_SCRIPT_KEYS_MAX;
         let reply = match reply {
@@ -150,13 +151,8 @@ impl LongScript {
                 "ERR script aborted without changes: it is long-running and uses more than {LONG_SCRIPT_KEYS_MAX} keys, \
                  or {} bytes of them",
                 limits.batch_bytes_max
-            ))),
-            Ok(reply) => Ok(reply),
-            Err(Ended::Interrupted(error)) => Err(error),
-            Err(Ended::OverBudget | Ended::WouldRead) => Err(ErrorReply::new(format!(
-                "ERR script aborted without changes: it is over the limit of {} ms of CPU time (max_script_time)",
-                local.settings.max_script_time_ms
-            ))),
+            )).into()),
+            reply => reply,
         };
         SpeculationResult {
             seed: self.seed,
@@ -168,22 +164,47 @@ impl LongScript {
     }
 }
 
-impl LongScript {
-    /// Describes the script for other clients. The command is reconstructed with the digest, so that it does
-    /// not reveal the script's text.
-    fn running(&self) -> RunningCode {
-        let (name, is_function) = self.code.name();
-        let command = match (is_function, self.read_only) {
-            (true, false) => "FCALL",
-            (true, true) => "FCALL_RO",
-            (false, false) => "EVALSHA",
-            (false, true) => "EVALSHA_RO",
-        };
-        let head = [command.to_owned(), name.clone(), self.keys.len().to_string()];
-        let words = self.keys.iter().chain(&self.args).map(|word| Bytes::copy_from_slice(word));
-        let words = head.into_iter().map(Bytes::from).chain(words).collect();
-        RunningCode { name, is_function, words, begun: now() }
-    }
+/// Runs a script with the limits for long scripts. The caller must hold the turn of the node's long scripts.
+pub(crate) fn run_long(
+    local: &LocalStore,
+    env: &ScriptEnv<'_>,
+    (code, call): (&Code, &ScriptCall<'_>),
+    (now_ms, elapsed_max): (u64, Option<Duration>),
+    effects: &mut Effects<'_>,
+) -> Result<Reply, Stop> {
+    let (kills, limit_ms) = (local.long_scripts.kills.load(Relaxed), local.settings.max_script_time_ms);
+    let _shown = RunningCodeGuard::new(&local.long_scripts, describe(code, call));
+    let bounds = ScriptBudget {
+        instructions_max: u64::MAX,
+        cpu_time_max: Duration::from_millis(limit_ms),
+        elapsed_max,
+        is_killed: &|| local.long_scripts.kills.load(Relaxed) != kills,
+        wants_all_keys: Cell::new(false),
+    };
+    let running = Running::new(env, effects, (now_ms, env.view.seed()), &bounds);
+    running.execute(&mut Interpreter::new(lua_limits(&env.limits)), code, call).map_err(|ended| match ended {
+        Ended::Interrupted(error) => error.into(),
+        Ended::WouldRead => Stop::WouldRead,
+        Ended::OverBudget => Stop::Error(ErrorReply::new(format!(
+            "ERR script aborted without changes: it is over the limit of {limit_ms} ms of CPU time (max_script_time)"
+        ))),
+    })
+}
+
+/// Describes the script for other clients. The command is reconstructed with the digest, so that it does
+/// not reveal the script's text.
+fn describe(code: &Code, call: &ScriptCall<'_>) -> RunningCode {
+    let (name, is_function) = code.name();
+    let command = match (is_function, call.read_only) {
+        (true, false) => "FCALL",
+        (true, true) => "FCALL_RO",
+        (false, false) => "EVALSHA",
+        (false, true) => "EVALSHA_RO",
+    };
+    let head = [command.to_owned(), name.clone(), call.keys.len().to_string()];
+    let words = call.keys.iter().chain(call.args).map(|word| Bytes::copy_from_slice(word));
+    let words = head.into_iter().map(Bytes::from).chain(words).collect();
+    RunningCode { name, is_function, words, begun: now() }
 }
 
 impl SpeculationResult {
@@ -199,7 +220,10 @@ impl SpeculationResult {
         env: &ScriptEnv<'_>,
         effects: &mut Effects<'_>,
     ) -> Result<Option<Reply>, Stop> {
-        let reply = self.reply.clone()?;
+        let reply = match self.reply.clone() {
+            Err(Stop::WouldRead) => return (env.reaches_all)().map(|()| None),
+            reply => reply?,
+        };
         let written = self.effects.as_slice().iter().map(Effect::key);
         for key in self.reads.versions.keys().map(Vec::as_slice).chain(written) {
             (env.reaches)(key)?;
@@ -264,6 +288,7 @@ struct RecordingView<'s> {
     state: SnapshotView<'s>,
     limits: Limits,
     reads: RefCell<Reads>,
+    can_cross_groups: bool,
 }
 
 /// The marker for a key that was seen in two states. It matches no real version.
@@ -338,7 +363,11 @@ impl View for RecordingView<'_> {
     }
 
     fn has_all_slots(&self) -> Result<bool, Stop> {
-        Ok(self.script.has_all_shards())
+        if self.script.has_all_shards() || !self.can_cross_groups {
+            Ok(self.script.has_all_shards())
+        } else {
+            Err(Stop::WouldRead)
+        }
     }
 
     fn seed(&self) -> u64 {

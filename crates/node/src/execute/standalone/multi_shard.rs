@@ -84,6 +84,7 @@ impl LocalSite<'_> {
                 .replica
                 .as_deref()
                 .filter(|replica| replica.is_sole_voter() && !replica.is_sealed())
+                .filter(|replica| replica.transactions().is_some_and(|all| all.locks.is_empty()))
                 .ok_or(NotSoleReplica)?;
             let shards = replica.group().shards;
             let is_current =

@@ -3,6 +3,7 @@
 
 use super::leader_executor::LeaderExecutor;
 use super::waiting::KeyStates;
+use crate::base::commit_records::may_have_prepares;
 use crate::base::limits::REPLIES_BYTES;
 use crate::execute::leader::Command;
 use crate::execute::seed_of;
@@ -121,12 +122,18 @@ impl LeaderExecutor<'_> {
     }
 
     async fn linearizable_snapshot(&self, list: &[Command<'_>], labelled: bool) -> Option<FollowerSnapshot> {
-        let keys = list.iter().flat_map(|(spec, args)| spec.keys_of(*args));
-        let states = self.key_states(keys.map(|key| with_user_key(key, key_hash)).collect()).await?;
+        let keys = || list.iter().flat_map(|(spec, args)| spec.keys_of(*args));
+        let states = self.key_states(keys().map(|key| with_user_key(key, key_hash)).collect()).await?;
         let (asked, checkpoint, states) = (states.group, states.applied, Some(states));
         let read = |replica: &ShardReplica| (replica.group(), replica.trees().clone(), self.time_of(replica));
         let seen = self.node.inner.namespaces.read_replica(self.shard, read);
         let (Group { shards, .. }, trees, time_ms) = seen.filter(|(group, ..)| *group == asked)?;
+        // A transaction across groups may have been prepared since the leader answered. One key could then have a
+        // later write while another still lacks that of the transaction.
+        let has_prepares = |tree| may_have_prepares(tree, &kvorum_engine::View::at(checkpoint.version()));
+        if keys().nth(1).is_some() && trees.as_slice().iter().any(has_prepares) {
+            return None;
+        }
         let (stale, reply_bytes_max, first_seed) = (None, self.reply_bytes_max(), self.draw());
         Some(FollowerSnapshot {
             namespace: self.namespace,

@@ -1,6 +1,7 @@
 //! Tracks the items proposed and the reads submitted under a group's latch until their outcome is known.
 
 use super::leader_executor::{BatchContext, LeaderExecutor};
+use crate::base::commit_records::decision_key;
 use crate::cache::ranks::RankChanges;
 use crate::execute::leader::blind_writes::BlindWrites;
 use crate::execute::leader::{Command, Evaluated, Item, Ops, ReadDependencies};
@@ -92,10 +93,11 @@ impl LeaderExecutor<'_> {
             // Chain the items, so that cancelling one cancels those after it and they are re-executed in
             // order.
             reads.extend(ops.last().copied().or(after).filter(|before| !item.reads.contains(before)));
+            keep_decisions(replica, item);
             let encoded = item.encoded.take().filter(|_| shards.count == self.namespace.shards());
             let draft = Draft {
                 token: Some(token),
-                wall_ms,
+                wall_ms: wall_ms.max(item.time_ms),
                 writes: encoded.unwrap_or_else(|| self.writes(item, shards)),
                 reads: ShortList::of(&reads),
             };
@@ -114,13 +116,7 @@ impl LeaderExecutor<'_> {
                     break;
                 }
             }
-            if item.clears.is_some() {
-                pending_reads.all_written();
-            }
-            item.effects.iter().for_each(|effect| pending_reads.written(effect.key()));
-            for (_, record) in &item.records {
-                pending_reads.written(&record.key);
-            }
+            outdate_reads(pending_reads, item);
         }
         if !ops.is_empty() {
             rank_changes.begin(ranks);
@@ -162,10 +158,7 @@ impl LeaderExecutor<'_> {
         let offset = |shard: ShardId| shards.offset(shard).unwrap_or(u16::MAX);
         let offset_of =
             |key: &[u8]| if shards.count == 1 { 0 } else { offset(shard_of(self.namespace, key)) };
-        item.clears
-            .iter()
-            .flat_map(|cleared| cleared.iter())
-            .for_each(|shard| writes.in_shard(offset(shard)).clear());
+        item.clears.iter().copied().for_each(|shard| writes.in_shard(offset(shard)).clear());
         // Each replica finds a tree and its memtable once for consecutive writes to it.
         let mut effects: SmallVec<[_; 32]> =
             item.effects.iter().map(|effect| (offset_of(effect.key()), effect)).collect();
@@ -183,12 +176,13 @@ impl LeaderExecutor<'_> {
                 Attributes { expires_at: Some(*expires_at), tag: 0 },
             );
         }
+        for (shard, key, content) in &item.commit_records {
+            match content {
+                Some(content) => writes.in_shard(offset(*shard)).put(key, content, Attributes::default()),
+                None => writes.in_shard(offset(*shard)).delete(key, Attributes::default()),
+            }
+        }
         writes
-    }
-
-    pub(crate) fn nothing(&self) -> InFlight {
-        let wait = self.cluster.completions.begin();
-        InFlight { wait, items: 0, reads: None, ops: Ops::new(), met: None, whole: true }
     }
 
     /// Waits until the outcome is known, or no caller waits for it any more.
@@ -268,6 +262,11 @@ impl ItemOutcomes {
             .map(move |(at, done)| if at < valid { self.of(done) } else { CommandOutcome::Again })
     }
 
+    /// Returns the outcome of the first item.
+    pub(crate) fn first(&self) -> ItemOutcome {
+        self.items.first().copied().unwrap_or(ItemOutcome::Again)
+    }
+
     pub(crate) fn are_reads_confirmed(&self) -> bool {
         self.reads == ItemOutcome::Confirmed
     }
@@ -298,4 +297,25 @@ fn ask_for_reads(
         out.done.push((token, Done::Again));
     }
     true
+}
+
+/// Makes an item write the decision records of the shards that it clears again. Other groups may still need them.
+fn keep_decisions(replica: &ShardReplica, item: &mut Item<'_>) {
+    let Some(all) = replica.transactions().filter(|_| !item.clears.is_empty()) else { return };
+    for decision in all.decisions().iter().filter(|decision| item.clears.contains(&decision.batch.home)) {
+        item.commit_records.push((
+            decision.batch.home,
+            decision_key(decision.slot),
+            Some(decision.content.clone()),
+        ));
+    }
+}
+
+/// Invalidates the disk reads in progress for the keys that an item writes.
+fn outdate_reads(pending_reads: &mut PendingReads, item: &Item<'_>) {
+    if !item.clears.is_empty() {
+        pending_reads.all_written();
+    }
+    item.effects.iter().for_each(|effect| pending_reads.written(effect.key()));
+    item.records.iter().for_each(|(_, record)| pending_reads.written(&record.key));
 }

@@ -2,20 +2,19 @@
 //! batch, and awaited after the latch is released.
 
 use super::in_flight::InFlight;
-use super::pieces::ReplicatedWriter;
+use super::prefetched::{CacheMiss, Prefetched};
 use super::shard_scan::pending;
 use crate::base::waits::Waits;
 use crate::base::watched::Watch;
 use crate::execute::disk::fetched::Fetched;
 use crate::execute::disk::pending_read::PendingRead;
-use crate::execute::disk::prefetch::{Prefetch, Work};
+use crate::execute::disk::prefetch::Work;
 use crate::execute::leader::{self, Command, EvalContext, Evaluated, Item, Leader, ReadDependencies};
-use crate::execute::{KEEPS_CHANGING, Needs, SCANS_MAX, Seeds, TransactionResult, idempotency_record_key};
+use crate::execute::{KEEPS_CHANGING, Needs, SCANS_MAX, TransactionResult, idempotency_record_key};
 use crate::namespaces::pending_reads::PendingReads;
 use crate::namespaces::shard::Writer;
 use crate::node::Node;
 use crate::route::layout::shards_used;
-use crate::route::retry::is_long_timeout;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
 use crate::session::Request;
@@ -23,16 +22,12 @@ use kvorum_catalog::Error;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_commit::Scope;
 use kvorum_model::Reply;
 use kvorum_replica::{Done, Outbox, ReplicaRole, ShardReplica};
-use kvorum_sync::{Confirmation, Epoch, Holders, Moment, OpId, StoreId};
+use kvorum_sync::{Confirmation, Holders, Moment, OpId, StoreId};
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How often, and how many times, a finished long command checks whether the leader can take its write.
-const CAPACITY_CHECK_EVERY: Duration = Duration::from_millis(2);
-const CAPACITY_CHECKS_MAX: u32 = 2_500;
 
 /// This node's replica of a group, and the caller's deadline.
 #[derive(Clone, Copy)]
@@ -81,20 +76,6 @@ impl NotExecuted {
     }
 }
 
-/// The data read from disk for blocked commands. Must not be dropped under the latch, because dropping
-/// acquires it.
-#[derive(Default)]
-pub(crate) struct Prefetched {
-    epoch: Epoch,
-    fetched: Fetched,
-    /// The random seeds of the remaining commands, for commands such as `SPOP`.
-    seeds: Seeds,
-}
-
-/// The work, such as a disk read, that must be done before the next command can continue, and the epoch
-/// (leader term) in which its result is valid.
-pub(crate) type CacheMiss = (Epoch, Work);
-
 /// For each command of a list, the key of its idempotency record if it has one. Commands beyond the end of the
 /// slice have none.
 pub(crate) type RecordKeys<'k> = [Option<&'k [u8]>];
@@ -135,7 +116,7 @@ impl Leader for ShardReplica {
 
 impl<'n> LeaderExecutor<'n> {
     /// Returns an executor for work that belongs to no single connection, or `None` outside a cluster.
-    pub(super) fn shared(
+    pub(crate) fn shared(
         node: &'n Node,
         namespace: NamespaceId,
         shard: ShardId,
@@ -184,15 +165,13 @@ impl<'n> LeaderExecutor<'n> {
                 Ok(Err(_)) if prefetched.fetched.scans >= list.len() + SCANS_MAX => {
                     return ForwardReply::Refused(KEEPS_CHANGING.to_owned());
                 }
-                Ok(Err(cache_miss)) if self.needs_time(&cache_miss) => {
-                    return ForwardReply::one(0, CommandOutcome::NeedsTime);
-                }
-                Ok(Err(cache_miss)) => match self.prefetch_values(cache_miss, prefetched, false).await {
+                Ok(Err(cache_miss)) => match self.unblock(cache_miss, prefetched, false).await {
                     Ok(more) => prefetched = more,
-                    Err(error) => return ForwardReply::one(0, CommandOutcome::Reply(error)),
+                    Err(outcome) => return ForwardReply::one(0, outcome),
                 },
             }
         };
+        drop(prefetched);
         let item = (in_flight.items() > 0).then_some(0);
         let executed_at = now();
         let fates = self.settle(in_flight).await;
@@ -233,10 +212,12 @@ impl<'n> LeaderExecutor<'n> {
                         false => ForwardReply::one(0, CommandOutcome::Again),
                     };
                 }
-                Ok(Err(cache_miss)) => match self.prefetch_values(cache_miss, prefetched, false).await {
+                Ok(Err(cache_miss)) => match self.unblock(cache_miss, prefetched, false).await {
                     Ok(more) => prefetched = more,
-                    Err(Reply::Error(error)) => return ForwardReply::Refused(error.text().to_owned()),
-                    Err(_) => return NotExecuted::Capacity.answer(1),
+                    Err(CommandOutcome::Reply(Reply::Error(error))) => {
+                        return ForwardReply::Refused(error.text().to_owned());
+                    }
+                    Err(outcome) => return ForwardReply::one(0, outcome),
                 },
             }
         }
@@ -244,13 +225,13 @@ impl<'n> LeaderExecutor<'n> {
 
     /// Empties shards of the group, atomically.
     pub(crate) async fn clear(&self, shards: ShardRange) -> ForwardReply {
-        let tried = self.at_leader(|replica, pending_reads, turn, out| {
+        let tried = self.when_unlocked(Scope::All, |replica, pending_reads, turn, out| {
             check_shards(replica, shards)?;
             let item = Item::clear(shards);
             Ok(self.submit(replica, pending_reads, vec![item], ReadDependencies::default(), None, turn, out))
         });
-        match tried {
-            Err(not) => not.answer(1),
+        match tried.await {
+            Err(reply) => reply,
             Ok(in_flight) => {
                 let fates = self.settle(in_flight).await;
                 let outcome = fates.of(Evaluated { reply: Reply::Ok, item: Some(0) });
@@ -323,7 +304,11 @@ impl<'n> LeaderExecutor<'n> {
             match replica.as_deref_mut().filter(|replica| replica.group().shards.contains(self.shard)) {
                 None => Err(NotExecuted::NotLeader(None)),
                 Some(replica) if !replica.leads() => Err(NotExecuted::NotLeader(leader_of(replica))),
-                Some(replica) if replica.is_sealed() || self.awaits_successor(replica) => {
+                Some(replica)
+                    if replica.is_sealed()
+                        || replica.transactions().is_none()
+                        || self.awaits_successor(replica) =>
+                {
                     Err(NotExecuted::Capacity)
                 }
                 Some(replica) => {
@@ -394,6 +379,7 @@ impl<'n> LeaderExecutor<'n> {
             // Reuse the time of a keyspace scan, so that expiry is consistent with its result.
             now_ms: fetched.time_before(next).unwrap_or_else(|| replica.time_ms(inner.time.now())),
             pending_reads,
+            locks: replica.transactions().map(|all| &all.locks).filter(|locks| !locks.is_empty()),
             fetched,
             seeds: &prefetched.seeds,
             services: inner.services(),
@@ -497,65 +483,6 @@ impl<'n> LeaderExecutor<'n> {
                 PendingRead::begin(&self.node.inner.local, replica.shard(), key, pending_reads);
             (replica.tree(shard).cloned(), Some(pending_read))
         })
-    }
-
-    /// Returns whether the work may take longer than the gateway node is waiting.
-    pub(crate) fn needs_time(&self, (_, work): &CacheMiss) -> bool {
-        matches!(work, Work::Long(_) | Work::Turn(_)) && !is_long_timeout(self.until.micros_since(now()))
-    }
-
-    /// Waits a limited time until the leader can take a write. A request that is refused for lack of capacity
-    /// starts again from the beginning, which would waste the work of a long command.
-    async fn await_capacity(&self) {
-        let has_capacity = |replica: &mut ShardReplica| replica.capacity().map_err(|_| NotExecuted::Capacity);
-        for _ in 0..CAPACITY_CHECKS_MAX {
-            if !matches!(self.at_leader(|replica, _, _, _| has_capacity(replica)), Err(NotExecuted::Capacity))
-            {
-                return;
-            }
-            tokio::time::sleep(CAPACITY_CHECK_EVERY).await;
-        }
-    }
-
-    /// Performs the disk read or other work that a command is waiting for, on a thread that may block.
-    /// `advanced` means that the data in `prefetched` was read for earlier commands, so it is discarded.
-    pub(crate) async fn prefetch_values(
-        &self,
-        (epoch, mut work): CacheMiss,
-        prefetched: Prefetched,
-        advanced: bool,
-    ) -> Result<Prefetched, Reply> {
-        let Prefetched { epoch: former, fetched, seeds } = prefetched;
-        let had = if advanced || former != epoch { Fetched::default() } else { fetched };
-        if let Work::Long(job) = &mut work {
-            job.writer = Some(Box::new(ReplicatedWriter::new(self, epoch)));
-        }
-        let mut prefetch = Prefetch::new(&self.node.inner.local, work, had);
-        if let Some(fetched) = prefetch.try_without_blocking().await {
-            return Ok(Prefetched { epoch, fetched, seeds });
-        }
-        prefetch.wait_for_turn().await;
-        let reading = tokio::task::spawn_blocking(move || prefetch.run());
-        let mut fetched = reading.await.map_err(|error| Error::Storage(error.to_string()).reply())?;
-        if !fetched.long.results.is_empty() {
-            Box::pin(self.await_capacity()).await;
-        }
-        match fetched.error.take() {
-            // The replica is damaged. Drop the error: the caller evaluates again, and is then told to wait
-            // for the next leader.
-            Some(_) if self.is_damaged() && self.cluster.control.has_successor(self.shard) => {
-                Ok(Prefetched::default())
-            }
-            Some(error) => Err(error.reply()),
-            None => Ok(Prefetched { epoch, fetched, seeds }),
-        }
-    }
-}
-
-impl Prefetched {
-    /// Advances the per-command random seeds past `done` completed commands.
-    pub(crate) fn pass(&self, done: usize) {
-        self.seeds.pass(done);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::leader_executor::LeaderExecutor;
 use super::shard_scan::pending;
+use crate::base::commit_records::user_lock;
 use crate::execute::disk::long_pages::{LongRequest, Pages, State, blocking};
 use crate::execute::leader::ReadDependencies;
 use crate::node::Node;
@@ -65,22 +66,25 @@ impl LeaderExecutor<'_> {
         let asked = spec.and_then(|spec| LongRequest::of(self.namespace, spec, Args::new(&list)));
         let Some(asked) = asked else { return whole() };
         let local = Arc::clone(&self.node.inner.local);
-        let looked = self.at_leader(|replica, pending_reads, turn, out| {
-            let dependencies =
-                ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
-            let now_ms = replica.time_ms(local.time.now());
-            let (snapshot, tree) = (local.store.snapshot(), replica.tree(self.shard).cloned());
-            let state = State { local: Arc::clone(&local), snapshot, tree, now_ms };
-            let last_time_ms = replica.item_time_ms(now_ms);
-            Ok((
-                state,
-                last_time_ms,
-                self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
-            ))
-        });
-        let (state, last_time_ms, in_flight) = match looked {
+        let looked = self.when_unlocked(
+            words.get(1).map(|key| user_lock(key)).into_iter().collect(),
+            |replica, pending_reads, turn, out| {
+                let dependencies =
+                    ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
+                let now_ms = replica.time_ms(local.time.now());
+                let (snapshot, tree) = (local.store.snapshot(), replica.tree(self.shard).cloned());
+                let state = State { local: Arc::clone(&local), snapshot, tree, now_ms };
+                let last_time_ms = replica.item_time_ms(now_ms);
+                Ok((
+                    state,
+                    last_time_ms,
+                    self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
+                ))
+            },
+        );
+        let (state, last_time_ms, in_flight) = match looked.await {
             Ok(looked) => looked,
-            Err(not) => return not.answer(1),
+            Err(reply) => return reply,
         };
         let begun = blocking(move || {
             let mut pages = Pages::begin(state, &asked)?;

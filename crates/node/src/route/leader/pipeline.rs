@@ -2,7 +2,8 @@
 //! otherwise after it has been read from disk.
 
 use super::in_flight::InFlight;
-use super::leader_executor::{CacheMiss, LeaderExecutor, NotExecuted, Prefetched, RecordKeys};
+use super::leader_executor::{LeaderExecutor, NotExecuted, RecordKeys};
+use super::prefetched::{CacheMiss, Prefetched};
 use crate::execute::idempotency_record_key;
 use crate::execute::leader::{Command, Evaluated};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
@@ -106,17 +107,13 @@ impl LeaderExecutor<'_> {
         mut begun: BatchProgress,
     ) -> Result<BatchResult, NotExecuted> {
         let begun_at = begun.waits_at().map(|_| now());
-        let mut needs_time = false;
+        let mut unfinished = None;
         while let Some((cache_miss, advanced)) = begun.cache_miss.take() {
-            needs_time = self.needs_time(&cache_miss);
-            if needs_time {
-                break;
-            }
             let prefetched = std::mem::take(&mut begun.prefetched);
-            match self.prefetch_values(cache_miss, prefetched, advanced).await {
+            match self.unblock(cache_miss, prefetched, advanced).await {
                 Ok(prefetched) => begun.prefetched = prefetched,
-                Err(error) => {
-                    begun.rounds.push((vec![Evaluated { reply: error, item: None }], self.nothing()));
+                Err(outcome) => {
+                    unfinished = Some(outcome);
                     break;
                 }
             }
@@ -126,7 +123,7 @@ impl LeaderExecutor<'_> {
         // Release the keys of long commands before waiting for the commits.
         drop(begun.prefetched);
         let (last, mut all) = self.settled(begun.rounds).await;
-        all.extend(needs_time.then_some(CommandOutcome::NeedsTime));
+        all.extend(unfinished);
         all.resize(list.len(), CommandOutcome::Again);
         Ok(BatchResult { last, all, read_micros })
     }

@@ -13,6 +13,7 @@ use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use bytes::Bytes;
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::{Error, Result, ShardRange};
+use kvorum_commit::Scope;
 use kvorum_engine::{Found, Snapshot, Tree, View};
 use kvorum_model::{ScanOptions, expired_since};
 use kvorum_replica::ShardReplica;
@@ -66,7 +67,7 @@ impl LeaderExecutor<'_> {
 
     /// Scans several shards of the group as they are at one moment.
     pub(crate) async fn scan_shards(&self, shards: ShardRange, whole: ShardScan) -> ForwardReply {
-        let looked = self.at_leader(|replica, pending_reads, turn, out| {
+        let looked = self.when_unlocked(Scope::All, |replica, pending_reads, turn, out| {
             check_shards(replica, shards)?;
             let inner = &*self.node.inner;
             let dependencies =
@@ -74,9 +75,9 @@ impl LeaderExecutor<'_> {
             let seen = self.seen(replica, shards, replica.time_ms(inner.time.now()));
             Ok((seen, self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out)))
         });
-        let (seen, in_flight) = match looked {
+        let (seen, in_flight) = match looked.await {
             Ok(looked) => looked,
-            Err(not) => return not.answer(1),
+            Err(reply) => return reply,
         };
         let last_time_ms = seen.last_time_ms;
         if let ShardScan::ResolveCursor(cursor) = &whole

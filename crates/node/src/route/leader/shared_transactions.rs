@@ -2,7 +2,8 @@
 //! of them needs more, such as a disk read, nothing is stored and each is executed by itself.
 
 use super::batcher::BATCHED_TIMEOUTS_MS;
-use super::leader_executor::{LeaderExecutor, NotExecuted, Prefetched};
+use super::leader_executor::{LeaderExecutor, NotExecuted};
+use super::prefetched::Prefetched;
 use super::waiting::QueuedTransaction;
 use crate::execute::idempotency_record_key;
 use crate::execute::leader::{self, Command, Evaluated};

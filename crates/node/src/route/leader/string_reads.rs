@@ -17,7 +17,7 @@ use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
-use kvorum_replica::Trees;
+use kvorum_replica::{ShardReplica, Trees};
 use kvorum_sync::{Epoch, OpId};
 
 /// The time after which unconfirmed reads take the general path, which has its own timeout.
@@ -28,7 +28,8 @@ struct Leadership {
     namespace: NamespaceId,
     shards: ShardRange,
     trees: Trees,
-    epoch: Epoch,
+    /// The epoch, and the number of transactions across groups that have been prepared in it.
+    epoch: (Epoch, u64),
     committed: OpId,
     time_ms: u64,
 }
@@ -82,7 +83,7 @@ impl Node {
         }
         let shard = |request: &Request<'_>| shard_of(namespace, request.args.at(1));
         let leadership = self.inner.namespaces.read_replica(shard(first), |replica| {
-            let epoch = replica.next_op()?.epoch();
+            let epoch = settled_epoch(replica)?;
             let (committed, time_ms) = (replica.commit_index(), replica.time_ms(self.inner.time.now()));
             let (shards, trees) = (replica.group().shards, replica.trees().clone());
             Some(Leadership { namespace, shards, trees, epoch, committed, time_ms })
@@ -103,7 +104,7 @@ impl Node {
 /// Returns an output for each connection if the reads are valid, and otherwise none.
 async fn confirm(
     node: Node,
-    (namespace, shard, epoch): (NamespaceId, ShardId, Epoch),
+    (namespace, shard, epoch): (NamespaceId, ShardId, (Epoch, u64)),
     pending: Vec<Ops>,
 ) -> Vec<()> {
     let Some(here) = LeaderExecutor::shared(&node, namespace, shard, CONFIRMED_WITHIN_MS) else {
@@ -116,10 +117,15 @@ async fn confirm(
     let submitted = here.cluster.with_outbound_data(|| {
         here.at_leader_to(false, |replica, pending_reads, turn, out| {
             // A split or merge also begins a higher epoch.
-            replica.next_op().filter(|next| next.epoch() == epoch).ok_or(NotExecuted::NotLeader(None))?;
+            settled_epoch(replica).filter(|now| *now == epoch).ok_or(NotExecuted::NotLeader(None))?;
             Ok(here.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out))
         })
     });
     let Ok(in_flight) = submitted else { return Vec::new() };
     if here.settle(in_flight).await.are_reads_confirmed() { vec![(); pending.len()] } else { Vec::new() }
+}
+
+/// Returns [`Leadership::epoch`], or `None` if the trees may lack the writes of a committed transaction.
+fn settled_epoch(replica: &ShardReplica) -> Option<(Epoch, u64)> {
+    Some((replica.next_op()?.epoch(), replica.transactions()?.settled_prepares()?))
 }

@@ -21,7 +21,7 @@ pub(crate) struct Batcher {
     /// The questions of follower reads to the leaders of their groups.
     pub(crate) inquiries: Gatherer<(NamespaceId, ShardId), Vec<KeyHash>, Arc<KeyStates>>,
     /// The confirmations of string reads at a leader, with the uncommitted entries that each has read.
-    pub(crate) read_rounds: Gatherer<(NamespaceId, ShardId, Epoch), Ops, ()>,
+    pub(crate) read_rounds: Gatherer<(NamespaceId, ShardId, (Epoch, u64)), Ops, ()>,
     /// The encoded string commands for a leader. The flag separates writes from reads.
     pub(crate) calls: Gatherer<(StoreId, ShardId, bool), Bytes, Result<ForwardReply, RetryReason>>,
     pub(crate) transactions: Gatherer<(NamespaceId, ShardId), QueuedTransaction, Option<ForwardReply>>,

@@ -9,6 +9,8 @@
 //!
 //! Numbers are little endian. Any other input is refused with an error that names what was expected.
 
+use super::commit_messages::{CommitReply, CommitRequest};
+use crate::base::codec::Field;
 use crate::base::codec::{DecodeError, Reader, Result, put_bytes, put_count, put_maybe, reply, reply_bytes};
 use crate::execute::keyspace::folders::FolderQuery;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -76,6 +78,8 @@ pub(crate) enum Work<B> {
     /// Return the idempotency records of this request id in this many shards of one replica group, beginning
     /// with the addressed one. The reply is a `Page` that has the records in place of keys.
     RecordsOfShards(u16, B),
+    /// A step of a transaction across groups.
+    Commit(Box<CommitRequest>),
 }
 
 /// The outcome of a command.
@@ -90,6 +94,9 @@ pub(crate) enum CommandOutcome {
     /// The command was certainly not executed, because it is a long command or must wait for one. Retry with
     /// the timeout for long commands. Sent only at cluster version 4 and later.
     NeedsTime,
+    /// The command was certainly not executed, because it uses an undeclared key of another group. Sent only at
+    /// cluster version 4 and later.
+    OtherGroups,
 }
 
 /// The reply to a forwarded request.
@@ -117,6 +124,7 @@ pub(crate) enum ForwardReply {
     NotHere(Option<StoreId>),
     /// Certainly not executed, and a retry will not help. Holds the error for the client.
     Refused(String),
+    Commit(Box<CommitReply>),
 }
 
 const COMMANDS: u8 = 1;
@@ -137,6 +145,7 @@ const CLEAR_SHARDS: u8 = 15;
 const COUNT_SHARDS: u8 = 16;
 const KEYS_OF_SHARDS: u8 = 17;
 const RECORDS_OF_SHARDS: u8 = 18;
+const COMMIT: u8 = 19;
 
 /// Encodes a request.
 pub(crate) fn encode_request<B: AsRef<[u8]>>(
@@ -195,21 +204,19 @@ impl<B: AsRef<[u8]>> Work<B> {
                 to.put_u8(LONG_READ);
                 put_words(words, to);
             }
-            Work::NextPage(id) => {
-                to.put_u8(NEXT_PAGE);
-                to.put_u64_le(*id);
-            }
+            Work::NextPage(id) => put_field(NEXT_PAGE, id, to),
             Work::Count => to.put_u8(COUNT),
-            Work::ClearShards(shards) => put_shards(CLEAR_SHARDS, *shards, to),
-            Work::CountShards(shards) => put_shards(COUNT_SHARDS, *shards, to),
+            Work::ClearShards(shards) => put_field(CLEAR_SHARDS, shards, to),
+            Work::CountShards(shards) => put_field(COUNT_SHARDS, shards, to),
             Work::KeysOfShards(shards, pattern) => {
-                put_shards(KEYS_OF_SHARDS, *shards, to);
+                put_field(KEYS_OF_SHARDS, shards, to);
                 put_bytes(pattern.as_ref(), to);
             }
             Work::RecordsOfShards(shards, id) => {
-                put_shards(RECORDS_OF_SHARDS, *shards, to);
+                put_field(RECORDS_OF_SHARDS, shards, to);
                 put_bytes(id.as_ref(), to);
             }
+            Work::Commit(request) => put_field(COMMIT, &**request, to),
             Work::RandomKey => to.put_u8(RANDOM_KEY),
             Work::Scan(words) => {
                 to.put_u8(SCAN);
@@ -237,10 +244,10 @@ fn put_folder_query(query: &FolderQuery, to: &mut BytesMut) {
     to.put_u32_le(query.entries_max);
 }
 
-/// Encodes the kind of a request for several shards, and their number.
-fn put_shards(kind: u8, shards: u16, to: &mut BytesMut) {
+/// Encodes the kind of a message and its first field.
+fn put_field(kind: u8, field: &impl Field, to: &mut BytesMut) {
     to.put_u8(kind);
-    to.put_u16_le(shards);
+    field.put(to);
 }
 
 /// Encodes `holders`. The count saturates at 255, which no group's replicas reach.
@@ -332,6 +339,7 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
         COUNT_SHARDS => Work::CountShards(from.short()?),
         KEYS_OF_SHARDS => Work::KeysOfShards(from.short()?, from.bytes()?),
         RECORDS_OF_SHARDS => Work::RecordsOfShards(from.short()?, from.bytes()?),
+        COMMIT => Work::Commit(Box::new(Field::get(from)?)),
         RANDOM_KEY => Work::RandomKey,
         SCAN => Work::Scan(get_words(from)?),
         BEHIND => Work::ResolveCursor(from.number()?),
@@ -361,11 +369,13 @@ const COUNT_IS: u8 = 5;
 const NOT_HERE: u8 = 6;
 const REFUSED: u8 = 7;
 const HELD_IS: u8 = 8;
+const COMMIT_REPLY: u8 = 9;
 
 const OUTCOME_REPLY: u8 = 0;
 const OUTCOME_AGAIN: u8 = 1;
 const OUTCOME_UNKNOWN: u8 = 2;
 const OUTCOME_NEEDS_TIME: u8 = 3;
+const OUTCOME_OTHER_GROUPS: u8 = 4;
 
 impl ForwardReply {
     /// The outcome of one command, or of a transaction, and the highest op id that it wrote.
@@ -384,7 +394,7 @@ impl ForwardReply {
         let ForwardReply::CommandOutcome { all, .. } = self else { return 0 };
         let bytes_of = |outcome: &CommandOutcome| match outcome {
             CommandOutcome::Reply(reply) => 1 + reply_bytes(reply) as usize,
-            CommandOutcome::Again | CommandOutcome::Unknown | CommandOutcome::NeedsTime => 1,
+            _ => 1,
         };
         size_of::<u8>() + size_of::<u64>() + size_of::<u32>() + all.iter().map(bytes_of).sum::<usize>()
     }
@@ -397,6 +407,7 @@ impl ForwardReply {
                 put_count(all.len(), to);
                 all.iter().for_each(|outcome| outcome.put(to));
             }
+            ForwardReply::Commit(reply) => put_field(COMMIT_REPLY, &**reply, to),
             ForwardReply::Changed => to.put_u8(CHANGED),
             ForwardReply::Versions(versions) => {
                 to.put_u8(VERSIONS_ARE);
@@ -437,6 +448,7 @@ impl ForwardReply {
                     all: (0..count).map(|_| CommandOutcome::get(from)).collect::<Result<_>>()?,
                 }
             }
+            COMMIT_REPLY => ForwardReply::Commit(Box::new(Field::get(from)?)),
             CHANGED => ForwardReply::Changed,
             VERSIONS_ARE => {
                 let count = from.count(8)?;
@@ -461,6 +473,7 @@ impl CommandOutcome {
             }
             CommandOutcome::Again => to.put_u8(OUTCOME_AGAIN),
             CommandOutcome::Unknown => to.put_u8(OUTCOME_UNKNOWN),
+            CommandOutcome::OtherGroups => to.put_u8(OUTCOME_OTHER_GROUPS),
             CommandOutcome::NeedsTime => to.put_u8(OUTCOME_NEEDS_TIME),
         }
     }
@@ -470,6 +483,7 @@ impl CommandOutcome {
             OUTCOME_REPLY => CommandOutcome::Reply(reply::get(from)?),
             OUTCOME_AGAIN => CommandOutcome::Again,
             OUTCOME_UNKNOWN => CommandOutcome::Unknown,
+            OUTCOME_OTHER_GROUPS => CommandOutcome::OtherGroups,
             OUTCOME_NEEDS_TIME => CommandOutcome::NeedsTime,
             _ => return Err(DecodeError("a command outcome")),
         })

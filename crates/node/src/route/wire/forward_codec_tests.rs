@@ -1,5 +1,10 @@
 use super::*;
+use crate::base::commit_records::{ElementWrite, KeyChange, ShardChanges};
+use crate::execute::across::query::StoredEntry;
+use crate::route::wire::commit_messages::GroupWrites;
+use kvorum_commit::{BatchId, Scope};
 use kvorum_model::ErrorReply;
+use kvorum_sync::OpId;
 use proptest::prelude::*;
 
 fn bytes() -> impl Strategy<Value = Bytes> {
@@ -36,11 +41,35 @@ fn work() -> impl Strategy<Value = Work<Bytes>> {
         any::<u16>().prop_map(Work::CountShards),
         (any::<u16>(), bytes()).prop_map(|(shards, pattern)| Work::KeysOfShards(shards, pattern)),
         (any::<u16>(), bytes()).prop_map(|(shards, id)| Work::RecordsOfShards(shards, id)),
+        (any::<u64>(), bytes(), proptest::option::of(bytes()))
+            .prop_map(|(number, key, value)| prepare(number, key, value)),
         Just(Work::RandomKey),
         words().prop_map(Work::Scan),
         any::<u64>().prop_map(Work::ResolveCursor),
         (any::<u64>(), holders()).prop_map(|(op, wanted)| Work::Held { op, wanted }),
     ]
+}
+
+fn prepare(number: u64, key: Bytes, value: Option<Bytes>) -> Work<Bytes> {
+    let elements =
+        vec![(key.clone(), vec![ElementWrite { key: key.clone(), value: value.clone(), was_there: true }])];
+    let keys = vec![KeyChange { key, value, expires_at: Some(number), tag: 2 }];
+    let changes = ShardChanges {
+        index: 3,
+        used: Scope::from_iter([1, number]),
+        keys,
+        elements,
+        ..ShardChanges::default()
+    };
+    let shards = vec![changes, ShardChanges { used: Scope::All, clears: true, ..ShardChanges::default() }];
+    let (grant, writes) = (OpId::from_version(number), GroupWrites { shards, time_ms: 5, takes_space: true });
+    let batch = BatchId { home: ShardId { namespace: 7, index: 8 }, grant };
+    Work::Commit(Box::new(CommitRequest::Prepare { grant, batch, writes }))
+}
+
+fn granted(version: u64, value: Option<Bytes>) -> ForwardReply {
+    let entries = vec![None, Some(StoredEntry { exists: true, version, value, ..StoredEntry::default() })];
+    ForwardReply::Commit(Box::new(CommitReply::Granted { grant: OpId::from_version(9), time_ms: 5, entries }))
 }
 
 fn holders() -> impl Strategy<Value = Holders> {
@@ -86,6 +115,8 @@ fn answer() -> impl Strategy<Value = ForwardReply> {
         (any::<u64>(), proptest::collection::vec(outcome(), 0..5))
             .prop_map(|(last, all)| ForwardReply::CommandOutcome { last, all }),
         Just(ForwardReply::Changed),
+        (any::<u64>(), proptest::option::of(bytes())).prop_map(|(number, value)| granted(number, value)),
+        Just(ForwardReply::one(0, CommandOutcome::OtherGroups)),
         proptest::collection::vec(any::<u64>(), 0..5).prop_map(ForwardReply::Versions),
         (proptest::option::of(bytes()), words()).prop_map(|(next, keys)| ForwardReply::Page { next, keys }),
         any::<u64>().prop_map(ForwardReply::Count),

@@ -1,4 +1,5 @@
 //! The encoding of forwarded requests and their replies.
 
+pub(super) mod commit_messages;
 pub(super) mod forward_batch;
 pub(super) mod forward_codec;

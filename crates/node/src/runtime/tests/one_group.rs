@@ -1,4 +1,4 @@
-//! Transactions in a namespace of one replica group, which may contain commands over all keys.
+//! Transactions that contain commands over all keys.
 
 use super::available::until;
 use super::*;
@@ -33,7 +33,7 @@ fn list(words: &[&str]) -> Reply {
 }
 
 #[test]
-fn commands_over_all_keys_run_within_a_transaction_of_one_group() {
+fn commands_over_all_keys_run_within_a_transaction() {
     run(async {
         let world = World::new(3);
         world.wait_for_leaders().await;
@@ -46,7 +46,7 @@ fn commands_over_all_keys_run_within_a_transaction_of_one_group() {
         }
         let number = Reply::Integer;
         // Run on the leader and through the other nodes.
-        for node in world.running() {
+        for (node, made) in world.running().flat_map(|node| [(node, made), (node, several)]) {
             let found = replies(node, made, "FLUSHDB · DBSIZE · SET a 1 · SET b 2 · DBSIZE · KEYS *").await;
             let expected = [Reply::Ok, number(0), Reply::Ok, Reply::Ok, number(2), list(&["a", "b"])];
             assert_eq!(found, expected);
@@ -64,18 +64,9 @@ fn commands_over_all_keys_run_within_a_transaction_of_one_group() {
                 assert_eq!(found, [list(&["d"]), number(1), Reply::bulk("4"), Reply::Nil]);
             }
         }
-        for outside in ["SCAN 0 · SET a 1", "SET a 1 · FLUSHALL"] {
-            let refused = exec(world.node(1), made, outside).await;
-            assert!(
-                matches!(&refused, TransactionOutcome::Error(error) if error.code() == "CROSSSLOT"),
-                "{outside}: {refused:?}"
-            );
+        for namespace in [made, several] {
+            let found = replies(world.node(1), namespace, "SET a 1 · FLUSHALL · SCAN 0 MATCH d").await;
+            assert_eq!(found, [Reply::Ok, Reply::Ok, Reply::Array(vec![Reply::bulk("0"), list(&["d"])])]);
         }
-        let refused = exec(world.node(0), several, "DBSIZE").await;
-        assert!(
-            matches!(&refused, TransactionOutcome::Error(error) if error.code() == "CROSSSLOT"),
-            "{refused:?}"
-        );
-        assert_eq!(replies(world.node(2), made, "DBSIZE").await, [number(1)], "nothing of it was executed");
     });
 }

@@ -149,9 +149,6 @@ impl Transfer<'_> {
                 Ok(Some(replies))
             }
             TransactionOutcome::Changed => Ok(None),
-            TransactionOutcome::Error(error) if error.code() == "CROSSSLOT" => Err(ErrorReply::new(
-                "CROSSSLOT the databases of a cluster have separate leaders, so two of them cannot be changed atomically",
-            )),
             TransactionOutcome::Error(error) => Err(error),
         }
     }

@@ -1,0 +1,13 @@
+//! Evaluates a batch of transactions across replica groups, on the node that coordinates it.
+//!
+//! The batch holds locks on its keys, so nothing that it reads can change. The evaluation therefore runs once, on a
+//! thread that may block, and simply waits for each read from a group's leader.
+
+pub(crate) mod batch;
+pub(crate) mod changes;
+mod command;
+pub(crate) mod groups;
+mod keyspace;
+pub(crate) mod query;
+pub(crate) mod task;
+mod view;

@@ -1,0 +1,158 @@
+//! A view with effects that are not stored yet, for the commands of a script or of a batch across groups.
+
+use bytes::Bytes;
+use kvorum_model::{
+    Anchor, Effect, Effects, ElementKey, ElementRange, ErrorReply, Label, Meta, PackedLimits, Record, Reply,
+    ScriptCall, Stop, Value, View, Visit, WriteLimits, merge_changes,
+};
+
+/// Runs a script on a view, and adds its changes to the effects.
+type RunScript<'s> = &'s dyn Fn(&dyn View, &ScriptCall<'_>, &mut Effects<'_>) -> Result<Reply, Stop>;
+
+/// The changes of earlier commands on top of another view.
+pub(super) struct StagedView<'s, 'r> {
+    pub(super) below: &'s dyn View,
+    pub(super) effects: &'s Effects<'r>,
+    pub(super) seed: u64,
+    /// `None` if a script has called the command.
+    pub(super) scripts: Option<RunScript<'s>>,
+}
+
+impl StagedView<'_, '_> {
+    /// Returns whether the command may see an expired record that is still stored under `key`.
+    fn shows_expired(&self, key: &[u8]) -> bool {
+        !self.is_script() && !self.effects.clears_all() && !self.effects.contains(key)
+    }
+}
+
+impl View for StagedView<'_, '_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        match self.effects.get(key) {
+            None if self.effects.clears_all() => Ok(None),
+            None => self.below.get(key),
+            Some(Effect::Delete { .. }) => Ok(None),
+            Some(Effect::Put { value, expires_at, tag, .. }) => Ok(Some(Record {
+                version: self.below.next_version(key),
+                value: value.to_bytes(),
+                expires_at: *expires_at,
+                tag: *tag,
+            })),
+        }
+    }
+
+    fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
+        match self.effects.get(key) {
+            None if self.effects.clears_all() => Ok(None),
+            None => self.below.meta(key),
+            Some(Effect::Delete { .. }) => Ok(None),
+            Some(Effect::Put { expires_at, tag, .. }) => {
+                Ok(Some(Meta { version: self.below.next_version(key), expires_at: *expires_at, tag: *tag }))
+            }
+        }
+    }
+
+    fn note_expired(&self, last_ms: u64) {
+        self.below.note_expired(last_ms);
+    }
+
+    fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
+        match self.effects.elements().get(self.shard(key.owner()), key.tree_key()) {
+            Some(change) => Ok(change.value.as_ref().map(Value::to_bytes)),
+            None if key.is_requested() => Ok(None),
+            None => self.below.element(key),
+        }
+    }
+
+    fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
+        merge_changes((self.shard(range.owner()), range), self.effects.elements(), each, |range, each| {
+            match range.is_requested() {
+                true => Ok(()),
+                false => self.below.elements(range, each),
+            }
+        })
+    }
+
+    fn crossed(&self) -> u64 {
+        self.below.crossed()
+    }
+
+    fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
+        let before = if range.is_requested() { 0 } else { self.below.count(range)? };
+        Ok(self.effects.elements().count_after((self.shard(range.owner()), range), before))
+    }
+
+    fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
+        self.effects.elements().anchor_after((self.shard(range.owner()), range), rank, |rank| {
+            if range.is_requested() { Ok(None) } else { self.below.anchor(range, rank) }
+        })
+    }
+
+    fn anchored_every(&self) -> Option<usize> {
+        self.below.anchored_every()
+    }
+
+    fn packed_limits(&self) -> Option<PackedLimits> {
+        self.below.packed_limits()
+    }
+
+    fn requested_incarnations(&self) -> u16 {
+        self.effects.requested_incarnations()
+    }
+
+    fn shard(&self, key: &[u8]) -> u16 {
+        self.below.shard(key)
+    }
+
+    fn next_version(&self, key: &[u8]) -> u64 {
+        self.below.next_version(key)
+    }
+
+    fn expose_versions(&self) {
+        self.below.expose_versions();
+    }
+
+    fn write_limits(&self) -> WriteLimits {
+        self.below.write_limits()
+    }
+
+    fn reply_bytes_max(&self) -> u64 {
+        self.below.reply_bytes_max()
+    }
+
+    fn has_all_slots(&self) -> Result<bool, Stop> {
+        self.below.has_all_slots()
+    }
+
+    fn is_script(&self) -> bool {
+        self.scripts.is_none()
+    }
+
+    fn is_due(&self, key: &[u8]) -> Result<bool, Stop> {
+        Ok(self.shows_expired(key) && self.below.is_due(key)?)
+    }
+
+    fn due_hash(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        if self.shows_expired(key) { self.below.due_hash(key) } else { Ok(None) }
+    }
+
+    fn run_script(
+        &self,
+        call: &ScriptCall<'_>,
+        _now_ms: u64,
+        effects: &mut Effects<'_>,
+    ) -> Result<Reply, Stop> {
+        self.scripts.ok_or_else(|| ErrorReply::new("ERR scripts cannot be run here"))?(self, call, effects)
+    }
+
+    fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    fn label(&self, key: &[u8]) -> Label {
+        self.below.label(key)
+    }
+
+    fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
+        self.below.accesses(key)
+    }
+}

@@ -1,0 +1,369 @@
+//! Runs one batch: executes the steps that its [`Coordinator`] asks for, and replies to its tasks.
+
+use super::calls::CallFailure;
+use super::evaluate::Input;
+use super::queue::{Attempted, GroupItems, Obstacle, Queued, Sharing};
+use crate::base::commit_records::ShardChanges;
+use crate::execute::across::groups::{Entries, LockedGroup};
+use crate::execute::across::task::TaskResult;
+use crate::node::Node;
+use crate::route::crash_points;
+use crate::route::detached::DetachedRouting;
+use crate::route::layout::Layout;
+use crate::route::router::Router;
+use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest};
+use crate::runtime::now;
+use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_catalog::{ShardId, ShardRange, offload};
+use kvorum_commit::{
+    Answer, BatchId, Coordinator, DECISION_KEPT_MICROS, GrantId, LEASE_MICROS, Outcome, Rules, Scope, Step,
+};
+use kvorum_sync::{Moment, OpId};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The interval at which a batch renews its locks.
+const RENEW_EVERY: Duration = Duration::from_micros(LEASE_MICROS / 5);
+/// The maximum number of entries that are requested with a lock.
+const READS_MAX: usize = 10_000;
+
+/// Starts the batches that the waiting tasks of a node allow.
+pub(super) fn start_batches(node: &Node) {
+    while let Some((number, tasks)) = node.inner.across.next_batch() {
+        let running = Running { node: node.clone(), number };
+        let run: Boxed<'static, ()> = Box::pin(async move {
+            let (detached, Some(cluster)) = (DetachedRouting::default(), running.node.inner.cluster.get())
+            else {
+                return;
+            };
+            let router = detached.router(&running.node, cluster);
+            let groups = groups_of(&router.layout(), &tasks);
+            let batch =
+                Batch { router, groups: &groups, id: None, time_ms: 0, expired_ms: 0, evaluated: now() };
+            tokio::select! {
+                () = batch.run(tasks, &running) => {}
+                () = renew_locks(router, &groups) => {}
+            }
+            running.end();
+        });
+        tokio::spawn(offload::allow(run));
+    }
+}
+
+/// A batch's place among the running ones.
+struct Running {
+    node: Node,
+    number: u64,
+}
+
+impl Running {
+    fn end(&self) {
+        self.node.inner.across.end(self.number);
+        start_batches(&self.node);
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.node.inner.across.end(self.number);
+    }
+}
+
+/// A group of the batch.
+struct Group {
+    lock: LockRequest,
+    state: Mutex<GroupState>,
+}
+
+#[derive(Default)]
+struct GroupState {
+    /// The last lock that was granted, or zero.
+    grant: GrantId,
+    time_ms: u64,
+    entries: Entries,
+    changes: Vec<ShardChanges>,
+    takes_space: bool,
+    /// See [`GroupItems`].
+    logged: OpId,
+    stored: Option<OpId>,
+    obstacle: Obstacle,
+}
+
+impl Group {
+    fn held(&self) -> (ShardRange, GrantId) {
+        (self.lock.shards, self.state.lock().grant)
+    }
+}
+
+/// Returns the groups that `tasks` need, in ascending order.
+fn groups_of(layout: &Layout, tasks: &[Queued]) -> Vec<Group> {
+    let empty = |shards: &ShardRange| LockRequest {
+        shards: *shards,
+        scope: Scope::default(),
+        may_wait: false,
+        reads: Vec::new(),
+    };
+    let mut locks = BTreeMap::new();
+    for (namespace, _) in
+        tasks.iter().flat_map(|queued| &queued.scopes).filter(|(_, scope)| **scope == Scope::All)
+    {
+        for shards in layout.divide(ShardRange::all_of(*namespace)) {
+            locks.entry(shards).or_insert_with_key(empty).scope = Scope::All;
+        }
+    }
+    for key in tasks.iter().flat_map(|queued| &queued.task.keys) {
+        let lock = locks.entry(layout.group(key.shard)).or_insert_with_key(empty);
+        lock.scope.insert(key.lock());
+        lock.reads.extend(key.is_read.then(|| (key.shard, key.tree_key.clone())));
+    }
+    let group = |mut lock: LockRequest| {
+        lock.reads.truncate(READS_MAX);
+        lock.reads.sort_unstable();
+        lock.reads.dedup();
+        Group { lock, state: Mutex::default() }
+    };
+    locks.into_values().map(group).collect()
+}
+
+/// Renews the batch's locks for as long as it is polled. A lock that is lost is noticed by its next step.
+async fn renew_locks(router: Router<'_>, groups: &[Group]) {
+    loop {
+        tokio::time::sleep(RENEW_EVERY).await;
+        let held = groups.iter().map(Group::held).filter(|(_, grant)| *grant != OpId::ZERO);
+        let calls = held.map(|(shards, grant)| -> Boxed<'_, _> {
+            Box::pin(router.call(shards.first, CommitRequest::Renew { grant }))
+        });
+        _ = tokio::time::timeout(RENEW_EVERY, join(calls.collect())).await;
+    }
+}
+
+struct Batch<'b> {
+    router: Router<'b>,
+    groups: &'b [Group],
+    /// Set once the batch is known to write.
+    id: Option<BatchId<ShardId>>,
+    time_ms: u64,
+    expired_ms: u64,
+    /// A moment before the decision was sent.
+    evaluated: Moment,
+}
+
+impl Batch<'_> {
+    async fn run(mut self, mut tasks: Vec<Queued>, running: &Running) {
+        let (node, mut results) = (self.router.node, Vec::new());
+        let is_long = tasks.iter().any(|queued| queued.sharing == Sharing::Long);
+        let _permit = if is_long { node.inner.long_commands.running.acquire().await.ok() } else { None };
+        // Dropping a namespace deletes its decisions, so no other namespace may still depend on them after the reply.
+        let namespace = |group: &Group| group.lock.shards.first.namespace;
+        let awaits_resolution = tasks.iter().any(|queued| queued.awaits_resolution)
+            || self.groups.first().map(namespace) != self.groups.last().map(namespace);
+        let mut coordinator = Coordinator::new(self.groups.len(), Rules::default());
+        while let Some(&(_, step)) = coordinator.round().last() {
+            match step {
+                Step::Evaluate => results = self.evaluate(&mut coordinator, &tasks, is_long).await,
+                _ => {
+                    if step == Step::Forget {
+                        running.end();
+                    }
+                    let steps = coordinator.round().iter().map(|(at, step)| -> Boxed<'_, _> {
+                        Box::pin(self.step(&self.groups[*at], *step, &coordinator))
+                    });
+                    let answers = join(steps.collect()).await;
+                    coordinator.advance(&answers);
+                }
+            }
+            let next = coordinator.round().last().map(|(_, step)| *step);
+            crash_point(next).into_iter().for_each(|point| crash_points::reach(node, point));
+            let is_resolved =
+                || coordinator.prepared().iter().all(|at| self.groups[*at].state.lock().stored.is_some());
+            let outcome = match coordinator.outcome() {
+                Some(Outcome::Committed) if awaits_resolution && !is_resolved() => {
+                    next.is_none().then_some(Outcome::Unknown)
+                }
+                outcome => outcome,
+            };
+            if let Some(outcome) = outcome.filter(|_| !tasks.is_empty()) {
+                self.reply(
+                    outcome,
+                    coordinator.failed_group(),
+                    (std::mem::take(&mut tasks), std::mem::take(&mut results)),
+                );
+            }
+        }
+    }
+
+    async fn evaluate(
+        &mut self,
+        coordinator: &mut Coordinator,
+        tasks: &[Queued],
+        may_take_long: bool,
+    ) -> Vec<TaskResult> {
+        let (mut locked, mut entries) = (Vec::new(), Entries::new());
+        for Group { lock, state } in self.groups {
+            let mut state = state.lock();
+            locked.push(LockedGroup { shards: lock.shards, grant: state.grant, scope: lock.scope.clone() });
+            entries.extend(state.entries.drain());
+            self.time_ms = self.time_ms.max(state.time_ms);
+        }
+        let tasks = tasks.iter().map(|queued| Arc::clone(&queued.task)).collect();
+        let input = Input { tasks, locked, entries, now_ms: self.time_ms, may_take_long };
+        let Ok(evaluated) = self.router.evaluate(input).await.map_err(|lost| coordinator.abort(Some(lost)))
+        else {
+            return Vec::new();
+        };
+        (self.expired_ms, self.evaluated) = (evaluated.expired_ms, now());
+        let (mut used, mut written, map) = (Vec::new(), Vec::new(), self.router.cluster.control.map());
+        for (at, (group, changes)) in self.groups.iter().zip(evaluated.changes).enumerate() {
+            let (first, bytes) =
+                (group.lock.shards.first, changes.iter().map(ShardChanges::bytes).sum::<usize>());
+            let is_here = map
+                .group_of(first)
+                .and_then(|(_, row)| row.manager())
+                .is_some_and(|(_, leader)| leader == self.router.cluster.me);
+            used.extend((!changes.is_empty()).then_some(at));
+            written.extend((bytes > 0).then_some((bytes, at)));
+            let mut state = group.state.lock();
+            // The evaluation has already charged the writes on this node.
+            state.takes_space =
+                !is_here && evaluated.grown.iter().any(|namespace| namespace.id() == first.namespace);
+            state.changes = changes;
+        }
+        // The home logs its writes only once, so it is the group with the most.
+        written.sort_unstable_by(|one, other| other.cmp(one));
+        self.id = written
+            .first()
+            .map(|(_, home)| self.groups[*home].held())
+            .map(|(shards, grant)| BatchId { home: shards.first, grant });
+        coordinator.evaluated(&used, &written.iter().map(|(_, at)| *at).collect::<Vec<_>>());
+        if written.first().is_some_and(|(bytes, _)| *bytes >= super::queue::BYTES_MAX) {
+            offload::begin().await;
+        }
+        evaluated.results
+    }
+
+    async fn step(&self, group: &Group, step: Step, coordinator: &Coordinator) -> Answer {
+        let (router, (shards, grant)) = (&self.router, group.held());
+        let writes = || {
+            let mut state = group.state.lock();
+            GroupWrites {
+                shards: std::mem::take(&mut state.changes),
+                time_ms: self.time_ms,
+                takes_space: state.takes_space,
+            }
+        };
+        let request = match (step, self.id) {
+            (Step::TryLock | Step::Lock, _) => CommitRequest::Lock {
+                request: LockRequest { may_wait: step == Step::Lock, ..group.lock.clone() },
+            },
+            (Step::Release, _) => {
+                // If the request is lost, the lease must end the lock.
+                group.state.lock().grant = OpId::ZERO;
+                CommitRequest::Release { grant }
+            }
+            (Step::Confirm, _) => CommitRequest::Confirm { grant, expired_ms: self.expired_ms },
+            (Step::Evaluate, _) | (_, None) => return Answer::No,
+            (Step::Prepare, Some(batch)) => CommitRequest::Prepare { grant, batch, writes: writes() },
+            (Step::Decide, Some(batch)) => {
+                let prepared = coordinator.prepared().iter().map(|at| self.groups[*at].held()).collect();
+                CommitRequest::Decide { batch, writes: writes(), prepared }
+            }
+            (Step::Forget, Some(batch)) => CommitRequest::Forget { batch },
+            (Step::Inquire, Some(batch)) => return self.inquire(batch).await,
+            (Step::Resolve(is_committed), Some(batch)) => {
+                // A group that misses an abort learns it from the home.
+                let attempt = || router.resolve(batch, (shards, grant), is_committed);
+                let stored = if is_committed { router.persist(attempt).await } else { attempt().await };
+                group.state.lock().stored = stored;
+                return stored.map_or(Answer::Unknown, |_| Answer::Yes);
+            }
+        };
+        let reply = router.call(shards.first, request).await;
+        group.state.lock().record(&group.lock, step, reply)
+    }
+
+    async fn inquire(&self, batch: BatchId<ShardId>) -> Answer {
+        match self.router.persist(|| self.router.inquire(batch, true)).await {
+            Some(true) => Answer::Yes,
+            // The margin allows for clocks that run at different rates.
+            Some(false) if now().micros_since(self.evaluated) < DECISION_KEPT_MICROS * 3 / 4 => Answer::No,
+            _ => Answer::Unknown,
+        }
+    }
+
+    fn reply(
+        &self,
+        outcome: Outcome,
+        failed: Option<usize>,
+        (tasks, results): (Vec<Queued>, Vec<TaskResult>),
+    ) {
+        let items = |group: &Group| {
+            let state = group.state.lock();
+            GroupItems {
+                shards: group.lock.shards,
+                logged: state.logged,
+                stored: state.stored.unwrap_or_default(),
+            }
+        };
+        let (items, mut results): (Arc<[_]>, _) =
+            (self.groups.iter().map(items).collect(), results.into_iter());
+        let counters = &self.router.node.inner.transaction_counters;
+        counters.batches.fetch_add(1, Relaxed);
+        counters.aborted_batches.fetch_add(u64::from(outcome == Outcome::Aborted), Relaxed);
+        for queued in tasks {
+            _ = queued.reply.send(match (outcome, results.next(), failed.map(|at| &self.groups[at])) {
+                (Outcome::Committed, Some(result), _)
+                | (Outcome::Unknown, Some(result @ TaskResult::Deferred(_)), _) => {
+                    counters.committed.fetch_add(u64::from(matches!(result, TaskResult::Done(_))), Relaxed);
+                    Attempted::Done(result, Arc::clone(&items))
+                }
+                (Outcome::Aborted, _, Some(group)) => {
+                    Attempted::Aborted(group.lock.shards, group.state.lock().obstacle.clone())
+                }
+                _ => Attempted::Unknown,
+            });
+        }
+    }
+}
+
+impl GroupState {
+    /// Keeps what later steps need of a leader's reply, and returns its meaning for the protocol.
+    fn record(&mut self, lock: &LockRequest, step: Step, reply: Result<CommitReply, CallFailure>) -> Answer {
+        self.obstacle = match &reply {
+            Ok(CommitReply::Occupied) => Obstacle::Occupied,
+            Err(CallFailure::Refused(error)) => Obstacle::Refused(error.clone()),
+            _ => Obstacle::Unavailable,
+        };
+        match reply {
+            Ok(CommitReply::Granted { grant, time_ms, entries }) => {
+                let found =
+                    lock.reads.iter().zip(entries).filter_map(|(key, entry)| Some((key.clone(), entry?)));
+                (self.grant, self.time_ms, self.entries) = (grant, time_ms, found.collect());
+                Answer::Yes
+            }
+            Ok(CommitReply::Yes { op }) => {
+                self.logged = self.logged.max(op);
+                self.stored = self.stored.or((step == Step::Decide).then_some(op));
+                Answer::Yes
+            }
+            Ok(CommitReply::No | CommitReply::Occupied)
+            | Err(CallFailure::NotExecuted | CallFailure::Refused(_)) => Answer::No,
+            Ok(CommitReply::Unknown | CommitReply::Answered { .. }) | Err(CallFailure::Lost) => {
+                Answer::Unknown
+            }
+        }
+    }
+}
+
+/// Returns the name of the moment before the step `next`.
+fn crash_point(next: Option<Step>) -> Option<&'static str> {
+    match next? {
+        Step::Evaluate => Some("locked"),
+        Step::Decide => Some("prepared"),
+        Step::Resolve(true) => Some("decided"),
+        Step::Forget => Some("resolved"),
+        _ => None,
+    }
+}

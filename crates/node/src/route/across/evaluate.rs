@@ -1,0 +1,89 @@
+//! Runs the evaluation of a batch on another thread, and sends its queries to the leaders meanwhile.
+
+use super::calls::CallFailure;
+use crate::execute::across::batch::{self, EvaluatedTasks};
+use crate::execute::across::groups::{Entries, Groups, LockedGroup, QueryError};
+use crate::execute::across::query::{Query, QueryResult};
+use crate::execute::across::task::Task;
+use crate::node::Node;
+use crate::route::leader::leader_executor::{LeaderExecutor, NotExecuted};
+use crate::route::retry::TIMEOUT_MS;
+use crate::route::router::Router;
+use crate::route::wire::commit_messages::{CommitReply, CommitRequest};
+use kvorum_catalog::ShardId;
+use kvorum_commit::GrantId;
+use kvorum_model::ErrorReply;
+use kvorum_replica::ShardReplica;
+use std::sync::{Arc, LazyLock};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{mpsc, oneshot};
+
+/// The maximum number of concurrent evaluations. Long commands take at most half of them.
+const THREADS_MAX: usize = 8;
+
+/// Only the blocking threads of this runtime are used. Evaluations wait for the threads that read for other nodes, so
+/// two nodes could deadlock if both kinds of work shared a pool.
+static POOL: LazyLock<Option<Runtime>> = LazyLock::new(|| {
+    Builder::new_current_thread().max_blocking_threads(THREADS_MAX).thread_name("across").build().ok()
+});
+
+/// Everything that the evaluation of a batch needs.
+pub(super) struct Input {
+    pub(super) tasks: Vec<Arc<Task>>,
+    pub(super) locked: Vec<LockedGroup>,
+    pub(super) entries: Entries,
+    pub(super) now_ms: u64,
+    pub(super) may_take_long: bool,
+}
+
+type Answer = Result<QueryResult, QueryError>;
+type RemoteQuery = (ShardId, CommitRequest, oneshot::Sender<Answer>);
+
+impl Router<'_> {
+    /// Evaluates a batch. Fails with the index of a group that has not answered.
+    pub(super) async fn evaluate(&self, input: Input) -> Result<EvaluatedTasks, usize> {
+        let (node, (remote, mut queries)) = (self.node.clone(), mpsc::channel(1));
+        let running = POOL.as_ref().ok_or(0_usize)?.spawn_blocking(move || {
+            let Input { tasks, locked, entries, now_ms, may_take_long } = input;
+            let ask = |grant, shard, query| ask(&node, &remote, (shard, grant), query);
+            batch::evaluate(
+                &Groups::new(&node.inner.local, &locked, &ask, now_ms, entries),
+                &tasks,
+                may_take_long,
+            )
+        });
+        while let Some((shard, request, answer)) = queries.recv().await {
+            _ = answer.send(match self.call(shard, request).await {
+                Ok(CommitReply::Answered { result }) => Ok(result),
+                Err(CallFailure::Refused(error)) => Err(QueryError::Failed(error)),
+                _ => Err(QueryError::Interrupted),
+            });
+        }
+        // The pool is never shut down, so the only failure is a panic of the evaluation.
+        running.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    }
+}
+
+/// Answers a query directly if this node leads its group, and otherwise through `remote`. Blocks.
+fn ask(
+    node: &Node,
+    remote: &mpsc::Sender<RemoteQuery>,
+    (shard, grant): (ShardId, GrantId),
+    query: Query,
+) -> Answer {
+    let namespaces = &node.inner.namespaces;
+    if namespaces.read_replica(shard, ShardReplica::leads) == Some(true) {
+        let here = namespaces
+            .get(shard.namespace)
+            .and_then(|known| LeaderExecutor::shared(node, known.id, shard, TIMEOUT_MS));
+        return here.ok_or(QueryError::Interrupted)?.query_blocking(grant, &query).map_err(|not| match not {
+            NotExecuted::Refused(text) => QueryError::Failed(ErrorReply::new(text)),
+            NotExecuted::NotLeader(_) | NotExecuted::Capacity => QueryError::Interrupted,
+        });
+    }
+    let (answer, answered) = oneshot::channel();
+    remote
+        .blocking_send((shard, CommitRequest::Query { grant, query }, answer))
+        .map_err(|_| QueryError::Interrupted)?;
+    answered.blocking_recv().unwrap_or(Err(QueryError::Interrupted))
+}

@@ -1,0 +1,103 @@
+//! Reads several groups at one moment without locks.
+//!
+//! The first round watches all keys, and the second reads each group on condition that its keys are unchanged. All
+//! values were then current between the two rounds.
+
+use crate::base::watched::decode_versions;
+use crate::route::layout::{Layout, shards_used};
+use crate::route::retry::RetrySafety;
+use crate::route::router::{Router, ShardResponse};
+use crate::route::split::{ShardPart, SplitRequests, is_divisible};
+use crate::route::transactions::transacted;
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
+use crate::session::{Request, TransactionOutcome};
+use bytes::Bytes;
+use kvorum_catalog::ShardRange;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_model::Reply;
+use std::collections::BTreeSet;
+
+/// The time after which a round is given up, in milliseconds. The retry under locks has the usual timeout.
+const ROUND_MS: u64 = 250;
+
+impl Router<'_> {
+    /// Returns the replies to `requests`, or `None` if they must be executed under locks. All replies are in memory
+    /// at once, so a pipeline is accepted only if they are expected to be short.
+    pub(super) async fn read_without_locks(
+        &self,
+        layout: &Layout,
+        requests: &[Request<'_>],
+        are_short: bool,
+    ) -> Option<Vec<Reply>> {
+        let namespace = requests.first().filter(|_| are_short || requests.len() == 1)?.namespace;
+        let is_plain = |Request { namespace: of, spec, args }: &Request<'_>| {
+            let can_split = is_divisible(spec)
+                || shards_used(*of, spec, *args).is_none_or(|shards| layout.is_one_group(shards));
+            *of == namespace
+                && !spec.is_write()
+                && !spec.runs_scripts()
+                && !spec.makes_keys(*args)
+                && can_split
+        };
+        let SplitRequests { parts, mut merging } =
+            requests.iter().all(is_plain).then(|| SplitRequests::of(layout, requests))?;
+        let watches = parts.iter().map(|part| -> Boxed<'_, _> { Box::pin(self.watch_part(namespace, part)) });
+        let watched: Vec<_> = join(watches.collect()).await.into_iter().collect::<Option<_>>()?;
+        let reads = parts
+            .iter()
+            .zip(watched)
+            .map(|(part, watched)| -> Boxed<'_, _> { Box::pin(self.read_part(namespace, part, watched)) });
+        merging.reply_bytes_max = self.node.inner.limits.reply_bytes_max;
+        for (part, replies) in parts.iter().zip(join(reads.collect()).await) {
+            for (piece, reply) in part.pieces.iter().zip(replies?) {
+                merging.add(piece, CommandOutcome::Reply(reply), || self.refusal(part.shard));
+            }
+        }
+        Some(merging.into_replies())
+    }
+
+    async fn watch_part(&self, namespace: NamespaceId, part: &ShardPart<'_>) -> Option<Vec<(Bytes, u64)>> {
+        let keys: BTreeSet<&[u8]> =
+            part.pieces.iter().flat_map(|piece| piece.spec.keys_of(piece.args())).collect();
+        let keys: Vec<Bytes> = keys.into_iter().map(Bytes::copy_from_slice).collect();
+        match self.ask_part(namespace, part, Work::Versions(keys.clone())).await? {
+            ForwardReply::Versions(numbers) => decode_versions(keys, &numbers),
+            _ => None,
+        }
+    }
+
+    async fn read_part(
+        &self,
+        namespace: NamespaceId,
+        part: &ShardPart<'_>,
+        watched: Vec<(Bytes, u64)>,
+    ) -> Option<Vec<Reply>> {
+        let commands = part
+            .pieces
+            .iter()
+            .map(|piece| piece.words.iter().map(|word| Bytes::copy_from_slice(word)).collect())
+            .collect();
+        if let ForwardReply::CommandOutcome { mut all, .. } =
+            self.ask_part(namespace, part, Work::Transaction { watched, commands }).await?
+            && let CommandOutcome::Reply(reply) = all.pop()?
+            && let TransactionOutcome::Done(replies) = transacted(reply, part.pieces.len())
+        {
+            return Some(replies);
+        }
+        None
+    }
+
+    async fn ask_part(
+        &self,
+        namespace: NamespaceId,
+        part: &ShardPart<'_>,
+        work: Work<Bytes>,
+    ) -> Option<ForwardReply> {
+        let shards = ShardRange { first: part.shard, count: part.shards };
+        match self.ask_within(ROUND_MS, shards, namespace, RetrySafety::Read, &work, None).await {
+            ShardResponse::ForwardReply(reply) => Some(reply),
+            _ => None,
+        }
+    }
+}

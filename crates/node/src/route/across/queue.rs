@@ -1,0 +1,187 @@
+//! Forms batches from the tasks of a node's connections.
+//!
+//! Tasks that conflict with a running batch wait here and form the next one, so any number of them on the same keys
+//! share one commit. The queue holds at most one task for each connection.
+
+use crate::base::request::Request;
+use crate::execute::across::task::{Task, TaskResult};
+use crate::runtime::now;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_commit::Scope;
+use kvorum_model::ErrorReply;
+use kvorum_sync::{Moment, OpId};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The number of tasks or commands, and their size, at which a batch takes no more.
+pub(super) const TASKS_MAX: usize = 1_024;
+pub(super) const BYTES_MAX: usize = 1 << 20;
+/// Few concurrent batches are large, which saves commits. A batch that has run for `SLOW_MICROS` does not count, so
+/// that it delays no others.
+const QUICK_BATCHES_MAX: usize = 2;
+pub(super) const SLOW_MICROS: u64 = 20_000;
+const BATCHES_MAX: usize = 64;
+/// How long, and for how many scripts, a node remembers the use of an undeclared key in another group.
+const UNDECLARED_MICROS: u64 = 1_000_000;
+const UNDECLARED_MAX: usize = 1_024;
+
+/// The keys to lock in each namespace.
+pub(super) type Scopes = BTreeMap<NamespaceId, Scope>;
+
+/// The tasks with which a task may share a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sharing {
+    Any,
+    /// Those that this group has made fail too. They are likely to fail again.
+    FailedAt(ShardId),
+    Alone,
+    /// None, and it counts towards the limit on long commands.
+    Long,
+}
+
+/// A task that waits for a batch.
+pub(super) struct Queued {
+    pub(super) task: Arc<Task>,
+    pub(super) scopes: Scopes,
+    pub(super) sharing: Sharing,
+    /// Whether the reply must wait until every group has stored the writes.
+    pub(super) awaits_resolution: bool,
+    /// The time until which the task waits for conflicting batches of this node.
+    pub(super) patient_until: Moment,
+    pub(super) reply: oneshot::Sender<Attempted>,
+}
+
+/// The result of a task's batch.
+pub(super) enum Attempted {
+    /// The batch is committed.
+    Done(TaskResult, Arc<[GroupItems]>),
+    /// The batch was aborted because of this group.
+    Aborted(ShardRange, Obstacle),
+    Unknown,
+}
+
+/// The items of a committed batch in one group. They are zero if there is none, or if they are not known.
+#[derive(Clone, Copy)]
+pub(super) struct GroupItems {
+    pub(super) shards: ShardRange,
+    /// The prepare or the decision, which makes the writes durable.
+    pub(super) logged: OpId,
+    /// The item that has stored the writes, and so is their version.
+    pub(super) stored: OpId,
+}
+
+/// Why a group has made a batch abort.
+#[derive(Clone, Default)]
+pub(super) enum Obstacle {
+    #[default]
+    Unavailable,
+    /// A long command or script has the keys.
+    Occupied,
+    /// The leader refuses the writes, for example because its disk is full.
+    Refused(ErrorReply),
+}
+
+/// The waiting tasks and running batches of a node.
+#[derive(Default)]
+pub(crate) struct TaskQueue {
+    state: Mutex<State>,
+    /// When each script was last found to use an undeclared key of another group.
+    undeclared: Mutex<BTreeMap<u64, Moment>>,
+}
+
+#[derive(Default)]
+struct State {
+    waiting: Vec<Queued>,
+    running: BTreeMap<u64, (Moment, Scopes)>,
+    last_number: u64,
+}
+
+impl TaskQueue {
+    pub(super) fn push(&self, queued: Queued) {
+        self.state.lock().waiting.push(queued);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.state.lock().waiting.len()
+    }
+
+    /// Removes the tasks of a batch that can start now. Its number must later be passed to [`TaskQueue::end`].
+    pub(super) fn next_batch(&self) -> Option<(u64, Vec<Queued>)> {
+        let (state, now) = (&mut *self.state.lock(), now());
+        let quick =
+            state.running.values().filter(|(begun, _)| now.micros_since(*begun) < SLOW_MICROS).count();
+        if quick >= QUICK_BATCHES_MAX || state.running.len() >= BATCHES_MAX {
+            return None;
+        }
+        let (mut tasks, mut scopes, mut bytes) = (Vec::<Queued>::new(), Scopes::new(), 0);
+        for queued in
+            std::mem::take(&mut state.waiting).into_iter().filter(|queued| !queued.reply.is_closed())
+        {
+            // The leaders grant locks in order, so a task that has waited long here queues there instead.
+            let conflicts = |(_, running): &(Moment, Scopes)| overlap(running, &queued.scopes);
+            let is_blocked = now < queued.patient_until && state.running.values().any(conflicts);
+            let can_join = |first: &Queued| {
+                first.sharing == queued.sharing
+                    && matches!(first.sharing, Sharing::Any | Sharing::FailedAt(_))
+            };
+            if is_blocked
+                || !tasks.first().is_none_or(can_join)
+                || tasks.len() >= TASKS_MAX
+                || bytes >= BYTES_MAX
+            {
+                state.waiting.push(queued);
+                continue;
+            }
+            queued
+                .scopes
+                .iter()
+                .for_each(|(namespace, keys)| scopes.entry(*namespace).or_default().extend(keys));
+            bytes += queued.task.bytes;
+            tasks.push(queued);
+        }
+        tasks.first()?;
+        state.last_number += 1;
+        state.running.insert(state.last_number, (now, scopes));
+        Some((state.last_number, tasks))
+    }
+
+    /// Reports that a batch holds no more locks.
+    pub(super) fn end(&self, number: u64) {
+        self.state.lock().running.remove(&number);
+    }
+
+    /// Remembers that a request has used an undeclared key of another group.
+    pub(crate) fn note_undeclared(&self, request: &Request<'_>) {
+        let (mut all, now) = (self.undeclared.lock(), now());
+        all.retain(|_, noted| now.micros_since(*noted) < UNDECLARED_MICROS);
+        if all.len() >= UNDECLARED_MAX {
+            all.pop_first();
+        }
+        all.insert(script_hash(request), now);
+    }
+
+    /// Returns whether a request should lock all keys at once, because its script has recently needed that.
+    pub(crate) fn expects_undeclared(&self, request: &Request<'_>) -> bool {
+        if !request.spec.runs_scripts() && !request.spec.makes_keys(request.args)
+            || self.undeclared.lock().is_empty()
+        {
+            return false;
+        }
+        let hash = script_hash(request);
+        self.undeclared.lock().get(&hash).is_some_and(|noted| now().micros_since(*noted) < UNDECLARED_MICROS)
+    }
+}
+
+/// Identifies a script by the arguments before its number of keys. Works alike for `SORT` with patterns.
+fn script_hash(Request { namespace, args, .. }: &Request<'_>) -> u64 {
+    let name = args.from(1).iter().take_while(|word| kvorum_model::parse_u64(word).is_none());
+    name.fold(namespace.id().into(), |seed, word| xxh3_64_with_seed(word, seed))
+}
+
+fn overlap(one: &Scopes, other: &Scopes) -> bool {
+    one.iter().any(|(namespace, keys)| other.get(namespace).is_some_and(|others| keys.overlaps(others)))
+}

@@ -1,0 +1,147 @@
+//! Completes the transactions across groups that a failure has interrupted, in the groups that this node leads.
+
+use crate::base::codec::Field;
+use crate::base::commit_records::{DecisionContent, recover};
+use crate::node::{Inner, Node};
+use crate::route::detached::DetachedRouting;
+use crate::route::leader::leader_executor::LeaderExecutor;
+use crate::route::router::Router;
+use crate::route::wire::commit_messages::CommitRequest;
+use crate::runtime::{Cluster, now};
+use bytes::Bytes;
+use kvorum_catalog::{ShardId, ShardRange, offload};
+use kvorum_commit::BatchId;
+use kvorum_sync::OpId;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// The interval at which leases are checked and unanswered requests are repeated.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// The time after which a batch whose outcome is unknown is reported as a problem.
+const IN_DOUBT_MICROS: u64 = 5_000_000;
+/// The maximum number of concurrent repairs that wait for other groups.
+const REPAIRS_MAX: usize = 1_024;
+
+/// Something that a leader must do for its group.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Repair {
+    /// Read the records of a group that this node has begun to lead.
+    Recover,
+    /// Ask the home for the outcome of a prepared batch, and resolve it.
+    Inquire(BatchId<ShardId>),
+    /// Resolve the batch of this decision record in all its groups, and forget it.
+    Complete(Bytes),
+    DeleteForgotten,
+}
+
+/// The totals of all groups, for the metrics.
+#[derive(Default, PartialEq)]
+struct Totals {
+    locks: usize,
+    prepare_records: usize,
+    decision_records: usize,
+    in_doubt: Vec<(ShardId, ShardId)>,
+}
+
+/// Runs until its runtime is dropped.
+pub(crate) async fn recover_transactions(inner: Weak<Inner>, cluster: Arc<Cluster>) {
+    let (mut running, mut published) = (BTreeMap::<_, JoinHandle<()>>::new(), Totals::default());
+    loop {
+        _ = tokio::time::timeout(CHECK_EVERY, cluster.began_to_lead.notified()).await;
+        let (repairs, totals) = check_groups(&cluster);
+        // An idle node is not referenced from here, so that dropping its last handle stops it at once.
+        let Some(inner) = (!repairs.is_empty() || totals != published).then(|| inner.upgrade()).flatten()
+        else {
+            continue;
+        };
+        let counters = &inner.transaction_counters;
+        counters.locks.store(totals.locks as u64, Relaxed);
+        counters.prepare_records.store(totals.prepare_records as u64, Relaxed);
+        counters.decision_records.store(totals.decision_records as u64, Relaxed);
+        counters.in_doubt.lock().clone_from(&totals.in_doubt);
+        published = totals;
+        running.retain(|_, task| !task.is_finished());
+        for (shards, repair) in repairs {
+            if running.len() < REPAIRS_MAX || repair == Repair::Recover {
+                let (node, cluster) = (Node { inner: Arc::clone(&inner) }, Arc::clone(&cluster));
+                running.entry((shards, repair.clone())).or_insert_with(|| {
+                    tokio::spawn(async move {
+                        _ = run(DetachedRouting::default().router(&node, &cluster), shards, repair).await;
+                    })
+                });
+            }
+        }
+    }
+}
+
+/// Ends the leases that have run out, and returns what else there is to do.
+fn check_groups(cluster: &Cluster) -> (Vec<(ShardRange, Repair)>, Totals) {
+    let (mut repairs, mut totals, now) = (Vec::new(), Totals::default(), now());
+    cluster.for_each_leader(|replica| {
+        let shards = replica.group().shards;
+        let Some(all) = replica.transactions_mut() else { return repairs.push((shards, Repair::Recover)) };
+        all.locks.expire(now);
+        for (batch, prepared) in all.in_doubt(now) {
+            repairs.push((shards, Repair::Inquire(batch)));
+            totals.in_doubt.extend(
+                (now.micros_since(prepared.since) >= IN_DOUBT_MICROS).then_some((shards.first, batch.home)),
+            );
+        }
+        repairs
+            .extend(all.abandoned(now).map(|decision| (shards, Repair::Complete(decision.content.clone()))));
+        repairs.extend(all.forgotten().first().map(|_| (shards, Repair::DeleteForgotten)));
+        totals.locks += all.locks.len();
+        totals.prepare_records +=
+            all.prepared().values().map(|prepared| prepared.records.len()).sum::<usize>();
+        totals.decision_records += all.decisions().len() + all.forgotten().len();
+    });
+    totals.in_doubt.dedup();
+    (repairs, totals)
+}
+
+/// Makes one attempt at a repair. If it fails, the next check finds it again.
+async fn run(router: Router<'_>, shards: ShardRange, repair: Repair) -> Option<()> {
+    match repair {
+        Repair::Recover => read_records(router, shards).await,
+        Repair::Inquire(batch) => {
+            // A batch that uses several namespaces is not acknowledged until all of its groups have resolved it.
+            let is_committed = !router.is_dropped(batch.home) && router.inquire(batch, false).await?;
+            router.resolve(batch, (shards, OpId::ZERO), is_committed).await.map(drop)
+        }
+        Repair::Complete(content) => {
+            let (batch, prepared) = DecisionContent::decode(content).ok()?;
+            for group in prepared {
+                router.resolve(batch, group, true).await?;
+            }
+            router.call(batch.home, CommitRequest::Forget { batch }).await.ok().map(drop)
+        }
+        Repair::DeleteForgotten => {
+            let namespace = router.node.inner.namespaces.get(shards.first.namespace)?.id;
+            LeaderExecutor::shared(router.node, namespace, shards.first, 0)?.delete_forgotten().ok()
+        }
+    }
+}
+
+/// Reads the records of a new leader. It writes none meanwhile, because it serves nothing.
+async fn read_records(router: Router<'_>, shards: ShardRange) -> Option<()> {
+    let (shards, trees, epoch) = router.node.inner.namespaces.read_replica(shards.first, |replica| {
+        Some((replica.group().shards, replica.trees().clone(), replica.next_op()?.epoch()))
+    })??;
+    // The one blocking thread of this runtime may be busy with opening replicas.
+    let found = offload::allow(async move {
+        offload::begin().await;
+        recover(shards, trees.as_slice(), epoch, now())
+    });
+    let found = found.await.inspect_err(|error| {
+        let shard = router.cluster.control.map().group_name(shards.first);
+        tracing::warn!(
+            shard,
+            "the group {shard} cannot serve until its transaction records are readable: {error}"
+        );
+    });
+    let found = found.ok()?;
+    router.cluster.with_replica(shards.first, |replica, _, out| replica.recover_transactions(found, out))
+}

@@ -1,0 +1,244 @@
+//! Passes a connection's requests to batches until one of them commits.
+
+use super::batch::start_batches;
+use super::queue::{Attempted, GroupItems, Obstacle, Queued, SLOW_MICROS, Scopes, Sharing};
+use crate::execute::across::task::{Deferral, Task, TaskResult, replace_version};
+use crate::execute::disk::prefetch::dropped;
+use crate::execute::idempotency_record_key;
+use crate::route::retry::{Attempt, LONG_TIMEOUT_MS, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
+use crate::route::router::{Router, millis};
+use crate::route::split::{unknown, unknown_transaction};
+use crate::runtime::now;
+use crate::session::{Request, TransactionOutcome, Watched, Written};
+use kvorum_catalog::ShardRange;
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_commit::Scope;
+use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
+use kvorum_transport::gather;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How long a task waits for conflicting batches of its own node.
+const PATIENCE_MICROS: u64 = 250_000;
+
+/// Why a task has no replies.
+enum Failure {
+    Changed,
+    NotExecuted(ErrorReply),
+    Unknown,
+}
+
+impl Router<'_> {
+    /// Executes a transaction over any groups and namespaces.
+    pub(crate) async fn transact_across(
+        &self,
+        requests: &[Request<'_>],
+        watched: &Watched,
+        id: Option<&[u8]>,
+        written: &mut Written,
+    ) -> TransactionOutcome {
+        let task =
+            Task::new(requests, Some(watched.keys.clone()), id.map(|id| (0, idempotency_record_key(id))));
+        match self.run_task(task, requests, written).await {
+            Ok(replies) => TransactionOutcome::Done(replies),
+            Err(Failure::Changed) => TransactionOutcome::Changed,
+            Err(Failure::NotExecuted(error)) => TransactionOutcome::Error(error),
+            Err(Failure::Unknown) => TransactionOutcome::Error(unknown_transaction()),
+        }
+    }
+
+    /// Executes commands in order, each atomically. Returns the replies to at least the first of them.
+    pub(crate) async fn run_across(
+        &self,
+        requests: &[Request<'_>],
+        id: Option<(usize, &[u8])>,
+        written: &mut Written,
+    ) -> Vec<Reply> {
+        let task = Task::new(requests, None, id.map(|(at, id)| (at, idempotency_record_key(id))));
+        match self.run_task(task, requests, written).await {
+            Ok(replies) => replies,
+            Err(Failure::NotExecuted(error)) => vec![Reply::Error(error); requests.len()],
+            Err(Failure::Changed | Failure::Unknown) => {
+                requests.iter().map(|request| Reply::Error(unknown(request.spec))).collect()
+            }
+        }
+    }
+
+    /// Returns the databases that `FLUSHALL` has to clear.
+    pub(crate) fn databases_in_use(&self, requests: &[Request<'_>]) -> Vec<NamespaceId> {
+        let map = self.cluster.control.map();
+        let is_used = |database: &NamespaceId| {
+            let is_active = map.namespaces.get(&database.id()).is_some_and(|row| row.active);
+            is_active
+                || database.number() == Some(0)
+                || requests.iter().any(|request| request.namespace == *database)
+        };
+        self.node.inner.namespaces.databases().all().filter(is_used).collect()
+    }
+
+    /// Returns the locks that a task is expected to need.
+    fn scopes_of(&self, task: &mut Task, requests: &[Request<'_>]) -> Scopes {
+        let mut scopes = Scopes::new();
+        task.keys.iter().for_each(|key| scopes.entry(key.namespace).or_default().insert(key.lock()));
+        for request in requests {
+            let has_no_keys = request.spec.runs_scripts() && task.keys.is_empty();
+            if matches!(request.spec.run, Run::Keyspace(Keyspace::FlushAll)) {
+                task.databases = self.databases_in_use(requests);
+                scopes.extend(task.databases.iter().map(|database| (*database, Scope::All)));
+            } else if matches!(request.spec.run, Run::Keyspace(_))
+                || has_no_keys
+                || self.node.inner.across.expects_undeclared(request)
+            {
+                scopes.insert(request.namespace, Scope::All);
+            }
+        }
+        scopes
+    }
+
+    async fn run_task(
+        &self,
+        mut task: Task,
+        requests: &[Request<'_>],
+        written: &mut Written,
+    ) -> Result<Vec<Reply>, Failure> {
+        let mut scopes = self.scopes_of(&mut task, requests);
+        // All writes of a batch to a group get one version, which must not stand for several values of a key.
+        let uses_versions = requests.iter().any(|request| (request.spec.uses_version)(request.args));
+        let mut retries = Retries {
+            sharing: if uses_versions { Sharing::Alone } else { Sharing::Any },
+            attempt: None,
+            begun_ms: millis(),
+        };
+        let task = Arc::new(task);
+        loop {
+            scopes
+                .keys()
+                .try_for_each(|namespace| self.check_namespace(*namespace))
+                .map_err(Failure::NotExecuted)?;
+            let (shards, obstacle) = match self
+                .join_batch(&task, &scopes, retries.sharing, uses_versions)
+                .await
+            {
+                Attempted::Done(TaskResult::Done(replies), items) => {
+                    return Ok(complete(requests, replies, &items, written));
+                }
+                Attempted::Done(TaskResult::Changed, _) => return Err(Failure::Changed),
+                Attempted::Done(TaskResult::Refused(error), _) => return Err(Failure::NotExecuted(error)),
+                Attempted::Done(TaskResult::Deferred(why), _) => {
+                    match why {
+                        Deferral::Full => {}
+                        Deferral::Long => retries.sharing = Sharing::Long,
+                        Deferral::AllKeys(namespace) => {
+                            let script = requests.iter().find(|request| request.spec.runs_scripts());
+                            script
+                                .into_iter()
+                                .for_each(|script| self.node.inner.across.note_undeclared(script));
+                            scopes.insert(namespace, Scope::All);
+                        }
+                    }
+                    continue;
+                }
+                Attempted::Unknown if requests.iter().all(|request| !request.spec.is_write()) => {
+                    let first = scopes.keys().next().ok_or(Failure::Unknown)?;
+                    (ShardRange::all_of(*first), Obstacle::Unavailable)
+                }
+                Attempted::Unknown => {
+                    self.lost_answer.store(true, Relaxed);
+                    return Err(Failure::Unknown);
+                }
+                Attempted::Aborted(shards, obstacle) => (shards, obstacle),
+            };
+            let locks_all =
+                scopes.iter().any(|(of, scope)| of.id() == shards.first.namespace && *scope == Scope::All);
+            if locks_all || task.keys.iter().any(|key| shards.contains(key.shard)) {
+                self.pause(retries.next(self, shards, obstacle).map_err(Failure::NotExecuted)?).await;
+            }
+        }
+    }
+
+    fn check_namespace(&self, namespace: NamespaceId) -> Result<(), ErrorReply> {
+        match namespace.mode() {
+            Mode::Available => Err(ErrorReply::needs_strong()),
+            Mode::Strong if self.node.has(namespace) => Ok(()),
+            Mode::Strong => Err(dropped(&self.node.inner, namespace).error_reply()),
+        }
+    }
+
+    async fn join_batch(
+        &self,
+        task: &Arc<Task>,
+        scopes: &Scopes,
+        sharing: Sharing,
+        awaits_resolution: bool,
+    ) -> Attempted {
+        let (queue, (reply, mut replied), begun) = (&self.node.inner.across, oneshot::channel(), now());
+        let (task, scopes, patient_until) =
+            (Arc::clone(task), scopes.clone(), begun.after_micros(PATIENCE_MICROS));
+        queue.push(Queued { task, scopes, sharing, awaits_resolution, patient_until, reply });
+        gather(|| queue.len()).await;
+        loop {
+            start_batches(self.node);
+            if let Ok(attempted) =
+                tokio::time::timeout(Duration::from_micros(SLOW_MICROS), &mut replied).await
+            {
+                self.waits.forwarded(begun);
+                return attempted.unwrap_or(Attempted::Unknown);
+            }
+        }
+    }
+}
+
+/// The retries of a task whose groups make its batches abort.
+struct Retries {
+    sharing: Sharing,
+    /// The deadline begins with the first failure, because the time of a long command does not count.
+    attempt: Option<Attempt>,
+    begun_ms: u64,
+}
+
+impl Retries {
+    /// Returns the pause before the next attempt in milliseconds, or the error for the client.
+    fn next(
+        &mut self,
+        router: &Router<'_>,
+        shards: ShardRange,
+        obstacle: Obstacle,
+    ) -> Result<u64, ErrorReply> {
+        let is_shared = matches!(self.sharing, Sharing::Any | Sharing::FailedAt(_));
+        match obstacle {
+            // The leader may have refused only the writes of another task.
+            Obstacle::Refused(_) if is_shared => self.sharing = Sharing::Alone,
+            Obstacle::Refused(error) => return Err(error),
+            _ if is_shared => self.sharing = Sharing::FailedAt(shards.first),
+            _ => {}
+        }
+        if matches!(obstacle, Obstacle::Occupied) && millis() < self.begun_ms + LONG_TIMEOUT_MS {
+            self.attempt = None;
+        }
+        let attempt =
+            self.attempt.get_or_insert_with(|| Attempt::new(millis(), TIMEOUT_MS, RetrySafety::Read));
+        match attempt.next(millis(), RetryReason::Again) {
+            RetryDecision::Pause(pause_ms) => Ok(pause_ms),
+            _ => Err(router.refusal(shards.first)),
+        }
+    }
+}
+
+/// Adds what is known only after the commit: the versions in the replies, and the items that `WAIT` counts.
+fn complete(
+    requests: &[Request<'_>],
+    mut replies: Vec<Reply>,
+    items: &[GroupItems],
+    written: &mut Written,
+) -> Vec<Reply> {
+    if requests.iter().any(|request| request.spec.is_write()) {
+        items.iter().for_each(|group| written.note(group.shards.first, group.logged.version()));
+    }
+    let version = |shard| {
+        items.iter().find(|group| group.shards.contains(shard)).map_or(0, |group| group.stored.version())
+    };
+    requests.iter().zip(&mut replies).for_each(|(request, reply)| replace_version(request, reply, version));
+    replies
+}

@@ -1,0 +1,136 @@
+//! Waits for the locks of transactions across groups, on behalf of a command or of another such transaction.
+
+use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted};
+use super::prefetched::Reservation;
+use crate::base::commit_records::user_lock;
+use crate::namespaces::pending_reads::PendingReads;
+use crate::route::wire::commit_messages::{CommitReply, LockRequest};
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use crate::runtime::now;
+use kvorum_commit::{GrantId, Locks, Scope};
+use kvorum_replica::{Outbox, ShardReplica, Transactions};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a request waits before its sender is asked to repeat it.
+const WAIT_MICROS_MAX: u64 = 1_000_000;
+/// How often a waiting request checks for events that do not wake it, such as the end of a long command.
+const CHECK_EVERY: Duration = Duration::from_millis(20);
+
+impl LeaderExecutor<'_> {
+    /// Runs `work` under the latch on the leader's locks and records, even if the leader accepts no commands.
+    pub(crate) fn with_transactions<T>(
+        &self,
+        work: impl FnOnce(&mut Transactions) -> T,
+    ) -> Result<T, NotExecuted> {
+        let (_, first) =
+            self.node.inner.namespaces.first_of_group(self.shard).ok_or(NotExecuted::NotLeader(None))?;
+        let mut writer = first.latch();
+        let replica =
+            writer.replica.as_deref_mut().filter(|replica| replica.group().shards.contains(self.shard));
+        replica.and_then(ShardReplica::transactions_mut).map(work).ok_or(NotExecuted::NotLeader(None))
+    }
+
+    /// Releases a lock, unless an item was proposed under it.
+    pub(super) fn release(&self, grant: GrantId) -> Result<(), NotExecuted> {
+        self.with_transactions(|all| all.locks.release(grant))
+            .inspect(|()| self.cluster.unlocked.notify_waiters())
+    }
+
+    /// Waits a limited time until `is_ready` accepts the lock table, and returns whether it has.
+    async fn await_locks(&self, mut is_ready: impl FnMut(&mut Locks) -> bool) -> Result<bool, NotExecuted> {
+        // Half of the request's time is left for its commit.
+        let until = now().after_micros(WAIT_MICROS_MAX.min(self.until.micros_since(now()) / 2));
+        loop {
+            let unlocked = self.cluster.unlocked.notified();
+            let is_ready = self.with_transactions(|all| is_ready(&mut all.locks))?;
+            if is_ready || now() >= until {
+                return Ok(is_ready);
+            }
+            _ = tokio::time::timeout(CHECK_EVERY, unlocked).await;
+        }
+    }
+
+    /// Returns whether the locks on `keys` all belong to batches that are still being evaluated. Their coordinators
+    /// are alive, so waiting longer is worthwhile.
+    fn is_occupied(&self, keys: &Scope) -> bool {
+        let is_running =
+            |locks: &Locks| locks.holders(keys).map(|id| locks.is_granted(id)).reduce(|all, one| all && one);
+        matches!(self.with_transactions(|all| is_running(&all.locks)), Ok(Some(true)))
+    }
+
+    /// Waits until none of `keys` is locked. They stay free while the result exists.
+    pub(super) async fn await_unlock(&self, keys: &Scope) -> Result<Reservation, CommandOutcome> {
+        let id = self
+            .with_transactions(|all| all.locks.reserve(keys.clone()))
+            .ok()
+            .flatten()
+            .ok_or(CommandOutcome::Again)?;
+        let reservation = Reservation { cluster: Arc::clone(self.cluster), shard: self.shard, id };
+        loop {
+            match self.await_locks(|locks| locks.holders(keys).next().is_none()).await {
+                Ok(true) => return Ok(reservation),
+                _ if !self.is_occupied(keys) => return Err(CommandOutcome::Again),
+                _ if !self.may_take_long() => return Err(CommandOutcome::NeedsTime),
+                _ => {}
+            }
+        }
+    }
+
+    /// Like [`LeaderExecutor::at_leader`], but first waits until none of `keys` is locked.
+    pub(super) async fn when_unlocked<T>(
+        &self,
+        keys: Scope,
+        work: impl FnOnce(
+            &mut ShardReplica,
+            &mut PendingReads,
+            BatchContext<'_>,
+            &mut Outbox,
+        ) -> Result<T, NotExecuted>,
+    ) -> Result<T, ForwardReply> {
+        let is_locked = |all: &Transactions| all.locks.holders(&keys).next().is_some();
+        let _reservation = match self.with_transactions(|all| is_locked(all)) {
+            Ok(true) => {
+                Some(self.await_unlock(&keys).await.map_err(|outcome| ForwardReply::one(0, outcome))?)
+            }
+            _ => None,
+        };
+        let done = self.at_leader(|replica, pending_reads, turn, out| {
+            match replica.transactions().is_some_and(is_locked) {
+                true => Err(NotExecuted::Capacity),
+                false => work(replica, pending_reads, turn, out),
+            }
+        });
+        done.map_err(|not| not.answer(1))
+    }
+
+    /// Takes a lock for a batch.
+    pub(super) async fn lock(&self, request: &LockRequest) -> Result<CommitReply, NotExecuted> {
+        let LockRequest { shards, scope, may_wait, .. } = request;
+        // A write of its keys would make a long command start again. A lock on all keys rarely leads to one.
+        let holds = &self.node.inner.long_commands.holds;
+        let is_held =
+            || *scope != Scope::All && holds.blocks_any(self.namespace, |key| scope.contains(user_lock(key)));
+        if is_held() && !(*may_wait && self.await_locks(|_| !is_held()).await?) {
+            return Ok(CommitReply::Occupied);
+        }
+        let (grant, is_granted) = self.at_leader_to(false, |replica, _, turn, _| {
+            if replica.group().shards != *shards || self.cluster.is_draining_transactions() {
+                return Err(NotExecuted::NotLeader(None));
+            }
+            let locks = &mut replica.transactions_mut().ok_or(NotExecuted::Capacity)?.locks;
+            locks
+                .request(scope.clone(), turn.now)
+                .map(|grant| (grant, locks.is_granted(grant)))
+                .ok_or(NotExecuted::Capacity)
+        })?;
+        if is_granted
+            || *may_wait
+                && self.await_locks(|locks| !locks.renew(grant, now()) || locks.is_granted(grant)).await?
+        {
+            return self.describe_grant(grant, &request.reads).inspect_err(|_| drop(self.release(grant)));
+        }
+        self.release(grant)?;
+        Ok(if *may_wait && self.is_occupied(scope) { CommitReply::Occupied } else { CommitReply::No })
+    }
+}

@@ -1,0 +1,136 @@
+//! Answers the queries of a batch that holds a lock in this leader's group. Nothing else writes the locked keys,
+//! so they are read without the latch.
+
+use super::leader_executor::{LeaderExecutor, NotExecuted};
+use super::pieces::ReplicatedWriter;
+use crate::base::commit_records::ElementWrite;
+use crate::execute::across::changes::add_elements;
+use crate::execute::across::query::{LockedTree, Query, QueryResult, scan_group};
+use crate::execute::long::pieces::{Piece, PieceError, PieceWriter};
+use crate::route::crash_points;
+use crate::route::retry::TIMEOUT_MS;
+use crate::route::wire::commit_messages::CommitReply;
+use bytes::Bytes;
+use kvorum_catalog::{Error, ShardId, ShardRange};
+use kvorum_commit::GrantId;
+use kvorum_model::ElementChanges;
+use kvorum_replica::Trees;
+
+/// The maximum size of one value that comes with a lock, and that of all of them.
+const GRANTED_VALUE_BYTES_MAX: usize = 16 << 10;
+const GRANTED_BYTES_MAX: usize = 256 << 10;
+
+/// The state of a group at a moment when a lock was held.
+struct LockedState {
+    shards: ShardRange,
+    trees: Trees,
+    without_tombstones: u64,
+    time_ms: u64,
+}
+
+impl LockedState {
+    fn tree(&self, shard: ShardId) -> Option<LockedTree<'_>> {
+        Some(LockedTree {
+            tree: self.trees.get(self.shards.offset(shard)?)?,
+            without_tombstones: self.without_tombstones,
+        })
+    }
+}
+
+impl LeaderExecutor<'_> {
+    /// Renews a lock. Fails if it has been lost.
+    fn locked_state(&self, grant: GrantId) -> Result<LockedState, NotExecuted> {
+        self.at_leader_to(false, |replica, _, turn, _| {
+            let all = replica.transactions_mut().filter(|all| all.locks.is_granted(grant));
+            all.ok_or(NotExecuted::NotLeader(None))?.locks.renew(grant, turn.now);
+            Ok(LockedState {
+                shards: replica.group().shards,
+                trees: replica.trees().clone(),
+                without_tombstones: replica.without_tombstones().version(),
+                time_ms: replica.time_ms(self.node.inner.time.now()),
+            })
+        })
+    }
+
+    /// Returns the reply for a lock that was just granted, with those entries of `reads` that are in memory.
+    pub(super) fn describe_grant(
+        &self,
+        grant: GrantId,
+        reads: &[(ShardId, Bytes)],
+    ) -> Result<CommitReply, NotExecuted> {
+        let (state, mut room) = (self.locked_state(grant)?, GRANTED_BYTES_MAX);
+        let entry = |(shard, key): &(ShardId, Bytes)| {
+            let mut entry = state.tree(*shard)?.cached_entry(key)?;
+            entry.value.take_if(|value| value.len() > room.min(GRANTED_VALUE_BYTES_MAX));
+            room -= entry.value.as_ref().map_or(0, Bytes::len);
+            Some(entry)
+        };
+        crash_points::reach(self.node, "lock-granted");
+        Ok(CommitReply::Granted { grant, time_ms: state.time_ms, entries: reads.iter().map(entry).collect() })
+    }
+
+    /// Answers a query from another node.
+    pub(super) async fn query(&self, grant: GrantId, query: &Query) -> Result<QueryResult, NotExecuted> {
+        if let Query::Entry { key, with_value } = query
+            && let Some(mut entry) =
+                self.locked_state(grant)?.tree(self.shard).and_then(|tree| tree.cached_entry(key))
+        {
+            entry.value.take_if(|value| !with_value && value.len() > GRANTED_VALUE_BYTES_MAX);
+            return Ok(QueryResult::Entry { entry });
+        }
+        let (node, namespace, shard, query) = (self.node.clone(), self.namespace, self.shard, query.clone());
+        let answer = tokio::task::spawn_blocking(move || {
+            LeaderExecutor::shared(&node, namespace, shard, TIMEOUT_MS)
+                .ok_or(NotExecuted::Capacity)?
+                .query_blocking(grant, &query)
+        });
+        answer.await.unwrap_or(Err(NotExecuted::Capacity))
+    }
+
+    /// Answers a query on a thread that may block.
+    pub(crate) fn query_blocking(&self, grant: GrantId, query: &Query) -> Result<QueryResult, NotExecuted> {
+        let state = self.locked_state(grant)?;
+        let tree = state.tree(self.shard).ok_or(NotExecuted::NotLeader(None))?;
+        let result = match query {
+            Query::Entry { key, with_value } => {
+                tree.entry(key, *with_value).map(|entry| QueryResult::Entry { entry })
+            }
+            Query::Elements { low, high, is_backward, limit } => {
+                tree.elements((low, high), *is_backward, *limit)
+            }
+            Query::Count { low, high } => {
+                tree.count((low, high)).map(|number| QueryResult::Number { number })
+            }
+            Query::Keyspace { words, hidden, now_ms } => {
+                scan_group(&self.node.inner, (self.namespace, state.shards), (words, hidden, *now_ms))
+            }
+            Query::Stage { owner, elements } => {
+                Ok(QueryResult::Number { number: self.stage(grant, owner, elements)? })
+            }
+        };
+        // If the read has found damage, this fails, and the batch runs again under the next leader.
+        self.locked_state(grant)?;
+        result.map_err(|error| NotExecuted::Refused(error.resp()))
+    }
+
+    /// Replicates a piece of a new collection, and returns its version. The lock keeps the orphan sweep away.
+    fn stage(&self, grant: GrantId, owner: &Bytes, elements: &[ElementWrite]) -> Result<u64, NotExecuted> {
+        let refused = |error: Error| NotExecuted::Refused(error.resp());
+        let (mut changes, mut writer) =
+            (ElementChanges::default(), ReplicatedWriter::new(self, grant.epoch()));
+        add_elements(&mut changes, (self.shard.index, owner), elements);
+        let piece = if elements.is_empty() { Piece::Owner(owner) } else { Piece::Elements(&changes) };
+        loop {
+            match writer.write(self.shard, piece).and_then(|version| writer.finish().map(|()| version)) {
+                Ok(version) => return Ok(version),
+                Err(PieceError::Busy(pause)) if crate::runtime::now() < self.until => {
+                    self.node.inner.pause_for_capacity(pause).map_err(refused)?;
+                }
+                Err(PieceError::Busy(_) | PieceError::Interrupted) => {
+                    return Err(NotExecuted::NotLeader(None));
+                }
+                Err(PieceError::Failed(error)) => return Err(refused(error)),
+            }
+        }
+    }
+}

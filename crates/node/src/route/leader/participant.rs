@@ -1,0 +1,277 @@
+//! Executes the steps of a transaction across groups on a leader. [`kvorum_commit::Participant`] decides what is
+//! allowed, and this file proposes the log items.
+
+use super::in_flight::{InFlight, ItemOutcome};
+use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted, check_shards};
+use super::shard_scan::pending;
+use crate::base::codec::Field;
+use crate::base::commit_records::{PrepareContent, ShardChanges, decision_key, prepare_key};
+use crate::execute::leader::{Item, ReadDependencies};
+use crate::namespaces::pending_reads::PendingReads;
+use crate::route::crash_points;
+use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites};
+use crate::route::wire::forward_codec::ForwardReply;
+use crate::runtime::now;
+use bytes::{Bytes, BytesMut};
+use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_commit::{BatchId, Decision, GrantId, Outcome, Resolution, Scope};
+use kvorum_replica::{Outbox, ShardReplica, Transactions};
+use kvorum_sync::OpId;
+use std::time::Duration;
+
+/// How long an item waits for capacity, and how often it checks. Giving up wastes the batch's evaluation.
+const CAPACITY_MICROS_MAX: u64 = 1_000_000;
+const CAPACITY_CHECK_EVERY: Duration = Duration::from_millis(2);
+
+type Answer = Result<CommitReply, NotExecuted>;
+
+/// A leader's replica while its latch is held.
+struct Latched<'l> {
+    here: &'l LeaderExecutor<'l>,
+    replica: &'l mut ShardReplica,
+    pending_reads: &'l mut PendingReads,
+    turn: BatchContext<'l>,
+    out: &'l mut Outbox,
+}
+
+/// The result of a step under the latch: the item that it has proposed, or its reply if it needs none.
+type Proposed = Result<Result<InFlight, CommitReply>, NotExecuted>;
+
+impl Latched<'_> {
+    fn transactions(&mut self) -> Result<&mut Transactions, NotExecuted> {
+        self.replica.transactions_mut().ok_or(NotExecuted::NotLeader(None))
+    }
+
+    /// Proposes an item that depends on all uncommitted ones, because the batch may have read any of them.
+    fn propose(&mut self, mut item: Item<'_>) -> Result<(OpId, InFlight), NotExecuted> {
+        self.here.node.inner.pubsub.track_expiries(self.here.namespace, &item.effects);
+        item.reads = pending(self.replica)?;
+        let none = ReadDependencies::default();
+        let in_flight =
+            self.here.submit(self.replica, self.pending_reads, vec![item], none, None, self.turn, self.out);
+        self.out.unlocked = true;
+        Ok((in_flight.last().ok_or(NotExecuted::Capacity)?, in_flight))
+    }
+
+    /// Checks that the group can take the writes of a batch. Once they are prepared, it cannot refuse them.
+    fn admit(&mut self, writes: &GroupWrites) -> Result<(), NotExecuted> {
+        let (inner, refused) =
+            (&self.here.node.inner, |error: &kvorum_catalog::Error| NotExecuted::Refused(error.resp()));
+        writes
+            .shards
+            .iter()
+            .try_for_each(|changes| check_shards(self.replica, self.here.shard_of(changes).into()))?;
+        let adds =
+            writes.shards.iter().flat_map(|changes| &changes.keys).any(|change| change.value.is_some());
+        self.turn.full.filter(|_| adds).map_or(Ok(()), |full| Err(refused(full)))?;
+        if self.here.cluster.is_draining_transactions() {
+            return Err(NotExecuted::NotLeader(None));
+        }
+        self.replica.capacity().map_err(|_| NotExecuted::Capacity)?;
+        let records = self.transactions()?.prepared().values().flat_map(|prepared| &prepared.records);
+        if records.map(|record| record.content.len() as u64).sum::<u64>() > inner.limits.batch_bytes_max {
+            return Err(NotExecuted::Capacity);
+        }
+        let charged = inner.namespaces.get(self.here.namespace.id()).filter(|_| writes.takes_space && adds);
+        let bytes = || writes.shards.iter().map(|changes| changes.bytes() as u64).sum();
+        charged.map_or(Ok(()), |namespace| namespace.take_space(bytes()).map_err(|full| refused(&full)))
+    }
+}
+
+impl LeaderExecutor<'_> {
+    /// Executes a coordinator's request.
+    pub(crate) async fn take_part(&self, request: &CommitRequest) -> ForwardReply {
+        let answer = match request {
+            CommitRequest::Lock { request } => self.lock(request).await,
+            CommitRequest::Renew { grant } => {
+                self.with_transactions(|all| all.locks.renew(*grant, now())).map(|_| CommitReply::DONE)
+            }
+            CommitRequest::Release { grant } => self.release(*grant).map(|()| CommitReply::DONE),
+            CommitRequest::Query { grant, query } => {
+                self.query(*grant, query).await.map(|result| CommitReply::Answered { result })
+            }
+            CommitRequest::Confirm { grant, expired_ms } => self.confirm(*grant, *expired_ms).await,
+            CommitRequest::Prepare { grant, batch, writes } => self.prepare(*grant, *batch, writes).await,
+            CommitRequest::Decide { batch, writes, prepared } => {
+                self.decide(*batch, writes, content(*batch, prepared)).await
+            }
+            CommitRequest::Inquire { batch, gives_up } => self.inquire(*batch, *gives_up),
+            CommitRequest::Resolve { grant, batch, shards, is_committed } => {
+                self.resolve(*grant, *batch, *shards, *is_committed).await
+            }
+            CommitRequest::Forget { batch } => {
+                self.with_transactions(|all| all.forget(*batch)).map(|()| CommitReply::DONE)
+            }
+        };
+        answer.map_or_else(|not| not.answer(1), |reply| ForwardReply::Commit(Box::new(reply)))
+    }
+
+    fn shard_of(&self, changes: &ShardChanges) -> ShardId {
+        ShardId { index: changes.index, ..self.shard }
+    }
+
+    /// Runs `step` under the latch as soon as there is capacity, and waits for its item. `points` names the moments
+    /// before and after that wait.
+    async fn commit_step(&self, points: [&str; 2], step: impl Fn(&mut Latched<'_>) -> Proposed) -> Answer {
+        let until = now().after_micros(CAPACITY_MICROS_MAX);
+        let in_flight = loop {
+            let proposed = self.cluster.with_outbound_data(|| {
+                self.at_leader(|replica, pending_reads, turn, out| {
+                    step(&mut Latched { here: self, replica, pending_reads, turn, out })
+                })
+            });
+            match proposed {
+                Ok(Ok(in_flight)) => break in_flight,
+                Ok(Err(reply)) => return Ok(reply),
+                Err(NotExecuted::Capacity) if now() < until => {}
+                Err(not) => return Err(not),
+            }
+            tokio::time::sleep(CAPACITY_CHECK_EVERY).await;
+        };
+        crash_points::reach(self.node, points[0]);
+        let outcomes = self.settle(in_flight).await;
+        crash_points::reach(self.node, points[1]);
+        Ok(match outcomes.first() {
+            ItemOutcome::Confirmed => CommitReply::Yes { op: outcomes.kept },
+            ItemOutcome::Again => CommitReply::No,
+            ItemOutcome::Unknown => CommitReply::Unknown,
+        })
+    }
+
+    async fn confirm(&self, grant: GrantId, expired_ms: u64) -> Answer {
+        let submit = |replica: &mut ShardReplica,
+                      pending_reads: &mut PendingReads,
+                      turn: BatchContext<'_>,
+                      out: &mut Outbox| {
+            let all = replica.transactions_mut().filter(|all| all.locks.is_granted(grant));
+            all.ok_or(NotExecuted::NotLeader(None))?.locks.release(grant);
+            out.unlocked = true;
+            // What the batch has seen expired must stay so, even if this group's clock is behind.
+            let on_time = expired_ms > replica.item_time_ms(replica.time_ms(self.node.inner.time.now()));
+            let items =
+                on_time.then(|| Item { time_ms: expired_ms, ..Item::default() }).into_iter().collect();
+            let reads = ReadDependencies { wanted: true, ops: pending(replica)?, on_time, met: None };
+            Ok(self.submit(replica, pending_reads, items, reads, None, turn, out))
+        };
+        let in_flight = self.cluster.with_outbound_data(|| self.at_leader_to(false, submit))?;
+        Ok(if self.settle(in_flight).await.are_reads_confirmed() {
+            CommitReply::DONE
+        } else {
+            CommitReply::No
+        })
+    }
+
+    async fn prepare(&self, grant: GrantId, batch: BatchId<ShardId>, writes: &GroupWrites) -> Answer {
+        let record =
+            |changes: &ShardChanges| changes.record(self.shard_of(changes), 0, content(batch, changes));
+        let records: Vec<_> = writes.shards.iter().map(record).collect();
+        let step = |leader: &mut Latched<'_>| {
+            if !leader.transactions()?.may_prepare(grant) {
+                return Ok(Err(CommitReply::No));
+            }
+            leader.admit(writes)?;
+            let (mut item, mut records) =
+                (Item { time_ms: writes.time_ms, ..Item::default() }, records.clone());
+            for record in &mut records {
+                record.slot = leader.transactions()?.prepare_slot(record.shard);
+                item.bytes += record.content.len();
+                item.commit_records.push((
+                    record.shard,
+                    prepare_key(record.slot),
+                    Some(record.content.clone()),
+                ));
+            }
+            let (_, in_flight) = leader.propose(item)?;
+            // Here and below, a replica that has just halted has no state to update, but its item may survive.
+            _ = leader.transactions().map(|all| all.prepare(grant, batch, records, now()));
+            Ok(Ok(in_flight))
+        };
+        self.commit_step(["prepare-proposed", "prepare-committed"], step).await
+    }
+
+    async fn decide(&self, batch: BatchId<ShardId>, writes: &GroupWrites, content: Bytes) -> Answer {
+        let step = |leader: &mut Latched<'_>| {
+            let Some(slot) = leader.transactions()?.decision_slot(batch) else {
+                return Ok(Err(CommitReply::No));
+            };
+            leader.admit(writes)?;
+            let (mut item, mut used) =
+                (Item { time_ms: writes.time_ms, ..Item::default() }, Scope::default());
+            for changes in &writes.shards {
+                item.add_changes(self.namespace, changes);
+                used.extend(&changes.used);
+            }
+            item.commit_records.push((batch.home, decision_key(slot), Some(content.clone())));
+            let (op, in_flight) = leader.propose(item)?;
+            let decision =
+                Decision { slot, batch, content: content.clone(), pending: Some(op), since: now() };
+            _ = leader.transactions().map(|all| all.decide(decision, used));
+            Ok(Ok(in_flight))
+        };
+        self.commit_step(["decision-proposed", "decision-committed"], step).await
+    }
+
+    fn inquire(&self, batch: BatchId<ShardId>, gives_up: bool) -> Answer {
+        if gives_up {
+            self.release(batch.grant)?;
+        }
+        Ok(match self.with_transactions(|all| all.outcome(batch))? {
+            Outcome::Committed => CommitReply::DONE,
+            Outcome::Aborted => CommitReply::No,
+            Outcome::Unknown => CommitReply::Unknown,
+        })
+    }
+
+    async fn resolve(
+        &self,
+        grant: GrantId,
+        batch: BatchId<ShardId>,
+        shards: ShardRange,
+        is_committed: bool,
+    ) -> Answer {
+        if !is_committed {
+            self.release(grant)?;
+        }
+        let step = |leader: &mut Latched<'_>| {
+            check_shards(leader.replica, shards)?;
+            let records = match leader.transactions()?.resolution(batch, grant.epoch()) {
+                Resolution::Done => return Ok(Err(CommitReply::DONE)),
+                Resolution::Later => return Ok(Err(CommitReply::Unknown)),
+                Resolution::Propose(records) => records,
+            };
+            let mut item = Item::default();
+            for record in records {
+                item.commit_records.push((record.shard, prepare_key(record.slot), None));
+                if is_committed {
+                    // The record was decoded or encoded when this leader got it, so this does not fail.
+                    let (_, changes) =
+                        PrepareContent::decode(record.content.clone()).map_err(|_| NotExecuted::Capacity)?;
+                    item.add_changes(self.namespace, &changes);
+                }
+            }
+            let (op, in_flight) = leader.propose(item)?;
+            _ = leader.transactions().map(|all| all.resolve(batch, op));
+            Ok(Ok(in_flight))
+        };
+        self.commit_step(["resolve-proposed", "resolve-committed"], step).await
+    }
+
+    /// Proposes an item that deletes the forgotten decision records. If it is lost, the next leader finds them.
+    pub(crate) fn delete_forgotten(&self) -> Result<(), NotExecuted> {
+        self.at_leader(|replica, pending_reads, turn, out| {
+            let mut leader = Latched { here: self, replica, pending_reads, turn, out };
+            let slots = leader.transactions()?.forgotten().iter();
+            let commit_records = slots.map(|(shard, slot)| (*shard, decision_key(*slot), None)).collect();
+            leader.propose(Item { commit_records, ..Item::default() })?;
+            leader.transactions().map(Transactions::delete_forgotten)
+        })
+    }
+}
+
+/// Encodes a record of a batch.
+fn content(batch: BatchId<ShardId>, rest: &impl Field) -> Bytes {
+    let mut to = BytesMut::new();
+    batch.put(&mut to);
+    rest.put(&mut to);
+    to.freeze()
+}

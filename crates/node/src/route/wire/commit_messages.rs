@@ -1,0 +1,126 @@
+//! The messages between the coordinator of a batch and the leaders of its groups. See [`kvorum_commit::Step`].
+
+use crate::base::codec::{DecodeError, Field, Reader, fields};
+use crate::base::commit_records::ShardChanges;
+use crate::execute::across::query::{Query, QueryResult, StoredEntry};
+use bytes::{Bytes, BytesMut};
+use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_commit::{BatchId, GrantId, Scope};
+use kvorum_sync::OpId;
+
+/// A request to the leader of a group.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum CommitRequest {
+    Lock {
+        request: LockRequest,
+    },
+    Renew {
+        grant: GrantId,
+    },
+    Release {
+        grant: GrantId,
+    },
+    Query {
+        grant: GrantId,
+        query: Query,
+    },
+    /// `expired_ms` is the latest expiry time that the batch has treated as past.
+    Confirm {
+        grant: GrantId,
+        expired_ms: u64,
+    },
+    Prepare {
+        grant: GrantId,
+        batch: BatchId<ShardId>,
+        writes: GroupWrites,
+    },
+    Decide {
+        batch: BatchId<ShardId>,
+        writes: GroupWrites,
+        prepared: Vec<(ShardRange, GrantId)>,
+    },
+    /// Asks whether a batch is committed. With `gives_up`, no decision is accepted afterwards.
+    Inquire {
+        batch: BatchId<ShardId>,
+        gives_up: bool,
+    },
+    Resolve {
+        grant: GrantId,
+        batch: BatchId<ShardId>,
+        shards: ShardRange,
+        is_committed: bool,
+    },
+    Forget {
+        batch: BatchId<ShardId>,
+    },
+}
+fields!(enum CommitRequest {
+    1 => Lock { request },
+    2 => Renew { grant },
+    3 => Release { grant },
+    4 => Query { grant, query },
+    5 => Confirm { grant, expired_ms },
+    6 => Prepare { grant, batch, writes },
+    7 => Decide { batch, writes, prepared },
+    8 => Inquire { batch, gives_up },
+    9 => Resolve { grant, batch, shards, is_committed },
+    10 => Forget { batch },
+});
+
+/// A request for a lock.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct LockRequest {
+    /// The shards of the group, as the coordinator knows them.
+    pub(crate) shards: ShardRange,
+    pub(crate) scope: Scope,
+    pub(crate) may_wait: bool,
+    /// The tree keys whose entries should come with the lock.
+    pub(crate) reads: Vec<(ShardId, Bytes)>,
+}
+fields!(struct LockRequest { shards, scope, may_wait, reads });
+
+/// What a batch has done in one group.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct GroupWrites {
+    pub(crate) shards: Vec<ShardChanges>,
+    /// The time of the batch.
+    pub(crate) time_ms: u64,
+    /// Whether the leader must charge the writes to the namespace's `max-size`.
+    pub(crate) takes_space: bool,
+}
+fields!(struct GroupWrites { shards, time_ms, takes_space });
+
+/// A leader's reply.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum CommitReply {
+    /// `op` is the item that the request has committed, or zero.
+    Yes {
+        op: OpId,
+    },
+    No,
+    Unknown,
+    /// The lock was not granted in time, because a long command or script has it.
+    Occupied,
+    /// `entries` corresponds to the request's `reads`, as far as they were in memory.
+    Granted {
+        grant: GrantId,
+        time_ms: u64,
+        entries: Vec<Option<StoredEntry>>,
+    },
+    Answered {
+        result: QueryResult,
+    },
+}
+fields!(enum CommitReply {
+    1 => Yes { op },
+    2 => No {},
+    3 => Unknown {},
+    4 => Occupied {},
+    5 => Granted { grant, time_ms, entries },
+    6 => Answered { result },
+});
+
+impl CommitReply {
+    /// The reply to a request that has succeeded without an item.
+    pub(crate) const DONE: CommitReply = CommitReply::Yes { op: OpId::ZERO };
+}

@@ -1,0 +1,60 @@
+//! Ties the locks and records of transactions across groups to the epoch that a replica leads.
+
+use crate::outbox::Outbox;
+use crate::replica::ShardReplica;
+use bytes::Bytes;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::keys::KeyKind;
+use kvorum_commit::{Participant, Rules};
+use kvorum_sync::{Epoch, Moment};
+use std::collections::BTreeMap;
+
+/// A leader's locks, and its records in their stored form.
+pub type Transactions = Participant<ShardId, Bytes>;
+
+impl ShardReplica {
+    /// Returns the leader's locks and records. Returns `None` if this replica does not lead, or if its records
+    /// have not been passed to [`ShardReplica::recover_transactions`] yet. It must then serve nothing.
+    pub fn transactions(&self) -> Option<&Transactions> {
+        self.transactions.as_deref().filter(|_| self.leads())
+    }
+
+    /// Like [`ShardReplica::transactions`], but for changing them.
+    pub fn transactions_mut(&mut self) -> Option<&mut Transactions> {
+        let leads = self.leads();
+        self.transactions.as_deref_mut().filter(|_| leads)
+    }
+
+    /// Supplies the state that was read from the trees. It is ignored if the epoch has changed since.
+    pub fn recover_transactions(&mut self, found: Transactions, out: &mut Outbox) {
+        if self.transactions.is_none()
+            && self.next_op().is_some_and(|next| next.epoch() == found.locks.epoch())
+        {
+            (self.transactions, out.capacity) = (Some(Box::new(found)), true);
+        }
+    }
+
+    /// Returns whether this replica leads, and its trees lack no write of a committed transaction.
+    pub fn has_resolved_all(&self) -> bool {
+        self.transactions().is_some_and(|all| all.prepared().is_empty())
+    }
+
+    /// Starts a leader without locks if its trees cannot contain a record. Otherwise they must be read first.
+    pub(super) fn reset_transactions(&mut self, epoch: Epoch, now: Moment) {
+        let has_none =
+            self.trees.as_slice().iter().all(|tree| tree.entries_with(KeyKind::Transaction as u8) == 0);
+        let empty =
+            || Box::new(Participant::recover((epoch, Rules::default()), BTreeMap::new(), Vec::new(), now));
+        self.transactions = has_none.then(empty);
+    }
+
+    /// Releases the locks whose last item has been committed.
+    pub(super) fn settle_transactions(&mut self, out: &mut Outbox) {
+        let leads = self.leads();
+        if let Some(all) = self.transactions.as_deref_mut().filter(|all| leads && !all.locks.is_empty()) {
+            let before = all.locks.len();
+            all.settle(|op| self.replica.is_committed(op));
+            out.unlocked |= all.locks.len() < before;
+        }
+    }
+}

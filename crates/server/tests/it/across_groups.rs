@@ -1,0 +1,132 @@
+//! Commands, transactions and pipelines over several replica groups. With four groups, the keys `b`, `c`, `d` and
+//! `a` are in the first to the fourth.
+
+use crate::client::{Client, encode};
+use crate::pubsub_cluster::Cluster;
+
+fn four_groups() -> (Cluster, Client) {
+    let cluster = Cluster::new();
+    let mut client = cluster.server(1).connect();
+    client.script(&[("DEL a", ":0|")]);
+    cluster.regroup(4);
+    (cluster, client)
+}
+
+fn pipeline(client: &mut Client, lines: &[&str]) -> Vec<String> {
+    let request = |line: &&str| encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+    client.send(&lines.iter().flat_map(request).collect::<Vec<_>>());
+    lines.iter().map(|_| client.reply()).collect()
+}
+
+/// Returns the strings in a reply that are numbers.
+fn numbers(reply: &str) -> Vec<i64> {
+    reply.split('|').filter_map(|part| part.parse().ok()).collect()
+}
+
+/// Runs each pipeline repeatedly on a connection of its own, and `check` on all nodes until they are done.
+fn check_during(cluster: &Cluster, writes: &[&[&str]], check: impl Fn(&mut Client)) {
+    std::thread::scope(|scope| {
+        let write = |(at, lines)| {
+            let mut client = cluster.server(at % 3).connect();
+            scope.spawn(move || {
+                for reply in (0..60).flat_map(|_| pipeline(&mut client, lines)) {
+                    assert!(!reply.starts_with('-'), "{lines:?}: {reply}");
+                }
+            })
+        };
+        let writers: Vec<_> = writes.iter().copied().enumerate().map(write).collect();
+        let mut readers = [0, 1, 2].map(|at| cluster.server(at).connect());
+        readers[0].script(&[("CONSISTENCY READ follower", "+OK|")]);
+        while !writers.iter().all(|writer| writer.is_finished()) {
+            readers.iter_mut().for_each(&check);
+        }
+    });
+}
+
+#[test]
+fn no_client_sees_half_of_a_transaction_and_no_update_is_lost() {
+    let (cluster, mut client) = four_groups();
+    client.script(&[("MSET a 0 b 0 c 0 d 0 {a}2 0", "+OK|")]);
+    let writes: [&[&str]; 5] = [
+        &["MULTI", "DECR a", "INCR b", "EXEC"],
+        &["MULTI", "DECR b", "INCR c", "EXEC"],
+        &["MULTI", "DECR a", "INCR {a}2", "EXEC"],
+        &["EVAL redis.call('DECR',KEYS[1]);redis.call('INCR',KEYS[2]) 2 a d"],
+        &["EVAL redis.call('DECR',KEYS[1]);redis.pcall('INCR','d') 1 c"],
+    ];
+    check_during(&cluster, &writes, |reader| {
+        let reply = reader.call("MGET a b c d {a}2");
+        assert_eq!((numbers(&reply).len(), numbers(&reply).iter().sum()), (5, 0), "{reply}");
+    });
+    assert_eq!(numbers(&client.call("MGET a b c d {a}2")), [-180, 0, 0, 120, 60]);
+}
+
+#[test]
+fn a_pipeline_takes_effect_in_order() {
+    let (cluster, mut client) = four_groups();
+    client.script(&[("MSET a 0 b 0 c 0 d 0", "+OK|")]);
+    let writes: [&[&str]; 2] = [&["INCR a", "INCR b", "INCR c", "INCR d"]; 2];
+    check_during(&cluster, &writes, |reader| {
+        for reads in [&["GET d", "GET c", "GET b", "GET a"][..], &["GET d", "GET a"], &["MGET d c b a"]] {
+            let seen = numbers(&pipeline(reader, reads).concat());
+            assert!(seen.len() > 1 && seen.is_sorted(), "{reads:?}: {seen:?}");
+        }
+    });
+    // The leader returns the script unexecuted, and must not execute the next command either.
+    let replies =
+        pipeline(&mut client, &["SET a 1", "EVAL redis.call('SET','a',redis.call('GET','b')) 1 a", "INCR a"]);
+    assert_eq!(replies[2], ":121|");
+    client.script(&[("NAMESPACE SET 0 pipelines unordered", "+OK|")]);
+    let replies = pipeline(&mut client, &["SET a 1", "SET b 2", "RENAME a c", "INCR c", "GET a"]);
+    assert_eq!(replies.concat(), "+OK|+OK|+OK|:2|$-1|");
+}
+
+#[test]
+fn databases_change_together() {
+    let (_cluster, mut client) = four_groups();
+    client.script(&[
+        ("SET a 1 EX 1000", "+OK|"),
+        ("MOVE a 3", ":1|"),
+        ("SET b 2", "+OK|"),
+        ("COPY b c DB 3", ":1|"),
+    ]);
+    let replies =
+        pipeline(&mut client, &["MULTI", "EXISTS a", "INCR b", "SELECT 3", "INCR c", "PERSIST a", "EXEC"]);
+    assert_eq!(replies[6], "*5|:0|:3|+OK|:3|:1|");
+    client.script(&[("FLUSHALL", "+OK|"), ("DBSIZE", ":0|"), ("SELECT 0", "+OK|"), ("DBSIZE", ":0|")]);
+}
+
+#[test]
+fn replies_have_the_versions_under_which_the_writes_are_stored() {
+    let (_cluster, mut client) = four_groups();
+    let versions = numbers(&pipeline(&mut client, &["MULTI", "SETV a x", "SETV b x", "GETV b", "EXEC"])[4]);
+    assert_eq!(versions, numbers(&pipeline(&mut client, &["GETV a", "GETV b", "GETV b"]).concat()));
+    assert_eq!(numbers(&client.call("EVAL return(redis.call('GETV','a')) 2 a b")), versions[..1]);
+    assert!(
+        client.call("EVAL return(redis.call('SETV','a','y')) 2 a b").contains("version of its own write")
+    );
+}
+
+#[test]
+fn long_commands_and_scripts_work_across_groups() {
+    let (_cluster, mut client) = four_groups();
+    for first in (0..12_000).step_by(3_000) {
+        let members: String = (first..first + 3_000).map(|number| format!(" {number} m{number}")).collect();
+        client.script(&[(&format!("ZADD a{members}"), ":3000|")]);
+    }
+    client.script(&[
+        ("RENAME a b", "+OK|"),
+        ("ZUNIONSTORE c 2 b b", ":12000|"),
+        ("ZSCORE c m11999", "$5|23998|"),
+        ("EVAL redis.call('COPY','c','d');return(redis.call('ZRANK','d','m7000')) 0", ":7000|"),
+        ("EXISTS a b c d", ":3|"),
+    ]);
+    let long = "for i = 1, 500000 do end redis.call('DEL', 'b') return redis.pcall('ZCARD', 'd')";
+    client.send(&encode(&[b"EVAL", long.as_bytes(), b"1", b"b"]));
+    assert_eq!(client.reply(), ":12000|");
+    client.script(&[
+        ("RPUSH b 1 2", ":2|"),
+        ("MSET w1 9 w2 8", "+OK|"),
+        ("SORT b BY w* GET w*", "*2|$1|8|$1|9|"),
+    ]);
+}
