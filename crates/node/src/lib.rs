@@ -52,6 +52,7 @@ pub use admin::verify::{Verified, VerifiedShard};
 pub use available::entity::{Entity, Entry, Range};
 pub use base::consistency::{Consistency, EffectiveConsistency, Quorum};
 pub use base::durations::{DurationCounter, Durations};
+pub use base::request::COMPOSITE_PREFIX;
 pub use base::waits::Waited;
 pub use cache::ranks::RankSettings;
 pub use execute::disk::fetched::Fetched;

@@ -13,3 +13,14 @@ pub struct Request<'a> {
     /// The command's name and arguments.
     pub args: Args<'a>,
 }
+
+/// A transaction that begins with `ECHO` of this prefix and a description implements one command of a client, such as
+/// `MOVE`. It writes nothing if any of its commands fails, and only the description identifies it to its retries.
+pub const COMPOSITE_PREFIX: &[u8] = b"kvorum:composite:";
+
+/// Returns whether a transaction begins with [`COMPOSITE_PREFIX`].
+pub(crate) fn is_composite(requests: &[Request<'_>]) -> bool {
+    requests
+        .first()
+        .is_some_and(|first| first.spec.name == "echo" && first.args.at(1).starts_with(COMPOSITE_PREFIX))
+}

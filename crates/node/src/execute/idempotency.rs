@@ -8,6 +8,7 @@ use super::site::Read;
 use super::transaction::WatchedKey;
 use super::view::stop;
 use crate::base::codec::{Reader, reply, reply_bytes};
+use crate::base::request::is_composite;
 use crate::session::Request;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::keys::{KeyKind, shard_of};
@@ -151,7 +152,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
 /// A digest that differs between commands.
 fn fingerprint(requests: &[Request<'_>]) -> u128 {
     let mut hasher = Xxh3::new();
-    for words in requests.iter().map(|request| request.args.words()) {
+    let identifying = if is_composite(requests) { 1 } else { requests.len() };
+    for words in requests.iter().take(identifying).map(|request| request.args.words()) {
         hasher.update(&(words.len() as u64).to_le_bytes());
         for (index, word) in words.iter().enumerate() {
             hasher.update(&(word.len() as u64).to_le_bytes());

@@ -4,6 +4,7 @@ use super::disk::cache_miss::{Capacity, Needs};
 use super::evaluation::{CommitSite, Evaluation};
 use super::idempotency::IdempotencyRecord;
 use crate::base::limits::Limits;
+use crate::base::request::is_composite;
 use crate::base::watched::{Presence, Watch};
 use crate::session::Request;
 use kvorum_catalog::namespace::NamespaceId;
@@ -76,6 +77,9 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             {
                 return TransactionResult::Refused(error);
             }
+        }
+        if is_composite(requests) && replies.iter().any(Reply::is_error) {
+            self.view.overlay.reset();
         }
         let is_remembered = self.idempotency_key.is_some() && !self.view.overlay.is_empty();
         let reply = is_remembered.then(|| Reply::Array(replies.clone()));

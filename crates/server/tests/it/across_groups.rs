@@ -130,3 +130,26 @@ fn long_commands_and_scripts_work_across_groups() {
         ("SORT b BY w* GET w*", "*2|$1|8|$1|9|"),
     ]);
 }
+
+/// Regression test: `MOVE` ignored its request id, and deleted the source even if the target could not be written.
+#[test]
+fn a_move_is_executed_once_and_only_as_a_whole() {
+    let (standalone, (_cluster, clustered)) = (crate::client::start(), four_groups());
+    for mut client in [standalone.connect(), clustered] {
+        for value in ["1", "2"] {
+            client.script(&[
+                (&format!("SET a {value}"), "+OK|"),
+                ("CLIENT REQUESTID id", "+OK|"),
+                ("MOVE a 3", ":1|"),
+            ]);
+        }
+        client.script(&[("NAMESPACE SET 4 max-size 1MiB", "+OK|"), ("SELECT 4", "+OK|")]);
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut filler =
+            |key| format!("SET {key} {}", (0..700_000).map(|_| rng.alphanumeric()).collect::<String>());
+        assert!((0..100).any(|key| client.call(&filler(key)).contains("max-size")));
+        client.script(&[("SELECT 0", "+OK|")]);
+        assert!(client.call("MOVE a 4").contains("max-size"));
+        client.script(&[("GET a", "$1|2|")]);
+    }
+}

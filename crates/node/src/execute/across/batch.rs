@@ -8,7 +8,7 @@ use super::task::{Deferral, LockedKey, Task, TaskResult, replace_version};
 use super::view::GroupsView;
 use crate::base::commit_records::{KeyChange, ShardChanges};
 use crate::base::limits::{REPLIES_BYTES, check_item, effects_bytes};
-use crate::base::request::Request;
+use crate::base::request::{Request, is_composite};
 use crate::base::watched::{Presence, Watch};
 use crate::execute::idempotency::{IdempotencyRecord, recorded_reply, reused_id};
 use crate::execute::transaction::check_totals;
@@ -163,6 +163,9 @@ impl Evaluation<'_> {
             }
             check_totals(limits, written, replied).map_err(|error| error.error_reply())?;
             replies.push(reply);
+        }
+        if is_composite(requests) && replies.iter().any(Reply::is_error) {
+            own.clear();
         }
         self.keep(own, record, requests, || {
             // The record is written before the versions are known.

@@ -7,6 +7,7 @@ use crate::base::key_event::KeyEvent;
 use crate::execute::caller::{Execution, lost_invalidations};
 use crate::session::Session;
 use crate::shared::Shared;
+use bytes::Bytes;
 use kvorum_model::{Args, Audience, ErrorReply, Publication, Reply, resolve};
 use kvorum_node::{NamespaceId, Request, TransactionOutcome, Watched};
 use std::io;
@@ -19,16 +20,17 @@ const ATTEMPTS_MAX: usize = 16;
 type DatabaseKey<'k> = (NamespaceId, &'k [u8]);
 
 /// `MOVE key db`.
-pub(crate) async fn move_key(session: &Session, args: Args<'_>) -> Result<Reply, ErrorReply> {
+pub(crate) async fn move_key(session: &mut Session, args: Args<'_>) -> Result<Reply, ErrorReply> {
     let key = args.at(1);
     let to = session.find_namespace(args.at(2))?;
-    Transfer::new(session)
+    let id = session.node.request_id.take();
+    Transfer::new(session, id, args)
         .run((session.namespace, key), (to, key), TransferMode { moves: true, replaces: false })
         .await
 }
 
 /// `COPY source destination DB db [REPLACE]`.
-pub(crate) async fn copy_key(session: &Session, args: Args<'_>) -> Result<Reply, ErrorReply> {
+pub(crate) async fn copy_key(session: &mut Session, args: Args<'_>) -> Result<Reply, ErrorReply> {
     let (mut to, mut replaces, mut words) = (session.namespace, false, args.from(3).iter());
     while let Some(word) = words.next() {
         if word.eq_ignore_ascii_case(b"REPLACE") {
@@ -40,7 +42,8 @@ pub(crate) async fn copy_key(session: &Session, args: Args<'_>) -> Result<Reply,
         }
     }
     let mode = TransferMode { moves: false, replaces };
-    Transfer::new(session).run((session.namespace, args.at(1)), (to, args.at(2)), mode).await
+    let id = session.node.request_id.take();
+    Transfer::new(session, id, args).run((session.namespace, args.at(1)), (to, args.at(2)), mode).await
 }
 
 /// The options that distinguish `MOVE`, `COPY` and `COPY … REPLACE`.
@@ -54,16 +57,27 @@ struct TransferMode {
 
 /// The state of a `MOVE` or `COPY` between databases while it is executed.
 struct Transfer<'s> {
+    /// The client's idempotency key.
+    request_id: Option<Bytes>,
+    /// The argument of the `ECHO` that begins each transaction.
+    description: Vec<u8>,
     shared: &'s Shared,
     execution: Execution<'s, kvorum_node::Session>,
 }
 
 impl Transfer<'_> {
-    fn new(session: &Session) -> Transfer<'_> {
+    fn new<'s>(session: &'s Session, request_id: Option<Bytes>, args: Args<'_>) -> Transfer<'s> {
+        let words = format!("{} {:?}", args.name().to_ascii_lowercase().escape_ascii(), args.from(1));
+        let description = [kvorum_node::COMPOSITE_PREFIX, words.as_bytes()].concat();
         let mut node = kvorum_node::Session::new();
         node.consistency = session.node.consistency;
         let account = session.shared.memory.account(session.client.address());
-        Transfer { shared: &session.shared, execution: Execution::new(&session.shared, node, &account) }
+        Transfer {
+            request_id,
+            description,
+            shared: &session.shared,
+            execution: Execution::new(&session.shared, node, &account),
+        }
     }
 
     async fn run(
@@ -83,17 +97,18 @@ impl Transfer<'_> {
                     self.shared.node.run_watch(&mut self.execution, namespace, &keys, &mut watched);
                 watching.await.map_err(read_failed)??;
             }
+            // A retry gets the stored replies of the writing transaction here. Both transactions therefore have
+            // the same length and the same first key, whose shard stores those replies.
             let commands: [(_, &[&[u8]]); 3] = [
+                (to.0, &[b"EXISTS", to.1]),
                 (from.0, &[b"DUMP", from.1]),
                 (from.0, &[b"PEXPIRETIME", from.1]),
-                (to.0, &[b"EXISTS", to.1]),
             ];
             let Some(replies) = self.transaction(&commands, &watched).await? else { continue };
-            if let Some(Reply::Error(error)) = replies.first() {
-                // `DUMP` fails for some values, such as streams.
-                return Err(error.clone());
+            if replies.first() == Some(&Reply::Ok) {
+                return Ok(Reply::Integer(1));
             }
-            let [Reply::Bulk(payload), Reply::Integer(expires_at), Reply::Integer(taken)] = &replies[..]
+            let [Reply::Integer(taken), Reply::Bulk(payload), Reply::Integer(expires_at)] = &replies[..]
             else {
                 // The source does not exist.
                 return Ok(Reply::Integer(0));
@@ -105,11 +120,11 @@ impl Transfer<'_> {
             let restore: &[&[u8]] =
                 &[b"RESTORE", to.1, expires_at.as_bytes(), payload, b"ABSTTL", b"REPLACE"];
             let delete: &[&[u8]] = &[b"DEL", from.1];
-            let commands = [(to.0, restore), (from.0, delete)];
-            let commands = commands.get(..if mode.moves { 2 } else { 1 }).unwrap_or_default();
-            let Some(replies) = self.transaction(commands, &watched).await? else { continue };
-            if let Some(Reply::Error(error)) = replies.into_iter().next() {
-                return Err(error);
+            let nothing: &[&[u8]] = &[b"ECHO", b""];
+            let commands =
+                [(to.0, restore), (from.0, if mode.moves { delete } else { nothing }), (from.0, nothing)];
+            if self.transaction(&commands, &watched).await?.is_none() {
+                continue;
             }
             if mode.moves {
                 self.notify("move_from", from);
@@ -134,19 +149,26 @@ impl Transfer<'_> {
         watched: &Watched,
     ) -> Result<Option<Vec<Reply>>, ErrorReply> {
         let mut requests = Vec::with_capacity(commands.len());
-        for (namespace, words) in commands {
+        let echo: &[&[u8]] = &[b"ECHO", &self.description];
+        self.execution.session.request_id = self.request_id.clone();
+        for (namespace, words) in
+            commands.first().map(|(namespace, _)| (*namespace, echo)).iter().chain(commands)
+        {
             let args = Args::new(words);
             requests.push(Request { namespace: *namespace, spec: resolve(args)?, args });
         }
         let done = self.shared.node.run_transaction(&mut self.execution, &requests, watched).await;
         match done.map_err(read_failed)?.durable().await.map_err(|error| error.error_reply())? {
             TransactionOutcome::Done(mut replies) => {
+                if let Some(error) = replies.iter().find_map(Reply::error) {
+                    return Err(error.clone());
+                }
                 let mut messages = Vec::new();
                 replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));
                 messages.retain(|message| !is_internal_event(message));
                 messages.extend(lost_invalidations(self.shared, &mut self.execution.session));
                 messages.into_iter().for_each(|message| self.shared.publish(message, None));
-                Ok(Some(replies))
+                Ok(Some(replies.split_off(1)))
             }
             TransactionOutcome::Changed => Ok(None),
             TransactionOutcome::Error(error) => Err(error),
