@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 /// The size of the writes and replies, and the duration, at which a batch takes no further transactions.
 const BATCH_BYTES: u64 = 1 << 20;
-const BATCH_MICROS: u64 = 20_000;
+const BATCH_MICROS: u64 = 50_000;
 /// The room that a transaction leaves in an item for the rest of its batch, and for the lists of locked keys.
 const RESERVED_BYTES: u64 = 4 << 20;
 

@@ -231,6 +231,12 @@ impl Batch<'_> {
                 !is_here && evaluated.grown.iter().any(|namespace| namespace.id() == first.namespace);
             state.changes = changes;
         }
+        if written.is_empty() {
+            // The batch may have seen a key expired that is still alive by its own group's clock. That group must
+            // record the time before any other is unlocked, so the batch commits as if it had written there.
+            let lags = |at: &&usize| self.groups[**at].state.lock().time_ms < self.expired_ms;
+            written.extend(used.iter().find(lags).map(|at| (0, *at)));
+        }
         // The home logs its writes only once, so it is the group with the most.
         written.sort_unstable_by(|one, other| other.cmp(one));
         self.id = written

@@ -115,11 +115,14 @@ impl Router<'_> {
         if in_first_group == requests.len() {
             return Next::AtLeaders(in_first_group);
         }
-        // Commands that use versions need an item of their own, which their leader gives them.
+        // Only the leader of a key can give each write a version of its own, and knows how often the key is used.
+        let needs_leader = |Request { spec, args, .. }: &Request<'_>| {
+            (spec.uses_version)(*args) || spec.name == "object|freq"
+        };
         let mut bytes = 0;
         let fits = |(request, span): &(&Request<'_>, Span)| {
             bytes += request_bytes(request);
-            bytes <= BYTES_MAX && *span != Span::Divided && !(request.spec.uses_version)(request.args)
+            bytes <= BYTES_MAX && *span != Span::Divided && !needs_leader(request)
         };
         let batch: Vec<Span> =
             requests.iter().zip(spans()).take(TASKS_MAX).take_while(fits).map(|(_, span)| span).collect();

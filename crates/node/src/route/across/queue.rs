@@ -50,8 +50,8 @@ pub(super) struct Queued {
     pub(super) sharing: Sharing,
     /// Whether the reply must wait until every group has stored the writes.
     pub(super) awaits_resolution: bool,
-    /// The time until which the task waits for conflicting batches of this node.
-    pub(super) patient_until: Moment,
+    /// When the task first asked for a batch. It keeps that place in the queue when it is deferred.
+    pub(super) arrived: Moment,
     pub(super) reply: oneshot::Sender<Attempted>,
 }
 
@@ -102,7 +102,8 @@ struct State {
 
 impl TaskQueue {
     pub(super) fn push(&self, queued: Queued) {
-        self.state.lock().waiting.push(queued);
+        let waiting = &mut self.state.lock().waiting;
+        waiting.insert(waiting.partition_point(|other| other.arrived <= queued.arrived), queued);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -117,13 +118,17 @@ impl TaskQueue {
         if quick >= QUICK_BATCHES_MAX || state.running.len() >= BATCHES_MAX {
             return None;
         }
+        let mut blocked = Scopes::new();
         let (mut tasks, mut scopes, mut bytes) = (Vec::<Queued>::new(), Scopes::new(), 0);
         for queued in
             std::mem::take(&mut state.waiting).into_iter().filter(|queued| !queued.reply.is_closed())
         {
-            // The leaders grant locks in order, so a task that has waited long here queues there instead.
-            let conflicts = |(_, running): &(Moment, Scopes)| overlap(running, &queued.scopes);
-            let is_blocked = now < queued.patient_until && state.running.values().any(conflicts);
+            // A task also waits behind earlier blocked ones, so that one which needs many keys does not starve.
+            let mut obstacles = state.running.values().map(|(_, running)| running).chain([&blocked]);
+            let is_blocked = obstacles.any(|keys| overlap(keys, &queued.scopes));
+            if is_blocked {
+                extend(&mut blocked, &queued.scopes);
+            }
             let can_join = |first: &Queued| {
                 first.sharing == queued.sharing
                     && matches!(first.sharing, Sharing::Any | Sharing::FailedAt(_))
@@ -136,10 +141,7 @@ impl TaskQueue {
                 state.waiting.push(queued);
                 continue;
             }
-            queued
-                .scopes
-                .iter()
-                .for_each(|(namespace, keys)| scopes.entry(*namespace).or_default().extend(keys));
+            extend(&mut scopes, &queued.scopes);
             bytes += queued.task.bytes;
             tasks.push(queued);
         }
@@ -184,4 +186,40 @@ fn script_hash(Request { namespace, args, .. }: &Request<'_>) -> u64 {
 
 fn overlap(one: &Scopes, other: &Scopes) -> bool {
     one.iter().any(|(namespace, keys)| other.get(namespace).is_some_and(|others| keys.overlaps(others)))
+}
+
+fn extend(scopes: &mut Scopes, more: &Scopes) {
+    more.iter().for_each(|(namespace, keys)| scopes.entry(*namespace).or_default().extend(keys));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn push(queue: &TaskQueue, scope: Scope, arrived: u64) -> oneshot::Receiver<Attempted> {
+        let ((reply, replied), task) = (oneshot::channel(), Arc::new(Task::new(&[], None, None)));
+        let scopes = Scopes::from([(NamespaceId::ZERO, scope)]);
+        queue.push(Queued {
+            task,
+            scopes,
+            sharing: Sharing::Any,
+            awaits_resolution: false,
+            arrived: Moment(arrived),
+            reply,
+        });
+        replied
+    }
+
+    /// Regression test: tasks that had waited long each started a batch, which made all of them wait longer.
+    #[test]
+    fn blocked_tasks_form_one_batch_in_the_order_of_their_arrival() {
+        let (queue, key) = (TaskQueue::default(), |key| Scope::from_iter([key]));
+        let _first = push(&queue, key(1), 0);
+        let (running, _) = queue.next_batch().unwrap();
+        let _others = [push(&queue, key(2), 3), push(&queue, Scope::All, 2), push(&queue, key(1), 1)];
+        assert!(queue.next_batch().is_none());
+        queue.end(running);
+        let (_, tasks) = queue.next_batch().unwrap();
+        assert_eq!(tasks.iter().map(|task| task.arrived.0).collect::<Vec<_>>(), [1, 2, 3]);
+    }
 }

@@ -20,9 +20,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long a task waits for conflicting batches of its own node.
-const PATIENCE_MICROS: u64 = 250_000;
-
 /// Why a task has no replies.
 enum Failure {
     Changed,
@@ -109,7 +106,7 @@ impl Router<'_> {
         let mut retries = Retries {
             sharing: if uses_versions { Sharing::Alone } else { Sharing::Any },
             attempt: None,
-            begun_ms: millis(),
+            arrived: now(),
         };
         let task = Arc::new(task);
         loop {
@@ -117,10 +114,7 @@ impl Router<'_> {
                 .keys()
                 .try_for_each(|namespace| self.check_namespace(*namespace))
                 .map_err(Failure::NotExecuted)?;
-            let (shards, obstacle) = match self
-                .join_batch(&task, &scopes, retries.sharing, uses_versions)
-                .await
-            {
+            let (shards, obstacle) = match self.join_batch(&task, &scopes, &retries, uses_versions).await {
                 Attempted::Done(TaskResult::Done(replies), items) => {
                     return Ok(complete(requests, replies, &items, written));
                 }
@@ -170,13 +164,12 @@ impl Router<'_> {
         &self,
         task: &Arc<Task>,
         scopes: &Scopes,
-        sharing: Sharing,
+        retries: &Retries,
         awaits_resolution: bool,
     ) -> Attempted {
         let (queue, (reply, mut replied), begun) = (&self.node.inner.across, oneshot::channel(), now());
-        let (task, scopes, patient_until) =
-            (Arc::clone(task), scopes.clone(), begun.after_micros(PATIENCE_MICROS));
-        queue.push(Queued { task, scopes, sharing, awaits_resolution, patient_until, reply });
+        let (task, scopes, Retries { sharing, arrived, .. }) = (Arc::clone(task), scopes.clone(), retries);
+        queue.push(Queued { task, scopes, sharing: *sharing, awaits_resolution, arrived: *arrived, reply });
         gather(|| queue.len()).await;
         loop {
             start_batches(self.node);
@@ -195,7 +188,7 @@ struct Retries {
     sharing: Sharing,
     /// The deadline begins with the first failure, because the time of a long command does not count.
     attempt: Option<Attempt>,
-    begun_ms: u64,
+    arrived: kvorum_sync::Moment,
 }
 
 impl Retries {
@@ -211,10 +204,11 @@ impl Retries {
             // The leader may have refused only the writes of another task.
             Obstacle::Refused(_) if is_shared => self.sharing = Sharing::Alone,
             Obstacle::Refused(error) => return Err(error),
-            _ if is_shared => self.sharing = Sharing::FailedAt(shards.first),
+            Obstacle::Unavailable if is_shared => self.sharing = Sharing::FailedAt(shards.first),
             _ => {}
         }
-        if matches!(obstacle, Obstacle::Occupied) && millis() < self.begun_ms + LONG_TIMEOUT_MS {
+        if matches!(obstacle, Obstacle::Occupied) && now().micros_since(self.arrived) / 1000 < LONG_TIMEOUT_MS
+        {
             self.attempt = None;
         }
         let attempt =

@@ -16,7 +16,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::{Cached, Found, FoundKind};
 use kvorum_model::{
     Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Label, Record, Reply, Run, Stop, TAG_HASH,
-    View, Visit, earliest_field_expiry, expired_since,
+    View, Visit, earliest_field_expiry,
 };
 use kvorum_replica::{Group, ShardReplica, Trees, key_hash};
 use kvorum_sync::{KeyState, OpId};
@@ -252,12 +252,9 @@ impl View for FollowerView<'_> {
         }
         let Some(found) = found.filter(|found| found.kind == FoundKind::Value) else { return Ok(None) };
         let has_due_times = found.tag == TAG_HASH && earliest_field_expiry(&found.value).is_some();
-        if (found.expires_at.is_some() && expired_since(found.expires_at, snapshot.time_ms).is_none()
-            || has_due_times)
-            && snapshot.stale.is_none()
-        {
-            // The key or one of its hash fields may already have expired by the leader's clock, so the leader
-            // must serve the read.
+        if (found.expires_at.is_some() || has_due_times) && snapshot.stale.is_none() {
+            // Only the leader knows its clock, and whether a transaction across groups is about to extend the
+            // life of the key or of a hash field.
             return Err(self.lose());
         }
         let (version, value, expires_at, tag) = (found.version, found.value, found.expires_at, found.tag);
