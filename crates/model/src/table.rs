@@ -198,8 +198,8 @@ fn unknown_command(args: Args<'_>) -> ErrorReply {
     let name = quoted(args.name(), QUOTED_BYTES_MAX);
     if name.eq_ignore_ascii_case("swapdb") {
         return ErrorReply::new(
-            "ERR SWAPDB is not supported: databases have separate shards and leaders, so they cannot be \
-             swapped atomically",
+            "ERR SWAPDB is not supported: nodes learn the names of databases at different moments, so two of them cannot \
+             be swapped atomically",
         );
     }
     ErrorReply::new(format!("ERR unknown command '{name}', with args beginning with: {list}"))
