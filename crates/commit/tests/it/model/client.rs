@@ -63,8 +63,8 @@ impl Running {
         let used: Vec<_> = (0..self.held.len()).filter(is_used).collect();
         let mut written: Vec<_> = writes.iter().map(|write| self.group_of(write.shards())).collect();
         self.saw_expiry = reads.iter().any(|read| read.is_expired);
-        // A group whose clock is behind still serves the key, so the batch in effect deletes it. Confirmations
-        // would release the other groups before this one has the time.
+        // A group whose clock is behind still serves the key, so the batch in effect deletes it.
+        // Confirmations would release the other groups before this one has the time.
         if written.is_empty() && self.saw_expiry && !scenario.has(Bug::ConfirmForeignExpiry) {
             written.extend(used.iter().find(|group| !views[**group].is_late));
         }

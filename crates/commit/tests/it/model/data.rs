@@ -5,7 +5,8 @@ use kvorum_sync::OpId;
 
 pub(crate) type Key = u8;
 pub(crate) type Shard = u8;
-/// A set with one bit for each transaction that has contributed to a value. Zero means that the key is absent.
+/// A set with one bit for each transaction that has contributed to a value. Zero means that the key is
+/// absent.
 pub(crate) type Value = u16;
 
 /// The keys, two in each shard. The letter names the shard.
@@ -250,7 +251,8 @@ impl Data {
                 Op::Get(key) => reads.push(view.read(key)),
                 Op::Set(key) => writes.push(put(key, Stored::String(version))),
                 Op::Create(key) => {
-                    // A collection that the batch created earlier has the same incarnation, so it must vanish.
+                    // A collection that the batch created earlier has the same incarnation, so it must
+                    // vanish.
                     writes.retain(|write| write.key() != Some(key));
                     writes.push(put(key, Stored::Collection(incarnation(key))));
                     writes.push(Write::Element(key, incarnation(key), version));

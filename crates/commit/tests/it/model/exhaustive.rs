@@ -125,15 +125,18 @@ searches!(
 
 searches!(the_home_merges_with_a_participant, 1, one_write().client(Leader, &[Get(B1)]).regroup(&[AB]));
 
-searches!(
-    groups_merge_and_split_again,
-    0,
-    two_groups()
-        .client(Batch, &[Create(B1), Create(A1)])
-        .then(Batch, &[Create(B1)])
-        .regroup(&[AB])
-        .regroup(&[A, B])
-);
+searches!(groups_merge_and_split_again, 0, one_write().regroup(&[AB]).regroup(&[A, B]));
+
+#[test]
+fn incarnations_stay_unique_across_a_merge_and_a_split() {
+    exhaust(
+        two_groups()
+            .client(Batch, &[Create(B1), Create(A1)])
+            .then(Batch, &[Create(B1)])
+            .regroup(&[AB])
+            .regroup(&[A, B]),
+    );
+}
 
 searches!(a_clear_during_a_merge, 0, one_write().client(Batch, &[Flush(B), Flush(A)]).regroup(&[AB]));
 

@@ -276,7 +276,8 @@ impl Leader {
         Stage::Waiting(awaited, Reply::Values(reads))
     }
 
-    /// Serves a read without the lock table, at the time of the log. Returns `None` if the leader must serve it.
+    /// Serves a read without the lock table, at the time of the log. Returns `None` if the leader must serve
+    /// it.
     fn follower_read(&self, scenario: &Scenario, commands: &[Command]) -> Option<Stage> {
         let data = self.log.newest();
         let (reads, _) = data.evaluate(commands, |_| OpId::ZERO);

@@ -1,5 +1,5 @@
-//! An abstract Sync log. Items commit in any order, but never before their dependencies. A new epoch keeps the
-//! committed items, and any subset of the others that includes its own dependencies.
+//! An abstract Sync log. Items commit in any order, but never before their dependencies. A new epoch keeps
+//! the committed items, and any subset of the others that includes its own dependencies.
 
 use super::data::{Data, Key, Shard, Shards, Write};
 use super::messages::{Batch, Held, Serials};

@@ -41,8 +41,8 @@ impl Request {
         }
     }
 
-    /// Returns whether a deposed leader may answer. For the other requests it would only fail a read round or a
-    /// commit, without a change to its locks.
+    /// Returns whether a deposed leader may answer. For the other requests it would only fail a read round or
+    /// a commit, without a change to its locks.
     pub(crate) fn is_protocol_step(&self) -> bool {
         !matches!(self, Request::Execute(_) | Request::FollowerRead(_) | Request::Pause | Request::Mark(_))
     }

@@ -77,6 +77,8 @@ pub(crate) struct Scenario {
     pub(crate) volatile: &'static [Key],
     pub(crate) fault_kinds: &'static [Fault],
     pub(crate) faults_max: u8,
+    /// Whether the search follows random runs.
+    pub(crate) is_sampled: bool,
     transactions: u8,
 }
 

@@ -49,6 +49,10 @@ impl Model for Scenario {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         state.actions(self, actions);
+        // The simulation cannot reconstruct a run in which it has tried an action that has no next state.
+        if self.is_sampled {
+            actions.retain(|action| state.after(self, action.clone()).is_some());
+        }
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
@@ -74,7 +78,8 @@ pub(crate) fn exhaust(scenario: Scenario) {
 }
 
 /// Checks random runs of a scenario that is too large for [`exhaust`].
-pub(crate) fn sample(scenario: Scenario, steps: usize) {
+pub(crate) fn sample(mut scenario: Scenario, steps: usize) {
+    scenario.is_sampled = true;
     let builder = scenario.checker().finish_when(HasDiscoveries::AnyFailures).target_state_count(steps);
     assert_correct(&builder.spawn_simulation(0, UniformChooser).join());
 }
