@@ -38,6 +38,9 @@ impl Map {
             Change::Seal { groups } => self.seal(groups),
             Change::Unseal { shard } => Ok(self.unseal(*shard)),
             Change::Regroup { groups, into } => self.regroup(groups, into),
+            Change::Decide(step) => {
+                Ok(if self.decisions.apply(step) { Applied::Done } else { Applied::Outdated })
+            }
             Change::Found { cluster, nodes, namespaces } => self.found(*cluster, nodes, namespaces),
             Change::Join { store, info, replaces } => self.join(*store, info, *replaces),
             Change::SetNode { store, from, to } => self.set_node(*store, *from, *to),
@@ -284,6 +287,9 @@ impl Map {
             return Ok(Applied::Outdated);
         }
         row.settings = settings;
+        if row.settings.groups.is_some() {
+            self.decisions.forget(id);
+        }
         Ok(Applied::Done)
     }
 
@@ -292,6 +298,7 @@ impl Map {
             return refuse("this namespace is there from the start, and can't be dropped");
         }
         self.living_mut(id)?.dropped = true;
+        self.decisions.forget(id);
         self.groups.retain(|shard, _| shard.namespace != id);
         Ok(Applied::Done)
     }

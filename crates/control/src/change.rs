@@ -1,5 +1,6 @@
 //! The entries of the control plane's log: changes to the cluster map, and their results.
 
+use crate::decisions::Step;
 use crate::map::{ClusterId, LeaderChange, Map, NamespaceRow, NodeInfo, NodeState, ShardId, pairs};
 use crate::pieces::Pieces;
 use kvorum_catalog::functions::FunctionsChange;
@@ -82,6 +83,8 @@ pub enum Change {
     /// Replaces sealed groups, whose members have all applied the whole log in the given epochs, by new
     /// groups over the same shards. Each new group is given by its number of shards and its first leader.
     Regroup { groups: Vec<(ShardId, Epoch)>, into: Vec<(u16, StoreId)> },
+    /// Records the beginning or the end of a decision about load or size.
+    Decide(Step),
 }
 
 impl Change {
@@ -93,7 +96,7 @@ impl Change {
                 settings.feature()
             }
             Change::SetNamespace { changes, .. } => changes.iter().find_map(NamespaceChange::feature),
-            Change::Seal { .. } | Change::Unseal { .. } | Change::Regroup { .. } => {
+            Change::Seal { .. } | Change::Unseal { .. } | Change::Regroup { .. } | Change::Decide(_) => {
                 Some(Feature::ReplicaGroups)
             }
             Change::Found { .. }

@@ -3,11 +3,13 @@
 
 use crate::decommission::Remaining;
 use crate::heartbeat::{Heartbeat, REPORT_LIFE_MICROS, Report};
+use crate::load_report::LoadReport;
 use crate::map::{Map, NodeState, ShardId};
 use crate::replica_report::ReplicaReport;
 use kvorum_catalog::problem::Problem;
 use kvorum_sync::{Ask, Epoch, OpId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// How often a node sends its heartbeat.
 pub(crate) const HEARTBEAT_EVERY_MICROS: u64 = 150_000;
@@ -49,6 +51,7 @@ struct LastHeartbeat {
     synced: u64,
     replicas: ReplicaReport,
     stored_version: u16,
+    load: Option<Arc<LoadReport>>,
 }
 
 /// The received heartbeats. Times are microseconds on a single clock.
@@ -82,6 +85,10 @@ pub(crate) struct Liveness {
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct View {
     pub now: u64,
+    /// The Unix time in milliseconds, with which decisions are labelled.
+    pub unix_ms: u64,
+    /// The latest load report of each live node. Only voters receive them.
+    pub loads: BTreeMap<StoreId, Arc<LoadReport>>,
     /// The nodes with recent heartbeats, and since when each has been alive.
     pub alive: BTreeMap<StoreId, u64>,
     /// The nodes that have been silent for too long, and since when. A node that has never sent a heartbeat
@@ -218,6 +225,10 @@ impl Detector {
             synced: heartbeat.synced,
             replicas: heartbeat.replicas,
             stored_version: heartbeat.stored_version,
+            load: heartbeat
+                .load
+                .map(Arc::new)
+                .or_else(|| before.filter(|heard| heard.boot == heartbeat.boot)?.load.clone()),
         };
         self.nodes.insert(from, heard);
         self.awaited.remove(&from);
@@ -347,6 +358,7 @@ impl Detector {
             }
             view.alive.insert(store, heard.since);
             view.stored_versions.insert(store, heard.stored_version);
+            view.loads.extend(heard.load.clone().map(|load| (store, load)));
             view.hears.insert(store, heard.hears.clone());
             view.sync_micros.insert(store, heard.sync_micros);
             if heard.halted {

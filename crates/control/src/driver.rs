@@ -154,7 +154,7 @@ impl Control {
             knows_clocks: AtomicBool::new(false),
             zone: parts.zone,
             sentinel: parts.sentinel,
-            stress: parts.stress,
+            planner_config: PlannerConfig::new(parts.stress, parts.eager_planner),
             store: parts.store,
             log,
             diverged: AtomicBool::new(diverged),
@@ -285,7 +285,7 @@ impl Inner {
     }
 
     /// Sends a heartbeat to all nodes, so that each knows which nodes it can hear. Only voters receive the
-    /// group reports.
+    /// group reports and the load.
     fn heartbeat(&self) {
         let (map, now) = (self.map(), self.now());
         let hears = self.detector.lock().heard(now);
@@ -315,16 +315,18 @@ impl Inner {
                 synced: self.store.synced(),
                 replicas: reports.replicas.clone(),
                 stored_version: reports.stored_version,
+                load: reports.load.take(),
             }
         };
         let Ok(whole) = encode(&heartbeat) else { return };
         if self.detector.lock().heartbeat(self.me, heartbeat.clone(), now) {
             self.plan_now.notify_one();
         }
-        let plain = if heartbeat.reports.is_empty() {
+        let plain = if heartbeat.reports.is_empty() && heartbeat.load.is_none() {
             whole.clone()
         } else {
             heartbeat.reports.clear();
+            heartbeat.load = None;
             let Ok(plain) = encode(&heartbeat) else { return };
             plain
         };
@@ -401,7 +403,8 @@ impl Inner {
             if map.is_founded() {
                 let mut view = self.detector.lock().view(now);
                 view.off = self.compared.lock().off();
-                let planner = planner.get_or_insert_with(|| Planner::new(PlannerConfig::new(self.stress)));
+                view.unix_ms = self.time.machine().unix_ms;
+                let planner = planner.get_or_insert_with(|| Planner::new(self.planner_config.clone()));
                 self.change_map(planner.plan(&map, &view)).await;
                 if votes.as_ref().is_none_or(JoinHandle::is_finished) {
                     let step = self.next_voters(&mut parting);
@@ -421,10 +424,21 @@ impl Inner {
             return;
         }
         tracing::debug!(?changes, "proposing planned changes");
-        match self.propose(changes).await {
-            Ok(answers) => answers.0.iter().filter_map(|answer| answer.as_ref().err()).for_each(|refused| {
-                tracing::warn!(%refused, "a planned change to the cluster map was refused");
-            }),
+        let before = self.map();
+        match self.propose(changes.clone()).await {
+            Ok(answers) => {
+                for outcome in changes.iter().zip(&answers.0) {
+                    match outcome {
+                        (_, Err(refused)) => {
+                            tracing::warn!(%refused, "a planned change to the cluster map was refused");
+                        }
+                        (Change::Decide(step), Ok(crate::change::Applied::Done)) => {
+                            crate::decision_log::log(&before, step)
+                        }
+                        _ => {}
+                    }
+                }
+            }
             Err(error) => tracing::warn!(%error, "could not propose the planned changes to the cluster map"),
         }
     }

@@ -3,6 +3,7 @@
 
 use crate::clocks::ClockReport;
 use crate::decommission::Remaining;
+use crate::load_report::LoadReport;
 use crate::map::{Map, ShardId};
 use crate::replica_report::ReplicaReport;
 use kvorum_catalog::problem::Problem;
@@ -106,6 +107,9 @@ pub(crate) struct Heartbeat {
     /// The cluster version that the sender has recorded in its store. Earlier releases omit it.
     #[serde(default)]
     pub stored_version: u16,
+    /// A new measurement of the load. Unlike the other fields, the previous one stays valid if this is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<LoadReport>,
 }
 
 /// The reports of this node that the map does not reflect yet.
@@ -123,6 +127,8 @@ pub(crate) struct Reports {
     pub(crate) replicas: ReplicaReport,
     sealed: BTreeMap<ShardId, Epoch>,
     pub(crate) stored_version: u16,
+    /// The measurement of the load that has not been sent yet.
+    pub(crate) load: Option<LoadReport>,
 }
 
 impl Reports {
@@ -308,6 +314,7 @@ mod tests {
         let remaining = Some(Remaining { among: vec![StoreId(1)], slots: 1024 });
         let problem = Problem::example();
         let heartbeat = Heartbeat {
+            load: None,
             stored_version: 4,
             zone: "a".to_owned(),
             sentinel: "a:26379".to_owned(),

@@ -14,6 +14,8 @@ mod change;
 mod clocks;
 #[cfg(test)]
 mod copied_store_tests;
+mod decision_log;
+mod decisions;
 mod decommission;
 mod detector;
 mod discovery;
@@ -27,6 +29,7 @@ mod health;
 mod heartbeat;
 mod keep_pace;
 mod lives;
+mod load_report;
 mod log_store;
 mod log_tree;
 mod map;
@@ -70,10 +73,12 @@ mod welcome;
 pub use bootstrap::Bootstrap;
 pub use change::{Applied, Change};
 pub use clocks::ClockComparison;
+pub use decisions::{Action, Decision, Decisions, Reason};
 pub use decommission::{Leaving, Remaining};
 pub use eviction::was_removed;
 pub use health::Health;
 pub use heartbeat::Report;
+pub use load_report::{LoadReport, ShardValue};
 pub use log_tree::has_cluster_state;
 pub use map::{ClusterId, GroupRow, LeaderChange, Map, NamespaceRow, NodeInfo, NodeRow, NodeState, Origin};
 pub use network::{LinkError, Links, Pending};
@@ -141,6 +146,8 @@ pub struct ControlParts {
     pub synced_at_open: u64,
     /// For tests: takes snapshots and replaces silent nodes much sooner.
     pub stress: bool,
+    /// For tests: lets light load cause splits, merges and moves of leaders within seconds.
+    pub eager_planner: bool,
 }
 
 /// A node's instance of the control plane. Clones are handles to the same instance.
@@ -172,7 +179,7 @@ struct Inner {
     knows_clocks: AtomicBool,
     zone: String,
     sentinel: String,
-    stress: bool,
+    planner_config: planner::PlannerConfig,
     store: Store,
     log: log_store::LogStore,
     diverged: AtomicBool,
@@ -296,6 +303,17 @@ impl Control {
 
     fn view(&self) -> detector::View {
         self.0.detector.lock().view(self.0.now())
+    }
+
+    /// Returns the interval at which [`Control::report_load`] should be called, in microseconds.
+    pub fn load_interval_micros(&self) -> u64 {
+        self.0.planner_config.limits.report_every
+    }
+
+    /// Sends the load of this node to the voters with the next heartbeat.
+    pub fn report_load(&self, load: LoadReport) {
+        let load = load.bounded(fastrand::u64(..));
+        self.0.reports.lock().load = Some(load);
     }
 
     /// Returns the latest comparison of the nodes' clocks.

@@ -1,6 +1,7 @@
 //! The cluster map: nodes, namespaces, and the members and leader of each group. It is the state machine of
 //! the control plane's log, so all nodes that have applied the same entries have the same map.
 
+use crate::decisions::Decisions;
 pub(crate) use kvorum_catalog::ShardId;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::functions::Libraries;
@@ -313,6 +314,9 @@ pub struct Map {
     /// `finalized` until all nodes have done so.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub finalizing: u16,
+    /// The planner's decisions about load and size. There are none before cluster version 4.
+    #[serde(default, skip_serializing_if = "Decisions::is_empty")]
+    pub decisions: Decisions,
 }
 
 fn one() -> u16 {
@@ -340,6 +344,20 @@ impl Map {
     pub fn groups_of(&self, namespace: u16) -> impl Iterator<Item = (ShardRange, &GroupRow)> + Clone {
         let all = ShardId { namespace, index: 0 }..=ShardId { namespace, index: u16::MAX };
         self.groups.range(all).map(|(first, row)| (row.range(*first), row))
+    }
+
+    /// Returns the replica groups that begin within `shards`, in order.
+    pub(crate) fn groups_in(
+        &self,
+        shards: ShardRange,
+    ) -> impl Iterator<Item = (ShardRange, &GroupRow)> + Clone {
+        let end = ShardId { index: shards.end(), ..shards.first };
+        self.groups.range(shards.first..end).map(|(first, row)| (row.range(*first), row))
+    }
+
+    /// Returns whether a namespace has the setting `groups auto`.
+    pub(crate) fn has_automatic_groups(&self, namespace: u16) -> bool {
+        self.namespaces.get(&namespace).is_some_and(|row| row.settings.groups.is_none())
     }
 
     /// Returns every shard of the strong namespaces in use, in order, with the row of its group.
@@ -379,7 +397,7 @@ impl Map {
     /// How many members a group of this namespace should have now.
     pub fn wanted(&self, namespace: u16) -> usize {
         let asked = self.namespaces.get(&namespace).and_then(|row| row.settings.replication);
-        usize::from(asked.unwrap_or(REPLICATION_DEFAULT)).min(self.eligible().count()).max(1)
+        self.eligible().take(asked.unwrap_or(REPLICATION_DEFAULT).into()).count().max(1)
     }
 
     /// Returns the node with this name, ignoring removed nodes.

@@ -10,7 +10,7 @@ const SHARDS_MAX: usize = 1024;
 /// The maximum number of data transfers between replicas that one heartbeat reports.
 const TRANSFERS_MAX: usize = 64;
 
-/// The state of a node's replicas. It is empty on a healthy node with little data and load, and on nodes of earlier
+/// The state of a node's replicas. It is empty on a healthy node with little data, and on nodes of earlier
 /// releases.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,8 +25,6 @@ pub struct ReplicaReport {
     pub lagging: BTreeSet<StoreId>,
     /// The mean size of a shard in bytes, by namespace. Namespaces with small shards are left out.
     pub shard_bytes: Vec<(u16, u64)>,
-    /// The commands per second that this node's clients send to leaders, by namespace. Low rates are left out.
-    pub command_rates: Vec<(u16, u64)>,
     /// The transfers that this node is sending.
     pub transfers: Vec<Transfer>,
 }
@@ -63,7 +61,6 @@ impl ReplicaReport {
             damaged: first(&self.damaged),
             lagging: self.lagging.clone(),
             shard_bytes: self.shard_bytes.clone(),
-            command_rates: self.command_rates.clone(),
             transfers: self.transfers.iter().take(TRANSFERS_MAX).cloned().collect(),
         }
     }

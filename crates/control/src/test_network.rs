@@ -291,6 +291,7 @@ impl Machine {
             sentinel: String::new(),
             synced_at_open,
             stress: false,
+            eager_planner: false,
         })
         .await?;
         let (end, ends) = watch::channel(());

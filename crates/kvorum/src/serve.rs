@@ -146,6 +146,7 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     node.background_bytes_per_second = settings.background_bytes_per_second;
     node.scrub_bytes_per_second = settings.scrub_bytes_per_second;
     node.stress = settings.stress;
+    node.eager_planner = settings.eager_planner;
     if settings.stress {
         node.short_elements_max = 100;
     }

@@ -7,6 +7,9 @@ use crate::settings::Settings;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
+/// The number of the planner's decisions that are listed.
+const DECISIONS_MAX: usize = 10;
+
 /// Prints the status of the cluster. With `shards`, lists every shard.
 pub(crate) fn status(settings: &Settings, shards: bool) -> Result<(), String> {
     let status = NodeClient::of(settings, "this command")?
@@ -32,7 +35,7 @@ fn text_of(status: &Value, each: bool) -> String {
     text.push('\n');
     text.push_str(&problems(status));
     if !list(&cluster["nodes"]).is_empty() {
-        text.push_str(&tables(cluster, each));
+        text.push_str(&tables(cluster, each, status["time"].as_u64().unwrap_or(0)));
     }
     text
 }
@@ -58,7 +61,7 @@ fn duration(seconds: u64) -> String {
     }
 }
 
-fn tables(cluster: &Value, each: bool) -> String {
+fn tables(cluster: &Value, each: bool, now: u64) -> String {
     let mut nodes: Vec<_> = list(&cluster["nodes"]).iter().map(node).collect();
     let mut heads = vec!["NODE", "STATE", "PEER", "RESP", "HTTP", "VOTES", "KEEPS", "LEADS"];
     let zones: Vec<&str> =
@@ -82,12 +85,29 @@ fn tables(cluster: &Value, each: bool) -> String {
         text.push('\n');
         text.push_str(&table(&["GROUP", "LEADER", "MEMBERS"], &groups));
     }
+    text.push_str(&decisions(cluster, now));
     let transfers: Vec<_> = list(&cluster["transfers"]).iter().map(transfer).collect();
     if !transfers.is_empty() {
         text.push('\n');
         text.push_str(&table(&["TRANSFER", "FROM", "TO", "SENT", "LEFT AT MOST", "TIME LEFT"], &transfers));
     }
     text
+}
+
+/// Formats the latest decisions of the planner, if there are any. `now` is the Unix time in milliseconds.
+fn decisions(cluster: &Value, now: u64) -> String {
+    let row = |decision: &Value| {
+        let age = duration(now.saturating_sub(decision["time"].as_u64().unwrap_or(now)) / 1000);
+        let [action, group, state, reason, detail] =
+            ["action", "group", "state", "reason", "detail"].map(|name| show(&decision[name]));
+        let action = decision["to"].as_str().map_or(action, |to| format!("move leader to {to}"));
+        vec![format!("{age} ago"), group, action, state, format!("{reason}: {detail}")]
+    };
+    let rows: Vec<_> = list(&cluster["planner"]["decisions"]).iter().take(DECISIONS_MAX).map(row).collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    format!("\n{}", table(&["DECIDED", "SHARDS", "ACTION", "STATE", "REASON"], &rows))
 }
 
 fn group(group: &Value) -> Vec<String> {

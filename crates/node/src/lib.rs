@@ -54,6 +54,7 @@ pub use base::consistency::{Consistency, EffectiveConsistency, Quorum};
 pub use base::durations::{DurationCounter, Durations};
 pub use base::waits::Waited;
 pub use cache::ranks::RankSettings;
+pub use counters::transactions::TransactionCounters;
 pub use execute::disk::fetched::Fetched;
 pub use execute::disk::long_pages::PAGE_BYTES;
 pub use execute::disk::prefetch::Prefetch;
@@ -80,8 +81,8 @@ pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic};
 pub use route::long_read::LongRead;
 pub use route::{Caller, Held, STALE_AGE_MAX_MS};
 pub use runtime::{
-    ClusterStatus, GroupStatus, LeavingStatus, NodeStatus, Nodes, Removal, ReplicaStatus, ShardStatus,
-    TransferStatus,
+    ClusterStatus, DecisionCount, DecisionStatus, GroupStatus, LeavingStatus, NodeStatus, Nodes,
+    PlannerStatus, Removal, ReplicaStatus, ShardStatus, TransferStatus,
 };
 pub use session::{Progress, Request, Session, Step, Transaction, TransactionOutcome, Watched};
 pub use settings::{Bootstrap, ClusterSettings, Durability, NodeSettings, PeerListener, PeerTls};

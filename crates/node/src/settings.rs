@@ -31,6 +31,9 @@ pub struct NodeSettings {
     /// For tests: makes rare paths common, by tiny memtables, short grace periods and frequent sweeps.
     #[doc(hidden)]
     pub stress: bool,
+    /// For tests: lets light load cause splits, merges and moves of leaders within seconds.
+    #[doc(hidden)]
+    pub eager_planner: bool,
     /// The durability class of acknowledged writes. Can be changed at run time with
     /// [`Node::set_durability`](crate::Node::set_durability).
     pub durability: Durability,
@@ -77,6 +80,7 @@ impl NodeSettings {
             background_bytes_per_second: 0,
             scrub_bytes_per_second: 8 << 20,
             stress: false,
+            eager_planner: false,
             durability: Durability::Synced,
             entity_namespace: "entity".to_owned(),
             database_shards: SHARDS_DEFAULT,

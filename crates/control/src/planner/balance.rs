@@ -1,6 +1,7 @@
-//! Balances leaders, and then replicas, when no other change is pending.
+//! Balances the numbers of leaders, and then of replicas, when no other change is pending.
 
 use super::super::map::{GroupRow, LeaderChange, NodeState, ShardId};
+use super::policy::Policy;
 use super::{Change, Round, SETTLED_MICROS, ShardProgress};
 use kvorum_sync::{Epoch, Members, StoreId};
 use std::collections::BTreeMap;
@@ -13,7 +14,11 @@ const LEADERS_MOVED_MAX: usize = 256;
 
 impl Round<'_> {
     /// Returns the changes of the next balancing step.
-    pub(super) fn next_balance(&mut self, shards: &BTreeMap<ShardId, ShardProgress>) -> Vec<Change> {
+    pub(super) fn next_balance(
+        &mut self,
+        shards: &BTreeMap<ShardId, ShardProgress>,
+        policy: &Policy,
+    ) -> Vec<Change> {
         let (map, now) = (self.map, self.view.now);
         let long = |since: u64| now.saturating_sub(since) >= SETTLED_MICROS;
         let all_here = map.nodes.iter().all(|(store, row)| {
@@ -31,13 +36,10 @@ impl Round<'_> {
                 && self.has_majority(row.members())
         };
         let settled: Vec<_> = map.groups.iter().filter(is_settled).collect();
-        if let Some(change) = settled.iter().find_map(|(shard, row)| self.follow_clients(**shard, row)) {
-            return vec![change];
-        }
         // Balance each namespace first, and the nodes' total leader counts second. While the totals are far
         // apart, one node would otherwise get the leftover group of every namespace.
         for evens_totals in [false, true] {
-            let leaders = self.move_leaders(&settled, evens_totals);
+            let leaders = self.move_leaders(&settled, evens_totals, policy);
             if !leaders.is_empty() {
                 return leaders;
             }
@@ -51,35 +53,31 @@ impl Round<'_> {
 
     /// A node that is still receiving data could lead only once it has all of it, and the group would be
     /// unavailable until then.
-    fn can_take_over(&self, shard: ShardId, store: StoreId) -> bool {
+    pub(super) fn can_take_over(&self, shard: ShardId, store: StoreId) -> bool {
         self.is_up(store) && !self.view.behind.contains(&store) && self.view.is_sound(shard, store)
-    }
-
-    /// Moves a group's leader to the member that most of its clients use.
-    fn follow_clients(&mut self, shard: ShardId, row: &GroupRow) -> Option<Change> {
-        let to = self.clients.wanted_leader(shard, self.map, self.view)?;
-        let moves = row.manager()?.1 != to && row.members().contains(to) && self.can_take_over(shard, to);
-        moves.then(|| {
-            self.nominate(shard, row, Epoch::ZERO, to, row.members().clone(), LeaderChange::Transfer)
-        })
     }
 
     /// Moves leaders to nodes that lead fewer groups of their namespace. With `evens_totals`, a tie is
     /// decided by the total number of groups led.
-    fn move_leaders(&mut self, settled: &[(&ShardId, &GroupRow)], evens_totals: bool) -> Vec<Change> {
+    fn move_leaders(
+        &mut self,
+        settled: &[(&ShardId, &GroupRow)],
+        evens_totals: bool,
+        policy: &Policy,
+    ) -> Vec<Change> {
         let mut of_namespace: BTreeMap<(u16, StoreId), usize> = BTreeMap::new();
         for (shard, row) in &self.map.groups {
             row.manager()
                 .into_iter()
                 .for_each(|(_, store)| *of_namespace.entry((shard.namespace, store)).or_default() += 1);
         }
-        let mut changes = Vec::new();
+        let (mut changes, mut headroom) = (Vec::new(), policy.headroom(self.map));
         // Later namespaces move first, because most Sentinel clients use the first one.
         let mut settled = settled.to_vec();
         settled.sort_by_key(|(shard, _)| std::cmp::Reverse(shard.namespace));
         for (&shard, row) in settled {
             let Some((_, manager)) = row.manager() else { continue };
-            if self.clients.hold_leader(shard, manager) {
+            if policy.is_gateway(shard, manager) {
                 continue;
             }
             // Sentinel clients reconnect, and repeat commands, when the leader of a namespace's first group
@@ -91,13 +89,15 @@ impl Round<'_> {
                 let here = of_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default();
                 (here, self.managed.get(&store).copied().unwrap_or_default())
             };
-            let is_ready = |store: &StoreId| self.can_take_over(shard, *store);
+            let is_ready =
+                |store: &StoreId| self.can_take_over(shard, *store) && headroom.accepts(shard, *store);
             let members = row.members().as_slice().iter().copied();
             let Some(least) = members.filter(is_ready).min_by_key(|store| load(*store)) else { continue };
             let (here, in_all) = load(least);
             if (here + 1, if evens_totals { in_all + 1 } else { usize::MAX }) >= load(manager) {
                 continue;
             }
+            headroom.assign(shard, least);
             of_namespace.entry((shard.namespace, manager)).and_modify(|count| *count -= 1);
             *of_namespace.entry((shard.namespace, least)).or_default() += 1;
             changes.push(self.nominate(

@@ -1,6 +1,7 @@
 //! Leaders are spread evenly, but not to nodes where their shards would be unavailable.
 
 use super::super::change::Change;
+use super::super::load_report::LoadReport;
 use super::super::map::ShardId;
 use super::tests::{A, B, C, Case, SECOND};
 use kvorum_sync::{Epoch, StoreId};
@@ -71,6 +72,7 @@ fn a_node_whose_clock_is_wrong_leads_nothing() {
 /// Returns three nodes with three namespaces of one group each, and a namespace that `C` does not lead.
 fn three_namespaces() -> (Case, u16) {
     let mut case = Case::with_shards(&[A, B, C], 1);
+    (case.map.finalized, case.map.finalizing) = (4, 4);
     for namespace in 1..3 {
         let (row, group) =
             (case.map.namespaces[&0].clone(), case.map.groups.values().next().unwrap().clone());
@@ -87,7 +89,8 @@ fn leader_of(case: &Case, namespace: u16) -> (Epoch, StoreId) {
 }
 
 fn send(case: &mut Case, gateway: StoreId, rates: &[(u16, u64)]) {
-    case.view.replicas.entry(gateway).or_default().command_rates = rates.to_vec();
+    let commands = rates.iter().map(|&(namespace, rate)| (namespace, 0, rate)).collect();
+    case.view.loads.insert(gateway, LoadReport { commands, ..LoadReport::default() }.into());
 }
 
 #[test]
@@ -95,14 +98,14 @@ fn a_leader_follows_steady_clients_once_and_stays_while_most_remain() {
     let (mut case, namespace) = three_namespaces();
     let before = leader_of(&case, namespace);
     // Too few commands, too small a share, and two bursts that are each too short.
-    for (at_c, at_a, seconds) in [(900, 0, 60), (6_000, 4_000, 60), (9_000, 0, 25), (0, 0, 1), (9_000, 0, 25)]
+    for (at_c, at_a, seconds) in [(900, 0, 60), (6_000, 4_000, 60), (9_000, 0, 25), (0, 0, 3), (9_000, 0, 25)]
     {
         send(&mut case, C, &[(namespace, at_c)]);
         send(&mut case, A, &[(namespace, at_a)]);
         led_after(seconds, &mut case, C);
         assert_eq!(leader_of(&case, namespace), before, "{at_c} and {at_a} for {seconds} s");
     }
-    led_after(8, &mut case, C);
+    led_after(10, &mut case, C);
     let moved = leader_of(&case, namespace);
     assert_eq!(moved.1, C);
     send(&mut case, A, &[(namespace, 7_000)]);

@@ -5,13 +5,16 @@
 mod balance;
 #[cfg(test)]
 mod balance_tests;
-mod clients;
 mod leaders;
+#[cfg(test)]
+mod load_tests;
 mod members;
 mod nodes;
+mod policy;
 mod regroup;
 #[cfg(test)]
 mod regroup_tests;
+mod running;
 #[cfg(test)]
 mod simulation;
 mod slow_disks;
@@ -49,19 +52,24 @@ pub(crate) struct PlannerConfig {
     pub down_after_micros: u64,
     /// The replicas of a node are replaced after this much silence.
     pub replace_after_micros: u64,
+    pub limits: policy::Limits,
 }
 
 impl PlannerConfig {
-    /// Returns the default timeouts, or shorter ones for stress tests.
-    pub(crate) fn new(stress: bool) -> PlannerConfig {
-        let usual = PlannerConfig::default();
+    /// Returns the default timeouts, or shorter ones for tests.
+    pub(crate) fn new(stress: bool, is_eager: bool) -> PlannerConfig {
+        let usual = PlannerConfig { limits: policy::Limits::new(is_eager), ..PlannerConfig::default() };
         if stress { PlannerConfig { replace_after_micros: 15_000_000, ..usual } } else { usual }
     }
 }
 
 impl Default for PlannerConfig {
     fn default() -> PlannerConfig {
-        PlannerConfig { down_after_micros: 5_000_000, replace_after_micros: 600_000_000 }
+        PlannerConfig {
+            down_after_micros: 5_000_000,
+            replace_after_micros: 600_000_000,
+            limits: policy::Limits::new(false),
+        }
     }
 }
 
@@ -74,7 +82,7 @@ pub(crate) struct Planner {
     /// The nodes whose store or clock was unfit for leading, and when that was last observed.
     unfit: BTreeMap<StoreId, u64>,
     slow_disks: slow_disks::SlowDisks,
-    clients: clients::Clients,
+    policy: policy::Policy,
     balanced: u64,
 }
 
@@ -104,7 +112,6 @@ struct Round<'a> {
     view: &'a View,
     config: &'a PlannerConfig,
     unfit: &'a BTreeMap<StoreId, u64>,
-    clients: &'a clients::Clients,
     /// The nodes whose disks are much slower than the others'.
     slow: BTreeSet<StoreId>,
     /// The distribution of replicas over the nodes, including the changes of this planning round.
@@ -115,8 +122,10 @@ struct Round<'a> {
     managed: BTreeMap<StoreId, usize>,
     /// The number of learners per node.
     learning: BTreeMap<StoreId, usize>,
-    /// The members that each group needs for a split or merge that is due.
+    /// The members that each group needs for a split, a merge or a move of its leader.
     wanted_members: BTreeMap<ShardId, Members>,
+    /// The leaders that running decisions have chosen.
+    wanted_leaders: BTreeMap<ShardId, StoreId>,
     changes: Vec<Change>,
 }
 
@@ -137,18 +146,19 @@ impl Planner {
             view,
             config: &self.config,
             unfit: &self.unfit,
-            clients: &self.clients,
             slow: self.slow_disks.slow(view.now).collect(),
             spread: spread::Spread::of(map, view),
             surplus: BTreeMap::new(),
             managed: map.managed(),
             learning,
             wanted_members: BTreeMap::new(),
+            wanted_leaders: BTreeMap::new(),
             changes: Vec::new(),
         };
         round.node_states();
         round.changes.extend(crate::upgrade::completion(map, view));
-        round.plan_regroupings(&self.shards);
+        let decisions = round.follow_decisions();
+        round.plan_regroupings(&decisions, &self.shards);
         round.find_surplus();
         let mut quiet = map.groups.values().all(|row| row.sealed_in.is_none());
         for (shard, row) in &map.groups {
@@ -160,13 +170,20 @@ impl Planner {
                 row.manager().map(|(epoch, _)| Change::Led { shard: *shard, epoch })
             } else {
                 let next = round.next_leader(*shard, row, watched);
-                next.or_else(|| round.next_member(*shard, row, watched))
+                next.or_else(|| round.decided_leader(*shard, row, watched))
+                    .or_else(|| round.next_member(*shard, row, watched))
             };
             quiet &= change.is_none() && row.is_led();
             round.changes.extend(change);
         }
+        if self.policy.is_due(map, view.now) {
+            let steps = self.policy.decide(map, view, &self.config.limits, round.ready(&self.shards));
+            // Balancing must see the new decisions in the map, so it waits for the next round.
+            quiet &= steps.is_empty();
+            round.changes.extend(steps.into_iter().map(Change::Decide));
+        }
         if quiet && view.now.saturating_sub(self.balanced) >= balance::EVERY_MICROS {
-            let moved = round.next_balance(&self.shards);
+            let moved = round.next_balance(&self.shards, &self.policy);
             self.balanced = view.now;
             round.changes.extend(moved);
         }
@@ -210,7 +227,6 @@ impl Planner {
                 self.unfit.insert(*store, now);
             }
         }
-        self.clients.observe(map, view);
         self.slow_disks.observe(view);
         let slow = self.slow_disks.slow(now);
         let cut_off = view.broken_links.iter().flat_map(|(one, other)| [*one, *other]);

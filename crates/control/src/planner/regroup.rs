@@ -1,20 +1,18 @@
 //! Plans splits and merges, which give each namespace the replica groups that its setting `groups` asks for.
-//! Without that setting, a namespace that is small enough for one node becomes a single group.
+//! With `groups auto`, they follow the decisions of `policy`.
 //!
 //! Groups can be merged only if they have the same members. So the others first follow the members of the
 //! first one, by the usual moves of replicas.
 
 use super::{Round, SETTLED_MICROS, SUCCESS_MICROS, ShardProgress};
 use crate::change::Change;
+use crate::decisions::{Action, Decision};
 use crate::map::{GroupRow, LeaderChange, NodeState, ShardId};
 use crate::placement::even_groups;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::version::Feature;
 use kvorum_sync::{Epoch, Members, StoreId};
 use std::collections::BTreeMap;
-
-/// The size up to which a namespace without the setting `groups` is merged into one group.
-const ONE_GROUP_BYTES_MAX: u64 = 16 << 30;
 
 /// How long replica groups may stay sealed (not accepting commands) for a split or merge. This is less than
 /// the time for which a command waits, so that clients see no error if the split or merge is given up.
@@ -34,12 +32,18 @@ impl Regrouping<'_> {
 
 impl<'a> Round<'a> {
     /// Plans the next step of every split and merge, and notes the members that each of their groups needs.
-    pub(super) fn plan_regroupings(&mut self, progress: &BTreeMap<ShardId, ShardProgress>) {
+    pub(super) fn plan_regroupings(
+        &mut self,
+        decisions: &[&Decision],
+        progress: &BTreeMap<ShardId, ShardProgress>,
+    ) {
         if !Feature::ReplicaGroups.is_in(self.map.cluster_version()) {
             return;
         }
         let mut stay_sealed: Vec<ShardId> = Vec::new();
-        for regrouping in self.regroupings() {
+        let mut regroupings = self.regroupings();
+        regroupings.extend(decisions.iter().filter_map(|decision| self.decided_regrouping(decision)));
+        for regrouping in regroupings {
             let Some(&(first, row)) = regrouping.old.first() else { continue };
             let Some(watched) = progress.get(&first) else { continue };
             if self.is_complete(first, row) {
@@ -75,7 +79,7 @@ impl<'a> Round<'a> {
         for (&id, namespace) in self.map.namespaces.iter().filter(|(_, row)| row.active && !row.dropped) {
             let (mut present, shards) = (self.map.groups_of(id).peekable(), namespace.settings.shards);
             let has_several = present.peek().is_some_and(|(first, _)| first.count < shards);
-            let automatic = || (has_several && self.fits_one_group(id, shards)).then_some(1);
+            let automatic = || (has_several && self.map.is_standalone()).then_some(1);
             let Some(groups) = namespace.settings.groups.or_else(automatic) else { continue };
             let mut next = Regrouping { old: Vec::new(), new: Vec::new() };
             let mut old_end = 0;
@@ -95,24 +99,26 @@ impl<'a> Round<'a> {
         all
     }
 
-    /// Returns whether a namespace is known to be small enough for one group. The nodes report its size, so
-    /// all of them must have been running for a while.
-    fn fits_one_group(&self, namespace: u16, shards: u16) -> bool {
-        let has_reported = |(store, _): &(StoreId, String)| {
-            self.view
-                .alive
-                .get(store)
-                .is_some_and(|since| self.view.now.saturating_sub(*since) >= SETTLED_MICROS)
+    /// Returns the split or merge that a running decision asks for.
+    fn decided_regrouping(&self, decision: &Decision) -> Option<Regrouping<'a>> {
+        let (shards, first) = (decision.shards(), decision.first);
+        let new = match decision.action {
+            Action::Split(index) => vec![
+                ShardRange { first, count: index - first.index },
+                ShardRange { first: ShardId { index, ..first }, count: shards.end() - index },
+            ],
+            Action::Merge => vec![shards],
+            Action::MoveLeader(_) => return None,
         };
-        let mut sizes = self.view.replicas.values().flat_map(|report| &report.shard_bytes);
-        let is_large = sizes
-            .any(|(id, mean)| *id == namespace && mean.saturating_mul(shards.into()) > ONE_GROUP_BYTES_MAX);
-        self.map.is_standalone() || !is_large && self.map.addresses().iter().all(has_reported)
+        Some(Regrouping {
+            old: self.map.groups_in(shards).map(|(shards, row)| (shards.first, row)).collect(),
+            new,
+        })
     }
 
     /// Returns whether a group has a leader and all the members that it should have, and each of them is
     /// running, up to date and staying in the cluster.
-    fn is_complete(&self, shard: ShardId, row: &GroupRow) -> bool {
+    pub(super) fn is_complete(&self, shard: ShardId, row: &GroupRow) -> bool {
         let is_fit = |store: &StoreId| {
             self.view.is_alive(*store)
                 && matches!(self.map.state(*store), NodeState::Up | NodeState::Draining)
@@ -158,12 +164,14 @@ impl<'a> Round<'a> {
     }
 
     /// Returns the size and the first leader of each new group. The members take turns, beginning with the
-    /// present leader of the first shard, which Sentinel clients are connected to.
+    /// present leader of the first shard, which Sentinel clients are connected to. After an automatic
+    /// split that leader keeps both parts, until a node with enough capacity has been chosen for one.
     fn leaders(&self, regrouping: &Regrouping<'_>) -> Vec<(u16, StoreId)> {
-        let Some((_, row)) = regrouping.old.first() else { return Vec::new() };
+        let Some((first, row)) = regrouping.old.first() else { return Vec::new() };
         let Some((_, leader)) = row.manager() else { return Vec::new() };
         let others =
             row.members().as_slice().iter().copied().filter(|store| *store != leader && self.is_up(*store));
+        let others = others.filter(|_| !self.map.has_automatic_groups(first.namespace));
         let turns = std::iter::once(leader).chain(others).cycle();
         regrouping.new.iter().map(|shards| shards.count).zip(turns).collect()
     }

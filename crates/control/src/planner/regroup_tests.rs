@@ -33,6 +33,7 @@ impl Cluster {
             now: 100 * SECOND,
             alive: all.iter().map(|store| (*store, 0)).collect(),
             hears: all.iter().map(|store| (*store, all.clone())).collect(),
+            loads: all.iter().map(|store| (*store, Default::default())).collect(),
             stored_versions: all.iter().map(|store| (*store, 4)).collect(),
             ..View::default()
         };
@@ -53,7 +54,8 @@ impl Cluster {
     }
 
     fn set_shard_bytes(&mut self, bytes: u64) {
-        self.view.replicas.entry(B).or_default().shard_bytes = vec![(0, bytes), (1, 100 * GIB)];
+        let shard_mib = self.map.shards().map(|(shard, _)| (0, shard.index, bytes >> 20)).collect();
+        self.view.loads.insert(B, crate::LoadReport { shard_mib, ..Default::default() }.into());
     }
 
     fn kill(&mut self, store: StoreId) {
@@ -230,19 +232,6 @@ fn an_upgraded_namespace_is_merged_after_finalizing() {
 }
 
 #[test]
-fn a_namespace_is_merged_automatically_up_to_16_gib_and_is_never_split() {
-    let mut cluster = Cluster::with_groups(4, 2);
-    cluster.set_shard_bytes(4 * GIB + 1);
-    cluster.set_groups(None);
-    cluster.assert_settled();
-    cluster.set_shard_bytes(4 * GIB);
-    cluster.run(1);
-    assert_eq!(sizes(&cluster.map), [4]);
-    cluster.set_shard_bytes(400 * GIB);
-    cluster.assert_settled();
-}
-
-#[test]
 fn the_size_limit_does_not_apply_to_a_merge_that_was_asked_for() {
     let mut cluster = Cluster::with_groups(4, 2);
     cluster.set_shard_bytes(400 * GIB);
@@ -258,7 +247,7 @@ fn an_automatic_merge_waits_until_all_nodes_have_run_for_ten_seconds() {
     cluster.set_groups(None);
     cluster.run(9);
     assert_eq!(cluster.steps(), [""; 0]);
-    cluster.run(2);
+    cluster.run(5);
     assert_eq!(sizes(&cluster.map), [4]);
 }
 

@@ -81,7 +81,11 @@ fn info(name: &str) -> NodeInfo {
 impl World {
     fn new(seed: u64) -> World {
         let mut random = fastrand::Rng::with_seed(seed);
-        let config = PlannerConfig { down_after_micros: 2 * SECOND, replace_after_micros: 15 * SECOND };
+        let config = PlannerConfig {
+            down_after_micros: 2 * SECOND,
+            replace_after_micros: 15 * SECOND,
+            ..PlannerConfig::default()
+        };
         let count = random.u64(1..=5);
         let nodes: BTreeMap<StoreId, Node> =
             (1..=count).map(|n| (StoreId(n), node(format!("n{n}")))).collect();

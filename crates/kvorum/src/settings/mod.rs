@@ -53,6 +53,7 @@ pub(crate) struct Settings {
     pub(crate) background_bytes_per_second: u64,
     pub(crate) scrub_bytes_per_second: u64,
     pub(crate) stress: bool,
+    pub(crate) eager_planner: bool,
     pub(crate) keep_whole_wal: bool,
     /// The password, which is read from `requirepass_file` if that is set.
     pub(crate) requirepass: Option<String>,
@@ -199,6 +200,7 @@ impl Settings {
             background_bytes_per_second: 0,
             scrub_bytes_per_second: 0,
             stress: false,
+            eager_planner: false,
             keep_whole_wal: false,
             requirepass: None,
             requirepass_file: None,

@@ -282,6 +282,15 @@ pub(crate) const TABLE: &[Setting] = &[
         quoted: true,
     },
     Setting {
+        name: "eager_planner",
+        value: "yes|no",
+        default: "no",
+        help: "For tests only. Treats 200 commands a second as a fully busy node, and splits and merges replica groups within seconds.",
+        set: |settings, text| yes_no(text).map(|flag| settings.eager_planner = flag),
+        get: |settings| show_yes_no(settings.eager_planner),
+        quoted: true,
+    },
+    Setting {
         name: "tls_certificate",
         value: "FILE",
         default: "",

@@ -2,12 +2,14 @@
 
 use crate::base::durations::{DurationCounter, Durations};
 use crate::counters::lag::LagSample;
+use crate::counters::transactions::TransactionCounters;
 use crate::node::{Inner, Node};
 use crate::runtime::Halt;
 use kvorum_control::LeaderChange;
 use kvorum_engine::StoreStats;
 use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The metrics of a node.
@@ -37,6 +39,8 @@ pub struct NodeMetrics {
     pub is_full: bool,
     /// Whether the store refuses writes because a write or sync has failed.
     pub has_failed: bool,
+    /// The counters of transactions across replica groups.
+    pub transactions: Arc<TransactionCounters>,
 }
 
 /// The traffic to and from another node since this node started.
@@ -161,6 +165,7 @@ impl Node {
             peers,
             lags,
             leader_changes: inner.leader_changes(),
+            transactions: Arc::clone(&inner.transaction_counters),
             is_full: matches!(halt, Some(Halt::DiskFull(_))),
             has_failed: matches!(halt, Some(Halt::Poisoned(_))),
         }

@@ -9,6 +9,8 @@ pub(super) struct ShardSizes {
     /// The number of shards that were measured.
     pub(super) shards: usize,
     pub(super) bytes: Vec<(u16, u64)>,
+    /// The size of each shard in MiB, omitting zeros.
+    pub(super) each_mib: Vec<kvorum_control::ShardValue>,
 }
 
 /// The state of the periodic check that invalidates client-side caches when an unreachable node may have
@@ -20,9 +22,12 @@ pub(super) struct UnreachedWriters {
     pub(super) invalidated: Moment,
 }
 
-/// The commands per second of this node's clients in each busy namespace, and when that was measured.
+/// The state of the last measurement of this node's load.
 #[derive(Default)]
 pub(super) struct LoadMeter {
     pub(super) measured: Moment,
-    pub(super) rates: Vec<(u16, u64)>,
+    /// The total time for which each network thread had been busy, in microseconds.
+    pub(super) busy_micros: Vec<u64>,
+    /// The share of the last interval in which the network threads were busy, in thousandths.
+    pub(super) busy_permille: u64,
 }

@@ -75,6 +75,7 @@ impl Cluster {
         let remaining = if map.is_leaving(self.me) { self.available.remaining() } else { None };
         self.control.report(&Report::Remaining(remaining));
         self.report_replicas(&map);
+        self.report_load();
         self.invalidate_for_unreached_writers(&map);
         for shard in self.open_shards() {
             if let Some(report) = self.unresponsive_leader(shard) {

@@ -1,21 +1,16 @@
 //! Collects the state of this node's replicas for its heartbeats.
 
 use super::Cluster;
-use super::check_state::{LoadMeter, ShardSizes};
+use super::check_state::ShardSizes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::keys::tree_name;
-use kvorum_catalog::version::Feature;
 use kvorum_control::{GroupRow, Map, ReplicaReport, Report, Transfer};
 use kvorum_replica::ShardReplica;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The interval for measuring shard sizes. They change slowly, and measuring them visits every table.
 const MEASURE_EVERY_MICROS: u64 = 10_000_000;
-
-/// The interval over which command rates are averaged, and the lowest rate that is reported.
-const RATES_EVERY_MICROS: u64 = 3_000_000;
-const RATE_MIN: u64 = 50;
 
 impl Cluster {
     pub(super) fn report_replicas(&self, map: &Map) {
@@ -27,10 +22,6 @@ impl Cluster {
             if let Some(replica) = index.latch().replica.as_deref() {
                 add_replica(&mut report, replica, row);
             }
-        }
-        // While nodes of an earlier release may be present, the planner would not see their clients.
-        if Feature::ReplicaGroups.is_in(map.cluster_version()) {
-            report.command_rates = self.command_rates();
         }
         report.damaged = self.damaged_shards(map);
         let is_member =
@@ -58,37 +49,26 @@ impl Cluster {
             .any(|tree| tree.damage().is_some())
     }
 
-    fn command_rates(&self) -> Vec<(u16, u64)> {
-        let (mut last, now) = (self.load_meter.lock(), boot_time::now());
-        let micros = now.micros_since(last.measured);
-        if micros >= RATES_EVERY_MICROS {
-            let mut counts = BTreeMap::<u16, u64>::new();
-            for (shard, count) in self.traffic.take().commands {
-                *counts.entry(shard.namespace).or_default() += count;
-            }
-            let rates = counts.into_iter().map(|(id, count)| (id, count.saturating_mul(1_000_000) / micros));
-            *last = LoadMeter { measured: now, rates: rates.filter(|(_, rate)| *rate >= RATE_MIN).collect() };
-        }
-        last.rates.clone()
-    }
-
     fn shard_sizes(&self) -> Vec<(u16, u64)> {
         let (mut sizes, now) = (self.shard_sizes.lock(), boot_time::now());
         let shards: Vec<ShardId> = self.open.lock().values().flat_map(|group| group.shards.iter()).collect();
         // Replicas that have just been opened are measured at once: their size decides whether they are merged.
         if now.micros_since(sizes.measured) >= MEASURE_EVERY_MICROS || sizes.shards != shards.len() {
             let mut sums: BTreeMap<u16, (u64, u64)> = BTreeMap::new();
+            let mut each_mib = Vec::new();
             for shard in shards.iter().copied() {
                 let Some(stats) = self.table.shard(shard).and_then(|index| Some(index.tree.get()?.stats()))
                 else {
                     continue;
                 };
+                let mib = (stats.table_bytes + stats.blob_bytes) >> 20;
+                each_mib.extend((mib > 0).then_some((shard.namespace, shard.index, mib)));
                 let (shards, bytes) = sums.entry(shard.namespace).or_default();
                 (*shards, *bytes) = (*shards + 1, *bytes + stats.table_bytes + stats.blob_bytes);
             }
             let means = sums.into_iter().map(|(namespace, (shards, bytes))| (namespace, bytes / shards));
             let bytes = means.filter(|(_, bytes)| *bytes > ReplicaReport::SMALL_SHARD_BYTES).collect();
-            *sizes = ShardSizes { measured: now, shards: shards.len(), bytes };
+            *sizes = ShardSizes { measured: now, shards: shards.len(), bytes, each_mib };
         }
         sizes.bytes.clone()
     }

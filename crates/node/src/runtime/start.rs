@@ -331,6 +331,7 @@ fn control_parts(
         sentinel: settings.sentinel.clone(),
         synced_at_open,
         stress: local.settings.stress,
+        eager_planner: local.settings.eager_planner,
         replaces: settings.replaces,
         namespaces,
         functions: local.scripts.functions.newest().libraries().clone(),

@@ -2,6 +2,7 @@
 
 use super::Cluster;
 use super::group_status::{GroupStatus, list_groups};
+use super::planner_status::PlannerStatus;
 use crate::namespaces::standalone::ReplicationMode;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::problem::Problem;
@@ -47,6 +48,8 @@ pub struct ClusterStatus {
     pub shards: Vec<ShardStatus>,
     /// The replica groups that these shards belong to, in order.
     pub groups: Vec<GroupStatus>,
+    /// The splits, merges and moves of leaders that the cluster has decided by itself.
+    pub planner: PlannerStatus,
     /// The cluster version and the releases of the nodes.
     pub upgrade: Upgrade,
 }
@@ -244,6 +247,7 @@ impl Cluster {
             nodes,
             shards,
             groups,
+            planner: PlannerStatus::of(&map, self.load_meter.lock().busy_permille),
             upgrade: self.control.upgrade(),
         }
     }

@@ -104,6 +104,7 @@ impl Node {
             sentinel: String::new(),
             synced_at_open: store.synced(),
             stress: false,
+            eager_planner: false,
             store: store.clone(),
             links: Arc::new(ControlLinks::new(transport.clone(), identity)),
             clock: parts.clock.clone(),

@@ -12,6 +12,7 @@ mod dashboard;
 #[cfg(test)]
 mod docs;
 mod former;
+mod groups;
 mod process;
 mod storage;
 mod table;
@@ -29,6 +30,7 @@ const GROUPS: &[(&str, &[Metric])] = &[
     ("Namespaces", clients::OF_NAMESPACES),
     ("Storage", storage::METRICS),
     ("Node and cluster", cluster::METRICS),
+    ("Planner and transactions across groups", groups::METRICS),
     ("Available namespaces", cluster::OF_AVAILABLE),
     ("Process", process::METRICS),
 ];

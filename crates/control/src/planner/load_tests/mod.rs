@@ -1,0 +1,6 @@
+//! Tests of the decisions about load and size, on a model of a cluster and its clients.
+
+mod rules;
+mod scale;
+mod stability;
+mod world;

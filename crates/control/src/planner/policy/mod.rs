@@ -1,0 +1,85 @@
+//! Decides from the measured load which groups are split or merged, and which leaders move. The rest of the
+//! planner carries the decisions out. See `docs/replica-groups.md` for the rules.
+
+mod clients;
+mod expiry;
+mod headroom;
+mod limits;
+mod loads;
+mod merges;
+mod overload;
+mod pass;
+mod splits;
+mod streaks;
+
+use headroom::Headroom;
+pub(crate) use limits::Limits;
+pub(super) use pass::Ready;
+
+use crate::decisions::Step;
+use crate::detector::View;
+use crate::map::{Map, ShardId};
+use kvorum_catalog::version::Feature;
+use kvorum_sync::StoreId;
+use pass::{Group, Pass};
+use std::collections::BTreeMap;
+
+/// The measurements that the planner has collected since its node began to lead the control plane.
+#[derive(Debug, Default)]
+pub(super) struct Policy {
+    loads: loads::Loads,
+    streaks: streaks::Streaks,
+    /// The node that receives most commands of each group, if there is one.
+    gateways: BTreeMap<ShardId, StoreId>,
+    due: u64,
+}
+
+impl Policy {
+    /// Returns whether it is time for [`Policy::decide`]. Earlier releases report no load, and cannot apply
+    /// decisions.
+    pub(super) fn is_due(&self, map: &Map, now: u64) -> bool {
+        now >= self.due && Feature::ReplicaGroups.is_in(map.cluster_version()) && !map.is_standalone()
+    }
+
+    /// Takes in the latest reports, and applies all rules.
+    pub(super) fn decide(&mut self, map: &Map, view: &View, limits: &Limits, ready: Ready) -> Vec<Step> {
+        self.due = view.now + limits.report_every;
+        self.loads.sample(map, view, limits);
+        self.streaks.advance(view.now);
+        let (headroom, usages) = (self.headroom(map), &self.loads.usages);
+        let groups = map.groups.iter().filter_map(|(first, row)| {
+            let (shards, is_automatic) = (row.range(*first), map.has_automatic_groups(first.namespace));
+            Some(Group { shards, row, leader: row.manager()?.1, usage: usages.sum(shards), is_automatic })
+        });
+        let groups: Vec<Group<'_>> = groups.collect();
+        let (streaks, incoming, steps) = (&mut self.streaks, BTreeMap::new(), Vec::new());
+        let mut pass = Pass { map, view, limits, usages, streaks, headroom, ready, incoming, steps };
+        for decision in &map.decisions.running {
+            pass.reserve(decision);
+            pass.review(decision);
+        }
+        pass.relieve_nodes(&groups);
+        let are_neighbours = |one: &Group<'_>, next: &Group<'_>| {
+            next.shards.first == ShardId { index: one.shards.end(), ..one.shards.first }
+        };
+        for run in groups.chunk_by(are_neighbours).filter(|run| run.iter().all(|group| group.is_automatic)) {
+            pass.merge_groups(run);
+            for group in run.iter().filter(|group| group.shards.count > 1) {
+                pass.split_for_latch(group);
+                pass.split_for_size(group);
+            }
+        }
+        self.gateways = pass.follow_clients(&groups);
+        pass.release_holds();
+        pass.steps
+    }
+
+    pub(super) fn headroom(&self, map: &Map) -> Headroom {
+        Headroom::of(map, &self.loads.usages)
+    }
+
+    /// Returns whether most commands of `group` arrive at `store`.
+    pub(super) fn is_gateway(&self, group: ShardId, store: StoreId) -> bool {
+        self.gateways.get(&group) == Some(&store)
+    }
+}

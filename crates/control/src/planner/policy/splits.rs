@@ -1,0 +1,121 @@
+//! Decides where a group can be split, and splits groups that are too large or whose latch is overloaded.
+
+use super::limits::{
+    CROSSING_HIGH, CROSSING_LOW, GROUP_BYTES_MAX, GROUP_BYTES_MIN, OVERLOADED, RATE_MIN, SPLIT_OFF_MIN,
+};
+use super::loads::Usage;
+use super::pass::{Group, Pass, gib, percent};
+use super::streaks::Condition;
+use crate::decisions::{Action, Hold, Reason};
+use crate::map::ShardId;
+
+/// A boundary inside a group, and the usage on each side of it.
+#[derive(Clone, Copy)]
+pub(super) struct Cut {
+    at: ShardId,
+    left: Usage,
+    right: Usage,
+}
+
+/// Returns the cut that divides `measure` most evenly, and the measure of its smaller side.
+pub(super) fn most_even(cuts: &[Cut], measure: fn(Usage) -> f64) -> Option<(Cut, f64)> {
+    let with_smaller = cuts.iter().map(|cut| (*cut, measure(cut.left).min(measure(cut.right))));
+    with_smaller.max_by(|one, other| one.1.total_cmp(&other.1))
+}
+
+impl Pass<'_> {
+    fn cuts(&self, group: &Group<'_>) -> Vec<Cut> {
+        let (mut cuts, mut left, all) = (Vec::new(), Usage::default(), group.usage);
+        for (at, usage) in group.shards.iter().zip(self.usages.each(group.shards)) {
+            let right = Usage {
+                rate: all.rate - left.rate,
+                crossing: usage.crossing,
+                load: all.load - left.load,
+                latch: all.latch - left.latch,
+                bytes: all.bytes - left.bytes,
+            };
+            cuts.extend((at != group.shards.first).then_some(Cut { at, left, right }));
+            left = left.join(*usage);
+        }
+        cuts
+    }
+
+    /// Returns the cuts that few commands have crossed for a while. An unused group has none, because nothing
+    /// shows which keys its clients combine.
+    pub(super) fn cheap_cuts(&mut self, group: &Group<'_>) -> Vec<Cut> {
+        let (first, usage) = (group.shards.first, group.usage);
+        if !group.is_automatic
+            || usage.rate < RATE_MIN
+            || self.headroom.is_held(Hold::Splits(first.namespace))
+        {
+            return Vec::new();
+        }
+        let neighbour = |index: u16| {
+            let found = self.map.group_of(ShardId { index, ..first });
+            found.map(|(shards, _)| self.usages.sum(shards)).unwrap_or_default()
+        };
+        let before = first.index.checked_sub(1).map(neighbour).unwrap_or_default();
+        let after = neighbour(group.shards.end());
+        let mut cuts = self.cuts(group);
+        // Each part has fewer commands than the whole, so the share that crosses its outer boundary rises. It
+        // must stay well below the share that causes a merge.
+        cuts.retain(|cut| {
+            cut.right.crossing < CROSSING_LOW * usage.rate
+                && usage.crossing <= CROSSING_HIGH / 2.0 * (before.rate + cut.left.rate)
+                && after.crossing <= CROSSING_HIGH / 2.0 * (after.rate + cut.right.rate)
+                && self.streaks.has_lasted(Condition::Separable(cut.at), self.limits.overloaded_for)
+        });
+        cuts
+    }
+
+    pub(super) fn split(&mut self, group: &Group<'_>, cut: Cut, reason: Reason, cause: &str) -> bool {
+        let share = percent((cut.right.crossing / group.usage.rate.max(1.0)).min(1.0));
+        let detail =
+            format!("{cause}, and {share} of the commands cross the boundary before shard {}", cut.at.index);
+        self.is_ready(group) && self.begin(group.shards, Action::Split(cut.at.index), reason, detail)
+    }
+
+    fn is_split_due(&mut self, group: &Group<'_>, reason: Reason) -> bool {
+        self.streaks.has_lasted(Condition::Split(group.shards.first, reason), self.limits.overloaded_for)
+    }
+
+    /// Splits a group whose commands queue for its latch. That helps even if the leader stays the same.
+    pub(super) fn split_for_latch(&mut self, group: &Group<'_>) {
+        if group.usage.latch <= OVERLOADED {
+            return;
+        }
+        let best = most_even(&self.cheap_cuts(group), |usage| usage.latch);
+        if self.is_split_due(group, Reason::Load)
+            && let Some((cut, _)) = best.filter(|(_, smaller)| *smaller >= SPLIT_OFF_MIN)
+        {
+            let cause =
+                format!("the group executes commands {} of the time", percent(group.usage.latch.min(1.0)));
+            self.split(group, cut, Reason::Load, &cause);
+        }
+    }
+
+    /// Splits a large group if there are other nodes to which the balancing of replicas can move a part.
+    pub(super) fn split_for_size(&mut self, group: &Group<'_>) {
+        let (bytes, members) = (group.usage.bytes, group.row.members());
+        if bytes <= GROUP_BYTES_MIN || self.ready.nodes.iter().all(|store| members.contains(*store)) {
+            return;
+        }
+        let has_space = |store: &_| !members.contains(*store) && self.free_bytes(*store) >= bytes;
+        let full = members.as_slice().iter().find(|store| self.free_bytes(**store) < bytes / 2);
+        let (reason, cuts, cause) = match full.filter(|_| self.ready.nodes.iter().any(has_space)) {
+            // Slower commands are better than a full disk, so crossings and holds do not count.
+            Some(full) => {
+                let cause = format!(", {} has {} free", self.name(*full), gib(self.free_bytes(*full)));
+                (Reason::Disk, self.cuts(group), cause)
+            }
+            None if bytes > GROUP_BYTES_MAX => (Reason::Size, self.cheap_cuts(group), String::new()),
+            None => return,
+        };
+        let best = most_even(&cuts, |usage| usage.bytes as f64);
+        if self.is_split_due(group, reason)
+            && let Some((cut, _)) = best.filter(|(_, smaller)| *smaller >= SPLIT_OFF_MIN * bytes as f64)
+        {
+            self.split(group, cut, reason, &format!("the group holds {}{cause}", gib(bytes)));
+        }
+    }
+}

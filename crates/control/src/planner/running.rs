@@ -1,0 +1,94 @@
+//! Follows the decisions that are running: ends those that are complete or impossible, and moves leaders.
+//! `regroup` carries out the splits and merges.
+
+use super::policy::Ready;
+use super::{Round, SUCCESS_MICROS, ShardProgress};
+use crate::change::Change;
+use crate::decisions::{Action, Decision, Hold, Reason, Step};
+use crate::map::{GroupRow, LeaderChange, ShardId};
+use kvorum_catalog::ShardRange;
+use kvorum_sync::{Epoch, Members, StoreId};
+use std::collections::BTreeMap;
+
+impl<'a> Round<'a> {
+    /// Ends the decisions that need no further step, and returns the others.
+    pub(super) fn follow_decisions(&mut self) -> Vec<&'a Decision> {
+        let mut running = Vec::new();
+        for decision in &self.map.decisions.running {
+            let first = decision.first;
+            if let Some(is_done) = self.outcome(decision) {
+                self.changes.push(Change::Decide(Step::End { first, is_done }));
+                if is_done && decision.reason == Reason::Crossing {
+                    self.changes.push(Change::Decide(Step::Hold(Hold::Splits(first.namespace))));
+                }
+                continue;
+            }
+            if let (Action::MoveLeader(to), Some(row)) = (decision.action, self.map.groups.get(&first)) {
+                // No member is removed until the new leader has taken over, because the best one to remove may
+                // be the present leader.
+                self.wanted_members.insert(first, Members::of(&[row.members().as_slice(), &[to]].concat()));
+                self.wanted_leaders.insert(first, to);
+            }
+            running.push(decision);
+        }
+        running
+    }
+
+    /// Returns `Some(true)` if a decision is complete, and `Some(false)` if it has become impossible.
+    fn outcome(&self, decision: &Decision) -> Option<bool> {
+        let groups = self.map.groups_in(decision.shards());
+        let covered = groups.clone().map(|(shards, _)| shards).reduce(ShardRange::join);
+        let Some((first, row)) = groups.clone().next().filter(|_| covered == Some(decision.shards())) else {
+            return Some(false);
+        };
+        let is_one_group = first.count == decision.count;
+        match decision.action {
+            Action::Split(at) if !is_one_group => Some(first.end() == at),
+            Action::Merge if is_one_group => Some(true),
+            Action::Split(_) | Action::Merge => {
+                (!self.map.has_automatic_groups(first.first.namespace)).then_some(false)
+            }
+            Action::MoveLeader(to) if !is_one_group || !self.is_up(to) => Some(false),
+            Action::MoveLeader(to) => (row.is_led() && row.manager()?.1 == to).then_some(true),
+        }
+    }
+
+    /// Nominates the leader that a decision has chosen for the group, once that node can take over.
+    pub(super) fn decided_leader(
+        &mut self,
+        shard: ShardId,
+        row: &GroupRow,
+        watched: &ShardProgress,
+    ) -> Option<Change> {
+        let to = *self.wanted_leaders.get(&shard)?;
+        // After a failed attempt, the clients get a long time without another interruption.
+        let pause = if watched.attempts > 1 { self.config.limits.overloaded_for } else { SUCCESS_MICROS };
+        let is_due = watched.led.is_some_and(|led| self.view.now.saturating_sub(led) >= pause)
+            && row.sealed_in.is_none()
+            && row.members().contains(to)
+            && self.has_majority(row.members())
+            && self.view.is_alive(to)
+            && self.can_take_over(shard, to);
+        is_due.then(|| {
+            self.nominate(shard, row, Epoch::ZERO, to, row.members().clone(), LeaderChange::Transfer)
+        })
+    }
+
+    /// Returns the groups and nodes about which new decisions may be made.
+    pub(super) fn ready(&self, progress: &BTreeMap<ShardId, ShardProgress>) -> Ready {
+        let is_settled = |since: u64| self.view.now.saturating_sub(since) >= self.config.limits.settled;
+        let is_ready = |(shard, row): &(&ShardId, &GroupRow)| {
+            progress.get(shard).is_some_and(|watched| watched.led.is_some_and(is_settled))
+                && row.sealed_in.is_none()
+                && !self.wanted_members.contains_key(shard)
+                && self.is_complete(**shard, row)
+        };
+        let can_lead = |(store, since): &(&StoreId, &u64)| {
+            is_settled(**since) && self.is_up(**store) && !self.view.behind.contains(store)
+        };
+        Ready {
+            groups: self.map.groups.iter().filter(is_ready).map(|(shard, _)| *shard).collect(),
+            nodes: self.view.alive.iter().filter(can_lead).map(|(store, _)| *store).collect(),
+        }
+    }
+}

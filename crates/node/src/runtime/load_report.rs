@@ -1,0 +1,62 @@
+//! Measures the load of this node for the planner.
+
+use super::Cluster;
+use super::check_state::LoadMeter;
+use kvorum_catalog::{ShardId, boot_time};
+use kvorum_control::{LoadReport, ShardValue};
+
+impl Cluster {
+    /// Reports the load since the last report, if the next one is due.
+    pub(super) fn report_load(&self) {
+        let (mut meter, now) = (self.load_meter.lock(), boot_time::now());
+        let micros = now.micros_since(meter.measured);
+        if micros < self.control.load_interval_micros() {
+            return;
+        }
+        let threads = self.transport.shared_threads().iter();
+        let busy_micros: Vec<u64> =
+            threads.map(|thread| thread.metrics().worker_total_busy_duration(0).as_micros() as u64).collect();
+        let busy_permille = busy_permille(&meter.busy_micros, &busy_micros, micros);
+        *meter = LoadMeter { measured: now, busy_micros, busy_permille };
+        drop(meter);
+        let (totals, shard_mib) = (self.traffic.take(), self.shard_sizes.lock().each_mib.clone());
+        self.control.report_load(LoadReport {
+            busy_permille,
+            free_bytes: self.fs.free_bytes(self.store.path()).ok(),
+            crossings: scaled(totals.crossings(), 1_000_000, micros),
+            commands: scaled(totals.commands, 1_000_000, micros),
+            latch_permille: scaled(totals.latch_micros, 1000, micros),
+            shard_mib,
+        });
+    }
+}
+
+/// Multiplies each total by `factor / micros`, and omits zeros.
+fn scaled(totals: impl IntoIterator<Item = (ShardId, u64)>, factor: u64, micros: u64) -> Vec<ShardValue> {
+    let scale = |(shard, total): (ShardId, u64)| {
+        (shard.namespace, shard.index, total.saturating_mul(factor) / micros)
+    };
+    totals.into_iter().map(scale).filter(|(_, _, value)| *value > 0).collect()
+}
+
+/// Returns the mean utilization of the busier half of the threads. The server uses the other half only while
+/// cores are free, so those threads can be idle on a saturated node.
+fn busy_permille(before: &[u64], after: &[u64], micros: u64) -> u64 {
+    let mut busy: Vec<u64> =
+        after.iter().zip(before).map(|(after, before)| after.saturating_sub(*before)).collect();
+    busy.sort_unstable();
+    let half = busy.len().div_ceil(2).max(1);
+    (busy.iter().rev().take(half).sum::<u64>() * 1000 / half as u64 / micros).min(1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_busier_half_of_the_threads_counts() {
+        assert_eq!(busy_permille(&[5, 5, 5, 5], &[5, 95, 15, 75], 100), 800);
+        assert_eq!(busy_permille(&[0], &[40], 100), 400);
+        assert_eq!(busy_permille(&[], &[40], 100), 0, "the first measurement has no interval");
+    }
+}

@@ -1,0 +1,90 @@
+//! The planner's decisions, for operators and their tools.
+
+use kvorum_control::{Action, Decision, Map};
+use serde::Serialize;
+
+/// The splits, merges and moves of leaders that the cluster has decided by itself.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct PlannerStatus {
+    /// The share of the time in which the reporting node's network threads were busy, from 0 to 1.
+    pub busy: f64,
+    /// The running decisions, followed by the latest that have ended, newest first.
+    pub decisions: Vec<DecisionStatus>,
+    /// The number of decisions that the cluster has ever completed.
+    pub completed: Vec<DecisionCount>,
+}
+
+/// One decision of the planner.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct DecisionStatus {
+    /// The Unix time of the decision in milliseconds.
+    pub time: u64,
+    /// The name of the namespace.
+    pub namespace: String,
+    /// The group that is split or moved, or that results from a merge.
+    pub group: String,
+    /// `split`, `merge` or `move_leader`.
+    pub action: &'static str,
+    /// The name of the new leader, if the leader moves.
+    pub to: Option<String>,
+    /// `load`, `size`, `disk`, `crossing`, `idle` or `clients`.
+    pub reason: &'static str,
+    /// The measurements that led to the decision.
+    pub detail: String,
+    /// `running`, `done` or `abandoned`.
+    pub state: &'static str,
+}
+
+/// The number of completed decisions of one kind.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct DecisionCount {
+    /// See [`DecisionStatus::action`].
+    pub action: String,
+    /// See [`DecisionStatus::reason`].
+    pub reason: &'static str,
+    /// The number of decisions.
+    pub count: u64,
+}
+
+impl PlannerStatus {
+    pub(super) fn of(map: &Map, busy_permille: u64) -> PlannerStatus {
+        let running = map.decisions.running.iter().map(|decision| describe(map, decision, "running"));
+        let ended =
+            map.decisions.ended.iter().map(|(decision, is_done)| {
+                describe(map, decision, if *is_done { "done" } else { "abandoned" })
+            });
+        let completed = map.decisions.completed.iter().flat_map(|(action, counts)| {
+            counts.iter().map(|(reason, &count)| DecisionCount {
+                action: action.clone(),
+                reason: reason.word(),
+                count,
+            })
+        });
+        PlannerStatus {
+            busy: busy_permille as f64 / 1000.0,
+            decisions: ended.chain(running).rev().collect(),
+            completed: completed.collect(),
+        }
+    }
+}
+
+fn describe(map: &Map, decision: &Decision, state: &'static str) -> DecisionStatus {
+    let namespace = map.namespace_name(decision.first.namespace);
+    let to = match decision.action {
+        Action::MoveLeader(to) => map.nodes.get(&to).map(|row| row.info.name.clone()),
+        Action::Split(_) | Action::Merge => None,
+    };
+    DecisionStatus {
+        time: decision.at_ms,
+        group: format!("{namespace}/{}", decision.shards()),
+        namespace,
+        action: decision.action.word(),
+        to,
+        reason: decision.reason.word(),
+        detail: decision.detail.clone(),
+        state,
+    }
+}

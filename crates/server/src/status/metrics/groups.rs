@@ -1,0 +1,68 @@
+//! Metrics about the planner and about transactions across replica groups.
+
+use super::table::{Metric, counter, gauge};
+use std::sync::atomic::Ordering::Relaxed;
+
+pub(super) const METRICS: &[Metric] = &[
+    counter(
+        "planner_decisions",
+        &["action", "reason"],
+        "Automatic splits, merges and moves of leaders that the whole cluster has completed",
+        |from, to| {
+            for kind in from.cluster.iter().flat_map(|cluster| &cluster.planner.completed) {
+                to.with([&kind.action, kind.reason], kind.count);
+            }
+        },
+    ),
+    gauge(
+        "planner_decisions_running",
+        &[],
+        "Automatic splits, merges and moves of leaders that are in progress in the whole cluster",
+        |from, to| {
+            if let Some(cluster) = &from.cluster {
+                to.one(
+                    cluster.planner.decisions.iter().filter(|decision| decision.state == "running").count(),
+                );
+            }
+        },
+    ),
+    gauge(
+        "planner_busy_ratio",
+        &[],
+        "Utilization of the busier half of this node's network threads, as reported to the planner",
+        |from, to| from.cluster.iter().for_each(|cluster| to.one(cluster.planner.busy)),
+    ),
+    counter(
+        "cross_group_transactions",
+        &[],
+        "Transactions across groups that this node has committed",
+        |from, to| to.one(from.measures.transactions.committed.load(Relaxed)),
+    ),
+    counter(
+        "cross_group_batches",
+        &[],
+        "Batches of transactions across groups that this node has coordinated",
+        |from, to| to.one(from.measures.transactions.batches.load(Relaxed)),
+    ),
+    counter(
+        "cross_group_aborted_batches",
+        &[],
+        "Batches of transactions across groups that were aborted",
+        |from, to| to.one(from.measures.transactions.aborted_batches.load(Relaxed)),
+    ),
+    gauge("cross_group_locks", &[], "Locks that transactions across groups hold on this node", |from, to| {
+        to.one(from.measures.transactions.locks.load(Relaxed))
+    }),
+    gauge(
+        "cross_group_prepare_records",
+        &[],
+        "Records of prepared transactions on this node that await their outcome",
+        |from, to| to.one(from.measures.transactions.prepare_records.load(Relaxed)),
+    ),
+    gauge(
+        "cross_group_decision_records",
+        &[],
+        "Records of committed transactions on this node that other groups may still need",
+        |from, to| to.one(from.measures.transactions.decision_records.load(Relaxed)),
+    ),
+];
