@@ -16,5 +16,5 @@ pub(crate) fn log(map: &Map, step: &Step) {
     let Some(decision) = decision else { return };
     let group = format!("{}/{}", map.namespace_name(decision.first.namespace), decision.shards());
     let (action, reason) = (decision.action.word(), decision.reason.word());
-    tracing::info!(event = "planner_decision", group, action, reason, state, "{}", decision.detail);
+    tracing::info!(event = "planner_decision", shard = group, action, reason, state, "{}", decision.detail);
 }

@@ -223,6 +223,15 @@ mod tests {
     }
 
     #[test]
+    fn a_decision_is_shown_with_its_age_and_reason() {
+        let decision = json!({"time": 1_000, "group": "0/8-15", "action": "move_leader", "to": "n2",
+                              "state": "done", "reason": "load", "detail": "the load of n1 is 93 %"});
+        let text = decisions(&json!({"planner": {"decisions": [decision]}}), 31_000);
+        let row = "30 s ago  0/8-15  move leader to n2  done   load: the load of n1 is 93 %";
+        assert_eq!(text.lines().last(), Some(row));
+    }
+
+    #[test]
     fn the_status_shows_problems_above_the_tables() {
         let problem = json!({"code": "node_unreachable", "severity": "warning", "node": "n2", "since": 1_000,
                              "text": "the node n2 cannot be reached at h:1", "remedy": "start it"});

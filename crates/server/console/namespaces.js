@@ -5,7 +5,7 @@ import { useLive } from "./live.js";
 import { Confirmation, Dialog, Form, Table, Trouble } from "./parts.js";
 import { go, link, word } from "./route.js";
 import { session } from "./session.js";
-import { Groups, Shards } from "./shards.js";
+import { Decisions, Groups, Shards } from "./shards.js";
 import { nodesOf, sum } from "./status.js";
 import { html, useState } from "./vendor/htm/standalone.module.js";
 
@@ -87,11 +87,13 @@ function One({ namespace, status, params, onChange }) {
   const [isDropped, drop] = useState(false);
   const shards = (status.cluster?.shards ?? []).filter((shard) => shard.namespace === namespace.name);
   const groups = (status.cluster?.groups ?? []).filter((group) => group.namespace === namespace.name);
+  const decisions = (status.cluster?.planner.decisions ?? []).filter((decision) => decision.namespace === namespace.name);
   return html`<section>
     <h2>${namespace.name} <small>${namespace.mode}, ${count(namespace.shards)} shards</small></h2>
     <dl class="facts">${[...SETTINGS.keys()].filter((name) => name in namespace).map((name) => html`<${Setting} key=${name} namespace=${namespace} name=${name} onChange=${onChange} />`)}</dl>
     ${groups.length > 0 && html`<${Groups} groups=${groups} />`}
     ${shards.length > 0 && html`<${Shards} shards=${shards} chosen=${word(params, "shard")} name=${namespace.name} />`}
+    ${decisions.length > 0 && html`<${Decisions} decisions=${decisions} />`}
     ${status.cluster && shards.length === 0 && html`<p class="dim">The shards are created on the first write.</p>`}
     ${isUnlocked && html`<p class="buttons"><button type="button" class="danger" onClick=${() => drop(true)}>Drop …</button></p>`}
     ${

@@ -1,5 +1,6 @@
-// The replica groups of a namespace as a table, and its shards as a grid. Each cell of the grid shows its
-// state by a symbol as well as a colour.
+// The replica groups of a namespace and the planner's decisions as tables, and its shards as a grid. Each cell
+// of the grid shows its state by a symbol as well as a colour.
+import { time } from "./format.js";
 import { State, Table } from "./parts.js";
 import { link, replace } from "./route.js";
 import { stateOf } from "./status.js";
@@ -7,6 +8,7 @@ import { html } from "./vendor/htm/standalone.module.js";
 
 /** @typedef {import("./status.js").Shard} Shard */
 /** @typedef {import("./status.js").Group} Group */
+/** @typedef {import("./status.js").Decision} Decision */
 
 const STEPS = new Map([["ArrowRight", 1], ["ArrowLeft", -1]]);
 
@@ -28,6 +30,19 @@ const GROUPS = [
 /** @param {{ groups: Group[] }} props */
 export const Groups = ({ groups }) => html`<h3>Replica groups <small>${groups.length}</small></h3>
   <${Table} name="Replica groups" columns=${GROUPS} rows=${groups} id=${(/** @type {Group} */ group) => group.name} />`;
+
+/** @type {import("./parts.js").Column<Decision>[]} */
+const DECISIONS = [
+  { title: "Decided", cell: (decision) => time(decision.time) },
+  { title: "Group", cell: (decision) => decision.group },
+  { title: "Action", cell: ({ action, to }) => (to ? `move leader to ${to}` : action) },
+  { title: "State", cell: (decision) => decision.state },
+  { title: "Reason", cell: ({ reason, detail }) => `${reason}: ${detail}` },
+];
+
+/** @param {{ decisions: Decision[] }} props */
+export const Decisions = ({ decisions }) => html`<h3>Automatic changes</h3>
+  <${Table} name="Automatic changes" columns=${DECISIONS} rows=${decisions} id=${(/** @type {Decision} */ one) => `${one.time} ${one.group}`} />`;
 
 /** @param {{ shard: Shard }} props */
 function One({ shard }) {

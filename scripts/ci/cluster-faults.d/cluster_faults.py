@@ -11,6 +11,7 @@ from cluster_net import TIMED, Cluster, run, until
 from entity_faults import entities, growth
 from leave_faults import leave_under_load
 from member_faults import moved, renewed, slow_disks, slowest_disks, twin_under_load
+from planner_faults import spread
 from space_faults import full_alone, full_together
 
 # With TIMED=1, writes must resume within this time after a leader's death.
@@ -321,9 +322,10 @@ def twin(cluster):
 
 SCENARIOS = [(kill, 3), (pause, 3), (restart, 3), (minority, 3), (no_majority, 3), (one_way, 3), (full_disk, 3), (wiped, 3),
              (transfer, 3), (join, 3), (power, 3), (two_of_five, 5), (slow_link, 3), (entities, 3), (growth, 3), (leave, 4), (twin, 3),
-             (moved, 3), (renewed, 3), (slow_disks, 3), (slowest_disks, 3), (full_alone, 1), (full_together, 3), (clock_alone, 1), (clock_ahead, 3)]
+             (moved, 3), (renewed, 3), (slow_disks, 3), (slowest_disks, 3), (full_alone, 1), (full_together, 3), (clock_alone, 1), (clock_ahead, 3),
+             (spread, 3)]
 # The number of nodes that a scenario adds after the start.
-LATER = {growth: 1, twin: 1}
+LATER = {growth: 1, twin: 1, spread: 6}
 # The scenarios that need every node to be a leader. The others run with the default of one replica group.
 GROUPS = {restart: 16, two_of_five: 16, leave: 16}
 

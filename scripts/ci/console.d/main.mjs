@@ -245,6 +245,12 @@ async function replicaGroups(browser, [node]) {
     await page.screenshot({ path: join(folder, "groups.png"), fullPage: true });
     assert.deepEqual([...(await foreign(page)), ...page.findings], []);
   });
+  await check("an automatic merge is shown with its reason", async () => {
+    assert.equal(node.cli("NAMESPACE", "SET", "7", "groups", "auto"), "OK");
+    await page.waitForSelector('table:has(caption:text-is("Automatic changes")) tr:has-text("done"):has-text("idle: together")', { timeout: 60_000 });
+    await shows([["7/0-15", "0 to 15"]]);
+    await page.screenshot({ path: join(folder, "decisions.png"), fullPage: true });
+  });
   await check("a new cluster is shown with the newest cluster version", async () => {
     const { newest } = await (await fetch(`http://127.0.0.1:${node.http}/v1/cluster/upgrade`)).json();
     await show(page, `${node.console}#nodes`);

@@ -44,7 +44,7 @@ impl Round<'_> {
                 return leaders;
             }
         }
-        settled.into_iter().filter_map(|(shard, row)| self.move_member(*shard, row)).collect()
+        self.move_members(&settled)
     }
 
     pub(super) fn is_up(&self, store: StoreId) -> bool {
@@ -110,6 +110,31 @@ impl Round<'_> {
             ));
             if changes.len() == LEADERS_MOVED_MAX {
                 break;
+            }
+        }
+        changes
+    }
+
+    /// Moves the replicas that have a better place. Comparing every group with every node would take too long in a
+    /// large cluster, so a group is skipped unless the emptiest node would be an improvement.
+    fn move_members(&mut self, settled: &[(&ShardId, &GroupRow)]) -> Vec<Change> {
+        let up: Vec<StoreId> = self.map.nodes.keys().copied().filter(|store| self.is_up(*store)).collect();
+        let (mut changes, mut lowest) = (Vec::new(), BTreeMap::new());
+        for &(&shard, row) in settled {
+            let free = || up.iter().copied().filter(|store| self.can_learn(*store));
+            let Some(best) =
+                *lowest.entry(shard.namespace).or_insert_with(|| self.spread.lowest(shard, free()))
+            else {
+                break;
+            };
+            let (best, members) = (self.spread.with_replica(shard, best), row.members().as_slice());
+            let mut followers =
+                members.iter().filter(|store| row.manager().is_some_and(|(_, leader)| leader != **store));
+            if followers.any(|store| best < self.spread.cost(shard, *store, members))
+                && let Some(change) = self.move_member(shard, row)
+            {
+                changes.push(change);
+                lowest.clear();
             }
         }
         changes

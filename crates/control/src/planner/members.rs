@@ -182,11 +182,9 @@ impl Round<'_> {
 
     /// The nodes that can begin to receive a replica of the group now.
     pub(super) fn free_nodes(&self, shard: ShardId, row: &GroupRow) -> impl Iterator<Item = StoreId> {
-        let (all_replicas, has_room) =
-            (row.all_replicas(), self.learning.values().sum::<usize>() < LEARNING_MAX);
+        let all_replicas = row.all_replicas();
         self.map.nodes.keys().copied().filter(move |store| {
-            has_room
-                && self.learning.get(store).is_none_or(|count| *count < LEARNING_PER_NODE_MAX)
+            self.can_learn(*store)
                 && !all_replicas.contains(store)
                 && self.view.is_alive(*store)
                 && self.can_take(*store)
@@ -196,8 +194,15 @@ impl Round<'_> {
         })
     }
 
+    /// Returns whether the limits on learners allow another one on `store`.
+    pub(super) fn can_learn(&self, store: StoreId) -> bool {
+        self.learner_count < LEARNING_MAX
+            && self.learning.get(&store).is_none_or(|count| *count < LEARNING_PER_NODE_MAX)
+    }
+
     pub(super) fn add_learner(&mut self, shard: ShardId, store: StoreId) {
         *self.learning.entry(store).or_default() += 1;
+        self.learner_count += 1;
         self.spread.add(shard, store);
     }
 

@@ -122,6 +122,7 @@ struct Round<'a> {
     managed: BTreeMap<StoreId, usize>,
     /// The number of learners per node.
     learning: BTreeMap<StoreId, usize>,
+    learner_count: usize,
     /// The members that each group needs for a split, a merge or a move of its leader.
     wanted_members: BTreeMap<ShardId, Members>,
     /// The leaders that running decisions have chosen.
@@ -150,6 +151,7 @@ impl Planner {
             spread: spread::Spread::of(map, view),
             surplus: BTreeMap::new(),
             managed: map.managed(),
+            learner_count: learning.values().sum(),
             learning,
             wanted_members: BTreeMap::new(),
             wanted_leaders: BTreeMap::new(),

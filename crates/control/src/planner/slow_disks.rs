@@ -44,12 +44,15 @@ impl SlowDisks {
 /// counts, and the disk of a single node is never slow.
 fn is_slow(view: &View, store: StoreId) -> bool {
     let own = view.sync_micros.get(&store).copied().unwrap_or_default();
+    if own < SLOW_MICROS_MIN {
+        return false;
+    }
     let others = view.sync_micros.iter().filter(|(other, micros)| **other != store && **micros > 0);
     let mut others: Vec<u64> = others.map(|(_, micros)| *micros).collect();
     others.sort_unstable();
     let middle = others.get(others.len() / 2);
     match middle {
-        Some(middle) => own >= SLOW_MICROS_MIN && own >= SLOW_TIMES.saturating_mul(*middle),
+        Some(middle) => own >= SLOW_TIMES.saturating_mul(*middle),
         None => own >= STALLED_MICROS && view.sync_micros.len() > 1,
     }
 }

@@ -79,6 +79,16 @@ impl<'a> Spread<'a> {
         }
     }
 
+    /// Returns the lowest cost that any of `stores` has for the namespace of `shard`, disregarding zones.
+    pub(super) fn lowest(&self, shard: ShardId, stores: impl Iterator<Item = StoreId>) -> Option<Cost> {
+        stores.map(|store| self.cost(shard, store, &[])).min()
+    }
+
+    /// Returns what `cost` becomes when its node gets a replica of the group.
+    pub(super) fn with_replica(&self, shard: ShardId, cost: Cost) -> Cost {
+        Cost { of_namespace: cost.of_namespace + 1, weight: cost.weight + self.weight_of(shard), ..cost }
+    }
+
     /// Returns the best candidate for an additional replica of a group that `members` store, and the
     /// replica's cost there.
     pub(super) fn cheapest(
@@ -87,17 +97,7 @@ impl<'a> Spread<'a> {
         candidates: impl Iterator<Item = StoreId>,
         members: &[StoreId],
     ) -> Option<(Cost, StoreId)> {
-        let with_it = |store: StoreId| {
-            let cost = self.cost(shard, store, members);
-            (
-                Cost {
-                    of_namespace: cost.of_namespace + 1,
-                    weight: cost.weight + self.weight_of(shard),
-                    ..cost
-                },
-                store,
-            )
-        };
+        let with_it = |store: StoreId| (self.with_replica(shard, self.cost(shard, store, members)), store);
         candidates.map(with_it).min_by_key(|(cost, store)| (*cost, placement::weight(shard, *store)))
     }
 }

@@ -205,3 +205,55 @@ impl Drop for LatchTimer<'_> {
         *self.traffic.0.lock().latch_micros.entry(self.group).or_default() += micros * SAMPLE_EVERY;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_model::{Args, resolve};
+
+    const ZERO: NamespaceId = NamespaceId::ZERO;
+    const PIPELINE: Unit<'_> = Unit::Pipeline { is_cluster_client: false };
+
+    /// Returns the number of commands that cross the boundaries before the shards 3, 4, 7, 8 and 15. The keys `b`,
+    /// `c` and `a` are in the shards 3, 7 and 15.
+    fn crossed(traffic: &Traffic) -> [u64; 5] {
+        let all: BTreeMap<_, _> = traffic.take().crossings().into_iter().collect();
+        [3, 4, 7, 8, 15].map(|index| all.get(&ShardId::of(ZERO, index)).copied().unwrap_or(0))
+    }
+
+    #[test]
+    fn commands_cross_the_boundaries_between_the_keys_that_must_be_used_together() {
+        let watched = [(ZERO, Bytes::from("a"), Watch::ABSENT)];
+        for (lines, unit, is_unordered, expected) in [
+            ("MSET c 1 b 2", PIPELINE, false, [0, 1, 1, 0, 0]),
+            ("GET b,GET a", PIPELINE, false, [0; 5]),
+            ("MGET b a,MGET c a", PIPELINE, false, [0, 1, 1, 2, 2]),
+            ("GET b,PING,SET c 1", PIPELINE, false, [0, 2, 2, 0, 0]),
+            ("GET b,SET c 1", PIPELINE, true, [0; 5]),
+            ("GET b,SET c 1", Unit::Pipeline { is_cluster_client: true }, false, [0; 5]),
+            ("GET c", Unit::Transaction(&watched), true, [0, 0, 0, 1, 1]),
+            ("EVAL return 2 a b", PIPELINE, false, [0; 5]),
+        ] {
+            let words: Vec<Vec<&[u8]>> =
+                lines.split(',').map(|line| line.split(' ').map(str::as_bytes).collect()).collect();
+            let request = |args| Request { namespace: ZERO, spec: resolve(args).unwrap(), args };
+            let requests: Vec<_> = words.iter().map(|words| request(Args::new(words))).collect();
+            let traffic = Traffic::default();
+            traffic.record(ZERO, &requests, unit, is_unordered);
+            assert_eq!(crossed(&traffic), expected.map(|count| count * SAMPLE_EVERY), "{lines}");
+        }
+    }
+
+    #[test]
+    fn samples_estimate_the_crossings_of_scripts_that_take_turns() {
+        let traffic = Traffic::default();
+        for _ in 0..20_000 {
+            let sample = traffic.sample_script(ZERO, true, &[&b"b"[..]]);
+            sample.add(b"c");
+            sample.finish();
+            traffic.count_script(ZERO, 7, 15);
+        }
+        let [outside, inside @ ..] = crossed(&traffic);
+        assert!(outside == 0 && inside.iter().all(|count| count.abs_diff(20_000) < 2_000), "{inside:?}");
+    }
+}

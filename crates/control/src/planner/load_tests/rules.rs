@@ -63,6 +63,16 @@ fn a_split_avoids_crossed_boundaries() {
 }
 
 #[test]
+fn a_smaller_part_is_split_off_if_no_node_has_room_for_half() {
+    let mut world = loaded(3, 0.85, 0.0);
+    for id in [0; 2].map(|_| world.add_namespace(1, None)) {
+        world.set_load(id, 0.47, 0.0);
+    }
+    assert_eq!(world.decide(200), ["split load", "move_leader load"]);
+    assert!(world.peak() < 0.7);
+}
+
+#[test]
 fn nothing_is_split_if_that_cannot_help_or_is_not_allowed() {
     let cases: [fn(&mut World); 5] = [
         |world| set(world, NamespaceChange::Groups(Some(1))),

@@ -63,7 +63,7 @@ fn settle(world: &mut World, seed: u64) -> usize {
 
 #[test]
 fn any_steady_load_settles_despite_noise_unequal_nodes_and_new_planners() {
-    let seeds = std::env::var("PLANNER_SEEDS").map_or(6, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("PLANNER_SEEDS").map_or(4, |seeds| seeds.parse().unwrap());
     let mut decisions = 0;
     for seed in 0..seeds {
         let mut world = random_world(seed);

@@ -14,12 +14,15 @@ pub(crate) struct Headroom {
     groups: BTreeMap<ShardId, (StoreId, f64)>,
     nodes: BTreeMap<StoreId, f64>,
     holds: BTreeSet<Hold>,
+    /// How often each hold has been needed lately.
+    recent: BTreeMap<Hold, u32>,
 }
 
 impl Headroom {
     pub(super) fn of(map: &Map, usages: &Usages) -> Headroom {
         let holds = map.decisions.holds.iter().filter(|state| state.is_active).map(|state| state.hold);
         let mut headroom = Headroom { holds: holds.collect(), ..Headroom::default() };
+        headroom.recent.extend(map.decisions.holds.iter().map(|state| (state.hold, state.repeats + 1)));
         for (first, row) in &map.groups {
             let Some((_, leader)) = row.manager() else { continue };
             let load = usages.sum(row.range(*first)).load;
@@ -52,9 +55,13 @@ impl Headroom {
     /// Returns whether `store` can lead `group` and stay so far from an overload that the change will not have to
     /// be undone.
     pub(crate) fn accepts(&self, group: ShardId, store: StoreId) -> bool {
+        // A slow node needs more time for a group than its present leader. Each overload halves the limit, so
+        // that the same mistake is not repeated whenever the hold ends.
+        let overloads = self.recent.get(&Hold::Node(store)).copied().unwrap_or(0);
+        let limit = COMFORTABLE / f64::from(1 << overloads.min(8));
         self.groups.get(&group).is_none_or(|&(leader, load)| {
             let added = if leader == store { 0.0 } else { load };
-            load < NEGLIGIBLE || !self.is_held(Hold::Node(store)) && self.load(store) + added <= COMFORTABLE
+            load < NEGLIGIBLE || !self.is_held(Hold::Node(store)) && self.load(store) + added <= limit
         })
     }
 

@@ -18,6 +18,9 @@ const LATCH_AS_RATE: f64 = 100_000.0;
 /// then busy with something that a split would not spread, such as one client's syncs or Pub/Sub.
 const FULL_RATE_MIN: f64 = 5_000.0;
 
+/// The cost of a command for a follower, relative to its cost for the leader.
+const FOLLOWER_COST: f64 = 0.25;
+
 /// The measurements of a shard, or their sum over several shards.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Usage {
@@ -92,7 +95,6 @@ impl Usages {
 #[derive(Default)]
 struct NodeWork {
     led: f64,
-    /// The rate of the groups that the node follows, divided among their followers.
     followed: f64,
     /// A hash of the groups that the node leads.
     groups: u64,
@@ -147,7 +149,7 @@ impl Loads {
                     node.led += usage.work();
                     node.groups ^= placement::weight(*first, StoreId(row.shards.into()));
                 } else {
-                    node.followed += usage.rate / (row.members().as_slice().len().max(3) - 1) as f64;
+                    node.followed += usage.rate * FOLLOWER_COST;
                 }
             }
         }

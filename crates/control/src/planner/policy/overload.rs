@@ -3,7 +3,7 @@
 
 use super::limits::{IMPROVEMENT, MOVED_MIN, OVERLOADED, SPLIT_OFF_MIN};
 use super::pass::{Group, Pass, percent};
-use super::splits::most_even;
+use super::splits::{Cut, most_even};
 use super::streaks::Condition;
 use crate::decisions::{Action, Hold, Reason};
 use kvorum_sync::StoreId;
@@ -30,29 +30,50 @@ impl Pass<'_> {
     /// Tries the cheapest remedy first: a new leader among the members, then one that needs a copy of the data,
     /// and then a split, after which one part can move. Returns whether a decision was made.
     fn relieve(&mut self, store: StoreId, groups: &[Group<'_>]) -> bool {
-        let best_cut = |group| Some((group, most_even(&self.cheap_cuts(group), |usage| usage.load)?));
-        let cuts: Vec<_> = groups.iter().filter_map(best_cut).collect();
+        let split = self.best_split(groups);
         if !self.streaks.has_lasted(Condition::Overloaded(store), self.limits.overloaded_for) {
             return false;
         }
         let cause = format!("the load of {} is {}", self.name(store), percent(self.headroom.load(store)));
-        let chosen = self.best_move(groups, true).or_else(|| self.best_move(groups, false));
-        if let Some((group, to)) = chosen {
+        // Moves cannot end an overload that one group causes by itself.
+        if let Some((group, cut)) = split.filter(|(group, _)| group.usage.load > OVERLOADED)
+            && self.split(&group, cut, Reason::Load, &cause)
+        {
+            return true;
+        }
+        if let Some((group, to)) = self.best_move(groups, true).or_else(|| self.best_move(groups, false)) {
             let (part, other) = (percent(group.usage.load), percent(self.headroom.load(to)));
             let detail =
                 format!("{cause}, the group causes {part}, and the load of {} is {other}", self.name(to));
             return self.begin(group.shards, Action::MoveLeader(to), Reason::Load, detail);
         }
         // A group that has just been created may be able to move soon, which would make another split needless.
-        if !groups.iter().all(|group| self.is_ready(group)) {
-            return false;
-        }
-        let can_move = |load: f64| {
-            load >= SPLIT_OFF_MIN && self.ready.nodes.iter().any(|to| self.improves(store, *to, load))
+        groups.iter().all(|group| self.is_ready(group))
+            && split.is_some_and(|(group, cut)| self.split(&group, cut, Reason::Load, &cause))
+    }
+
+    /// Returns the split that yields the largest part that the least busy node could take over.
+    fn best_split<'g>(&mut self, groups: &[Group<'g>]) -> Option<(Group<'g>, Cut)> {
+        let to = *self.targets().first()?;
+        let best_cut = |group: &Group<'g>| {
+            let mut cuts = self.cheap_cuts(group);
+            cuts.retain(|cut| self.improves(group.leader, to, cut.smaller(|usage| usage.load)));
+            let (cut, load) = most_even(&cuts, |usage| usage.load)?;
+            (load >= SPLIT_OFF_MIN).then_some((load, (*group, cut)))
         };
-        let useful = cuts.into_iter().filter(|(_, (_, load))| can_move(*load));
-        let best = useful.max_by(|(_, (_, one)), (_, (_, other))| one.total_cmp(other));
-        best.is_some_and(|(group, (cut, _))| self.split(group, cut, Reason::Load, &cause))
+        groups
+            .iter()
+            .filter_map(best_cut)
+            .max_by(|one, other| one.0.total_cmp(&other.0))
+            .map(|(_, best)| best)
+    }
+
+    /// Returns the nodes that can take over a group, the least busy first.
+    fn targets(&self) -> Vec<StoreId> {
+        let mut nodes: Vec<_> =
+            self.ready.nodes.iter().map(|store| (self.headroom.load(*store), *store)).collect();
+        nodes.sort_by(|one, other| one.0.total_cmp(&other.0));
+        nodes.into_iter().map(|(_, store)| store).collect()
     }
 
     fn improves(&self, from: StoreId, to: StoreId, load: f64) -> bool {
@@ -62,18 +83,13 @@ impl Pass<'_> {
 
     /// Returns the group and the new leader that leave the lowest load on the busier of the two nodes.
     fn best_move<'g>(&self, groups: &[Group<'g>], only_members: bool) -> Option<(Group<'g>, StoreId)> {
+        let nodes = self.targets();
         let target = |group: &Group<'g>| {
-            let can_lead = |to: &StoreId| {
-                let is_member = group.row.members().contains(*to);
-                (is_member || !only_members)
-                    && self.improves(group.leader, *to, group.usage.load)
-                    && (is_member || self.has_space(group.shards, *to))
+            let can_store = |to: &StoreId| {
+                group.row.members().contains(*to) || !only_members && self.has_space(group.shards, *to)
             };
-            let nodes = self.ready.nodes.iter().copied().filter(can_lead);
-            Some((
-                *group,
-                nodes.min_by(|one, other| self.headroom.load(*one).total_cmp(&self.headroom.load(*other)))?,
-            ))
+            let to = nodes.iter().copied().find(can_store)?;
+            self.improves(group.leader, to, group.usage.load).then_some((*group, to))
         };
         let peak = |(group, to): &(Group<'g>, StoreId)| {
             // Sentinel clients reconnect when the first group of a namespace moves, so a similar group goes first.

@@ -17,9 +17,16 @@ pub(super) struct Cut {
     right: Usage,
 }
 
+impl Cut {
+    /// Returns the measure of the smaller side.
+    pub(super) fn smaller(&self, measure: fn(Usage) -> f64) -> f64 {
+        measure(self.left).min(measure(self.right))
+    }
+}
+
 /// Returns the cut that divides `measure` most evenly, and the measure of its smaller side.
 pub(super) fn most_even(cuts: &[Cut], measure: fn(Usage) -> f64) -> Option<(Cut, f64)> {
-    let with_smaller = cuts.iter().map(|cut| (*cut, measure(cut.left).min(measure(cut.right))));
+    let with_smaller = cuts.iter().map(|cut| (*cut, cut.smaller(measure)));
     with_smaller.max_by(|one, other| one.1.total_cmp(&other.1))
 }
 
