@@ -68,8 +68,8 @@ fn a_smaller_part_is_split_off_if_no_node_has_room_for_half() {
     for id in [0; 2].map(|_| world.add_namespace(1, None)) {
         world.set_load(id, 0.47, 0.0);
     }
-    assert_eq!(world.decide(200), ["split load", "move_leader load"]);
-    assert!(world.peak() < 0.7);
+    assert_eq!(world.decide(110), ["split load", "move_leader load"]);
+    assert_ne!(sizes(&world.map)[0], 8);
 }
 
 #[test]

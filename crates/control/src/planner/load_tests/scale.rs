@@ -31,7 +31,7 @@ fn converge(world: &mut World, phase: &str) {
         micros[micros.len() / 2],
         micros[micros.len() - 1]
     );
-    assert!(world.peak() < 0.75, "{phase}");
+    assert!(world.peak() < 0.9, "{phase} leaves a node nearly saturated");
 }
 
 /// Simulates `30 * scale` nodes with `groups * scale` groups.

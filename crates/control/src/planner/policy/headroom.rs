@@ -43,6 +43,11 @@ impl Headroom {
         self.nodes.get(&store).copied().unwrap_or_default()
     }
 
+    /// Returns how often a node has had to be relieved lately.
+    pub(super) fn overloads(&self, store: StoreId) -> u32 {
+        self.recent.get(&Hold::Node(store)).copied().unwrap_or(0)
+    }
+
     pub(super) fn is_held(&self, hold: Hold) -> bool {
         self.holds.contains(&hold)
     }
@@ -57,8 +62,7 @@ impl Headroom {
     pub(crate) fn accepts(&self, group: ShardId, store: StoreId) -> bool {
         // A slow node needs more time for a group than its present leader. Each overload halves the limit, so
         // that the same mistake is not repeated whenever the hold ends.
-        let overloads = self.recent.get(&Hold::Node(store)).copied().unwrap_or(0);
-        let limit = COMFORTABLE / f64::from(1 << overloads.min(8));
+        let limit = COMFORTABLE / f64::from(1 << self.overloads(store).min(8));
         self.groups.get(&group).is_none_or(|&(leader, load)| {
             let added = if leader == store { 0.0 } else { load };
             load < NEGLIGIBLE || !self.is_held(Hold::Node(store)) && self.load(store) + added <= limit

@@ -10,6 +10,8 @@ pub(super) const COMFORTABLE: f64 = 0.5;
 pub(super) const IDLE: f64 = OVERLOADED / 2.0;
 /// After taking over a group, a node may have at most this fraction of the load that the former leader had.
 pub(super) const IMPROVEMENT: f64 = 0.85;
+/// The factor by which each recent overload of a node lowers that fraction.
+pub(super) const CAUTION: f64 = 0.75;
 /// The lowest load that is worth a move of its leader.
 pub(super) const MOVED_MIN: f64 = 0.005;
 /// The lowest load that is worth a group of its own.

@@ -1,7 +1,7 @@
 //! Relieves overloaded nodes. Every move leaves both nodes with less load than the busier one had, so moves
 //! cannot form a cycle while the load stays the same.
 
-use super::limits::{IMPROVEMENT, MOVED_MIN, OVERLOADED, SPLIT_OFF_MIN};
+use super::limits::{CAUTION, IMPROVEMENT, MOVED_MIN, OVERLOADED, SPLIT_OFF_MIN};
 use super::pass::{Group, Pass, percent};
 use super::splits::{Cut, most_even};
 use super::streaks::Condition;
@@ -78,7 +78,11 @@ impl Pass<'_> {
 
     fn improves(&self, from: StoreId, to: StoreId, load: f64) -> bool {
         let present = self.headroom.load(to);
-        present < OVERLOADED && present + load <= IMPROVEMENT * self.headroom.load(from)
+        // The load that a group will cause elsewhere is only an estimate. A node that has been overloaded
+        // needs a wider margin, or two nodes could pass a group back and forth.
+        let overloads = if present < SPLIT_OFF_MIN { 0 } else { self.headroom.overloads(to).min(3) };
+        let fraction = IMPROVEMENT * CAUTION.powf(overloads.into());
+        present < OVERLOADED && present + load <= fraction * self.headroom.load(from)
     }
 
     /// Returns the group and the new leader that leave the lowest load on the busier of the two nodes.
