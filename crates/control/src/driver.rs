@@ -433,7 +433,7 @@ impl Inner {
                             tracing::warn!(%refused, "a planned change to the cluster map was refused");
                         }
                         (Change::Decide(step), Ok(crate::change::Applied::Done)) => {
-                            crate::decision_log::log(&before, step)
+                            crate::decision_log::log(&before, step);
                         }
                         _ => {}
                     }

@@ -5,6 +5,7 @@
 mod balance;
 #[cfg(test)]
 mod balance_tests;
+mod config;
 mod leaders;
 #[cfg(test)]
 mod load_tests;
@@ -23,6 +24,8 @@ mod spread;
 mod spread_tests;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use config::PlannerConfig;
 
 use super::change::Change;
 use super::detector::View;
@@ -44,34 +47,6 @@ const SETTLED_MICROS: u64 = 10_000_000;
 /// An unfit member (with a poisoned, full or damaged store, a slow disk or a wrong clock) is nominated again
 /// only after this long, unless there is no other.
 const UNFIT_MICROS: u64 = 30_000_000;
-
-/// The timeouts of the planner.
-#[derive(Debug, Clone)]
-pub(crate) struct PlannerConfig {
-    /// A node is marked as down after this much silence.
-    pub down_after_micros: u64,
-    /// The replicas of a node are replaced after this much silence.
-    pub replace_after_micros: u64,
-    pub limits: policy::Limits,
-}
-
-impl PlannerConfig {
-    /// Returns the default timeouts, or shorter ones for tests.
-    pub(crate) fn new(stress: bool, is_eager: bool) -> PlannerConfig {
-        let usual = PlannerConfig { limits: policy::Limits::new(is_eager), ..PlannerConfig::default() };
-        if stress { PlannerConfig { replace_after_micros: 15_000_000, ..usual } } else { usual }
-    }
-}
-
-impl Default for PlannerConfig {
-    fn default() -> PlannerConfig {
-        PlannerConfig {
-            down_after_micros: 5_000_000,
-            replace_after_micros: 600_000_000,
-            limits: policy::Limits::new(false),
-        }
-    }
-}
 
 /// Derives changes to the cluster map (node states, and the leaders and members of groups) from the map and
 /// the nodes' heartbeats.

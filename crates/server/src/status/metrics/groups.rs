@@ -51,7 +51,7 @@ pub(super) const METRICS: &[Metric] = &[
         |from, to| to.one(from.measures.transactions.aborted_batches.load(Relaxed)),
     ),
     gauge("cross_group_locks", &[], "Locks that transactions across groups hold on this node", |from, to| {
-        to.one(from.measures.transactions.locks.load(Relaxed))
+        to.one(from.measures.transactions.locks.load(Relaxed));
     }),
     gauge(
         "cross_group_prepare_records",
