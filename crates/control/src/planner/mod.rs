@@ -5,13 +5,17 @@
 mod balance;
 #[cfg(test)]
 mod balance_tests;
-mod clients;
+mod config;
 mod leaders;
+#[cfg(test)]
+mod load_tests;
 mod members;
 mod nodes;
+mod policy;
 mod regroup;
 #[cfg(test)]
 mod regroup_tests;
+mod running;
 #[cfg(test)]
 mod simulation;
 mod slow_disks;
@@ -20,6 +24,8 @@ mod spread;
 mod spread_tests;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use config::PlannerConfig;
 
 use super::change::Change;
 use super::detector::View;
@@ -42,29 +48,6 @@ const SETTLED_MICROS: u64 = 10_000_000;
 /// only after this long, unless there is no other.
 const UNFIT_MICROS: u64 = 30_000_000;
 
-/// The timeouts of the planner.
-#[derive(Debug, Clone)]
-pub(crate) struct PlannerConfig {
-    /// A node is marked as down after this much silence.
-    pub down_after_micros: u64,
-    /// The replicas of a node are replaced after this much silence.
-    pub replace_after_micros: u64,
-}
-
-impl PlannerConfig {
-    /// Returns the default timeouts, or shorter ones for stress tests.
-    pub(crate) fn new(stress: bool) -> PlannerConfig {
-        let usual = PlannerConfig::default();
-        if stress { PlannerConfig { replace_after_micros: 15_000_000, ..usual } } else { usual }
-    }
-}
-
-impl Default for PlannerConfig {
-    fn default() -> PlannerConfig {
-        PlannerConfig { down_after_micros: 5_000_000, replace_after_micros: 600_000_000 }
-    }
-}
-
 /// Derives changes to the cluster map (node states, and the leaders and members of groups) from the map and
 /// the nodes' heartbeats.
 #[derive(Debug, Default)]
@@ -74,7 +57,7 @@ pub(crate) struct Planner {
     /// The nodes whose store or clock was unfit for leading, and when that was last observed.
     unfit: BTreeMap<StoreId, u64>,
     slow_disks: slow_disks::SlowDisks,
-    clients: clients::Clients,
+    policy: policy::Policy,
     balanced: u64,
 }
 
@@ -104,7 +87,6 @@ struct Round<'a> {
     view: &'a View,
     config: &'a PlannerConfig,
     unfit: &'a BTreeMap<StoreId, u64>,
-    clients: &'a clients::Clients,
     /// The nodes whose disks are much slower than the others'.
     slow: BTreeSet<StoreId>,
     /// The distribution of replicas over the nodes, including the changes of this planning round.
@@ -115,8 +97,11 @@ struct Round<'a> {
     managed: BTreeMap<StoreId, usize>,
     /// The number of learners per node.
     learning: BTreeMap<StoreId, usize>,
-    /// The members that each group needs for a split or merge that is due.
+    learner_count: usize,
+    /// The members that each group needs for a split, a merge or a move of its leader.
     wanted_members: BTreeMap<ShardId, Members>,
+    /// The leaders that running decisions have chosen.
+    wanted_leaders: BTreeMap<ShardId, StoreId>,
     changes: Vec<Change>,
 }
 
@@ -137,18 +122,20 @@ impl Planner {
             view,
             config: &self.config,
             unfit: &self.unfit,
-            clients: &self.clients,
             slow: self.slow_disks.slow(view.now).collect(),
             spread: spread::Spread::of(map, view),
             surplus: BTreeMap::new(),
             managed: map.managed(),
+            learner_count: learning.values().sum(),
             learning,
             wanted_members: BTreeMap::new(),
+            wanted_leaders: BTreeMap::new(),
             changes: Vec::new(),
         };
         round.node_states();
         round.changes.extend(crate::upgrade::completion(map, view));
-        round.plan_regroupings(&self.shards);
+        let decisions = round.follow_decisions();
+        round.plan_regroupings(&decisions, &self.shards);
         round.find_surplus();
         let mut quiet = map.groups.values().all(|row| row.sealed_in.is_none());
         for (shard, row) in &map.groups {
@@ -160,13 +147,20 @@ impl Planner {
                 row.manager().map(|(epoch, _)| Change::Led { shard: *shard, epoch })
             } else {
                 let next = round.next_leader(*shard, row, watched);
-                next.or_else(|| round.next_member(*shard, row, watched))
+                next.or_else(|| round.decided_leader(*shard, row, watched))
+                    .or_else(|| round.next_member(*shard, row, watched))
             };
             quiet &= change.is_none() && row.is_led();
             round.changes.extend(change);
         }
+        if self.policy.is_due(map, view.now) {
+            let steps = self.policy.decide(map, view, &self.config.limits, round.ready(&self.shards));
+            // Balancing must see the new decisions in the map, so it waits for the next round.
+            quiet &= steps.is_empty();
+            round.changes.extend(steps.into_iter().map(Change::Decide));
+        }
         if quiet && view.now.saturating_sub(self.balanced) >= balance::EVERY_MICROS {
-            let moved = round.next_balance(&self.shards);
+            let moved = round.next_balance(&self.shards, &self.policy);
             self.balanced = view.now;
             round.changes.extend(moved);
         }
@@ -210,7 +204,6 @@ impl Planner {
                 self.unfit.insert(*store, now);
             }
         }
-        self.clients.observe(map, view);
         self.slow_disks.observe(view);
         let slow = self.slow_disks.slow(now);
         let cut_off = view.broken_links.iter().flat_map(|(one, other)| [*one, *other]);

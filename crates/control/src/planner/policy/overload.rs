@@ -1,0 +1,107 @@
+//! Relieves overloaded nodes. Every move leaves both nodes with less load than the busier one had, so moves
+//! cannot form a cycle while the load stays the same.
+
+use super::limits::{CAUTION, IMPROVEMENT, MOVED_MIN, OVERLOADED, SPLIT_OFF_MIN};
+use super::pass::{Group, Pass, percent};
+use super::splits::{Cut, most_even};
+use super::streaks::Condition;
+use crate::decisions::{Action, Hold, Reason};
+use kvorum_sync::StoreId;
+use std::collections::BTreeMap;
+
+impl Pass<'_> {
+    /// Makes at most one decision for each overloaded node, beginning with the busiest.
+    pub(super) fn relieve_nodes(&mut self, groups: &[Group<'_>]) {
+        let mut led: BTreeMap<StoreId, Vec<Group<'_>>> = BTreeMap::new();
+        for group in groups {
+            if group.usage.load >= MOVED_MIN && self.headroom.load(group.leader) > OVERLOADED {
+                led.entry(group.leader).or_default().push(*group);
+            }
+        }
+        let mut led: Vec<_> = led.into_iter().collect();
+        led.sort_by(|one, other| self.headroom.load(other.0).total_cmp(&self.headroom.load(one.0)));
+        for (store, groups) in led {
+            if self.relieve(store, &groups) {
+                self.hold(Hold::Node(store));
+            }
+        }
+    }
+
+    /// Tries the cheapest remedy first: a new leader among the members, then one that needs a copy of the data,
+    /// and then a split, after which one part can move. Returns whether a decision was made.
+    fn relieve(&mut self, store: StoreId, groups: &[Group<'_>]) -> bool {
+        let split = self.best_split(groups);
+        if !self.streaks.has_lasted(Condition::Overloaded(store), self.limits.overloaded_for) {
+            return false;
+        }
+        let cause = format!("the load of {} is {}", self.name(store), percent(self.headroom.load(store)));
+        // Moves cannot end an overload that one group causes by itself.
+        if let Some((group, cut)) = split.filter(|(group, _)| group.usage.load > OVERLOADED)
+            && self.split(&group, cut, Reason::Load, &cause)
+        {
+            return true;
+        }
+        if let Some((group, to)) = self.best_move(groups, true).or_else(|| self.best_move(groups, false)) {
+            let (part, other) = (percent(group.usage.load), percent(self.headroom.load(to)));
+            let detail =
+                format!("{cause}, the group causes {part}, and the load of {} is {other}", self.name(to));
+            return self.begin(group.shards, Action::MoveLeader(to), Reason::Load, detail);
+        }
+        // A group that has just been created may be able to move soon, which would make another split needless.
+        groups.iter().all(|group| self.is_ready(group))
+            && split.is_some_and(|(group, cut)| self.split(&group, cut, Reason::Load, &cause))
+    }
+
+    /// Returns the split that yields the largest part that the least busy node could take over.
+    fn best_split<'g>(&mut self, groups: &[Group<'g>]) -> Option<(Group<'g>, Cut)> {
+        let to = *self.targets().first()?;
+        let best_cut = |group: &Group<'g>| {
+            let mut cuts = self.cheap_cuts(group);
+            cuts.retain(|cut| self.improves(group.leader, to, cut.smaller(|usage| usage.load)));
+            let (cut, load) = most_even(&cuts, |usage| usage.load)?;
+            (load >= SPLIT_OFF_MIN).then_some((load, (*group, cut)))
+        };
+        groups
+            .iter()
+            .filter_map(best_cut)
+            .max_by(|one, other| one.0.total_cmp(&other.0))
+            .map(|(_, best)| best)
+    }
+
+    /// Returns the nodes that can take over a group, the least busy first.
+    fn targets(&self) -> Vec<StoreId> {
+        let mut nodes: Vec<_> =
+            self.ready.nodes.iter().map(|store| (self.headroom.load(*store), *store)).collect();
+        nodes.sort_by(|one, other| one.0.total_cmp(&other.0));
+        nodes.into_iter().map(|(_, store)| store).collect()
+    }
+
+    fn improves(&self, from: StoreId, to: StoreId, load: f64) -> bool {
+        let present = self.headroom.load(to);
+        // The load that a group will cause elsewhere is only an estimate. A node that has been overloaded
+        // needs a wider margin, or two nodes could pass a group back and forth.
+        let overloads = if present < SPLIT_OFF_MIN { 0 } else { self.headroom.overloads(to).min(3) };
+        let fraction = IMPROVEMENT * CAUTION.powf(overloads.into());
+        present < OVERLOADED && present + load <= fraction * self.headroom.load(from)
+    }
+
+    /// Returns the group and the new leader that leave the lowest load on the busier of the two nodes.
+    fn best_move<'g>(&self, groups: &[Group<'g>], only_members: bool) -> Option<(Group<'g>, StoreId)> {
+        let nodes = self.targets();
+        let target = |group: &Group<'g>| {
+            let can_store = |to: &StoreId| {
+                group.row.members().contains(*to) || !only_members && self.has_space(group.shards, *to)
+            };
+            let to = nodes.iter().copied().find(can_store)?;
+            self.improves(group.leader, to, group.usage.load).then_some((*group, to))
+        };
+        let peak = |(group, to): &(Group<'g>, StoreId)| {
+            // Sentinel clients reconnect when the first group of a namespace moves, so a similar group goes first.
+            let penalty = if group.shards.first.index == 0 { SPLIT_OFF_MIN } else { 0.0 };
+            let remaining = self.headroom.load(group.leader) - group.usage.load;
+            remaining.max(self.headroom.load(*to) + group.usage.load) + penalty
+        };
+        let moves = groups.iter().filter(|group| self.is_ready(group)).filter_map(target);
+        moves.min_by(|one, other| peak(one).total_cmp(&peak(other)))
+    }
+}
