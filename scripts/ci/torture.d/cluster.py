@@ -6,6 +6,7 @@ import threading
 from collections import Counter
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -15,8 +16,16 @@ from node import Node, Program
 from report import Report
 
 SPARE_NODES = 2
-# The strong namespace that the workloads use.
-NAMESPACE = "0"
+# Most workloads use database 0. Some combine it with a second one, and one needs a database that it can flush.
+SECOND_DATABASE, FLUSHED_DATABASE = 1, 2
+DATABASES = [0, SECOND_DATABASE, FLUSHED_DATABASE]
+
+
+@dataclass(frozen=True)
+class Backup:
+    path: Path
+    start: float
+    end: float
 
 
 class Cluster:
@@ -28,8 +37,15 @@ class Cluster:
         self.nodes: list[Node] = []
         # The contents of files with a flipped bit, to recognize when they have been replaced.
         self.flipped: dict[Path, bytes] = {}
-        # Whether the namespace is always one replica group, so that a transaction may use any keys.
-        self.has_one_group = False
+        # A cluster at the previous version needs hash tags, and keeps each transaction within one database.
+        self.combines_any_keys = program.previous is None
+        # Whether the workloads and the layout are certain to cause transactions across groups.
+        self.expects_crossing = False
+        # The time from which no group is affected by a wrong clock.
+        self.clocks_right_from = 0.0
+        # The seconds that each workload thread adds to its pause between two steps.
+        self.slowdown = 0.0
+        self.backups: list[Backup] = []
         # The time at which a thread began to wait for a whole cluster, while it waits.
         self.awaited_since: float | None = None
         self._cuts: Counter[tuple[int, int]] = Counter()
@@ -37,7 +53,8 @@ class Cluster:
         secret = directory / "secret"
         secret.touch(mode=0o600)
         secret.write_text(os.urandom(24).hex())
-        self._net = Net(size + SPARE_NODES)
+        # One more address is needed to restore backups when all spare nodes have joined.
+        self._net = Net(size + SPARE_NODES + 1)
 
     def found(self, count: int, previous: Collection[int]) -> None:
         """Starts the first nodes. Those whose numbers are in `previous` run the previous release."""
@@ -97,11 +114,11 @@ class Cluster:
         view["nodes"] = [row for row in view["nodes"] if row["state"] != "left"]
         return view
 
-    def groups(self, node: Node, timeout: float = 1) -> list[dict[str, Any]]:
-        """Returns the namespace's replica groups according to `node`. Empty if it does not respond."""
+    def groups(self, node: Node, timeout: float = 1, database: int = 0) -> list[dict[str, Any]]:
+        """Returns a database's replica groups according to `node`. Empty if it does not respond."""
         view = node.get_json("/v1/cluster", timeout) or {}
         # The previous release lists no groups, because it replicates each shard separately.
-        return [row for row in view.get("groups", view.get("shards", [])) if str(row["namespace"]) == NAMESPACE]
+        return [row for row in view.get("groups", view.get("shards", [])) if str(row["namespace"]) == str(database)]
 
     def targets(self, rng: Random) -> list[Node]:
         """Returns the nodes in the order in which a fault should choose them.
@@ -122,7 +139,7 @@ class Cluster:
 
     def key(self, tag: str, suffix: object) -> str:
         """Returns a key that a transaction can use together with the other keys of `tag`."""
-        return f"{tag}:{suffix}" if self.has_one_group else f"{{{tag}}}{suffix}"
+        return f"{tag}:{suffix}" if self.combines_any_keys else f"{{{tag}}}{suffix}"
 
     @contextmanager
     def links_cut(self, links: list[tuple[Node, Node]]) -> Iterator[None]:

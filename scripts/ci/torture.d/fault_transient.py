@@ -1,6 +1,8 @@
 """Faults that destroy no durable data and end by themselves, so that any of them can be combined."""
 
+import math
 import signal
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import product
@@ -8,6 +10,9 @@ from random import Random
 
 from cluster import Cluster
 from node import Node
+
+# The time that the nodes get to notice that a clock is right again.
+CLOCK_RECOVERY_SECONDS = 5
 
 
 def names(nodes: list[Node]) -> str:
@@ -182,9 +187,11 @@ def clock(cluster: Cluster, rng: Random) -> None:
     """Sets the wall clock of a node ahead or back."""
     # Request ids expire after ten minutes by the wall clock, so a larger step could legally repeat a write.
     node, seconds = cluster.targets(rng)[0], rng.choice([-1, 1]) * rng.choice([1, 5, 60, 240])
+    cluster.clocks_right_from = math.inf
     node.control.clock_offset_s = seconds
     hold(cluster, rng, f"clock {node.name} off by {seconds:+} s")
     node.control.clock_offset_s = 0
+    cluster.clocks_right_from = time.monotonic() + CLOCK_RECOVERY_SECONDS
 
 
 def drain(cluster: Cluster, rng: Random) -> None:

@@ -6,9 +6,11 @@ from enum import Enum, auto
 from random import Random
 
 import fault_compound as compound
+import fault_crash as crash
 import fault_damage as damage
 import fault_membership as membership
 import fault_transient as transient
+from backups import backup
 from cluster import Cluster
 
 
@@ -58,6 +60,9 @@ FAULTS = {
         Fault(transient.hung_sync, Kind.TRANSIENT, STALL),
         Fault(transient.clock, Kind.TRANSIENT, NONE),
         Fault(transient.drain, Kind.TRANSIENT, NONE),
+        Fault(backup, Kind.TRANSIENT, NONE),
+        Fault(crash.crash_at_step, Kind.TRANSIENT, UNREACHABLE),
+        Fault(crash.crash_every_step, Kind.EXCLUSIVE, UNREACHABLE),
         Fault(membership.join, Kind.STRUCTURAL, REMOVAL),
         Fault(membership.remove, Kind.STRUCTURAL, REMOVAL),
         Fault(damage.wipe, Kind.STRUCTURAL, UNREACHABLE),
@@ -71,5 +76,7 @@ FAULTS = {
     ]
 }
 
+# Without the setting `stress`, nodes do not exit at a step, and the scrub need not find a flipped bit in time.
+STRESS_FAULTS = [FAULTS[name] for name in ("flip", "crash-at-step", "crash-every-step")]
 # The faults that the previous release is designed to survive.
 PREVIOUS_FAULTS = [FAULTS[name] for name in ("kill", "stop", "pause", "partition")]

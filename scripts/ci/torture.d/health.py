@@ -1,10 +1,12 @@
 """Decides whether a cluster has recovered. Each check returns the first obstacle that it finds, or None."""
 
 import time
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 from cluster import Cluster
+from cross_group import RELEASE_SECONDS, TRANSACTIONS, leftovers, total
 from node import Node
 from report import brief
 
@@ -18,7 +20,15 @@ DATA_FILES_MAX = 2000
 def await_whole(cluster: Cluster, groups: int | None = None) -> None:
     """Waits until all nodes, replicas and voters are present and no node reports a problem.
 
-    With `groups`, the namespace must also have that many replica groups, none of them sealed.
+    With `groups`, database 0 must also have that many replica groups, none of them sealed.
+    """
+    await_groups(cluster, {0: groups} if groups else {})
+
+
+def await_groups(cluster: Cluster, groups: dict[int, int | None]) -> None:
+    """Waits until the cluster is whole, and each database in `groups` has that many groups, none of them sealed.
+
+    None stands for any number.
     """
     last_obstacle = cluster.awaited_since = time.monotonic()
 
@@ -31,6 +41,38 @@ def await_whole(cluster: Cluster, groups: int | None = None) -> None:
 
     cluster.report.wait_until("the cluster becomes healthy", cluster.bound, obstacle)
     cluster.awaited_since = None
+
+
+def await_crossing(cluster: Cluster) -> None:
+    """Waits until the running workloads complete another transaction across groups."""
+    counts: dict[Node, float] = {}
+
+    def obstacle() -> str | None:
+        for node in cluster.nodes:
+            status, metrics = node.request("GET", "/metrics")
+            if status == 200 and (count := total(metrics, TRANSACTIONS)) > counts.setdefault(node, count):
+                cluster.report.note(f"{sum(counts.values()):.0f} transactions have crossed groups since the nodes last started")
+                return None
+        return f"{TRANSACTIONS} stays at {list(counts.values())}"
+
+    cluster.report.wait_until("transactions cross groups", cluster.bound, obstacle, every=0.2)
+
+
+def await_released(cluster: Cluster) -> None:
+    """Waits until no node has a lock or a record of a transaction. The workloads must have ended."""
+
+    def obstacle() -> str | None:
+        for node in cluster.nodes:
+            status, metrics = node.request("GET", "/metrics")
+            if status != 200:
+                return f"{node.name}: /metrics returns {status}"
+            if remaining := leftovers(metrics):
+                return f"{node.name} has {remaining}"
+        return None
+
+    start = time.monotonic()
+    cluster.report.wait_until("no lock or transaction record remains", RELEASE_SECONDS, obstacle)
+    cluster.report.note(f"no lock or transaction record remains after {time.monotonic() - start:.1f} s")
 
 
 def await_clean(cluster: Cluster) -> None:
@@ -98,13 +140,11 @@ def _shard_problem(view: dict[str, Any]) -> str | None:
     return None if view["shards"] else "there are no shards"
 
 
-def _group_problem(cluster: Cluster, wanted: int | None) -> str | None:
-    if wanted is None:
-        return None
-    for node in cluster.nodes:
-        groups = cluster.groups(node, timeout=7)
-        if len(groups) != wanted:
-            return f"{node.name}: there are {len(groups)} groups instead of {wanted}"
+def _group_problem(cluster: Cluster, counts: dict[int, int | None]) -> str | None:
+    for node, (database, wanted) in product(cluster.nodes, counts.items()):
+        groups = cluster.groups(node, timeout=7, database=database)
+        if wanted is not None and len(groups) != wanted:
+            return f"{node.name}: database {database} has {len(groups)} groups instead of {wanted}"
         if sealed := [group["name"] for group in groups if group["sealed"]]:
             return f"{node.name}: the groups {sealed} are sealed"
     return None
@@ -122,8 +162,8 @@ def _replicas_differ(node: Node) -> str | None:
 
 def _disk_not_level(node: Node) -> str | None:
     try:
-        if leftovers := [path.name for path in node.data.glob("transfers/*")]:
-            return f"{node.name} has leftovers in transfers/: {brief(leftovers)}"
+        if names := [path.name for path in node.data.glob("transfers/*")]:
+            return f"{node.name} has leftovers in transfers/: {brief(names)}"
         sizes = [path.stat().st_size for kind in ("tables", "blobs") for path in node.data.glob(f"{kind}/*")]
     except FileNotFoundError:
         return f"{node.name} is still deleting files"

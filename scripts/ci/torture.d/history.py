@@ -1,7 +1,8 @@
 """Checks a history of list-append transactions for strict serializability.
 
 Appended values are unique, so the final contents of a list give the order of its writes, and each read gives
-its own position in that order. The history is valid if these dependencies and real time form no cycle.
+its own position in that order. The history is valid if these dependencies, real time and the order within
+pipelines form no cycle.
 """
 
 from bisect import bisect_left
@@ -27,6 +28,10 @@ class Transaction:
     outcome: Outcome
     appends: list[tuple[str, str]] = field(default_factory=list)
     reads: list[tuple[str, list[str]]] = field(default_factory=list)
+    # The name of the acknowledged command that precedes this one in its pipeline.
+    follows: str | None = None
+    # Describes the request for the reader of a failed history.
+    request: str = ""
 
 
 Lists = dict[str, list[str]]
@@ -92,7 +97,8 @@ def _time_edges(history: list[Transaction]) -> Iterator[Edge]:
 
 
 def _cycle(history: list[Transaction], final: Lists) -> Iterator[str]:
-    edges = [*_time_edges(history), *_data_edges(history, final)]
+    pipelined: list[Edge] = [(each.follows, each.name, "pipeline") for each in history if each.follows]
+    edges = [*_time_edges(history), *pipelined, *_data_edges(history, final)]
     kinds = {(source, target): kind for source, target, kind in edges if source != target}
     graph: TopologicalSorter[str | int] = TopologicalSorter()
     for source, target in kinds:

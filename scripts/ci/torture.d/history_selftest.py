@@ -1,5 +1,7 @@
 """Histories with known verdicts. A checker that accepted everything would otherwise go unnoticed."""
 
+from dataclasses import replace
+
 from history import Lists, Outcome, Transaction, find_anomalies
 
 
@@ -9,6 +11,7 @@ def _transaction(name: str, appends: str = "", start: int = 0, outcome: Outcome 
     return Transaction(name, start, start + 1, outcome, written, [(key, list(values)) for key, values in reads.items()])
 
 
+PIPELINE = [_transaction("a", "x1"), replace(_transaction("b", "y2"), follows="a")]
 # The expected kind of anomaly, the history, and the final lists.
 CASES: list[tuple[str | None, list[Transaction], dict[str, str]]] = [
     (None, [_transaction("a", "x1", x="1"), _transaction("b", x=""), _transaction("c", "x2", 2, x="1")], {"x": "12"}),
@@ -25,6 +28,9 @@ CASES: list[tuple[str | None, list[Transaction], dict[str, str]]] = [
     ("cycle", [_transaction("a", "x1", y=""), _transaction("b", "y2", x="")], {"x": "1", "y": "2"}),
     ("cycle", [_transaction("a", "x1"), _transaction("b", "", 2), _transaction("c", "", 4, x="")], {"x": "1"}),
     ("cycle", [_transaction("a", "x1"), _transaction("b", "x2", 2)], {"x": "21"}),
+    # A reader may see the first write of a pipeline without the second, but not the reverse.
+    (None, [*PIPELINE, _transaction("c", x="1", y="")], {"x": "1", "y": "2"}),
+    ("cycle", [*PIPELINE, _transaction("c", x="", y="2")], {"x": "1", "y": "2"}),
 ]
 
 

@@ -1,6 +1,8 @@
 """The workload that moves money between accounts."""
 
 from client import Client
+from cluster import Backup
+from resp import Command
 from workload import Workload
 
 ACCOUNTS = 6
@@ -9,13 +11,20 @@ TRANSFER = (
     "if tonumber(redis.call('GET', KEYS[1])) < tonumber(ARGV[1]) then return 0 end "
     "redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1]) return 1"
 )
+# The payee depends on the balances, so a repeated evaluation may need other keys than the first one.
+UNDECLARED_TRANSFER = (
+    "local balance = tonumber(redis.call('GET', ARGV[2])) if balance < tonumber(ARGV[1]) then return 0 end "
+    "redis.call('DECRBY', ARGV[2], ARGV[1]) redis.call('INCRBY', ARGV[3 + balance % (#ARGV - 2)], ARGV[1]) return 1"
+)
+UNDECLARED_AUDIT = "local balances = {} for index, key in ipairs(ARGV) do balances[index] = redis.call('GET', key) end return balances"
 
 
 class BankWorkload(Workload):
-    """Transfers by script and by WATCH. The total is constant and no balance is negative."""
+    """Transfers by WATCH and by scripts, also with undeclared keys. The total is constant and no balance is negative."""
 
     name = "bank"
-    thread_count = 2
+    thread_count = 3
+    spans_shards = True
 
     def prepare(self, client: Client) -> None:
         self._accounts = [self.cluster.key("bank", number) for number in range(ACCOUNTS)]
@@ -24,11 +33,16 @@ class BankWorkload(Workload):
 
     def step(self, client: Client, index: int) -> None:
         (payer, payee), amount = client.rng.sample(self._accounts, 2), client.rng.randint(1, 40)
-        match client.rng.randrange(3):
+        match client.rng.randrange(6 if self.cluster.combines_any_keys else 3):
             case 0:
                 client.attempt(["EVAL", TRANSFER, 2, payer, payee, amount])
             case 1:
                 self._transfer_watched(client, payer, payee, amount)
+            case 3:
+                declared = client.rng.choice([[], [payer]])
+                client.attempt(["EVAL", UNDECLARED_TRANSFER, len(declared), *declared, amount, payer, *self._accounts])
+            case 4:
+                self._audit(client, ["EVAL", UNDECLARED_AUDIT, 0, *self._accounts])
             case _:
                 self.check(client)
 
@@ -44,7 +58,13 @@ class BankWorkload(Workload):
         )
 
     def check(self, client: Client) -> None:
-        reply = client.retry(["MGET", *self._accounts])
+        self._audit(client, ["MGET", *self._accounts])
+
+    def check_backup(self, client: Client, backup: Backup) -> None:
+        self.check(client)
+
+    def _audit(self, client: Client, command: Command) -> None:
+        reply = client.retry(command)
         balances, total = [int(balance or 0) for balance in reply], OPENING_BALANCE * ACCOUNTS
         if sum(balances) != total or min(balances) < 0:
-            self.violation(f"{client.node.name} returned the balances {reply}, which must not be negative and must total {total}")
+            self.violation(f"{command[0]} at {client.node.name} returned the balances {reply}, which must not be negative and must total {total}")

@@ -34,7 +34,9 @@ class ModelWorkload(Workload):
         if choice < 0.01 and model.items:
             self._discard(client, model)
         elif choice < 0.06 and model.items:
-            self._write(client, model, Expectation(["EVAL", REPLACE_WITH_COPY, 2, model.key, f"{{{model.key}}}:copy"], 1))
+            self._write(client, model, Expectation(["EVAL", REPLACE_WITH_COPY, 2, model.key, self.cluster.key(model.key, "copy")], 1))
+        elif choice < 0.1 and model.items and self.cluster.combines_any_keys:
+            self._rename(client, model)
         elif choice < 0.6:
             self._write(client, model, model.write())
         elif choice < 0.9:
@@ -47,6 +49,12 @@ class ModelWorkload(Workload):
             for model in models:
                 for expectation in [model.read_all(), *(lookup for _ in range(5) for lookup in model.lookups())]:
                     self._read(client, model, expectation)
+
+    def _rename(self, client: Client, model: Model) -> None:
+        """Alternates between two keys, so that elements which were left under the earlier one would reappear."""
+        source = model.key
+        model.key = source.removesuffix(":renamed") if source.endswith(":renamed") else f"{source}:renamed"
+        self._write(client, model, Expectation(["RENAME", source, model.key], "OK"))
 
     def _discard(self, client: Client, model: Model) -> None:
         """Deletes the key, which leaves the elements of a large collection to the orphan sweep."""

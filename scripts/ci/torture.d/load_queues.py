@@ -19,7 +19,7 @@ PUT_BACK_SECONDS = 6
 
 
 class QueueWorkload(Workload):
-    """Unique jobs, pushed and popped under request ids, are delivered exactly once."""
+    """Unique jobs, pushed, moved and popped under request ids, are delivered exactly once."""
 
     name = "queues"
     thread_count = 2
@@ -34,12 +34,23 @@ class QueueWorkload(Workload):
         # A pop that finds nothing is not remembered, so a delayed attempt could take a later job. Therefore a
         # consumer first claims one of the acknowledged jobs.
         if client.rng.random() < 0.55 and self._unclaimed[queue].acquire(blocking=False):
-            self._pop(client, queue)
+            if client.rng.random() < 0.25 and self.cluster.combines_any_keys:
+                self._move(client, queue)
+            else:
+                self._pop(client, queue)
         else:
             job = client.unique()
             client.write_once(["LPUSH", queue, job])
             self._pushed.append(job)
             self._unclaimed[queue].release()
+
+    def _move(self, client: Client, queue: str) -> None:
+        target = client.rng.choice([other for other in QUEUES if other != queue])
+        blocking = client.rng.random() < 0.5
+        if client.write_once(["BRPOPLPUSH", queue, target, 2] if blocking else ["RPOPLPUSH", queue, target]) is None:
+            self.violation(f"{client.node.name} moved nothing from {queue} although it holds an acknowledged job")
+        else:
+            self._unclaimed[target].release()
 
     def _pop(self, client: Client, queue: str) -> None:
         # The previous release may return nil to the retry of a blocking pop.

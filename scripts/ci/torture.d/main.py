@@ -11,13 +11,16 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
 
-from faults import FAULTS, PREVIOUS_FAULTS
+from faults import FAULTS, PREVIOUS_FAULTS, STRESS_FAULTS, Kind
 from history_selftest import run_selftest
 from layout import Layout
-from load_append import AppendWorkload
+from load_append import AppendWorkload, OrderWorkload
+from load_atomic import AtomicWorkload
 from load_bank import BankWorkload
 from load_entity import EntityWorkload
+from load_expiry import ExpiryWorkload
 from load_model import ModelWorkload
+from load_moves import MoveWorkload
 from load_pipelines import PipelineWorkload
 from load_queues import AbandonedWorkload, QueueWorkload
 from load_tracking import TrackingWorkload
@@ -29,13 +32,15 @@ from workload import Workload
 
 T = TypeVar("T")
 
+# These workloads cannot be run with hash tags.
+CROSSING_WORKLOADS: list[type[Workload]] = [OrderWorkload, AtomicWorkload, MoveWorkload, ExpiryWorkload]
 WORKLOAD_TYPES: list[type[Workload]] = [
     ModelWorkload, AppendWorkload, BankWorkload, QueueWorkload, AbandonedWorkload,
-    PipelineWorkload, TrackingWorkload, UserWorkload, EntityWorkload,
+    PipelineWorkload, TrackingWorkload, UserWorkload, EntityWorkload, *CROSSING_WORKLOADS,
 ]
 WORKLOADS = {workload.name: workload for workload in WORKLOAD_TYPES}
 # The previous release neither puts back undelivered jobs nor catches up with changes to users before it serves.
-PREVIOUS_WORKLOADS = [workload for workload in WORKLOAD_TYPES if workload not in (AbandonedWorkload, UserWorkload)]
+PREVIOUS_WORKLOADS = [workload for workload in WORKLOAD_TYPES if workload not in (AbandonedWorkload, UserWorkload, *CROSSING_WORKLOADS)]
 
 
 def _selection(table: dict[str, T]) -> Callable[[str], list[T]]:
@@ -60,11 +65,13 @@ def _parse_arguments() -> argparse.Namespace:
     add("--seconds", type=float, default=45, metavar="S", help="the length of a seed's fault phase (default: 45)")
     add("--bound", type=float, default=180, metavar="S", help="the time allowed for each recovery (default: 180)")
     add("--faults", type=_selection(FAULTS), metavar="A,B", help="only these faults, or none")
+    ordinary = {name: fault for name, fault in FAULTS.items() if fault.kind is not Kind.FOUNDING}
+    add("--first", type=_selection(ordinary), default=[], metavar="A,B", help="inject each of these faults before the random ones")
     add("--workloads", type=_selection(WORKLOADS), metavar="A,B", help="only these workloads, or none")
     variant = parser.add_mutually_exclusive_group()
     variant.add_argument(
         "--layout", choices=[layout.value for layout in Layout],
-        help="one replica group, 16, or a new number every few seconds (default: depends on the seed)",
+        help="the replica groups: four, a new number every few seconds, one, as the planner decides, or 16 (default: depends on the seed)",
     )
     variant.add_argument(
         "--previous", metavar="PROGRAM",
@@ -80,11 +87,10 @@ def _parse_arguments() -> argparse.Namespace:
             parser.error(f"--previous: {arguments.previous!r} is not a program")
         if arguments.faults is None:
             arguments.faults = PREVIOUS_FAULTS
-        if unsupported := [fault.name for fault in arguments.faults if fault not in PREVIOUS_FAULTS]:
+        if unsupported := [fault.name for fault in arguments.faults + arguments.first if fault not in PREVIOUS_FAULTS]:
             parser.error(f"--previous cannot be combined with the faults {', '.join(unsupported)}")
     elif arguments.faults is None:
-        # At its normal pace the scrub need not find a flipped bit within the bound.
-        arguments.faults = [fault for fault in FAULTS.values() if not (arguments.plain and fault.name == "flip")]
+        arguments.faults = [fault for fault in FAULTS.values() if not (arguments.plain and fault in STRESS_FAULTS)]
     return arguments
 
 
@@ -116,7 +122,8 @@ def main() -> int:
         program = Program(arguments.program, build_library(Path(directory)), not arguments.plain, arguments.previous)
         layout = Layout(arguments.layout) if arguments.layout else None
         settings = Settings(
-            program, arguments.nodes, arguments.seconds, arguments.bound, arguments.faults, arguments.workloads, layout
+            program, arguments.nodes, arguments.seconds, arguments.bound, arguments.faults, arguments.first,
+            arguments.workloads, layout,
         )
         for seed in itertools.takewhile(lambda _: not interrupts.received, _seeds(arguments)):
             if not run_seed(settings, seed, interrupts):

@@ -16,6 +16,7 @@ from random import Random
 from typing import Any
 
 from cluster_net import HTTP, PEER, RESP, Net
+from cross_group import CRASH_VARIABLE
 from shim import create_control
 
 # The newest cluster version that the previous release can run.
@@ -29,6 +30,8 @@ class Program:
     stress: bool
     # A build of the previous release, if the nodes are to run a mix of both.
     previous: str | None
+    # Whether the planner splits and merges groups within seconds, and under a light load.
+    eager_planner: bool = False
 
 
 class Node:
@@ -50,8 +53,11 @@ class Node:
         self._process: subprocess.Popen[bytes] | None = None
         self._outages: list[list[float]] = []
 
-    def start(self) -> None:
-        """Starts the process without waiting for it, because a node may need the others before it serves."""
+    def start(self, crash_at: str | None = None) -> None:
+        """Starts the process without waiting for it, because a node may need the others before it serves.
+
+        With `crash_at`, the process exits at that step of a transaction across groups.
+        """
         if self.retired:
             return
         if self.builds:
@@ -64,6 +70,8 @@ class Node:
             "--cluster-secret-file", str(self._secret), *self.bootstrap, *flags,
         ]
         environment = os.environ | {"LD_PRELOAD": str(self._program.shim), "TORTURE_CONTROL": str(self._control_file)}
+        if crash_at:
+            environment[CRASH_VARIABLE] = crash_at
         with self.log.open("ab") as log:
             if self._program.previous:
                 log.write(f"starting {program}\n".encode())
@@ -79,7 +87,8 @@ class Node:
         if program.previous and self.runs_previous:
             return program.previous, []
         version = ["--initial-version", str(PREVIOUS_VERSION)] if program.previous else []
-        return program.path, [*version, *(["--stress"] if program.stress else [])]
+        planner = ["--eager-planner"] if program.eager_planner else []
+        return program.path, [*version, *planner, *(["--stress"] if program.stress else [])]
 
     def exit_status(self) -> int | None:
         """Returns the status if the process has ended and `kill` has not been called since."""

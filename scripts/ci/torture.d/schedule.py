@@ -20,17 +20,25 @@ class Injection:
 
 
 class Schedule:
-    def __init__(self, seed: int, faults: list[Fault]) -> None:
+    def __init__(self, seed: int, faults: list[Fault], first: list[Fault]) -> None:
+        self._first = first
         self._rng = Random(f"{seed}/faults")
         self._transient = [fault for fault in faults if fault.kind is Kind.TRANSIENT]
         self._major = [fault for fault in faults if fault.kind in (Kind.STRUCTURAL, Kind.EXCLUSIVE)]
         founding = [fault for fault in faults if fault.kind is Kind.FOUNDING]
-        self.founding = founding if self._rng.random() < 0.1 or founding == faults else []
+        self.founding = founding if (self._rng.random() < 0.1 or founding == faults) and not first else []
         # The ERROR events that the faults injected so far explain.
         self.allowed_events: set[str] = set()
 
     def run(self, cluster: Cluster, seconds: float) -> None:
-        """Starts rounds for `seconds`, or until there is a violation. The last round runs to its end."""
+        """Injects the first faults in turn, and then starts rounds for `seconds` or until there is a violation.
+
+        The last round runs to its end.
+        """
+        for fault in self._first:
+            if fault.kind is not Kind.TRANSIENT:
+                await_whole(cluster)
+            self._inject(cluster, Injection(fault, 0, self._rng.random()))
         report, deadline = cluster.report, time.monotonic() + seconds
         for injections in self._rounds():
             # A transient round does not wait, so it strikes while the cluster recovers from the previous one.

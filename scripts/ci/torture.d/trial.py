@@ -4,13 +4,14 @@ import shutil
 import signal
 import tempfile
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
 
+from backups import check_backups, take_backup
 from cluster import Cluster
 from faults import FAULTS, Fault
-from health import await_clean, await_whole
+from health import await_clean, await_crossing, await_released, await_whole
 from layout import Layout, Regrouper
 from logs import check_logs
 from node import Program
@@ -27,6 +28,8 @@ class Settings:
     seconds: float
     bound: float
     faults: list[Fault]
+    # The faults that are injected before the random ones.
+    first: list[Fault]
     workloads: list[type[Workload]]
     # If None, each seed chooses its own.
     layout: Layout | None
@@ -49,8 +52,9 @@ def run_seed(settings: Settings, seed: int, interrupts: Interrupts) -> bool:
     directory = Path(tempfile.mkdtemp(prefix=f"kvorum-torture-{seed}-"))
     report = Report(directory / "torture.txt")
     report.note(f"seed {seed}: {settings.nodes} nodes in {directory}")
-    schedule = Schedule(seed, settings.faults)
-    cluster = Cluster(settings.program, directory, report, settings.nodes, settings.bound)
+    schedule = Schedule(seed, settings.faults, settings.first)
+    program = replace(settings.program, eager_planner=_layout(settings, seed) is Layout.AUTOMATIC)
+    cluster = Cluster(program, directory, report, settings.nodes, settings.bound)
     try:
         report.spawn("seed", lambda: _exercise(cluster, settings, schedule, seed))
         while not (report.halted.wait(0.1) or interrupts.received):
@@ -76,7 +80,8 @@ def _exercise(cluster: Cluster, settings: Settings, schedule: Schedule, seed: in
             node.builds = Random(rng.random())
     report.spawn("supervisor", cluster.supervise)
     await_whole(cluster)
-    regrouper = None if settings.program.previous else _start_layout(cluster, settings, seed)
+    layout = _layout(settings, seed)
+    regrouper = _start_layout(cluster, settings, layout, seed) if layout else None
     workloads = [kind(cluster, seed) for kind in settings.workloads]
     for workload in workloads:
         workload.start()
@@ -88,22 +93,34 @@ def _exercise(cluster: Cluster, settings: Settings, schedule: Schedule, seed: in
     else:
         schedule.allowed_events |= FAULTS["stop"].events
         finish_upgrade(cluster)
+    if cluster.expects_crossing:
+        await_crossing(cluster)
+    if FAULTS["backup"] in settings.faults + settings.first and (failure := take_backup(cluster, cluster.nodes[0])):
+        report.violation("backup", f"a whole cluster cannot be backed up: {failure}")
     for workload in workloads:
         workload.stopping.set()
     await_threads(cluster, workloads, "pending requests complete")
+    await_released(cluster)
     await_clean(cluster)
     report.note("the cluster is healthy")
+    check_backups(cluster, workloads)
     for workload in workloads:
         workload.start_check()
     await_threads(cluster, workloads, "the final reads complete")
     report.halted.set()
 
 
-def _start_layout(cluster: Cluster, settings: Settings, seed: int) -> Regrouper:
-    # Any three consecutive seeds cover all layouts.
-    layout = settings.layout or list(Layout)[(seed + 1) % len(Layout)]
+def _layout(settings: Settings, seed: int) -> Layout | None:
+    if settings.program.previous:
+        return None
+    # Any five consecutive seeds cover all layouts.
+    return settings.layout or list(Layout)[seed % len(Layout)]
+
+
+def _start_layout(cluster: Cluster, settings: Settings, layout: Layout, seed: int) -> Regrouper:
     cluster.report.note(f"layout: {layout.value}")
-    cluster.has_one_group = layout is Layout.ONE
+    is_split = layout in (Layout.FOUR, Layout.MANY)
+    cluster.expects_crossing = any(kind.spans_databases or (kind.spans_shards and is_split) for kind in settings.workloads)
     regrouper = Regrouper(cluster, layout, seed)
     regrouper.start()
     return regrouper

@@ -18,7 +18,7 @@ from dataset import PREFIX, Contents, difference, read_contents, write_fixed
 from fault_damage import erase
 from fault_transient import killed, stopped
 from faults import UNREACHABLE
-from health import await_clean, await_whole
+from health import await_clean, await_released, await_whole
 from load_append import AppendWorkload
 from load_bank import BankWorkload
 from load_model import ModelWorkload
@@ -67,6 +67,7 @@ class Scenario:
         for workload in workloads:
             workload.stopping.set()
         await_threads(cluster, workloads, "pending requests complete")
+        await_released(cluster)
         await_clean(cluster)
         for workload in workloads:
             workload.start_check()
@@ -142,8 +143,9 @@ class Scenario:
     def _split(self) -> None:
         self.client.retry(["NAMESPACE", "SET", 0, "groups", SPLIT_GROUPS])
         await_whole(self.cluster, groups=SPLIT_GROUPS)
-        reply = _call(self.cluster.nodes[0], ["MSET", *(word for key in SCATTERED for word in (key, "lost"))])
-        self._expect("MSET over several groups is refused", _is_error(reply, "CROSSSLOT"), reply)
+        reply = _call(self.cluster.nodes[0], ["MSET", *(word for key in SCATTERED for word in (key, "split"))])
+        values = self.client.retry(["MGET", *SCATTERED])
+        self._expect("MSET takes keys of several groups", reply == "OK" and values == ["split"] * len(SCATTERED), (reply, values))
 
     def _check_finalized(self) -> None:
         cluster = self.cluster

@@ -7,7 +7,7 @@ from functools import partial
 from random import Random
 
 from client import Client
-from cluster import Cluster
+from cluster import Backup, Cluster
 
 
 class Workload(ABC):
@@ -15,13 +15,16 @@ class Workload(ABC):
     thread_count = 1
     # The range of seconds between two steps of a thread.
     pause = (0.01, 0.03)
+    database = 0
+    # Whether single requests write to several shards, or to several databases.
+    spans_shards = spans_databases = False
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
         self.cluster, self.report = cluster, cluster.report
         self.stopping = threading.Event()
         self.threads: list[threading.Thread] = []
         labels = [f"{self.name}{index}" for index in range(self.thread_count + 1)]
-        *self._clients, self._checker = [Client(cluster, label, Random(f"{seed}/{label}")) for label in labels]
+        *self._clients, self._checker = [Client(cluster, label, Random(f"{seed}/{label}"), self.database) for label in labels]
         self.prepare(self._checker)
 
     @abstractmethod
@@ -36,6 +39,9 @@ class Workload(ABC):
     def check(self, client: Client) -> None:
         """Checks the final state, after the threads have ended and the cluster has recovered."""
 
+    def check_backup(self, client: Client, backup: Backup) -> None:  # noqa: B027 (overriding is optional)
+        """Checks a restored backup, to which `client` is connected. This runs before `check`."""
+
     def violation(self, text: str) -> None:
         self.report.violation(self.name, text)
 
@@ -49,7 +55,7 @@ class Workload(ABC):
     def _run(self, client: Client, index: int) -> None:
         try:
             while not self.stopping.wait(client.rng.uniform(*self.pause)):
-                self.report.sleep(0)
+                self.report.sleep(self.cluster.slowdown)
                 self.step(client, index)
         finally:
             client.close()

@@ -46,8 +46,8 @@ def errors_in(reply: Any) -> list[Error]:
 class Connection:
     """All methods raise OSError if the connection breaks or times out."""
 
-    def __init__(self, address: str) -> None:
-        self.socket = socket.create_connection((address, RESP), timeout=TIMEOUT)
+    def __init__(self, address: str, port: int = RESP) -> None:
+        self.socket = socket.create_connection((address, port), timeout=TIMEOUT)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._input = self.socket.makefile("rb")
 
