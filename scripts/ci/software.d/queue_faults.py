@@ -26,7 +26,7 @@ END_SECONDS = 120
 
 
 def leader_of(nodes: list[Node]) -> Node | None:
-    """Returns the leader of the database's replica group, or `None`."""
+    """Returns the leader of the database's first replica group, or `None`."""
     views = [shards_of(node).get((DATABASE, 0)) for node in nodes if node.process.poll() is None]
     names = {shard["leader"] for shard in views if shard and shard["led"]}
     return next((node for node in nodes if names == {node.name}), None)

@@ -1,8 +1,10 @@
-"""Runs the checks of scripts/ci/software on one node, and then on three, all with default settings.
+"""Runs the checks of scripts/ci/software on one node and on three.
 
-Usage: software.py PYTHON DIRECTORY, where DIRECTORY holds the npm packages and the programs that use them
+Usage: software.py PYTHON DIRECTORY [ARGUMENT…], where DIRECTORY holds the npm packages and the programs that
+use them, and the arguments are those of scripts/ci/software
 """
 
+import argparse
 import csv
 import itertools
 import os
@@ -11,11 +13,17 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 
+from local_groups import check_crossed_and_released, regrouping, set_groups
 from local_nodes import Machine, Node, wait_healthy
 from queue_faults import arq_python, grow, survive
 
 PROGRAMS = os.path.dirname(os.path.abspath(__file__))
+DEFAULT_SETUPS = ["standalone", "four-groups", "growing"]
+SETUPS = [*DEFAULT_SETUPS, "one-group", "regrouping"]
+# The databases that the programs use.
+DATABASES = list(range(13))
 # The timeout for each program.
 WITHIN_SECONDS = 60
 # The number of requests in each test of redis-benchmark.
@@ -141,34 +149,60 @@ def checks(python: str, modules: str) -> dict[str, Callable[[list[str]], None]]:
     }
 
 
-def main() -> None:
-    passed = failed = 0
+class Suite:
+    def __init__(self, python: str, modules: str, only: str) -> None:
+        self._tools, self._only = (python, modules), only
+        self.passed = self.failed = 0
 
-    def check_all(place: str, nodes: list[Node], chosen: dict[str, Callable[[list[str]], None]]) -> None:
-        nonlocal passed, failed
+    def run(self, setup: str, machine: Machine) -> None:
+        if setup == "standalone":
+            node = machine.node("alone")
+            node.start()
+            # Even a single-node cluster knows its users only after it has bootstrapped.
+            wait_healthy([node])
+            self._check_all(setup, [node], checks(*self._tools))
+        elif setup == "growing":
+            self._check_all(setup, [], {"job queues while nodes join and the leader is killed": lambda _: grow(machine, *self._tools)})
+        else:
+            self._run_cluster(setup, machine.three())
+
+    def _run_cluster(self, setup: str, nodes: list[Node]) -> None:
+        is_split = setup != "one-group"
+        if is_split:
+            set_groups(nodes, DATABASES, 4)
+        with regrouping(nodes[0], DATABASES) if setup == "regrouping" else nullcontext():
+            self._check_all(setup, nodes, checks(*self._tools) | {"job queues while leaders are killed": lambda _: survive(nodes, *self._tools)})
+        if is_split:
+            self._check_all(setup, nodes, {"transactions crossed groups and left nothing behind": lambda _: check_crossed_and_released(nodes)})
+
+    def _check_all(self, setup: str, nodes: list[Node], chosen: dict[str, Callable[[list[str]], None]]) -> None:
         for name, check in chosen.items():
+            if self._only not in name:
+                continue
             begun = time.monotonic()
             try:
                 check([node.resp.rpartition(":")[2] for node in nodes])
-                passed += 1
-                print(f"{place}: {name}: {time.monotonic() - begun:.1f} s", flush=True)
+                self.passed += 1
+                print(f"{setup}: {name}: {time.monotonic() - begun:.1f} s", flush=True)
             except (AssertionError, ValueError, TimeoutError, subprocess.TimeoutExpired) as error:
-                failed += 1
-                print(f"FAILED: {place}: {name}: {error}", flush=True)
+                self.failed += 1
+                print(f"FAILED: {setup}: {name}: {error}", flush=True)
 
-    with Machine() as machine:
-        node = machine.node("alone")
-        node.start()
-        # Even a single-node cluster knows its users only after it has bootstrapped.
-        wait_healthy([node])
-        check_all("one node", [node], checks(*sys.argv[1:]))
-        node.kill()
-        three = machine.three()
-        check_all("three nodes", three, checks(*sys.argv[1:]) | {"job queues while leaders are killed": lambda _: survive(three, *sys.argv[1:])})
-    with Machine() as machine:
-        check_all("from one node to three", [], {"job queues while nodes join and the leader is killed": lambda _: grow(machine, *sys.argv[1:])})
-    print(f"checks: {passed} passed, {failed} failed")
-    sys.exit(failed > 0)
+
+def main() -> None:
+    python, modules, *arguments = sys.argv[1:]
+    parser = argparse.ArgumentParser(prog="scripts/ci/software")
+    parser.add_argument("setups", nargs="*", default=DEFAULT_SETUPS, metavar="SETUP", help=", ".join(SETUPS))
+    parser.add_argument("--only", default="", metavar="TEXT", help="run only the checks whose names contain this text")
+    options = parser.parse_args(arguments)
+    if unknown := set(options.setups) - set(SETUPS):
+        parser.error(f"no such setup: {', '.join(sorted(unknown))}")
+    suite = Suite(python, modules, options.only)
+    for setup in options.setups:
+        with Machine() as machine:
+            suite.run(setup, machine)
+    print(f"checks: {suite.passed} passed, {suite.failed} failed")
+    sys.exit(suite.failed > 0 or not suite.passed)
 
 
 if __name__ == "__main__":
