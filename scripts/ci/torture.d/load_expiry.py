@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from client import Client
 from workload import Workload
 
-LIFETIME_MS = 200
+LIFETIME_MS = 400
 # The set is too large to be packed, so the orphan sweep would remove its elements if it had expired.
 ELEMENTS = 200
 CREATE = (
@@ -38,6 +38,8 @@ class ExpiryWorkload(Workload):
     def prepare(self, client: Client) -> None:
         self._races: list[Race] = []
         self._running: Race | None = None
+        # How long before the deadline PERSIST is sent. It adapts to the latency, so that about half of the races are won.
+        self._lead_ms = 20.0
 
     def step(self, client: Client, index: int) -> None:
         if index == 0:
@@ -51,7 +53,7 @@ class ExpiryWorkload(Workload):
         race, start = Race(client.unique(), client.unique()), time.monotonic()
         deadline_ms = client.write_once(["EVAL", CREATE, 2, race.string, race.collection, LIFETIME_MS, ELEMENTS])
         # The race is closest if the transaction is evaluated before the deadline and committed after it.
-        lead_ms = client.rng.uniform(-2, client.rng.choice([5, 20, 80]))
+        lead_ms = self._lead_ms * client.rng.uniform(0.5, 1.5)
         self.report.sleep(max(0, min(LIFETIME_MS, deadline_ms - lead_ms - time.time() * 1000)) / 1000)
         self._running = race
         # The counter makes the transaction a write even if it comes too late, so that its id is remembered.
@@ -61,6 +63,7 @@ class ExpiryWorkload(Workload):
         self._running = None
         self._races.append(race)
         race.is_persisted, race.had_wrong_clock = saved == [1, 1], start < self.cluster.clocks_right_from
+        self._lead_ms = min(LIFETIME_MS, self._lead_ms * (0.7 if race.is_persisted else 1.4))
         if saved[0] != saved[1] and not race.had_wrong_clock:
             self.violation(f"PERSIST of {race.string} and {race.collection}, which expire together, returned {saved}")
         if count != len(self._races):
