@@ -170,8 +170,12 @@ class Suite:
         is_split = setup != "one-group"
         if is_split:
             set_groups(nodes, DATABASES, 4)
+        chosen = checks(*self._tools) | {"job queues while leaders are killed": lambda _: survive(nodes, *self._tools)}
+        if setup == "regrouping":
+            # Accesses are counted at a key's leader, and the counts do not follow the key to another one.
+            del chosen["redis-cli --hotkeys"]
         with regrouping(nodes[0], DATABASES) if setup == "regrouping" else nullcontext():
-            self._check_all(setup, nodes, checks(*self._tools) | {"job queues while leaders are killed": lambda _: survive(nodes, *self._tools)})
+            self._check_all(setup, nodes, chosen)
         if is_split:
             self._check_all(setup, nodes, {"transactions crossed groups and left nothing behind": lambda _: check_crossed_and_released(nodes)})
 
