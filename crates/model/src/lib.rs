@@ -30,7 +30,7 @@ mod pace;
 mod packed;
 mod page;
 mod publication;
-mod rdb;
+pub mod rdb;
 mod reply;
 mod room;
 mod slot;

@@ -4,13 +4,14 @@
 //! ```text
 //! small   25 · earliest time 8 · listpack of field, value, time, …        by time; 0 is none, and comes last
 //! others  24 · earliest time 8 · number · { time · field · value }…       a length each: time − earliest + 1, or 0
+//! Valkey  22 · number · { field · value · time 8 }…                       −1 is none; only read
 //! ```
 
-use super::blobs::{Each, listpack};
+use super::blobs::listpack;
 use super::listpack::Listpack;
 use super::reader::Reader;
 use super::save::{is_small_hash, length, string};
-use super::{Read, Unreadable, VERSION_WITH_TIMES, kind, room_for, seal_as};
+use super::{Read, Unreadable, VERSION_OF_VALKEY, VERSION_WITH_TIMES, kind, room_for, seal_as};
 use crate::element::{DueTimes, FIELD_TIME_MAX};
 use crate::number::parse_u64;
 use crate::packed::Packed;
@@ -46,37 +47,46 @@ pub(crate) fn save_hash_with_times(all: &Packed, times: &DueTimes) -> Bytes {
     seal_as(body, VERSION_WITH_TIMES)
 }
 
-/// Reads the fields and their values, and stores their expiry times in `times`.
-pub(super) fn with_times(kind: u8, from: &mut Reader<'_>, times: &mut DueTimes, push: Each<'_>) -> Read<()> {
-    let earliest = u64::from_le_bytes(from.fixed()?);
-    if kind == kind::HASH_WITH_TIMES {
+/// Returns whether `kind` is a hash with expiry times in format `version`.
+pub(super) fn has_times(kind: u8, version: u16) -> bool {
+    match version {
+        VERSION_OF_VALKEY => kind == kind::HASH_OF_VALKEY,
+        _ => matches!(kind, kind::HASH_WITH_TIMES | kind::HASH_LISTPACK_WITH_TIMES),
+    }
+}
+
+/// A callback that receives a field, its value and its expiry time.
+type EachField<'e> = &'e mut dyn FnMut(&[u8], &[u8], Option<u64>) -> Read<()>;
+
+/// Reads the fields of a hash.
+pub(super) fn with_times(kind: u8, from: &mut Reader<'_>, each: EachField<'_>) -> Read<()> {
+    if kind == kind::HASH_OF_VALKEY {
         for _ in 0..from.length()? {
-            let since = from.length()?;
-            let field = from.string()?;
-            if since > 0 {
-                let at = earliest.checked_add(since - 1).filter(|at| *at <= FIELD_TIME_MAX);
-                times.insert(field.to_vec(), at.ok_or(Unreadable::Damaged)?);
-            }
-            push(&field)?;
-            push(&from.string()?)?;
+            let (field, value) = (from.string()?, from.string()?);
+            // Valkey allows times after the year 4199, which is the limit in Redis and in Kvorum.
+            let time = u64::try_from(i64::from_le_bytes(from.fixed()?)).ok();
+            each(&field, &value, time.map(|at| at.min(FIELD_TIME_MAX)))?;
         }
         return Ok(());
     }
-    let (mut place, mut field) = (0, Vec::new());
-    listpack(&from.string()?, &mut |element| {
-        place = (place + 1) % 3;
-        match place {
-            1 => field = element.to_vec(),
-            2 => {}
-            _ => {
-                let at = parse_u64(element).filter(|at| *at <= FIELD_TIME_MAX).ok_or(Unreadable::Damaged)?;
-                if at > 0 {
-                    times.insert(std::mem::take(&mut field), at);
-                }
-                return Ok(());
-            }
+    let checked = |time: Option<u64>| time.filter(|at| *at <= FIELD_TIME_MAX).ok_or(Unreadable::Damaged);
+    let earliest = u64::from_le_bytes(from.fixed()?);
+    if kind == kind::HASH_WITH_TIMES {
+        for _ in 0..from.length()? {
+            let time = from.length()?.checked_sub(1).map(|since| checked(earliest.checked_add(since)));
+            each(&from.string()?, &from.string()?, time.transpose()?)?;
         }
-        push(element)
+        return Ok(());
+    }
+    let (mut index, mut field, mut value) = (0, Vec::new(), Vec::new());
+    listpack(&from.string()?, &mut |element| {
+        index = (index + 1) % 3;
+        match index {
+            1 => element.clone_into(&mut field),
+            2 => element.clone_into(&mut value),
+            _ => each(&field, &value, Some(checked(parse_u64(element))?).filter(|at| *at > 0))?,
+        }
+        Ok(())
     })?;
-    if place == 0 { Ok(()) } else { Err(Unreadable::Damaged) }
+    if index == 0 { Ok(()) } else { Err(Unreadable::Damaged) }
 }

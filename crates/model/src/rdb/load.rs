@@ -1,10 +1,10 @@
 //! Reads values dumped by any supported release of Redis.
 
 use super::blobs::{Each, intset, listpack, ziplist, zipmap};
-use super::hash_times::with_times;
+use super::hash_times::{has_times, with_times};
 use super::reader::Reader;
-use super::stream::{DumpedStream, stream};
-use super::{Read, Unreadable, kind, unseal};
+use super::stream::{DumpedStream, is_stream, stream};
+use super::{Read, Unreadable, foreign, kind, unseal_with_version};
 use crate::command::sorted_set::entry::Entry;
 use crate::element::{DueTimes, expanded_bytes_min};
 use crate::error::ErrorReply;
@@ -46,7 +46,8 @@ pub(crate) fn load_value(
     string_bytes_max: usize,
     limits: WriteLimits,
 ) -> Result<Loaded, ErrorReply> {
-    body(unseal(payload)?, string_bytes_max, limits).map_err(|why| why.into_error("ERR Bad data format"))
+    let (version, bytes) = unseal_with_version(payload)?;
+    body(bytes, version, string_bytes_max, limits).map_err(|why| why.into_error("ERR Bad data format"))
 }
 
 /// Returns whether a payload claims to hold a string.
@@ -54,7 +55,11 @@ pub(crate) fn is_string(payload: &[u8]) -> bool {
     payload.first() == Some(&kind::STRING)
 }
 
-fn body(body: &[u8], string_bytes_max: usize, limits: WriteLimits) -> Read<Loaded> {
+fn unsupported(name: &str) -> Unreadable {
+    Unreadable::Refused(ErrorReply::new(format!("ERR the payload has an unsupported type: {name}")))
+}
+
+fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits) -> Read<Loaded> {
     let (kind, rest) = body.split_first().ok_or(Unreadable::Damaged)?;
     if *kind == kind::STRING {
         let mut reader = Reader::new(rest, string_bytes_max);
@@ -66,21 +71,33 @@ fn body(body: &[u8], string_bytes_max: usize, limits: WriteLimits) -> Read<Loade
         };
     }
     let mut reader = Reader::new(rest, COLLECTION_BYTES_MAX.max(string_bytes_max));
-    if matches!(*kind, kind::STREAM_OF_5 | kind::STREAM | kind::STREAM_OF_7_2) {
+    if is_stream(*kind, version) {
         let stream = Some(stream(*kind, &mut reader)?).filter(|_| reader.is_at_end());
         let stream = stream.ok_or(Unreadable::Damaged)?;
+        if let Some(feature) = stream.unsupported {
+            return Err(unsupported(&format!("stream with {feature}")));
+        }
         return Ok(Loaded { stream: Some(stream), ..Loaded::new(Bytes::new(), TAG_STREAM) });
     }
     let (mut all, mut times) = (Packer::new(rest.len()), DueTimes::new());
-    let tag = match *kind {
-        kind::HASH_WITH_TIMES | kind::HASH_LISTPACK_WITH_TIMES => {
-            with_times(*kind, &mut reader, &mut times, &mut |element| {
-                all.push(element);
-                Ok(())
-            })?;
-            TAG_HASH
-        }
-        kind => collection(kind, &mut reader, &mut all)?,
+    let tag = if has_times(*kind, version) {
+        with_times(*kind, &mut reader, &mut |field, value, time| {
+            all.push(field);
+            all.push(value);
+            times.extend(time.map(|at| (field.to_vec(), at)));
+            Ok(())
+        })?;
+        TAG_HASH
+    } else if let Some(tag) = tag_of(*kind) {
+        collection(*kind, &mut reader, &mut |element| {
+            all.push(element);
+            Ok(())
+        })?;
+        tag
+    } else {
+        return Err(
+            foreign::skip(*kind, version, &mut reader).map_or(Unreadable::Damaged, |name| unsupported(&name))
+        );
     };
     if !reader.is_at_end() {
         return Err(Unreadable::Damaged);
@@ -105,39 +122,49 @@ fn are_distinct<'e>(names: impl Iterator<Item = &'e [u8]>) -> bool {
     names.is_sorted_by(|one, other| one < other)
 }
 
-/// Reads the elements of a collection, with each score after its member. Returns the tag of its type.
-fn collection(kind: u8, from: &mut Reader<'_>, all: &mut Packer) -> Read<u8> {
-    let mut push = |element: &[u8]| {
-        all.push(element);
-        Ok(())
-    };
+/// Returns the tag of a type that [`collection`] reads.
+pub(super) fn tag_of(kind: u8) -> Option<u8> {
+    Some(match kind {
+        kind::LIST | kind::LIST_ZIPLIST | kind::LIST_OF_ZIPLISTS | kind::LIST_OF_LISTPACKS => TAG_LIST,
+        kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => TAG_SET,
+        kind::HASH | kind::HASH_ZIPMAP | kind::HASH_ZIPLIST | kind::HASH_LISTPACK => TAG_HASH,
+        kind::SORTED_SET
+        | kind::SORTED_SET_OF_TEXTS
+        | kind::SORTED_SET_ZIPLIST
+        | kind::SORTED_SET_LISTPACK => TAG_SORTED_SET,
+        _ => return None,
+    })
+}
+
+/// Reads the elements of a collection, with each score after its member.
+pub(super) fn collection(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Read<()> {
     match kind {
-        kind::LIST => strings(from, 1, &mut push).map(|()| TAG_LIST),
-        kind::LIST_ZIPLIST => ziplist(&from.string()?, &mut push).map(|()| TAG_LIST),
+        kind::LIST => strings(from, 1, push),
+        kind::LIST_ZIPLIST => ziplist(&from.string()?, push),
         kind::LIST_OF_ZIPLISTS => {
             for _ in 0..from.length()? {
-                ziplist(&from.string()?, &mut push)?;
+                ziplist(&from.string()?, push)?;
             }
-            Ok(TAG_LIST)
+            Ok(())
         }
         kind::LIST_OF_LISTPACKS => {
             for _ in 0..from.length()? {
                 match from.length()? {
                     PLAIN_PIECE => push(&from.string()?)?,
-                    PACKED_PIECE => listpack(&from.string()?, &mut push)?,
+                    PACKED_PIECE => listpack(&from.string()?, push)?,
                     _ => return Err(Unreadable::Damaged),
                 }
             }
-            Ok(TAG_LIST)
+            Ok(())
         }
-        kind::SET => strings(from, 1, &mut push).map(|()| TAG_SET),
-        kind::SET_INTSET => intset(&from.string()?, &mut push).map(|()| TAG_SET),
-        kind::SET_LISTPACK => listpack(&from.string()?, &mut push).map(|()| TAG_SET),
-        kind::HASH => strings(from, 2, &mut push).map(|()| TAG_HASH),
-        kind::HASH_ZIPMAP => zipmap(&from.string()?, &mut push).map(|()| TAG_HASH),
-        kind::HASH_ZIPLIST => ziplist(&from.string()?, &mut push).map(|()| TAG_HASH),
-        kind::HASH_LISTPACK => listpack(&from.string()?, &mut push).map(|()| TAG_HASH),
-        _ => scored(kind, from, &mut push).map(|()| TAG_SORTED_SET),
+        kind::SET => strings(from, 1, push),
+        kind::SET_INTSET => intset(&from.string()?, push),
+        kind::SET_LISTPACK => listpack(&from.string()?, push),
+        kind::HASH => strings(from, 2, push),
+        kind::HASH_ZIPMAP => zipmap(&from.string()?, push),
+        kind::HASH_ZIPLIST => ziplist(&from.string()?, push),
+        kind::HASH_LISTPACK => listpack(&from.string()?, push),
+        _ => scored(kind, from, push),
     }
 }
 

@@ -7,12 +7,14 @@
 //! ```
 //!
 //! Values are written with the types that Redis 7.0 uses for them, or Redis 7.4 for hashes with field expiry.
-//! The reader also accepts the types of all earlier releases, and the listpack-encoded sets of 7.2.
+//! The reader also accepts the types of all earlier releases, and those of Redis 8.8 and Valkey 9.
 //!
-//! [`load`] and [`save`] have a function for each type. [`blobs`] reads the encodings that Redis uses for
-//! small collections, and [`listpack`] writes the current one.
+//! `load` and `save` have a function for each type. `blobs` reads the encodings that Redis uses for
+//! small collections, and `listpack` writes the current one. The public items serve import and export.
 
 mod blobs;
+mod elements;
+mod foreign;
 mod hash_times;
 mod libraries;
 mod listpack;
@@ -22,15 +24,23 @@ mod reader;
 mod save;
 mod stream;
 
+pub use elements::{
+    Decoded, Element, open_payload, read_value, seal_payload, type_byte, version_for, write_length,
+    write_stream_entries, write_string,
+};
+pub use foreign::skip_module_data;
 pub(crate) use hash_times::save_hash_with_times;
 pub use libraries::{dumped_libraries, restored_libraries};
 pub(crate) use load::{Loaded, is_string, load_value};
+pub use reader::Reader;
 pub(crate) use save::{save_collection, save_string};
-pub(crate) use stream::{DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, save_stream};
+pub use stream::{
+    DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, StreamEntry, save_stream, write_stream_state,
+};
 
 use crate::error::{Cause, ErrorReply};
 use bytes::Bytes;
-use crc::{CRC_64_REDIS, Crc};
+use crc::{CRC_64_REDIS, Crc, Table};
 
 /// The RDB version of written payloads: that of Redis 7.0, which all later releases can read.
 const VERSION: u16 = 10;
@@ -38,14 +48,17 @@ const VERSION: u16 = 10;
 /// The RDB version of Redis 7.4, the first with expiry times for hash fields.
 const VERSION_WITH_TIMES: u16 = 12;
 
-/// The newest accepted RDB version, that of Redis 8.8. It added value types, which are rejected, but changed
-/// no existing ones.
-const VERSION_READ_MAX: u16 = 14;
+/// The newest accepted RDB version, that of Redis 8.8.
+pub const VERSION_READ_MAX: u16 = 14;
+
+/// The RDB version of Valkey 9, whose value types from 22 on differ from those of Redis.
+pub const VERSION_OF_VALKEY: u16 = 80;
 
 /// The size of the footer: version and checksum.
 const FOOTER_BYTES: usize = 10;
 
-static CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
+/// The checksum of payloads and RDB files.
+pub static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// The value types, identified by the first byte of a body.
 mod kind {
@@ -70,6 +83,11 @@ mod kind {
     pub(super) const STREAM_OF_5: u8 = 15;
     pub(super) const STREAM: u8 = 19;
     pub(super) const STREAM_OF_7_2: u8 = 21;
+    pub(super) const STREAM_OF_8_6: u8 = 26;
+    pub(super) const STREAM_OF_8_8: u8 = 27;
+    pub(super) const HASH_OF_VALKEY: u8 = 22;
+    pub(super) const MODULE: u8 = 7;
+    pub(super) const ARRAY: u8 = 28;
     pub(super) const LIBRARY: u8 = 245;
 }
 
@@ -83,7 +101,7 @@ mod special {
 
 /// The reason why the body of a `DUMP` payload cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Unreadable {
+pub enum Unreadable {
     /// The `DUMP` payload is truncated, has trailing bytes, or is otherwise invalid.
     Damaged,
     /// The `DUMP` payload is valid but its value cannot be stored, for the reason in the error.
@@ -121,12 +139,17 @@ fn seal_as(mut body: Vec<u8>, version: u16) -> Bytes {
 
 /// Checks the version and checksum of a payload and returns its body.
 pub(crate) fn unseal(payload: &[u8]) -> Result<&[u8], ErrorReply> {
+    unseal_with_version(payload).map(|(_, body)| body)
+}
+
+fn unseal_with_version(payload: &[u8]) -> Result<(u16, &[u8]), ErrorReply> {
     let wrong = || ErrorReply::new("ERR DUMP payload version or checksum are wrong");
     let (summed, checksum) = payload.split_last_chunk::<8>().ok_or_else(wrong)?;
     let (body, version) = summed.split_last_chunk::<2>().ok_or_else(wrong)?;
-    let is_right = u16::from_le_bytes(*version) <= VERSION_READ_MAX
+    let version = u16::from_le_bytes(*version);
+    let is_right = (version <= VERSION_READ_MAX || version == VERSION_OF_VALKEY)
         && u64::from_le_bytes(*checksum) == CHECKSUM.checksum(summed);
-    if is_right { Ok(body) } else { Err(wrong()) }
+    if is_right { Ok((version, body)) } else { Err(wrong()) }
 }
 
 /// Allocates a buffer for a body of `bytes` bytes and its footer.

@@ -2,12 +2,21 @@
 
 use super::{Read, Unreadable, lzf, special, too_large};
 use std::borrow::Cow;
+use std::io::{self, Read as _};
+
+/// The size up to which a string of a file is allocated before its bytes have been read.
+const EAGER_BYTES_MAX: usize = 64 << 10;
+
+/// The best compression ratio of LZF: three bytes stand for at most 264.
+const EXPANSION_MAX: usize = 88;
 
 /// A cursor over the unread part of a body. It allocates nothing for a length before the bytes are known to
 /// be present, and limits the total size of decompressed data.
-pub(super) struct Reader<'p> {
+pub struct Reader<'p> {
     rest: &'p [u8],
-    /// Bytes that may still be decompressed.
+    /// The file that is read instead of `rest`.
+    input: Option<&'p mut dyn io::Read>,
+    /// Bytes that may still be decompressed, or for a file, retained.
     bytes_left: usize,
     bytes_max: usize,
 }
@@ -20,29 +29,65 @@ enum Length {
 
 impl<'p> Reader<'p> {
     /// Creates a reader that decompresses at most `bytes_max` bytes in total.
-    pub(super) fn new(rest: &'p [u8], bytes_max: usize) -> Reader<'p> {
-        Reader { rest, bytes_left: bytes_max, bytes_max }
+    pub fn new(rest: &'p [u8], bytes_max: usize) -> Reader<'p> {
+        Reader { rest, input: None, bytes_left: bytes_max, bytes_max }
+    }
+
+    /// Creates a reader for one record of a file. `bytes_max` limits each string, and the consumer groups of a
+    /// stream. An I/O error is reported as damage.
+    pub fn of_file(input: &'p mut dyn io::Read, bytes_max: usize) -> Reader<'p> {
+        Reader { rest: &[], input: Some(input), bytes_left: bytes_max, bytes_max }
+    }
+
+    /// Accounts for data that stays in memory until the value ends. A payload's own size already limits that.
+    pub(super) fn retain(&mut self, bytes: usize) -> Read<()> {
+        if self.input.is_some() { self.spend(bytes) } else { Ok(()) }
+    }
+
+    fn spend(&mut self, bytes: usize) -> Read<()> {
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(|| too_large(self.bytes_max))?;
+        Ok(())
     }
 
     pub(super) fn is_at_end(&self) -> bool {
         self.rest.is_empty()
     }
 
-    pub(super) fn byte(&mut self) -> Read<u8> {
+    /// Reads one byte.
+    pub fn byte(&mut self) -> Read<u8> {
         self.fixed::<1>().map(|[byte]| byte)
     }
 
-    pub(super) fn fixed<const N: usize>(&mut self) -> Read<[u8; N]> {
+    /// Reads `N` bytes.
+    pub fn fixed<const N: usize>(&mut self) -> Read<[u8; N]> {
+        if let Some(input) = &mut self.input {
+            let mut bytes = [0; N];
+            return input.read_exact(&mut bytes).map(|()| bytes).map_err(|_| Unreadable::Damaged);
+        }
         let (first, rest) = self.rest.split_first_chunk().ok_or(Unreadable::Damaged)?;
         self.rest = rest;
         Ok(*first)
     }
 
-    fn bytes(&mut self, length: u64) -> Read<&'p [u8]> {
+    fn bytes(&mut self, length: u64) -> Read<Cow<'p, [u8]>> {
         let length = usize::try_from(length).map_err(|_| Unreadable::Damaged)?;
+        if let Some(input) = &mut self.input {
+            if length > self.bytes_max {
+                return Err(too_large(self.bytes_max));
+            }
+            let mut bytes = vec![0; length.min(EAGER_BYTES_MAX)];
+            input.read_exact(&mut bytes).map_err(|_| Unreadable::Damaged)?;
+            if length > bytes.len() {
+                input
+                    .take((length - bytes.len()) as u64)
+                    .read_to_end(&mut bytes)
+                    .map_err(|_| Unreadable::Damaged)?;
+            }
+            return if bytes.len() == length { Ok(Cow::Owned(bytes)) } else { Err(Unreadable::Damaged) };
+        }
         let (first, rest) = self.rest.split_at_checked(length).ok_or(Unreadable::Damaged)?;
         self.rest = rest;
-        Ok(first)
+        Ok(Cow::Borrowed(first))
     }
 
     fn either_length(&mut self) -> Read<Length> {
@@ -59,7 +104,7 @@ impl<'p> Reader<'p> {
     }
 
     /// Reads a length or count.
-    pub(super) fn length(&mut self) -> Read<u64> {
+    pub fn length(&mut self) -> Read<u64> {
         match self.either_length()? {
             Length::Plain(length) => Ok(length),
             Length::Special(_) => Err(Unreadable::Damaged),
@@ -67,9 +112,9 @@ impl<'p> Reader<'p> {
     }
 
     /// Reads a string in any encoding.
-    pub(super) fn string(&mut self) -> Read<Cow<'p, [u8]>> {
+    pub fn string(&mut self) -> Read<Cow<'p, [u8]>> {
         let kind = match self.either_length()? {
-            Length::Plain(length) => return self.bytes(length).map(Cow::Borrowed),
+            Length::Plain(length) => return self.bytes(length),
             Length::Special(kind) => kind,
         };
         let number = match kind {
@@ -86,8 +131,13 @@ impl<'p> Reader<'p> {
         let (compressed, length) = (self.length()?, self.length()?);
         let input = self.bytes(compressed)?;
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        self.bytes_left = self.bytes_left.checked_sub(length).ok_or_else(|| too_large(self.bytes_max))?;
-        lzf::decompress(input, length).ok_or(Unreadable::Damaged)
+        if self.input.is_none() || length > self.bytes_max {
+            self.spend(length)?;
+        }
+        if length > input.len().saturating_mul(EXPANSION_MAX) {
+            return Err(Unreadable::Damaged);
+        }
+        lzf::decompress(&input, length).ok_or(Unreadable::Damaged)
     }
 
     /// Reads a double stored as text, as early Redis releases wrote it.
@@ -96,7 +146,7 @@ impl<'p> Reader<'p> {
             253 => Err(Unreadable::Damaged),
             254 => Ok(f64::INFINITY),
             255 => Ok(f64::NEG_INFINITY),
-            length => crate::float::parse(self.bytes(length.into())?).ok_or(Unreadable::Damaged),
+            length => crate::float::parse(&self.bytes(length.into())?).ok_or(Unreadable::Damaged),
         }
     }
 }

@@ -7,6 +7,7 @@
 //! consumer  = name · seen at 8 · {active at 8} · number · { id 16 }…           the ids of its pending entries
 //! ids       = two lengths: milliseconds, sequence number; those with 16 bytes are big-endian
 //! types     : 15 without what stands in brackets, 19 (Redis 7.0) with it, 21 (7.2) also with what stands in braces before the number
+//!             26 (8.6) ends with the state of idempotent producers; in 27 (8.8) each group ends with its released ids
 //!
 //! listpack  = entries · deleted entries · number of fields · field… · 0 · entry…
 //! entry     = flags · milliseconds and sequence number, as differences to the first id · [number of fields] · fields and values · number of these elements
@@ -17,7 +18,7 @@ use super::blobs::listpack;
 use super::listpack::Listpack;
 use super::reader::Reader;
 use super::save::{length, string};
-use super::{Read, Unreadable, kind, room_for, seal};
+use super::{Read, Unreadable, VERSION_OF_VALKEY, kind, room_for, seal};
 use crate::number::parse_i64;
 use bytes::Bytes;
 
@@ -31,46 +32,68 @@ const SAME_FIELDS: i64 = 2;
 /// An entry id: milliseconds in the upper half, the sequence number in the lower half.
 pub(crate) type EntryId = u128;
 
+/// The id of an entry, with alternating fields and values.
+pub type StreamEntry = (EntryId, Vec<Vec<u8>>);
+
+/// A callback that receives one entry.
+type EachEntry<'e> = &'e mut dyn FnMut(StreamEntry) -> Read<()>;
+
 /// The contents of a stream in a payload.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct DumpedStream {
+pub struct DumpedStream {
     /// The entries in id order, each with alternating fields and values.
-    pub(crate) entries: Vec<(EntryId, Vec<Vec<u8>>)>,
-    pub(crate) last_id: EntryId,
-    pub(crate) max_deleted_id: EntryId,
-    pub(crate) entries_added: u64,
-    pub(crate) groups: Vec<DumpedGroup>,
+    pub entries: Vec<StreamEntry>,
+    /// The highest id that was ever added.
+    pub last_id: EntryId,
+    /// The highest id that was deleted.
+    pub max_deleted_id: EntryId,
+    /// The number of entries that were ever added.
+    pub entries_added: u64,
+    /// The consumer groups, ordered by name.
+    pub groups: Vec<DumpedGroup>,
     /// Whether the payload is from before Redis 7.0, which did not count the entries that groups have read.
-    pub(crate) lacks_read_counts: bool,
+    pub lacks_read_counts: bool,
+    /// A feature that the stream uses and Kvorum lacks.
+    pub unsupported: Option<&'static str>,
 }
 
 /// A consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct DumpedGroup {
-    pub(crate) name: Vec<u8>,
-    pub(crate) last_id: EntryId,
-    pub(crate) entries_read: Option<u64>,
-    pub(crate) consumers: Vec<DumpedConsumer>,
+pub struct DumpedGroup {
+    /// The name that commands use.
+    pub name: Vec<u8>,
+    /// The last id that was delivered.
+    pub last_id: EntryId,
+    /// The number of entries that the group has read, if it is known.
+    pub entries_read: Option<u64>,
+    /// The consumers of the group.
+    pub consumers: Vec<DumpedConsumer>,
     /// The pending entries in id order.
-    pub(crate) pending: Vec<DumpedPending>,
+    pub pending: Vec<DumpedPending>,
 }
 
 /// A consumer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct DumpedConsumer {
-    pub(crate) name: Vec<u8>,
-    pub(crate) seen_at: u64,
-    pub(crate) active_at: Option<u64>,
+pub struct DumpedConsumer {
+    /// The name that commands use.
+    pub name: Vec<u8>,
+    /// The time of the last attempt to read, in Unix milliseconds.
+    pub seen_at: u64,
+    /// The time of the last successful read, in Unix milliseconds.
+    pub active_at: Option<u64>,
 }
 
 /// An entry that was delivered to a consumer and has not been acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct DumpedPending {
-    pub(crate) id: EntryId,
+pub struct DumpedPending {
+    /// The id of the entry.
+    pub id: EntryId,
     /// The index of the entry's consumer in the group's `consumers`.
-    pub(crate) consumer: usize,
-    pub(crate) delivered_at: u64,
-    pub(crate) deliveries: u64,
+    pub consumer: usize,
+    /// The time of the last delivery, in Unix milliseconds.
+    pub delivered_at: u64,
+    /// The number of deliveries.
+    pub deliveries: u64,
 }
 
 fn halves(id: EntryId) -> [u64; 2] {
@@ -90,23 +113,33 @@ fn id(body: &mut Vec<u8>, id: EntryId) {
 }
 
 /// The payload of a stream.
-pub(crate) fn save_stream(stream: &DumpedStream) -> Bytes {
+pub fn save_stream(stream: &DumpedStream) -> Bytes {
     let mut body = room_for(64);
     body.push(kind::STREAM);
     let pieces = pieces(&stream.entries);
     length(&mut body, pieces.len());
-    for (first, piece) in pieces {
-        string_of_id(&mut body, first);
-        string(&mut body, &piece);
-    }
-    number(&mut body, stream.entries.len() as u64);
-    id(&mut body, stream.last_id);
-    id(&mut body, stream.entries.first().map_or(0, |(first, _)| *first));
-    id(&mut body, stream.max_deleted_id);
-    number(&mut body, stream.entries_added);
-    length(&mut body, stream.groups.len());
-    stream.groups.iter().for_each(|each| group(&mut body, each));
+    write_pieces(&mut body, &pieces);
+    let first_id = stream.entries.first().map_or(0, |(first, _)| *first);
+    write_stream_state(&mut body, stream, stream.entries.len() as u64, first_id);
     seal(body)
+}
+
+pub(super) fn write_pieces(body: &mut Vec<u8>, pieces: &[(EntryId, Vec<u8>)]) {
+    for (first, piece) in pieces {
+        string_of_id(body, *first);
+        string(body, piece);
+    }
+}
+
+/// Appends the part of a stream that follows its `count` entries.
+pub fn write_stream_state(body: &mut Vec<u8>, stream: &DumpedStream, count: u64, first_id: EntryId) {
+    number(body, count);
+    id(body, stream.last_id);
+    id(body, first_id);
+    id(body, stream.max_deleted_id);
+    number(body, stream.entries_added);
+    length(body, stream.groups.len());
+    stream.groups.iter().for_each(|each| group(body, each));
 }
 
 fn string_of_id(body: &mut Vec<u8>, id: EntryId) {
@@ -139,7 +172,7 @@ fn group(body: &mut Vec<u8>, group: &DumpedGroup) {
 }
 
 /// Packs the entries into listpacks, and returns each with the id of its first entry.
-fn pieces(entries: &[(EntryId, Vec<Vec<u8>>)]) -> Vec<(EntryId, Vec<u8>)> {
+pub(super) fn pieces(entries: &[StreamEntry]) -> Vec<(EntryId, Vec<u8>)> {
     let (mut pieces, mut rest) = (Vec::new(), entries);
     while let Some((first, _)) = rest.first() {
         let mut bytes = 0;
@@ -156,7 +189,7 @@ fn pieces(entries: &[(EntryId, Vec<Vec<u8>>)]) -> Vec<(EntryId, Vec<u8>)> {
     pieces
 }
 
-fn piece(entries: &[(EntryId, Vec<Vec<u8>>)]) -> Vec<u8> {
+fn piece(entries: &[StreamEntry]) -> Vec<u8> {
     let mut piece = Listpack::new();
     let Some((first, words)) = entries.first() else { return piece.finish() };
     let integer = |piece: &mut Listpack, number: i64| piece.push(number.to_string().as_bytes());
@@ -183,12 +216,35 @@ fn piece(entries: &[(EntryId, Vec<Vec<u8>>)]) -> Vec<u8> {
     piece.finish()
 }
 
+/// Returns whether `kind` is a stream in format `version`.
+pub(super) fn is_stream(kind: u8, version: u16) -> bool {
+    matches!(kind, kind::STREAM_OF_5 | kind::STREAM | kind::STREAM_OF_7_2)
+        || version != VERSION_OF_VALKEY && matches!(kind, kind::STREAM_OF_8_6 | kind::STREAM_OF_8_8)
+}
+
 /// Reads a stream whose type byte has already been consumed.
 pub(super) fn stream(kind: u8, from: &mut Reader<'_>) -> Read<DumpedStream> {
     let mut entries = Vec::new();
+    let state = read(kind, from, &mut |entry| {
+        entries.push(entry);
+        Ok(())
+    })?;
+    Ok(DumpedStream { entries, ..state })
+}
+
+/// Like [`stream`], but passes the entries to `each` instead of returning them.
+pub(super) fn read(kind: u8, from: &mut Reader<'_>, each: EachEntry<'_>) -> Read<DumpedStream> {
+    let (mut seen, mut top_id) = (0, 0);
+    let mut in_order = |entry: StreamEntry| {
+        if entry.0 <= top_id {
+            return Err(Unreadable::Damaged);
+        }
+        (seen, top_id) = (seen + 1, entry.0);
+        each(entry)
+    };
     for _ in 0..from.length()? {
         let first = from.string()?.as_ref().try_into().map_err(|_| Unreadable::Damaged)?;
-        read_piece(EntryId::from_be_bytes(first), &from.string()?, &mut entries)?;
+        read_piece(EntryId::from_be_bytes(first), &from.string()?, &mut in_order)?;
     }
     let (count, last_id) = (from.length()?, read_id(from)?);
     let is_newer = kind != kind::STREAM_OF_5;
@@ -198,33 +254,59 @@ pub(super) fn stream(kind: u8, from: &mut Reader<'_>) -> Read<DumpedStream> {
         read_id(from)?;
         (max_deleted_id, entries_added) = (read_id(from)?, from.length()?);
     }
-    let is_rising = entries.is_sorted_by(|(one, _), (next, _)| one < next);
-    let ids = (entries.first(), entries.last());
-    let is_right =
-        ids.0.is_none_or(|(first, _)| *first > 0) && ids.1.is_none_or(|(last, _)| *last <= last_id);
-    if entries.len() as u64 != count || !is_rising || !is_right {
+    if seen != count || top_id > last_id {
         return Err(Unreadable::Damaged);
     }
-    let mut groups = Vec::new();
+    let (mut groups, mut unsupported) = (Vec::new(), None);
     for _ in 0..from.length()? {
-        groups.push(read_group(kind, from)?);
+        groups.push(read_group(kind, from, &mut unsupported)?);
     }
     groups.sort_by(|one: &DumpedGroup, other| one.name.cmp(&other.name));
     if !groups.is_sorted_by(|one, next| one.name < next.name) {
         return Err(Unreadable::Damaged);
     }
-    Ok(DumpedStream { entries, last_id, max_deleted_id, entries_added, groups, lacks_read_counts: !is_newer })
+    if kind >= kind::STREAM_OF_8_6 && skip_producers(from)? {
+        unsupported = Some("idempotent producers (XADD IDMP)");
+    }
+    let (entries, lacks_read_counts) = (Vec::new(), !is_newer);
+    Ok(DumpedStream {
+        entries,
+        last_id,
+        max_deleted_id,
+        entries_added,
+        groups,
+        lacks_read_counts,
+        unsupported,
+    })
+}
+
+/// Skips the state of idempotent producers, and returns whether it remembers any message.
+fn skip_producers(from: &mut Reader<'_>) -> Read<bool> {
+    let (_duration, _size_max) = (from.length()?, from.length()?);
+    let mut has_messages = false;
+    for _ in 0..from.length()? {
+        from.string()?;
+        for _ in 0..from.length()? {
+            from.string()?;
+            read_id(from)?;
+            has_messages = true;
+        }
+    }
+    let (_added, _duplicates) = (from.length()?, from.length()?);
+    Ok(has_messages)
 }
 
 fn read_id(from: &mut Reader<'_>) -> Read<EntryId> {
     Ok(from_halves([from.length()?, from.length()?]))
 }
 
-fn read_group(kind: u8, from: &mut Reader<'_>) -> Read<DumpedGroup> {
+fn read_group(kind: u8, from: &mut Reader<'_>, unsupported: &mut Option<&'static str>) -> Read<DumpedGroup> {
     let (name, last_id) = (from.string()?.into_owned(), read_id(from)?);
     let entries_read = if kind == kind::STREAM_OF_5 { u64::MAX } else { from.length()? };
+    from.retain(size_of::<DumpedGroup>() + name.len())?;
     let mut pending = Vec::new();
     for _ in 0..from.length()? {
+        from.retain(size_of::<DumpedPending>())?;
         let id = EntryId::from_be_bytes(from.fixed()?);
         let delivered_at = u64::from_le_bytes(from.fixed()?);
         // The index of the entry's consumer is filled in later, when the consumers and their pending ids are
@@ -236,11 +318,12 @@ fn read_group(kind: u8, from: &mut Reader<'_>) -> Read<DumpedGroup> {
         let (name, seen_at) = (from.string()?.into_owned(), u64::from_le_bytes(from.fixed()?));
         // Payloads from before Redis 7.2 have no active time for a consumer. Use its seen time instead, as
         // Redis 7.2 does.
-        let active_at = if kind == kind::STREAM_OF_7_2 {
+        let active_at = if kind >= kind::STREAM_OF_7_2 {
             i64::from_le_bytes(from.fixed()?)
         } else {
             seen_at.cast_signed()
         };
+        from.retain(size_of::<DumpedConsumer>() + name.len())?;
         consumers.push(DumpedConsumer { name, seen_at, active_at: u64::try_from(active_at).ok() });
         for _ in 0..from.length()? {
             let id = EntryId::from_be_bytes(from.fixed()?);
@@ -249,10 +332,15 @@ fn read_group(kind: u8, from: &mut Reader<'_>) -> Read<DumpedGroup> {
             own.ok_or(Unreadable::Damaged)?.consumer = place;
         }
     }
+    let released = if kind == kind::STREAM_OF_8_8 { from.length()? } else { 0 };
+    for _ in 0..released {
+        from.fixed::<16>()?;
+        *unsupported = Some("released entries (XNACK)");
+    }
     let names: std::collections::BTreeSet<&[u8]> =
         consumers.iter().map(|each| each.name.as_slice()).collect();
     let is_right = names.len() == consumers.len()
-        && pending.iter().all(|pending| pending.consumer != usize::MAX)
+        && pending.iter().filter(|pending| pending.consumer == usize::MAX).count() as u64 == released
         && pending.is_sorted_by(|one, next| one.id < next.id);
     if !is_right {
         return Err(Unreadable::Damaged);
@@ -280,7 +368,7 @@ impl Elements {
     }
 }
 
-fn read_piece(first: EntryId, piece: &[u8], entries: &mut Vec<(EntryId, Vec<Vec<u8>>)>) -> Read<()> {
+fn read_piece(first: EntryId, piece: &[u8], each: EachEntry<'_>) -> Read<()> {
     let mut all = Vec::new();
     listpack(piece, &mut |element| {
         all.push(element.to_vec());
@@ -316,7 +404,7 @@ fn read_piece(first: EntryId, piece: &[u8], entries: &mut Vec<(EntryId, Vec<Vec<
         let [live, gone] = &mut seen;
         *(if is_deleted { gone } else { live }) += 1;
         if !is_deleted {
-            entries.push((from_halves(own), words));
+            each((from_halves(own), words))?;
         }
     }
     if seen == [count, deleted] { Ok(()) } else { Err(Unreadable::Damaged) }

@@ -117,6 +117,24 @@ fn encodings_of_earlier_releases_are_read() {
 }
 
 #[test]
+fn the_version_selects_the_types_of_valkey() {
+    // Dumped by Valkey 9.1.
+    let payload = b"\x16\x02\x01a\xc0\x01\xbd\xe9\xfe\xbc\xa2\x01\0\0\x01b\xc0\x02\xff\xff\xff\xff\xff\xff\xff\xffP\x004\xffn\xcd\xac\x10\xb2%";
+    let loaded = load_value(payload, 100, WriteLimits::NONE).unwrap();
+    assert_eq!(shown(&loaded.value, loaded.tag), "a 1 b 2");
+    assert_eq!(loaded.times, [(b"a".to_vec(), 1_798_467_152_317)].into());
+    assert!(read(&payload[..payload.len() - FOOTER_BYTES]).is_err());
+}
+
+#[test]
+fn streams_of_redis_8_are_refused_only_for_missing_features() {
+    let load = |body: &[u8]| load_value(&seal_as(body.to_vec(), 14), 100, WriteLimits::NONE);
+    assert_eq!(load(b"\x1b\0\0\0\x07\0\0\0\0\x01\0@d@d\0\0\0").unwrap().stream.unwrap().last_id, 7);
+    let error = load(b"\x1b\0\0\0\x07\0\0\0\0\x01\0@d@d\x01\x01p\x01\x01i\0\x07\x01\0").unwrap_err();
+    assert!(error.text().contains("XADD IDMP"), "{error}");
+}
+
+#[test]
 fn damaged_payloads_are_rejected() {
     let damaged = "ERR Bad data format";
     for body in [

@@ -28,6 +28,7 @@ pub(crate) fn dumped<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Opt
     }
     Ok(Some(DumpedStream {
         lacks_read_counts: false,
+        unsupported: None,
         entries,
         last_id: stream.state.last_id.number(),
         max_deleted_id: stream.state.max_deleted_id.number(),
