@@ -74,6 +74,9 @@ pub struct NamespaceSettings {
     /// different replica groups.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unordered_pipelines: bool,
+    /// Strong namespaces only: the time, in Unix milliseconds, since which no key or hash field expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expiry_held_since: Option<u64>,
 }
 
 /// A change of one setting.
@@ -92,6 +95,8 @@ pub enum NamespaceChange {
     BytesMax(Option<u64>),
     Groups(Option<u16>),
     UnorderedPipelines(bool),
+    /// The node that receives the change fills in the time.
+    ExpiryHeldSince(Option<u64>),
 }
 
 impl NamespaceSettings {
@@ -110,6 +115,7 @@ impl NamespaceSettings {
             bytes_max: None,
             groups: None,
             unordered_pipelines: false,
+            expiry_held_since: None,
         }
     }
 
@@ -168,6 +174,9 @@ impl NamespaceSettings {
             NamespaceChange::BytesMax(bytes) => self.bytes_max = bytes,
             NamespaceChange::Groups(groups) => self.groups = groups,
             NamespaceChange::UnorderedPipelines(unordered) => self.unordered_pipelines = unordered,
+            NamespaceChange::ExpiryHeldSince(since) => {
+                self.expiry_held_since = since.map(|since| self.expiry_held_since.unwrap_or(since));
+            }
         }
     }
 
@@ -195,6 +204,7 @@ impl NamespaceSettings {
             Mode::Available if self.events != plain.events => invalid(only("events", "strong")),
             Mode::Available if self.groups != plain.groups => invalid(only("groups", "strong")),
             Mode::Available if self.unordered_pipelines => invalid(only("pipelines", "strong")),
+            Mode::Available if self.expiry_held_since.is_some() => invalid(only("expiry", "strong")),
             _ => Ok(()),
         }
     }
@@ -226,6 +236,7 @@ impl NamespaceSettings {
         pairs.extend(self.bytes_max.map(|bytes| ("max-size", size_text(bytes))));
         pairs.extend(self.groups.map(|groups| ("groups", groups.to_string())));
         pairs.extend(self.unordered_pipelines.then(|| ("pipelines", "unordered".to_owned())));
+        pairs.extend(self.expiry_held_since.map(|_| ("expiry", "held".to_owned())));
         pairs
     }
 
@@ -234,6 +245,7 @@ impl NamespaceSettings {
         self.groups
             .map(|_| Feature::ReplicaGroups)
             .or(self.unordered_pipelines.then_some(Feature::PipelineOrder))
+            .or(self.expiry_held_since.map(|_| Feature::HeldExpiry))
     }
 }
 
@@ -244,6 +256,7 @@ impl NamespaceChange {
         match self {
             NamespaceChange::Groups(_) => Some(Feature::ReplicaGroups),
             NamespaceChange::UnorderedPipelines(_) => Some(Feature::PipelineOrder),
+            NamespaceChange::ExpiryHeldSince(_) => Some(Feature::HeldExpiry),
             NamespaceChange::Mode(_)
             | NamespaceChange::Shards(_)
             | NamespaceChange::Replication(_)
@@ -276,6 +289,7 @@ impl NamespaceChange {
             "pipelines" => {
                 (parse_unordered(value).map(NamespaceChange::UnorderedPipelines), "ordered or unordered")
             }
+            "expiry" => (parse_expiry(value), "active or held"),
             "replication" if default => (Some(NamespaceChange::Replication(None)), ""),
             "replication" => {
                 let copies = value.parse().ok().map(|copies| NamespaceChange::Replication(Some(copies)));
@@ -310,7 +324,7 @@ impl NamespaceChange {
             ),
             _ => {
                 return Err(Error::Invalid(format!(
-                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, max-size"
+                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size"
                 )));
             }
         };
@@ -339,6 +353,14 @@ fn parse_unordered(word: &str) -> Option<bool> {
     match word.to_ascii_lowercase().as_str() {
         "ordered" | "default" => Some(false),
         "unordered" => Some(true),
+        _ => None,
+    }
+}
+
+fn parse_expiry(word: &str) -> Option<NamespaceChange> {
+    match word.to_ascii_lowercase().as_str() {
+        "active" | "default" => Some(NamespaceChange::ExpiryHeldSince(None)),
+        "held" => Some(NamespaceChange::ExpiryHeldSince(Some(0))),
         _ => None,
     }
 }

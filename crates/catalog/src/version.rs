@@ -19,6 +19,8 @@ pub enum Feature {
     ReplicaGroups,
     /// The namespace setting `pipelines`.
     PipelineOrder,
+    /// The namespace setting `expiry`.
+    HeldExpiry,
     /// Commands that run without latches and store a collection in pieces before they publish it.
     LongCommands,
     /// The records of transactions across replica groups.
@@ -31,6 +33,7 @@ impl Feature {
         match self {
             Feature::ReplicaGroups => (4, "the setting groups"),
             Feature::PipelineOrder => (4, "the setting pipelines"),
+            Feature::HeldExpiry => (4, "the setting expiry"),
             Feature::LongCommands => (4, "a long command"),
             Feature::CrossGroupTransactions => (4, "an atomic operation across replica groups"),
         }

@@ -98,6 +98,7 @@ impl Map {
             let mut row = NamespaceRow { active: false, ..row.clone() };
             row.settings.groups.take_if(|_| !Feature::ReplicaGroups.is_in(lowest));
             row.settings.unordered_pipelines &= Feature::PipelineOrder.is_in(lowest);
+            row.settings.expiry_held_since.take_if(|_| !Feature::HeldExpiry.is_in(lowest));
             map.namespaces.insert(*id, row);
         }
         for (id, row) in namespaces {

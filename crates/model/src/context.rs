@@ -29,6 +29,7 @@ const OTHER_ARGUMENTS: usize = 16;
 pub struct Context<'a, 'r> {
     view: &'a dyn View,
     now_ms: u64,
+    expiry_ms: u64,
     effects: &'a mut Effects<'r>,
     /// Whether the effects remain if the command ends with an error.
     keeps_effects: bool,
@@ -99,6 +100,7 @@ impl<'a, 'r> Context<'a, 'r> {
         Context {
             view,
             now_ms,
+            expiry_ms: view.expiry_time(now_ms),
             effects,
             keeps_effects: false,
             seen,
@@ -134,15 +136,20 @@ impl<'r> Context<'_, 'r> {
         self.now_ms
     }
 
-    /// Whether `time` is in the past.
+    /// The time against which expiry is checked; see [`View::expiry_time`].
+    pub(crate) fn expiry_ms(&self) -> u64 {
+        self.expiry_ms
+    }
+
+    /// Whether the expiry time `time` has been reached.
     pub(crate) fn is_past(&self, time: Option<u64>) -> bool {
-        time.is_some_and(|at| at <= self.now_ms)
+        time.is_some_and(|at| at <= self.expiry_ms)
     }
 
     /// The key's record of any type; expired ones count as absent.
     pub(crate) fn record(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let found = self.view.get(key)?;
-        let found = found.filter(|record| expired_since(record.expires_at, self.now_ms).is_none());
+        let found = found.filter(|record| expired_since(record.expires_at, self.expiry_ms).is_none());
         if let Some(record) = &found
             && record.tag != TAG_STRING
             && let Some(all) = Expanded::read(&record.value, record.expires_at)
@@ -213,7 +220,7 @@ impl<'r> Context<'_, 'r> {
     /// Like [`record`](Context::record), without the value.
     pub(crate) fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
         let found = self.view.meta(key)?;
-        Ok(found.filter(|meta| expired_since(meta.expires_at, self.now_ms).is_none()))
+        Ok(found.filter(|meta| expired_since(meta.expires_at, self.expiry_ms).is_none()))
     }
 
     /// Returns whether `key` has a record that has expired but is still stored.
@@ -307,7 +314,7 @@ impl<'r> Context<'_, 'r> {
 
     /// Sets `key` to a value of any type.
     pub(crate) fn put_value(&mut self, key: &'r [u8], value: Value<'r>, expires_at: Option<u64>, tag: u8) {
-        if expired_since(expires_at, self.now_ms).is_some() {
+        if expired_since(expires_at, self.expiry_ms).is_some() {
             return self.delete(key);
         }
         self.release(key, value.as_slice());

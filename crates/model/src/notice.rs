@@ -73,7 +73,9 @@ impl NotificationSettings<'_> {
     ) -> Result<Vec<Publication>, Stop> {
         let mut messages = Vec::new();
         let is_there = |key: &[u8]| -> Result<bool, Stop> {
-            Ok(view.meta(key)?.is_some_and(|meta| expired_since(meta.expires_at, now_ms).is_none()))
+            Ok(view
+                .meta(key)?
+                .is_some_and(|meta| expired_since(meta.expires_at, view.expiry_time(now_ms)).is_none()))
         };
         if self.classes.reports_misses() && reports_key_misses(spec, args) {
             for key in spec.keys_of(args) {

@@ -151,6 +151,12 @@ pub trait View {
     /// then. Expired keys need no such call: the view detects them itself.
     fn note_expired(&self, _last_ms: u64) {}
 
+    /// Returns the time against which expiry is checked at `now_ms`. It is earlier while the namespace holds
+    /// expiry.
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        now_ms
+    }
+
     /// Returns the value of an element of a collection that is stored with one entry per element. The
     /// collection's metadata entry, under the collection's own key, must have been read first.
     fn element(&self, _key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {

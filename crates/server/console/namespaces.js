@@ -20,6 +20,7 @@ const SETTINGS = new Map(
     ["replication", { note: "replicas of each key: 1 to 7, or default" }],
     ["groups", { note: "replica groups, each with one leader: 1 to the number of shards, or auto" }],
     ["pipelines", { note: "whether a pipeline takes effect in order across groups", words: ["ordered", "unordered"] }],
+    ["expiry", { note: "held during a migration, so that nothing expires", words: ["active", "held"] }],
     ["durability", { note: "what an acknowledged write survives", words: ["default", "synced", "written", "buffered"] }],
     ["history", { note: "how long overwritten versions are kept: 0, 90s, 15m, 36h, 10d" }],
     ["read", { note: "which replicas serve reads", words: ["leader", "follower", "stale"] }],

@@ -58,8 +58,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ])
         .costs("O(N) where N is the length of the value; O(N*log(N)) for a sorted set.")
         .differs(
-            "Accepts payloads of Redis 2.6 to 8, except module types and the stream format of the latest \
-             releases (8.8). `IDLETIME` and `FREQ` are validated and ignored.",
+            "Accepts payloads of Redis 2.6 to 8.8 and Valkey 7 to 9, except module types, arrays, and streams \
+             that use `XNACK` or `XADD … IDMP`. `IDLETIME` and `FREQ` are validated and ignored.",
         )
         .docs("2.6.0", "Creates a key from a value that DUMP returned in Kvorum or Redis."),
 ];
@@ -73,7 +73,7 @@ fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
         TAG_STRING => save_string(&record.value),
         tag @ (TAG_HASH | TAG_LIST | TAG_SET | TAG_SORTED_SET) => {
             let (all, mut times) = (context.elements_of(key, record)?, context.all_due_times(key)?);
-            times.retain(|_, at| expired_since(Some(*at), context.now_ms()).is_none());
+            times.retain(|_, at| expired_since(Some(*at), context.expiry_ms()).is_none());
             if times.is_empty() { save_collection(&all, tag) } else { save_hash_with_times(&all, &times) }
         }
         TAG_STREAM => stream::dumped(context, key)?.map_or_else(Bytes::new, |stream| save_stream(&stream)),
@@ -164,7 +164,7 @@ fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
             if loaded.times.is_empty() {
                 context.put_collection(key, loaded.tag, Packer::copy(&elements), expires_at)?;
             } else {
-                let now_ms = context.now_ms();
+                let now_ms = context.expiry_ms();
                 let is_due = |field: &[u8]| expired_since(loaded.times.get(field).copied(), now_ms).is_some();
                 let left = without(&elements, 2, is_due).unwrap_or_else(|| Packer::copy(&elements));
                 let time = |field: &[u8]| loaded.times.get(field).copied();

@@ -119,7 +119,7 @@ impl<'r> Context<'_, 'r> {
 
     /// Returns whether the hash with the metadata `all` may contain expired fields.
     fn may_have_due(&self, key: &[u8], all: &Expanded) -> Result<bool, Stop> {
-        Ok(self.field_times(key, all)?.is_some_and(|times| times.earliest < self.now_ms()))
+        Ok(self.field_times(key, all)?.is_some_and(|times| times.earliest < self.expiry_ms()))
     }
 
     /// Returns up to `limit` fields that have expired but are still stored, ordered by expiry time.
@@ -129,7 +129,7 @@ impl<'r> Context<'_, 'r> {
         limit: usize,
     ) -> Result<Vec<(Vec<u8>, u64)>, Stop> {
         let (mut found, mut is_damaged) = (Vec::new(), false);
-        let range = due_range(key, incarnation, self.now_ms()).limit(limit);
+        let range = due_range(key, incarnation, self.expiry_ms()).limit(limit);
         self.elements(&range, &mut |rest, value| {
             let parts = rest.split_at_checked(TIME_BYTES);
             let field =
@@ -156,7 +156,7 @@ impl<'r> Context<'_, 'r> {
         if members.shape != Shape::Hash || !self.may_have_due(members.key, all)? {
             return Ok(HashSet::new());
         }
-        let now_ms = self.now_ms();
+        let now_ms = self.expiry_ms();
         if let Some(names) = named {
             let times = self.times_of(members, names.iter().copied())?;
             let gone = times.into_iter().filter(|(_, at)| *at < now_ms);
@@ -175,7 +175,7 @@ impl<'r> Context<'_, 'r> {
     pub(super) fn count_expired_fields(&self, key: &[u8], tag: u8, all: &Expanded) -> Result<u64, Stop> {
         let (mut count, mut last) = (0, None);
         if tag == TAG_HASH && self.may_have_due(key, all)? {
-            self.elements(&due_range(key, all.incarnation, self.now_ms()), &mut |rest, _| {
+            self.elements(&due_range(key, all.incarnation, self.expiry_ms()), &mut |rest, _| {
                 count += 1;
                 last = rest.get(..TIME_BYTES).and_then(time);
                 ControlFlow::Continue(())
@@ -311,7 +311,8 @@ impl<'r> Context<'_, 'r> {
             return Ok(0);
         }
         let Some(all) = self.hash_with_times(key) else { return Ok(0) };
-        let Some(times) = self.field_times(key, &all)?.filter(|times| times.earliest < self.now_ms()) else {
+        let Some(times) = self.field_times(key, &all)?.filter(|times| times.earliest < self.expiry_ms())
+        else {
             return Ok(0);
         };
         let gone = self.due_fields((key, all.incarnation), limit)?.len();
@@ -349,7 +350,7 @@ impl<'r> TimedHash<'r> {
             let names = old.pairs().chain(new.pairs()).map(|(name, _)| name);
             times = context.times_of(&self.members, names)?;
         }
-        if self.times.earliest < context.now_ms() {
+        if self.times.earliest < context.expiry_ms() {
             gone = context.due_fields((self.members.key, self.members.incarnation), removed_max)?;
         }
         for (name, value) in new.pairs() {

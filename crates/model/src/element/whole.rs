@@ -96,7 +96,7 @@ impl<'r> Context<'_, 'r> {
         let is_large = limits.is_some_and(|limits| {
             elements.exceeds(limits, width) && !(tag == TAG_HASH && self.is_small_hash(&elements, limits))
         });
-        if is_large && expired_since(expires_at, self.now_ms()).is_none() {
+        if is_large && expired_since(expires_at, self.expiry_ms()).is_none() {
             return self.expand(key, tag, &elements.into_packed(expires_at)?);
         }
         match elements.finish()? {

@@ -94,7 +94,7 @@ impl Censuses {
 }
 
 fn census(local: &LocalStore, namespace: NamespaceId, snapshot: &Snapshot) -> Result<Census> {
-    let wall = local.time.now();
+    let wall = local.namespaces.expiry_time(namespace.id(), local.time.now());
     let now_ms = if namespace.mode() == Mode::Available { local.hybrid.now_ms(wall) } else { wall };
     let trees: Vec<&Tree> = local.trees(namespace).map(|(_, tree)| tree).collect();
     let mut all = KeyCounts::default();

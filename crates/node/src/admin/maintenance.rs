@@ -104,6 +104,7 @@ impl Inner {
     /// milliseconds.
     fn upkeep_of(&self, namespace: &Namespace, synced: Sequence, passed: u64) -> Result<()> {
         let settings = namespace.settings();
+        let passed = self.namespaces.expiry_time(namespace.id.id(), passed);
         let strong = settings.mode == Mode::Strong;
         // The grace period bounds how long a replica can be absent and still receive the tombstones it
         // missed.

@@ -36,6 +36,7 @@ impl<'s> SnapshotView<'s> {
         now_ms: u64,
     ) -> SnapshotView<'s> {
         let (sequence, expired) = (Cell::default(), Cell::default());
+        let now_ms = local.namespaces.expiry_time(namespace.id(), now_ms);
         SnapshotView { local, snapshot, tree, namespace, now_ms, sequence, expired }
     }
 
@@ -76,6 +77,10 @@ fn failed(error: kvorum_engine::Error) -> ErrorReply {
 }
 
 impl View for SnapshotView<'_> {
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        now_ms.min(self.now_ms)
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let Some(tree) = self.tree(key) else { return Ok(None) };
         let found = with_user_key(key, |key| tree.get(key, &self.now())).map_err(failed)?;

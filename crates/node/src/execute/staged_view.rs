@@ -26,6 +26,10 @@ impl StagedView<'_, '_> {
 }
 
 impl View for StagedView<'_, '_> {
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        self.below.expiry_time(now_ms)
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         match self.effects.get(key) {
             None if self.effects.clears_all() => Ok(None),

@@ -38,7 +38,7 @@ pub(crate) struct BufferView<'f, 'r, S> {
     pub(super) seeds: &'f Seeds,
     /// The namespace of the command's keys.
     pub(super) namespace: NamespaceId,
-    /// The time against which the command checks expiry, in Unix milliseconds.
+    /// The time of the command, in Unix milliseconds.
     pub(super) now_ms: u64,
     /// Whether the command may write the keys that it reads.
     pub(super) is_write: bool,
@@ -178,7 +178,8 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     /// Returns whether `expires_at` has passed, and if so records the reply's dependency on it.
     fn is_expired(&self, expires_at: Option<u64>) -> bool {
-        let Some(expires_at) = expired_since(expires_at, self.now_ms) else { return false };
+        let expired = expires_at.and_then(|at| expired_since(Some(at), self.expiry_time(self.now_ms)));
+        let Some(expires_at) = expired else { return false };
         self.site.depend_on(Read::Expired(expires_at));
         true
     }
@@ -301,6 +302,10 @@ pub(super) fn stop(error: kvorum_engine::Error) -> Stop {
 }
 
 impl<S: Site> View for BufferView<'_, '_, S> {
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        self.services.namespaces.expiry_time(self.namespace.id(), now_ms)
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let (value, Meta { version, expires_at, tag }) = match self.own(key) {
             Some(Some((meta, value))) => (value.to_bytes(), meta),

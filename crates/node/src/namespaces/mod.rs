@@ -100,7 +100,8 @@ impl Namespaces {
     ///
     /// # Errors
     /// [`Error::Exists`]; [`Error::Invalid`] if the name or the settings are invalid, or a limit is reached.
-    pub async fn create(&self, name: &str, settings: NamespaceSettings) -> Result<NamespaceInfo> {
+    pub async fn create(&self, name: &str, mut settings: NamespaceSettings) -> Result<NamespaceInfo> {
+        settings.expiry_held_since = settings.expiry_held_since.map(|_| self.node.now_ms());
         settings.check()?;
         if name.bytes().all(|byte| byte.is_ascii_digit()) && !name.is_empty() {
             return self.create_database(name, settings, false).await;
@@ -117,7 +118,12 @@ impl Namespaces {
     ///
     /// # Errors
     /// [`Error::NoNamespace`]; [`Error::Invalid`] if the settings are invalid.
-    pub async fn set(&self, name: &str, changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
+    pub async fn set(&self, name: &str, mut changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
+        for change in &mut changes {
+            if let NamespaceChange::ExpiryHeldSince(Some(since)) = change {
+                *since = self.node.now_ms();
+            }
+        }
         if let Some(cluster) = self.node.inner.cluster.get() {
             return self.agree_on_settings(&cluster.control, name, changes).await;
         }

@@ -14,7 +14,7 @@ use kvorum_engine::{Durability, Store};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::*};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::*};
 
 /// The number of namespaces in one block of the namespace table. Blocks are allocated on demand.
 const ROW: usize = 64;
@@ -41,6 +41,8 @@ pub(crate) struct Namespace {
     /// The minimum durability class as a number, or [`NODE_DEFAULT`] if none is set.
     durability: AtomicU8,
     keeps_siblings: AtomicBool,
+    /// The time since which expiry is held, or `u64::MAX`.
+    expiry_held_since: AtomicU64,
     pub(super) space: Space,
     described: RwLock<(String, NamespaceSettings)>,
 }
@@ -102,6 +104,7 @@ impl Namespace {
         let own = settings.durability.map_or(NODE_DEFAULT, |durability| durability as u8);
         self.durability.store(own, Relaxed);
         self.keeps_siblings.store(settings.conflicts == Conflicts::Keep, Relaxed);
+        self.expiry_held_since.store(settings.expiry_held_since.unwrap_or(u64::MAX), Relaxed);
         let mut described = self.described.write();
         self.space.limit(described.1.bytes_max, settings.bytes_max);
         *described = (name.to_owned(), settings.clone());
@@ -109,6 +112,17 @@ impl Namespace {
 }
 
 impl Table {
+    /// Returns the time against which namespace `id` checks expiry at `now_ms`. While expiry is held, this stays at
+    /// the start of the hold, so that keys that had already expired do not come back.
+    pub(crate) fn expiry_time(&self, id: u16, now_ms: u64) -> u64 {
+        self.get(id).map_or(now_ms, |namespace| now_ms.min(namespace.expiry_held_since.load(Relaxed)))
+    }
+
+    /// Returns whether namespace `id` holds expiry.
+    pub(crate) fn holds_expiry(&self, id: u16) -> bool {
+        self.expiry_time(id, u64::MAX) != u64::MAX
+    }
+
     /// Loads the table from the store's rows and attaches the existing trees. Writers continue in `epoch`.
     pub(crate) fn open(store: &Store, rows: &BTreeMap<u16, Row>, epoch: u64) -> Result<Table> {
         let table = Table {
@@ -211,6 +225,7 @@ impl Table {
             in_use: AtomicBool::new(false),
             durability: AtomicU8::new(NODE_DEFAULT),
             keeps_siblings: AtomicBool::new(false),
+            expiry_held_since: AtomicU64::new(u64::MAX),
             space: Space::default(),
             // Start without a size limit, because `describe` below adjusts the space balance by the
             // difference between the old and the new limit.

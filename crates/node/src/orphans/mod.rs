@@ -133,8 +133,9 @@ impl OrphanSweep {
                 let Some(last) = page.last() else { break };
                 records -= page.len() as u64;
                 after = Some(last.record.to_vec());
+                let expiry_ms = local.namespaces.expiry_time(shard.namespace, local.time.now());
                 let (orphans, with_due_fields) =
-                    orphan::find_orphans(tree, &local.store.snapshot(), page, local.time.now())?;
+                    orphan::find_orphans(tree, &local.store.snapshot(), page, expiry_ms)?;
                 if let Some(namespace) = local.namespaces.get(shard.namespace)
                     && !with_due_fields.is_empty()
                 {

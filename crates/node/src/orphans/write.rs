@@ -120,6 +120,7 @@ fn still<'o>(
     now_ms: u64,
     is_final: &dyn Fn(u64) -> bool,
 ) -> Result<Vec<&'o Orphan>> {
+    let now_ms = local.namespaces.expiry_time(shard.namespace, now_ms);
     let mut still = Vec::new();
     for orphan in orphans {
         let may_be_published = local.long_commands.holds.may_publish(shard.namespace, &orphan.owned.owner);

@@ -41,7 +41,8 @@ impl Node {
         let is_told = |id: &NamespaceId| {
             let tells =
                 |events: EventClasses| events.reports_expired_keys() || events.reports_expired_fields();
-            pubsub.events_of(*id).is_some_and(|(_, events)| pubsub.is_cached() || tells(events))
+            !inner.namespaces.holds_expiry(id.id())
+                && pubsub.events_of(*id).is_some_and(|(_, events)| pubsub.is_cached() || tells(events))
         };
         let namespaces: Vec<_> =
             inner.namespaces.all().map(|namespace| namespace.id).filter(is_told).collect();

@@ -82,7 +82,12 @@ impl Node {
     ) -> Result<(FolderPage, Sequence)> {
         let local = &self.inner.local;
         let (now_ms, hidden) = (local.expiry_now(namespace), BTreeSet::new());
-        let mut walk = Walk::new(snapshot, namespace.mode(), now_ms, &hidden);
+        let mut walk = Walk::new(
+            snapshot,
+            namespace.mode(),
+            local.namespaces.expiry_time(namespace.id(), now_ms),
+            &hidden,
+        );
         let parts = local.trees(namespace).map(|(_, tree)| query.read(tree, snapshot, &mut walk));
         let page = query.merge(parts.collect::<Result<_>>()?);
         let noted = match walk.expired() {

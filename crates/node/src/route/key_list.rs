@@ -100,7 +100,7 @@ impl KeyList {
         mut each: impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<Option<u64>> {
         let (inner, prefix) = (&*self.node.inner, literal_prefix(&self.pattern));
-        let mut walk = self.reading.walk(&self.snapshot);
+        let mut walk = self.reading.walk(&self.node.inner, &self.snapshot);
         while index.shard < self.reading.namespace.shards() {
             let after = index.after.take();
             if let Some(tree) = inner.tree(ShardId::of(self.reading.namespace, index.shard)) {

@@ -16,7 +16,7 @@ pub(crate) use ledger::ProblemTracker;
 
 use crate::node::{Inner, Node};
 use crate::runtime::ClusterStatus;
-use kvorum_catalog::problem::Problem;
+use kvorum_catalog::problem::{Problem, Severity};
 use kvorum_control::Report;
 
 /// The maximum number of problems that a node reports to the others.
@@ -30,7 +30,20 @@ fn of_node(node: &Inner) -> Vec<Finding> {
     found.extend(store::damaged(node));
     found.extend(certificates::look(node));
     found.extend(node.settings.cluster.as_ref().and_then(cluster::no_secret));
+    found.extend(expiry_held(node));
     found
+}
+
+/// Reports the namespaces that hold expiry, because an abandoned migration would otherwise go unnoticed.
+fn expiry_held(node: &Inner) -> Option<Finding> {
+    let held = node.namespaces.all().filter(|namespace| node.namespaces.holds_expiry(namespace.id.id()));
+    let names: Vec<String> = held.map(|namespace| namespace.name()).collect();
+    let remedy = format!(
+        "finish the migration or import, or run kvorum namespace set {} expiry=active",
+        names.first()?
+    );
+    let text = format!("keys do not expire in these namespaces: {}", names.join(", "));
+    Some(Finding::new("expiry_held", Severity::Warning, text, remedy))
 }
 
 impl Node {

@@ -133,6 +133,13 @@ impl<'g> Groups<'g> {
             .is_some()
     }
 
+    /// Like [`Groups::is_expired`], for a key of a namespace that may hold expiry.
+    pub(super) fn is_expired_in(&self, namespace: NamespaceId, expires_at: Option<u64>) -> bool {
+        self.is_expired(
+            expires_at.filter(|at| *at < self.local.namespaces.expiry_time(namespace.id(), self.now_ms)),
+        )
+    }
+
     /// Sends a query about keys that the batch has used.
     pub(super) fn query(&self, shard: ShardId, query: Query) -> Result<QueryResult, Stop> {
         let (index, group) = self.of(shard).ok_or_else(unexpected)?;

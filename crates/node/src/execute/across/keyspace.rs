@@ -31,7 +31,7 @@ pub(super) fn read_all(
     }
     for effect in changed.values() {
         if let Effect::Put { key, tag, expires_at, .. } = effect
-            && !groups.is_expired(*expires_at)
+            && !groups.is_expired_in(request.namespace, *expires_at)
         {
             command.add(&mut answer, key.as_slice(), *tag);
         }

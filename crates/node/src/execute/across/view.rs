@@ -45,7 +45,7 @@ impl<'v> GroupsView<'v> {
     }
 
     pub(super) fn is_live(&self, entry: &StoredEntry) -> bool {
-        entry.exists && !self.groups.is_expired(entry.expires_at)
+        entry.exists && !self.groups.is_expired_in(self.namespace, entry.expires_at)
     }
 
     fn number(&self, key: &[u8], query: Query) -> Result<u64, Stop> {
@@ -116,6 +116,10 @@ impl Staging for GroupsView<'_> {
 }
 
 impl View for GroupsView<'_> {
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        self.groups.local.namespaces.expiry_time(self.namespace.id(), now_ms)
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         Ok(Some(self.entry(key, true)?).filter(|entry| self.is_live(entry)).map(record))
     }
@@ -130,7 +134,7 @@ impl View for GroupsView<'_> {
     }
 
     fn is_due(&self, key: &[u8]) -> Result<bool, Stop> {
-        Ok(self.groups.is_expired(self.entry(key, false)?.expires_at))
+        Ok(self.groups.is_expired_in(self.namespace, self.entry(key, false)?.expires_at))
     }
 
     fn due_hash(&self, key: &[u8]) -> Result<Option<Record>, Stop> {

@@ -161,14 +161,15 @@ impl KeyspaceCommand {
     }
 
     /// A walk over the keys of a snapshot.
-    pub(crate) fn walk<'w>(&'w self, snapshot: &'w Snapshot) -> Walk<'w> {
-        Walk::new(snapshot, self.namespace.mode(), self.now_ms, &self.hidden)
+    pub(crate) fn walk<'w>(&'w self, local: &LocalStore, snapshot: &'w Snapshot) -> Walk<'w> {
+        let expiry_ms = local.namespaces.expiry_time(self.namespace.id(), self.now_ms);
+        Walk::new(snapshot, self.namespace.mode(), expiry_ms, &self.hidden)
     }
 
     /// Executes the command on a new snapshot. Blocks.
     pub(crate) fn run(self, local: &LocalStore) -> Result<KeyspaceResult> {
         let snapshot = local.store.snapshot();
-        let mut walk = self.walk(&snapshot);
+        let mut walk = self.walk(local, &snapshot);
         let trees = || self.shards().iter().filter_map(|shard| local.tree(shard));
         let answer = match &self.kind {
             Kind::Scan { cursor, .. } => self.page(local, *cursor, &mut walk, &snapshot)?,
@@ -247,7 +248,8 @@ pub(crate) fn keys_in_slot(
     let Some(tree) = local.tree(ShardId::of_slot(namespace, slot)) else { return Ok(Vec::new()) };
     let snapshot = local.store.snapshot();
     let hidden = BTreeSet::new();
-    let mut walk = Walk::new(&snapshot, namespace.mode(), local.time.now(), &hidden);
+    let expiry_ms = local.namespaces.expiry_time(namespace.id(), local.time.now());
+    let mut walk = Walk::new(&snapshot, namespace.mode(), expiry_ms, &hidden);
     let mut keys = Vec::new();
     for entry in range(tree, b"", None, &snapshot)? {
         let (key, found) = entry?;

@@ -61,9 +61,10 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             answer = scanned.answer.clone();
             view.site.depend_on(Read::AllKeys(&scanned.seen));
         }
+        let expiry_ms = view.services.namespaces.expiry_time(request.namespace.id(), view.now_ms);
         for change in view.overlay.changes().iter().filter(|change| change.namespace == request.namespace) {
             if let Effect::Put { key, tag, expires_at, .. } = &change.effect
-                && expired_since(*expires_at, view.now_ms).is_none()
+                && expired_since(*expires_at, expiry_ms).is_none()
             {
                 reading.add(&mut answer, key.as_slice(), *tag);
             }

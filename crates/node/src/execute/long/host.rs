@@ -197,9 +197,10 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Other clients may have seen that, so the result must not treat the field as present.
     fn may_revive(&self, result: &LongResult, state: &KeyState) -> bool {
         let hash = state.record.as_ref().filter(|record| record.tag == TAG_HASH);
-        let Some(hash) =
-            hash.filter(|hash| earliest_field_expiry(&hash.value).is_some_and(|at| at < self.now_ms))
-        else {
+        let Some(hash) = hash.filter(|hash| {
+            earliest_field_expiry(&hash.value)
+                .is_some_and(|at| at < self.services.namespaces.expiry_time(self.namespace.id(), self.now_ms))
+        }) else {
             return false;
         };
         let Some(Ok((_, effects))) = &result.outcome else { return false };

@@ -171,6 +171,10 @@ impl Staging for JobView<'_> {
 }
 
 impl View for JobView<'_> {
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        self.local.namespaces.expiry_time(self.call.namespace.id(), now_ms)
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         Ok(self.call.input.keys.get(self.index(key)?).and_then(|state| state.record.clone()))
     }

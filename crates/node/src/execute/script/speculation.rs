@@ -322,6 +322,10 @@ impl RecordingView<'_> {
 }
 
 impl View for RecordingView<'_> {
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        self.state.expiry_time(now_ms)
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let found = self.state.get(key)?;
         self.note(key, found.as_ref().map(|found| found.version));

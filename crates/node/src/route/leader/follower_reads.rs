@@ -58,6 +58,9 @@ impl LeaderExecutor<'_> {
         stale: bool,
         age_ms: &AtomicU64,
     ) -> Option<ForwardReply> {
+        if self.node.inner.namespaces.holds_expiry(self.namespace.id()) {
+            return None;
+        }
         let labelled = list.iter().all(|(spec, _)| spec.flags.has(Flags::LABELLED));
         let snapshot =
             if stale { self.stale_snapshot()? } else { self.linearizable_snapshot(list, labelled).await? };

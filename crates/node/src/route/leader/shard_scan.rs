@@ -116,7 +116,7 @@ impl LeaderExecutor<'_> {
         ShardSnapshot {
             trees: shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect(),
             snapshot: self.node.inner.store.snapshot(),
-            now_ms,
+            now_ms: self.node.inner.namespaces.expiry_time(self.namespace.id(), now_ms),
             last_time_ms: replica.item_time_ms(now_ms),
             bytes_max: self.node.inner.limits.reply_bytes_max,
         }
