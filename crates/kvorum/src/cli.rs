@@ -45,6 +45,8 @@ pub(crate) enum Command {
     Playground { nodes: usize },
     /// Send commands to a server of the Redis protocol.
     Prompt { sources: Sources, matches: Box<ArgMatches> },
+    /// Import, export or migrate data.
+    Transfer { sources: Sources, name: String, matches: Box<ArgMatches> },
     /// Print a shell completion script.
     Completions(Shell),
     /// Write the manual pages into a directory.
@@ -112,6 +114,11 @@ pub(crate) fn parse() -> Command {
         Some(("cli", matches)) => {
             Command::Prompt { sources: sources(matches), matches: Box::new(matches.clone()) }
         }
+        Some((name @ ("import" | "export" | "migrate"), matches)) => Command::Transfer {
+            sources: sources(matches),
+            name: name.to_owned(),
+            matches: Box::new(matches.clone()),
+        },
         Some(("completions", matches)) => {
             Command::Completions(matches.get_one::<Shell>("shell").copied().unwrap_or(Shell::Bash))
         }
@@ -211,6 +218,7 @@ pub(crate) fn program() -> clap::Command {
         .subcommands([backup, restore, check, load])
         .subcommand(prompt::command().args(flags_of(&["resp", "requirepass", "requirepass_file"])).args_override_self(true))
         .subcommand(crate::ready::command().args(flags_of(&["http"])).args_override_self(true))
+        .subcommands(crate::transfer::commands(flags_of))
         .subcommands(cluster_subcommands())
         .subcommands(packaging_subcommands())
 }

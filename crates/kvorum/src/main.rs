@@ -31,6 +31,7 @@ mod serve;
 mod settings;
 mod start_lines;
 mod status;
+mod transfer;
 mod unverified;
 mod verify;
 
@@ -46,7 +47,10 @@ fn main() -> ExitCode {
     huge_pages::restrict();
     allocator::disable_purge_delay();
     let command = cli::parse();
-    if !matches!(command, cli::Command::Serve(_) | cli::Command::Playground { .. }) {
+    if !matches!(
+        command,
+        cli::Command::Serve(_) | cli::Command::Playground { .. } | cli::Command::Transfer { .. }
+    ) {
         // Let `kvorum … | head -1` exit quietly. Registering cannot fail, because `SIGPIPE` can be caught.
         let _ = signal_hook::flag::register_conditional_default(SIGPIPE, Arc::new(AtomicBool::new(true)));
     }
@@ -84,6 +88,12 @@ fn main() -> ExitCode {
         cli::Command::Prompt { sources, matches } => {
             match load(&sources).and_then(|settings| prompt::Options::of(&matches, &settings)) {
                 Ok(options) => return prompt::run(options),
+                Err(problem) => Err(problem),
+            }
+        }
+        cli::Command::Transfer { sources, name, matches } => {
+            match load(&sources).and_then(|settings| transfer::run(&name, &matches, &settings)) {
+                Ok(status) => return status,
                 Err(problem) => Err(problem),
             }
         }

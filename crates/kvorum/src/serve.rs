@@ -38,6 +38,7 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     if let Some(cluster) = &node.cluster {
         log::name_node(&cluster.name);
     }
+    crate::transfer::warn_of_redis_files(&settings.data);
     let part = node.cluster.clone();
     let node =
         Node::open(node).map_err(|error| format!("cannot open {}: {error}", settings.data.display()))?;

@@ -9,20 +9,21 @@ mod input;
 mod interrupt;
 mod options;
 mod pipe;
-mod reply;
 mod safety;
 mod session;
 mod show;
 mod tls;
 mod url;
-mod words;
 
 pub(crate) use flags::command;
 pub(crate) use options::Options;
+pub(crate) use tls::Tls;
+pub(crate) use url::Url;
 
 use crate::output::{print_line, tell, write_bytes};
 use docs::{Doc, Docs};
 use editor::{Editor, Typed};
+use kvorum_transfer::{reply, words};
 use options::Mode;
 use reply::Reply;
 use session::Session;

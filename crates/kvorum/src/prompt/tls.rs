@@ -9,9 +9,9 @@ use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
 /// The TLS options of a connection.
 #[derive(Debug, Clone)]
 pub(crate) struct Tls {
-    pub(super) config: Arc<ClientConfig>,
+    pub(crate) config: Arc<ClientConfig>,
     /// The name to request and verify, if it is not the host of the address.
-    pub(super) server_name: Option<String>,
+    pub(crate) server_name: Option<String>,
 }
 
 impl PartialEq for Tls {
@@ -22,7 +22,7 @@ impl PartialEq for Tls {
 
 impl Tls {
     /// Performs the handshake on a socket that is connected to `address`.
-    pub(super) fn connect(
+    pub(crate) fn connect(
         &self,
         address: &str,
         mut socket: TcpStream,

@@ -2,18 +2,18 @@
 
 /// The parts of a URL, without percent-encoding.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Url {
-    pub(super) is_secured: bool,
-    pub(super) user: Option<String>,
-    pub(super) password: Option<String>,
-    pub(super) host: String,
-    pub(super) port: u16,
-    pub(super) namespace: Option<String>,
+pub(crate) struct Url {
+    pub(crate) is_secured: bool,
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<String>,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) namespace: Option<String>,
 }
 
 impl Url {
     /// Parses a URL. Errors do not quote it, because it may contain a password.
-    pub(super) fn parse(text: &str) -> Result<Url, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<Url, &'static str> {
         let (scheme, rest) = text.trim().split_once("://").unwrap_or_default();
         let is_secured = match scheme.to_ascii_lowercase().as_str() {
             "redis" | "valkey" => false,

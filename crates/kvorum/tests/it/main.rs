@@ -27,5 +27,6 @@ mod settings_files;
 mod start;
 mod tidy;
 mod tls;
+mod transfer;
 mod upgrade;
 mod users;

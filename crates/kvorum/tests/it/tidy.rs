@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 /// The allowed dependencies, as drawn in `docs/architecture.md`: each crate with the workspace crates that it
 /// may depend on.
 const ARROWS: &[(&str, &[&str])] = &[
-    ("kvorum", &["kvorum-server", "kvorum-node", "kvorum-engine"]),
+    ("kvorum", &["kvorum-server", "kvorum-node", "kvorum-engine", "kvorum-transfer"]),
+    ("kvorum-transfer", &["kvorum-model"]),
     ("kvorum-server", &["kvorum-model", "kvorum-node"]),
     (
         "kvorum-node",

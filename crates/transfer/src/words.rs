@@ -1,7 +1,7 @@
 //! Splits a line into words, with the quoting rules of redis-cli.
 
 /// The words of a line; `None`: a quote is not closed, or text follows it without a space.
-pub(crate) fn split(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub fn split(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut words, mut rest) = (Vec::new(), line);
     loop {
         rest = rest.trim_ascii_start();
@@ -31,7 +31,7 @@ pub(crate) fn split(line: &[u8]) -> Option<Vec<Vec<u8>>> {
 
 /// Splits input into its commands: one for each line, except that a line break within quotes is part of a
 /// word. A quote that is never closed takes all that follows it, so that none of that is executed.
-pub(crate) fn commands(input: &[u8]) -> Vec<&[u8]> {
+pub fn commands(input: &[u8]) -> Vec<&[u8]> {
     let (mut commands, mut start, mut rest) = (Vec::new(), input, input);
     while let [byte, after @ ..] = rest {
         if matches!(byte, b'\n' | b'\r') {
@@ -83,7 +83,7 @@ fn quoted<'l>(quote: u8, mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [
 }
 
 /// Appends bytes in quotes. Anything but printable ASCII is escaped, so that it cannot control a terminal.
-pub(crate) fn quote(bytes: &[u8], to: &mut Vec<u8>) {
+pub fn quote(bytes: &[u8], to: &mut Vec<u8>) {
     to.push(b'"');
     for byte in bytes {
         match byte {

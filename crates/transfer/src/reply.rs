@@ -10,7 +10,8 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// A reply.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Reply {
+#[expect(missing_docs, reason = "the variants are the types of the protocol")]
+pub enum Reply {
     Status(Vec<u8>),
     Error(Vec<u8>),
     Integer(i64),
@@ -29,12 +30,12 @@ pub(crate) enum Reply {
 
 impl Reply {
     /// Reads one reply.
-    pub(crate) fn read(from: &mut impl BufRead) -> io::Result<Reply> {
+    pub fn read(from: &mut impl BufRead) -> io::Result<Reply> {
         read(from, 0)
     }
 
     /// The text of a string of any kind; empty for anything else.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         match self {
             Reply::Status(text) | Reply::Error(text) | Reply::Bulk(text) | Reply::Verbatim(text) => {
                 String::from_utf8_lossy(text).into_owned()
@@ -43,8 +44,34 @@ impl Reply {
         }
     }
 
+    /// Returns the bytes of a string; empty for anything else.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        if let Reply::Status(bytes) | Reply::Bulk(bytes) = self { bytes } else { &[] }
+    }
+
+    /// Returns an integer that is not negative.
+    pub(crate) fn number(&self) -> Option<u64> {
+        if let Reply::Integer(number) = self { u64::try_from(*number).ok() } else { None }
+    }
+
+    /// Returns the items of an array; empty for anything else.
+    pub(crate) fn items(&self) -> &[Reply] {
+        if let Reply::Array(items) = self { items } else { &[] }
+    }
+
+    /// Returns an item of an array, or nil.
+    pub(crate) fn at(&self, index: usize) -> &Reply {
+        self.items().get(index).unwrap_or(&Reply::Nil)
+    }
+
+    /// Returns the value for `name` in an array of alternating names and values, or nil.
+    pub(crate) fn field(&self, name: &str) -> &Reply {
+        let pair = self.items().as_chunks().0.iter().find(|[key, _]| key.bytes() == name.as_bytes());
+        pair.map_or(&Reply::Nil, |[_, value]| value)
+    }
+
     /// Returns the items of any aggregate. A map yields alternating keys and values, as in RESP2.
-    pub(crate) fn into_items(self) -> Vec<Reply> {
+    pub fn into_items(self) -> Vec<Reply> {
         match self {
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => items,
             Reply::Map(pairs) => pairs.into_iter().flat_map(|(key, value)| [key, value]).collect(),

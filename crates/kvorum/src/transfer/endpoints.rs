@@ -1,0 +1,61 @@
+//! The servers of a transfer. The node's password and certificate are never sent to the source.
+
+use crate::address::split;
+use crate::prompt::{Tls, Url};
+use crate::reach::{ClientCertificates, is_secured};
+use crate::settings::Settings;
+use clap::ArgMatches;
+use kvorum_node::text_file::{decode, read_at_most};
+use kvorum_transfer::{Endpoint, Handshake};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const PASSWORD_BYTES_MAX: u64 = 64 << 10;
+
+/// Returns the node that the settings name.
+pub(crate) fn endpoint(settings: &Settings) -> Result<Endpoint, String> {
+    let (scheme, address) = split(&settings.resp);
+    let uses_tls = scheme.unwrap_or(settings.tls_required != Some(false) && is_secured(address, settings));
+    let tls = uses_tls.then(|| handshake(address, settings)).transpose()?;
+    Ok(Endpoint {
+        address: address.to_owned(),
+        user: settings.user.clone(),
+        password: settings.requirepass.clone(),
+        tls,
+    })
+}
+
+/// Returns the server that a URL names, and the URL's database.
+pub(super) fn source(
+    url: &str,
+    matches: &ArgMatches,
+    settings: &Settings,
+) -> Result<(Endpoint, Option<String>), String> {
+    let (url, file) = (Url::parse(url)?, |name| matches.get_one::<PathBuf>(name).cloned());
+    let address = format!("{}:{}", url.host, url.port);
+    let mut own = settings.clone();
+    (own.tls_authority, own.tls_certificate, own.tls_key) =
+        (file("source-cacert"), file("source-cert"), file("source-key"));
+    let tls =
+        (url.is_secured || is_secured(&address, &own)).then(|| handshake(&address, &own)).transpose()?;
+    let password =
+        file("source-password-file").map(|path| read_password(&path)).transpose()?.or(url.password);
+    Ok((Endpoint { address, user: url.user, password, tls }, url.namespace))
+}
+
+fn read_password(path: &Path) -> Result<String, String> {
+    let bytes = File::open(path).and_then(|file| read_at_most(file, PASSWORD_BYTES_MAX));
+    let bytes = bytes.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let text = decode(&bytes).and_then(|bytes| String::from_utf8(bytes).ok());
+    Ok(text
+        .ok_or_else(|| format!("{} is not a text file", path.display()))?
+        .trim_end_matches(['\r', '\n'])
+        .to_owned())
+}
+
+fn handshake(address: &str, settings: &Settings) -> Result<Handshake, String> {
+    let (tls, address) =
+        (Tls { config: ClientCertificates::of(settings)?.config()?, server_name: None }, address.to_owned());
+    Ok(Arc::new(move |socket| Ok(Box::new(tls.connect(&address, socket)?))))
+}

@@ -1,0 +1,143 @@
+//! The flags of `kvorum import`, `export` and `migrate`.
+
+use clap::{Arg, ArgAction, Command, value_parser};
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+fn value(name: &'static str, placeholder: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name(placeholder).help(help)
+}
+
+fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+}
+
+fn path(arg: Arg) -> Arg {
+    arg.value_parser(value_parser!(PathBuf))
+}
+
+/// Returns the subcommands. `flags_of` returns the flags of settings.
+pub(crate) fn commands(flags_of: fn(&[&str]) -> Vec<Arg>) -> [Command; 3] {
+    let node = flags_of(&[
+        "resp",
+        "user",
+        "requirepass",
+        "requirepass_file",
+        "tls_authority",
+        "tls_certificate",
+        "tls_key",
+    ]);
+    [import(), export(), migrate()]
+        .map(|command| command.next_help_heading("Kvorum node").args(&node).args_override_self(true))
+}
+
+fn import() -> Command {
+    let source =
+        "RDB, AOF, RESP, JSON Lines or CSV file, appendonlydir, redis:// URL, or - for standard input";
+    Command::new("import")
+        .about("Import a file or the keys of another server into a running node")
+        .after_help(
+            "The same command resumes an interrupted import. The exit status is 2 if records were rejected.",
+        )
+        .args([
+            path(Arg::new("source").value_name("SOURCE").required(true).help(source)),
+            value("format", "FORMAT", "Format of the file [default: by its name and content]")
+                .value_parser(["rdb", "aof", "resp", "jsonl", "csv"]),
+            value("from", "DATABASE", "Import only this database or namespace"),
+            value("into", "NAMESPACE", "Namespace to write to [default: that of the source]"),
+            flag("skip-unsupported", "Leave out the types and commands that Kvorum lacks"),
+            flag("verify", "Read all keys back and compare them with the source"),
+            flag("restart", "Start from the beginning instead of resuming"),
+            path(value(
+                "work-dir",
+                "DIR",
+                "Directory for the position and rejected records [default: that of the file]",
+            )),
+        ])
+        .next_help_heading("Tables and JSON documents")
+        .arg(value("key", "TEMPLATE", "Key of each row, with column names in braces: 'user:{id}'"))
+        .arg(value("encoding", "NAME", "Encoding, such as windows-1252 [default: UTF-8 or UTF-16]"))
+        .args(table_flags().map(|arg| arg.requires("key")))
+        .arg(flag("yes", "Accept the detected header and separator without asking"))
+        .next_help_heading("Source server")
+        .args(source_flags())
+}
+
+fn table_flags() -> [Arg; 8] {
+    let separator = |text: &str| match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("expected one character, or tab"),
+    };
+    [
+        value("as", "TYPE", "Store each row as a hash or as a JSON string [default: hash]")
+            .value_parser(["hash", "json"]),
+        value("value", "COLUMN", "Store only this column, as a string").conflicts_with("as"),
+        value("number", "COLUMN", "Normalize the numbers in this column; can be repeated")
+            .action(ArgAction::Append),
+        value("decimal", "MARK", "Decimal mark of those numbers [default: .]")
+            .value_parser([".", ","])
+            .requires("number"),
+        value("separator", "CHARACTER", "Field separator [default: detected]").value_parser(separator),
+        value("header-line", "N", "Line of the header [default: detected]")
+            .value_parser(value_parser!(u64).range(1..)),
+        flag("no-header", "The table has no header; its columns are named 1, 2 and so on")
+            .conflicts_with("header-line"),
+        flag("keep-totals", "Also import rows that start with a word such as Total"),
+    ]
+}
+
+fn source_flags() -> [Arg; 4] {
+    [
+        value("source-password-file", "FILE", "File with the password of the source"),
+        value("source-cacert", "FILE", "Trusted CA certificates for rediss:// [default: the system's]"),
+        value("source-cert", "FILE", "Client certificate for the source").requires("source-key"),
+        value("source-key", "FILE", "Private key of that certificate").requires("source-cert"),
+    ]
+    .map(path)
+}
+
+fn export() -> Command {
+    Command::new("export")
+        .about("Export the keys of a running node to a file")
+        .after_help("The same command resumes an interrupted export.")
+        .args([
+            path(
+                Arg::new("file")
+                    .value_name("FILE")
+                    .required(true)
+                    .help("File to write, or - for standard output"),
+            ),
+            value("format", "FORMAT", "Format of the file [default: by its name]")
+                .value_parser(["rdb", "jsonl", "resp", "csv"]),
+            value("from", "NAMESPACE", "Export only this namespace"),
+            value("prefix", "PREFIX", "Export only the keys that start with this text")
+                .value_parser(value_parser!(OsString)),
+            flag("overwrite", "Replace an existing file"),
+            flag("restart", "Start from the beginning instead of resuming"),
+        ])
+}
+
+fn migrate() -> Command {
+    Command::new("migrate")
+        .about("Copy a running Redis or Valkey, follow its writes, and switch to Kvorum")
+        .args([
+            Arg::new("source")
+                .value_name("URL")
+                .required_unless_present("switch")
+                .help("Source as redis[s]://[[USER:]PASSWORD@]HOST[:PORT]"),
+            flag("switch", "Make the running migration verify the copy, pause the source and switch")
+                .conflicts_with("source"),
+            value("pause", "SECONDS", "Time for which --switch blocks writes at the source [default: 30]")
+                .value_parser(value_parser!(u16).range(1..))
+                .conflicts_with("source"),
+            path(value("work-dir", "DIR", "Directory for the snapshot, the stream and the state"))
+                .default_value("kvorum-migrate"),
+            flag(
+                "ignore-commands",
+                "Start although the source's clients have used commands that Kvorum lacks",
+            ),
+        ])
+        .next_help_heading("Source server")
+        .args(source_flags())
+}

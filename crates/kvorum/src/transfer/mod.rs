@@ -1,0 +1,114 @@
+//! `kvorum import`, `kvorum export` and `kvorum migrate`.
+
+mod console;
+mod endpoints;
+mod flags;
+mod redis_files;
+
+pub(crate) use console::Console;
+pub(crate) use endpoints::endpoint;
+pub(crate) use flags::commands;
+pub(crate) use redis_files::warn_of_redis_files;
+
+use crate::output::print_line;
+use crate::settings::Settings;
+use clap::ArgMatches;
+use kvorum_transfer::{
+    ExportOptions, Format, ImportOptions, MigrateOptions, Observer as _, Source, TableOptions,
+};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// The exit status when some records did not reach the target.
+const EXIT_PARTIAL: u8 = 2;
+
+const PAUSE_SECONDS_DEFAULT: u16 = 30;
+
+/// The number of records that did not reach the target.
+type Missed = Result<u64, Box<dyn std::error::Error>>;
+
+/// Runs the subcommand `name`.
+pub(crate) fn run(name: &str, matches: &ArgMatches, settings: &Settings) -> Result<ExitCode, String> {
+    let missed = match name {
+        "import" => import(matches, settings),
+        "export" => export(matches, settings),
+        _ => migrate(matches, settings),
+    };
+    missed
+        .map(|count| if count == 0 { ExitCode::SUCCESS } else { EXIT_PARTIAL.into() })
+        .map_err(|error| error.to_string())
+}
+
+fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
+    let text = |name| matches.get_one::<String>(name).cloned();
+    let path = matches.get_one::<PathBuf>("source").cloned().unwrap_or_default();
+    let (source, database) = match path.to_str() {
+        Some("-") => (Source::Stdin, None),
+        Some(url) if url.contains("://") => endpoints::source(url, matches, settings)
+            .map(|(server, database)| (Source::Server(server), database))?,
+        _ => (Source::Path(path), None),
+    };
+    let table = TableOptions {
+        key: text("key"),
+        value: text("value"),
+        as_json: text("as").is_some_and(|kind| kind == "json"),
+        numbers: matches.get_many("number").into_iter().flatten().cloned().collect(),
+        decimal_comma: text("decimal").is_some_and(|mark| mark == ","),
+        encoding: text("encoding"),
+        separator: matches.get_one("separator").copied(),
+        header_line: matches.get_one("header-line").copied(),
+        no_header: matches.get_flag("no-header"),
+        keep_totals: matches.get_flag("keep-totals"),
+    };
+    let options = ImportOptions {
+        format: text("format").and_then(|name| Format::named(&name)),
+        from: text("from").or(database),
+        into: text("into"),
+        table,
+        skip_unsupported: matches.get_flag("skip-unsupported"),
+        verify: matches.get_flag("verify"),
+        restart: matches.get_flag("restart"),
+        work_dir: matches.get_one("work-dir").cloned(),
+    };
+    let counts = kvorum_transfer::import(
+        &source,
+        &endpoint(settings)?,
+        &options,
+        &Console::new(matches.get_flag("yes")),
+    )?;
+    print_line!("{counts}");
+    Ok(counts.rejected)
+}
+
+fn export(matches: &ArgMatches, settings: &Settings) -> Missed {
+    let options = ExportOptions {
+        file: matches.get_one::<PathBuf>("file").filter(|path| path.as_os_str() != "-").cloned(),
+        format: matches.get_one::<String>("format").and_then(|name| Format::named(name)),
+        from: matches.get_one("from").cloned(),
+        prefix: matches.get_one::<OsString>("prefix").cloned().unwrap_or_default().into_vec(),
+        overwrite: matches.get_flag("overwrite"),
+        restart: matches.get_flag("restart"),
+    };
+    let counts = kvorum_transfer::export(&endpoint(settings)?, &options, &Console::new(false))?;
+    match options.file {
+        Some(_) => print_line!("{counts}"),
+        None => Console::new(false).note(&counts.to_string()),
+    }
+    Ok(0)
+}
+
+fn migrate(matches: &ArgMatches, settings: &Settings) -> Missed {
+    let work_dir = matches.get_one::<PathBuf>("work-dir").cloned().unwrap_or_default();
+    let Some(url) = matches.get_one::<String>("source") else {
+        let pause = matches.get_one("pause").copied().unwrap_or(PAUSE_SECONDS_DEFAULT);
+        print_line!("{}", kvorum_transfer::request_switch(&work_dir, pause)?);
+        return Ok(0);
+    };
+    let (source, None) = endpoints::source(url, matches, settings)? else {
+        return Err("a migration copies all databases: remove the database from the URL".into());
+    };
+    let options = MigrateOptions { work_dir, ignore_commands: matches.get_flag("ignore-commands") };
+    Ok(kvorum_transfer::migrate(&source, &endpoint(settings)?, &options, &Console::new(false))?)
+}

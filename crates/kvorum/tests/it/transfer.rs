@@ -1,0 +1,193 @@
+//! Import, export and held expiry without a Redis. `scripts/ci/transfer` has the tests with real peers.
+
+use crate::process::{Client, Node, Reply, encode, program, run};
+use kvorum_transfer::{Endpoint, Silent, copy_namespace};
+use std::fs;
+use tempfile::{TempDir, tempdir};
+
+struct Rig {
+    node: Node,
+    client: Client,
+    directory: TempDir,
+}
+
+impl Rig {
+    fn new() -> Rig {
+        let directory = tempdir().expect("a directory");
+        let node = Node::start(&directory.path().join("data"), &[]);
+        Rig { client: node.connect(), node, directory }
+    }
+
+    fn call(&mut self, command: &str) -> Reply {
+        self.client.call(&command.split(' ').collect::<Vec<_>>())
+    }
+
+    fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        fs::write(self.directory.path().join(name), bytes).expect("a file");
+    }
+
+    fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.directory.path().join(name)).expect("a file")
+    }
+
+    #[track_caller]
+    fn expect(&self, command: &str, status: i32, text: &str) {
+        let output = run(program()
+            .current_dir(&self.directory)
+            .args(command.split(' '))
+            .args(["--resp", &self.node.resp.to_string()]));
+        let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
+        assert!(
+            output.status.code() == Some(status) && printed.contains(text),
+            "{command}: {}: {printed}",
+            output.status
+        );
+    }
+
+    /// Waits until every key that has at most 2 ms to live is overdue.
+    fn await_expiry(&mut self) {
+        self.call("SELECT 9");
+        self.call("SET clock 1 PX 5");
+        while self.call("EXISTS clock") == Reply::Integer(1) {}
+        self.call("SELECT 0");
+    }
+}
+
+#[test]
+fn tables_are_read_as_spreadsheets_save_them() {
+    let mut rig = Rig::new();
+    let utf16: Vec<u8> =
+        "\u{feff}id\tname\r\n007\tZoë, A\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (file, flags) in [
+        ("\u{feff}id,name\r\n007,\"Zoë, A\"".as_bytes(), ""),
+        ("sep=;\nid;name\n\n007;old\n;\n007;Zoë, A\n".as_bytes(), ""),
+        ("Report, May\r\rid|name|\r007|Zoë, A|\r".as_bytes(), " --yes"),
+        (b"id;name\n007;Zo\xeb, A\n", " --encoding windows-1252"),
+        (&utf16, ""),
+    ] {
+        rig.write("t.csv", file);
+        rig.expect(&format!("import t.csv --key u:{{id}} --as json --verify{flags}"), 0, " 0 rejected");
+        assert_eq!(rig.call("GETDEL u:007"), Reply::bulk(r#"{"id":"007","name":"Zoë, A"}"#));
+    }
+    rig.write(
+        "t.csv",
+        "id;price;note\r\n1;1.234,56;\"a\nb\"\r\n\r\n;1;\r\n3;1\r\n4;3.14;\x1b\r\nTotal;5;\r\n",
+    );
+    rig.expect(
+        "import t.csv --key {id} --number price --decimal ,",
+        2,
+        "5 read: 1 written, 0 expired, 4 rejected",
+    );
+    assert_eq!(
+        rig.call("HMGET 1 price note"),
+        Reply::Array(vec![Reply::bulk("1234.56"), Reply::bulk("a\nb")])
+    );
+    let rejected = String::from_utf8(rig.read("t.csv.rejected")).unwrap();
+    assert_eq!(
+        rejected.lines().map(|line| &line[..6]).collect::<Vec<_>>(),
+        ["line 5", "line 6", "line 7", "line 8"]
+    );
+    assert!(!rejected.contains('\x1b'));
+    rig.write("t.jsonl", r#"{"id":12345678901234567890123,"price":1.10}"#);
+    rig.expect("import t.jsonl --key {id} --value price", 0, "1 written");
+    assert_eq!(rig.call("GET 12345678901234567890123"), Reply::bulk("1.10"));
+}
+
+#[test]
+fn bad_input_names_its_cause_and_writes_nothing() {
+    let mut rig = Rig::new();
+    for (flags, file, cause) in [
+        ("csv --key {id}", &b"id,name\n1,a\n2,Zo\xeb\n"[..], "line 3 is not UTF-8"),
+        ("csv --key {id}", b"id,name\n1,a\n2,\"b\n3,c\n", "line 3: a quote is never closed"),
+        ("csv --key {id}", b"Report\nid,name\n1,a\n", "--yes"),
+        ("csv --key {1} --no-header", b"1,5;2\n", "ambiguous"),
+        ("csv --key {id} --into missing", b"id\n1\n", "namespace create"),
+        ("jsonl", b"[{}]", "jq -c"),
+        ("jsonl", br#"{"key":"k","type":"list","value":["a"],"more":true}"#, "truncated"),
+        ("rdb", b"\x1f\x8b\x08", "zcat"),
+        ("rdb", b"REDIS0099\xff", "REDIS0099 is not supported"),
+        ("rdb", b"REDIS0010\0\x01k\x01v\xff12345678", "checksum is wrong"),
+        ("rdb", b"REDIS0010\0\x01k\x80\x10\0\0\0v", "truncated"),
+        ("aof", b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n*2\r\n$4\r\nIN", "redis-check-aof"),
+        ("resp", b"SET a 1\nJSON.SET b . 1\n", "command JSON.SET"),
+    ] {
+        rig.write("input", file);
+        rig.expect(&format!("import input --format {flags}"), 1, cause);
+    }
+    assert_eq!(rig.call("DBSIZE"), Reply::Integer(0));
+}
+
+#[test]
+fn exports_and_copies_keep_all_keys() {
+    let mut rig = Rig::new();
+    let numbers = (0..4500).map(|number| format!(" {number}")).collect::<String>();
+    let sets = (0..2100).map(|number| format!("SET n {number}\n")).collect::<String>();
+    rig.write("in.resp", format!("RPUSH l{numbers}\n{sets}INCR n\nINCR l\nHSET h f \"\\xff\"\nHEXPIRE h 9000 FIELDS 1 f\nZADD z inf m\nXADD x 1-1 f v\nEXPIRE l 9000\n"));
+    rig.expect("import in.resp", 2, "2108 read: 2107 written, 0 expired, 1 rejected");
+    assert_eq!(rig.call("GET n"), Reply::bulk("2100"));
+    let dumps = |rig: &mut Rig| {
+        ["DUMP l", "DUMP n", "DUMP h", "DUMP z", "DUMP x", "PEXPIRETIME l", "DBSIZE"]
+            .map(|command| rig.call(command))
+    };
+    let expected = dumps(&mut rig);
+    for file in ["out.rdb", "out.jsonl", "out.resp"] {
+        rig.expect(&format!("export {file}"), 0, "5 written");
+        rig.call("FLUSHDB");
+        rig.expect(&format!("export {file}"), 1, "--overwrite");
+        rig.expect(&format!("import {file}"), 0, " 0 rejected");
+        assert!(dumps(&mut rig) == expected, "{file}");
+    }
+    rig.call("NAMESPACE CREATE copy");
+    let node = Endpoint::new(rig.node.resp.to_string());
+    assert_eq!(copy_namespace(&node, "0", &node, "copy", &Silent).unwrap().written, 5);
+    rig.call("SELECT copy");
+    assert!(dumps(&mut rig) == expected);
+    rig.expect("export all.rdb", 1, "namespace copy contains keys");
+    rig.call("SET *a =1+1");
+    rig.expect(
+        "export - --format csv --prefix *",
+        0,
+        "expires_at\r\n\"copy\",\"*a\",string,,\"\",\"'=1+1\",\r\n",
+    );
+}
+
+#[test]
+fn an_append_only_file_is_replayed_before_its_keys_expire() {
+    let mut rig = Rig::new();
+    let commands = ["SET kept 1 PXAT 5", "SET gone 1 PXAT 5", "INCR kept", "INCR gone", "PERSIST kept"];
+    rig.write("old.aof", commands.map(|command| encode(&command.split(' ').collect::<Vec<_>>())).concat());
+    rig.expect("import old.aof", 0, "5 written");
+    assert_eq!([rig.call("GET kept"), rig.call("DBSIZE")], [Reply::bulk("2"), Reply::Integer(1)]);
+}
+
+#[test]
+fn held_expiry_survives_a_crash_and_revives_nothing() {
+    let mut rig = Rig::new();
+    rig.call("SET before 1 PX 2");
+    rig.await_expiry();
+    assert_eq!(rig.call("NAMESPACE SET 0 expiry held"), Reply::ok());
+    rig.call("SET key 1 PX 2");
+    rig.call("HSETEX hash PX 2 FIELDS 1 field 1");
+    rig.await_expiry();
+    rig.node.kill();
+    rig.node = Node::start(&rig.directory.path().join("data"), &[]);
+    rig.client = rig.node.connect();
+    rig.call("NAMESPACE SET 0 expiry held");
+    for command in ["INCR key", "HINCRBY hash field 1", "DBSIZE", "EVAL return(#redis.call('keys','*')) 0"] {
+        assert_eq!(rig.call(command), Reply::Integer(2), "{command}");
+    }
+    assert_eq!([rig.call("GET key"), rig.call("GET before")], [Reply::bulk("2"), Reply::Nil]);
+    assert!(rig.node.http("GET /v1/status", b"").text().contains("expiry_held"));
+    rig.call("NAMESPACE SET 0 expiry active");
+    assert_eq!(rig.call("EXISTS key hash"), Reply::Integer(0));
+}
+
+#[test]
+fn files_of_redis_in_the_data_directory_are_reported() {
+    let directory = tempdir().unwrap();
+    fs::write(directory.path().join("dump.rdb"), "REDIS0010").unwrap();
+    fs::create_dir(directory.path().join("appendonlydir")).unwrap();
+    let (_node, mut log) = Node::start_that_logs(directory.path(), &[]);
+    log.wait_for(&["dump.rdb", "kvorum import"]);
+    log.wait_for(&["appendonlydir", "kvorum import"]);
+}

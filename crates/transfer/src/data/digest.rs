@@ -1,0 +1,73 @@
+//! A hash of a key's content that does not depend on how a server stores it.
+
+use super::record::Record;
+use crate::error::Result;
+use kvorum_model::rdb::Element;
+use kvorum_model::{TAG_LIST, TAG_STRING};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+
+/// The number of registers of a HyperLogLog.
+const REGISTERS: usize = 1 << 14;
+
+fn hash(data: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    data.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Returns the hash of the value as it will be at `time_ms`, or `None` if it will have expired.
+pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
+    let (value, mut sum, mut count) = (&record.value, 0u64, 0u64);
+    if record.expires_at.is_some_and(|at| at < time_ms) {
+        return Ok(None);
+    }
+    value.for_each_piece(&mut |elements| {
+        for element in elements {
+            sum = sum.wrapping_add(match *element {
+                Element::Item(word) if value.tag == TAG_LIST => hash(&(count, word)),
+                Element::Item(word) if value.tag == TAG_STRING => hash(&registers(word).ok_or(word)),
+                Element::Item(word) => hash(&word),
+                // Adding zero turns a negative zero into a positive one.
+                Element::Scored(member, score) => hash(&(member, (score + 0.0).to_bits())),
+                Element::Field(_, _, Some(at)) if at < time_ms => continue,
+                Element::Field(field, value, time) => hash(&(field, value, time)),
+                Element::Entry(id, words) => hash(&(id, words)),
+            });
+            count += 1;
+        }
+        Ok(())
+    })?;
+    // Delivery times and counts are left out, because Redis does not replicate all their changes.
+    for group in value.stream.iter().flat_map(|state| &state.groups) {
+        sum = sum.wrapping_add(hash(&(&group.name, group.last_id)));
+        for pending in &group.pending {
+            let consumer = group.consumers.get(pending.consumer).map(|consumer| &consumer.name);
+            sum = sum.wrapping_add(hash(&(&group.name, pending.id, consumer)));
+        }
+    }
+    let last_id = value.stream.as_ref().map(|state| state.last_id);
+    Ok((count > 0 || last_id.is_some()).then(|| hash(&(value.tag, sum, last_id))))
+}
+
+/// Decodes a HyperLogLog, because equal ones can differ in their encoding and their cached count.
+fn registers(string: &[u8]) -> Option<Vec<u8>> {
+    let (header, body) = string.strip_prefix(b"HYLL")?.split_at_checked(12)?;
+    let mut registers = Vec::new();
+    if header[0] == 0 && body.len() == REGISTERS / 4 * 3 {
+        for [low, middle, high] in body.as_chunks().0 {
+            let bits = u32::from_le_bytes([*low, *middle, *high, 0]);
+            registers.extend([0, 6, 12, 18].map(|shift| (bits >> shift & 63) as u8));
+        }
+        return Some(registers);
+    }
+    let mut bytes = body.iter();
+    while let Some(byte) = bytes.next().filter(|_| registers.len() <= REGISTERS) {
+        let (value, run) = match byte >> 6 {
+            0 => (0, usize::from(*byte)),
+            1 => (0, usize::from(byte & 63) << 8 | usize::from(*bytes.next()?)),
+            _ => ((byte >> 2 & 31) + 1, usize::from(byte & 3)),
+        };
+        registers.resize(registers.len() + run + 1, value);
+    }
+    (registers.len() == REGISTERS).then_some(registers)
+}

@@ -1,0 +1,10 @@
+//! Keys and commands on their way from a source to a destination.
+
+pub(crate) mod batch;
+pub(crate) mod digest;
+pub(crate) mod payload;
+pub(crate) mod rebuild;
+pub(crate) mod recent;
+pub(crate) mod record;
+pub(crate) mod translate;
+pub(crate) mod value;

@@ -1,0 +1,115 @@
+//! Converts values from and to the encoding that `DUMP` payloads and RDB files share.
+
+use super::value::{STRING_BYTES_MAX, Value};
+use crate::error::{Error, Result};
+use kvorum_model::TAG_STREAM;
+use kvorum_model::rdb::{self, Decoded, Element, Reader, Unreadable, write_length, write_string};
+use std::io::Write;
+
+/// A value, or the name of its unsupported type.
+pub(crate) type MaybeValue = Result<Value, String>;
+
+impl From<Unreadable> for Error {
+    fn from(why: Unreadable) -> Error {
+        Error::Refused(match why {
+            Unreadable::Damaged => "invalid data".to_owned(),
+            Unreadable::Refused(error) => error.text().trim_start_matches("ERR ").to_owned(),
+        })
+    }
+}
+
+/// Reads a value of type `kind` in format `version`.
+pub(crate) fn read_value(from: &mut Reader<'_>, kind: u8, version: u16) -> Result<MaybeValue> {
+    let (mut value, mut stored) = (Value::default(), Ok(()));
+    let decoded = rdb::read_value(from, kind, version, &mut |element| {
+        stored = value.push(element);
+        if stored.is_ok() { Ok(()) } else { Err(Unreadable::Damaged) }
+    });
+    stored?;
+    match decoded? {
+        Decoded::Plain(tag) => value.tag = tag,
+        Decoded::Stream(state) => (value.tag, value.stream) = (TAG_STREAM, Some(Box::new(state))),
+        Decoded::Unsupported(name) => return Ok(Err(name)),
+    }
+    Ok(Ok(value))
+}
+
+pub(crate) fn from_payload(payload: &[u8]) -> Result<MaybeValue> {
+    let (version, mut body) = rdb::open_payload(payload)?;
+    let mut from = Reader::of_file(&mut body, STRING_BYTES_MAX);
+    let kind = from.byte()?;
+    read_value(&mut from, kind, version)
+}
+
+pub(crate) fn to_payload(value: &Value) -> Result<Vec<u8>> {
+    let mut body = vec![type_byte(value)];
+    write_value(value, &mut body)?;
+    Ok(rdb::seal_payload(body).into())
+}
+
+pub(crate) fn type_byte(value: &Value) -> u8 {
+    rdb::type_byte(value.tag, value.earliest_field_expiry().is_some())
+}
+
+/// Writes a value without its type.
+pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
+    if let Some(state) = &value.stream {
+        return write_stream(value, state, to);
+    }
+    let (mut body, earliest) = (Vec::new(), value.earliest_field_expiry());
+    body.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
+    if value.as_string().is_none() {
+        write_length(&mut body, value.count());
+    }
+    value.for_each_piece(&mut |elements| {
+        for element in elements {
+            match *element {
+                Element::Item(word) => write_string(&mut body, word),
+                Element::Scored(member, score) => {
+                    write_string(&mut body, member);
+                    body.extend(score.to_le_bytes());
+                }
+                Element::Field(field, value, time) => {
+                    if let Some(earliest) = earliest {
+                        write_length(&mut body, time.map_or(0, |at| at - earliest + 1));
+                    }
+                    write_string(&mut body, field);
+                    write_string(&mut body, value);
+                }
+                Element::Entry(..) => unreachable!("a stream has a state"),
+            }
+        }
+        to.write_all(&body)?;
+        body.clear();
+        Ok(())
+    })
+}
+
+fn write_stream(value: &Value, state: &rdb::DumpedStream, to: &mut dyn Write) -> Result<()> {
+    // The number of listpacks precedes them, so they are collected first.
+    let (mut packed, mut listpacks, mut first_id) = (Value::new(kvorum_model::TAG_LIST), 0, None);
+    value.for_each_piece(&mut |elements| {
+        let entry = |element: &Element<'_>| match *element {
+            Element::Entry(id, words) => Some((id, words.to_vec())),
+            _ => None,
+        };
+        let (entries, mut body) = (elements.iter().filter_map(entry).collect::<Vec<_>>(), Vec::new());
+        first_id = first_id.or(entries.first().map(|(id, _)| *id));
+        listpacks += rdb::write_stream_entries(&mut body, &entries);
+        packed.push(Element::Item(&body))
+    })?;
+    let mut body = Vec::new();
+    write_length(&mut body, listpacks);
+    to.write_all(&body)?;
+    packed.for_each_piece(&mut |elements| {
+        for element in elements {
+            if let Element::Item(bytes) = element {
+                to.write_all(bytes)?;
+            }
+        }
+        Ok(())
+    })?;
+    body.clear();
+    rdb::write_stream_state(&mut body, state, value.count(), first_id.unwrap_or(0));
+    Ok(to.write_all(&body)?)
+}

@@ -1,0 +1,74 @@
+//! The ordinary commands that build a value, a piece at a time.
+
+use super::batch::Batch;
+use super::record::stream_id_text;
+use super::value::Value;
+use crate::error::Result;
+use kvorum_model::rdb::{DumpedStream, Element, save_stream};
+use kvorum_model::{TAG_HASH, TAG_LIST, TAG_SET, double_text};
+use std::borrow::Cow;
+
+/// Appends the `SET` of a string.
+pub(crate) fn push_set(batch: &mut Batch, key: &[u8], value: &[u8], expires_at: Option<u64>) {
+    match expires_at {
+        Some(at) => batch.push(&[b"SET", key, value, b"PXAT", at.to_string().as_bytes()]),
+        None => batch.push(&[b"SET", key, value]),
+    }
+}
+
+/// Passes `each` the commands that replace `key` with a collection.
+pub(crate) fn rebuild(key: &[u8], value: &Value, each: &mut dyn FnMut(&Batch) -> Result<()>) -> Result<()> {
+    each(&Batch::of(&[b"DEL", key]))?;
+    if let Some(state) = &value.stream {
+        // The groups are restored first, because no command can make a deleted entry pending.
+        let empty = DumpedStream { last_id: 0, max_deleted_id: 0, ..(**state).clone() };
+        each(&Batch::of(&[b"RESTORE", key, b"0", &save_stream(&empty)]))?;
+    }
+    value.for_each_piece(&mut |elements| each(&additions(key, value.tag, elements)))?;
+    let Some(state) = &value.stream else { return Ok(()) };
+    let [last, deleted] = [state.last_id, state.max_deleted_id].map(stream_id_text);
+    let added = state.entries_added.to_string();
+    each(&Batch::of(&[
+        b"XSETID",
+        key,
+        last.as_bytes(),
+        b"ENTRIESADDED",
+        added.as_bytes(),
+        b"MAXDELETEDID",
+        deleted.as_bytes(),
+    ]))
+}
+
+fn additions(key: &[u8], tag: u8, elements: &[Element<'_>]) -> Batch {
+    let name: &[u8] = match tag {
+        TAG_LIST => b"RPUSH",
+        TAG_SET => b"SADD",
+        TAG_HASH => b"HSET",
+        _ => b"ZADD",
+    };
+    let (mut batch, mut words) = (Batch::default(), vec![Cow::from(name), key.into()]);
+    for element in elements {
+        match *element {
+            Element::Item(word) => words.push(word.into()),
+            Element::Scored(member, score) => {
+                words.extend([double_text(score).into_bytes().into(), member.into()])
+            }
+            Element::Field(field, value, _) => words.extend([field.into(), value.into()]),
+            Element::Entry(id, fields) => {
+                let id = stream_id_text(id);
+                let mut words = vec![b"XADD", key, id.as_bytes()];
+                words.extend(fields.iter().map(Vec::as_slice));
+                batch.push(&words);
+            }
+        }
+    }
+    if words.len() > 2 {
+        batch.push_words(&words);
+    }
+    for element in elements {
+        if let Element::Field(field, _, Some(at)) = element {
+            batch.push(&[b"HPEXPIREAT", key, at.to_string().as_bytes(), b"FIELDS", b"1", field]);
+        }
+    }
+    batch
+}

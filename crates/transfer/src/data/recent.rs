@@ -1,0 +1,30 @@
+//! Detects repeated keys in bounded memory.
+
+use std::collections::HashSet;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
+
+/// The minimum number of keys that are remembered. This nearly fills a table of 2^20 entries.
+const GENERATION: usize = 900_000;
+
+/// The hashes of the latest keys.
+#[derive(Default)]
+pub(crate) struct RecentKeys {
+    current: HashSet<u128>,
+    previous: HashSet<u128>,
+}
+
+pub(crate) fn key_hash(namespace: &str, key: &[u8]) -> u128 {
+    xxh3_128_with_seed(key, xxh3_64(namespace.as_bytes()))
+}
+
+impl RecentKeys {
+    /// Remembers a key, and returns whether it is new.
+    pub(crate) fn insert(&mut self, namespace: &str, key: &[u8]) -> bool {
+        if self.current.len() == GENERATION {
+            std::mem::swap(&mut self.current, &mut self.previous);
+            self.current.clear();
+        }
+        let hash = key_hash(namespace, key);
+        self.current.insert(hash) && !self.previous.contains(&hash)
+    }
+}

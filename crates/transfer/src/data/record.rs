@@ -1,0 +1,63 @@
+//! The items that a source produces.
+
+use super::value::Value;
+use crate::error::{Result, printable};
+use std::rc::Rc;
+
+/// The name of a namespace, or the number of a database.
+pub(crate) type Namespace = Rc<str>;
+
+/// A command's name and arguments.
+pub(crate) type Words = Vec<Vec<u8>>;
+
+/// A callback that receives the items of a source in order.
+pub(crate) type Sink<'s> = &'s mut dyn FnMut(Item) -> Result<()>;
+
+/// A key with its whole value.
+pub(crate) struct Record {
+    pub(crate) namespace: Namespace,
+    pub(crate) key: Vec<u8>,
+    /// The expiry time in Unix milliseconds.
+    pub(crate) expires_at: Option<u64>,
+    pub(crate) value: Value,
+}
+
+pub(crate) enum Item {
+    Record(Record),
+    /// The source code of a function library.
+    Library(Vec<u8>),
+    Command(Namespace, Words),
+    /// Valid data that Kvorum cannot store. Items of one `kind` are counted together.
+    Unsupported {
+        namespace: Namespace,
+        kind: String,
+        key: Vec<u8>,
+    },
+    /// An invalid line of a text file, described with its number and content.
+    Invalid(String),
+    /// A key that a scan has listed, and that no longer exists.
+    Missing,
+}
+
+impl Item {
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            Item::Record(record) => record.key.len() as u64 + record.value.bytes(),
+            Item::Command(_, words) => words.iter().map(|word| word.len() as u64).sum(),
+            _ => 0,
+        }
+    }
+}
+
+pub(crate) fn describe_key(namespace: &str, key: &[u8]) -> String {
+    format!("key \"{}\" in namespace {}", printable(key), printable(namespace.as_bytes()))
+}
+
+pub(crate) fn stream_id_text(id: u128) -> String {
+    format!("{}-{}", id >> 64, id as u64)
+}
+
+pub(crate) fn parse_stream_id(text: &str) -> Option<u128> {
+    let (ms, sequence) = text.split_once('-')?;
+    Some(u128::from(ms.parse::<u64>().ok()?) << 64 | u128::from(sequence.parse::<u64>().ok()?))
+}

@@ -1,0 +1,182 @@
+//! A value of any size. Its elements are kept in pieces, of which all but the last are in a temporary file.
+
+use crate::error::{Context as _, Result};
+use kvorum_model::rdb::{DumpedStream, Element, StreamEntry};
+use kvorum_model::{TAG_HASH, TAG_SORTED_SET, TAG_STREAM, TAG_STRING};
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+
+/// The largest string that Redis accepts by default, which also limits lines, commands and replies.
+pub(crate) const STRING_BYTES_MAX: usize = 512 << 20;
+
+/// A piece ends with the element that reaches one of these limits. The server then writes it as a short command.
+const PIECE_BYTES: usize = 512 << 10;
+const PIECE_ELEMENTS: usize = 2000;
+
+/// The stored expiry time of a field that has none.
+const NEVER: u64 = u64::MAX;
+
+#[derive(Default)]
+pub(crate) struct Value {
+    pub(crate) tag: u8,
+    /// The ids and consumer groups of a stream.
+    pub(crate) stream: Option<Box<DumpedStream>>,
+    /// Earlier expiry times of fields are reported as this time.
+    pub(crate) time_floor: u64,
+    count: u64,
+    longest_word: usize,
+    earliest: Option<u64>,
+    piece: Vec<u8>,
+    piece_elements: usize,
+    /// The earlier pieces, each preceded by its length.
+    spilled: Option<File>,
+    spilled_bytes: u64,
+}
+
+impl Value {
+    pub(crate) fn new(tag: u8) -> Value {
+        Value { tag, ..Value::default() }
+    }
+
+    pub(crate) fn string(bytes: &[u8]) -> Value {
+        let mut value = Value { count: 1, ..Value::new(TAG_STRING) };
+        value.push_word(bytes);
+        value
+    }
+
+    pub(crate) fn as_string(&self) -> Option<&[u8]> {
+        (self.tag == TAG_STRING).then(|| Cursor(&self.piece).word())
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Returns whether no key can have this value. Only a stream exists without elements.
+    pub(crate) fn is_void(&self) -> bool {
+        self.count == 0 && self.tag != TAG_STREAM
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.spilled_bytes + self.piece.len() as u64
+    }
+
+    pub(crate) fn longest_word(&self) -> usize {
+        self.longest_word
+    }
+
+    /// Returns whether the value is a collection that is too large for one `RESTORE`.
+    pub(crate) fn is_large(&self) -> bool {
+        self.spilled.is_some() || self.tag != TAG_STRING && self.piece.len() > PIECE_BYTES
+    }
+
+    pub(crate) fn earliest_field_expiry(&self) -> Option<u64> {
+        self.earliest.map(|at| at.max(self.time_floor))
+    }
+
+    pub(crate) fn push(&mut self, element: Element<'_>) -> Result<()> {
+        if self.piece.len() >= PIECE_BYTES || self.piece_elements == PIECE_ELEMENTS {
+            self.spill().context("cannot write a large value to a temporary file (see TMPDIR)")?;
+        }
+        self.count += 1;
+        self.piece_elements += 1;
+        match element {
+            Element::Item(word) => self.push_word(word),
+            Element::Scored(member, score) => {
+                self.push_word(member);
+                self.piece.extend_from_slice(&score.to_le_bytes());
+            }
+            Element::Field(field, value, time) => {
+                self.push_word(field);
+                self.push_word(value);
+                self.piece.extend_from_slice(&time.unwrap_or(NEVER).to_le_bytes());
+                self.earliest = self.earliest.into_iter().chain(time).min();
+            }
+            Element::Entry(id, words) => {
+                self.piece.extend_from_slice(&id.to_le_bytes());
+                self.piece.extend_from_slice(&words.len().to_le_bytes());
+                words.iter().for_each(|word| self.push_word(word));
+            }
+        }
+        Ok(())
+    }
+
+    fn push_word(&mut self, word: &[u8]) {
+        self.longest_word = self.longest_word.max(word.len());
+        self.piece.reserve(size_of::<usize>() + word.len());
+        self.piece.extend_from_slice(&word.len().to_le_bytes());
+        self.piece.extend_from_slice(word);
+    }
+
+    fn spill(&mut self) -> std::io::Result<()> {
+        let file = match &mut self.spilled {
+            Some(file) => file,
+            none => none.insert(tempfile::tempfile()?),
+        };
+        file.write_all(&self.piece.len().to_le_bytes())?;
+        file.write_all(&self.piece)?;
+        self.spilled_bytes += (size_of::<usize>() + self.piece.len()) as u64;
+        self.piece.clear();
+        self.piece_elements = 0;
+        Ok(())
+    }
+
+    /// Passes the elements to `each`, a piece at a time. An empty stream has one empty piece.
+    pub(crate) fn for_each_piece(&self, each: &mut dyn FnMut(&[Element<'_>]) -> Result<()>) -> Result<()> {
+        let (mut offset, mut piece) = (0, Vec::new());
+        while let Some(file) = self.spilled.as_ref().filter(|_| offset < self.spilled_bytes) {
+            let mut length = [0; size_of::<usize>()];
+            file.read_exact_at(&mut length, offset)?;
+            piece.resize(usize::from_le_bytes(length), 0);
+            file.read_exact_at(&mut piece, offset + length.len() as u64)?;
+            offset += (length.len() + piece.len()) as u64;
+            each(&self.decode(&piece, &mut Vec::new()))?;
+        }
+        each(&self.decode(&self.piece, &mut Vec::new()))
+    }
+
+    fn decode<'p>(&self, piece: &'p [u8], entries: &'p mut Vec<StreamEntry>) -> Vec<Element<'p>> {
+        let (mut from, mut elements) = (Cursor(piece), Vec::with_capacity(self.piece_elements));
+        while !from.0.is_empty() {
+            match self.tag {
+                TAG_SORTED_SET => {
+                    elements.push(Element::Scored(from.word(), f64::from_le_bytes(from.fixed())))
+                }
+                TAG_HASH => {
+                    let (field, value, at) = (from.word(), from.word(), u64::from_le_bytes(from.fixed()));
+                    elements.push(Element::Field(
+                        field,
+                        value,
+                        (at != NEVER).then(|| at.max(self.time_floor)),
+                    ));
+                }
+                TAG_STREAM => {
+                    let (id, count) = (u128::from_le_bytes(from.fixed()), usize::from_le_bytes(from.fixed()));
+                    entries.push((id, (0..count).map(|_| from.word().to_vec()).collect()));
+                }
+                _ => elements.push(Element::Item(from.word())),
+            }
+        }
+        elements.extend(entries.iter().map(|(id, words)| Element::Entry(*id, words)));
+        elements
+    }
+}
+
+/// The unread part of a piece. Only this module writes pieces, so they are well formed.
+struct Cursor<'p>(&'p [u8]);
+
+impl<'p> Cursor<'p> {
+    fn fixed<const N: usize>(&mut self) -> [u8; N] {
+        let (first, rest) = self.0.split_first_chunk().expect("a piece contains whole elements");
+        self.0 = rest;
+        *first
+    }
+
+    fn word(&mut self) -> &'p [u8] {
+        let length = usize::from_le_bytes(self.fixed());
+        let (word, rest) = self.0.split_at(length);
+        self.0 = rest;
+        word
+    }
+}

@@ -1,0 +1,75 @@
+//! Errors, classified by whether another attempt can succeed.
+
+use std::fmt::Display;
+
+/// The reason why a transfer has stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The server is unreachable or not ready. A write may have been executed.
+    #[error("{0}")]
+    Transient(String),
+    /// The server has refused this request, and may accept others.
+    #[error("{0}")]
+    Refused(String),
+    /// The transfer cannot continue.
+    #[error("{0}")]
+    Failed(String),
+    /// A local file cannot be read or written.
+    #[error("{0}")]
+    Io(#[from] std::io::Error),
+}
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+impl Error {
+    /// Classifies the text of an error reply.
+    pub(crate) fn of_reply(text: &[u8]) -> Error {
+        let text = printable(text);
+        match text.split(' ').next().unwrap_or_default() {
+            "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "BUSY" | "LOADING" | "UNAVAILABLE" | "UNKNOWN" => {
+                Error::Transient(text)
+            }
+            "OOM" | "MISCONF" | "NOAUTH" | "READONLY" | "MOVED" | "ASK" => Error::Failed(text),
+            _ if text.starts_with("ERR disk full") => Error::Failed(text),
+            _ => Error::Refused(text),
+        }
+    }
+}
+
+/// Returns from the function with [`Error::Failed`].
+macro_rules! fail {
+    ($($text:tt)*) => { return Err($crate::error::Error::Failed(format!($($text)*))) };
+}
+pub(crate) use fail;
+
+/// Prefixes an error with the file or step that it concerns.
+pub(crate) trait Context<T> {
+    fn context(self, subject: impl Display) -> Result<T>;
+}
+
+impl<T, E: Display> Context<T> for Result<T, E> {
+    fn context(self, subject: impl Display) -> Result<T> {
+        self.map_err(|error| Error::Failed(format!("{subject}: {error}")))
+    }
+}
+
+/// Returns the start of `bytes` for a message.
+pub(crate) fn printable(bytes: &[u8]) -> String {
+    const SHOWN_BYTES_MAX: usize = 400;
+    match bytes.get(..SHOWN_BYTES_MAX) {
+        Some(start) => escaped(start) + "…",
+        None => escaped(bytes),
+    }
+}
+
+/// Escapes control characters and invalid UTF-8, so that data cannot control a terminal.
+pub(crate) fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for char in chunk.valid().chars() {
+            if char.is_control() { text.extend(char.escape_default()) } else { text.push(char) }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}

@@ -1,0 +1,75 @@
+//! Writes keys as a table for spreadsheets, with one row for each element.
+
+use crate::data::record::{Record, stream_id_text};
+use crate::error::{Result, escaped};
+use kvorum_model::rdb::Element;
+use kvorum_model::{double_text, type_name};
+use std::io::Write;
+
+/// Without the byte-order mark, Excel would read the file in a legacy encoding.
+pub(crate) const HEADER: &[u8] = "\u{feff}namespace,key,type,id,field,value,expires_at\r\n".as_bytes();
+
+/// Quotes a cell, and puts an apostrophe before anything that a spreadsheet could evaluate. That includes text
+/// after a semicolon, where a spreadsheet with another separator starts a new cell.
+fn cell(bytes: &[u8]) -> String {
+    let guard = |text: &str| {
+        let is_number = text
+            .strip_prefix('-')
+            .is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.'));
+        let start = text.trim_start_matches(|char: char| char.is_whitespace() || char == '"');
+        let is_formula = start.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠'])
+            && !(is_number && text.len() == bytes.len());
+        format!("{}{}", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
+    };
+    format!("\"{}\"", escaped(bytes).split(';').map(guard).collect::<Vec<_>>().join(";"))
+}
+
+pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<()> {
+    let start = format!(
+        "{},{},{}",
+        cell(record.namespace.as_bytes()),
+        cell(&record.key),
+        type_name(record.value.tag)
+    );
+    let mut row = |id: &str, field: &[u8], value: &[u8], time: Option<u64>| {
+        let time =
+            time.into_iter().chain(record.expires_at).min().map(|at| at.to_string()).unwrap_or_default();
+        write!(to, "{start},{id},{},{},{time}\r\n", cell(field), cell(value))
+    };
+    record.value.for_each_piece(&mut |elements| {
+        if elements.is_empty() {
+            row("", b"", b"", None)?;
+        }
+        for element in elements {
+            match *element {
+                Element::Item(word) => row("", b"", word, None)?,
+                Element::Scored(member, score) => row("", member, double_text(score).as_bytes(), None)?,
+                Element::Field(field, value, time) => row("", field, value, time)?,
+                Element::Entry(id, words) => {
+                    for [field, value] in words.as_chunks().0 {
+                        row(&stream_id_text(id), field, value, None)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn text_never_becomes_a_formula() {
+        for (text, expected) in [
+            ("=1+1", "'=1+1"),
+            (" @x", "' @x"),
+            ("-1+1", "'-1+1"),
+            ("-1.5", "-1.5"),
+            ("a;=1", "a;'=1"),
+            ("\t=1\n", "\\t=1\\n"),
+            ("a\"", "a\"\""),
+        ] {
+            assert_eq!(super::cell(text.as_bytes()), format!("\"{expected}\""));
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Splits CSV into records of bounded size, each with its line number and original text.
+
+use super::text::{NOT_UTF8, ROW_BYTES_MAX};
+use crate::error::{Result, fail};
+use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
+use std::io::{BufRead, Chain};
+
+const FIELDS_MAX: usize = 1 << 16;
+
+pub(super) struct Row {
+    pub(super) line: u64,
+    pub(super) fields: Vec<String>,
+    pub(super) text: Vec<u8>,
+}
+
+pub(super) struct Records<R> {
+    input: Chain<R, &'static [u8]>,
+    parser: Reader,
+    line: u64,
+    last_byte: u8,
+}
+
+impl<R: BufRead> Records<R> {
+    pub(super) fn new(input: R, separator: u8) -> Records<R> {
+        // With the added line end, the input can end within a record only if a quote is open.
+        Records {
+            input: input.chain(&b"\n"[..]),
+            parser: ReaderBuilder::new().delimiter(separator).build(),
+            line: 1,
+            last_byte: 0,
+        }
+    }
+
+    /// Returns the next row that is not blank. DOS programs end a file with Ctrl-Z, which counts as blank.
+    pub(super) fn next(&mut self) -> Result<Option<Row>> {
+        while let Some(row) = self.read_row()? {
+            if row.fields.iter().any(|field| !matches!(field.trim(), "" | "\x1a")) {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+
+    fn read_row(&mut self) -> Result<Option<Row>> {
+        let (mut row, mut field, mut output) =
+            (Row { line: self.line, fields: Vec::new(), text: Vec::new() }, Vec::new(), [0; 512]);
+        loop {
+            let input = self.input.fill_buf()?;
+            if input.is_empty() && row.text.is_empty() {
+                return Ok(None);
+            }
+            if input.is_empty() {
+                fail!("line {}: a quote is never closed", row.line);
+            }
+            let (result, read, written) = self.parser.read_field(input, &mut output);
+            for &byte in &input[..read] {
+                self.line += u64::from(byte == b'\r' || byte == b'\n' && self.last_byte != b'\r');
+                self.last_byte = byte;
+                if row.text.is_empty() && matches!(byte, b'\r' | b'\n') {
+                    row.line = self.line;
+                } else {
+                    row.text.push(byte);
+                }
+            }
+            self.input.consume(read);
+            field.extend_from_slice(&output[..written]);
+            if row.text.len() > ROW_BYTES_MAX || row.fields.len() > FIELDS_MAX {
+                fail!(
+                    "line {}: the row exceeds {ROW_BYTES_MAX} bytes or {FIELDS_MAX} fields; check for an open quote",
+                    row.line
+                );
+            }
+            if let ReadFieldResult::Field { record_end } = result {
+                let Ok(text) = String::from_utf8(std::mem::take(&mut field)) else {
+                    fail!("line {} {NOT_UTF8}", row.line)
+                };
+                row.fields.push(text);
+                if record_end {
+                    return Ok(Some(row));
+                }
+            }
+        }
+    }
+}

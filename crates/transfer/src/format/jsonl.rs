@@ -1,0 +1,182 @@
+//! Reads JSON Lines: either arbitrary objects with a key template, or the keys that an export has written.
+
+use super::rows::{RowMapper, TableOptions, invalid};
+use super::text::{NOT_UTF8, ROW_BYTES_MAX};
+use crate::data::payload::from_payload;
+use crate::data::record::{Item, Record, Sink, describe_key, parse_stream_id};
+use crate::data::value::{STRING_BYTES_MAX, Value};
+use crate::error::{Context as _, Error, Result, fail, printable};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kvorum_model::rdb::Element;
+use kvorum_model::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING, type_name};
+use serde::Deserialize;
+use serde_json::Value as Json;
+use serde_json::value::RawValue;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::io::{BufRead, Read as _};
+
+/// Passes each line that is not blank to `each`, with its number.
+fn for_each_line(
+    mut input: impl BufRead,
+    bytes_max: usize,
+    each: &mut dyn FnMut(u64, &str) -> Result<()>,
+) -> Result<()> {
+    if input.fill_buf()?.trim_ascii_start().starts_with(b"[") {
+        fail!("this is a JSON array, not JSON Lines: convert it with `jq -c '.[]'`");
+    }
+    let mut bytes = Vec::new();
+    for number in 1.. {
+        bytes.clear();
+        match (&mut input).take(bytes_max as u64).read_until(b'\n', &mut bytes)? {
+            0 => break,
+            length if length == bytes_max => fail!("line {number} is longer than {bytes_max} bytes"),
+            _ => {}
+        }
+        let Ok(line) = str::from_utf8(&bytes) else { fail!("line {number} {NOT_UTF8}") };
+        match line.trim_start_matches('\u{feff}').trim() {
+            "" | "\x1a" => {}
+            "{" => fail!("line {number}: an object spans several lines: convert the file with `jq -c .`"),
+            line if line.contains("}\r{") => fail!("line {number}: lines must end with LF or CRLF"),
+            line => each(number, line)?,
+        }
+    }
+    Ok(())
+}
+
+/// Reads arbitrary objects. Numbers and nested values keep their text, and null members are left out.
+pub(crate) fn read_documents(input: impl BufRead, options: &TableOptions, sink: Sink<'_>) -> Result<()> {
+    let mapper = RowMapper::new(options)?;
+    let convert = |line: &str| {
+        let members: BTreeMap<String, &RawValue> =
+            serde_json::from_str(line).map_err(|error| error.to_string())?;
+        let mut cells = Vec::new();
+        for (name, raw) in members.iter().filter(|(_, raw)| raw.get() != "null") {
+            let text = match raw.get() {
+                quoted if quoted.starts_with('"') => {
+                    Cow::Owned(serde_json::from_str(quoted).map_err(|error| error.to_string())?)
+                }
+                other => Cow::Borrowed(other),
+            };
+            cells.push((name.as_str(), text));
+        }
+        mapper.map(cells, Some(line))
+    };
+    for_each_line(input, ROW_BYTES_MAX, &mut |number, line| {
+        sink(convert(line).unwrap_or_else(|why| invalid(number, &why, line.as_bytes())))
+    })
+}
+
+/// A line of an export.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    namespace: Option<String>,
+    #[serde(default)]
+    key: Json,
+    r#type: String,
+    value: Json,
+    expires_at: Option<u64>,
+    /// The number of the key's elements in earlier lines.
+    #[serde(default)]
+    offset: u64,
+    /// Whether the next line continues the key.
+    #[serde(default)]
+    more: bool,
+    #[serde(default)]
+    state: Json,
+}
+
+/// Reads an export. Any invalid line is an error, because it may be a part of a large key.
+pub(crate) fn read_keys(input: impl BufRead, sink: Sink<'_>) -> Result<()> {
+    let mut partial = None;
+    for_each_line(input, 2 * STRING_BYTES_MAX, &mut |number, line| {
+        let line = serde_json::from_str(line).map_err(|error| printable(error.to_string().as_bytes()));
+        let line =
+            line.context(format_args!("line {number} is not an exported key (for other JSON, pass --key)"))?;
+        add_line(&line, &mut partial).context(format_args!("line {number}"))?.map_or(Ok(()), &mut *sink)
+    })?;
+    match partial {
+        Some(record) => {
+            fail!("the file is truncated in the {}", describe_key(&record.namespace, &record.key))
+        }
+        None => Ok(()),
+    }
+}
+
+fn bytes_of(json: &Json) -> Result<Vec<u8>> {
+    match (json.as_str(), json["base64"].as_str()) {
+        (Some(text), _) => Ok(text.into()),
+        (_, Some(encoded)) => STANDARD.decode(encoded).context("invalid Base64"),
+        _ => fail!("expected a string, or an object with the member base64"),
+    }
+}
+
+fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
+    let content = &line.value;
+    if line.r#type == "library" {
+        return Ok(Some(Item::Library(bytes_of(content)?)));
+    }
+    let tags = [TAG_STRING, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_HASH, TAG_STREAM];
+    let Some(tag) = tags.into_iter().find(|tag| type_name(*tag) == line.r#type) else {
+        fail!("unknown type {:?}", line.r#type)
+    };
+    let (namespace, key) =
+        (printable(line.namespace.as_deref().unwrap_or("0").as_bytes()), bytes_of(&line.key).context("key")?);
+    let new = || Record {
+        namespace: namespace.as_str().into(),
+        key: key.clone(),
+        expires_at: line.expires_at,
+        value: Value::new(tag),
+    };
+    let mut record = partial.take().unwrap_or_else(new);
+    if (&*record.namespace, &record.key, record.value.tag, record.value.count())
+        != (&*namespace, &key, tag, line.offset)
+    {
+        fail!("a part of the {} is missing or out of order", describe_key(&record.namespace, &record.key));
+    }
+    match content.as_array() {
+        None if tag == TAG_STRING && !line.more => record.value = Value::string(&bytes_of(content)?),
+        Some(all) if tag == TAG_STREAM || tag != TAG_STRING && !all.is_empty() => {
+            all.iter().try_for_each(|json| add_element(&mut record.value, json))?
+        }
+        _ => fail!("the value does not fit the type {}", line.r#type),
+    }
+    if line.more {
+        *partial = Some(record);
+        return Ok(None);
+    }
+    if tag == TAG_STREAM {
+        let state = bytes_of(&line.state).and_then(|payload| from_payload(&payload)).context("state")?;
+        let Some(state) = state.ok().and_then(|value| value.stream) else {
+            fail!("the state is not that of a stream")
+        };
+        record.value.stream = Some(state);
+    }
+    Ok(Some(Item::Record(record)))
+}
+
+fn add_element(value: &mut Value, json: &Json) -> Result<()> {
+    let invalid = || Error::Failed(format!("invalid element {}", printable(json.to_string().as_bytes())));
+    match (value.tag, json.as_array().map_or(&[][..], Vec::as_slice)) {
+        (TAG_LIST | TAG_SET, _) => value.push(Element::Item(&bytes_of(json)?)),
+        (TAG_SORTED_SET, [member, score]) => {
+            let score =
+                score.as_f64().or_else(|| score.as_str()?.parse().ok()).filter(|score| !score.is_nan());
+            value.push(Element::Scored(&bytes_of(member)?, score.ok_or_else(invalid)?))
+        }
+        (TAG_HASH, [field, text, time @ ..]) if time.len() <= 1 => {
+            let time = time
+                .first()
+                .map(|time| time.as_u64().filter(|at| *at < u64::MAX).ok_or_else(invalid))
+                .transpose()?;
+            value.push(Element::Field(&bytes_of(field)?, &bytes_of(text)?, time))
+        }
+        (TAG_STREAM, [id, words @ ..]) if !words.is_empty() && words.len().is_multiple_of(2) => {
+            let id = id.as_str().and_then(parse_stream_id).ok_or_else(invalid)?;
+            value.push(Element::Entry(id, &words.iter().map(bytes_of).collect::<Result<Vec<_>>>()?))
+        }
+        _ => Err(invalid()),
+    }
+}

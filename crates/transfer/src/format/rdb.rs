@@ -1,0 +1,166 @@
+//! RDB files: a header, records that each start with an opcode or a value type, and a checksum.
+
+use crate::data::payload::{read_value, type_byte, write_value};
+use crate::data::record::{Item, Namespace, Record, Sink};
+use crate::data::value::STRING_BYTES_MAX;
+use crate::error::{Context as _, Error, Result, fail, printable};
+use kvorum_model::rdb::{
+    CHECKSUM, Reader, VERSION_OF_VALKEY, VERSION_READ_MAX, skip_module_data, version_for, write_length,
+    write_string,
+};
+use std::fs::File;
+use std::io::{self, BufRead, Read, Write};
+use std::os::unix::fs::FileExt as _;
+
+const SLOT_INFO: u8 = 244;
+const LIBRARY: u8 = 245;
+const MODULE_DATA: u8 = 247;
+const IDLE_TIME: u8 = 248;
+const FREQUENCY: u8 = 249;
+const METADATA: u8 = 250;
+const TABLE_SIZES: u8 = 251;
+const EXPIRY_MS: u8 = 252;
+const EXPIRY_SECONDS: u8 = 253;
+const SELECT: u8 = 254;
+const END: u8 = 255;
+
+/// The first version that ends with a checksum.
+const VERSION_WITH_CHECKSUM: u16 = 5;
+
+/// The header of an exported file, until [`finish`] knows its version.
+pub(crate) const HEADER: &[u8] = b"REDIS0010";
+
+pub(crate) fn is_rdb(start: &[u8]) -> bool {
+    start.starts_with(b"REDIS0") || start.starts_with(b"VALKEY0")
+}
+
+/// An input that sums its bytes, and remembers why it has ended.
+struct Summed<'i> {
+    input: &'i mut dyn BufRead,
+    digest: crc::Digest<'static, u64, crc::Table<16>>,
+    offset: u64,
+    failure: Option<String>,
+}
+
+impl<'i> Summed<'i> {
+    fn new(input: &'i mut dyn BufRead) -> Summed<'i> {
+        Summed { input, digest: CHECKSUM.digest(), offset: 0, failure: None }
+    }
+}
+
+impl Read for Summed<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.input.read(buffer).inspect_err(|error| self.failure = Some(error.to_string()))?;
+        if length == 0 && !buffer.is_empty() {
+            self.failure = Some("the file ends too early: it is truncated or damaged".to_owned());
+        }
+        self.digest.update(&buffer[..length]);
+        self.offset += length as u64;
+        Ok(length)
+    }
+}
+
+/// Reads a snapshot, and leaves `input` after its end. Returns whether it had a checksum.
+pub(crate) fn read(input: &mut dyn BufRead, sink: Sink<'_>) -> Result<bool> {
+    let (mut input, mut namespace) = (Summed::new(input), Namespace::from("0"));
+    let version = read_header(&mut input)?;
+    loop {
+        let offset = input.offset;
+        match next_item(&mut Reader::of_file(&mut input, STRING_BYTES_MAX), version, &mut namespace) {
+            Ok(Some(item)) => sink(item)?,
+            Ok(None) => break,
+            Err(Error::Refused(why)) => {
+                fail!("cannot read the record at byte {offset}: {}", input.failure.unwrap_or(why))
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    let mut stored = [0; 8];
+    if version >= VERSION_WITH_CHECKSUM {
+        input.input.read_exact(&mut stored).context("the file is truncated in its checksum")?;
+    }
+    match u64::from_le_bytes(stored) {
+        0 => Ok(false),
+        stored if stored == input.digest.finalize() => Ok(true),
+        _ => fail!("the checksum is wrong: the file is damaged"),
+    }
+}
+
+fn read_header(input: &mut impl Read) -> Result<u16> {
+    let mut header = [0; 9];
+    input.read_exact(&mut header).context("the file is truncated in its header")?;
+    let number = header.strip_prefix(b"REDIS0").and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
+    match number {
+        Some(version @ 1..=VERSION_READ_MAX) => Ok(version),
+        _ if header == *b"VALKEY080" => Ok(VERSION_OF_VALKEY),
+        _ if is_rdb(&header) => fail!(
+            "the format {} is not supported: the newest are those of Redis 8.8 and Valkey 9",
+            printable(&header)
+        ),
+        _ => fail!("this is not an RDB file: it starts with \"{}\"", printable(&header)),
+    }
+}
+
+fn next_item(from: &mut Reader<'_>, version: u16, namespace: &mut Namespace) -> Result<Option<Item>> {
+    let mut expires_at = None;
+    loop {
+        match from.byte()? {
+            END => return Ok(None),
+            SELECT => *namespace = from.length()?.to_string().into(),
+            EXPIRY_MS => expires_at = Some(u64::try_from(i64::from_le_bytes(from.fixed()?)).unwrap_or(0)),
+            EXPIRY_SECONDS => expires_at = Some(u64::from(u32::from_le_bytes(from.fixed()?)) * 1000),
+            LIBRARY => return Ok(Some(Item::Library(from.string()?.into_owned()))),
+            METADATA => _ = (from.string()?, from.string()?),
+            TABLE_SIZES => _ = (from.length()?, from.length()?),
+            SLOT_INFO => _ = (from.length()?, from.length()?, from.length()?),
+            IDLE_TIME => _ = from.length()?,
+            FREQUENCY => _ = from.byte()?,
+            // Redis 8 saves this for its bundled modules even if they are unused. It contains no keys.
+            MODULE_DATA => _ = skip_module_data(from)?,
+            opcode @ 128.. => return Err(Error::Refused(format!("unknown opcode {opcode}"))),
+            kind => {
+                let (namespace, key) = (namespace.clone(), from.string()?.into_owned());
+                return Ok(Some(match read_value(from, kind, version)? {
+                    Ok(value) => Item::Record(Record { namespace, key, expires_at, value }),
+                    Err(name) => Item::Unsupported { namespace, kind: format!("type {name}"), key },
+                }));
+            }
+        }
+    }
+}
+
+pub(crate) fn write_select(database: u64, to: &mut dyn Write) -> Result<()> {
+    let mut bytes = vec![SELECT];
+    write_length(&mut bytes, database);
+    Ok(to.write_all(&bytes)?)
+}
+
+pub(crate) fn write_library(code: &[u8], to: &mut dyn Write) -> Result<()> {
+    let mut bytes = vec![LIBRARY];
+    write_string(&mut bytes, code);
+    Ok(to.write_all(&bytes)?)
+}
+
+/// Writes a key, and returns the format version that it needs.
+pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<u16> {
+    let (mut bytes, kind) = (Vec::new(), type_byte(&record.value));
+    if let Some(at) = record.expires_at {
+        bytes.push(EXPIRY_MS);
+        bytes.extend(at.to_le_bytes());
+    }
+    bytes.push(kind);
+    write_string(&mut bytes, &record.key);
+    to.write_all(&bytes)?;
+    write_value(&record.value, to).map(|()| version_for(kind))
+}
+
+/// Completes a newly opened file with its version and checksum.
+pub(crate) fn finish(file: &File, version: u16) -> Result<()> {
+    let length = file.metadata()?.len();
+    file.write_all_at(format!("REDIS{:04}", version.max(version_for(0))).as_bytes(), 0)?;
+    file.write_all_at(&[END], length)?;
+    let mut input = io::BufReader::new(file);
+    let mut input = Summed::new(&mut input);
+    io::copy(&mut input, &mut io::sink())?;
+    Ok(file.write_all_at(&input.digest.finalize().to_le_bytes(), length + 1)?)
+}

@@ -1,0 +1,176 @@
+//! Turns the rows of a table, and JSON documents, into keys.
+
+use crate::data::record::{Item, Namespace, Record};
+use crate::data::value::Value;
+use crate::error::{Result, escaped, fail};
+use kvorum_model::TAG_HASH;
+use kvorum_model::rdb::Element;
+use std::borrow::Cow;
+
+/// The options for tables and JSON documents.
+#[derive(Debug, Clone, Default)]
+pub struct TableOptions {
+    /// The template of the keys, with column names in braces.
+    pub key: Option<String>,
+    /// The column to store as a string, instead of the row as a hash.
+    pub value: Option<String>,
+    /// Whether to store each row as a JSON string.
+    pub as_json: bool,
+    /// The columns whose numbers are normalized.
+    pub numbers: Vec<String>,
+    /// Whether those numbers have a decimal comma.
+    pub decimal_comma: bool,
+    /// The encoding of a file without a byte-order mark.
+    pub encoding: Option<String>,
+    /// The field separator, if it is not to be detected.
+    pub separator: Option<u8>,
+    /// The line of the header, if it is not to be detected.
+    pub header_line: Option<u64>,
+    /// Whether the table has no header. Its columns are then numbered from 1.
+    pub no_header: bool,
+    /// Whether to import rows that look like totals.
+    pub keep_totals: bool,
+}
+
+/// A column's name and the row's text in it.
+pub(super) type Cell<'r> = (&'r str, Cow<'r, str>);
+
+enum KeyPart {
+    Text(String),
+    Column(String),
+}
+
+pub(super) struct RowMapper<'o> {
+    options: &'o TableOptions,
+    key: Vec<KeyPart>,
+    namespace: Namespace,
+}
+
+/// Returns the item for a line that cannot be imported.
+pub(super) fn invalid(line: u64, why: &str, text: &[u8]) -> Item {
+    Item::Invalid(format!("line {line}: {}: {}", escaped(why.as_bytes()), escaped(text.trim_ascii_end())))
+}
+
+fn position(cells: &[Cell<'_>], name: &str) -> Result<usize, String> {
+    let exact = cells.iter().position(|(column, _)| *column == name);
+    exact
+        .or_else(|| cells.iter().position(|(column, _)| column.eq_ignore_ascii_case(name)))
+        .ok_or_else(|| format!("{name} is missing"))
+}
+
+impl<'o> RowMapper<'o> {
+    pub(super) fn new(options: &'o TableOptions) -> Result<RowMapper<'o>> {
+        let (mut rest, mut key) = (options.key.as_deref().unwrap_or_default(), Vec::new());
+        // Only the innermost braces name a column, so `{{id}}` gives a hash tag.
+        while let Some((before, after)) = rest.split_once('}') {
+            match before.rsplit_once('{') {
+                Some((text, column)) => {
+                    key.extend([KeyPart::Text(text.to_owned()), KeyPart::Column(column.to_owned())])
+                }
+                None => key.push(KeyPart::Text(format!("{before}}}"))),
+            }
+            rest = after;
+        }
+        key.push(KeyPart::Text(rest.to_owned()));
+        if !key.iter().any(|part| matches!(part, KeyPart::Column(_))) {
+            fail!("--key must name a column in braces, as in --key 'user:{{id}}'");
+        }
+        Ok(RowMapper { options, key, namespace: "0".into() })
+    }
+
+    /// Returns the columns that the options name.
+    pub(super) fn columns(&self) -> Vec<&str> {
+        let in_key = self
+            .key
+            .iter()
+            .filter_map(|part| if let KeyPart::Column(name) = part { Some(name) } else { None });
+        in_key.chain(&self.options.value).chain(&self.options.numbers).map(String::as_str).collect()
+    }
+
+    /// Converts a row, or returns why it is invalid. `document` is its JSON text, if it has one.
+    pub(super) fn map(&self, mut cells: Vec<Cell<'_>>, document: Option<&str>) -> Result<Item, String> {
+        let mut numeric = Vec::new();
+        for name in &self.options.numbers {
+            let index = position(&cells, name)?;
+            if !cells[index].1.trim().is_empty() && !numeric.contains(&index) {
+                let number = normalize_number(&cells[index].1, self.options.decimal_comma);
+                cells[index].1 =
+                    number.ok_or_else(|| format!("{name} is not a number (see --decimal)"))?.into();
+                numeric.push(index);
+            }
+        }
+        let mut key = Vec::new();
+        for part in &self.key {
+            key.extend_from_slice(match part {
+                KeyPart::Text(text) => text.as_bytes(),
+                KeyPart::Column(name) => match cells[position(&cells, name)?].1.trim() {
+                    "" => return Err(format!("the key column {name} is empty")),
+                    text => text.as_bytes(),
+                },
+            });
+        }
+        let value = if let Some(name) = &self.options.value {
+            Value::string(cells[position(&cells, name)?].1.as_bytes())
+        } else if self.options.as_json {
+            Value::string(document.map_or_else(|| json_object(&cells, &numeric), str::to_owned).as_bytes())
+        } else {
+            let mut hash = Value::new(TAG_HASH);
+            for (name, text) in &cells {
+                hash.push(Element::Field(name.as_bytes(), text.as_bytes(), None))
+                    .map_err(|error| error.to_string())?;
+            }
+            hash
+        };
+        Ok(Item::Record(Record { namespace: self.namespace.clone(), key, expires_at: None, value }))
+    }
+}
+
+/// Keeps the order of the columns and the digits of numbers, which `serde_json::Value` would not.
+fn json_object(cells: &[Cell<'_>], numeric: &[usize]) -> String {
+    let quote = |text: &str| serde_json::Value::from(text).to_string();
+    let members = cells.iter().enumerate().map(|(index, (name, text))| {
+        format!("{}:{}", quote(name), if numeric.contains(&index) { text.to_string() } else { quote(text) })
+    });
+    format!("{{{}}}", members.collect::<Vec<_>>().join(","))
+}
+
+/// Rewrites a number in the syntax of JSON. Separators of thousands must be in their places, so that the wrong
+/// decimal mark is noticed.
+fn normalize_number(text: &str, decimal_comma: bool) -> Option<String> {
+    let (mark, thousands) = if decimal_comma { (',', '.') } else { ('.', ',') };
+    let text = text.trim();
+    let (sign, text) = text
+        .strip_prefix(['-', '−'])
+        .map_or(("", text.strip_prefix('+').unwrap_or(text)), |rest| ("-", rest));
+    let (text, exponent) = match text.split_once(['e', 'E']) {
+        Some((text, exponent)) => (text, format!("e{}", exponent.parse::<i16>().ok()?)),
+        None => (text, String::new()),
+    };
+    let (whole, fraction) = text.split_once(mark).unwrap_or((text, ""));
+    let groups: Vec<&str> = whole.split([thousands, ' ', '\u{a0}', '\u{202f}', '\'', '’']).collect();
+    let is_grouped = (1..=3).contains(&groups[0].len())
+        && !whole.starts_with('0')
+        && groups[1..].iter().all(|group| group.len() == 3);
+    let whole = groups.concat();
+    let are_digits = whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit());
+    let point = if fraction.is_empty() { "" } else { "." };
+    (are_digits && whole.len() + fraction.len() > 0 && (groups.len() == 1 || is_grouped))
+        .then(|| format!("{sign}{:0>1}{point}{fraction}{exponent}", whole.trim_start_matches('0')))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::normalize_number;
+
+    #[test]
+    fn numbers_with_the_other_decimal_mark_are_refused() {
+        for (text, expected) in
+            [("1.234,56", "1234.56"), ("−3,14", "-3.14"), (",5", "0.5"), ("007", "7"), ("1,5E+03", "1.5e3")]
+        {
+            assert_eq!(normalize_number(text, true).as_deref(), Some(expected));
+        }
+        for text in ["3,14", "0,125", "1.234,56", "-", "12%", "1,2345"] {
+            assert_eq!(normalize_number(text, false), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! The files of an import, which are read once to check them and once to write them.
+
+use super::options::ImportOptions;
+use crate::data::record::Sink;
+use crate::error::{Context as _, Result, fail};
+use crate::format::csv::Layout;
+use crate::format::rows::TableOptions;
+use crate::format::{Format, jsonl, rdb, resp, text};
+use crate::report::Observer;
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Read, Seek as _, Take};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use xxhash_rust::xxh3::Xxh3;
+
+const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+
+/// An open file with a fixed length, so that all passes see the same bytes even if a server replaces or extends it.
+struct InputFile {
+    name: String,
+    file: File,
+    length: u64,
+}
+
+impl InputFile {
+    fn open(path: &Path) -> Result<InputFile> {
+        let (name, file) = (path.display().to_string(), File::open(path).context(path.display())?);
+        let metadata = file.metadata()?;
+        if metadata.is_file() {
+            Ok(InputFile { name, file, length: metadata.len() })
+        } else {
+            InputFile::spool(name, file)
+        }
+    }
+
+    fn spool(name: String, mut pipe: impl Read) -> Result<InputFile> {
+        let failure = format!("cannot copy {name} to a temporary file (see TMPDIR)");
+        let mut file = tempfile::tempfile().context(&failure)?;
+        let length = io::copy(&mut pipe, &mut file).context(&failure)?;
+        Ok(InputFile { name, file, length })
+    }
+
+    fn reader(&self) -> Result<BufReader<Take<&File>>> {
+        (&self.file).rewind()?;
+        Ok(BufReader::with_capacity(256 << 10, (&self.file).take(self.length)))
+    }
+}
+
+pub(crate) struct Input {
+    files: Vec<InputFile>,
+    pub(crate) format: Format,
+    table: TableOptions,
+    layout: Option<Layout>,
+}
+
+impl Input {
+    /// Opens a path or standard input, and determines how to read it.
+    pub(crate) fn open(
+        path: Option<&Path>,
+        options: &ImportOptions,
+        observer: &dyn Observer,
+    ) -> Result<Input> {
+        let (files, named) = match path {
+            Some(path) if path.is_dir() || is_manifest(path) => {
+                let paths = append_only_files(path).context(path.display())?;
+                (paths.iter().map(|path| InputFile::open(path)).collect::<Result<_>>()?, Some(Format::Aof))
+            }
+            Some(path) => (vec![InputFile::open(path)?], options.format.or(Format::of_path(path))),
+            None => (vec![InputFile::spool("standard input".to_owned(), io::stdin())?], options.format),
+        };
+        let format = detect(&files[0], named, &options.table).context(&files[0].name)?;
+        let layout = (format == Format::Csv).then(|| agree_on_layout(&files[0], &options.table, observer));
+        Ok(Input {
+            layout: layout.transpose().context(&files[0].name)?,
+            files,
+            format,
+            table: options.table.clone(),
+        })
+    }
+
+    /// Returns a hash of all bytes.
+    pub(crate) fn fingerprint(&self) -> Result<String> {
+        let mut hasher = Xxh3::new();
+        for file in &self.files {
+            let mut reader = file.reader()?;
+            while let length @ 1.. = reader.fill_buf()?.len() {
+                hasher.update(reader.buffer());
+                reader.consume(length);
+            }
+        }
+        Ok(format!("{:032x}", hasher.digest128()))
+    }
+
+    /// Passes all items to `sink`, and warnings about the files to `observer`.
+    pub(crate) fn read(&self, observer: &dyn Observer, sink: Sink<'_>) -> Result<()> {
+        self.files.iter().try_for_each(|file| self.read_file(file, observer, sink).context(&file.name))
+    }
+
+    fn read_file(&self, file: &InputFile, observer: &dyn Observer, sink: Sink<'_>) -> Result<()> {
+        let mut reader = file.reader()?;
+        if matches!(self.format, Format::Rdb | Format::Aof) {
+            if (self.format == Format::Rdb || rdb::is_rdb(reader.fill_buf()?))
+                && !rdb::read(&mut reader, sink)?
+            {
+                observer.note("the snapshot was saved without a checksum, so damage may go unnoticed");
+            }
+            if self.format == Format::Rdb && !reader.fill_buf()?.is_empty() {
+                fail!("data follows the end of the snapshot: the file is damaged, or needs --format aof");
+            }
+            return resp::read(reader, true, sink);
+        }
+        let (text, _) = text::decode(reader, self.table.encoding.as_deref())?;
+        match &self.layout {
+            Some(layout) => layout.read(text, &self.table, sink),
+            // The second buffer avoids a dynamic call for each argument.
+            None if self.format == Format::Resp => {
+                resp::read(BufReader::with_capacity(256 << 10, text), false, sink)
+            }
+            None if self.table.key.is_some() => jsonl::read_documents(text, &self.table, sink),
+            None => jsonl::read_keys(text, sink),
+        }
+    }
+}
+
+fn detect(file: &InputFile, named: Option<Format>, table: &TableOptions) -> Result<Format> {
+    let (mut text, _) = text::decode(file.reader()?, table.encoding.as_deref())?;
+    let start = text.fill_buf()?.trim_ascii_start();
+    let format = match (start, named) {
+        ([0x1f, 0x8b, ..], _) => fail!("the file is compressed: use `zcat FILE | kvorum import -`"),
+        ([0x28, 0xb5, 0x2f, 0xfd, ..], _) => {
+            fail!("the file is compressed: use `zstdcat FILE | kvorum import -`")
+        }
+        ([b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..], _) => {
+            fail!("this is a workbook or a ZIP archive: save it as CSV, or unpack it")
+        }
+        (_, Some(format)) => format,
+        ([], _) => fail!("the input is empty"),
+        _ if rdb::is_rdb(start) => Format::Rdb,
+        ([b'{' | b'[', ..], _) => Format::JsonLines,
+        _ if table.key.is_some() => Format::Csv,
+        // Commands are not detected, because only an append-only file is replayed with expiry held.
+        _ => fail!("the format is unknown: pass --format aof, resp or csv"),
+    };
+    if table.key.is_some() && !matches!(format, Format::Csv | Format::JsonLines) {
+        fail!("--key applies only to CSV and JSON Lines");
+    }
+    if !table.numbers.is_empty() && format != Format::Csv {
+        fail!("--number applies only to CSV");
+    }
+    Ok(format)
+}
+
+fn agree_on_layout(file: &InputFile, table: &TableOptions, observer: &dyn Observer) -> Result<Layout> {
+    let open = || text::decode(file.reader()?, table.encoding.as_deref());
+    let layout = Layout::detect(&|| open().map(|(text, _)| text), table)?;
+    observer.note(&format!(
+        "{}, {}, key = {}",
+        open()?.1,
+        layout.describe(),
+        table.key.as_deref().unwrap_or_default()
+    ));
+    layout.skipped.iter().for_each(|line| observer.note(&format!("ignoring {line}")));
+    let is_guess = !layout.skipped.is_empty() && table.header_line.is_none()
+        || table.no_header && table.separator.is_none();
+    if is_guess && !observer.confirm() {
+        fail!("nothing was imported: pass --yes to accept this reading, or set --header-line or --separator");
+    }
+    Ok(layout)
+}
+
+fn is_manifest(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "manifest")
+}
+
+/// Returns the base file and the incremental files that a manifest lists, in order. There is at least one.
+fn append_only_files(path: &Path) -> Result<Vec<PathBuf>> {
+    let mut manifests = vec![path.to_owned()];
+    if path.is_dir() {
+        manifests = fs::read_dir(path)?
+            .flatten()
+            .map(|entry| entry.path())
+            .filter(|path| is_manifest(path))
+            .take(2)
+            .collect();
+    }
+    let [manifest] = &manifests[..] else {
+        fail!("expected an appendonlydir with exactly one .manifest file")
+    };
+    if manifest.metadata()?.len() > MANIFEST_BYTES_MAX {
+        fail!("the manifest is larger than {MANIFEST_BYTES_MAX} bytes");
+    }
+    let mut files = Vec::new();
+    for (number, line) in (1..).zip(fs::read_to_string(manifest)?.lines()) {
+        let words = crate::words::split(line.as_bytes()).unwrap_or_default();
+        let field = |name: &[u8]| {
+            words.as_chunks().0.iter().find(|[key, _]| key == name).map(|[_, value]| value.as_slice())
+        };
+        let file =
+            field(b"file").filter(|name| !name.iter().any(|byte| *byte == b'/' || byte.is_ascii_control()));
+        match (file.map(|name| manifest.with_file_name(OsStr::from_bytes(name))), field(b"type")) {
+            _ if line.trim().is_empty() || line.starts_with('#') => {}
+            (Some(file), Some(b"b")) => files.insert(0, file),
+            (Some(file), Some(b"i")) => files.push(file),
+            (Some(_), Some(b"h")) => {}
+            _ => fail!("line {number} of the manifest is invalid"),
+        }
+    }
+    if files.is_empty() {
+        fail!("the manifest lists no files");
+    }
+    Ok(files)
+}

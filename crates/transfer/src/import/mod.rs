@@ -1,0 +1,223 @@
+//! Imports a file or a running server.
+
+pub(crate) mod input;
+mod ledger;
+pub(crate) mod options;
+pub(crate) mod survey;
+mod writer;
+
+use crate::clock::Interval;
+use crate::data::record::{Item, Record, Sink};
+use crate::error::{Context as _, Result, fail};
+use crate::format::Format;
+use crate::remote::compare::Comparer;
+use crate::remote::connection::Endpoint;
+use crate::remote::fetch::Fetcher;
+use crate::remote::loader::Loader;
+use crate::remote::scan::Scanner;
+use crate::report::{Counts, Observer, Progress, Silent};
+use crate::state::SAVE_EVERY_SECONDS;
+use input::Input;
+use ledger::Ledger;
+use options::{ImportOptions, Source};
+use std::collections::BTreeSet;
+use survey::Survey;
+use writer::Writer;
+
+/// Imports `source` into `target`, or continues an interrupted import.
+///
+/// # Errors
+/// Fails before any write if a file is damaged or has unsupported data. A later error states how much was imported.
+pub fn import(
+    source: &Source,
+    target: &Endpoint,
+    options: &ImportOptions,
+    observer: &dyn Observer,
+) -> Result<Counts> {
+    let (import, loader) = (Import { source, target, options, observer }, Loader::connect(target)?);
+    match source {
+        Source::Path(path) => import.read_files(&Input::open(Some(path), options, observer)?, loader),
+        Source::Stdin => import.read_files(&Input::open(None, options, observer)?, loader),
+        Source::Server(server) => import.read_server(server, loader),
+    }
+}
+
+struct Import<'i> {
+    source: &'i Source,
+    target: &'i Endpoint,
+    options: &'i ImportOptions,
+    observer: &'i dyn Observer,
+}
+
+impl<'i> Import<'i> {
+    fn read_files(&self, input: &Input, loader: Loader) -> Result<Counts> {
+        let survey = self.check(input, &loader).context("nothing was imported")?;
+        let mut writer = self.writer(&input.fingerprint()?, survey.namespaces.clone(), loader)?;
+        if survey.has_commands && input.format == Format::Aof {
+            writer.claim_namespaces().context("cannot replay an append-only file")?;
+        }
+        let result = self.write_files(input, &survey, &mut writer);
+        let counts = self.conclude(&writer, result)?;
+        if self.options.verify {
+            self.verify(counts, true, &mut |sink| input.read(&Silent, sink))?;
+        }
+        Ok(counts)
+    }
+
+    fn check(&self, input: &Input, loader: &Loader) -> Result<Survey> {
+        let survey = Survey::of(input, self.options, loader, self.observer)?;
+        match survey.unsupported() {
+            Some((_, list)) if self.options.skip_unsupported => self.observer.note(&list),
+            Some((count, list)) => {
+                fail!("{list}\n--skip-unsupported imports the other {} records", survey.items - count)
+            }
+            None => {}
+        }
+        if survey.has_commands && (self.options.verify || self.options.from.is_some()) {
+            fail!("--verify and --from do not apply to files of commands");
+        }
+        if let Some(from) = self.options.from.as_ref().filter(|_| survey.namespaces.is_empty()) {
+            fail!("the input has no keys in database {from}");
+        }
+        Ok(survey)
+    }
+
+    fn write_files(&self, input: &Input, survey: &Survey, writer: &mut Writer<'_>) -> Result<()> {
+        let done = writer.ledger.state.counts.read;
+        if survey.has_commands && done < survey.items {
+            writer.begin_replay()?;
+        }
+        let (mut progress, mut interval) =
+            (Progress::new("importing", Some(survey.items)), Interval::of_seconds(SAVE_EVERY_SECONDS));
+        input.read(&Silent, &mut |item| {
+            let is_due = progress.advance(item.bytes(), self.observer) && interval.is_due();
+            if progress.records > done {
+                writer.write(item)?;
+            }
+            if is_due { writer.checkpoint() } else { Ok(()) }
+        })?;
+        if progress.records != survey.items {
+            fail!("the input has changed since it was checked");
+        }
+        writer.finish(survey.has_commands)
+    }
+
+    fn read_server(&self, server: &Endpoint, loader: Loader) -> Result<Counts> {
+        if self.options.format.is_some() || self.options.table.key.is_some() {
+            fail!("--format and --key apply only to files");
+        }
+        if server.address == self.target.address
+            && (self.options.into.is_none() || self.options.into == self.options.from)
+        {
+            fail!("the source is also the target: name the target with --resp");
+        }
+        let open = || Scanner::open(server, self.options.from.as_deref(), b"");
+        let mut scanner = open()?;
+        let mut writer =
+            self.writer(&scanner.identity, scanner.position.namespaces.iter().cloned().collect(), loader)?;
+        let result = self.write_scan(&mut scanner, &mut writer);
+        let counts = self.conclude(&writer, result)?;
+        if self.options.verify {
+            self.verify(counts, Fetcher::connect(server)?.has_exact_times, &mut |sink| {
+                let mut scanner = open()?;
+                while scanner.next_page(sink)? {}
+                Ok(())
+            })?;
+        }
+        Ok(counts)
+    }
+
+    fn write_scan(&self, scanner: &mut Scanner, writer: &mut Writer<'_>) -> Result<()> {
+        if let Some(position) = &writer.ledger.state.scan {
+            scanner.position = position.clone();
+        }
+        let mut progress = Progress {
+            records: writer.ledger.state.counts.read,
+            ..Progress::new("importing", scanner.total)
+        };
+        let mut interval = Interval::of_seconds(SAVE_EVERY_SECONDS);
+        while scanner.next_page(&mut |item| {
+            progress.advance(item.bytes(), self.observer);
+            writer.write(item)
+        })? {
+            writer.ledger.state.scan = Some(scanner.position.clone());
+            if interval.is_due() {
+                writer.checkpoint()?;
+            }
+        }
+        writer.finish(false)
+    }
+
+    /// Checks that the target has a namespace for each one of the source, and finds the position to start at.
+    fn writer(
+        &self,
+        identity: &str,
+        mut namespaces: BTreeSet<String>,
+        mut loader: Loader,
+    ) -> Result<Writer<'i>> {
+        if let Some(into) = &self.options.into {
+            if namespaces.len() > 1 {
+                fail!(
+                    "--into would merge the databases {}: choose one with --from",
+                    Vec::from_iter(namespaces).join(", ")
+                );
+            }
+            namespaces = [into.clone()].into();
+        }
+        for namespace in &namespaces {
+            loader
+                .client
+                .call(namespace, &[b"PING"])
+                .context("nothing was imported (see `kvorum namespace create` and --into)")?;
+        }
+        let ledger = Ledger::open(self.source, &format!("{identity} {}", self.target.address), self.options)?;
+        if ledger.state.counts.read > 0 {
+            self.observer.note(&format!(
+                "resuming after {} records; --restart begins again",
+                ledger.state.counts.read
+            ));
+        }
+        Ok(Writer::new(ledger, loader, namespaces, self.options))
+    }
+
+    fn conclude(&self, writer: &Writer<'_>, result: Result<()>) -> Result<Counts> {
+        let state = &writer.ledger.state;
+        if let Err(error) = result {
+            let held = if state.held.is_empty() { "" } else { ", and expiry may still be held" };
+            fail!(
+                "{error}\nthe import is incomplete: at least {} records were written{held}; the same command resumes it",
+                state.counts.written
+            );
+        }
+        if state.counts.rejected > 0 {
+            self.observer.note(&format!(
+                "the rejected records are listed in {}",
+                writer.ledger.rejected_path.display()
+            ));
+        }
+        Ok(state.counts)
+    }
+
+    fn verify(
+        &self,
+        counts: Counts,
+        has_exact_times: bool,
+        read: &mut dyn FnMut(Sink<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let (mut comparer, mut progress) =
+            (Comparer::connect(self.target, has_exact_times)?, Progress::new("verifying", Some(counts.read)));
+        let result = read(&mut |item| {
+            progress.advance(item.bytes(), self.observer);
+            let (true, Item::Record(record)) = (self.options.selects(&item), item) else { return Ok(()) };
+            comparer.push(Record {
+                namespace: self.options.into.as_deref().map_or(record.namespace, Into::into),
+                ..record
+            })
+        });
+        let compared = result
+            .and_then(|()| comparer.finish())
+            .context(format_args!("{counts}, but the verification failed"))?;
+        self.observer.note(&format!("verified {compared} keys"));
+        Ok(())
+    }
+}

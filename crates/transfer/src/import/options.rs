@@ -1,0 +1,49 @@
+//! The source and the options of an import.
+
+use crate::data::record::Item;
+use crate::format::Format;
+use crate::format::rows::TableOptions;
+use crate::remote::connection::Endpoint;
+use std::path::PathBuf;
+
+/// The source of an import.
+pub enum Source {
+    /// A file, or a directory of append-only files.
+    Path(PathBuf),
+    /// Standard input.
+    Stdin,
+    /// A running server.
+    Server(Endpoint),
+}
+
+/// The options of an import.
+#[derive(Debug, Clone, Default)]
+pub struct ImportOptions {
+    /// The format, if it is not to be detected.
+    pub format: Option<Format>,
+    /// The only database or namespace of the source to import.
+    pub from: Option<String>,
+    /// The namespace to write to, if the source has only one.
+    pub into: Option<String>,
+    /// The options for tables and JSON documents.
+    pub table: TableOptions,
+    /// Whether to import the rest of a source that has unsupported data.
+    pub skip_unsupported: bool,
+    /// Whether to read all keys back afterwards.
+    pub verify: bool,
+    /// Whether to discard the position of an interrupted import.
+    pub restart: bool,
+    /// The directory for the position and the rejected records, if it is not that of the source.
+    pub work_dir: Option<PathBuf>,
+}
+
+impl ImportOptions {
+    pub(crate) fn selects(&self, item: &Item) -> bool {
+        self.from.as_deref().is_none_or(|from| match item {
+            Item::Record(record) => *record.namespace == *from,
+            Item::Unsupported { namespace, .. } => **namespace == *from,
+            Item::Library(_) => false,
+            _ => true,
+        })
+    }
+}

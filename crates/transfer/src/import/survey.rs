@@ -1,0 +1,106 @@
+//! The first pass over the input, which finds damage and unsupported data before anything is written.
+
+use super::input::Input;
+use super::options::ImportOptions;
+use crate::data::recent::RecentKeys;
+use crate::data::record::{Item, describe_key};
+use crate::data::translate::other_namespace;
+use crate::error::{Result, fail};
+use crate::format::Format;
+use crate::remote::loader::Loader;
+use crate::report::{Observer, Progress};
+use std::collections::{BTreeMap, BTreeSet};
+
+const NAMESPACES_MAX: usize = 4096;
+const KINDS_MAX: usize = 20;
+
+#[derive(Default)]
+pub(crate) struct Survey {
+    pub(crate) items: u64,
+    pub(crate) namespaces: BTreeSet<String>,
+    pub(crate) has_commands: bool,
+    /// The number of items of each unsupported kind, with an example.
+    unsupported: BTreeMap<String, (u64, String)>,
+}
+
+/// Marks an item that exceeds a limit of the target as unsupported.
+pub(super) fn within_limits(item: Item, loader: &Loader) -> Item {
+    let (namespace, key, exceeded) = match &item {
+        Item::Record(record) => (
+            &record.namespace,
+            Some(&record.key),
+            loader.exceeded_limit(record.key.len(), record.value.longest_word()),
+        ),
+        Item::Command(namespace, words) => {
+            (namespace, words.get(1), loader.exceeded_limit(0, words.iter().map(Vec::len).max().unwrap_or(0)))
+        }
+        _ => return item,
+    };
+    match exceeded {
+        Some(kind) => {
+            Item::Unsupported { namespace: namespace.clone(), kind, key: key.cloned().unwrap_or_default() }
+        }
+        None => item,
+    }
+}
+
+impl Survey {
+    pub(crate) fn of(
+        input: &Input,
+        options: &ImportOptions,
+        loader: &Loader,
+        observer: &dyn Observer,
+    ) -> Result<Survey> {
+        let (mut survey, mut progress) = (Survey::default(), Progress::new("checking", None));
+        let (mut seen, mut duplicates) = (RecentKeys::default(), 0u64);
+        input.read(observer, &mut |item| {
+            progress.advance(item.bytes(), observer);
+            if let (Item::Record(record), Format::Csv | Format::JsonLines) = (&item, input.format) {
+                duplicates += u64::from(!seen.insert(&record.namespace, &record.key));
+            }
+            if options.selects(&item) { survey.add(within_limits(item, loader)) } else { Ok(()) }
+        })?;
+        if duplicates > 0 {
+            observer.note(&format!("{duplicates} records repeat an earlier key; the last one wins"));
+        }
+        Ok(Survey { items: progress.records, ..survey })
+    }
+
+    fn add(&mut self, item: Item) -> Result<()> {
+        match item {
+            Item::Record(record) => self.add_namespace(&record.namespace),
+            Item::Command(namespace, words) => {
+                self.has_commands = true;
+                self.add_namespace(&namespace)?;
+                other_namespace(&words).map_or(Ok(()), |other| self.add_namespace(&other))
+            }
+            Item::Unsupported { namespace, kind, key } => {
+                let fits = self.unsupported.len() < KINDS_MAX || self.unsupported.contains_key(&kind);
+                let kind = if fits { kind } else { "other kinds".to_owned() };
+                self.unsupported.entry(kind).or_insert_with(|| (0, describe_key(&namespace, &key))).0 += 1;
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn add_namespace(&mut self, name: &str) -> Result<()> {
+        if !self.namespaces.contains(name)
+            && self.namespaces.insert(name.to_owned())
+            && self.namespaces.len() > NAMESPACES_MAX
+        {
+            fail!("the input has more than {NAMESPACES_MAX} databases");
+        }
+        Ok(())
+    }
+
+    /// Returns the number of unsupported items with a list of their kinds, if there are any.
+    pub(crate) fn unsupported(&self) -> Option<(u64, String)> {
+        let lines = self
+            .unsupported
+            .iter()
+            .map(|(kind, (count, example))| format!("\n  {count} × {kind}, such as the {example}"));
+        let count = self.unsupported.values().map(|(count, _)| count).sum();
+        (count > 0).then(|| (count, format!("Kvorum cannot import:{}", lines.collect::<String>())))
+    }
+}

@@ -1,0 +1,158 @@
+//! Sends the items of an import to the target in order, and accounts for each.
+
+use super::ledger::Ledger;
+use super::options::ImportOptions;
+use super::survey::within_limits;
+use crate::data::record::{Item, Namespace, Record, Words, describe_key};
+use crate::data::translate::{delay_expiry, is_plain_set};
+use crate::error::Result;
+use crate::remote::hold::{hold, release, require_empty};
+use crate::remote::loader::Loader;
+use crate::remote::replay::{Position, Replayer};
+use std::collections::BTreeSet;
+
+/// After this many plain `SET`s in a row, further ones are written without transactions, which is faster.
+const PLAIN_SETS_MIN: u64 = 2000;
+
+pub(super) struct Writer<'o> {
+    pub(super) ledger: Ledger,
+    loader: Loader,
+    options: &'o ImportOptions,
+    into: Option<Namespace>,
+    /// The namespaces of the target that are written. The first has the position key.
+    namespaces: BTreeSet<String>,
+    replayer: Option<Replayer>,
+    /// Whether the loader has received writes since the last checkpoint.
+    is_loading: bool,
+    plain_sets: u64,
+}
+
+impl<'o> Writer<'o> {
+    pub(super) fn new(
+        ledger: Ledger,
+        loader: Loader,
+        namespaces: BTreeSet<String>,
+        options: &'o ImportOptions,
+    ) -> Writer<'o> {
+        let into = options.into.as_deref().map(Namespace::from);
+        Writer { ledger, loader, options, into, namespaces, replayer: None, is_loading: false, plain_sets: 0 }
+    }
+
+    /// Checks that the namespaces are empty at the first run, before expiry is held in them.
+    pub(super) fn claim_namespaces(&mut self) -> Result<()> {
+        for namespace in self.namespaces.difference(&self.ledger.state.held) {
+            require_empty(&mut self.loader.client, namespace)?;
+        }
+        self.ledger.state.held.clone_from(&self.namespaces);
+        Ok(())
+    }
+
+    /// Prepares the target for commands.
+    pub(super) fn begin_replay(&mut self) -> Result<()> {
+        self.ledger.save()?;
+        let state = &self.ledger.state;
+        for namespace in &state.held {
+            self.loader.time_floor = hold(&mut self.loader.client, namespace)?;
+        }
+        let home = self.namespaces.first().map_or("0", String::as_str);
+        let mut replayer =
+            Replayer::open(&self.loader.client.endpoint, home, &state.position_key, state.committed)?;
+        replayer.namespaces.clone_from(&self.namespaces);
+        self.replayer = Some(replayer);
+        Ok(())
+    }
+
+    pub(super) fn write(&mut self, item: Item) -> Result<()> {
+        let is_selected = self.options.selects(&item);
+        match within_limits(item, &self.loader) {
+            _ if !is_selected => self.ledger.state.counts.skipped += 1,
+            Item::Record(record) => {
+                self.begin_loading()?;
+                self.loader
+                    .put(Record { namespace: self.into.clone().unwrap_or(record.namespace), ..record })?;
+            }
+            Item::Library(code) => {
+                self.begin_loading()?;
+                self.loader.load_library(&code)?;
+            }
+            Item::Command(namespace, words) => {
+                self.write_command(self.into.clone().unwrap_or(namespace), words)?
+            }
+            Item::Unsupported { .. } if self.options.skip_unsupported => {
+                self.ledger.state.counts.skipped += 1
+            }
+            Item::Unsupported { namespace, kind, key } => {
+                self.loader.outcome.add(Err(format!("unsupported {kind}")), || describe_key(&namespace, &key))
+            }
+            Item::Invalid(description) => self.loader.outcome.rejected.push(description),
+            Item::Missing => self.ledger.state.counts.expired += 1,
+        }
+        self.ledger.state.counts.read += 1;
+        // A later run does not execute a command again, so it could not find the rejection.
+        if self.replayer.as_ref().is_some_and(|replayer| !replayer.outcome.rejected.is_empty()) {
+            return self.checkpoint();
+        }
+        if self.loader.outcome.rejected.is_empty() { Ok(()) } else { self.collect() }
+    }
+
+    fn begin_loading(&mut self) -> Result<()> {
+        let was_loading = std::mem::replace(&mut self.is_loading, true);
+        self.replayer.as_mut().filter(|_| !was_loading).map_or(Ok(()), Replayer::flush)
+    }
+
+    fn write_command(&mut self, namespace: Namespace, mut words: Words) -> Result<()> {
+        let offset = self.ledger.state.counts.read + 1;
+        if self.replayer.as_ref().is_some_and(|replayer| offset <= replayer.committed.offset) {
+            self.ledger.state.counts.written += 1;
+            return Ok(());
+        }
+        self.plain_sets = if is_plain_set(&words) { self.plain_sets + 1 } else { 0 };
+        if self.plain_sets > PLAIN_SETS_MIN {
+            self.begin_loading()?;
+            return self.loader.set(&namespace, &words[1], &words[2], None);
+        }
+        // Whole keys must not be written again once a command may have changed them.
+        if self.is_loading {
+            self.checkpoint()?;
+        }
+        delay_expiry(&mut words, self.loader.time_floor);
+        match &mut self.replayer {
+            Some(replayer) => replayer.push(words, Position { offset, namespace }),
+            None => crate::error::fail!("the input has changed since it was checked"),
+        }
+    }
+
+    fn collect(&mut self) -> Result<()> {
+        for outcome in
+            self.replayer.iter_mut().map(|replayer| &mut replayer.outcome).chain([&mut self.loader.outcome])
+        {
+            for description in outcome.drain_into(&mut self.ledger.state.counts) {
+                self.ledger.list_rejected(&description)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes all writes, and saves the position.
+    pub(super) fn checkpoint(&mut self) -> Result<()> {
+        self.loader.flush()?;
+        self.is_loading = false;
+        if let Some(replayer) = &mut self.replayer {
+            replayer.flush()?;
+            self.ledger.state.committed = replayer.committed.offset;
+        }
+        self.collect()?;
+        self.ledger.save()
+    }
+
+    /// Removes all traces of the import from the target. This can be repeated after a crash.
+    pub(super) fn finish(&mut self, has_commands: bool) -> Result<()> {
+        self.checkpoint()?;
+        let (client, state) = (&mut self.loader.client, &self.ledger.state);
+        if let Some(home) = self.namespaces.first().filter(|_| has_commands) {
+            client.call(home, &[b"DEL", state.position_key.as_bytes()])?;
+        }
+        state.held.iter().try_for_each(|namespace| release(client, namespace))?;
+        self.ledger.file.remove()
+    }
+}

@@ -1,0 +1,33 @@
+//! Import, export and live migration. All three are ordinary clients of the Redis protocol.
+//!
+//! A source (a file in `format/`, or a server in `remote/`) produces the items of `data/`, and a destination
+//! consumes them. Writes of whole keys can be repeated; commands are executed exactly once.
+#![forbid(unsafe_code)]
+
+mod clock;
+mod copy;
+mod data;
+mod error;
+mod export;
+mod format;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
+mod import;
+mod migrate;
+mod remote;
+pub mod reply;
+mod report;
+mod state;
+pub mod words;
+
+pub use copy::copy_namespace;
+pub use error::Error;
+pub use export::{ExportOptions, export};
+pub use format::Format;
+pub use format::rows::TableOptions;
+pub use import::import;
+pub use import::options::{ImportOptions, Source};
+pub use migrate::control::request_switch;
+pub use migrate::{MigrateOptions, migrate};
+pub use remote::connection::{Endpoint, Handshake, Stream};
+pub use report::{Counts, Observer, Progress, Silent};

@@ -1,0 +1,87 @@
+//! The socket in the work directory through which `--switch` reaches the running migration.
+//!
+//! The request is the length of the pause in seconds. The reply is `+` or `-`, followed by a report.
+
+use crate::clock;
+use crate::error::{Context as _, Result, fail};
+use crate::state::remove_if_present;
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::time::Duration;
+
+const SOCKET: &str = "switch.sock";
+const REPORT_BYTES_MAX: u64 = 64 << 10;
+
+/// How long a migration that was started just before the switch may take to create its socket.
+const STARTS_WITHIN: Duration = Duration::from_secs(10);
+
+/// Asks the migration that uses `directory` to switch as soon as it follows its source. Returns its report.
+///
+/// # Errors
+/// Fails if no migration is running, or if it does not switch.
+pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<String> {
+    let began = clock::now();
+    let mut stream = loop {
+        match UnixStream::connect(directory.join(SOCKET)) {
+            Err(_) if began.elapsed() < STARTS_WITHIN => clock::pause(Duration::from_millis(50)),
+            result => {
+                break result.context(format_args!(
+                    "no migration is running in {} (see --work-dir)",
+                    directory.display()
+                ))?;
+            }
+        }
+    };
+    let mut reply = String::new();
+    // A broken connection leaves the reply empty.
+    let _ = stream
+        .write_all(&pause_seconds.to_le_bytes())
+        .and_then(|()| stream.take(REPORT_BYTES_MAX).read_to_string(&mut reply));
+    match reply.split_at_checked(1) {
+        Some(("+", report)) => Ok(report.to_owned()),
+        Some((_, why)) => fail!("{why}"),
+        None => fail!(
+            "the migration has stopped: see its output, and start it again to learn whether it has switched"
+        ),
+    }
+}
+
+pub(super) struct Control(UnixListener);
+
+pub(super) struct Request {
+    stream: UnixStream,
+    pub(super) pause: Duration,
+}
+
+impl Control {
+    /// The caller must hold the lock of the directory.
+    pub(super) fn listen(directory: &Path) -> Result<Control> {
+        let path = directory.join(SOCKET);
+        remove_if_present(&path)?;
+        let listener = UnixListener::bind(&path)
+            .context(format_args!("cannot create {} (see --work-dir)", path.display()))?;
+        listener.set_nonblocking(true)?;
+        Ok(Control(listener))
+    }
+
+    /// Returns a waiting request. Broken and cancelled ones are dropped.
+    pub(super) fn poll(&self) -> Option<Request> {
+        let ((mut stream, _), mut seconds) = (self.0.accept().ok()?, [0; 2]);
+        stream.set_nonblocking(false).and_then(|()| stream.set_read_timeout(Some(STARTS_WITHIN))).ok()?;
+        stream.read_exact(&mut seconds).and_then(|()| stream.set_nonblocking(true)).ok()?;
+        Some(Request { stream, pause: Duration::from_secs(u16::from_le_bytes(seconds).into()) })
+            .filter(Request::is_waiting)
+    }
+}
+
+impl Request {
+    pub(super) fn is_waiting(&self) -> bool {
+        (&self.stream).read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    }
+
+    pub(super) fn reply(mut self, is_switched: bool, report: &str) {
+        // The migration also prints the report, in case the requester has gone.
+        let _ = write!(self.stream, "{}{report}", if is_switched { '+' } else { '-' });
+    }
+}

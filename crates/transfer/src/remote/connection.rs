@@ -1,0 +1,186 @@
+//! One connection to a server.
+
+use crate::data::batch::Batch;
+use crate::data::value::STRING_BYTES_MAX;
+use crate::error::{Error, Result, fail, printable};
+use crate::reply::Reply;
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The timeout for a reply. It is long, because counting the keys of a large namespace reads all of them.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
+
+const LINE_BYTES_MAX: u64 = 64 << 10;
+
+/// A plain or encrypted stream.
+pub trait Stream: Read + Write + Send {}
+
+impl<S: Read + Write + Send> Stream for S {}
+
+/// A function that performs the TLS handshake on a connected socket.
+pub type Handshake = Arc<dyn Fn(TcpStream) -> io::Result<Box<dyn Stream>> + Send + Sync>;
+
+/// The address of a server, with the means to log in.
+#[derive(Clone)]
+pub struct Endpoint {
+    /// The server as `host:port`.
+    pub address: String,
+    /// The user name for `AUTH`.
+    pub user: Option<String>,
+    /// The password for `AUTH`.
+    pub password: Option<String>,
+    /// The handshake, if the server uses TLS.
+    pub tls: Option<Handshake>,
+}
+
+impl Endpoint {
+    /// Describes a server without a password or TLS.
+    pub fn new(address: impl Into<String>) -> Endpoint {
+        Endpoint { address: address.into(), user: None, password: None, tls: None }
+    }
+
+    fn connect(&self) -> io::Result<(TcpStream, Box<dyn Stream>)> {
+        let mut socket = Err(io::Error::other("the name has no address"));
+        for address in self.address.to_socket_addrs()? {
+            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+        }
+        let socket = socket?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+        let stream = match &self.tls {
+            Some(handshake) => handshake(socket.try_clone()?)?,
+            None => Box::new(socket.try_clone()?),
+        };
+        socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
+        Ok((socket, stream))
+    }
+}
+
+pub(crate) struct Connection {
+    pub(crate) stream: BufReader<Box<dyn Stream>>,
+    /// The socket under `stream`, for setting its timeouts.
+    pub(crate) socket: TcpStream,
+    address: String,
+    namespace: String,
+}
+
+impl Connection {
+    pub(crate) fn open(endpoint: &Endpoint) -> Result<Connection> {
+        let address = endpoint.address.clone();
+        let (socket, stream) = endpoint
+            .connect()
+            .map_err(|error| Error::Transient(format!("cannot connect to {address}: {error}")))?;
+        let stream = BufReader::with_capacity(64 << 10, stream);
+        let mut connection = Connection { stream, socket, address, namespace: "0".to_owned() };
+        let password = endpoint.password.as_deref().unwrap_or_default().as_bytes();
+        let greeted = match &endpoint.user {
+            Some(user) => connection.call(&[b"AUTH", user.as_bytes(), password]),
+            None if password.is_empty() => connection.call(&[b"PING"]),
+            None => connection.call(&[b"AUTH", password]),
+        };
+        match greeted {
+            Err(Error::Refused(why) | Error::Failed(why)) => {
+                fail!("cannot log in to {}: {why}", endpoint.address)
+            }
+            other => other.map(|_| connection),
+        }
+    }
+
+    pub(crate) fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    /// Closes the socket, so that further reads fail at once, and returns the error for the caller.
+    pub(crate) fn lost(&self, error: &io::Error) -> Error {
+        let _ = self.socket.shutdown(std::net::Shutdown::Both);
+        Error::Transient(format!("the connection to {} failed: {error}", self.address))
+    }
+
+    /// Selects a namespace. This waits for the reply, so that no command can reach the wrong namespace.
+    pub(crate) fn select(&mut self, namespace: &str) -> Result<()> {
+        if self.namespace == namespace {
+            return Ok(());
+        }
+        match self.call(&[b"SELECT", namespace.as_bytes()]) {
+            Err(Error::Refused(why)) => fail!(
+                "cannot select namespace {} at {}: {why}",
+                printable(namespace.as_bytes()),
+                self.address
+            ),
+            other => other.map(|_| namespace.clone_into(&mut self.namespace)),
+        }
+    }
+
+    pub(crate) fn send(&mut self, batch: &Batch) -> Result<()> {
+        let stream = self.stream.get_mut();
+        stream.write_all(&batch.bytes).and_then(|()| stream.flush()).map_err(|error| self.lost(&error))
+    }
+
+    /// Reads a reply, and converts an error reply to an error. `OK` is returned as true.
+    pub(crate) fn read(&mut self) -> Result<Reply> {
+        // Nearly all replies of an import are `OK`, which needs no allocation.
+        if self.stream.buffer().starts_with(b"+OK\r\n") {
+            self.stream.consume(5);
+            return Ok(Reply::Boolean(true));
+        }
+        match Reply::read(&mut (&mut self.stream).take(STRING_BYTES_MAX as u64 + LINE_BYTES_MAX)) {
+            Ok(Reply::Error(text)) => Err(Error::of_reply(&text)),
+            Ok(Reply::Status(text)) if text == b"OK" => Ok(Reply::Boolean(true)),
+            reply => reply.map_err(|error| self.lost(&error)),
+        }
+    }
+
+    /// Reads the first line of a reply, for a caller that reads the rest as it arrives.
+    pub(crate) fn read_line(&mut self) -> Result<String> {
+        let mut line = Vec::new();
+        // A primary sends empty lines while it prepares a snapshot.
+        while line.trim_ascii().is_empty() {
+            line.clear();
+            (&mut self.stream)
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut line)
+                .map_err(|error| self.lost(&error))?;
+            if !line.ends_with(b"\n") {
+                return Err(self.lost(&ErrorKind::UnexpectedEof.into()));
+            }
+        }
+        match line.trim_ascii() {
+            [b'-', text @ ..] => Err(Error::of_reply(text)),
+            line => Ok(printable(line)),
+        }
+    }
+
+    /// Reads the header of a string or an array, and returns its length, or `None` for a null reply.
+    pub(crate) fn read_length(&mut self, kind: char) -> Result<Option<u64>> {
+        let line = self.read_line()?;
+        match line.strip_prefix(kind).map(str::parse::<i64>) {
+            Some(Ok(length)) => Ok(u64::try_from(length).ok()),
+            _ => fail!("unexpected reply from {}: {line}", self.address),
+        }
+    }
+
+    pub(crate) fn call(&mut self, words: &[&[u8]]) -> Result<Reply> {
+        self.send(&Batch::of(words))?;
+        self.read()
+    }
+
+    /// Sends commands and returns their replies, or the first error.
+    pub(crate) fn pipeline(&mut self, batch: &Batch) -> Result<Vec<Reply>> {
+        self.send(batch)?;
+        let replies: Result<Vec<_>> = (0..batch.len()).map(|_| refusable(self.read())).collect();
+        replies?.into_iter().map(|reply| reply.map_err(Error::Refused)).collect()
+    }
+}
+
+/// Separates the refusal of one request from the errors that concern all requests.
+pub(crate) fn refusable<T>(result: Result<T>) -> Result<Result<T, String>> {
+    match result {
+        Err(Error::Refused(why)) => Ok(Err(why)),
+        other => other.map(Ok),
+    }
+}

@@ -1,0 +1,164 @@
+//! Reads a key without `DUMP`, from replies that are processed as they arrive.
+
+use super::connection::{Connection, refusable};
+use crate::data::batch::Batch;
+use crate::data::payload::MaybeValue;
+use crate::data::record::{parse_stream_id, stream_id_text};
+use crate::data::value::{STRING_BYTES_MAX, Value};
+use crate::error::{Context as _, Result, fail, printable};
+use crate::reply::Reply;
+use kvorum_model::rdb::{DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, Element};
+use kvorum_model::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM};
+
+/// Returns `None` if the key does not exist. All elements come from one reply, and so from one moment.
+pub(super) fn fetch_large(connection: &mut Connection, key: &[u8]) -> Result<Option<MaybeValue>> {
+    let (tag, command): (_, &[&[u8]]) = match connection.call(&[b"TYPE", key])?.bytes() {
+        b"none" => return Ok(None),
+        b"string" => {
+            let reply = connection.call(&[b"GET", key])?;
+            return Ok((reply != Reply::Nil).then(|| Ok(Value::string(reply.bytes()))));
+        }
+        b"list" => (TAG_LIST, &[b"LRANGE", key, b"0", b"-1"]),
+        b"set" => (TAG_SET, &[b"SMEMBERS", key]),
+        b"zset" => (TAG_SORTED_SET, &[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]),
+        b"hash" => (TAG_HASH, &[b"HGETALL", key]),
+        b"stream" => (TAG_STREAM, &[b"XRANGE", key, b"-", b"+"]),
+        other => return Ok(Some(Err(printable(other)))),
+    };
+    connection.send(&Batch::of(command))?;
+    let width = if matches!(tag, TAG_HASH | TAG_SORTED_SET) { 2 } else { 1 };
+    let (mut value, mut top_id) = (Value::new(tag), 0);
+    for _ in 0..connection.read_length('*')?.unwrap_or(0) / width {
+        let first = connection.read()?;
+        match tag {
+            TAG_HASH => value.push(Element::Field(first.bytes(), connection.read()?.bytes(), None))?,
+            TAG_SORTED_SET => {
+                let score = connection.read()?.text().parse::<f64>().context("invalid score")?;
+                value.push(Element::Scored(first.bytes(), score))?;
+            }
+            TAG_STREAM => {
+                let words: Vec<_> = first.at(1).items().iter().map(|word| word.bytes().to_vec()).collect();
+                top_id = id_of(first.at(0));
+                value.push(Element::Entry(top_id, &words))?;
+            }
+            _ => value.push(Element::Item(first.bytes()))?,
+        }
+    }
+    if tag == TAG_STREAM {
+        let mut state = stream_state(connection, key)?;
+        // The stream may have been replaced since its entries were read.
+        state.last_id = state.last_id.max(top_id);
+        state.entries_added = state.entries_added.max(value.count());
+        value.stream = Some(Box::new(state));
+    } else if tag == TAG_HASH && !value.is_void() {
+        value = with_field_times(connection, key, &value)?;
+    }
+    Ok(Some(Ok(value)))
+}
+
+fn id_of(reply: &Reply) -> u128 {
+    parse_stream_id(&reply.text()).unwrap_or(0)
+}
+
+fn with_field_times(connection: &mut Connection, key: &[u8], hash: &Value) -> Result<Value> {
+    let mut timed = Value::new(TAG_HASH);
+    hash.for_each_piece(&mut |elements| {
+        let pairs = elements.iter().filter_map(|element| match *element {
+            Element::Field(field, value, _) => Some((field, value)),
+            _ => None,
+        });
+        let count = elements.len().to_string();
+        let mut words = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
+        words.extend(pairs.clone().map(|(field, _)| field));
+        let times = match refusable(connection.call(&words))? {
+            Err(why) if why.contains("unknown command") => Reply::Nil,
+            other => other.context("cannot read the expiry times of fields")?,
+        };
+        for (index, (field, value)) in pairs.enumerate() {
+            // A field that has expired since it was read must not become permanent.
+            if *times.at(index) != Reply::Integer(-2) {
+                timed.push(Element::Field(field, value, times.at(index).number()))?;
+            }
+        }
+        Ok(())
+    })?;
+    Ok(timed)
+}
+
+fn stream_state(connection: &mut Connection, key: &[u8]) -> Result<DumpedStream> {
+    let now_ms = connection
+        .call(&[b"TIME"])?
+        .at(0)
+        .text()
+        .parse::<u64>()
+        .context("invalid reply to TIME")?
+        .saturating_mul(1000);
+    let mut groups = Vec::new();
+    for info in connection.call(&[b"XINFO", b"GROUPS", key])?.items() {
+        let mut group = DumpedGroup {
+            name: info.field("name").bytes().to_vec(),
+            last_id: id_of(info.field("last-delivered-id")),
+            entries_read: info.field("entries-read").number(),
+            ..DumpedGroup::default()
+        };
+        read_consumers(connection, key, &mut group, now_ms)?;
+        groups.push(group);
+    }
+    let info = connection.call(&[b"XINFO", b"STREAM", key])?;
+    Ok(DumpedStream {
+        last_id: id_of(info.field("last-generated-id")),
+        max_deleted_id: id_of(info.field("max-deleted-entry-id")),
+        entries_added: info.field("entries-added").number().unwrap_or(0),
+        groups,
+        ..DumpedStream::default()
+    })
+}
+
+/// Reads a group's consumers and pending entries.
+fn read_consumers(
+    connection: &mut Connection,
+    key: &[u8],
+    group: &mut DumpedGroup,
+    now_ms: u64,
+) -> Result<()> {
+    let since = |idle: &Reply| now_ms.saturating_sub(idle.number().unwrap_or(0));
+    let consumer = |name: &Reply, idle: &Reply| DumpedConsumer {
+        name: name.bytes().to_vec(),
+        seen_at: since(idle),
+        active_at: None,
+    };
+    let known = connection.call(&[b"XINFO", b"CONSUMERS", key, &group.name])?;
+    group.consumers =
+        known.items().iter().map(|info| consumer(info.field("name"), info.field("idle"))).collect();
+    while group.pending.len() < STRING_BYTES_MAX / size_of::<DumpedPending>() {
+        let Some(start) = group.pending.last().map_or(Some(0), |last| last.id.checked_add(1)) else {
+            return Ok(());
+        };
+        let page = connection.call(&[
+            b"XPENDING",
+            key,
+            &group.name,
+            stream_id_text(start).as_bytes(),
+            b"+",
+            b"1000",
+        ])?;
+        if page.items().is_empty() {
+            return Ok(());
+        }
+        for entry in page.items() {
+            let index = group.consumers.iter().position(|known| known.name == entry.at(1).bytes());
+            let consumer = index.unwrap_or_else(|| {
+                group.consumers.push(consumer(entry.at(1), entry.at(2)));
+                group.consumers.len() - 1
+            });
+            let deliveries = entry.at(3).number().unwrap_or(1);
+            group.pending.push(DumpedPending {
+                id: id_of(entry.at(0)),
+                consumer,
+                delivered_at: since(entry.at(2)),
+                deliveries,
+            });
+        }
+    }
+    fail!("the group {} has too many pending entries", printable(&group.name))
+}

@@ -1,0 +1,47 @@
+//! Holds expiry in the target's namespaces while the history of a source is replayed.
+
+use super::client::Client;
+use crate::clock;
+use crate::data::batch::Batch;
+use crate::error::{Context as _, Error, Result, fail};
+use std::time::Duration;
+
+/// The number of keys that test whether the leaders of a namespace have received the setting.
+const PROBES: u64 = 128;
+
+/// Fails unless a namespace is empty. Commands give the source's results only if they find the source's data.
+pub(crate) fn require_empty(client: &mut Client, namespace: &str) -> Result<()> {
+    if !client.is_empty(namespace)? {
+        fail!("namespace {namespace} at {} must be empty, but contains keys", client.endpoint.address);
+    }
+    Ok(())
+}
+
+/// Holds expiry. Returns a time that has passed, but at which no key expires until [`release`].
+pub(crate) fn hold(client: &mut Client, namespace: &str) -> Result<u64> {
+    set_expiry(client, namespace, "held")?;
+    let floor = client.time_ms()? + 1;
+    while client.time_ms()? <= floor {
+        clock::pause(Duration::from_millis(1));
+    }
+    let (mut probes, time) = (Batch::default(), floor.to_string());
+    for key in (0..PROBES).map(|index| format!("kvorum-import:probe:{index}")) {
+        probes.push(&[b"SET", key.as_bytes(), b"", b"PXAT", time.as_bytes()]);
+        probes.push(&[b"DEL", key.as_bytes()]);
+    }
+    client.retry(namespace, |connection| {
+        match connection.pipeline(&probes)?.iter().filter_map(|reply| reply.number()).sum() {
+            PROBES => Ok(floor),
+            _ => Err(Error::Transient(format!("keys still expire in namespace {namespace}"))),
+        }
+    })
+}
+
+pub(crate) fn release(client: &mut Client, namespace: &str) -> Result<()> {
+    set_expiry(client, namespace, "active")
+}
+
+fn set_expiry(client: &mut Client, namespace: &str, value: &str) -> Result<()> {
+    let reply = client.ask(&[b"NAMESPACE", b"SET", namespace.as_bytes(), b"expiry", value.as_bytes()]);
+    reply.map(drop).context(format_args!("cannot set expiry={value} in namespace {namespace}"))
+}

@@ -1,0 +1,203 @@
+//! Executes a sequence of commands exactly once.
+//!
+//! Each batch is one transaction, which also watches and sets a key with the position in the source. After a
+//! lost reply or a crash, that key shows whether the batch was executed, and a late duplicate is aborted.
+
+use super::client::Client;
+use super::connection::{Connection, Endpoint, refusable};
+use super::loader::Outcome;
+use crate::data::batch::Batch;
+use crate::data::record::{Namespace, Words};
+use crate::data::translate::runs_outside_transactions;
+use crate::error::{Error, Result, fail, printable};
+use crate::reply::Reply;
+use std::collections::BTreeSet;
+
+/// The limits of a batch, which keep it well below those of a transaction.
+const BATCH_WORDS: usize = 4000;
+const BATCH_BYTES: usize = 512 << 10;
+
+/// A position in the source, with the namespace that is selected there.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Position {
+    pub(crate) offset: u64,
+    pub(crate) namespace: Namespace,
+}
+
+/// A command, with the position after it.
+struct Step {
+    after: Position,
+    words: Words,
+}
+
+impl Step {
+    fn describe(&self) -> String {
+        format!("command \"{}\" in namespace {}", printable(&self.words.join(&b' ')), self.after.namespace)
+    }
+}
+
+/// The key that stores the position.
+struct Marker {
+    namespace: Namespace,
+    key: String,
+}
+
+impl Marker {
+    fn watch(&self, connection: &mut Connection) -> Result<Option<Position>> {
+        let mut batch = Batch::of(&[b"WATCH", self.key.as_bytes()]);
+        batch.push(&[b"GET", self.key.as_bytes()]);
+        let text = connection.pipeline(&batch)?[1].text();
+        Ok(text.split_once(' ').and_then(|(offset, name)| {
+            Some(Position { offset: offset.parse().ok()?, namespace: name.into() })
+        }))
+    }
+
+    /// Completes a transaction, which ends in the marker's namespace.
+    fn close(&self, batch: &mut Batch, position: &Position) {
+        batch.push(&[
+            b"SET",
+            self.key.as_bytes(),
+            format!("{} {}", position.offset, position.namespace).as_bytes(),
+        ]);
+        batch.push(&[b"EXEC"]);
+    }
+}
+
+fn execute(connection: &mut Connection, transaction: &Batch) -> Result<Vec<Reply>> {
+    match connection.pipeline(transaction)?.pop() {
+        Some(Reply::Array(replies)) => Ok(replies),
+        _ => Err(Error::Transient("the position key was changed by another connection".to_owned())),
+    }
+}
+
+pub(crate) struct Replayer {
+    client: Client,
+    marker: Marker,
+    /// The position that the target stores.
+    pub(crate) committed: Position,
+    /// The namespaces that `FLUSHALL` empties. The target's others do not belong to the source.
+    pub(crate) namespaces: BTreeSet<String>,
+    pub(crate) outcome: Outcome,
+    pending: Vec<Step>,
+    words: usize,
+    bytes: usize,
+}
+
+impl Replayer {
+    /// Continues at the position that `key` stores, which must be at least `offset_min`.
+    pub(crate) fn open(endpoint: &Endpoint, namespace: &str, key: &str, offset_min: u64) -> Result<Replayer> {
+        let (mut client, marker) =
+            (Client::connect(endpoint)?, Marker { namespace: namespace.into(), key: key.to_owned() });
+        let committed = client.retry(namespace, |connection| {
+            let position = marker.watch(connection)?.unwrap_or(Position { offset: 0, namespace: "0".into() });
+            if position.offset < offset_min {
+                fail!("the target has lost writes of the interrupted run (see its key {key}): empty it, and start again");
+            }
+            // Writing the key aborts any transaction of a killed process that is still in flight.
+            let mut batch = Batch::of(&[b"MULTI"]);
+            marker.close(&mut batch, &position);
+            execute(connection, &batch).map(|_| position)
+        })?;
+        let (namespaces, outcome, pending) = Default::default();
+        Ok(Replayer { client, marker, committed, namespaces, outcome, pending, words: 0, bytes: 0 })
+    }
+
+    /// Queues a command. Its result is in `outcome` after [`Replayer::flush`] at the latest.
+    pub(crate) fn push(&mut self, words: Words, after: Position) -> Result<()> {
+        if runs_outside_transactions(&words) {
+            return self.run_outside(Step { after, words });
+        }
+        self.words += words.len();
+        self.bytes += words.iter().map(Vec::len).sum::<usize>();
+        self.pending.push(Step { after, words });
+        if self.words >= BATCH_WORDS || self.bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    pub(crate) fn flush(&mut self) -> Result<()> {
+        (self.words, self.bytes) = (0, 0);
+        let steps = std::mem::take(&mut self.pending);
+        self.commit_or_split(&steps)
+    }
+
+    fn run_outside(&mut self, mut step: Step) -> Result<()> {
+        self.flush()?;
+        if step.words[0] == b"FUNCTION" && step.words.len() == 3 {
+            match step.words[1].to_ascii_uppercase().as_slice() {
+                b"LOAD" => step.words.insert(2, b"REPLACE".into()),
+                b"RESTORE" => step.words.push(b"REPLACE".into()),
+                _ => {}
+            }
+        }
+        let words: Vec<&[u8]> = step.words.iter().map(Vec::as_slice).collect();
+        let result = match refusable(self.client.call(&step.after.namespace, &words))? {
+            // An earlier attempt has deleted the library.
+            Err(why) if why == "ERR Library not found" => Ok(()),
+            other => other.map(drop),
+        };
+        self.outcome.add(result, || step.describe());
+        self.commit(&[], &step.after)
+    }
+
+    /// Halves a refused transaction until it fits the server's limits, or one command is found to be the cause.
+    fn commit_or_split(&mut self, steps: &[Step]) -> Result<()> {
+        let Some(last) = steps.last() else { return Ok(()) };
+        let Err(why) = refusable(self.commit(steps, &last.after))? else { return Ok(()) };
+        if steps.len() == 1 {
+            self.outcome.add(Err(why), || last.describe());
+            return Ok(());
+        }
+        let (first, second) = steps.split_at(steps.len() / 2);
+        self.commit_or_split(first)?;
+        self.commit_or_split(second)
+    }
+
+    fn commit(&mut self, steps: &[Step], after: &Position) -> Result<()> {
+        let (transaction, indices) = self.transaction(steps, after);
+        let replies = self.client.retry(&self.marker.namespace, |connection| {
+            match self.marker.watch(connection)? {
+                Some(stored) if stored == self.committed => execute(connection, &transaction),
+                Some(stored) if stored == *after => connection.call(&[b"UNWATCH"]).map(|_| Vec::new()),
+                _ => fail!(
+                    "the key {} has changed: another client has written it, or the target has lost writes",
+                    self.marker.key
+                ),
+            }
+        })?;
+        self.committed = after.clone();
+        for (step, index) in steps.iter().zip(indices) {
+            let result = match replies.get(index) {
+                Some(Reply::Error(text)) => Err(printable(text)),
+                _ => Ok(()),
+            };
+            self.outcome.add(result, || step.describe());
+        }
+        Ok(())
+    }
+
+    /// Returns the transaction, and the index of each step's reply in that of `EXEC`.
+    fn transaction(&self, steps: &[Step], after: &Position) -> (Batch, Vec<usize>) {
+        let (mut batch, mut indices, mut selected) =
+            (Batch::of(&[b"MULTI"]), Vec::new(), self.marker.namespace.clone());
+        let mut select = |batch: &mut Batch, namespace: &str| {
+            if *selected != *namespace {
+                batch.push(&[b"SELECT", namespace.as_bytes()]);
+                selected = namespace.into();
+            }
+        };
+        for step in steps {
+            if step.words[0] == b"FLUSHALL" {
+                for namespace in &self.namespaces {
+                    select(&mut batch, namespace);
+                    batch.push(&[b"FLUSHDB"]);
+                }
+            } else {
+                select(&mut batch, &step.after.namespace);
+                batch.push_words(&step.words);
+            }
+            indices.push(batch.len().saturating_sub(2));
+        }
+        select(&mut batch, &self.marker.namespace);
+        self.marker.close(&mut batch, after);
+        (batch, indices)
+    }
+}
