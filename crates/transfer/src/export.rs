@@ -184,7 +184,7 @@ impl Writer<'_> {
             (Item::Record(record), _) => self.write_record(record, to)?,
             (Item::Library(code), Format::Rdb) => rdb::write_library(code, to)?,
             (Item::Library(code), Format::Resp) => {
-                resp::write_command(&[b"FUNCTION", b"LOAD", b"REPLACE", code], to)?
+                resp::write_command(&[b"FUNCTION", b"LOAD", b"REPLACE", code], to)?;
             }
             (Item::Library(code), Format::JsonLines) => jsonl_export::write_library(code, to)?,
             (Item::Unsupported { namespace, kind, key }, _) => {

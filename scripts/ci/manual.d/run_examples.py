@@ -23,7 +23,7 @@ from typing import Any, NoReturn
 from pages import Example, examples, matches
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGES = ["README.md", "docs/tutorial.md", "docs/clients.md"]
+PAGES = ["README.md", "docs/tutorial.md", "docs/clients.md", "docs/import-export.md", "docs/migrating.md"]
 # The limit for one example. It only ends a hang.
 TIMEOUT_SECONDS = 180
 POLL_SECONDS = 0.2

@@ -98,7 +98,11 @@ def divergence(rig: Rig) -> None:
     assert "1 of 1 keys differ" in rig.run("migrate", "--switch", "--pause", "600", status=1)
     source("SWAPDB", 0, 3)
     assert process.wait(60) == 1 and "SWAPDB" in rig.log()
-    await_target(rig, source, rig.start(*words, "--ignore-commands"))
+    await_target(rig, source, process := rig.start(*words))
+    # This looks like a restart without data, which must not empty the target.
+    source.pipeline([("DEBUG", "CHANGE-REPL-ID"), ("CLIENT", "KILL", "TYPE", "replica"), ("FLUSHDB",), ("SET", "mark", 20)])
+    assert process.wait(60) == 1 and "new replication id" in rig.log() and target("EXISTS", "mark")
+    await_target(rig, source, rig.start(*words))
     rig.spawn(["redis-cli", "-u", words[1], "-r", "-1", "-i", "0.002", "INCR", "busy"], "busy.out")
     until("the client writes", 60, lambda: source("GET", "busy"))
     print(rig.run("migrate", "--switch", "--pause", "120"), end="")

@@ -34,7 +34,9 @@ def start_nodes(machine: Machine, layout: str) -> list[Node]:
 
 
 def tests_for(peer: str, options: argparse.Namespace) -> dict[str, Callable[[Rig], None]]:
-    tests: dict[str, Callable[[Rig], None]] = {test.__name__: test for test in (payloads, round_trips, append_only, migration, divergence, kills)}
+    tests: dict[str, Callable[[Rig], None]] = {test.__name__: test for test in (payloads, migration, kills)}
+    if peer == "redis-8" or options.full or options.only:
+        tests |= {test.__name__: test for test in (round_trips, append_only, divergence)}
     if peer == "redis-8":
         tests["unsupported"] = unsupported
         if options.full:

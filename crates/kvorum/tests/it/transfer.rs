@@ -63,6 +63,7 @@ fn tables_are_read_as_spreadsheets_save_them() {
         ("sep=;\nid;name\n\n007;old\n;\n007;Zoë, A\n".as_bytes(), ""),
         ("Report, May\r\rid|name|\r007|Zoë, A|\r".as_bytes(), " --yes"),
         (b"id;name\n007;Zo\xeb, A\n", " --encoding windows-1252"),
+        ("id, \"name\"\n007, \"Zoë, A\"\n".as_bytes(), ""),
         (&utf16, ""),
     ] {
         rig.write("t.csv", file);

@@ -51,7 +51,7 @@ fn additions(key: &[u8], tag: u8, elements: &[Element<'_>]) -> Batch {
         match *element {
             Element::Item(word) => words.push(word.into()),
             Element::Scored(member, score) => {
-                words.extend([double_text(score).into_bytes().into(), member.into()])
+                words.extend([double_text(score).into_bytes().into(), member.into()]);
             }
             Element::Field(field, value, _) => words.extend([field.into(), value.into()]),
             Element::Entry(id, fields) => {

@@ -50,7 +50,7 @@ fn adapt_stream_options(words: &mut Words) -> Option<String> {
             b"KEEPREF" => _ = words.remove(index),
             b"NOMKSTREAM" => index += 1,
             b"MAXLEN" | b"MINID" | b"LIMIT" => {
-                index += 2 + usize::from(matches!(words.get(index + 1)?.as_slice(), b"=" | b"~"))
+                index += 2 + usize::from(matches!(words.get(index + 1)?.as_slice(), b"=" | b"~"));
             }
             option @ (b"DELREF" | b"ACKED" | b"IDMP" | b"IDMPAUTO") => {
                 return Some(format!("command {} with {}", printable(&words[0]), printable(option)));

@@ -141,7 +141,7 @@ impl Value {
         while !from.0.is_empty() {
             match self.tag {
                 TAG_SORTED_SET => {
-                    elements.push(Element::Scored(from.word(), f64::from_le_bytes(from.fixed())))
+                    elements.push(Element::Scored(from.word(), f64::from_le_bytes(from.fixed())));
                 }
                 TAG_HASH => {
                     let (field, value, at) = (from.word(), from.word(), u64::from_le_bytes(from.fixed()));

@@ -15,6 +15,8 @@ const TOTALS: [&str; 8] = ["total", "totals", "grand total", "subtotal", "sum", 
 /// One way to read a table.
 pub(crate) struct Layout {
     separator: u8,
+    /// Whether the header has a space after each separator, as tables that are typed by hand do.
+    is_padded: bool,
     /// The names in the header, which may be empty.
     columns: Vec<String>,
     /// The line of the header, or of `sep=` in a table without one; otherwise 0.
@@ -26,7 +28,9 @@ pub(crate) struct Layout {
 }
 
 fn column_name(field: &str) -> &str {
-    field.trim_start_matches('\u{feff}').trim()
+    let name = field.trim_start_matches('\u{feff}').trim();
+    // The parser keeps quotes that follow a space.
+    name.strip_prefix('"').and_then(|name| name.strip_suffix('"')).unwrap_or(name)
 }
 
 impl Layout {
@@ -55,6 +59,7 @@ impl Layout {
                 header_line: declaration,
                 skipped: Vec::new(),
                 even_rows: 0,
+                is_padded: false,
             };
             match layout.sample(records, options, &mapper.columns()) {
                 Ok(layout) => layouts.push(layout),
@@ -105,6 +110,8 @@ impl Layout {
                 if !options.no_header {
                     self.header_line = row.line;
                 }
+                self.is_padded = row.fields.iter().skip(1).all(|field| field.starts_with(' '));
+                records.is_padded = self.is_padded;
                 // An invalid row ends the sample. It is reported when the whole table is read.
                 let rows = std::iter::from_fn(|| records.next().ok().flatten()).take(SAMPLE_ROWS);
                 self.even_rows = rows.filter(|row| row.fields.len() == self.columns.len()).count();
@@ -146,6 +153,7 @@ impl Layout {
 
     pub(crate) fn read(&self, input: impl BufRead, options: &TableOptions, sink: Sink<'_>) -> Result<()> {
         let (mapper, mut records) = (RowMapper::new(options)?, Records::new(input, self.separator));
+        records.is_padded = self.is_padded;
         while let Some(row) = records.next()? {
             if row.line > self.header_line {
                 sink(

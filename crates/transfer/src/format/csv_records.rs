@@ -18,6 +18,8 @@ pub(super) struct Records<R> {
     parser: Reader,
     line: u64,
     last_byte: u8,
+    /// Whether spaces after a separator are padding.
+    pub(super) is_padded: bool,
 }
 
 impl<R: BufRead> Records<R> {
@@ -28,6 +30,7 @@ impl<R: BufRead> Records<R> {
             parser: ReaderBuilder::new().delimiter(separator).build(),
             line: 1,
             last_byte: 0,
+            is_padded: false,
         }
     }
 
@@ -44,6 +47,7 @@ impl<R: BufRead> Records<R> {
     fn read_row(&mut self) -> Result<Option<Row>> {
         let (mut row, mut field, mut output) =
             (Row { line: self.line, fields: Vec::new(), text: Vec::new() }, Vec::new(), [0; 512]);
+        let mut skips_spaces = false;
         loop {
             let input = self.input.fill_buf()?;
             if input.is_empty() && row.text.is_empty() {
@@ -52,6 +56,11 @@ impl<R: BufRead> Records<R> {
             if input.is_empty() {
                 fail!("line {}: a quote is never closed", row.line);
             }
+            if skips_spaces && input[0] == b' ' {
+                self.input.consume(1);
+                continue;
+            }
+            skips_spaces = false;
             let (result, read, written) = self.parser.read_field(input, &mut output);
             for &byte in &input[..read] {
                 self.line += u64::from(byte == b'\r' || byte == b'\n' && self.last_byte != b'\r');
@@ -75,6 +84,7 @@ impl<R: BufRead> Records<R> {
                     fail!("line {} {NOT_UTF8}", row.line)
                 };
                 row.fields.push(text);
+                skips_spaces = self.is_padded;
                 if record_end {
                     return Ok(Some(row));
                 }

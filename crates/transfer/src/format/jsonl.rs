@@ -139,7 +139,7 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
     match content.as_array() {
         None if tag == TAG_STRING && !line.more => record.value = Value::string(&bytes_of(content)?),
         Some(all) if tag == TAG_STREAM || tag != TAG_STRING && !all.is_empty() => {
-            all.iter().try_for_each(|json| add_element(&mut record.value, json))?
+            all.iter().try_for_each(|json| add_element(&mut record.value, json))?;
         }
         _ => fail!("the value does not fit the type {}", line.r#type),
     }

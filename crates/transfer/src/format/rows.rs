@@ -65,7 +65,7 @@ impl<'o> RowMapper<'o> {
         while let Some((before, after)) = rest.split_once('}') {
             match before.rsplit_once('{') {
                 Some((text, column)) => {
-                    key.extend([KeyPart::Text(text.to_owned()), KeyPart::Column(column.to_owned())])
+                    key.extend([KeyPart::Text(text.to_owned()), KeyPart::Column(column.to_owned())]);
                 }
                 None => key.push(KeyPart::Text(format!("{before}}}"))),
             }

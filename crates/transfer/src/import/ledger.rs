@@ -1,7 +1,7 @@
 //! The durable record of an import: its position, its counts and its rejected records.
 
 use super::options::{ImportOptions, Source};
-use crate::error::{Context as _, Result, fail};
+use crate::error::{Context as _, Result, fail, printable};
 use crate::remote::scan::ScanPosition;
 use crate::report::Counts;
 use crate::state::{StateFile, open_at, with_suffix};
@@ -24,6 +24,7 @@ pub(super) struct Checkpoint {
     /// The namespaces in which this import holds expiry.
     pub(super) held: BTreeSet<String>,
     rejected_bytes: u64,
+    pub(super) first_rejected: Option<String>,
 }
 
 pub(super) struct Ledger {
@@ -72,6 +73,7 @@ impl Ledger {
             Some(file) => file,
             none => none.insert(BufWriter::new(open_at(&self.rejected_path, self.state.rejected_bytes)?)),
         };
+        self.state.first_rejected.get_or_insert_with(|| printable(description.as_bytes()));
         self.state.rejected_bytes += description.len() as u64 + 1;
         writeln!(file, "{description}").context(self.rejected_path.display())
     }

@@ -66,6 +66,9 @@ impl<'i> Import<'i> {
 
     fn check(&self, input: &Input, loader: &Loader) -> Result<Survey> {
         let survey = Survey::of(input, self.options, loader, self.observer)?;
+        if survey.items == 0 {
+            self.observer.note("warning: the input has no records");
+        }
         match survey.unsupported() {
             Some((_, list)) if self.options.skip_unsupported => self.observer.note(&list),
             Some((count, list)) => {
@@ -189,9 +192,9 @@ impl<'i> Import<'i> {
                 state.counts.written
             );
         }
-        if state.counts.rejected > 0 {
+        if let Some(first) = &state.first_rejected {
             self.observer.note(&format!(
-                "the rejected records are listed in {}",
+                "rejected {first}\nall rejected records are listed in {}",
                 writer.ledger.rejected_path.display()
             ));
         }

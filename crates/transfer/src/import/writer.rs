@@ -76,13 +76,15 @@ impl<'o> Writer<'o> {
                 self.loader.load_library(&code)?;
             }
             Item::Command(namespace, words) => {
-                self.write_command(self.into.clone().unwrap_or(namespace), words)?
+                self.write_command(self.into.clone().unwrap_or(namespace), words)?;
             }
             Item::Unsupported { .. } if self.options.skip_unsupported => {
-                self.ledger.state.counts.skipped += 1
+                self.ledger.state.counts.skipped += 1;
             }
             Item::Unsupported { namespace, kind, key } => {
-                self.loader.outcome.add(Err(format!("unsupported {kind}")), || describe_key(&namespace, &key))
+                self.loader
+                    .outcome
+                    .add(Err(format!("unsupported {kind}")), || describe_key(&namespace, &key));
             }
             Item::Invalid(description) => self.loader.outcome.rejected.push(description),
             Item::Missing => self.ledger.state.counts.expired += 1,

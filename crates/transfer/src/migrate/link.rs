@@ -154,7 +154,7 @@ impl Link<'_> {
                     last_data = clock::now();
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock && last_data.elapsed() < SILENCE_MAX => {
-                    is_idle = true
+                    is_idle = true;
                 }
                 Err(error) => return Err(connection.lost(&error)),
             }

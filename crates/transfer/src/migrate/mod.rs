@@ -114,6 +114,10 @@ impl Migration<'_> {
                             .to_owned(),
                     ));
                 }
+                // The target may now have the only copy of the data, so it is not emptied without being asked.
+                (None, Some(sync)) if sync.id != self.target.state.copy.replication_id => {
+                    self.target.diverge("the source has a new replication id: if it has restarted, check that it still has its data")?;
+                }
                 (None, offered) => {
                     self.observer.note("the source cannot continue the stream (see its repl-backlog-size), so it is copied again");
                     connection = Some(self.download(offered)?);
@@ -134,7 +138,7 @@ impl Migration<'_> {
                 .and_then(|sync| self.save_snapshot(sync))
             {
                 Err(Error::Transient(why)) if attempts < DOWNLOADS_MAX => {
-                    self.observer.note(&format!("{why}; requesting another snapshot"))
+                    self.observer.note(&format!("{why}; requesting another snapshot"));
                 }
                 result => return result,
             }

@@ -106,10 +106,10 @@ impl Target {
     }
 
     /// Records that only a new copy can make the target equal to the source, and returns the error.
-    pub(super) fn diverge(&mut self, why: String) -> Result<()> {
-        self.state.copy.failure = Some(why.clone());
+    pub(super) fn diverge(&mut self, why: impl std::fmt::Display) -> Result<()> {
+        self.state.copy.failure = Some(why.to_string());
         self.save()?;
-        fail!("{why}\nthe source is unchanged; after the cause is removed, the same command copies it again")
+        fail!("{why}\nthe same command deletes the copy at the target, and copies the source again")
     }
 
     /// Imports the snapshot, or the rest of it.
@@ -119,7 +119,7 @@ impl Target {
             .and_then(|input| Ok((Survey::of(&input, &options, &self.loader, observer)?, input)));
         let (survey, input) = match checked {
             Ok(checked) => checked,
-            Err(error) => return self.diverge(error.to_string()),
+            Err(error) => return self.diverge(error),
         };
         if let Some((_, list)) = survey.unsupported() {
             return self.diverge(list);
