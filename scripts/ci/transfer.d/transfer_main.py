@@ -12,7 +12,14 @@ from pathlib import Path
 
 from cluster_net import until
 from local_nodes import Machine, Node
-from transfer_files import append_only, kills, many_keys, payloads, round_trips, unsupported
+from transfer_files import (
+    append_only,
+    kills,
+    many_keys,
+    payloads,
+    round_trips,
+    unsupported,
+)
 from transfer_live import divergence, migration
 from transfer_rig import Client, Rig
 

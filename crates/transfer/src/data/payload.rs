@@ -6,6 +6,9 @@ use kvorum_model::TAG_STREAM;
 use kvorum_model::rdb::{self, Decoded, Element, Reader, Unreadable, write_length, write_string};
 use std::io::Write;
 
+/// The initial size of a buffer, which suffices for most values.
+const BUFFER_BYTES: usize = 512;
+
 /// A value, or the name of its unsupported type.
 pub(crate) type MaybeValue = Result<Value, String>;
 
@@ -42,7 +45,8 @@ pub(crate) fn from_payload(payload: &[u8]) -> Result<MaybeValue> {
 }
 
 pub(crate) fn to_payload(value: &Value) -> Result<Vec<u8>> {
-    let mut body = vec![type_byte(value)];
+    let mut body = Vec::with_capacity(BUFFER_BYTES);
+    body.push(type_byte(value));
     write_value(value, &mut body)?;
     Ok(rdb::seal_payload(body).into())
 }
@@ -56,7 +60,7 @@ pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
     if let Some(state) = &value.stream {
         return write_stream(value, state, to);
     }
-    let (mut body, earliest) = (Vec::new(), value.earliest_field_expiry());
+    let (mut body, earliest) = (Vec::with_capacity(BUFFER_BYTES), value.earliest_field_expiry());
     body.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
     if value.as_string().is_none() {
         write_length(&mut body, value.count());

@@ -29,7 +29,7 @@ pub(crate) fn interpret(namespace: &mut Namespace, mut words: Words) -> Option<I
 
 /// Describes a command that cannot be replayed.
 fn check(words: &Words) -> Option<String> {
-    if is_plain_set(words) {
+    if assignment_name(words).is_some() {
         return None;
     }
     let slices: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -60,8 +60,17 @@ fn adapt_stream_options(words: &mut Words) -> Option<String> {
     }
 }
 
-pub(crate) fn is_plain_set(words: &Words) -> bool {
-    words.len() == 3 && words[0] == b"SET"
+/// Returns the name of a command that only assigns to one key. A sequence of such commands with the same name can
+/// be repeated from any point, with the same result and the same errors.
+pub(crate) fn assignment_name(words: &Words) -> Option<&'static str> {
+    match (words[0].as_slice(), words.len()) {
+        (b"SET", 3) => Some("SET"),
+        (b"HSET" | b"HMSET", 4..) => Some("HSET"),
+        (b"SADD", 3..) => Some("SADD"),
+        // Options such as INCR precede the first score.
+        (b"ZADD", 4..) if !words[2].first()?.is_ascii_alphabetic() => Some("ZADD"),
+        _ => None,
+    }
 }
 
 /// Returns the namespace that `MOVE` or `COPY … DB` writes to.

@@ -14,6 +14,9 @@ pub(crate) const STRING_BYTES_MAX: usize = 512 << 20;
 const PIECE_BYTES: usize = 512 << 10;
 const PIECE_ELEMENTS: usize = 2000;
 
+/// The first allocation, which suffices for most values.
+const INITIAL_BYTES: usize = 256;
+
 /// The stored expiry time of a field that has none.
 const NEVER: u64 = u64::MAX;
 
@@ -104,7 +107,8 @@ impl Value {
 
     fn push_word(&mut self, word: &[u8]) {
         self.longest_word = self.longest_word.max(word.len());
-        self.piece.reserve(size_of::<usize>() + word.len());
+        self.piece
+            .reserve(INITIAL_BYTES.saturating_sub(self.piece.len()).max(size_of::<usize>() + word.len()));
         self.piece.extend_from_slice(&word.len().to_le_bytes());
         self.piece.extend_from_slice(word);
     }

@@ -4,15 +4,15 @@ use super::ledger::Ledger;
 use super::options::ImportOptions;
 use super::survey::within_limits;
 use crate::data::record::{Item, Namespace, Record, Words, describe_key};
-use crate::data::translate::{delay_expiry, is_plain_set};
+use crate::data::translate::{assignment_name, delay_expiry};
 use crate::error::Result;
 use crate::remote::hold::{hold, release, require_empty};
 use crate::remote::loader::Loader;
 use crate::remote::replay::{Position, Replayer};
 use std::collections::BTreeSet;
 
-/// After this many plain `SET`s in a row, further ones are written without transactions, which is faster.
-const PLAIN_SETS_MIN: u64 = 2000;
+/// After this many assignments in a row, further ones are written without transactions, which is faster.
+const STREAK_MIN: u64 = 2000;
 
 pub(super) struct Writer<'o> {
     pub(super) ledger: Ledger,
@@ -24,7 +24,8 @@ pub(super) struct Writer<'o> {
     replayer: Option<Replayer>,
     /// Whether the loader has received writes since the last checkpoint.
     is_loading: bool,
-    plain_sets: u64,
+    /// The name and the number of the latest consecutive assignments.
+    streak: (Option<&'static str>, u64),
 }
 
 impl<'o> Writer<'o> {
@@ -35,7 +36,16 @@ impl<'o> Writer<'o> {
         options: &'o ImportOptions,
     ) -> Writer<'o> {
         let into = options.into.as_deref().map(Namespace::from);
-        Writer { ledger, loader, options, into, namespaces, replayer: None, is_loading: false, plain_sets: 0 }
+        Writer {
+            ledger,
+            loader,
+            options,
+            into,
+            namespaces,
+            replayer: None,
+            is_loading: false,
+            streak: (None, 0),
+        }
     }
 
     /// Checks that the namespaces are empty at the first run, before expiry is held in them.
@@ -108,10 +118,11 @@ impl<'o> Writer<'o> {
             self.ledger.state.counts.written += 1;
             return Ok(());
         }
-        self.plain_sets = if is_plain_set(&words) { self.plain_sets + 1 } else { 0 };
-        if self.plain_sets > PLAIN_SETS_MIN {
+        let name = assignment_name(&words);
+        self.streak = (name, if name.is_some() && name == self.streak.0 { self.streak.1 + 1 } else { 0 });
+        if self.streak.1 > STREAK_MIN {
             self.begin_loading()?;
-            return self.loader.set(&namespace, &words[1], &words[2], None);
+            return self.loader.assign(&namespace, &words);
         }
         // Whole keys must not be written again once a command may have changed them.
         if self.is_loading {

@@ -1,4 +1,4 @@
-//! Writes whole keys over several connections. Each write replaces its key, so it can safely be repeated.
+//! Writes whole keys over several connections. Each write can safely be repeated.
 
 use super::client::Client;
 use super::connection::{Endpoint, refusable};
@@ -6,7 +6,7 @@ use super::load_large::load_large;
 use crate::data::batch::Batch;
 use crate::data::payload::to_payload;
 use crate::data::rebuild::push_set;
-use crate::data::record::{Namespace, Record, describe_key};
+use crate::data::record::{Namespace, Record, Words, describe_key};
 use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Context as _, Result};
 use crate::reply::Reply;
@@ -170,8 +170,13 @@ impl Loader {
         Ok(())
     }
 
-    /// Queues a string.
-    pub(crate) fn set(
+    /// Queues a command that writes the key in its first argument, and can be repeated.
+    pub(crate) fn assign(&mut self, namespace: &Namespace, words: &Words) -> Result<()> {
+        self.batch_for(namespace, &words[1])?.push_words(words);
+        self.limit_memory(words.iter().map(Vec::len).sum())
+    }
+
+    fn set(
         &mut self,
         namespace: &Namespace,
         key: &[u8],
@@ -179,8 +184,12 @@ impl Loader {
         expires_at: Option<u64>,
     ) -> Result<()> {
         push_set(self.batch_for(namespace, key)?, key, value, expires_at);
-        // Only one very large string is in memory at a time.
-        if value.len() > 16 * BATCH_BYTES { self.flush() } else { Ok(()) }
+        self.limit_memory(value.len())
+    }
+
+    /// Completes a very large write at once, so that only one is in memory at a time.
+    fn limit_memory(&mut self, bytes: usize) -> Result<()> {
+        if bytes > 16 * BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn batch_for(&mut self, namespace: &Namespace, key: &[u8]) -> Result<&mut Batch> {
