@@ -47,6 +47,9 @@ impl Row {
         row.extend_from_slice(name.as_bytes());
         if !is_plain {
             for (word, value) in settings.pairs() {
+                // Users see only that expiry is held, but the start of the hold must survive a restart.
+                let since = settings.expiry_held_since.filter(|_| word == "expiry");
+                let value = since.map_or(value, |since| since.to_string());
                 row.extend_from_slice(format!("{word}={value}\n").as_bytes());
             }
         }
@@ -77,7 +80,10 @@ impl Row {
         let mut changes = vec![NamespaceChange::Mode(mode), NamespaceChange::Shards(shards)];
         for line in text.lines() {
             let (word, value) = line.split_once('=').ok_or("a setting and its value")?;
-            changes.push(NamespaceChange::parse(word, value).map_err(|_| "known settings")?);
+            changes.push(match word {
+                "expiry" => NamespaceChange::ExpiryHeldSince(Some(value.parse().map_err(|_| "a time")?)),
+                _ => NamespaceChange::parse(word, value).map_err(|_| "known settings")?,
+            });
         }
         let settings =
             NamespaceSettings::from_changes(&changes).map_err(|_| "a valid combination of settings")?;
