@@ -3,8 +3,8 @@
 
 use super::connection::{Connection, Target};
 use super::docs::{Doc, Docs};
-use super::reply::Reply;
-use super::words;
+use kvorum_transfer::reply::Reply;
+use kvorum_transfer::words;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
 //! A connection of the Redis protocol, one command at a time.
 
 use super::interrupt;
-use super::reply::Reply;
 use super::tls::Tls;
 use kvorum_node::certificates::with_advice;
+use kvorum_transfer::reply::Reply;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;

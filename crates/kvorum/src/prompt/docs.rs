@@ -1,6 +1,6 @@
 //! Parses a server's command documentation: `COMMAND DOCS`, available in Redis since version 7.
 
-use super::reply::Reply;
+use kvorum_transfer::reply::Reply;
 
 /// The documentation of a command or subcommand, from `COMMAND DOCS`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -3,7 +3,7 @@
 use super::complete::Completions;
 use super::connection::Target;
 use super::docs::Docs;
-use super::words;
+use kvorum_transfer::words;
 use rustyline::completion::{Completer, Pair};
 use rustyline::config::{Behavior, BellStyle, Config};
 use rustyline::error::ReadlineError;

@@ -2,10 +2,10 @@
 
 use super::connection::{Connection, Target, encode};
 use super::input::{self, Commands, INPUT_BYTES_MAX};
-use super::reply::Reply;
 use super::show::{OutputFormat, show};
-use super::words;
 use crate::output::print_line;
+use kvorum_transfer::reply::Reply;
+use kvorum_transfer::words;
 use std::io::{self, BufRead as _, Read as _, Write as _, stderr};
 
 /// The size at which a batch is sent.

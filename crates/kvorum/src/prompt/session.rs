@@ -2,7 +2,7 @@
 
 use super::connection::{Connection, Target, join_address};
 use super::interrupt;
-use super::reply::Reply;
+use kvorum_transfer::reply::Reply;
 
 /// The maximum number of redirects that one command follows.
 const REDIRECTS_MAX: usize = 16;

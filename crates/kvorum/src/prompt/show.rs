@@ -1,8 +1,8 @@
 //! Formats replies as redis-cli does on a terminal, as it does for a pipe, or as JSON.
 
-use super::reply::Reply;
-use super::words::quote;
 use base64::Engine as _;
+use kvorum_transfer::reply::Reply;
+use kvorum_transfer::words::quote;
 use serde_json::{Value, json};
 
 /// Integers beyond this are inexact in JavaScript.
