@@ -1,6 +1,6 @@
 //! `kvorum check`: verifies a backup or a store that is not in use, and salvages intact data.
 
-use crate::backup::{about, show_size};
+use crate::backup::{Location, Source, about, show_size};
 use crate::cli::RecoveryMode;
 use crate::meter::ProgressMeter;
 use crate::output::print_line;
@@ -13,13 +13,19 @@ use std::path::Path;
 
 /// Reads everything in `dir` and reports damage, which is returned as an error. With `saving`, the intact
 /// data is copied into a new store.
-pub(crate) fn check(settings: &Settings, dir: &Path, saving: Option<&RecoveryMode>) -> Result<(), String> {
-    if backup::is_backup(&StdFs, dir).map_err(|error| error.to_string())? {
+pub(crate) fn check(
+    settings: &Settings,
+    dir: &Path,
+    at_ms: Option<u64>,
+    saving: Option<&RecoveryMode>,
+) -> Result<(), String> {
+    let source = Source::open(settings, Location::parse(dir)?, at_ms)?;
+    if !matches!(source, Source::Directory(_))
+        || backup::is_backup(&StdFs, dir).map_err(|error| error.to_string())?
+    {
         return match saving {
-            None => check_backup(dir),
-            Some(_) => {
-                Err(format!("{} is a backup: use kvorum restore to create a store from it", dir.display()))
-            }
+            None => check_backup(&source),
+            Some(_) => Err(format!("{source} is a backup: use kvorum restore to create a store from it")),
         };
     }
     backup::refuse_unfinished(&StdFs, dir).map_err(|error| error.to_string())?;
@@ -58,16 +64,13 @@ fn check_store(engine: &kvorum_engine::Settings, parts: &Parts, dir: &Path) -> R
     tell(dir, &checked.map_err(|error| explain(dir, &error))?)
 }
 
-fn check_backup(dir: &Path) -> Result<(), String> {
-    let meter = ProgressMeter::new("check");
-    let inspected = backup::inspect(&StdFs, dir, &mut |done| meter.show(done));
-    meter.end();
-    let (page, damages) = inspected.map_err(|error| error.to_string())?;
+fn check_backup(source: &Source) -> Result<(), String> {
+    let (page, damages) = source.inspect()?;
     for damage in &damages {
         print_line!("{damage}");
     }
-    print_line!("backup in {}: {}", dir.display(), about(&page));
-    verdict(dir, damages.len() as u64)
+    print_line!("backup in {source}: {}", about(&page));
+    verdict(source, damages.len() as u64)
 }
 
 fn tell(dir: &Path, checked: &Checked) -> Result<(), String> {
@@ -100,7 +103,7 @@ fn tell(dir: &Path, checked: &Checked) -> Result<(), String> {
             dir.display()
         ));
     }
-    verdict(dir, checked.damage_count)
+    verdict(&dir.display(), checked.damage_count)
 }
 
 fn report_misordered(found: &Misordered) {
@@ -120,13 +123,13 @@ fn report_misordered(found: &Misordered) {
     }
 }
 
-fn verdict(dir: &Path, damages: u64) -> Result<(), String> {
+fn verdict(checked: &dyn std::fmt::Display, damages: u64) -> Result<(), String> {
     if damages == 0 {
         print_line!("no damage");
         return Ok(());
     }
     let plural = if damages == 1 { "" } else { "s" };
-    Err(format!("{} is damaged in {damages} place{plural}, listed above", dir.display()))
+    Err(format!("{checked} is damaged in {damages} place{plural}, listed above"))
 }
 
 fn explain(dir: &Path, error: &Error) -> String {

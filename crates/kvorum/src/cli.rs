@@ -1,5 +1,6 @@
 //! The command line. Its flags are generated from the table of settings.
 
+use crate::backup::{S3_SETTINGS, at_flag, backup_command, restore_command};
 use crate::bench;
 use crate::maintenance::Maintenance;
 use crate::namespaces::Action;
@@ -24,11 +25,11 @@ pub(crate) enum Command {
     /// Show the effective settings.
     PrintConfig(Sources),
     /// Take a backup of a running node.
-    Backup { sources: Sources, target: PathBuf, partial: bool },
+    Backup { sources: Sources, matches: Box<ArgMatches> },
     /// Create a store from a backup.
-    Restore { sources: Sources, source: PathBuf },
+    Restore { sources: Sources, matches: Box<ArgMatches> },
     /// Look for damage in a closed store or a backup.
-    Check { sources: Sources, dir: PathBuf, saving: Option<RecoveryMode> },
+    Check { sources: Sources, dir: PathBuf, at_ms: Option<u64>, saving: Option<RecoveryMode> },
     /// Manage the namespaces of a running node.
     Namespace { sources: Sources, action: Action },
     /// Check whether a node is ready, retrying for up to `wait`.
@@ -81,17 +82,16 @@ pub(crate) fn parse() -> Command {
             }
             Command::PrintConfig(sources(matches))
         }
-        Some(("backup", matches)) => Command::Backup {
-            sources: sources(matches),
-            target: folder(matches, "target"),
-            partial: matches.get_flag("partial"),
-        },
+        Some(("backup", matches)) => {
+            Command::Backup { sources: sources(matches), matches: Box::new(matches.clone()) }
+        }
         Some(("restore", matches)) => {
-            Command::Restore { sources: sources(matches), source: folder(matches, "source") }
+            Command::Restore { sources: sources(matches), matches: Box::new(matches.clone()) }
         }
         Some(("check", matches)) => Command::Check {
             sources: sources(matches),
             dir: folder(matches, "dir"),
+            at_ms: matches.get_one("at").copied(),
             saving: RecoveryMode::of(matches),
         },
         Some(("namespace", matches)) => {
@@ -163,25 +163,8 @@ pub(crate) fn program() -> clap::Command {
         .arg(Arg::new("print").long("print").action(ArgAction::SetTrue).help("Print the settings"))
         .args(flags())
         .args_override_self(true);
-    let backup = clap::Command::new("backup")
-        .about("Back up a running node, or the whole cluster that it belongs to, over HTTP")
-        .arg(named_folder(
-            "target",
-            "TARGET",
-            "Backup directory: either a new one, or an earlier backup, which is then updated",
-        ))
-        .arg(crate::backup::partial_flag())
-        .args(flags_of(&OVER_HTTP))
-        .args_override_self(true);
-    let restore = clap::Command::new("restore")
-        .about("Create a new store from a backup")
-        .arg(named_folder(
-            "source",
-            "SOURCE",
-            "Directory of the backup, or of a checkpoint created by BGSAVE",
-        ))
-        .args(flags_of(&["data"]))
-        .args_override_self(true);
+    let backup = backup_command().args(flags_of(&[&OVER_HTTP[..], &S3_SETTINGS].concat()));
+    let restore = restore_command().args(flags_of(&[&["data"][..], &S3_SETTINGS].concat()));
     let saving = |name: &'static str| {
         Arg::new(name).long(name).value_name("TARGET").value_parser(value_parser!(PathBuf))
     };
@@ -189,14 +172,15 @@ pub(crate) fn program() -> clap::Command {
         .about(
             "Check a backup, or the store of a stopped node, for damage without modifying it",
         )
-        .arg(named_folder("dir", "DIR", "Directory of the store or backup"))
+        .arg(named_folder("dir", "DIR", "Directory of the store or backup, s3://BUCKET/PREFIX, or - for standard input"))
+        .arg(at_flag())
         .arg(saving("salvage").help(
             "Copy the intact data into a new store in TARGET, which must be empty or not exist",
         ))
         .arg(saving("rebuild").conflicts_with("salvage").help(
             "Rebuild a lost data directory in TARGET from the complete write-ahead log in DIR (requires wal_retention = all)",
         ))
-        .args(flags_of(&["wal_dir", "memory", "max_value"]))
+        .args(flags_of(&[["wal_dir", "memory", "max_value"], S3_SETTINGS].concat()))
         .args_override_self(true);
     let load =
         bench::command().args(flags_of(&[&OVER_HTTP[..], &["resp"]].concat())).args_override_self(true);

@@ -52,14 +52,14 @@ fn main() -> ExitCode {
     }
     let outcome = match command {
         cli::Command::Serve(sources) => load(&sources).and_then(|settings| serve::serve(&settings, sources)),
-        cli::Command::Backup { sources, target, partial } => {
-            load(&sources).and_then(|settings| backup::backup(&settings, &target, partial))
+        cli::Command::Backup { sources, matches } => {
+            load(&sources).and_then(|settings| backup::backup(&settings, &matches))
         }
-        cli::Command::Restore { sources, source } => {
-            load(&sources).and_then(|settings| backup::restore(&settings, &source))
+        cli::Command::Restore { sources, matches } => {
+            load(&sources).and_then(|settings| backup::restore(&settings, &matches))
         }
-        cli::Command::Check { sources, dir, saving } => {
-            load(&sources).and_then(|settings| check::check(&settings, &dir, saving.as_ref()))
+        cli::Command::Check { sources, dir, at_ms, saving } => {
+            load(&sources).and_then(|settings| check::check(&settings, &dir, at_ms, saving.as_ref()))
         }
         cli::Command::Bench { sources, matches } => {
             load(&sources).and_then(|settings| bench::bench(&bench::Options::of(&matches, &settings)?))

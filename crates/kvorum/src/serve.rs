@@ -1,6 +1,7 @@
 //! `kvorum serve`: binds the listeners, opens the node, reports the start, serves, and shuts down.
 
 use crate::address::split;
+use crate::backup::Schedule;
 use crate::settings::{Settings, Sources};
 use crate::start_lines::StartLines;
 use crate::{allocator, certificates, cluster, log, notify, open_files, probe, reload, rewrite};
@@ -31,6 +32,7 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
     let server = server_settings(settings)?;
     let certificates = certificates::for_clients(settings)?;
+    let schedule = Schedule::of(&settings.backup)?;
     let mut bound = Server::bind(&server).map_err(|error| explain_bind(&error))?;
     bound.live_settings().log_with(log::set_level);
     let mut node = node_settings(settings);
@@ -68,11 +70,13 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
         say_when_ready(lines, &node, bound.shutdown_handle(), began)?;
     }
     stop_when_removed(&node, bound.shutdown_handle())?;
+    let schedule = schedule.map(|schedule| schedule.start(&node)).transpose()?;
     let served = bound
         .logging(log::last_lines())
         .tidying(allocator::collect)
         .run(node.clone())
         .map_err(|error| error.to_string());
+    drop(schedule);
     let closed =
         node.shutdown().map_err(|error| format!("while closing {}: {error}", settings.data.display()));
     if node.is_restart_requested() { served.and_then(|()| restart()) } else { served.and(closed) }

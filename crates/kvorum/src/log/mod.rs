@@ -107,7 +107,8 @@ fn targets(level: LogLevel) -> Targets {
         LogLevel::Debug => (Level::DEBUG, Some(Level::DEBUG)),
         LogLevel::Trace => (Level::TRACE, Some(Level::TRACE)),
     };
-    Targets::new().with_target("kvorum", own).with_default(others)
+    // The HTTP client would log signed URLs, which grant access to the backups.
+    Targets::new().with_target("kvorum", own).with_target("ureq", None::<Level>).with_default(others)
 }
 
 /// Returns the log format; `None` if logging has not been started.

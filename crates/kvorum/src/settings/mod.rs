@@ -2,6 +2,7 @@
 //!
 //! In increasing order of precedence: default, TOML file, `KVORUM_…`, flag.
 
+pub(crate) mod backup;
 mod file;
 mod machine_memory;
 mod parse;
@@ -89,6 +90,7 @@ pub(crate) struct Settings {
     pub(crate) cluster_tls_key: Option<PathBuf>,
     pub(crate) cluster_tls_authority: Option<PathBuf>,
     pub(crate) max_clock_skew_ms: usize,
+    pub(crate) backup: backup::BackupSettings,
     pub(crate) log: LogLevel,
     pub(crate) log_format: LogFormat,
 }
@@ -234,6 +236,7 @@ impl Settings {
             cluster_tls_key: None,
             cluster_tls_authority: None,
             max_clock_skew_ms: 0,
+            backup: backup::BackupSettings::default(),
             log: LogLevel::default(),
             log_format: LogFormat::Text,
         };

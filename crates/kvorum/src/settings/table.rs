@@ -1,6 +1,5 @@
 //! The single definition of every setting.
 
-use super::Setting;
 use super::machine_memory::MEMORY_BYTES_MIN;
 use super::parse::{
     address, audit_target, bytes_from, count, durability, duration, host, name_field, node_name, optional,
@@ -8,6 +7,7 @@ use super::parse::{
     show_yes_no, shown, yes_no,
 };
 use super::secrets::cluster_secret;
+use super::{Setting, backup};
 use crate::log::Format as LogFormat;
 use kvorum_node::SHARDS_MAX;
 use kvorum_node::version::{NEWEST, OLDEST};
@@ -557,6 +557,12 @@ pub(crate) const TABLE: &[Setting] = &[
         get: |settings| settings.max_clock_skew_ms.to_string(),
         quoted: false,
     },
+    backup::TO,
+    backup::EVERY,
+    backup::KEEP,
+    backup::ENDPOINT,
+    backup::REGION,
+    backup::CREDENTIALS_FILE,
     Setting {
         name: "log",
         value: "LEVEL",

@@ -170,13 +170,13 @@ fn a_non_empty_target_directory_is_refused() {
     assert_eq!(names(folder.path()), ["backup", "data", "full"]);
 }
 
-/// Regression test: a URL or `-` as the target was treated as a relative path. Success was reported, and
-/// directories named `s3:` and `-` appeared.
+/// Regression test: a URL as the target was treated as a relative path. Success was reported, and
+/// a directory named after the scheme appeared.
 #[test]
-fn a_url_or_a_pipe_is_refused_as_target() {
+fn an_unsupported_url_is_refused_as_target() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(&folder.path().join("data"), &[]);
-    for target in ["s3://bucket/x", "-"] {
+    for target in ["gs://bucket/x", "file:///x"] {
         let http = node.http.to_string();
         let error = refused(&run(kvorum(&["backup", target, "--http", &http]).current_dir(folder.path())));
         assert!(error.contains("is not supported"), "{error}");
@@ -184,6 +184,47 @@ fn a_url_or_a_pipe_is_refused_as_target() {
         assert!(error.contains("is not supported"), "{error}");
     }
     assert_eq!(names(folder.path()), ["data"]);
+}
+
+#[test]
+fn a_piped_backup_is_restored_only_if_it_is_intact() {
+    let folder = tempfile::tempdir().unwrap();
+    let (saved, restored) = (folder.path().join("saved"), folder.path().join("restored"));
+    let node = Node::start(&folder.path().join("data"), &[]);
+    fill(&node, 30);
+    let output = backup(&node, Path::new("-"), &[]);
+    succeeded(&output);
+    let feed = |words: &[&str], bytes: &[u8]| {
+        std::fs::write(&saved, bytes).unwrap();
+        kvorum(words).stdin(std::fs::File::open(&saved).unwrap()).output().unwrap()
+    };
+    let commands = [&["check", "-"][..], &["restore", "-", "--data", restored.to_str().unwrap()]];
+    let (last, truncated) = output.stdout.split_last().unwrap();
+    let (flipped, longer) = ([truncated, &[!last]].concat(), [truncated, &[*last, 0]].concat());
+    for words in commands {
+        for damaged in [&[][..], truncated, &flipped, &longer] {
+            refused(&feed(words, damaged));
+            assert!(!restored.exists());
+        }
+        succeeded(&feed(words, &output.stdout));
+    }
+    assert_filled(&mut Node::start(&restored, &[]).connect(), 30);
+}
+
+#[test]
+fn ambiguous_backup_options_are_refused() {
+    for (words, expected) in [
+        (&["backup", "-", "--keep", "14"][..], "with a unit"),
+        (&["backup", "-", "--keep", "14d"], "need s3://"),
+        (&["restore", "-", "--at", "2026-12-20"], "needs s3://"),
+        (&["check", "-", "--at", "2026-12-20T14:00"], "with its offset"),
+        (&["config", "--print", "--backup-to", "s3://bucket/a/../b"], "a URL such as"),
+        (&["config", "--print", "--backup-to", "s3://key:hidden@bucket"], "the value is not"),
+    ] {
+        let output = run(&mut kvorum(words));
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains(expected), "{words:?}: {error}");
+    }
 }
 
 /// The value of the metric that the alert on old backups uses.

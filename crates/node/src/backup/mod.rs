@@ -20,15 +20,17 @@ mod receive;
 mod restore;
 mod save;
 mod saves;
+mod scheduled;
 mod stream;
 mod stream_slot;
 
 pub use folder::Progress;
 pub(crate) use folder::refuse_backup;
+pub use kvorum_catalog::files::Hasher;
 pub use page::{BackupFile, Page};
 pub(crate) use part::answer;
 pub use parts::{NodePart, Parts};
-pub use receive::{Held, held, receive};
+pub use receive::{Held, held, receive, restore_stream};
 pub use restore::{Restored, assign_new_identity, inspect, is_backup, refuse_unfinished, restore};
 pub(crate) use saves::CheckpointTracker;
 pub use saves::SaveStats;

@@ -5,8 +5,10 @@
 //! under a unique name. Finally the new backup manifest atomically replaces the old one.
 
 use super::folder::{PAGE, Progress, files_dir, write_page};
+use super::merge::{Source, merge};
 use super::page::{BackupFile, FILES, Page};
-use super::restore::{ensure_empty, is_backup, read_page};
+use super::restore::{Restored, ensure_empty, is_backup, read_page, restore_with};
+use crate::node::NodeParts;
 use kvorum_catalog::files::{
     Hasher, Output, PIECE_BYTES, copy, create_durably, failed, join, list, parent_of, remove_quietly,
     sync_tree,
@@ -32,7 +34,11 @@ pub struct Held {
 impl Held {
     /// Returns the hashes for [`Node::backup_without`](crate::Node::backup_without) as text, one per line.
     pub fn text(&self) -> String {
-        let mut all: Vec<(u64, u128)> = self.files.iter().map(|(hash, (_, bytes))| (*bytes, *hash)).collect();
+        Held::text_of(self.files.iter().map(|(hash, (_, bytes))| (*bytes, *hash)).collect())
+    }
+
+    /// Like [`Held::text`], for files that are stored elsewhere and are given by length and hash.
+    pub fn text_of(mut all: Vec<(u64, u128)>) -> String {
         all.sort_unstable_by(|a, b| b.cmp(a));
         all.iter().take(HELD_MAX).map(|(_, hash)| format!("{hash:032x}\n")).collect()
     }
@@ -99,6 +105,28 @@ pub fn receive(
         remove_quietly(fs, &unfinished);
     }
     received
+}
+
+/// Like [`restore`](fn@super::restore), but reads a backup stream. The files are received inside `data`, so no
+/// other directory has to be writable. Blocks.
+pub fn restore_stream(
+    parts: &NodeParts,
+    stream: &mut dyn Read,
+    data: &Path,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Restored> {
+    let fs = &*parts.storage.fs;
+    restore_with(parts, data, |copy| {
+        let received = copy.with_file_name("received");
+        let page = receive_into(fs, stream, &received, &Held::default(), progress)?;
+        let files = received.join(FILES);
+        match &page.parts {
+            Some(given) => merge(&Source { parts, page: &page, files: &files }, given, copy, progress)?,
+            None => fs.rename(&files, copy).map_err(|error| failed("rename", &files, error))?,
+        }
+        remove_quietly(fs, &received);
+        Ok(page)
+    })
 }
 
 /// Moves a backup into the directory of an earlier one, which stays intact until the new one is complete.
@@ -213,7 +241,7 @@ fn receive_file(
     }
     if hasher.finish() != file.hash {
         return Err(Error::Storage(format!(
-            "{} arrived with the hash {:032x} instead of {:032x}: the transfer failed, or the node's file is damaged (run kvorum check)",
+            "{} arrived with the hash {:032x} instead of {:032x}: the transfer failed, or the file is damaged at its source (run kvorum check)",
             file.name,
             hasher.finish(),
             file.hash

@@ -53,12 +53,30 @@ pub fn restore(
 ) -> Result<Restored> {
     let fs = &*parts.storage.fs;
     let page = read_page(fs, source)?;
+    let files = files_dir(fs, source, &page)?;
+    restore_with(parts, data, |copy| {
+        match &page.parts {
+            Some(given) => merge(&Source { parts, page: &page, files: &files }, given, copy, progress)?,
+            None => copy_whole(fs, &page, &files, copy, progress)?,
+        }
+        Ok(page)
+    })
+}
+
+/// Runs a restore in which `make_copy` creates the store in the given directory, and returns the backup's
+/// manifest. It may put other files beside that directory; they are removed even after a crash.
+pub(super) fn restore_with(
+    parts: &NodeParts,
+    data: &Path,
+    make_copy: impl FnOnce(&Path) -> Result<Page>,
+) -> Result<Restored> {
+    let fs = &*parts.storage.fs;
     let was_there = fs.exists(data).map_err(|error| failed("look for", data, error))?;
     if is_unfinished(fs, data)? {
         remove_unfinished(fs, data)?;
     }
     ensure_empty(fs, data)?;
-    let restored = fill(parts, &page, source, data, progress);
+    let restored = fill(parts, data, make_copy);
     if restored.is_err() && is_unfinished(fs, data)? {
         if let Err(error) = remove_unfinished(fs, data) {
             tracing::warn!("{} is left over and may be deleted: {error}", data.display());
@@ -68,7 +86,7 @@ pub fn restore(
             let _ = fs.remove_dir(data);
         }
     }
-    let NewIdentity { epoch, was_member } = restored?;
+    let (page, NewIdentity { epoch, was_member }) = restored?;
     Ok(Restored { page, store_id: id_text(&parts.seed.to_le_bytes()), epoch, is_part: was_member })
 }
 
@@ -128,25 +146,19 @@ fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
 
 fn fill(
     parts: &NodeParts,
-    page: &Page,
-    source: &Path,
     data: &Path,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<NewIdentity> {
+    make_copy: impl FnOnce(&Path) -> Result<Page>,
+) -> Result<(Page, NewIdentity)> {
     let fs = &*parts.storage.fs;
     let work = data.join(WORK);
     create_durably(fs, &work)?;
     let (copy, store) = (work.join("copy"), work.join("store"));
-    let files = files_dir(fs, source, page)?;
-    match &page.parts {
-        Some(given) => merge(&Source { parts, page, files: &files }, given, &copy, progress)?,
-        None => copy_whole(fs, page, &files, &copy, progress)?,
-    }
+    let page = make_copy(&copy)?;
     let new = copy_with_new_identity(parts, &copy, &store)?;
     sync_tree(fs, &work)?;
     move_up(fs, &store, data)?;
     remove_quietly(fs, &work);
-    Ok(new)
+    Ok((page, new))
 }
 
 /// Copies the files of a single store's backup and verifies their hashes.
@@ -172,7 +184,7 @@ fn copy_whole(
     sync_tree(fs, copy)
 }
 
-fn id_text(id: &[u8; 16]) -> String {
+pub(super) fn id_text(id: &[u8; 16]) -> String {
     id.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

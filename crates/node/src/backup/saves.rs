@@ -26,6 +26,8 @@ pub(crate) struct CheckpointTracker {
     clock: Arc<dyn Clock>,
     /// Whether a backup is being sent.
     pub(super) streaming: AtomicBool,
+    /// The reason why scheduled backups are failing, if they are.
+    pub(crate) schedule_problem: Mutex<Option<String>>,
     streams: AtomicU64,
     state: Mutex<State>,
 }
@@ -100,6 +102,7 @@ impl CheckpointTracker {
             data: data.to_owned(),
             clock,
             streaming,
+            schedule_problem: Mutex::default(),
             streams,
             state: Mutex::new(state),
         })

@@ -25,7 +25,8 @@ pub struct Backup {
     source: Source,
     /// The number of bytes that have not been read yet.
     left_bytes: u64,
-    saves: Arc<CheckpointTracker>,
+    /// The tracker that records the backup as successful when its last piece has been read.
+    saves: Option<Arc<CheckpointTracker>>,
 }
 
 enum Source {
@@ -74,7 +75,7 @@ impl Node {
         };
         page.files.iter_mut().for_each(|file| file.held = held.contains(&file.hash));
         let head = Some(Bytes::from(page.text()));
-        let saves = Arc::clone(&inner.saves);
+        let saves = Some(Arc::clone(&inner.saves));
         let mut backup = Backup { page, head, next: 0, offset: 0, source, left_bytes: 0, saves };
         backup.left_bytes = backup.stream_bytes();
         Ok(Some(backup))
@@ -82,6 +83,12 @@ impl Node {
 }
 
 impl Backup {
+    /// Keeps the backup from counting as successful just because it was read. The caller uses
+    /// [`Node::record_backup`] when it has stored the backup.
+    pub fn unrecorded(self) -> Backup {
+        Backup { saves: None, ..self }
+    }
+
     /// Returns the length of the whole stream in bytes.
     pub fn stream_bytes(&self) -> u64 {
         self.page.sent_bytes() + self.head.as_ref().map_or(0, |head| head.len() as u64)
@@ -95,8 +102,11 @@ impl Backup {
         // Record the backup as sent now, because a caller that knows the length does not ask again after the
         // last piece. Skip a partial backup, which must not silence the alert about the age of the last
         // backup.
-        if self.left_bytes == 0 && self.page.missing().is_empty() {
-            self.saves.sent(self.page.taken_ms);
+        if self.left_bytes == 0
+            && self.page.missing().is_empty()
+            && let Some(saves) = &self.saves
+        {
+            saves.sent(self.page.taken_ms);
         }
         Ok(Some(piece))
     }

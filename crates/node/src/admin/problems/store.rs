@@ -23,6 +23,13 @@ pub(super) fn read_only(node: &Inner) -> Option<Finding> {
     ))
 }
 
+/// Reports that scheduled backups are failing.
+pub(super) fn backup_old(node: &Inner) -> Option<Finding> {
+    let text = node.saves.schedule_problem.lock().clone()?;
+    let remedy = "remove the cause; the node retries automatically";
+    Some(Finding::new("backup_old", Severity::Warning, text, remedy))
+}
+
 /// Reports that a sync of the log hangs.
 pub(super) fn stalled(node: &Inner) -> Option<Finding> {
     let seconds = node.timings.running_syncs.age(&*node.clock).as_secs();

@@ -1,0 +1,142 @@
+//! Scheduled backups. The bucket is their only state, so any node can continue the schedule.
+
+use super::s3::{Repository, Upload, show_time};
+use super::stream::{self, ChunkReader};
+use super::summary::{about, show_size};
+use crate::settings::backup::{BackupSettings, BucketUrl};
+use kvorum_node::Node;
+use kvorum_node::backup::Held;
+use std::io::BufReader;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
+
+/// The interval at which a node checks whether it is responsible for backups, and the first retry delay.
+const TICK: Duration = Duration::from_secs(1);
+
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
+
+/// How long a shutdown waits for a running backup to release its lock.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A validated schedule.
+pub(crate) struct Schedule {
+    settings: BackupSettings,
+    url: BucketUrl,
+    cancelled: Arc<AtomicBool>,
+}
+
+/// The thread of a schedule, which stops when this is dropped.
+pub(crate) struct RunningSchedule {
+    cancelled: Arc<AtomicBool>,
+    stop: Sender<()>,
+    stopped: Receiver<()>,
+}
+
+impl Drop for RunningSchedule {
+    fn drop(&mut self) {
+        self.cancelled.store(true, Relaxed);
+        if self.stop.send(()).is_ok() {
+            // A backup may be cut off at any point, so a slow storage need not delay the shutdown.
+            let _ = self.stopped.recv_timeout(STOP_TIMEOUT);
+        }
+    }
+}
+
+impl Schedule {
+    /// Validates the settings. The storage is not contacted, because a node must start while it is down.
+    pub(crate) fn of(settings: &BackupSettings) -> Result<Option<Schedule>, String> {
+        let Some(url) = settings.to.clone() else {
+            return settings.keep.map_or(Ok(None), |_| Err("backup_keep needs backup_to".to_owned()));
+        };
+        Repository::open(settings, &url).map_err(|error| format!("backup_to: {error}"))?;
+        Ok(Some(Schedule { settings: settings.clone(), url, cancelled: Arc::default() }))
+    }
+
+    /// Starts the thread that takes the backups.
+    pub(crate) fn start(self, node: &Node) -> Result<RunningSchedule, String> {
+        let ((stop, stopping), (running, stopped)) = (mpsc::channel(), mpsc::channel());
+        let (node, cancelled) = (node.clone(), Arc::clone(&self.cancelled));
+        let work = move || {
+            self.run(&node, &stopping);
+            drop(running);
+        };
+        let spawned = std::thread::Builder::new().name("backup".to_owned()).spawn(work);
+        spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
+        Ok(RunningSchedule { cancelled, stop, stopped })
+    }
+
+    fn run(&self, node: &Node, stopping: &Receiver<()>) {
+        let (mut wait, mut retry_delay) = (Duration::ZERO, TICK);
+        while stopping.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+            let Some(id) = node.backup_id().filter(|_| is_responsible(node)) else {
+                node.set_backup_problem(None);
+                (wait, retry_delay) = (Duration::ZERO, TICK);
+                continue;
+            };
+            wait = wait.saturating_sub(TICK);
+            if !wait.is_zero() {
+                continue;
+            }
+            match self.back_up_if_due(node, &id) {
+                Ok(newest_ms) => (wait, retry_delay) = (self.until_due(node, newest_ms), TICK),
+                Err(_) if self.cancelled.load(Relaxed) => return,
+                Err(error) => {
+                    node.set_backup_problem(Some(format!("the backup to {} failed: {error}", self.url)));
+                    wait = retry_delay;
+                    retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX).min(self.settings.every);
+                }
+            }
+        }
+    }
+
+    fn until_due(&self, node: &Node, newest_ms: u64) -> Duration {
+        self.settings.every.saturating_sub(Duration::from_millis(node.now_ms().saturating_sub(newest_ms)))
+    }
+
+    /// Returns the time of the newest backup, after taking one if necessary.
+    fn back_up_if_due(&self, node: &Node, id: &str) -> Result<u64, String> {
+        let repository = Repository::open(&self.settings, &self.url)?;
+        let mut times = repository.backups()?.times;
+        // A backup that a wrong clock dated in the future must not suspend the schedule.
+        times.retain(|taken_ms| {
+            u128::from(taken_ms.saturating_sub(node.now_ms())) < self.settings.every.as_millis()
+        });
+        if let Some(newest) = repository.newest_readable(&times)? {
+            repository.require_owner(&newest, id)?;
+            node.record_backup(newest.taken_ms);
+            if !self.until_due(node, newest.taken_ms).is_zero() {
+                node.set_backup_problem(None);
+                return Ok(newest.taken_ms);
+            }
+        }
+        self.back_up(node, &repository)
+    }
+
+    fn back_up(&self, node: &Node, repository: &Repository) -> Result<u64, String> {
+        let mut upload = Upload::begin(repository, &self.cancelled)?;
+        let backup = Held::parse(&upload.held()).and_then(|held| node.backup_without(&held));
+        let mut backup =
+            backup.map_err(|error| error.to_string())?.ok_or("another backup is running")?.unrecorded();
+        let chunks =
+            std::iter::from_fn(move || backup.next_piece().map_err(|error| error.to_string()).transpose());
+        let mut input = BufReader::new(ChunkReader::new(chunks));
+        let page = stream::read_page(&mut input)?;
+        let uploaded = show_size(upload.store(&page, &mut input, &|_, _| {})?);
+        // Release the checkpoints before retention, which may take long.
+        drop(input);
+        node.record_backup(page.taken_ms);
+        let (url, time, summary) = (&self.url, show_time(page.taken_ms), about(&page));
+        tracing::info!(event = "backup_stored", "backup in {url} at {time}: {summary}; uploaded {uploaded}");
+        node.set_backup_problem(upload.finish(page.taken_ms, self.settings.keep).err());
+        Ok(page.taken_ms)
+    }
+}
+
+/// Returns whether the node is standalone or leads the control plane.
+fn is_responsible(node: &Node) -> bool {
+    node.cluster_status().is_none_or(|status| {
+        status.nodes.iter().any(|row| row.id == status.me && status.control.as_ref() == Some(&row.name))
+    })
+}

@@ -1,0 +1,34 @@
+//! Describes backups to the user.
+
+use crate::settings::show_bytes;
+use kvorum_node::backup::Page;
+
+/// Returns the lines of a warning about the data that a partial backup lacks, or nothing.
+pub(super) fn missing_data(page: &Page) -> String {
+    match page.missing() {
+        [] => String::new(),
+        missing => format!("WARNING: this backup is partial. It lacks:\n  {}\n", missing.join("\n  ")),
+    }
+}
+
+/// Returns a one-line summary of a backup from its manifest (`page`).
+pub(crate) fn about(page: &Page) -> String {
+    let (files, size, id) = (page.files.len(), show_size(page.bytes()), &page.store_id);
+    match &page.parts {
+        Some(parts) => {
+            let nodes = parts.nodes.len();
+            let noun = if nodes == 1 { "node" } else { "nodes" };
+            let partial = if parts.missing.is_empty() { "" } else { ", partial" };
+            format!("{files} files, {size}, cluster {id}, of {nodes} {noun}{partial}")
+        }
+        None => format!("{files} files, {size}, store {id}, sequence {}", page.sequence),
+    }
+}
+
+/// Formats a size in human-readable units; exactly if it is below 1 KiB.
+pub(crate) fn show_size(bytes: u64) -> String {
+    match bytes {
+        0..1024 => show_bytes(bytes),
+        _ => indicatif::HumanBytes(bytes).to_string(),
+    }
+}

@@ -1,0 +1,150 @@
+//! `kvorum backup`.
+
+use super::location::Location;
+use super::s3::{Repository, Upload, show_time};
+use super::stream;
+use super::summary::{about, missing_data, show_size};
+use crate::ask::{HttpRequest, NodeClient};
+use crate::meter::ProgressMeter;
+use crate::output::{print_line, tell};
+use crate::settings::Settings;
+use clap::ArgMatches;
+use kvorum_engine::fs::StdFs;
+use kvorum_node::backup::{self, Page};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+/// Backs up the node in `settings` or its whole cluster, or lists backups.
+pub(crate) fn backup(settings: &Settings, matches: &ArgMatches) -> Result<(), String> {
+    let (partial, only_list) = (matches.get_flag("partial"), matches.get_flag("list"));
+    let keep = matches.get_one::<Duration>("keep").copied();
+    let node = || NodeClient::of(settings, "a backup");
+    match Location::of(matches)? {
+        Location::Bucket(_) if partial => {
+            Err("--partial needs a new directory or a pipe: in a bucket it would supersede complete backups"
+                .to_owned())
+        }
+        Location::Bucket(url) if only_list => list(&Repository::open(&settings.backup, &url)?),
+        Location::Bucket(url) => to_bucket(&node()?, &Repository::open(&settings.backup, &url)?, keep),
+        _ if only_list || keep.is_some() => {
+            Err("--keep and --list need s3://…: a directory or a pipe holds only one backup".to_owned())
+        }
+        Location::Pipe => to_pipe(&node()?, partial),
+        Location::Directory(target) => to_directory(&node()?, &target, partial),
+    }
+}
+
+/// Requests a backup stream without the files whose hashes are in `held`.
+fn request(node: &NodeClient<'_>, held: String, partial: bool) -> Result<impl BufRead, String> {
+    let path = if partial { "/v1/backup?partial=true" } else { "/v1/backup" };
+    let request = if held.is_empty() { HttpRequest::Post } else { HttpRequest::PostText(held) };
+    Ok(BufReader::new(node.ask(path, &request)?.into_with_config().limit(u64::MAX).reader()))
+}
+
+fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool) -> Result<(), String> {
+    // Check the target first, so that the node does not prepare a backup in vain.
+    let held = backup::held(&StdFs, target).map_err(|error| error.to_string())?;
+    let known = held.text();
+    if partial && !known.is_empty() {
+        return Err(format!(
+            "{} contains a backup, and a partial one could replace it with less data: choose a new directory",
+            target.display()
+        ));
+    }
+    let mut body = request(node, known, partial)?;
+    let meter = ProgressMeter::new("backup");
+    let received = backup::receive(&StdFs, &mut body, target, &held, &mut |done| meter.show(done));
+    meter.end();
+    let page = received.map_err(|error| failed(node, &error))?;
+    print_line!("backup of {} in {}: {}", node.address, target.display(), about(&page));
+    tell!("{}", warnings(node, &page)?);
+    Ok(())
+}
+
+fn to_pipe(node: &NodeClient<'_>, partial: bool) -> Result<(), String> {
+    if io::stdout().is_terminal() {
+        return Err("standard output is a terminal: redirect the backup to a file or a pipe".to_owned());
+    }
+    let unwritable = |error| format!("cannot write to standard output: {error}");
+    // A file handle avoids the line buffering of `Stdout`, and can be synced.
+    let mut output = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(unwritable)?);
+    let mut body = request(node, String::new(), partial)?;
+    let meter = ProgressMeter::new("backup");
+    let copied = stream::copy(&mut body, &mut output, &|done, total| meter.show_bytes(done, total));
+    meter.end();
+    let page = copied.map_err(|error| failed(node, &error))?;
+    if output.metadata().map_err(unwritable)?.is_file() {
+        output.sync_all().map_err(unwritable)?;
+    }
+    // The backup is complete even if standard error is closed.
+    let _ = write!(io::stderr(), "backup of {}: {}\n{}", node.address, about(&page), warnings(node, &page)?);
+    Ok(())
+}
+
+fn to_bucket(node: &NodeClient<'_>, repository: &Repository, keep: Option<Duration>) -> Result<(), String> {
+    // Exiting at once on Ctrl-C would leave the lock, which blocks the next backup until it is stale.
+    let cancelled = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&cancelled);
+    crate::serve::on_signals(move || flag.store(true, Relaxed))?;
+    let mut upload = Upload::begin(repository, &cancelled)?;
+    let mut body = request(node, upload.held(), false)?;
+    let page = stream::read_page(&mut body).map_err(|error| failed(node, &error))?;
+    let warnings = warnings(node, &page)?;
+    let meter = ProgressMeter::new("backup");
+    let stored = upload.store(&page, &mut body, &|done, total| meter.show_bytes(done, total));
+    meter.end();
+    drop(body);
+    let uploaded = show_size(stored.map_err(|error| failed(node, &error))?);
+    let deleted = upload.finish(page.taken_ms, keep);
+    let (url, time) = (repository.url(), show_time(page.taken_ms));
+    tell!("backup of {} in {url} at {time}: {}; uploaded {uploaded}\n{warnings}", node.address, about(&page));
+    if let Some(deleted) = deleted? {
+        print_line!("deleted old backups: {}, unused files: {}", deleted.backups, deleted.files);
+    }
+    Ok(())
+}
+
+fn list(repository: &Repository) -> Result<(), String> {
+    let mut outcome = Ok(());
+    for taken_ms in repository.backups()?.times {
+        match repository.page(taken_ms)? {
+            Ok(page) => print_line!("{}  {}", show_time(taken_ms), about(&page)),
+            Err(damage) => {
+                print_line!("{}  unreadable", show_time(taken_ms));
+                outcome = Err(damage);
+            }
+        }
+    }
+    outcome
+}
+
+fn failed(node: &NodeClient<'_>, error: &dyn std::fmt::Display) -> String {
+    format!("the backup of {} failed: {error}", node.address)
+}
+
+/// Returns lines about what a backup may lack. Fails if it covers only one node of a cluster.
+fn warnings(node: &NodeClient<'_>, page: &Page) -> Result<String, String> {
+    if page.parts.is_none() && is_one_of_several(node) {
+        return Err(format!(
+            "the backup holds only the data of {}, which is one of several nodes and runs an earlier version: back up through an upgraded node",
+            node.address
+        ));
+    }
+    let skipped = |name| {
+        format!(
+            "{name} did not respond and was skipped: writes acknowledged with a smaller ack than their namespace's default may be missing\n"
+        )
+    };
+    Ok(page.parts.iter().flat_map(|parts| &parts.absent).map(skipped).chain([missing_data(page)]).collect())
+}
+
+/// Returns whether the node belongs to a cluster of several nodes.
+fn is_one_of_several(node: &NodeClient<'_>) -> bool {
+    let status = node.json("/v1/cluster", &HttpRequest::Get);
+    status.is_ok_and(|status| status["nodes"].as_array().is_some_and(|nodes| nodes.len() > 1))
+}
