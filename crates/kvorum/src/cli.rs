@@ -1,6 +1,6 @@
 //! The command line. Its flags are generated from the table of settings.
 
-use crate::backup::{S3_SETTINGS, at_flag, backup_command, restore_command};
+use crate::backup::{NAMESPACE_SETTINGS, S3_SETTINGS, at_flag, backup_command, restore_command};
 use crate::bench;
 use crate::maintenance::Maintenance;
 use crate::namespaces::Action;
@@ -171,7 +171,8 @@ pub(crate) fn program() -> clap::Command {
         .args(flags())
         .args_override_self(true);
     let backup = backup_command().args(flags_of(&[&OVER_HTTP[..], &S3_SETTINGS].concat()));
-    let restore = restore_command().args(flags_of(&[&["data"][..], &S3_SETTINGS].concat()));
+    let restore =
+        restore_command().args(flags_of(&[&["data"][..], &NAMESPACE_SETTINGS, &S3_SETTINGS].concat()));
     let saving = |name: &'static str| {
         Arg::new(name).long(name).value_name("TARGET").value_parser(value_parser!(PathBuf))
     };

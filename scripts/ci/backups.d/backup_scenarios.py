@@ -48,6 +48,38 @@ def round_trip(test: Fixture, count: int) -> None:
         assert (test.call(node, "GET", "key"), test.call(node, "DIGEST", "large")) == ("second", digest)
 
 
+def namespace(test: Fixture, count: int) -> None:
+    node, work = test.start(count)[-1], Path(test.machine.dir, "work")
+
+    def call(name: str, *commands: str) -> str:
+        return test.call(node, "-n", name, stdin="".join(f"{command}\n" for command in commands).encode())
+    call("0", "NAMESPACE CREATE shop shards 2 max-size 1GiB", "NAMESPACE CREATE carts mode available")
+    call("shop", "SET text old EX 100000", "HSET hash a 1", "ZADD scores 1.5 a", "XADD stream 1-1 a b", f"RPUSH list {' '.join(map(str, range(5000)))}")
+    call("carts", "SET cart full")
+    reads = ["GET text", "PEXPIRETIME text", "HGETALL hash", "ZSCORE scores a", "XRANGE stream - +", "LRANGE list 0 -1"]
+    expected, digest = call("shop", *reads), test.write_large(node)
+    call("0", "ACL SETUSER default >hidden")
+    test.backup(node, "--requirepass", "hidden")
+    test.call(node, "-a", "hidden", "ACL", "SETUSER", "default", "nopass")
+    call("shop", "SET text new", "SET later kept", "DEL hash", "RPUSH list more")
+    call("0", "NAMESPACE DROP carts")
+    restore = ["restore", test.url, "--resp", node.resp, "--work-dir", str(work), "--memory", "256MiB", "--namespace"]
+    test.output(*restore[:-1], error="--namespace")
+    test.output(*restore, "shop", error="contains keys")
+    test.output(*restore, "shoq", error="has no namespace shoq")
+    assert kill_after(test, 4, lambda _: True, *restore, "shop", "--into", "copy") and list(work.iterdir())
+    test.output(*restore, "shop", "--into", "copy")
+    assert call("copy", *reads) == expected and call("copy", "DBSIZE") == "5" and call("shop", "GET text") == "new"
+    assert get(node, "/v1/ns/copy") == get(node, "/v1/ns/shop").replace("shop", "copy")
+    test.output(*restore, "shop", "--overwrite")
+    assert call("shop", *reads) == expected and call("shop", "GET later") == "kept"
+    test.output(*restore, "carts")
+    assert call("carts", "GET cart") == "full" and "available" in get(node, "/v1/ns/carts")
+    test.output(*restore, "shop", "--into", "carts", "--overwrite", error="may hold a part")
+    test.output(*restore, "0", "--into", "7")
+    assert call("7", "DIGEST large") == digest and not list(work.iterdir())
+
+
 def schedule(test: Fixture, count: int) -> None:
     test.proxy.rule = lambda request: Response(403) if request.method == "PUT" and "/backups/" in request.path else request.send()
     nodes = test.start(count, "--backup-to", test.url, "--backup-every", "1s", "--backup-keep", "2s")
@@ -293,5 +325,5 @@ def main(scenarios: dict[str, tuple[Callable[[Fixture, int], None], int]]) -> No
 if __name__ == "__main__":
     main(
         {scenario.__name__: (scenario, 1) for scenario in (access, locks, damage, restart, long_listing)}
-        | {f"{scenario.__name__}_{count}": (scenario, count) for scenario in (round_trip, schedule, unreliable, kills) for count in (1, 3)}
+        | {f"{scenario.__name__}_{count}": (scenario, count) for scenario in (round_trip, namespace, schedule, unreliable, kills) for count in (1, 3)}
     )

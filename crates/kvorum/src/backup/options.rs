@@ -2,8 +2,21 @@
 
 use super::location::at_flag;
 use crate::settings::backup::period;
-use clap::{Arg, ArgAction, Command, value_parser};
+use clap::{Arg, ArgAction, ArgGroup, Command, value_parser};
 use std::path::PathBuf;
+
+/// The settings of `kvorum restore` that apply only with `--namespace`.
+pub(crate) const NAMESPACE_SETTINGS: [&str; 9] = [
+    "resp",
+    "user",
+    "requirepass",
+    "requirepass_file",
+    "tls_authority",
+    "tls_certificate",
+    "tls_key",
+    "memory",
+    "max_value",
+];
 
 fn location(name: &'static str, help: &'static str) -> Arg {
     Arg::new("location").value_name(name).help(help).required(true).value_parser(value_parser!(PathBuf))
@@ -34,12 +47,29 @@ pub(crate) fn backup_command() -> Command {
 
 /// Returns the definition of `kvorum restore`.
 pub(crate) fn restore_command() -> Command {
+    let copying = ArgGroup::new("copy").args(NAMESPACE_SETTINGS).args(["into", "overwrite", "work-dir"]);
     Command::new("restore")
-        .about("Create a new store from a backup")
+        .about("Create a new store from a backup, or copy one of its namespaces into a running node or cluster")
         .arg(location(
             "SOURCE",
             "Directory of a backup or of a checkpoint created by BGSAVE, s3://BUCKET/PREFIX, or - for standard input",
         ))
         .arg(at_flag())
+        .args(namespace_flags())
+        .group(copying.multiple(true).requires("namespace").conflicts_with("data"))
         .args_override_self(true)
+}
+
+fn namespace_flags() -> [Arg; 4] {
+    let flag = |name: &'static str, value: &'static str| Arg::new(name).long(name).value_name(value);
+    [
+        flag("namespace", "NAME")
+            .conflicts_with("data")
+            .help("Copy only this namespace, into the running node at --resp"),
+        flag("into", "NAME").help("Namespace to write to; created if missing [default: the same name]"),
+        switch("overwrite", "Allow a namespace that has keys, and replace those that the backup contains"),
+        flag("work-dir", "DIR")
+            .value_parser(value_parser!(PathBuf))
+            .help("Directory for a temporary copy of the whole backup [default: .]"),
+    ]
 }

@@ -1,7 +1,7 @@
 //! Describes backups to the user.
 
 use crate::settings::show_bytes;
-use kvorum_node::backup::Page;
+use kvorum_node::backup::{Page, Restored};
 
 /// Returns the lines of a warning about the data that a partial backup lacks, or nothing.
 pub(super) fn missing_data(page: &Page) -> String {
@@ -9,6 +9,12 @@ pub(super) fn missing_data(page: &Page) -> String {
         [] => String::new(),
         missing => format!("WARNING: this backup is partial. It lacks:\n  {}\n", missing.join("\n  ")),
     }
+}
+
+/// Returns lines about the data that a restored store lacks, or nothing.
+pub(super) fn restore_warnings(restored: &Restored) -> String {
+    let part = "this is a backup of a single node of a cluster: it lacks data that only other nodes stored\n";
+    missing_data(&restored.page) + if restored.is_part { part } else { "" }
 }
 
 /// Returns a one-line summary of a backup from its manifest (`page`).

@@ -1,0 +1,58 @@
+//! `kvorum restore --namespace`: copies one namespace of a backup into a running node or cluster.
+
+use super::location::Source;
+use super::scratch::ScratchDir;
+use super::summary::restore_warnings;
+use crate::output::{print_line, tell};
+use crate::settings::Settings;
+use crate::transfer::{Console, endpoint};
+use clap::ArgMatches;
+use kvorum_node::Node;
+use kvorum_transfer::{Endpoint, NamespaceState, copy_namespace, create_namespace, namespace_state};
+use std::path::{Path, PathBuf};
+
+/// Restores the whole backup into a temporary store, and copies the namespace `name` from there.
+pub(super) fn restore_namespace(
+    settings: &Settings,
+    source: &Source,
+    name: &str,
+    matches: &ArgMatches,
+) -> Result<(), String> {
+    let into = matches.get_one::<String>("into").map_or(name, String::as_str);
+    let (target, overwrite) = (endpoint(settings)?, matches.get_flag("overwrite"));
+    // Check the target before the long download, and again after it.
+    check_target(&target, into, overwrite)?;
+    let scratch = ScratchDir::create(matches.get_one("work-dir").map_or(Path::new("."), PathBuf::as_path))?;
+    tell!("{}", restore_warnings(&source.restore(&scratch.store())?));
+    let counts = scratch.serve(settings, |node, local| {
+        let stored = stored_settings(node, name)?;
+        if check_target(&target, into, overwrite)? == NamespaceState::Missing {
+            create_namespace(&target, into, &stored).map_err(|error| format!("cannot create the namespace {into}: {error}"))?;
+        }
+        copy_namespace(local, name, &target, into, &Console::new(false)).map_err(|error| {
+            format!("{error}; the namespace {into} may hold a part of the keys: repeat the restore with --overwrite")
+        })
+    })?;
+    print_line!("restored namespace {name} of {source} into {into} at {}: {counts}", target.address);
+    Ok(())
+}
+
+fn check_target(target: &Endpoint, into: &str, overwrite: bool) -> Result<NamespaceState, String> {
+    match namespace_state(target, into).map_err(|error| error.to_string())? {
+        NamespaceState::HasKeys if !overwrite => Err(format!(
+            "the namespace {into} at {} contains keys: choose another with --into, or replace keys of the same name with --overwrite",
+            target.address
+        )),
+        state => Ok(state),
+    }
+}
+
+/// Returns the settings of a namespace in the backup.
+fn stored_settings(node: &Node, name: &str) -> Result<Vec<(&'static str, String)>, String> {
+    let Some(namespace) = node.namespaces().get(name.as_bytes()) else {
+        let names: Vec<_> = node.namespaces().list().into_iter().map(|namespace| namespace.name).collect();
+        return Err(format!("the backup has no namespace {name}, only {}", names.join(", ")));
+    };
+    // Held expiry belongs to a migration, which would never release it in the copy.
+    Ok(namespace.settings.pairs().into_iter().filter(|(setting, _)| *setting != "expiry").collect())
+}

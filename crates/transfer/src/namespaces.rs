@@ -1,0 +1,40 @@
+//! Inspects and creates the namespace that a copy is written to.
+
+use crate::error::Result;
+use crate::remote::client::Client;
+use crate::remote::connection::Endpoint;
+
+/// The state of a namespace on a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NamespaceState {
+    /// The namespace does not exist.
+    Missing,
+    /// The namespace exists and has no keys.
+    Empty,
+    /// The namespace has at least one key.
+    HasKeys,
+}
+
+/// Returns the state of a namespace.
+///
+/// # Errors
+/// Fails if the server is unavailable or refuses the requests.
+pub fn namespace_state(server: &Endpoint, name: &str) -> Result<NamespaceState> {
+    let mut client = Client::connect(server)?;
+    let listed = client.ask(&[b"NAMESPACE", b"LIST"])?;
+    if !listed.items().iter().any(|row| row.field("name").bytes() == name.as_bytes()) {
+        return Ok(NamespaceState::Missing);
+    }
+    Ok(if client.is_empty(name)? { NamespaceState::Empty } else { NamespaceState::HasKeys })
+}
+
+/// Creates a namespace with the given settings.
+///
+/// # Errors
+/// Fails if the server is unavailable, or refuses the name or the settings.
+pub fn create_namespace(server: &Endpoint, name: &str, settings: &[(&str, String)]) -> Result<()> {
+    let settings = settings.iter().flat_map(|(setting, value)| [*setting, value.as_str()]);
+    let words: Vec<_> =
+        ["NAMESPACE", "CREATE", name].into_iter().chain(settings).map(str::as_bytes).collect();
+    Client::connect(server)?.ask(&words).map(drop)
+}
