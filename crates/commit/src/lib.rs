@@ -8,7 +8,7 @@
 //!   │── Lock ─────────────────────►│ all groups; exclusive, in memory
 //!   │   evaluates the batch        │
 //!   │── Prepare ──────────────────►│ all but the home: logs the writes as prepare records
-//!   │── Decide ───────────────────►│ the home: logs its writes and a decision record (the commit point)
+//!   │── Decide ───────────────────►│ the home: logs its writes and a decision record (this commits the batch)
 //!   │── Resolve ──────────────────►│ all but the home: logs the writes, deletes the records, unlocks
 //!   │── Forget ───────────────────►│ the home: deletes the decision record
 //! ```

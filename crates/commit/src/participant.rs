@@ -214,10 +214,10 @@ impl<S: Copy + Ord, R> Participant<S, R> {
     }
 
     /// Returns the prepared batches for whose outcome the caller must ask the home.
-    pub fn in_doubt(&self, now: Moment) -> impl Iterator<Item = (BatchId<S>, &Prepared<S, R>)> {
+    pub fn unresolved(&self, now: Moment) -> impl Iterator<Item = (BatchId<S>, &Prepared<S, R>)> {
         self.prepared.iter().map(|(batch, prepared)| (*batch, prepared)).filter(move |(_, prepared)| {
             let is_late = now.micros_since(prepared.since) >= ASK_AFTER_MICROS;
-            is_late && prepared.resolving.is_none() && self.rules.holds(Rule::AskWhenInDoubt)
+            is_late && prepared.resolving.is_none() && self.rules.holds(Rule::AskWhenUnresolved)
         })
     }
 

@@ -35,7 +35,7 @@ pub enum Rule {
     /// A decision record stays until every group has resolved the batch.
     KeepDecision,
     /// A prepared group asks the home for the outcome until it learns it.
-    AskWhenInDoubt,
+    AskWhenUnresolved,
     /// A batch without writes confirms, after its last grant, that each leader still leads and has the lock.
     ConfirmReads,
     /// Caller: a read of several groups that takes no locks reads the versions of its keys twice.

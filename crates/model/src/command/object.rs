@@ -42,6 +42,7 @@ const OBJECT: &[CommandSpec] = &[
             "Always available, so `redis-cli --hotkeys` works. Returns the accesses of about the last minute \
              on the scale of Redis' LFU counter, or 0 if the key is not among the hot keys.",
         )
+        .reads_access_count()
         .docs("4.0.0", "Returns the access frequency of a key."),
     CommandSpec::new("object|help", 2, Group::Generic, Run::Answer(object_help))
         .flags(Flags::LOADING.with(Flags::STALE))

@@ -56,7 +56,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key(RO_ACCESS)
         .flags(READ.with(Flags::LABELLED))
         .arguments(&[KEY])
-        .uses_version(|_| true)
+        .reports_version()
         .permitted_as("get")
         .docs(
             super::OWN,
@@ -90,7 +90,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .available(Available::If(is_blind_set))
         .events(set_events)
         .key_access(set_access)
-        .uses_version(|_| true)
+        .reports_version()
         .permitted_as("set")
         .docs(
             super::OWN,

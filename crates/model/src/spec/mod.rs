@@ -149,6 +149,10 @@ pub struct CommandSpec {
     /// Returns whether the command, with these arguments, may return or compare a key's version. Long-running
     /// scripts refuse such commands, because their speculative writes have no versions yet.
     pub uses_version: fn(Args<'_>) -> bool,
+    /// Whether the reply is the version of the first key, or an array with that version in second place.
+    pub reports_version: bool,
+    /// Whether the reply depends on the access counts of the key's leader.
+    pub reads_access_count: bool,
     /// The command whose ACL permission also covers this one, which is an extended form of it.
     pub permitted_as: Option<&'static str>,
     /// How the command is executed.
@@ -186,6 +190,8 @@ impl CommandSpec {
             blocking: None,
             key_access: None,
             uses_version: |_| false,
+            reports_version: false,
+            reads_access_count: false,
             permitted_as: None,
             run,
         }
@@ -313,6 +319,16 @@ impl CommandSpec {
 
     pub(crate) const fn uses_version(mut self, uses: fn(Args<'_>) -> bool) -> CommandSpec {
         self.uses_version = uses;
+        self
+    }
+
+    pub(crate) const fn reports_version(mut self) -> CommandSpec {
+        self.reports_version = true;
+        self.uses_version(|_| true)
+    }
+
+    pub(crate) const fn reads_access_count(mut self) -> CommandSpec {
+        self.reads_access_count = true;
         self
     }
 

@@ -1,7 +1,7 @@
 //! A command as passed to the node.
 
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::{Args, CommandSpec};
+use kvorum_model::{Args, CommandSpec, Run};
 
 /// One command to be executed.
 #[derive(Clone, Copy)]
@@ -20,7 +20,7 @@ pub const COMPOSITE_PREFIX: &[u8] = b"kvorum:composite:";
 
 /// Returns whether a transaction begins with [`COMPOSITE_PREFIX`].
 pub(crate) fn is_composite(requests: &[Request<'_>]) -> bool {
-    requests
-        .first()
-        .is_some_and(|first| first.spec.name == "echo" && first.args.at(1).starts_with(COMPOSITE_PREFIX))
+    requests.first().is_some_and(|first| {
+        matches!(first.spec.run, Run::Answer(_)) && first.args.at(1).starts_with(COMPOSITE_PREFIX)
+    })
 }

@@ -105,12 +105,11 @@ impl Traffic {
     #[cold]
     fn record(&self, namespace: NamespaceId, requests: &[Request<'_>], unit: Unit<'_>, is_unordered: bool) {
         let range_of = |key: &[u8]| ShardRange::from(shard_of(namespace, key));
-        let may_write = |request: &Request<'_>| request.spec.is_write() || request.spec.runs_scripts();
         let (is_atomic, watched) = match unit {
             Unit::Transaction(watched) => (true, watched),
             Unit::Pipeline { is_cluster_client } => {
                 let is_ordered = !is_cluster_client && !is_unordered && requests.len() > 1;
-                (is_ordered && requests.iter().any(may_write), &[][..])
+                (is_ordered, &[][..])
             }
         };
         let watched = watched.iter().filter(|(of, ..)| *of == namespace).take(KEYS_MAX);
@@ -131,15 +130,6 @@ impl Traffic {
         }
         if is_atomic {
             totals.add_crossing(whole, commands);
-        }
-    }
-
-    /// Counts a script that ran across groups and used the shards `lowest` to `highest`.
-    #[allow(dead_code, reason = "the coordinator of transactions across groups calls this")]
-    pub(crate) fn count_script(&self, namespace: NamespaceId, lowest: u16, highest: u16) {
-        if is_sampled() {
-            let range_of = |index| ShardRange::from(ShardId::of(namespace, index));
-            self.0.lock().add_crossing(Some(range_of(lowest).join(range_of(highest))), 1);
         }
     }
 
@@ -226,7 +216,7 @@ mod tests {
         let watched = [(ZERO, Bytes::from("a"), Watch::ABSENT)];
         for (lines, unit, is_unordered, expected) in [
             ("MSET c 1 b 2", PIPELINE, false, [0, 1, 1, 0, 0]),
-            ("GET b,GET a", PIPELINE, false, [0; 5]),
+            ("GET b,GET a", PIPELINE, false, [0, 2, 2, 2, 2]),
             ("MGET b a,MGET c a", PIPELINE, false, [0, 1, 1, 2, 2]),
             ("GET b,PING,SET c 1", PIPELINE, false, [0, 2, 2, 0, 0]),
             ("GET b,SET c 1", PIPELINE, true, [0; 5]),
@@ -251,7 +241,7 @@ mod tests {
             let sample = traffic.sample_script(ZERO, true, &[&b"b"[..]]);
             sample.add(b"c");
             sample.finish();
-            traffic.count_script(ZERO, 7, 15);
+            traffic.sample_script(ZERO, true, &[&b"c"[..], b"a"]).finish();
         }
         let [outside, inside @ ..] = crossed(&traffic);
         assert!(outside == 0 && inside.iter().all(|count| count.abs_diff(20_000) < 2_000), "{inside:?}");

@@ -21,5 +21,5 @@ pub struct TransactionCounters {
     pub decision_records: AtomicU64,
     /// The waiting group and the home group of each prepared transaction whose outcome has been unknown for
     /// five seconds.
-    pub in_doubt: Mutex<Vec<(ShardId, ShardId)>>,
+    pub unresolved: Mutex<Vec<(ShardId, ShardId)>>,
 }

@@ -77,8 +77,8 @@ pub(crate) type Serials = u64;
 pub(crate) enum Caller {
     /// A client, and the index of the request in its round.
     Client(usize, usize),
-    /// The repair of a batch that is in doubt in these shards.
-    InDoubt(Batch, Shards),
+    /// The repair of a batch whose outcome is unknown in these shards.
+    Unresolved(Batch, Shards),
     /// The repair of an abandoned decision, with the groups that it has yet to address.
     Abandoned(Batch, Vec<Held>),
     /// The sender has died or stopped waiting.

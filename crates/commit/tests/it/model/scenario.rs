@@ -1,4 +1,4 @@
-//! The clients, faults and planted bugs of one search.
+//! The clients, faults and mutations of one search.
 
 use super::data::{A, B, Command, Key, Op, Shards};
 use kvorum_commit::{Rule, Rules};

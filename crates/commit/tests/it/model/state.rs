@@ -145,7 +145,7 @@ impl State {
                 self.calls.push(Call::new(call.caller, Shards(call.shards.0 & !from.0), call.request));
             }
             (&Caller::Client(client, index), _) => self.reply_to(scenario, client, index, reply),
-            (&Caller::InDoubt(batch, shards), Request::Inquire { .. }) => {
+            (&Caller::Unresolved(batch, shards), Request::Inquire { .. }) => {
                 let request =
                     Request::Resolve { batch, grant: OpId::ZERO, is_committed: reply == Reply::Yes };
                 self.calls.push(Call::new(call.caller, shards, request));
@@ -153,7 +153,7 @@ impl State {
             (Caller::Abandoned(batch, groups), Request::Resolve { .. }) => {
                 self.complete(*batch, groups.clone());
             }
-            (Caller::InDoubt(..) | Caller::Abandoned(..), _) => {}
+            (Caller::Unresolved(..) | Caller::Abandoned(..), _) => {}
         }
     }
 

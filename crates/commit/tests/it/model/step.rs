@@ -110,8 +110,8 @@ impl State {
     fn repair_actions(&self, leader: usize, actions: &mut Vec<Action>) {
         let (shards, participant) = (self.leaders[leader].shards, &self.leaders[leader].participant);
         let cause = |batch| timer(self.clients.iter().any(|client| client.coordinates(batch)));
-        for (batch, _) in participant.in_doubt(MUCH_LATER) {
-            if !self.calls.iter().any(|call| call.caller == Caller::InDoubt(batch, shards)) {
+        for (batch, _) in participant.unresolved(MUCH_LATER) {
+            if !self.calls.iter().any(|call| call.caller == Caller::Unresolved(batch, shards)) {
                 actions.push((cause(batch), Event::AskHome { batch, shards }));
             }
         }
@@ -199,7 +199,11 @@ impl State {
             }
             Event::AskHome { batch, shards } => {
                 let request = Request::Inquire { batch, gives_up: false };
-                self.calls.push(Call::new(Caller::InDoubt(batch, shards), Shards::only(batch.home), request));
+                self.calls.push(Call::new(
+                    Caller::Unresolved(batch, shards),
+                    Shards::only(batch.home),
+                    request,
+                ));
             }
             Event::Complete { batch, groups } => {
                 self.clients

@@ -1,4 +1,4 @@
-//! Each rule is switched off, and each bug is planted, in a scenario that is otherwise correct.
+//! Each rule is switched off, and each mutation is applied, in a scenario that is otherwise correct.
 
 use super::data::Op::{Create, Flush, Get, Persist, Set};
 use super::data::{A, A1, A2, AB, B, B1, B2, BC, C, C1};
@@ -136,7 +136,7 @@ fn a_decision_that_is_forgotten_early_looks_aborted() {
 #[test]
 fn a_group_that_never_asks_stays_prepared() {
     let scenario = one_write().faults(1, &[Death]);
-    switch_off(Rule::AskWhenInDoubt, scenario, Leftover);
+    switch_off(Rule::AskWhenUnresolved, scenario, Leftover);
 }
 
 #[test]

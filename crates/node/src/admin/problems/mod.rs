@@ -29,7 +29,7 @@ fn of_node(node: &Inner) -> Vec<Finding> {
     found.extend(store::read_only(node));
     found.extend(store::stalled(node));
     found.extend(store::damaged(node));
-    found.extend(transactions::in_doubt(node));
+    found.extend(transactions::unresolved(node));
     found.extend(store::backup_old(node));
     found.extend(certificates::look(node));
     found.extend(node.settings.cluster.as_ref().and_then(cluster::no_secret));

@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 const NAMED_MAX: usize = 4;
 
 /// Reports prepared transactions whose outcome this node cannot learn.
-pub(super) fn in_doubt(node: &Inner) -> Option<Finding> {
+pub(super) fn unresolved(node: &Inner) -> Option<Finding> {
     let map = node.cluster.get()?.control.map();
-    describe(&map, &node.transaction_counters.in_doubt.lock())
+    describe(&map, &node.transaction_counters.unresolved.lock())
 }
 
 fn describe(map: &Map, waits: &[(ShardId, ShardId)]) -> Option<Finding> {
@@ -26,7 +26,7 @@ fn describe(map: &Map, waits: &[(ShardId, ShardId)]) -> Option<Finding> {
     let text = format!("the outcome of a transaction is unknown, so its keys stay locked: {named}{more}");
     let remedy =
         "start or reconnect a majority of the awaited group's nodes; the transaction then ends automatically";
-    Some(Finding::new("transaction_in_doubt", Severity::Error, text, remedy))
+    Some(Finding::new("transaction_unresolved", Severity::Error, text, remedy))
 }
 
 #[cfg(test)]

@@ -89,7 +89,7 @@ impl CommandState<'_> {
         }
         let is_written =
             self.layers[1].contains(key) || call.script_effects.is_some_and(|own| own.contains(key));
-        if call.spec.name == "setv" || call.spec.name == "getv" && is_written {
+        if call.spec.reports_version && (call.spec.is_write() || is_written) {
             let text =
                 "ERR a script that uses several replica groups cannot read the version of its own write";
             return Err(ErrorReply::new(text).into());

@@ -78,8 +78,7 @@ impl Task {
     ) -> Task {
         let mut keys = Vec::new();
         for Request { namespace, spec, args } in requests {
-            let is_blind =
-                spec.name == "mset" || spec.writes_string.is_some_and(|parse| parse(*args, 0).is_some());
+            let is_blind = spec.writes_string.is_some_and(|parse| parse(*args, 0).is_some());
             keys.extend(spec.keys_of(*args).map(|key| LockedKey::of(*namespace, key, !is_blind)));
         }
         keys.extend(watched.iter().flatten().map(|(namespace, key, _)| LockedKey::of(*namespace, key, true)));
@@ -119,7 +118,7 @@ pub(crate) fn request_bytes(request: &Request<'_>) -> usize {
 /// Replaces the provisional version in the reply to `SETV` or `GETV`. During the evaluation, the id of a group's
 /// lock stands in for the version that its writes get later.
 pub(crate) fn replace_version(request: &Request<'_>, reply: &mut Reply, actual: impl Fn(ShardId) -> u64) {
-    if !matches!(request.spec.name, "setv" | "getv") {
+    if !request.spec.reports_version {
         return;
     }
     let mut messages = Vec::new();

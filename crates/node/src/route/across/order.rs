@@ -116,9 +116,8 @@ impl Router<'_> {
             return Next::AtLeaders(in_first_group);
         }
         // Only the leader of a key can give each write a version of its own, and knows how often the key is used.
-        let needs_leader = |Request { spec, args, .. }: &Request<'_>| {
-            (spec.uses_version)(*args) || spec.name == "object|freq"
-        };
+        let needs_leader =
+            |Request { spec, args, .. }: &Request<'_>| (spec.uses_version)(*args) || spec.reads_access_count;
         let mut bytes = 0;
         let fits = |(request, span): &(&Request<'_>, Span)| {
             bytes += request_bytes(request);

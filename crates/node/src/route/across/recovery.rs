@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 /// The interval at which leases are checked and unanswered requests are repeated.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// The time after which a batch whose outcome is unknown is reported as a problem.
-const IN_DOUBT_MICROS: u64 = 5_000_000;
+const UNRESOLVED_MICROS: u64 = 5_000_000;
 /// The maximum number of concurrent repairs that wait for other groups.
 const REPAIRS_MAX: usize = 1_024;
 
@@ -43,7 +43,7 @@ struct Totals {
     locks: usize,
     prepare_records: usize,
     decision_records: usize,
-    in_doubt: Vec<(ShardId, ShardId)>,
+    unresolved: Vec<(ShardId, ShardId)>,
 }
 
 /// Runs until its runtime is dropped.
@@ -61,7 +61,7 @@ pub(crate) async fn recover_transactions(inner: Weak<Inner>, cluster: Arc<Cluste
         counters.locks.store(totals.locks as u64, Relaxed);
         counters.prepare_records.store(totals.prepare_records as u64, Relaxed);
         counters.decision_records.store(totals.decision_records as u64, Relaxed);
-        counters.in_doubt.lock().clone_from(&totals.in_doubt);
+        counters.unresolved.lock().clone_from(&totals.unresolved);
         published = totals;
         running.retain(|_, task| !task.is_finished());
         for (shards, repair) in repairs {
@@ -84,10 +84,10 @@ fn check_groups(cluster: &Cluster) -> (Vec<(ShardRange, Repair)>, Totals) {
         let shards = replica.group().shards;
         let Some(all) = replica.transactions_mut() else { return repairs.push((shards, Repair::Recover)) };
         all.locks.expire(now);
-        for (batch, prepared) in all.in_doubt(now) {
+        for (batch, prepared) in all.unresolved(now) {
             repairs.push((shards, Repair::Inquire(batch)));
-            totals.in_doubt.extend(
-                (now.micros_since(prepared.since) >= IN_DOUBT_MICROS).then_some((shards.first, batch.home)),
+            totals.unresolved.extend(
+                (now.micros_since(prepared.since) >= UNRESOLVED_MICROS).then_some((shards.first, batch.home)),
             );
         }
         repairs
@@ -98,7 +98,7 @@ fn check_groups(cluster: &Cluster) -> (Vec<(ShardRange, Repair)>, Totals) {
             all.prepared().values().map(|prepared| prepared.records.len()).sum::<usize>();
         totals.decision_records += all.decisions().len() + all.forgotten().len();
     });
-    totals.in_doubt.dedup();
+    totals.unresolved.dedup();
     (repairs, totals)
 }
 
