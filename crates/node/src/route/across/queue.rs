@@ -124,8 +124,9 @@ impl TaskQueue {
             std::mem::take(&mut state.waiting).into_iter().filter(|queued| !queued.reply.is_closed())
         {
             // A task also waits behind earlier blocked ones, so that one which needs many keys does not starve.
-            let mut obstacles = state.running.values().map(|(_, running)| running).chain([&blocked]);
-            let is_blocked = obstacles.any(|keys| overlap(keys, &queued.scopes));
+            let mut obstacles = state.running.values().map(|(_, running)| running);
+            let is_blocked =
+                overlap(&blocked, &queued.scopes) || obstacles.any(|keys| overlap(keys, &queued.scopes));
             if is_blocked {
                 extend(&mut blocked, &queued.scopes);
             }
