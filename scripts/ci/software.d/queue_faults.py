@@ -5,6 +5,7 @@ Usage: queue_faults.py PYTHON DIRECTORY [kill | join]…, with the same argument
 
 import contextlib
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -37,7 +38,7 @@ class Program:
 
     def __init__(self, name: str, words: list[str], log: IO[str]):
         self.name, self.log = name, log
-        self.process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=log, stderr=log, text=True)
+        self.process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=log, stderr=log, text=True, process_group=0)
 
     def output(self) -> str:
         with open(self.log.name) as log:
@@ -51,6 +52,12 @@ class Program:
         """Makes the program stop enqueuing and finish the remaining jobs."""
         assert self.process.stdin
         self.process.stdin.close()
+
+    def kill(self) -> None:
+        """Kills the program together with its workers, which would otherwise outlive a failed check."""
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
 
     def end(self) -> str:
         """Waits for the program to exit, and returns its output, which names any lost or stuck jobs."""
@@ -100,8 +107,7 @@ def queues_running(nodes: list[Node], python: str, modules: str) -> Iterator[Non
             print(f"  {program.end()}", flush=True)
     finally:
         for program in programs:
-            program.process.kill()
-            program.process.wait()
+            program.kill()
 
 
 def drain(node: Node) -> None:
