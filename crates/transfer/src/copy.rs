@@ -1,7 +1,7 @@
 //! Copies a namespace from one running server to another.
 
 use crate::data::record::{Item, Namespace, Record, describe_key};
-use crate::error::{Result, fail};
+use crate::error::{Error, Result, fail};
 use crate::remote::connection::Endpoint;
 use crate::remote::loader::Loader;
 use crate::remote::scan::Scanner;
@@ -11,7 +11,7 @@ use crate::report::{Counts, Observer, Progress};
 /// Each key is written atomically, so the copy can be repeated after a failure.
 ///
 /// # Errors
-/// Fails if a server stays unavailable, or if the target cannot store a key.
+/// Fails if a server stays unavailable, or with [`Error::Refused`] if the target cannot store a key.
 pub fn copy_namespace(
     source: &Endpoint,
     from: &str,
@@ -40,7 +40,7 @@ pub fn copy_namespace(
             loader.flush()?;
         }
         if let Some(first) = loader.outcome.drain_into(&mut counts).first() {
-            fail!("the copy is incomplete: the target refused the {first}");
+            return Err(Error::Refused(format!("the copy is incomplete: the target refused the {first}")));
         }
         if !has_more {
             return Ok(counts);

@@ -35,6 +35,9 @@ impl Location {
             Some((scheme, _)) => Err(format!(
                 "{scheme}:// is not supported: use a directory, s3://BUCKET/PREFIX, or - for a pipe"
             )),
+            None if text.starts_with("s3:") => {
+                Err("s3: without two slashes is not supported: use s3://BUCKET/PREFIX".to_owned())
+            }
             None if text == "-" => Ok(Location::Pipe),
             None => Ok(Location::Directory(path.to_owned())),
         }
@@ -86,6 +89,10 @@ impl Source {
                 Err("standard input is a terminal: redirect a backup to it".to_owned())
             }
             Location::Pipe => Ok(Source::Pipe),
+            Location::Directory(path) if path.is_file() => Err(format!(
+                "{} is a file: to read a piped backup, pass - and redirect the file to standard input",
+                path.display()
+            )),
             Location::Directory(dir) => Ok(Source::Directory(dir)),
         }
     }

@@ -8,7 +8,7 @@ use crate::settings::Settings;
 use crate::transfer::{Console, endpoint};
 use clap::ArgMatches;
 use kvorum_node::Node;
-use kvorum_transfer::{Endpoint, NamespaceState, copy_namespace, create_namespace, namespace_state};
+use kvorum_transfer::{Endpoint, Error, NamespaceState, copy_namespace, create_namespace, namespace_state};
 use std::path::{Path, PathBuf};
 
 /// Restores the whole backup into a temporary store, and copies the namespace `name` from there.
@@ -27,10 +27,15 @@ pub(super) fn restore_namespace(
     let counts = scratch.serve(settings, |node, local| {
         let stored = stored_settings(node, name)?;
         if check_target(&target, into, overwrite)? == NamespaceState::Missing {
-            create_namespace(&target, into, &stored).map_err(|error| format!("cannot create the namespace {into}: {error}"))?;
+            create_namespace(&target, into, &stored)
+                .map_err(|error| format!("cannot create the namespace {into}: {error}"))?;
         }
         copy_namespace(local, name, &target, into, &Console::new(false)).map_err(|error| {
-            format!("{error}; the namespace {into} may hold a part of the keys: repeat the restore with --overwrite")
+            let advice = match error {
+                Error::Refused(_) => "choose another with --into, or remove the cause and pass --overwrite",
+                _ => "repeat the restore with --overwrite",
+            };
+            format!("{error}; the namespace {into} may hold a part of the keys: {advice}")
         })
     })?;
     print_line!("restored namespace {name} of {source} into {into} at {}: {counts}", target.address);

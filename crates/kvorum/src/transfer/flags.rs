@@ -133,6 +133,8 @@ fn migrate() -> Command {
                 .conflicts_with("source"),
             path(value("work-dir", "DIR", "Directory for the snapshot, the stream and the state"))
                 .default_value("kvorum-migrate"),
+            flag("recopy", "If the copy can no longer follow the source, delete it and copy again")
+                .conflicts_with("switch"),
             flag(
                 "ignore-commands",
                 "Start although the source's clients have used commands that Kvorum lacks",

@@ -109,6 +109,10 @@ fn migrate(matches: &ArgMatches, settings: &Settings) -> Missed {
     let (source, None) = endpoints::source(url, matches, settings)? else {
         return Err("a migration copies all databases: remove the database from the URL".into());
     };
-    let options = MigrateOptions { work_dir, ignore_commands: matches.get_flag("ignore-commands") };
+    let options = MigrateOptions {
+        work_dir,
+        ignore_commands: matches.get_flag("ignore-commands"),
+        recopy: matches.get_flag("recopy"),
+    };
     Ok(kvorum_transfer::migrate(&source, &endpoint(settings)?, &options, &Console::new(false))?)
 }

@@ -1,7 +1,7 @@
 //! Import, export and held expiry without a Redis. `scripts/ci/transfer` has the tests with real peers.
 
 use crate::process::{Client, Node, Reply, encode, program, run};
-use kvorum_transfer::{Endpoint, Silent, copy_namespace};
+use kvorum_transfer::{Endpoint, Error, Silent, copy_namespace};
 use std::fs;
 use tempfile::{TempDir, tempdir};
 
@@ -111,11 +111,77 @@ fn bad_input_names_its_cause_and_writes_nothing() {
         ("rdb", b"REDIS0010\0\x01k\x80\x10\0\0\0v", "truncated"),
         ("aof", b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n*2\r\n$4\r\nIN", "redis-check-aof"),
         ("resp", b"SET a 1\nJSON.SET b . 1\n", "command JSON.SET"),
+        ("resp --into 9", b"SET a 1\nSELECT 1\nSET b 1\n", "uses several databases"),
     ] {
         rig.write("input", file);
         rig.expect(&format!("import input --format {flags}"), 1, cause);
     }
     assert_eq!(rig.call("DBSIZE"), Reply::Integer(0));
+}
+
+/// Regression test: the CSV parser drops the quotes of a field that continues after them.
+#[test]
+fn text_after_a_closing_quote_is_rejected() {
+    let mut rig = Rig::new();
+    rig.write("t.csv", "id\ta\r\n1\t\"Hi\" he said\r\n\"2\"\t\"\"\"Hi\"\" he said\"\r\n3\t5\" disk\r\n");
+    rig.expect("import t.csv --key {id} --value a", 2, "line 2: text follows a closing quote");
+    let expected = vec![Reply::Nil, Reply::bulk("\"Hi\" he said"), Reply::bulk("5\" disk")];
+    assert_eq!(rig.call("MGET 1 2 3"), Reply::Array(expected));
+}
+
+/// Regression test: an incremental file was replayed without its base.
+#[test]
+fn one_part_of_an_append_only_file_is_refused() {
+    let mut rig = Rig::new();
+    rig.write("a.aof.1.base.aof", encode(&["SET", "n", "1"]));
+    rig.write("a.aof.1.incr.aof", encode(&["INCR", "n"]));
+    rig.write("a.aof.manifest", "file a.aof.1.base.aof seq 1 type b\nfile a.aof.1.incr.aof seq 1 type i\n");
+    rig.expect("import a.aof.1.incr.aof", 1, "import a.aof.manifest");
+    rig.expect("import a.aof.manifest", 0, "2 written");
+    assert_eq!(rig.call("GET n"), Reply::bulk("2"));
+}
+
+/// Regression test: expired records were counted although they are not compared.
+#[test]
+fn expired_records_do_not_count_as_verified() {
+    let rig = Rig::new();
+    rig.write("t.jsonl", r#"{"key":"k","type":"string","value":"x","expires_at":5}"#);
+    rig.expect("import t.jsonl --verify", 0, "verified 0 keys");
+}
+
+/// Regression test: any run after a failure deleted the copy, even if the source had lost its data.
+#[test]
+fn a_failed_migration_keeps_its_copy_when_it_is_repeated() {
+    let mut rig = Rig::new();
+    rig.call("NAMESPACE SET 0 expiry held");
+    rig.call("SET only copy");
+    let address = rig.node.resp;
+    let copy = r#"{"replication_id":"a","snapshot_offset":0,"is_cleared":true,"is_loaded":true,"committed":0,
+        "counts":{"read":1,"written":1,"expired":0,"rejected":0,"skipped":0},"failure":"restarted"}"#;
+    rig.write(
+        "state.json",
+        format!(r#"{{"addresses":"from {address} to {address}","claimed":["0"],"copy":{copy}}}"#),
+    );
+    rig.expect(&format!("migrate redis://{address} --work-dir ."), 1, "restarted\n--recopy");
+    assert_eq!(rig.call("GET only"), Reply::bulk("copy"));
+}
+
+/// Regression test: a restore could not distinguish a refused key from an interruption, and advised a retry.
+#[test]
+fn a_copy_reports_a_refused_key_as_a_refusal() {
+    let mut rig = Rig::new();
+    rig.call("RPUSH list a");
+    assert_eq!(rig.call("NAMESPACE CREATE strings mode available"), Reply::ok());
+    let node = Endpoint::new(rig.node.resp.to_string());
+    assert!(matches!(copy_namespace(&node, "0", &node, "strings", &Silent), Err(Error::Refused(_))));
+}
+
+/// Regression test: a file was opened as the directory of a backup.
+#[test]
+fn a_file_as_the_source_of_a_restore_suggests_a_pipe() {
+    let rig = Rig::new();
+    rig.write("piped", "");
+    rig.expect("restore piped --namespace 0", 1, "redirect the file");
 }
 
 #[test]

@@ -190,6 +190,11 @@ impl Layout {
         {
             return Err("an unbalanced quote joins several lines".to_owned());
         }
+        if row.has_lost_quotes {
+            return Err(
+                "text follows a closing quote (quote the whole field, and double its quotes)".to_owned()
+            );
+        }
         let unnamed = (1..)
             .zip(columns.iter().zip(fields))
             .filter(|(_, (name, text))| name.is_empty() && !text.is_empty());

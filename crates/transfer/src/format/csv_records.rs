@@ -7,10 +7,20 @@ use std::io::{BufRead, Chain};
 
 const FIELDS_MAX: usize = 1 << 16;
 
+#[derive(Default)]
 pub(super) struct Row {
     pub(super) line: u64,
     pub(super) fields: Vec<String>,
     pub(super) text: Vec<u8>,
+    /// Whether the parser has dropped the quotes of a field such as `"Hi" he said`.
+    pub(super) has_lost_quotes: bool,
+}
+
+/// Returns whether a field starts with a quote and continues after the closing one.
+fn has_text_after_quote(field: &[u8]) -> bool {
+    // Every second part is outside the quotes. It is empty between the two halves of an escaped quote.
+    field.starts_with(b"\"")
+        && field.split(|byte| *byte == b'"').step_by(2).any(|part| !part.trim_ascii().is_empty())
 }
 
 pub(super) struct Records<R> {
@@ -46,8 +56,8 @@ impl<R: BufRead> Records<R> {
 
     fn read_row(&mut self) -> Result<Option<Row>> {
         let (mut row, mut field, mut output) =
-            (Row { line: self.line, fields: Vec::new(), text: Vec::new() }, Vec::new(), [0; 512]);
-        let mut skips_spaces = false;
+            (Row { line: self.line, ..Row::default() }, Vec::new(), [0; 512]);
+        let (mut skips_spaces, mut field_start) = (false, 0);
         loop {
             let input = self.input.fill_buf()?;
             if input.is_empty() && row.text.is_empty() {
@@ -84,6 +94,10 @@ impl<R: BufRead> Records<R> {
                     fail!("line {} {NOT_UTF8}", row.line)
                 };
                 row.fields.push(text);
+                if let Some((_separator, original)) = row.text[field_start..].split_last() {
+                    row.has_lost_quotes |= has_text_after_quote(original);
+                }
+                field_start = row.text.len();
                 skips_spaces = self.is_padded;
                 if record_end {
                     return Ok(Some(row));

@@ -66,7 +66,10 @@ impl Input {
                 let paths = append_only_files(path).context(path.display())?;
                 (paths.iter().map(|path| InputFile::open(path)).collect::<Result<_>>()?, Some(Format::Aof))
             }
-            Some(path) => (vec![InputFile::open(path)?], options.format.or(Format::of_path(path))),
+            Some(path) => {
+                refuse_part_of_log(path)?;
+                (vec![InputFile::open(path)?], options.format.or(Format::of_path(path)))
+            }
             None => (vec![InputFile::spool("standard input".to_owned(), io::stdin())?], options.format),
         };
         let format = detect(&files[0], named, &options.table).context(&files[0].name)?;
@@ -171,6 +174,21 @@ fn agree_on_layout(file: &InputFile, table: &TableOptions, observer: &dyn Observ
 
 fn is_manifest(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "manifest")
+}
+
+/// Fails if a manifest in the same directory lists the file with others, without which its values are wrong.
+fn refuse_part_of_log(path: &Path) -> Result<()> {
+    // Redis names the parts NAME.NUMBER.base.rdb and NAME.NUMBER.incr.aof, and the manifest NAME.manifest.
+    let manifest = path.with_extension("").with_extension("").with_extension("manifest");
+    let parts = append_only_files(&manifest).unwrap_or_default();
+    if parts.len() > 1 && parts.iter().any(|part| part == path) {
+        fail!(
+            "{} is only one part of an append-only file: import {}, or copy the part to another directory",
+            path.display(),
+            manifest.display()
+        );
+    }
+    Ok(())
 }
 
 /// Returns the base file and the incremental files that a manifest lists, in order. There is at least one.

@@ -79,6 +79,9 @@ impl<'i> Import<'i> {
         if survey.has_commands && (self.options.verify || self.options.from.is_some()) {
             fail!("--verify and --from do not apply to files of commands");
         }
+        if survey.has_commands && self.options.into.is_some() && survey.namespaces.len() > 1 {
+            fail!("--into does not apply to a file of commands that uses several databases");
+        }
         if let Some(from) = self.options.from.as_ref().filter(|_| survey.namespaces.is_empty()) {
             fail!("the input has no keys in database {from}");
         }

@@ -39,6 +39,8 @@ pub struct MigrateOptions {
     pub work_dir: PathBuf,
     /// Whether to start although the source's statistics list commands that Kvorum lacks.
     pub ignore_commands: bool,
+    /// Whether to replace a copy that can no longer follow the source.
+    pub recopy: bool,
 }
 
 /// Runs or continues a migration, until the source stops after the switch. Returns the number of writes that the
@@ -68,6 +70,10 @@ pub fn migrate(
         )?;
     } else {
         target.check_still_held()?;
+        // A supervisor repeats the command, and the source may have lost its data since the failure.
+        if let Some(why) = target.state.copy.failure.clone().filter(|_| !options.recopy) {
+            target.diverge(why)?;
+        }
     }
     Migration { source, target, directory, control, observer }.run()
 }

@@ -109,7 +109,7 @@ impl Target {
     pub(super) fn diverge(&mut self, why: impl std::fmt::Display) -> Result<()> {
         self.state.copy.failure = Some(why.to_string());
         self.save()?;
-        fail!("{why}\nthe same command deletes the copy at the target, and copies the source again")
+        fail!("{why}\n--recopy deletes the copy at the target, and copies the source again")
     }
 
     /// Imports the snapshot, or the rest of it.

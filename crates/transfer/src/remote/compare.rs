@@ -64,6 +64,7 @@ impl Comparer {
             };
             let expected = summary(&records[index])?;
             let found = if let Item::Record(record) = &found { summary(record)? } else { None };
+            self.compared += u64::from(expected.is_some());
             let hash = key_hash(namespace, keys[index]);
             if expected.is_none() || expected == found {
                 self.differences.remove(&hash);
@@ -72,7 +73,7 @@ impl Comparer {
             }
             Ok(())
         })?;
-        (self.bytes, self.compared) = (0, self.compared + records.len() as u64);
+        self.bytes = 0;
         if self.differences.len() > DIFFERENCES_MAX { self.check() } else { Ok(()) }
     }
 
@@ -85,7 +86,7 @@ impl Comparer {
         )
     }
 
-    /// Returns the number of records, or fails if any differ.
+    /// Returns the number of records that have not expired, or fails if any differ.
     pub(crate) fn finish(mut self) -> Result<u64> {
         self.flush()?;
         self.check().map(|()| self.compared)
