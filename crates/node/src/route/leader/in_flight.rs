@@ -84,6 +84,11 @@ impl LeaderExecutor<'_> {
             // Propose an empty log entry, which only records the current time.
             items.push(Item::default());
         }
+        if let Some(first) = items.first_mut() {
+            // The commit of the items then confirms the reads too; see `settle`.
+            let earlier = dependencies.ops.iter().filter(|op| Some(**op) < replica.next_op());
+            first.reads.extend(earlier.filter(|op| !first.reads.contains(op)).copied().collect::<Ops>());
+        }
         let wall_ms = self.node.inner.time.now();
         let (mut batch, mut ops, mut rank_changes) = (SpareBatch::take(), Ops::new(), RankChanges::default());
         let (ranks, shards) = (&self.node.inner.ranks, replica.group().shards);
@@ -104,12 +109,7 @@ impl LeaderExecutor<'_> {
             match replica.propose(now, draft, &mut batch, out) {
                 Ok(op) => {
                     ops.push(op);
-                    // Only writes of sorted sets and streams change what is cached about ranks.
-                    for effect in item.effects.iter().filter(|effect| RankChanges::may_concern(effect)) {
-                        let shard = shard_of(self.namespace, effect.key());
-                        let Some(tree) = replica.tree(shard) else { continue };
-                        rank_changes.add(ranks, (tree, op.version()), effect, (shard.index, &item.elements));
-                    }
+                    self.note_ranks(&mut rank_changes, replica, (item, op));
                 }
                 Err(why) => {
                     self.cluster.completions.complete(token, Done::Refused(why));
@@ -140,6 +140,15 @@ impl LeaderExecutor<'_> {
         let reads = (dependencies.wanted && !is_ready)
             .then(|| ask_for_reads(replica, &mut wait, dependencies, last, whole, (now, out)));
         InFlight { wait, items: asked, reads, ops, met, whole }
+    }
+
+    /// Adds the changes that an item makes to the cached ranks of sorted sets and streams.
+    fn note_ranks(&self, changes: &mut RankChanges, replica: &ShardReplica, (item, op): (&Item<'_>, OpId)) {
+        for effect in item.effects.iter().filter(|effect| RankChanges::may_concern(effect)) {
+            let shard = shard_of(self.namespace, effect.key());
+            let Some(tree) = replica.tree(shard) else { continue };
+            changes.add(&self.node.inner.ranks, (tree, op.version()), effect, (shard.index, &item.elements));
+        }
     }
 
     /// Builds the item of `list` without the latch, if its commands allow that.
@@ -187,7 +196,7 @@ impl LeaderExecutor<'_> {
 
     /// Waits until the outcome is known, or no caller waits for it any more.
     pub(crate) async fn settle(&self, in_flight: InFlight) -> ItemOutcomes {
-        let InFlight { wait, items, reads, ops, met, .. } = in_flight;
+        let InFlight { wait, items, reads, ops, met, whole } = in_flight;
         let none = if reads.is_some() { ItemOutcome::Again } else { ItemOutcome::Confirmed };
         let all = |fate: ItemOutcome| ItemOutcomes {
             items: vec![fate; items],
@@ -213,7 +222,10 @@ impl LeaderExecutor<'_> {
         let mut fates: Vec<ItemOutcome> =
             answers.into_iter().map(|(_, done)| ItemOutcome::of(&done)).collect();
         let asked = if reads == Some(true) { fates.pop() } else { None };
-        let reads = asked.unwrap_or(none);
+        // A deposed leader drops its waiting reads, but the next epoch may keep its items. That epoch then began after
+        // the reads, and has kept what they saw. Retrying them would fail, because later writes have overtaken them.
+        let is_kept = whole && !fates.is_empty() && fates.iter().all(|fate| *fate == ItemOutcome::Confirmed);
+        let reads = if is_kept { ItemOutcome::Confirmed } else { asked.unwrap_or(none) };
         // Skip a log entry that only records the time, because no client wrote it.
         let kept = fates.iter().zip(&ops).take(items).filter(|(fate, _)| **fate == ItemOutcome::Confirmed);
         let kept = kept.map(|(_, op)| *op).max();

@@ -108,3 +108,31 @@ fn a_retried_read_does_not_see_a_later_write_of_its_pipeline() {
         assert_ne!(replies[0], Reply::bulk("new"), "{replies:?}");
     });
 }
+
+/// Regression: a new epoch, as for a split, dropped the confirmation of a pipelined read but kept the writes around
+/// it. The read could not be retried, and failed.
+#[test]
+fn a_pipelined_read_is_answered_if_the_next_epoch_keeps_the_writes_around_it() {
+    run(async {
+        let (world, leader) = world().await;
+        let releases = [1, 2].map(|offset| hang(&world, (leader + offset) % 3));
+        let (node, shard) = (world.node(leader), shard_of(NamespaceId::ZERO, KEY));
+        let (lines, mut session) = (words(["SET k 1", "GET k", "SET k 2"]), Session::new());
+        let pipeline = requests(NamespaceId::ZERO, &lines);
+        let begin_epoch = async {
+            let has_write = || {
+                let found = node.inner.tree(shard).unwrap().get(&user_key(KEY), &View::newest()).unwrap();
+                found.is_some_and(|found| &*found.value == b"2")
+            };
+            within("the leader has the write", node, poll(has_write)).await;
+            let cluster = node.inner.cluster.get().unwrap();
+            let last = cluster.control.map().group_of(shard).unwrap().1.nomination.clone().unwrap();
+            let epoch = kvorum_sync::Epoch::new(last.epoch.get() + 1).unwrap();
+            cluster
+                .step(shard, kvorum_replica::ReplicaInput::Nominate { epoch, membership: last.membership });
+            drop(releases);
+        };
+        let (replies, ()) = tokio::join!(node.serve(&mut session, &pipeline), begin_epoch);
+        assert_eq!(replies, [Reply::Ok, Reply::bulk("1"), Reply::Ok]);
+    });
+}
