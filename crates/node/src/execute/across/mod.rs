@@ -8,6 +8,7 @@ pub(crate) mod changes;
 mod command;
 pub(crate) mod groups;
 mod keyspace;
+mod lookups;
 pub(crate) mod query;
 pub(crate) mod task;
 mod view;

@@ -2,6 +2,7 @@
 
 use super::changes::element_write;
 use super::groups::{Groups, unexpected};
+use super::lookups::Lookups;
 use super::query::{Query, QueryResult, StoredEntry};
 use crate::base::commit_records::{ElementWrite, user_lock};
 use crate::execute::long::memory::CommandMemory;
@@ -13,6 +14,7 @@ use kvorum_model::{
     ElementChanges, ElementKey, ElementRange, Incarnation, Meta, PackedLimits, Record, Staging, Stop,
     TAG_HASH, View, Visit, WriteLimits, rest_of,
 };
+use std::cell::RefCell;
 
 /// The number of elements in the first page of a range, and the factor by which each further page grows. Many
 /// commands stop after a few elements.
@@ -23,12 +25,18 @@ const PAGE_GROWTH: usize = 16;
 pub(super) struct GroupsView<'v> {
     pub(super) groups: &'v Groups<'v>,
     pub(super) namespace: NamespaceId,
+    lookups: RefCell<Lookups>,
     pub(super) memory: CommandMemory<'v>,
 }
 
 impl<'v> GroupsView<'v> {
     pub(super) fn new(groups: &'v Groups<'v>, namespace: NamespaceId) -> GroupsView<'v> {
-        GroupsView { groups, namespace, memory: CommandMemory::new(groups.local) }
+        GroupsView {
+            groups,
+            namespace,
+            lookups: RefCell::default(),
+            memory: CommandMemory::new(groups.local),
+        }
     }
 
     fn shard_of(&self, key: &[u8]) -> ShardId {
@@ -58,6 +66,7 @@ impl<'v> GroupsView<'v> {
     fn stage(&self, owner: &[u8], elements: Vec<ElementWrite>) -> Result<u64, Stop> {
         // An element of the new collection may have been found absent before.
         self.groups.forget_entries();
+        self.lookups.borrow_mut().forget(self.shard_of(owner));
         self.number(owner, Query::Stage { owner: Bytes::copy_from_slice(owner), elements })
     }
 
@@ -147,10 +156,7 @@ impl View for GroupsView<'_> {
     }
 
     fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
-        Ok(self
-            .groups
-            .entry((self.shard_of(key.owner()), Bytes::copy_from_slice(key.tree_key())), true)?
-            .value)
+        self.lookups.borrow_mut().get(self.groups, self.shard_of(key.owner()), key.tree_key())
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
