@@ -3,6 +3,7 @@
 //! In increasing order of precedence: default, TOML file, `KVORUM_…`, flag.
 
 pub(crate) mod backup;
+mod bounds;
 mod file;
 mod machine_memory;
 mod parse;

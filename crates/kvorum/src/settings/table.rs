@@ -1,5 +1,6 @@
 //! The single definition of every setting.
 
+use super::bounds::{CLIENTS_MAX, CLOCK_SKEW_MS_MAX, THREADS_MAX, TIMEOUT_SECONDS_MAX};
 use super::machine_memory::MEMORY_BYTES_MIN;
 use super::parse::{
     address, audit_target, bytes_from, count, durability, duration, host, name_field, node_name, optional,
@@ -12,11 +13,6 @@ use crate::log::Format as LogFormat;
 use kvorum_node::SHARDS_MAX;
 use kvorum_node::version::{NEWEST, OLDEST};
 use kvorum_server::{AuditTarget, ConsoleAccess, LogLevel};
-
-const THREADS_MAX: usize = 1024;
-const CLIENTS_MAX: usize = 1_000_000;
-const TIMEOUT_SECONDS_MAX: usize = 365 * 86_400;
-const CLOCK_SKEW_MS_MAX: usize = 10_000;
 
 /// All settings, in the order in which they are shown.
 pub(crate) const TABLE: &[Setting] = &[

@@ -217,7 +217,7 @@ mod tests {
         for (lines, unit, is_unordered, expected) in [
             ("MSET c 1 b 2", PIPELINE, false, [0, 1, 1, 0, 0]),
             ("GET b,GET a", PIPELINE, false, [0, 2, 2, 2, 2]),
-            ("MGET b a,MGET c a", PIPELINE, false, [0, 1, 1, 2, 2]),
+            ("MGET b a,MGET c a", PIPELINE, true, [0, 1, 1, 2, 2]),
             ("GET b,PING,SET c 1", PIPELINE, false, [0, 2, 2, 0, 0]),
             ("GET b,SET c 1", PIPELINE, true, [0; 5]),
             ("GET b,SET c 1", Unit::Pipeline { is_cluster_client: true }, false, [0; 5]),

@@ -36,7 +36,7 @@ fn check_during(cluster: &Cluster, writes: &[&[&str]], check: impl Fn(&mut Clien
         };
         let writers: Vec<_> = writes.iter().copied().enumerate().map(write).collect();
         let mut readers = [0, 1, 2].map(|at| cluster.server(at).connect());
-        readers[0].script(&[("CONSISTENCY READ follower", "+OK|")]);
+        assert!(readers[0].call("CONSISTENCY READ follower").contains("|follower|"));
         while !writers.iter().all(|writer| writer.is_finished()) {
             readers.iter_mut().for_each(&check);
         }

@@ -42,7 +42,9 @@ fn status_reports_statistics_and_history_reports_points() {
     let rates = loop {
         assert_eq!(client.call("GET b"), "$1|1|");
         let status = api.ask("GET /v1/status", "", b"").json();
-        if status["rates"]["reads"].as_f64() > Some(0.0) && status["latencies"]["command"]["p99"].is_u64() {
+        // The counters are not sampled atomically, so one interval can have a read without its command.
+        let is_busy = ["reads", "commands"].iter().all(|rate| status["rates"][rate].as_f64() > Some(0.0));
+        if is_busy && status["latencies"]["command"]["p99"].is_u64() {
             break status["rates"].clone();
         }
     };

@@ -89,7 +89,7 @@ fn compare_with(reference: &mut Client, seed: u64, steps: usize, groups: usize) 
                 node.send(&pipeline);
                 reference.send(&pipeline);
                 lines.iter().for_each(|line| {
-                    assert_eq!(node.reply(), reference.reply(), "seed {seed}, step {step}: {line}")
+                    assert_eq!(node.reply(), reference.reply(), "seed {seed}, step {step}: {line}");
                 });
             }
             4..8 => each().for_each(|words| both(&words)),

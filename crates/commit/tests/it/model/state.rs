@@ -206,7 +206,7 @@ impl State {
                 self.start(scenario, client);
             }
         }
-        // Deposed leaders no longer matter when nobody can ask them anything.
+        // Deposed leaders no longer matter when no caller can ask them anything.
         if self.calls.is_empty()
             && self.clients.iter().all(|client| client.has_ended())
             && self.current_leaders().all(Leader::is_clean)

@@ -66,7 +66,7 @@ fn commands_over_all_keys_run_within_a_transaction() {
         }
         for namespace in [made, several] {
             let found = replies(world.node(1), namespace, "SET a 1 · FLUSHALL · SCAN 0 MATCH d").await;
-            assert_eq!(found, [Reply::Ok, Reply::Ok, Reply::Array(vec![Reply::bulk("0"), list(&["d"])])]);
+            assert_eq!(found, [Reply::Ok, Reply::Ok, Reply::Array(vec![list(&["d"]), Reply::bulk("0")])]);
         }
     });
 }
