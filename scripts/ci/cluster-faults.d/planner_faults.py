@@ -40,7 +40,8 @@ class Client(threading.Thread):
         choices, due = random.Random(self.prefix), time.monotonic()
         while not self.stopped.wait(max(0.0, due - time.monotonic())):
             due = max(due + READS_PER_PIPELINE * CLIENTS_PER_NODE / RATE_PER_NODE, time.monotonic() - 1)
-            keys = [f"{self.prefix}:{choices.randrange(KEYS_PER_CLIENT)}" for _ in range(self.reads)]
+            # A pipeline of unrelated keys would cross groups, and so keep the namespace from being split.
+            keys = [f"{self.prefix}:{choices.randrange(KEYS_PER_CLIENT)}"] * self.reads
             if choices.random() < 0.15:
                 self.counts[keys[0]] += 1
                 self.check(stream, "INCR", keys[:1])
