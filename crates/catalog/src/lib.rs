@@ -6,6 +6,7 @@ pub mod boot_time;
 pub mod clock;
 mod commit;
 mod error;
+pub mod eviction;
 pub mod files;
 pub mod functions;
 pub mod keys;

@@ -2,6 +2,7 @@
 //! use the same names and values.
 
 use crate::error::{Error, Result};
+use crate::eviction::Eviction;
 use crate::namespace::{Mode, SHARDS_DEFAULT, SHARDS_MAX};
 use crate::version::Feature;
 use crate::words::{ReadMode, durability_as_word, durability_name, events_as_letters, parse_durability};
@@ -77,6 +78,9 @@ pub struct NamespaceSettings {
     /// Strong namespaces only: the time, in Unix milliseconds, since which no key or hash field expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiry_held_since: Option<u64>,
+    /// Strong namespaces only: which keys are deleted to stay below `bytes_max`.
+    #[serde(default, skip_serializing_if = "Eviction::is_off")]
+    pub eviction: Eviction,
 }
 
 /// A change of one setting.
@@ -97,6 +101,7 @@ pub enum NamespaceChange {
     UnorderedPipelines(bool),
     /// The node that receives the change fills in the time.
     ExpiryHeldSince(Option<u64>),
+    Eviction(Eviction),
 }
 
 impl NamespaceSettings {
@@ -116,6 +121,7 @@ impl NamespaceSettings {
             groups: None,
             unordered_pipelines: false,
             expiry_held_since: None,
+            eviction: Eviction::Off,
         }
     }
 
@@ -174,6 +180,7 @@ impl NamespaceSettings {
             NamespaceChange::BytesMax(bytes) => self.bytes_max = bytes,
             NamespaceChange::Groups(groups) => self.groups = groups,
             NamespaceChange::UnorderedPipelines(unordered) => self.unordered_pipelines = unordered,
+            NamespaceChange::Eviction(policy) => self.eviction = policy,
             NamespaceChange::ExpiryHeldSince(since) => {
                 self.expiry_held_since = since.map(|since| self.expiry_held_since.unwrap_or(since));
             }
@@ -205,6 +212,11 @@ impl NamespaceSettings {
             Mode::Available if self.groups != plain.groups => invalid(only("groups", "strong")),
             Mode::Available if self.unordered_pipelines => invalid(only("pipelines", "strong")),
             Mode::Available if self.expiry_held_since.is_some() => invalid(only("expiry", "strong")),
+            Mode::Available if !self.eviction.is_off() => invalid(only("eviction", "strong")),
+            Mode::Strong if !self.eviction.is_off() && self.history_ms > 0 => invalid(
+                "eviction cannot be combined with history, which would keep the evicted keys on disk"
+                    .to_owned(),
+            ),
             _ => Ok(()),
         }
     }
@@ -234,6 +246,7 @@ impl NamespaceSettings {
             }
         }
         pairs.extend(self.bytes_max.map(|bytes| ("max-size", size_text(bytes))));
+        pairs.extend((!self.eviction.is_off()).then(|| ("eviction", self.eviction.name().to_owned())));
         pairs.extend(self.groups.map(|groups| ("groups", groups.to_string())));
         pairs.extend(self.unordered_pipelines.then(|| ("pipelines", "unordered".to_owned())));
         pairs.extend(self.expiry_held_since.map(|_| ("expiry", "held".to_owned())));
@@ -246,6 +259,7 @@ impl NamespaceSettings {
             .map(|_| Feature::ReplicaGroups)
             .or(self.unordered_pipelines.then_some(Feature::PipelineOrder))
             .or(self.expiry_held_since.map(|_| Feature::HeldExpiry))
+            .or((!self.eviction.is_off()).then_some(Feature::Eviction))
     }
 }
 
@@ -257,6 +271,7 @@ impl NamespaceChange {
             NamespaceChange::Groups(_) => Some(Feature::ReplicaGroups),
             NamespaceChange::UnorderedPipelines(_) => Some(Feature::PipelineOrder),
             NamespaceChange::ExpiryHeldSince(_) => Some(Feature::HeldExpiry),
+            NamespaceChange::Eviction(_) => Some(Feature::Eviction),
             NamespaceChange::Mode(_)
             | NamespaceChange::Shards(_)
             | NamespaceChange::Replication(_)
@@ -290,6 +305,8 @@ impl NamespaceChange {
                 (parse_unordered(value).map(NamespaceChange::UnorderedPipelines), "ordered or unordered")
             }
             "expiry" => (parse_expiry(value), "active or held"),
+            "eviction" if default => (Some(NamespaceChange::Eviction(Eviction::Off)), ""),
+            "eviction" => (Eviction::from_name(value).map(NamespaceChange::Eviction), Eviction::NAMES),
             "replication" if default => (Some(NamespaceChange::Replication(None)), ""),
             "replication" => {
                 let copies = value.parse().ok().map(|copies| NamespaceChange::Replication(Some(copies)));
@@ -324,7 +341,7 @@ impl NamespaceChange {
             ),
             _ => {
                 return Err(Error::Invalid(format!(
-                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size"
+                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size, eviction"
                 )));
             }
         };
@@ -396,7 +413,7 @@ fn duration_ms(text: &str) -> Option<u64> {
 const SIZES: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 /// The smallest allowed `max-size`. Each shard uses some memory even when it is empty.
-const MAX_SIZE_MIN_BYTES: u64 = 1 << 20;
+pub const MAX_SIZE_MIN_BYTES: u64 = 1 << 20;
 
 /// Formats a size in the largest unit that divides it evenly.
 pub fn size_text(bytes: u64) -> String {
@@ -454,6 +471,7 @@ mod tests {
             "pipelines=unordered",
             "mode=available max-size=50GiB",
             "max-size=1048577",
+            "max-size=1GiB eviction=Volatile-LRU",
         ] {
             let settings = made(text).unwrap();
             let pairs = settings.pairs();
@@ -493,6 +511,15 @@ mod tests {
             ),
             ("pipelines=fast", "pipelines must be ordered or unordered, not \"fast\""),
             ("mode=available pipelines=unordered", "only strong namespaces have the setting pipelines"),
+            (
+                "eviction=allkeys-lfu",
+                "eviction must be noeviction, allkeys-lru or volatile-lru, not \"allkeys-lfu\"",
+            ),
+            ("mode=available eviction=allkeys-lru", "only strong namespaces have the setting eviction"),
+            (
+                "history=1h eviction=allkeys-lru",
+                "eviction cannot be combined with history, which would keep the evicted keys on disk",
+            ),
             ("mode=weak", "mode must be strong or available, not \"weak\""),
         ] {
             assert_eq!(made(text).unwrap_err().to_string(), error, "{text}");

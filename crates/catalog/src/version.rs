@@ -25,6 +25,8 @@ pub enum Feature {
     LongCommands,
     /// The records of transactions across replica groups.
     CrossGroupTransactions,
+    /// The namespace setting `eviction`.
+    Eviction,
 }
 
 impl Feature {
@@ -36,6 +38,7 @@ impl Feature {
             Feature::HeldExpiry => (4, "the setting expiry"),
             Feature::LongCommands => (4, "a long command"),
             Feature::CrossGroupTransactions => (4, "an atomic operation across replica groups"),
+            Feature::Eviction => (4, "the setting eviction"),
         }
     }
 

@@ -6,6 +6,7 @@ use crate::map::{
     Nomination, ShardId,
 };
 use crate::placement;
+use kvorum_catalog::eviction::Eviction;
 use kvorum_catalog::namespace::{BUILT_IN, Mode, database_number};
 use kvorum_catalog::settings::{NAMESPACES_MAX, TOTAL_SHARDS_MAX, check_name};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, REPLICATION_MAX};
@@ -102,6 +103,9 @@ impl Map {
             row.settings.groups.take_if(|_| !Feature::ReplicaGroups.is_in(lowest));
             row.settings.unordered_pipelines &= Feature::PipelineOrder.is_in(lowest);
             row.settings.expiry_held_since.take_if(|_| !Feature::HeldExpiry.is_in(lowest));
+            if !Feature::Eviction.is_in(lowest) {
+                row.settings.eviction = Eviction::Off;
+            }
             map.namespaces.insert(*id, row);
         }
         for (id, row) in namespaces {
