@@ -1,7 +1,7 @@
 //! The node's clocks: the time used for expiry, and the hybrid timestamps of available namespaces.
 
 pub use crate::steady::Reading;
-use crate::steady::SteadyClockTracker;
+use crate::steady::{MARGIN_MS, SteadyClockTracker};
 use crate::system::Found;
 use kvorum_engine::Clock;
 use parking_lot::Mutex;
@@ -153,6 +153,12 @@ impl Time {
     pub fn passed_ms(&self) -> u64 {
         let reading = Reading { unix_ms: self.unix_ms(), ..self.machine() };
         self.steady.lock().look(reading, self.skew_ms)
+    }
+
+    /// Returns the latest time that the clock has shown while it could be trusted, given the result of
+    /// [`Time::passed_ms`]. It lacks the margin for the clocks of other nodes.
+    pub fn trusted_ms(passed_ms: u64) -> u64 {
+        if passed_ms == 0 { 0 } else { passed_ms + MARGIN_MS }
     }
 
     /// Returns the state of the tracker of wall clock steps, to persist for the next run of the process, if

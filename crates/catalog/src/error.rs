@@ -62,6 +62,9 @@ pub enum Error {
     /// the reason.
     #[error("{0}")]
     NotNow(String),
+    /// The request needs a part of the history that does not exist any more; the message says what does.
+    #[error("{0}")]
+    HistoryGone(String),
     /// The operation is not supported in an available namespace.
     #[error("needs a strong namespace")]
     NeedsStrong,
@@ -86,6 +89,7 @@ impl Error {
             Error::ReadOnly(_) => format!("MISCONF {self}"),
             Error::TooFew { .. } => format!("NOREPLICAS {self}"),
             Error::Unknown(_) => format!("UNKNOWN {self}"),
+            Error::HistoryGone(_) => format!("HISTORYGONE {self}"),
             Error::TooLarge(_)
             | Error::Invalid(_)
             | Error::NoNamespace(_)

@@ -26,6 +26,8 @@ pub enum KeyKind {
     Sibling = 0x40,
     /// A prepare record or a decision record of a transaction across replica groups.
     Transaction = 0x50,
+    /// A change record, or the window that says how far back the shard's history reaches.
+    History = 0x60,
 }
 
 /// Estimates the number of user keys in a tree, including older versions and tombstones.
@@ -139,12 +141,22 @@ pub fn range(
     after: Option<&[u8]>,
     snapshot: &Snapshot,
 ) -> Result<kvorum_engine::Range> {
+    range_in(tree, prefix, after, &View::newest().of(snapshot))
+}
+
+/// Like [`range`], in any view.
+pub fn range_in(
+    tree: &Tree,
+    prefix: &[u8],
+    after: Option<&[u8]>,
+    view: &View<'_>,
+) -> Result<kvorum_engine::Range> {
     let first = user_key(prefix);
     let end = end_of_prefix(&first).unwrap_or_else(|| USER_KEYS_END.to_vec());
     let after = after.map(user_key).filter(|after| *after >= first);
     let start = after.as_deref().map_or(Bound::Included(&first[..]), Bound::Excluded);
     let bounds = (start, Bound::Excluded(&end[..]));
-    Ok(tree.range(bounds, &View::newest().of(snapshot), Direction::Forward)?.keys_only())
+    Ok(tree.range(bounds, view, Direction::Forward)?.keys_only())
 }
 
 /// Returns the first key after all keys that start with `prefix`, or `None` if there is no such key.

@@ -2,21 +2,21 @@
 //! keys.
 
 use crate::error::Result;
-use crate::keys::{USER_KEYS_END, range, user_key};
+use crate::keys::{USER_KEYS_END, range_in, user_key};
 use bytes::Bytes;
-use kvorum_engine::{Direction, Found, Snapshot, Tree, View};
+use kvorum_engine::{Direction, Found, Tree, View};
 
 /// Returns a random key for which `exists` returns true, or `None` if there is none. Blocks, but for long
 /// only if many consecutive keys have expired.
 pub fn random_key(
     tree: &Tree,
-    snapshot: &Snapshot,
+    view: &View<'_>,
     dice: &mut fastrand::Rng,
     exists: &mut dyn FnMut(&[u8], &Found) -> bool,
 ) -> Result<Option<Bytes>> {
-    let Some(index) = random_start_key(tree, snapshot, dice)? else { return Ok(None) };
+    let Some(index) = random_start_key(tree, view, dice)? else { return Ok(None) };
     for after in [Some(&index[..]), None] {
-        for entry in range(tree, b"", after, snapshot)? {
+        for entry in range_in(tree, b"", after, view)? {
             let (key, found) = entry?;
             let key = key.slice(1..);
             if exists(&key, &found) {
@@ -28,10 +28,10 @@ pub fn random_key(
 }
 
 /// Returns a random position to start the search from, or `None` if the tree has no keys.
-fn random_start_key(tree: &Tree, snapshot: &Snapshot, dice: &mut fastrand::Rng) -> Result<Option<Vec<u8>>> {
-    let (view, first) = (View::newest().of(snapshot), user_key(b""));
+fn random_start_key(tree: &Tree, view: &View<'_>, dice: &mut fastrand::Rng) -> Result<Option<Vec<u8>>> {
+    let first = user_key(b"");
     let at_end = |direction| -> Result<Option<Bytes>> {
-        let mut keys = tree.range(&first[..]..USER_KEYS_END, &view, direction)?.keys_only();
+        let mut keys = tree.range(&first[..]..USER_KEYS_END, view, direction)?.keys_only();
         Ok(keys.next().transpose()?.map(|(key, _)| key.slice(1..)))
     };
     let (Some(first), Some(last)) = (at_end(Direction::Forward)?, at_end(Direction::Backward)?) else {

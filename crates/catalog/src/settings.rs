@@ -51,8 +51,7 @@ pub struct NamespaceSettings {
     /// The minimum durability of an acknowledged write. `None` means the node's setting.
     #[serde(with = "durability_as_word")]
     pub durability: Option<Durability>,
-    /// Strong namespaces only: how long overwritten versions are retained, in milliseconds, so that a replica
-    /// that was offline can catch up incrementally.
+    /// Strong namespaces only: how long earlier states and changes stay readable, in milliseconds.
     pub history_ms: u64,
     /// Available namespaces only: how long a tombstone is retained, in milliseconds.
     pub grace_ms: u64,
@@ -253,6 +252,12 @@ impl NamespaceSettings {
         pairs
     }
 
+    /// Returns for how long old versions are retained by their age alone, in milliseconds. From the cluster version that
+    /// has change records, the stored history says what is needed instead.
+    pub fn unrecorded_history_ms(&self, cluster_version: u16) -> u64 {
+        if Feature::History.is_in(cluster_version) { 0 } else { self.history_ms }
+    }
+
     /// Returns the feature that the cluster version must include before these settings may be stored.
     pub fn feature(&self) -> Option<Feature> {
         self.groups
@@ -399,7 +404,7 @@ fn duration_text(ms: u64) -> String {
 }
 
 /// Parses a duration into milliseconds. A unit is required, except for 0.
-fn duration_ms(text: &str) -> Option<u64> {
+pub fn duration_ms(text: &str) -> Option<u64> {
     if text == "0" {
         return Some(0);
     }

@@ -12,7 +12,7 @@ const AGREED_FOR_MS: u64 = 3_600_000;
 const SLEW_DIVISOR: u64 = 1000;
 
 /// Data is dropped only this long after it expired, because correct clocks may differ and be slewed.
-const MARGIN_MS: u64 = 60_000;
+pub(crate) const MARGIN_MS: u64 = 60_000;
 
 /// A simultaneous reading of the boot clock and the wall clock, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -28,6 +28,14 @@ pub async fn join<T>(all: Vec<Boxed<'_, T>>) -> Vec<T> {
     running.into_iter().filter_map(|(_, answer)| answer).collect()
 }
 
+/// Runs the futures concurrently until one has finished, and returns its result. Never resolves without futures.
+pub async fn first<T>(mut all: Vec<Boxed<'_, T>>) -> T {
+    poll_fn(|context| {
+        all.iter_mut().map(|one| one.as_mut().poll(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+    })
+    .await
+}
+
 /// Runs `work`, which may wait for the disk, on the blocking thread pool.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;

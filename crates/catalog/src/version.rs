@@ -27,6 +27,8 @@ pub enum Feature {
     CrossGroupTransactions,
     /// The namespace setting `eviction`.
     Eviction,
+    /// The change records of a namespace with the setting `history`.
+    History,
 }
 
 impl Feature {
@@ -39,6 +41,7 @@ impl Feature {
             Feature::LongCommands => (4, "a long command"),
             Feature::CrossGroupTransactions => (4, "an atomic operation across replica groups"),
             Feature::Eviction => (4, "the setting eviction"),
+            Feature::History => (4, "reading the history"),
         }
     }
 

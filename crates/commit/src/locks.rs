@@ -107,6 +107,11 @@ impl Locks {
         self.grant_queued();
     }
 
+    /// Returns the ids of all locks, granted or not.
+    pub fn ids(&self) -> impl Iterator<Item = GrantId> {
+        self.locks.iter().map(|lock| lock.id)
+    }
+
     /// Returns how a key is locked, or any key for `None`.
     pub fn contact(&self, key: Option<u64>) -> Contact {
         let covers = |scope: &Scope| key.map_or(!scope.is_empty(), |key| scope.contains(key));

@@ -47,6 +47,7 @@ const GROUPS: &[&[CommandSpec]] = &[
     command::pubsub::SPECS,
     command::function::SPECS,
     command::namespace::SPECS,
+    command::history::SPECS,
     command::cluster::SPECS,
     command::nodes::SPECS,
 ];

@@ -30,6 +30,7 @@ mod execute;
 mod functions;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+mod history;
 mod local_store;
 mod namespaces;
 mod node;
@@ -75,10 +76,14 @@ pub use kvorum_catalog::{offload, version};
 pub use kvorum_control::Recovery;
 pub use kvorum_control::{NodeRelease, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};
+pub use kvorum_history::{Change, ChangeKind, FeedPage, Position};
 pub use kvorum_transport::text_file;
 pub use namespaces::{NamespaceInfo, Namespaces};
 pub use node::{Node, NodeParts};
 pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic};
+pub use route::history::changes::ChangeOptions;
+pub use route::history::past_reads::PastMoment;
+pub use route::history::points::HistoryPoint;
 pub use route::long_read::LongRead;
 pub use route::{Caller, Held, STALE_AGE_MAX_MS};
 pub use runtime::{

@@ -7,6 +7,7 @@ use crate::execute::ChunkProgress;
 use crate::execute::disk::fetched::Fetched;
 use crate::execute::disk::prefetch::Prefetch;
 use crate::route::PartialReplies;
+use crate::route::history::past_reads::PastMoment;
 use bytes::Bytes;
 use kvorum_catalog::Commit;
 use kvorum_catalog::ShardId;
@@ -40,6 +41,9 @@ pub struct Session {
     /// Whether the next replies are probably short, so that they can share a message with those of other
     /// connections.
     pub expects_short_replies: bool,
+    /// The past state that [`Node::run`](crate::Node::run) and transactions read instead of the present. Callers of
+    /// the other methods must use [`Node::read_past`](crate::Node::read_past) while it is set.
+    pub as_of: Option<PastMoment>,
     pub(crate) fetched: Fetched,
     /// Whether the connection has read elements of collections that are stored with one entry per element.
     /// Such reads need the shard's latch, so the connection's later collection reads take it from the start.

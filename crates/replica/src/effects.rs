@@ -32,7 +32,7 @@ impl ShardReplica {
             Effect::Settled { op, outcome } => self.settled(op, outcome, out),
             Effect::Deposed => {
                 self.recent.clear();
-                (self.transactions, out.deposed) = (None, true);
+                (self.transactions, self.history, out.deposed) = (None, None, true);
                 if !self.config.holds(ReplicaRule::DeposedClientsWait) {
                     let waiting = std::mem::take(&mut self.clients);
                     out.done.extend(waiting.into_values().map(|token| (token, Done::Cancelled)));
@@ -54,6 +54,7 @@ impl ShardReplica {
             }
             Effect::DropTransfer { transfer } => self.receiver.drop_transfer(transfer),
             Effect::Lead { epoch } => {
+                self.reset_history();
                 self.reset_transactions(epoch, now);
                 out.led = true;
                 out.reports.push(ControlReport::Led { epoch });

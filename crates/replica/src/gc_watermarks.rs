@@ -1,6 +1,7 @@
 //! The GC watermarks: the versions up to which compaction may purge a replica's tree. A watermark never
 //! passes the durable applied index, because items above it may still be retracted.
 
+use kvorum_history::Retention;
 use kvorum_sync::{Moment, OpId};
 use std::collections::VecDeque;
 
@@ -21,8 +22,10 @@ pub(super) struct GcWatermarks {
     pub(super) longest_micros: u64,
     /// The earliest time at which the history is trimmed again.
     pub(super) trimmed_next: Moment,
-    /// The version up to which the tree's history may have been purged.
+    /// The version up to which other replicas can get no log entries or old versions from this one.
     pub(super) history: OpId,
+    /// The versions that the trees keep beyond that, for reads of the past.
+    pub(super) retention: Retention,
     /// The version up to which the tree may have purged tombstones.
     pub(super) tombstones: OpId,
 }

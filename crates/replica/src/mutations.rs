@@ -26,6 +26,12 @@ pub enum ReplicaRule {
     RetractInAllTrees,
     /// A transfer contains the data of every tree of the group.
     TransferAllTrees,
+    /// Compaction keeps an expired entry until the history has passed its expiry time.
+    ExpiryLagsHistory,
+    /// A new leader's stamps begin above the time of the last item.
+    StampsFollowItems,
+    /// A delta transfer contains the history that precedes a flush.
+    TransferFlushedHistory,
 }
 
 /// The set of rules that are disabled in a replica under test.

@@ -6,7 +6,8 @@ use crate::outbox::NO_TOKEN;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use crate::write_set::WriteSet;
-use kvorum_engine::{Batch, Sequence};
+use kvorum_engine::{Batch, Durability, Sequence};
+use kvorum_history::{Stamp, WindowChange};
 use kvorum_sync::{Input, Moment, OpId, Proposal, Refusal, RoleName, ShortList, Token};
 
 /// A write that has not been proposed yet.
@@ -21,6 +22,10 @@ pub struct Draft {
     /// The op ids of the uncommitted log items whose writes this write has read, and on which it therefore
     /// depends.
     pub reads: ShortList<OpId>,
+    /// The stamp of a transaction across groups, or the one up to which an item without keys closes the history.
+    pub stamp: Option<Stamp>,
+    /// A change of the history's extent. The item must have no other writes.
+    pub window: Option<WindowChange>,
 }
 
 impl ShardReplica {
@@ -36,6 +41,9 @@ impl ShardReplica {
             return Err(Refusal::Busy);
         }
         self.replica.capacity()?;
+        if self.history.is_none() {
+            return Err(Refusal::Busy);
+        }
         if self.recent.flight_bytes() >= self.config.window_bytes {
             self.wants_bytes = true;
             return Err(Refusal::Busy);
@@ -54,13 +62,14 @@ impl ShardReplica {
     pub fn propose(
         &mut self,
         now: Moment,
-        draft: Draft,
+        mut draft: Draft,
         batch: &mut Batch,
         out: &mut Outbox,
     ) -> Result<OpId, Refusal> {
         self.capacity()?;
         let op = self.replica.next_op().ok_or(Refusal::SerialsExhausted)?;
         let token = draft.token.unwrap_or(NO_TOKEN);
+        let plan = self.record(&mut draft, op);
         let payload = draft.writes.finish();
         if !payload.fits(self.group.shards.count) {
             return Err(Refusal::NotLeader(None));
@@ -77,10 +86,28 @@ impl ShardReplica {
         self.feed(now, Input::Propose(proposal), Attachment::WriteSet(payload), out);
         self.proposing = None;
         *batch = self.draft.take().unwrap_or_default();
-        match self.refused.take() {
-            None => Ok(op),
-            Some(why) => Err(why),
+        self.refused.take().map_or(Ok(()), Err)?;
+        plan.into_iter().for_each(|plan| self.recorded(plan, draft.window));
+        Ok(op)
+    }
+
+    /// Proposes `draft`, and stores it in a batch of its own without asking the store for room.
+    ///
+    /// # Errors
+    /// As [`ShardReplica::propose`].
+    pub fn propose_and_store(
+        &mut self,
+        now: Moment,
+        draft: Draft,
+        out: &mut Outbox,
+    ) -> Result<OpId, Refusal> {
+        let mut batch = Batch::new();
+        let op = self.propose(now, draft, &mut batch, out)?;
+        match self.store.write_reserved(&batch, Durability::Synced) {
+            Ok(commit) => self.stored(commit.sequence(), out),
+            Err(error) => self.lost(error, out),
         }
+        Ok(op)
     }
 
     /// Reports that the store accepted the batch of proposals at `sequence`.

@@ -115,6 +115,7 @@ impl ShardReplica {
             pause: Pause::default(),
             seal: Seal::default(),
             transactions: None,
+            history: None,
             without_tombstones: gc_floor,
             lazy_since: None,
             halted: None,

@@ -75,6 +75,8 @@ pub struct ShardReplica {
     pub(super) seal: Seal,
     /// See [`ShardReplica::transactions`].
     pub(super) transactions: Option<Box<kvorum_commit::Participant<kvorum_catalog::ShardId, Bytes>>>,
+    /// See [`ShardReplica::history`].
+    pub(super) history: Option<kvorum_history::Recorder>,
     /// The op id up to which the tree may lack tombstones, because the replica from which the tree's files
     /// were copied had purged them.
     pub(super) without_tombstones: OpId,

@@ -1,5 +1,6 @@
 //! Ties the locks and records of transactions across groups to the epoch that a replica leads.
 
+use crate::history::RecoveredHistory;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use bytes::Bytes;
@@ -14,7 +15,7 @@ pub type Transactions = Participant<ShardId, Bytes>;
 
 impl ShardReplica {
     /// Returns the leader's locks and records. Returns `None` if this replica does not lead, or if its records
-    /// have not been passed to [`ShardReplica::recover_transactions`] yet. It must then serve nothing.
+    /// have not been passed to [`ShardReplica::recover`] yet. It must then serve nothing.
     pub fn transactions(&self) -> Option<&Transactions> {
         self.transactions.as_deref().filter(|_| self.leads())
     }
@@ -25,12 +26,13 @@ impl ShardReplica {
         self.transactions.as_deref_mut().filter(|_| leads)
     }
 
-    /// Supplies the state that was read from the trees. It is ignored if the epoch has changed since.
-    pub fn recover_transactions(&mut self, found: Transactions, out: &mut Outbox) {
+    /// Supplies the state that a new leader has read from its trees. It is ignored if the epoch has changed since.
+    pub fn recover(&mut self, found: Transactions, history: RecoveredHistory, out: &mut Outbox) {
         if self.transactions.is_none()
             && self.next_op().is_some_and(|next| next.epoch() == found.locks.epoch())
         {
             (self.transactions, out.capacity) = (Some(Box::new(found)), true);
+            self.recover_history(history);
         }
     }
 
@@ -39,10 +41,10 @@ impl ShardReplica {
         self.transactions().is_some_and(|all| all.prepared().is_empty())
     }
 
-    /// Starts a leader without locks if its trees cannot contain a record. Otherwise they must be read first.
+    /// Starts a leader without locks if its trees cannot contain a record or a history. Otherwise they must be read first.
     pub(super) fn reset_transactions(&mut self, epoch: Epoch, now: Moment) {
-        let has_none =
-            self.trees.as_slice().iter().all(|tree| tree.entries_with(KeyKind::Transaction as u8) == 0);
+        let has_none = self.history.is_some()
+            && self.trees.as_slice().iter().all(|tree| tree.entries_with(KeyKind::Transaction as u8) == 0);
         let empty =
             || Box::new(Participant::recover((epoch, Rules::default()), BTreeMap::new(), Vec::new(), now));
         self.transactions = has_none.then(empty);

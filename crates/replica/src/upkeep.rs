@@ -12,7 +12,7 @@ const TRIM_EVERY_MICROS: u64 = 100_000;
 impl ShardReplica {
     /// Raises the GC watermarks. Call this about once a second.
     ///
-    /// `history_micros` is how long overwritten values stay readable. `passed_ms` is a time, in Unix
+    /// `history_micros` is how long other replicas can catch up from overwritten values. `passed_ms` is a time, in Unix
     /// milliseconds, that has definitely passed. It is needed because the time of an item comes from a single
     /// clock.
     ///
@@ -30,13 +30,14 @@ impl ShardReplica {
         }
         self.floors.longest_micros = history_micros.max(self.config.tombstone_micros);
         let history = self.raise_history(now, history_micros, OpId::from_version(u64::MAX))?;
-        let tombstones = self.tombstone_gc_limit(now).min(history);
+        let retention = self.retention();
+        let tombstones = self.tombstone_gc_limit(now).min(history).min(OpId::from_version(retention.version));
         if tombstones > self.floors.tombstones {
             self.trees.iter().try_for_each(|(_, tree)| tree.set_tombstone_floor(tombstones.version()))?;
             self.floors.tombstones = tombstones;
         }
         // Subtract one, because a key still exists during the whole millisecond in which it expires.
-        let expired_ms = self.floors.time_ms.min(passed_ms).saturating_sub(1);
+        let expired_ms = self.floors.time_ms.min(passed_ms).min(retention.time_ms).saturating_sub(1);
         self.trees.iter().try_for_each(|(_, tree)| tree.set_expiry_floor(expired_ms))?;
         self.announce_watermarks(now, out);
         Ok(())
@@ -77,10 +78,9 @@ impl ShardReplica {
         self.floors.sample(now, self.floors.longest_micros);
         let pinned = self.sources.lowest_needed().min(self.pause.lowest_needed(now));
         let history = self.floors.aged(now, micros).min(pinned).min(self.replica.floor_limit()).min(limit);
-        if history > self.floors.history {
-            self.trees.iter().try_for_each(|(_, tree)| tree.set_floor(history.version()))?;
-            self.floors.history = history;
-        }
+        let floor = history.version().min(self.retention().version);
+        self.trees.iter().try_for_each(|(_, tree)| tree.set_floor(floor))?;
+        self.floors.history = self.floors.history.max(history);
         Ok(history)
     }
 

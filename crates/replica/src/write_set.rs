@@ -14,8 +14,11 @@
 use crate::bytes_in::{Expected, Reader, put_counted, put_varint};
 use crate::group::Trees;
 use bytes::Bytes;
+use kvorum_catalog::keys::KeyKind;
 use kvorum_engine::{Attributes, Batch};
+use kvorum_history::ChangedKeys;
 use kvorum_sync::{Digest, KeyHash, Keys, OpId, ShortList};
+use std::collections::BTreeMap;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 const CLEARS: u8 = 1;
@@ -115,6 +118,21 @@ impl WriteSet {
     /// Returns the number of keys written.
     pub fn len(&self) -> usize {
         self.hashes.len()
+    }
+
+    /// Returns the user keys that are written and the shards that are cleared, by shard offset.
+    pub(super) fn changed_keys(&mut self) -> BTreeMap<u16, ChangedKeys> {
+        let mut shards = BTreeMap::<u16, ChangedKeys>::new();
+        self.cleared.iter().for_each(|shard| shards.entry(*shard).or_default().flush());
+        // Neither conversion copies the bytes.
+        let bytes = Bytes::from(std::mem::take(&mut self.bytes));
+        for (_, write) in encoded_writes(&bytes) {
+            if let Some(key) = write.key.strip_prefix(&[KeyKind::User as u8]) {
+                shards.entry(write.shard).or_default().add(key);
+            }
+        }
+        self.bytes = bytes.into();
+        shards
     }
 
     /// Marks the writes as read back from a tree. Compaction may have turned expired values into tombstones,
@@ -254,6 +272,19 @@ impl<B: AsRef<[u8]>> Write<B> {
     }
 }
 
+/// Returns each write of a valid payload together with its encoding.
+fn encoded_writes(payload: &Bytes) -> impl Iterator<Item = (&[u8], Write<&[u8]>)> {
+    let mut reader = Reader::new(payload);
+    let _cleared = read_head(&mut reader);
+    // The payload was validated when it was created, so decoding stops only at its end.
+    std::iter::from_fn(move || {
+        let start = payload.len() - reader.left();
+        let write = if reader.is_done() { None } else { Write::borrow(&mut reader).ok() }?;
+        let bytes = payload.get(start..payload.len() - reader.left())?;
+        Some((bytes, write))
+    })
+}
+
 /// The encoded and validated writes of one log item (a write transaction).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Payload {
@@ -317,7 +348,8 @@ impl Payload {
     /// accepted on a full disk.
     pub(super) fn frees(&self) -> bool {
         let (mut deletes, mut added) = (self.clears(), 0);
-        for write in self.writes() {
+        // The history does not count, or a full disk would keep it from being shortened.
+        for write in self.writes().filter(|write| write.key.first() != Some(&(KeyKind::History as u8))) {
             deletes |= write.value.is_none();
             added += write.value.map_or(0, |value| write.key.len() + value.len());
         }
@@ -329,20 +361,7 @@ impl Payload {
     }
 
     pub(super) fn writes(&self) -> impl Iterator<Item = Write<&[u8]>> {
-        self.encoded().map(|(_, write)| write)
-    }
-
-    /// Returns each write together with its encoding.
-    fn encoded(&self) -> impl Iterator<Item = (&[u8], Write<&[u8]>)> {
-        let mut reader = Reader::new(&self.bytes);
-        let _cleared = read_head(&mut reader);
-        // The payload was validated when it was created, so decoding stops only at its end.
-        std::iter::from_fn(move || {
-            let start = self.bytes.len() - reader.left();
-            let write = if reader.is_done() { None } else { Write::borrow(&mut reader).ok() }?;
-            let bytes = self.bytes.get(start..self.bytes.len() - reader.left())?;
-            Some((bytes, write))
-        })
+        encoded_writes(&self.bytes).map(|(_, write)| write)
     }
 
     /// Returns the digest of these writes when they are stored under `op`.
@@ -352,7 +371,8 @@ impl Payload {
             let seed = op.version() ^ u64::from(*shard).rotate_right(16);
             sum = sum.with(Digest(xxh3_64_with_seed(b"clear", seed)));
         }
-        let digests = self.encoded().map(|(bytes, _)| Digest(xxh3_64_with_seed(bytes, op.version())));
+        let digests =
+            encoded_writes(&self.bytes).map(|(bytes, _)| Digest(xxh3_64_with_seed(bytes, op.version())));
         digests.for_each(|digest| sum = sum.with(digest));
         sum
     }

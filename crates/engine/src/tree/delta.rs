@@ -72,6 +72,13 @@ impl Tree {
 }
 
 impl Delta {
+    /// Also returns the entries that a clear has deleted, as far as the tree still has them. The receiver can then
+    /// read the same history below the clear.
+    #[must_use]
+    pub fn with_cleared(self) -> Delta {
+        Delta { cleared: None, ..self }
+    }
+
     /// Returns the versions of the clears (tombstones for the whole tree) in the delta, in ascending order.
     pub fn clears(&self) -> &[Version] {
         &self.clears

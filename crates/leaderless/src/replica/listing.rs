@@ -87,7 +87,7 @@ impl LeaderlessReplica {
         let weights: Vec<u64> = trees.iter().map(|tree| keys_estimate(tree)).collect();
         let (before, from) = trees.split_at(weighted_start(&weights, &mut dice));
         for tree in from.iter().chain(before) {
-            if let Some(key) = random_key(tree, &snapshot, &mut dice, &mut |_, _| true)? {
+            if let Some(key) = random_key(tree, &View::newest().of(&snapshot), &mut dice, &mut |_, _| true)? {
                 return Ok(Some(key));
             }
         }

@@ -19,6 +19,7 @@ pub(crate) mod generic;
 pub(crate) mod geo;
 pub(crate) mod hash;
 mod help;
+pub(crate) mod history;
 pub(crate) mod hyperloglog;
 pub(crate) mod keyspace;
 pub(crate) mod lcs;

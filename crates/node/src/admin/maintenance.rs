@@ -1,13 +1,18 @@
 //! Periodic background work of a running node.
 
+use crate::history::standalone::adjust_windows;
 use crate::namespaces::Namespace;
+use crate::namespaces::shard::Shard;
 use crate::node::{Inner, Node};
 use crate::repair::{self, Scrubber};
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::ShardId;
+use kvorum_catalog::clock::Time;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_engine::Sequence;
+use kvorum_catalog::version::Feature;
+use kvorum_engine::{Sequence, Tree, Version};
+use kvorum_history::Retention;
 
 /// The time for which replicas keep overwritten versions for a member that is behind, and tombstones in any case.
 const MEMBER_HISTORY_MS: u64 = 5_000;
@@ -103,41 +108,60 @@ impl Inner {
     /// Raises the GC watermarks of a namespace. `passed` is a time that has certainly passed, in Unix
     /// milliseconds.
     fn upkeep_of(&self, namespace: &Namespace, synced: Sequence, passed: u64) -> Result<()> {
-        let settings = namespace.settings();
+        let (settings, version) = (namespace.settings(), self.cluster_version());
+        let (trusted_ms, history_ms) = (Time::trusted_ms(passed), settings.unrecorded_history_ms(version));
         let passed = self.namespaces.expiry_time(namespace.id.id(), passed);
         let strong = settings.mode == Mode::Strong;
+        if strong && Feature::History.is_in(version) {
+            // A failure leaves the history as long as it is, and must not keep other namespaces from their upkeep.
+            let adjusted = adjust_windows(self, namespace, trusted_ms);
+            adjusted.unwrap_or_else(|error| tracing::warn!("cannot adjust the history: {error}"));
+        }
         // The grace period bounds how long a replica can be absent and still receive the tombstones it
         // missed.
         let grace = passed.saturating_sub(settings.grace_ms);
-        let uptime_ms = self.time.boot_ms();
-        let kept_since = uptime_ms.saturating_sub(settings.history_ms);
-        let guard = self.standalone();
-        let by_itself = guard.as_ref().is_some_and(|guard| guard.covers(namespace));
+        let by_itself = self.standalone().is_some_and(|guard| guard.covers(namespace));
         for (id, shard) in namespace.shards() {
             let Some(tree) = shard.tree.get() else { continue };
-            if !by_itself && strong {
-                self.upkeep_of_replica(id, settings.history_ms, passed);
-                continue;
-            }
-            // Subtract one, because a key still exists throughout the millisecond in which it expires.
-            tree.set_expiry_floor(if strong { passed } else { grace }.saturating_sub(1))?;
-            if !by_itself && !strong {
-                // In a cluster, a suspended node may not have seen the tombstones of this leaderless
-                // namespace yet. The cluster runtime therefore decides when they may be purged, not this
-                // function.
-                continue;
-            }
             if !strong {
-                tree.set_tombstone_floor(self.hybrid.floor(grace))?;
-                continue;
+                // Subtract one, because a key still exists throughout the millisecond in which it expires.
+                tree.set_expiry_floor(grace.saturating_sub(1))?;
+                // In a cluster, a suspended node may not have seen the tombstones of this leaderless
+                // namespace yet. The cluster runtime therefore decides when they may be purged.
+                if by_itself {
+                    tree.set_tombstone_floor(self.hybrid.floor(grace))?;
+                }
+            } else if by_itself {
+                self.upkeep_of_standalone((shard, tree), synced, history_ms, passed)?;
+            } else {
+                let kept = self.upkeep_of_group_history(id, trusted_ms);
+                kept.unwrap_or_else(|error| tracing::debug!(?id, "cannot read the history: {error}"));
+                self.upkeep_of_replica(id, history_ms, passed);
             }
-            // A standalone shard has no other replica that needs its tombstones, so both GC watermarks rise
-            // together.
-            let floor = shard.latch().next_floor(synced, uptime_ms, kept_since);
-            if let Some(floor) = floor {
-                tree.set_floor(floor)?;
-                tree.set_tombstone_floor(floor)?;
-            }
+        }
+        Ok(())
+    }
+
+    /// Raises the GC watermarks of a shard that has no other replica.
+    fn upkeep_of_standalone(
+        &self,
+        (shard, tree): (&Shard, &Tree),
+        synced: Sequence,
+        history_ms: u64,
+        passed: u64,
+    ) -> Result<()> {
+        // Choose the candidate first. A history that begins after that needs nothing below it.
+        let uptime_ms = self.time.boot_ms();
+        let floor = shard.latch().next_floor(synced, uptime_ms, uptime_ms.saturating_sub(history_ms));
+        // An unreadable history is kept whole.
+        let retention = Retention::of(tree, &self.store.snapshot(), Version::MAX).unwrap_or_default();
+        let Some(_guard) = self.standalone() else { return Ok(()) };
+        // Subtract one, because a key still exists throughout the millisecond in which it expires.
+        tree.set_expiry_floor(passed.min(retention.time_ms).saturating_sub(1))?;
+        if let Some(floor) = floor.map(|floor| floor.min(retention.version)) {
+            // No other replica needs the tombstones, so both GC watermarks rise together.
+            tree.set_floor(floor)?;
+            tree.set_tombstone_floor(floor)?;
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod answering;
 pub(crate) mod census;
+mod history;
 pub(crate) mod hot_keys_of_nodes;
 pub(crate) mod maintenance;
 pub(crate) mod measures;

@@ -8,11 +8,13 @@ use kvorum_catalog::files::{
     Hasher, Output, create_durably, damaged, failed, join, list, read_pieces, remove_all, remove_quietly,
     sync_tree,
 };
-use kvorum_catalog::keys::store_settings;
+use kvorum_catalog::keys::{shard_of_tree, store_settings};
+use kvorum_catalog::op_id::op_id;
 use kvorum_catalog::system::System;
 use kvorum_catalog::{Error, Result};
-use kvorum_engine::Store;
 use kvorum_engine::fs::{File, Fs};
+use kvorum_engine::{Attributes, Batch, Durability, Store, View};
+use kvorum_history::Window;
 use kvorum_replica::promised_epoch;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
@@ -201,7 +203,7 @@ fn copy_with_new_identity(parts: &NodeParts, copy: &Path, target: &Path) -> Resu
     let store = open_store(parts, copy)?;
     let (system, _) = System::open(&store)?;
     let was_member = system.is_replicated()?;
-    let epoch = system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?;
+    let epoch = make_independent(parts, &store, &system)?;
     store.checkpoint(target)?;
     store.close()?;
     Ok(NewIdentity { epoch, was_member })
@@ -212,10 +214,27 @@ fn copy_with_new_identity(parts: &NodeParts, copy: &Path, target: &Path) -> Resu
 pub fn assign_new_identity(parts: &NodeParts, dir: &Path) -> Result<String> {
     let store = open_store(parts, dir)?;
     let (system, _) = System::open(&store)?;
-    system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?;
+    make_independent(parts, &store, &system)?;
     store.flush()?;
     store.close()?;
     Ok(id_text(&parts.seed.to_le_bytes()))
+}
+
+/// Gives a store its new id, and returns its new epoch. Its histories end, because it may lack the old versions that
+/// they describe.
+fn make_independent(parts: &NodeParts, store: &Store, system: &System) -> Result<u64> {
+    let epoch = system.make_independent(store, parts.seed.to_le_bytes(), promised_epoch)?;
+    let (names, mut batch) = (store.tree_names(), Batch::new());
+    let shards = names.iter().filter(|name| shard_of_tree(name).is_some());
+    for tree in shards.filter_map(|name| store.find_tree(name)) {
+        if Window::read(&tree, &View::newest())?.is_some() {
+            batch.delete(&tree, Window::KEY, op_id(epoch, 1), Attributes::default());
+        }
+    }
+    if !batch.is_empty() {
+        store.write_reserved(&batch, Durability::Synced)?.wait()?;
+    }
+    Ok(epoch)
 }
 
 pub(super) fn open_store(parts: &NodeParts, dir: &Path) -> Result<Store> {

@@ -13,6 +13,7 @@ use kvorum_catalog::keys::{KeyKind, with_user_key};
 use kvorum_catalog::{Error, Result, ShardId, ShardRange};
 use kvorum_commit::{BatchId, Decision, GrantId, Participant, PrepareRecord, Rules, Scope};
 use kvorum_engine::{Direction, ScanLimit, Scanned, Tree, View};
+use kvorum_history::Stamp;
 use kvorum_replica::{Transactions, key_hash};
 use kvorum_sync::{Epoch, Moment};
 use std::collections::BTreeMap;
@@ -44,8 +45,10 @@ pub(crate) struct ShardChanges {
     pub(crate) elements: Vec<(Bytes, Vec<ElementWrite>)>,
     /// The idempotency records, under their tree keys.
     pub(crate) requests: Vec<KeyChange>,
+    /// The batch's place in the history.
+    pub(crate) stamp: Stamp,
 }
-fields!(struct ShardChanges { index, used, clears, keys, elements, requests });
+fields!(struct ShardChanges { index, used, clears, keys, elements, requests, stamp });
 
 /// A put, or a delete if there is no value.
 #[derive(Debug, Clone, PartialEq)]
@@ -112,6 +115,15 @@ pub(crate) fn may_have_prepares(tree: &Tree, view: &View<'_>) -> bool {
             .step()
     };
     tree.entries_with(KIND) > 0 && !matches!(scan(), Ok(Scanned::End))
+}
+
+/// Returns the lowest stamp of the batches that are prepared in a group.
+pub(crate) fn lowest_prepared(all: &Transactions) -> Option<Stamp> {
+    let records = all.prepared().values().filter_map(|prepared| prepared.records.first());
+    records
+        .filter_map(|record| PrepareContent::decode(record.content.clone()).ok())
+        .map(|(_, changes)| changes.stamp)
+        .min()
 }
 
 /// Reads the records of a group for its leader of `epoch`. Blocks.

@@ -160,13 +160,16 @@ pub(crate) fn effects_bytes(effects: &Effects<'_>) -> u64 {
 }
 
 /// Rejects effects that would make a log entry too large for a message between replicas. The size includes
-/// the entry's metadata, which repeats the keys, and its idempotency record.
+/// the entry's metadata, which repeats the keys, and its idempotency record. With `has_history`, the change records
+/// repeat the keys once more.
 pub(crate) fn check_item(
     effects: &[Effect<'_>],
     elements: &ElementChanges<'_>,
     record_bytes: u64,
+    has_history: bool,
 ) -> Result<(), Error> {
-    let told = |effect: &Effect<'_>| effect_bytes(effect) + effect.key().len() as u64;
+    let told =
+        |effect: &Effect<'_>| effect_bytes(effect) + effect.key().len() as u64 * (1 + u64::from(has_history));
     let keys: usize = elements.iter().map(|(key, _)| key.len()).sum();
     let bytes = record_bytes + effects.iter().map(told).sum::<u64>() + elements.batch_bytes() + keys as u64;
     if bytes <= ITEM_BYTES_MAX {

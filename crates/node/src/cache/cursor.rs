@@ -14,7 +14,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::namespace::SHARDS_MAX;
-use kvorum_engine::{Direction, Snapshot, Tree, View};
+use kvorum_engine::{Direction, Tree, View};
 use kvorum_leaderless::{CURSOR_BITS, ScanCursors};
 use kvorum_model::ErrorReply;
 use xxhash_rust::xxh3::xxh3_64;
@@ -64,9 +64,8 @@ impl Cursor {
 
     /// Finds the key with this cursor's digest, or returns `None` if it no longer exists. Blocks while it
     /// scans the shard's keys.
-    pub(crate) fn search(self, tree: &Tree, snapshot: &Snapshot) -> Result<Option<Bytes>> {
-        let view = View::newest().of(snapshot);
-        let keys = tree.range(&user_key(b"")[..]..USER_KEYS_END, &view, Direction::Forward)?;
+    pub(crate) fn search(self, tree: &Tree, view: &View<'_>) -> Result<Option<Bytes>> {
+        let keys = tree.range(&user_key(b"")[..]..USER_KEYS_END, view, Direction::Forward)?;
         for entry in keys.with_tombstones().keys_only() {
             let key = entry?.0.slice(1..);
             if digest(&key) == self.digest {

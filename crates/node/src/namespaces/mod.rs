@@ -100,7 +100,19 @@ impl Namespaces {
     ///
     /// # Errors
     /// [`Error::Exists`]; [`Error::Invalid`] if the name or the settings are invalid, or a limit is reached.
-    pub async fn create(&self, name: &str, mut settings: NamespaceSettings) -> Result<NamespaceInfo> {
+    pub async fn create(&self, name: &str, settings: NamespaceSettings) -> Result<NamespaceInfo> {
+        self.follow_history(self.store_new(name, settings).await?, false).await
+    }
+
+    /// Waits until a namespace has a history, or none, as its new settings say.
+    async fn follow_history(&self, info: NamespaceInfo, had_history: bool) -> Result<NamespaceInfo> {
+        if had_history || info.settings.history_ms > 0 {
+            Box::pin(self.node.apply_history_setting(info.id)).await?;
+        }
+        Ok(info)
+    }
+
+    async fn store_new(&self, name: &str, mut settings: NamespaceSettings) -> Result<NamespaceInfo> {
         settings.expiry_held_since = settings.expiry_held_since.map(|_| self.node.now_ms());
         settings.check()?;
         if name.bytes().all(|byte| byte.is_ascii_digit()) && !name.is_empty() {
@@ -118,7 +130,14 @@ impl Namespaces {
     ///
     /// # Errors
     /// [`Error::NoNamespace`]; [`Error::Invalid`] if the settings are invalid.
-    pub async fn set(&self, name: &str, mut changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
+    pub async fn set(&self, name: &str, changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
+        let sets_history = changes.iter().any(|change| matches!(change, NamespaceChange::HistoryMs(_)));
+        let had_history = self.get(name.as_bytes()).is_some_and(|info| info.settings.history_ms > 0);
+        let info = self.store_changes(name, changes).await?;
+        if sets_history { self.follow_history(info, had_history).await } else { Ok(info) }
+    }
+
+    async fn store_changes(&self, name: &str, mut changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
         for change in &mut changes {
             if let NamespaceChange::ExpiryHeldSince(Some(since)) = change {
                 *since = self.node.now_ms();
@@ -166,7 +185,8 @@ impl Namespaces {
     /// [`Error::NoNamespace`]; [`Error::Invalid`] for the built-in available namespace.
     pub async fn drop(&self, name: &str) -> Result<()> {
         if let Some(database) = self.get(name.as_bytes()).filter(|info| info.id.number().is_some()) {
-            return self.create_database(name, database.settings, true).await.map(drop);
+            let emptied = self.create_database(name, database.settings, true).await?;
+            return self.follow_history(emptied, false).await.map(drop);
         }
         if let Some(cluster) = self.node.inner.cluster.get() {
             return self.agree_on_drop(&cluster.control, name).await;

@@ -6,6 +6,7 @@ use kvorum_catalog::namespace::{NamespaceId, SHARDS_DEFAULT, SHARDS_MAX};
 use kvorum_catalog::op_id::{SERIAL_MAX, op_id};
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_engine::{Sequence, Tree};
+use kvorum_history::Window;
 use kvorum_replica::ShardReplica;
 use kvorum_sync::OpId;
 use parking_lot::{Mutex, MutexGuard};
@@ -146,6 +147,8 @@ pub(crate) struct Writer {
     /// The next candidate for the tree's GC watermark (`floor`).
     floor: Floor,
     pub(crate) pending_reads: PendingReads,
+    /// In standalone mode, the extent of the shard's history if it has one. `reserved` is the stamp of its last commit.
+    pub(crate) window: Option<Window>,
     /// This node's replica of the group that begins with this shard, if it has one.
     pub(crate) replica: Option<Box<ShardReplica>>,
 }
@@ -161,6 +164,7 @@ impl Writer {
             sequence: 0,
             floor: Floor::default(),
             pending_reads: PendingReads::default(),
+            window: None,
             replica: None,
         }
     }

@@ -11,10 +11,12 @@ use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::settings::{Conflicts, NAMESPACES_MAX, NamespaceSettings, TOTAL_SHARDS_MAX};
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Durability, Store};
+use kvorum_history::{ShardHistory, Stamp};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::*};
+use tokio::sync::Notify;
 
 /// The number of namespaces in one block of the namespace table. Blocks are allocated on demand.
 const ROW: usize = 64;
@@ -43,6 +45,10 @@ pub(crate) struct Namespace {
     keeps_siblings: AtomicBool,
     /// The time since which expiry is held, or `u64::MAX`.
     expiry_held_since: AtomicU64,
+    /// In standalone mode, the highest stamp of the history that has been issued.
+    last_stamp: AtomicU64,
+    /// Notified when a commit has been added to the history on this node.
+    pub(crate) changed: Notify,
     pub(super) space: Space,
     described: RwLock<(String, NamespaceSettings)>,
 }
@@ -100,6 +106,34 @@ impl Namespace {
         own.max(asked).unwrap_or(node)
     }
 
+    /// Returns the highest stamp that has been issued in standalone mode.
+    pub(crate) fn last_stamp(&self) -> Stamp {
+        Stamp(self.last_stamp.load(Acquire))
+    }
+
+    /// Continues with the stamps after `stamp`. The latches of all shards must be held.
+    pub(crate) fn set_last_stamp(&self, stamp: Stamp) {
+        self.last_stamp.store(stamp.0, Release);
+    }
+
+    /// Issues the stamp of a commit in standalone mode. The latches of its shards must be held until it is stored.
+    pub(crate) fn next_stamp(&self, now_ms: u64) -> Stamp {
+        Stamp(self.last_stamp.update(AcqRel, Acquire, |last| Stamp(last).next_at(now_ms).0)).next_at(now_ms)
+    }
+
+    /// Reads the windows of the history for standalone mode. Blocks.
+    fn recover_history(&self, store: &Store) {
+        let snapshot = store.snapshot();
+        for (shard, tree) in self.shards.iter().filter_map(|shard| Some((shard, shard.tree.get()?))) {
+            // Without its window the shard starts a new history, which is better than not serving its data.
+            let window = ShardHistory::recover(tree, &snapshot)
+                .inspect_err(|error| tracing::warn!("cannot read the history of {}: {error}", tree.name()));
+            let window = window.ok().flatten();
+            self.last_stamp.fetch_max(window.map_or(0, |window| window.reserved.0), AcqRel);
+            shard.latch().window = window;
+        }
+    }
+
     fn describe(&self, name: &str, settings: &NamespaceSettings) {
         let own = settings.durability.map_or(NODE_DEFAULT, |durability| durability as u8);
         self.durability.store(own, Relaxed);
@@ -140,6 +174,7 @@ impl Table {
                             let _ = index.tree.set(tree);
                         }
                     }
+                    added.recover_history(store);
                 }
                 Row::Dropped => drop_trees(store, *id)?,
             }
@@ -226,6 +261,8 @@ impl Table {
             durability: AtomicU8::new(NODE_DEFAULT),
             keeps_siblings: AtomicBool::new(false),
             expiry_held_since: AtomicU64::new(u64::MAX),
+            last_stamp: AtomicU64::new(0),
+            changed: Notify::new(),
             space: Space::default(),
             // Start without a size limit, because `describe` below adjusts the space balance by the
             // difference between the old and the new limit.

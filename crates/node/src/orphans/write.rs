@@ -10,7 +10,8 @@ use crate::runtime::Cluster;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Result, ShardId};
 use kvorum_commit::Contact;
-use kvorum_engine::{Attributes, Batch, Durability, Error as EngineError, PurgeKeys, Tree};
+use kvorum_engine::{Attributes, Batch, Error as EngineError, PurgeKeys, Tree};
+use kvorum_history::Window;
 use kvorum_replica::{Draft, WriteSet};
 use std::sync::Arc;
 
@@ -38,7 +39,7 @@ fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> R
         return Ok(0);
     }
     let now_ms = local.time.now();
-    let still = still((local, shard, tree), orphans, now_ms, &|_| true)?;
+    let still = still((local, shard, tree), orphans, (now_ms, writer.window), &|_| true)?;
     if still.is_empty() {
         return Ok(0);
     }
@@ -85,8 +86,9 @@ fn purge_as_leader(
         };
         let wall_ms = local.time.now();
         let now_ms = replica.time_ms(wall_ms);
+        let window = replica.history().and_then(|history| *history.windows().get(usize::from(offset))?);
         let mut still =
-            still((local, shard, tree), orphans, now_ms, &|version| !replica.is_pending(version))?;
+            still((local, shard, tree), orphans, (now_ms, window), &|version| !replica.is_pending(version))?;
         // A transaction across groups may be about to publish the collection, or to remove its key's expiry.
         let is_free =
             |key| replica.transactions().is_some_and(|all| all.locks.contact(Some(key)) == Contact::Free);
@@ -101,15 +103,8 @@ fn purge_as_leader(
             writes.put(&marker, &value, Attributes::default());
             writes.delete(&orphan.owned.record, Attributes::default());
         }
-        let (draft, mut batch) = (Draft { wall_ms, writes, ..Draft::default() }, Batch::new());
-        if replica.propose(now, draft, &mut batch, out).is_err() {
-            return Ok(0);
-        }
-        match local.store.write_reserved(&batch, Durability::Synced) {
-            Ok(commit) => replica.stored(commit.sequence(), out),
-            Err(error) => replica.lost(error, out),
-        }
-        Ok(still.len() as u64)
+        let proposed = replica.propose_and_store(now, Draft { wall_ms, writes, ..Draft::default() }, out);
+        Ok(proposed.map_or(0, |_| still.len() as u64))
     });
     purged.unwrap_or(Ok(0))
 }
@@ -117,9 +112,11 @@ fn purge_as_leader(
 fn still<'o>(
     (local, shard, tree): (&LocalStore, ShardId, &Tree),
     orphans: &'o [Orphan],
-    now_ms: u64,
+    (now_ms, window): (u64, Option<Window>),
     is_final: &dyn Fn(u64) -> bool,
 ) -> Result<Vec<&'o Orphan>> {
+    // An expired collection stays readable for as long as the history includes a moment at which it existed.
+    let now_ms = window.map_or(now_ms, |window| now_ms.min(window.horizon.time_ms()));
     let now_ms = local.namespaces.expiry_time(shard.namespace, now_ms);
     let mut still = Vec::new();
     for orphan in orphans {

@@ -49,6 +49,12 @@ impl Node {
         requests: &[Request<'_>],
     ) -> Result<(Vec<Reply>, Option<Commit>), C::Error> {
         let (mut replies, mut commit) = (Vec::with_capacity(requests.len()), None);
+        if let Some(moment) = caller.session().as_of {
+            while let Some(rest) = unanswered(requests, &replies) {
+                replies.extend(Box::pin(self.read_past(moment, caller.session().rules.as_ref(), rest)).await);
+            }
+            return Ok((replies, None));
+        }
         loop {
             self.run_standalone(caller, requests, &mut replies, &mut commit).await?;
             let Some(rest) = unanswered(requests, &replies) else { return Ok((replies, commit)) };
@@ -66,6 +72,11 @@ impl Node {
     ) -> Result<Transaction, C::Error> {
         if requests.len() >= offload::COMMANDS_MIN {
             offload::begin().await;
+        }
+        if let Some(moment) = caller.session().as_of {
+            let outcome =
+                Box::pin(self.transact_past(moment, caller.session().rules.as_ref(), requests)).await;
+            return Ok(Transaction { outcome, commit: None });
         }
         let done = match drive(caller, |session| self.transaction(session, requests, watched)).await? {
             Some(done) => done,

@@ -8,6 +8,7 @@ mod dispatch;
 mod driver;
 mod fan_out;
 mod folders;
+pub(crate) mod history;
 mod key_list;
 mod layout;
 mod leader;

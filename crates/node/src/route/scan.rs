@@ -62,7 +62,9 @@ impl Router<'_> {
         };
         let layout = self.layout();
         let is_one_group = matches!(namespaces[..], [only] if layout.is_one_group(ShardRange::all_of(only)));
-        !self.own_shards && layout.can_cross_groups() && !is_one_group
+        let has_history =
+            namespaces.iter().any(|namespace| self.node.inner.wanted_history_ms(namespace.id()) > 0);
+        (!self.own_shards || has_history) && layout.can_cross_groups() && !is_one_group
     }
 
     /// Sends a request to each shard of a namespace, and returns the results in shard order.

@@ -3,6 +3,7 @@
 use super::Cluster;
 use super::group_identity::group_of;
 use crate::local_store::LocalStore;
+use crate::namespaces::Namespace;
 use crate::namespaces::standalone::ReplicationMode;
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::{Error, Result};
@@ -90,8 +91,10 @@ impl Cluster {
                 continue;
             }
             let group = group_of(*shard, row);
-            if let Some(op) = ShardReplica::convert(&self.parts(group), epoch, local.time.now(), &mut batch)?
-            {
+            // A leader's stamps begin above this time.
+            let last_stamp = self.table.get(shard.namespace).map(Namespace::last_stamp).unwrap_or_default();
+            let time_ms = local.time.now().max(last_stamp.time_ms());
+            if let Some(op) = ShardReplica::convert(&self.parts(group), epoch, time_ms, &mut batch)? {
                 shards.insert(*shard, op);
                 self.note_tombstones_known_after(group.shards, OpId::ZERO);
             }

@@ -8,7 +8,6 @@
 use super::Cluster;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
-use kvorum_engine::{Batch, Durability};
 use kvorum_replica::{Done, Draft, Outbox, ReplicaRole, ShardReplica};
 use kvorum_sync::{Moment, OpId, Token};
 use std::sync::Arc;
@@ -114,12 +113,7 @@ impl Cluster {
         {
             return None;
         }
-        let (draft, mut batch) = (Draft { token, wall_ms, ..Draft::default() }, Batch::new());
-        let op = replica.propose(now, draft, &mut batch, out).ok()?;
-        match self.store.write_reserved(&batch, Durability::Synced) {
-            Ok(commit) => replica.stored(commit.sequence(), out),
-            Err(error) => replica.lost(error, out),
-        }
+        let op = replica.propose_and_store(now, Draft { token, wall_ms, ..Draft::default() }, out).ok()?;
         replica.keep_history(op, now.after_micros(HISTORY_MICROS));
         Some(op)
     }

@@ -34,7 +34,11 @@ impl Cluster {
     fn tick(self: &Arc<Self>, shard: ShardId) -> bool {
         let Some(index) = self.table.shard(shard) else { return false };
         let mut out = Outbox::default();
-        let history_ms = self.table.get(shard.namespace).map_or(u64::MAX, |kept| kept.settings().history_ms);
+        let version = self.control.map().cluster_version();
+        let history_ms = self
+            .table
+            .get(shard.namespace)
+            .map_or(u64::MAX, |kept| kept.settings().unrecorded_history_ms(version));
         let history_micros = history_ms.max(BUSY_HISTORY_MS).saturating_mul(1000);
         let is_busy = {
             let mut writer = index.latch();

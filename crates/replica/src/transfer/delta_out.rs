@@ -11,6 +11,7 @@ use super::source::{ReadPiece, SourceFailed};
 use crate::group::Trees;
 use crate::write_set::Write;
 use kvorum_engine::{Delta, DeltaEntry, Error, FoundKind, Snapshot, View};
+use kvorum_history::may_have_history;
 use kvorum_sync::{OpId, TransferKind};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -35,13 +36,15 @@ pub(super) struct OutgoingDelta {
 
 impl OutgoingDelta {
     /// Begins to read the changes after `since` and up to `upto`. `cursor` is the position up to which the
-    /// receiver has them, without the byte for the transfer kind.
+    /// receiver has them, without the byte for the transfer kind. With `with_history`, a shard that has a
+    /// history also sends the entries that were flushed.
     pub(super) fn new(
         trees: &Trees,
         snapshot: &Snapshot,
         (since, upto): (OpId, OpId),
         doubtful: &[OpId],
         cursor: Option<&[u8]>,
+        with_history: bool,
     ) -> Result<OutgoingDelta, SourceFailed> {
         let has_shards = trees.as_slice().len() > 1;
         let last_sent = cursor.and_then(|cursor| position(cursor, has_shards));
@@ -60,7 +63,8 @@ impl OutgoingDelta {
             if cursor.is_none() {
                 clears.extend(delta.clears().iter().map(|version| (shard, *version)));
             }
-            deltas.push_back((shard, delta));
+            let needs_cleared = with_history && may_have_history(tree);
+            deltas.push_back((shard, if needs_cleared { delta.with_cleared() } else { delta }));
         }
         let mut doubtful = doubtful.to_vec();
         doubtful.sort_unstable();

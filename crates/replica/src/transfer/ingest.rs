@@ -144,7 +144,7 @@ impl ShardReplica {
                 Err(_) => {}
                 Ok(()) => {
                     if let Some(upto) = upto {
-                        // A delta transfer contains only the newest version of each key, so older log items
+                        // A delta transfer lacks the versions that its source has dropped, so older log items
                         // may lack some of their writes. Mark the history up to `upto` as unavailable.
                         self.row.floor = self.row.floor.max(upto);
                         self.shipped(now, (upto, OpId::ZERO), out);

@@ -29,7 +29,7 @@ impl ShardReplica {
             let which = format!("out-{:x}-{}", transfer.nonce, transfer.number);
             let dir = folder(self.store.path(), self.shard(), &which);
             let parts = (&self.fs, &self.store, &self.trees_to_send());
-            let source = Source::pin(parts, (transfer_kind, want, cursor), dir, self.config.piece_bytes);
+            let source = Source::pin(parts, (transfer_kind, want, cursor), dir, &self.config);
             let needs = source.needs();
             // The history that the transfer needs may have been purged since the replication core chose the
             // kind of transfer.

@@ -4,8 +4,10 @@
 use super::chunk::PieceBuilder;
 use super::delta_out::OutgoingDelta;
 use super::files_out::OutgoingFiles;
+use crate::config::ReplicaConfig;
 use crate::group::Trees;
 use crate::log_entry;
+use crate::mutations::ReplicaRule;
 use bytes::Bytes;
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Snapshot, Store};
@@ -52,6 +54,8 @@ pub(crate) struct Source {
     transfer_kind: TransferKind,
     want: Want,
     piece_bytes: usize,
+    /// See [`ReplicaRule::TransferFlushedHistory`].
+    sends_history: bool,
     /// The directory for the hard links of a file transfer.
     dir: PathBuf,
     state: State,
@@ -73,7 +77,7 @@ impl Source {
         (fs, store, trees): (&Arc<dyn Fs>, &Store, &Trees),
         (transfer_kind, want, cursor): (TransferKind, Want, &Arc<[u8]>),
         dir: PathBuf,
-        piece_bytes: usize,
+        config: &ReplicaConfig,
     ) -> Source {
         Source {
             abandoned: Arc::default(),
@@ -82,7 +86,8 @@ impl Source {
             snapshot: store.snapshot(),
             transfer_kind,
             want,
-            piece_bytes,
+            piece_bytes: config.piece_bytes,
+            sends_history: config.holds(ReplicaRule::TransferFlushedHistory),
             dir,
             state: State::Fresh(Arc::clone(cursor)),
         }
@@ -144,6 +149,7 @@ impl Source {
                     range,
                     doubtful,
                     behind,
+                    self.sends_history,
                 )?))
             }
             // A file transfer always starts from the beginning. The receiver's cursor may refer to the files

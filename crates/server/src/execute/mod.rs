@@ -3,6 +3,7 @@
 pub(crate) mod auto_idempotency;
 pub(crate) mod caller;
 pub(crate) mod expiry;
+pub(crate) mod feed;
 mod own;
 pub(crate) mod request_ids;
 pub(crate) mod retryable_errors;

@@ -1,5 +1,6 @@
 //! Response bodies: complete ones, and streams.
 
+use super::event_stream::EventStream;
 use super::text::JsonText;
 use crate::memory::Reservation;
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -39,6 +40,7 @@ pub(crate) enum Source {
     Range(Range),
     Backup(Box<Backup>),
     Text(Box<JsonText>),
+    Events(Box<EventStream>),
 }
 
 /// The next frame of a stream, and the source of the remaining frames, which is `None` at the end of the
@@ -69,6 +71,11 @@ impl Body {
         Body::Stream { stream: Stream::of(Source::Text(Box::new(text))), rest_bytes: None }
     }
 
+    /// Returns a body of server-sent events.
+    pub(super) fn events(events: EventStream) -> Body {
+        Body::Stream { stream: Stream::of(Source::Events(Box::new(events))), rest_bytes: None }
+    }
+
     /// Creates a body that streams the entries of a key range, each as the key, a newline and the value.
     pub(crate) fn entries(range: Range) -> Body {
         Body::Stream { stream: Stream::of(Source::Range(range)), rest_bytes: None }
@@ -87,6 +94,7 @@ async fn next(source: Source) -> Next {
             let entry = range.next().await.map(|entry| entry.map(|(key, value)| line(&key, &value)));
             (entry, Some(Source::Range(range)))
         }
+        Source::Events(mut events) => (events.next().await.map(Ok), Some(Source::Events(events))),
         Source::Text(mut text) => (text.next().map(Ok), Some(Source::Text(text))),
         Source::Backup(mut backup) => {
             let read = tokio::task::spawn_blocking(move || (backup.next_piece(), backup)).await;

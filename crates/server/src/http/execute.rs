@@ -11,7 +11,9 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderValue, RETRY_AFTER};
 use kvorum_model::{Args, Cause, ErrorReply, Publication, Reply, resolve};
-use kvorum_node::{Commit, Consistency, NamespaceId, Request, Session, TransactionOutcome, Watched};
+use kvorum_node::{
+    Commit, Consistency, NamespaceId, PastMoment, Request, Session, TransactionOutcome, Watched,
+};
 use serde_json::json;
 use std::io;
 use std::net::Ipv4Addr;
@@ -29,12 +31,22 @@ pub(super) struct Job<'j> {
     pub(super) rules: Option<&'j Bytes>,
     /// Versions that keys must have; only for transactions.
     pub(super) expected: &'j [(&'j [u8], u64)],
+    /// The past state that the commands read, if they do not use the present.
+    pub(super) as_of: Option<PastMoment>,
 }
 
 impl Job<'_> {
     /// Commands that are executed one after the other.
     pub(super) fn in_order(namespace: NamespaceId, consistency: Consistency) -> Job<'static> {
-        Job { namespace, consistency, atomic: false, request_id: None, rules: None, expected: &[] }
+        Job {
+            namespace,
+            consistency,
+            atomic: false,
+            request_id: None,
+            rules: None,
+            expected: &[],
+            as_of: None,
+        }
     }
 
     /// Commands that are executed as a transaction.
@@ -76,6 +88,7 @@ pub(super) async fn run(
     session.consistency = job.consistency;
     session.request_id = job.request_id.map(Bytes::copy_from_slice);
     session.rules = job.rules.cloned();
+    session.as_of = job.as_of;
     // Charge the replies to a new memory account, because the connection's account may still include an
     // earlier response.
     let account = shared.memory.account((Ipv4Addr::UNSPECIFIED, 0).into());
@@ -165,6 +178,11 @@ pub(super) fn error_response(reply: &Reply) -> ShortResponse {
     }
 }
 
+/// The response to an error of the node.
+pub(super) fn refusal(error: ErrorReply) -> ShortResponse {
+    error_response(&Reply::Error(error))
+}
+
 /// Like [`error_response`], for a command on one key that must contain a string. If it has another
 /// type, the response is 409 and names the type.
 pub(super) async fn error_response_for_key(
@@ -203,7 +221,9 @@ fn status_of(error: &ErrorReply) -> StatusCode {
         (Cause::TooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
         (Cause::DiskFull, _) => StatusCode::INSUFFICIENT_STORAGE,
         (Cause::Storage, _) => StatusCode::INTERNAL_SERVER_ERROR,
-        (Cause::Coded, "ERR" | "CROSSSLOT") => StatusCode::BAD_REQUEST,
+        (Cause::Coded, "ERR" | "CROSSSLOT" | "READONLY") => StatusCode::BAD_REQUEST,
+        (Cause::Coded, "NOPERM") => StatusCode::FORBIDDEN,
+        (Cause::Coded, "HISTORYGONE") => StatusCode::GONE,
         (Cause::Coded, "CONFLICT" | "WRONGTYPE") => StatusCode::CONFLICT,
         (Cause::Coded, "UNKNOWN" | "NOREPLICAS") => StatusCode::GATEWAY_TIMEOUT,
         (Cause::Coded, "BUSY" | "MISCONF" | "TRYAGAIN" | "CLUSTERDOWN") => StatusCode::SERVICE_UNAVAILABLE,

@@ -7,12 +7,14 @@ mod body;
 mod conditions;
 mod consistency;
 mod console;
+mod event_stream;
 mod execute;
 mod home;
 mod json_input;
 mod login;
 mod once;
 mod other_nodes;
+mod past;
 mod permit;
 pub(crate) mod probes;
 mod query;
@@ -113,7 +115,9 @@ async fn answer_and_record(
     let is_login = route == routes::SESSION && method == Method::POST;
     let gives_password = is_login || request.headers().contains_key(AUTHORIZATION);
     let (uri, traced) = (request.uri().clone(), Traced::of(request.headers()));
-    let skips_slow_log = request.headers().get("kvorum-slow-log").is_some_and(|value| value == "skip");
+    // A long poll is slow on purpose.
+    let skips_slow_log = route == routes::CHANGES
+        || request.headers().get("kvorum-slow-log").is_some_and(|value| value == "skip");
     let response = traced.answer(answer(shared, access, account, request)).await;
     if !skips_slow_log {
         let finished = slow_log::Finished { route, method: &method, uri: &uri, traced: &traced };

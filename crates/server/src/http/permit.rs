@@ -25,6 +25,8 @@ pub(super) enum Handler {
     Namespace,
     Keys,
     Key,
+    KeyHistory,
+    Changes,
     Batch,
     Commands,
     Status,
@@ -235,6 +237,8 @@ impl Caller<'_> {
             }
             Handler::Keys => self.check(self.named(name(0))?, &[b"SCAN", b"0"]),
             Handler::Key => on_key(self.named(name(0))?, name(1)),
+            Handler::KeyHistory => self.check(self.named(name(0))?, &[b"HISTORY", name(1)]),
+            Handler::Changes => self.check(self.named(name(0))?, &[b"CHANGES", b"$"]),
             Handler::Batch | Handler::Commands => self.named(name(0)).map(drop),
             Handler::Status
             | Handler::History

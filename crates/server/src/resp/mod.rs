@@ -10,6 +10,7 @@ mod measuring;
 mod observed;
 mod output;
 pub(crate) mod parser;
+mod past_reads;
 mod pipeline;
 mod reserving;
 mod stream_reads;

@@ -148,6 +148,8 @@ impl Pipeline {
                 self.output.mute(true);
             }
             match self.session.admit(args) {
+                // In the past, no reply is paged and no command waits.
+                Admitted::Request(request) if self.session.node.as_of.is_some() => pending.push(request),
                 Admitted::Request(request) if self.lists_keys(&request) => {
                     self.execute(&mut pending, wire).await?;
                     if !self.reply_by_pages(&request, wire).await? {
@@ -193,6 +195,9 @@ impl Pipeline {
     ) -> io::Result<()> {
         if let Some(last) = pending.last() {
             self.session.client.facts.lock().last_command = last.spec.name;
+        }
+        if let Some(moment) = self.session.node.as_of {
+            Box::pin(self.execute_in_past(moment, &std::mem::take(pending), wire)).await?;
         }
         self.session.note_reads(pending, self.output.is_publishing());
         let has_client_request_id = self.session.node.request_id.is_some();
@@ -323,18 +328,11 @@ impl Pipeline {
             Admitted::Exec => return self.exec(wire).await,
             Admitted::Watch(args) => self.watch(args, wire).await?,
             Admitted::Own(CommandSpec { run: Run::Session(command), .. }, args)
-                if session::waits_for_replicas(*command) =>
+                if session::waits_for_replicas(*command)
+                    || session::is_waiting(*command)
+                    || session::is_blocking_config_set(*command, args) =>
             {
-                self.flush(wire).await?;
-                wire.finish().await?;
-                self.session.wait_for_replicas(*command, args, wire.until_ended()).await
-            }
-            Admitted::Own(CommandSpec { run: Run::Session(command), .. }, args)
-                if session::is_waiting(*command) || session::is_blocking_config_set(*command, args) =>
-            {
-                self.flush(wire).await?;
-                wire.finish().await?;
-                self.session.wait_for(*command, args).await
+                self.wait_for(*command, args, wire).await?
             }
             Admitted::Own(spec @ CommandSpec { run: Run::Session(command), .. }, args)
                 if session::is_subscribing(*command) =>
@@ -370,6 +368,26 @@ impl Pipeline {
             }
         }
         self.answer(reply, wire).await
+    }
+
+    /// Sends the earlier replies, and then executes a command that may wait.
+    async fn wait_for(
+        &mut self,
+        command: SessionCommand,
+        args: Args<'_>,
+        wire: &mut ClientSocket,
+    ) -> io::Result<Reply> {
+        self.flush(wire).await?;
+        wire.finish().await?;
+        Ok(match command {
+            _ if session::waits_for_replicas(command) => {
+                self.session.wait_for_replicas(command, args, wire.until_ended()).await
+            }
+            SessionCommand::Changes => {
+                self.session.changes(args, wire.until_ended()).await.unwrap_or_else(Reply::Error)
+            }
+            _ => self.session.wait_for(command, args).await,
+        })
     }
 
     /// Adds a reply that depends on no commit, and sends the output if it is long.

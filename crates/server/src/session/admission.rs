@@ -50,6 +50,11 @@ impl Session {
         if let Err(error) = check_debug(&self.settings, spec) {
             return self.reject(args, error);
         }
+        if self.node.as_of.is_some()
+            && let Err(error) = Session::check_in_past(spec)
+        {
+            return self.reject(args, error);
+        }
         if matches!(spec.run, Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll)) {
             self.shared.audit.add(self.event("flushed").with("command", spec.name));
         }

@@ -30,6 +30,9 @@ pub(crate) fn is_waiting(command: SessionCommand) -> bool {
             | C::AclSave
             | C::NodeDrain
             | C::NodeRemove
+            | C::History
+            | C::AsOf
+            | C::Changes
     )
 }
 
@@ -51,7 +54,7 @@ pub(crate) fn changes_connection(command: SessionCommand) -> bool {
     use SessionCommand as C;
     let is_transaction = matches!(command, C::Multi | C::Exec | C::Discard | C::Watch | C::Unwatch);
     let is_login = matches!(command, C::Auth | C::Hello | C::Reset | C::Quit);
-    let is_routing = matches!(command, C::Select | C::Consistency | C::ReadOnly | C::ReadWrite);
+    let is_routing = matches!(command, C::Select | C::AsOf | C::Consistency | C::ReadOnly | C::ReadWrite);
     let is_client_option = matches!(
         command,
         C::ClientSetName

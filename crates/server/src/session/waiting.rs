@@ -13,6 +13,11 @@ impl Session {
             SessionCommand::ConfigRewrite => {
                 self.shared.rewrite_settings().await.unwrap_or_else(Reply::Error)
             }
+            SessionCommand::AsOf => self.as_of(args).await.unwrap_or_else(Reply::Error),
+            SessionCommand::History => self.history(args).await.unwrap_or_else(Reply::Error),
+            SessionCommand::Changes => {
+                self.changes(args, std::future::pending()).await.unwrap_or_else(Reply::Error)
+            }
             SessionCommand::DebugSleep => Session::sleep(args.at(2)).await.unwrap_or_else(Reply::Error),
             SessionCommand::Save => {
                 self.shared.audit.add(self.event("backup"));

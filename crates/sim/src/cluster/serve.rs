@@ -230,7 +230,7 @@ impl World {
         let (mut batch, mut out) = (Batch::new(), Outbox::default());
         let shards = if self.driver_rules.writes_all_shards { self.plan.shards } else { 1 };
         let writes = write_set(up, &puts, shards);
-        let draft = Draft { token: Some(token), wall_ms, writes, reads };
+        let draft = Draft { token: Some(token), wall_ms, writes, reads, ..Draft::default() };
         match up.member.propose(now, draft, &mut batch, &mut out) {
             Err(_) => {
                 self.answer(&request, refused);

@@ -4,6 +4,7 @@ use super::bytes::{DecodeError, Reader, Result, put_bytes, put_count, put_maybe}
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, Scope};
+use kvorum_history::Stamp;
 use kvorum_sync::OpId;
 
 /// A value with a binary encoding of at least one byte.
@@ -74,9 +75,11 @@ macro_rules! primitive {
 primitive!(bool, |flag, to| to.put_u8(u8::from(*flag)), Reader::flag);
 primitive!(u8, |byte, to| to.put_u8(*byte), Reader::byte);
 primitive!(u16, |short, to| to.put_u16_le(*short), Reader::short);
+primitive!(u32, |word, to| to.put_u32_le(*word), Reader::word);
 primitive!(u64, |number, to| to.put_u64_le(*number), Reader::number);
 primitive!(Bytes, |bytes, to| put_bytes(bytes, to), Reader::bytes);
 primitive!(OpId, |op, to| to.put_u64_le(op.version()), |from| from.number().map(OpId::from_version));
+primitive!(Stamp, |stamp, to| to.put_u64_le(stamp.0), |from| from.number().map(Stamp));
 fields!(struct ShardId { namespace, index });
 fields!(struct ShardRange { first, count });
 fields!(struct BatchId<ShardId> { home, grant });

@@ -280,7 +280,8 @@ impl Evaluation<'_> {
         let record_bytes = record.as_ref().map_or(0, |(_, record)| record.value.len() as u64);
         for effects in own.values() {
             // A merge can bring all prepare records of a namespace into one group, which resolves them in one item.
-            check_item(effects.as_slice(), effects.elements(), record_bytes + RESERVED_BYTES)
+            // By then the namespace may have a history too.
+            check_item(effects.as_slice(), effects.elements(), record_bytes + RESERVED_BYTES, true)
                 .map_err(|error| error.error_reply())?;
         }
         self.bytes += record_bytes + own.values().map(effects_bytes).sum::<u64>();

@@ -67,7 +67,7 @@ impl Item<'static> {
     /// Adds the writes of a batch to one shard of a namespace.
     pub(crate) fn add_changes(&mut self, namespace: NamespaceId, changes: &ShardChanges) {
         let shard = ShardId { namespace: namespace.id(), index: changes.index };
-        self.bytes += changes.bytes();
+        (self.bytes, self.stamp) = (self.bytes + changes.bytes(), Some(changes.stamp));
         self.clears.extend(changes.clears.then_some(shard));
         self.effects.extend(changes.keys.iter().cloned().map(|KeyChange { key, value, expires_at, tag }| {
             match value {

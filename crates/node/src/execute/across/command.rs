@@ -40,7 +40,7 @@ impl CommandState<'_> {
         let (pubsub, namespaces, limits) = (&*local.pubsub, &*local.namespaces, &local.limits);
         let env = CommandEnv { namespace, now_ms, pubsub, namespaces, limits, long: Some(self) };
         let reply = env.evaluate(&Call { run, spec, args, view: &view, script_effects: None }, effects)?;
-        local.accesses.note(now_ms, (namespace, spec, args), || reply.value_bytes());
+        local.accesses.note(local.time.now(), (namespace, spec, args), || reply.value_bytes());
         Ok(reply)
     }
 

@@ -5,6 +5,7 @@ use crate::base::commit_records::ElementWrite;
 use crate::base::request::Request;
 use crate::execute::collections::tree_elements::direction;
 use crate::execute::disk::fetched::version_of;
+use crate::execute::keyspace::walk::PastTrees;
 use crate::execute::keyspace::{Answer, KeyspaceCommand};
 use crate::local_store::LocalStore;
 use bytes::{Bytes, BytesMut};
@@ -99,6 +100,8 @@ fields!(struct StoredEntry { exists, version, expires_at, tag, value });
 /// A shard's tree on the leader.
 pub(crate) struct LockedTree<'t> {
     pub(crate) tree: &'t Tree,
+    /// The newest state, or one of the past.
+    pub(crate) view: View<'t>,
     /// The version up to which deletes may have left no tombstone.
     pub(crate) without_tombstones: u64,
 }
@@ -106,16 +109,31 @@ pub(crate) struct LockedTree<'t> {
 impl LockedTree<'_> {
     /// Returns the entry of a key with its value, if both are in memory.
     pub(crate) fn cached_entry(&self, key: &[u8]) -> Option<StoredEntry> {
-        let Ok(Cached::Ready(found)) = self.tree.get_cached(key, &View::newest()) else { return None };
+        let Ok(Cached::Ready(found)) = self.tree.get_cached(key, &self.view) else { return None };
         Some(self.describe(found.as_ref().map(version_of), found.map(|found| found.value)))
     }
 
-    /// Answers [`Query::Entry`]. Blocks.
-    pub(crate) fn entry(&self, key: &[u8], with_value: bool) -> Result<StoredEntry> {
+    /// Answers a query, or returns `None` if it is not one that only reads this tree. Blocks.
+    pub(crate) fn answer(&self, query: &Query) -> Option<Result<QueryResult>> {
+        Some(match query {
+            Query::Entry { key, with_value } => {
+                self.entry(key, *with_value).map(|entry| QueryResult::Entry { entry })
+            }
+            Query::Elements { low, high, is_backward, limit } => {
+                self.elements((low, high), *is_backward, *limit)
+            }
+            Query::Count { low, high } => {
+                self.count((low, high)).map(|number| QueryResult::Number { number })
+            }
+            Query::Keyspace { .. } | Query::Stage { .. } => return None,
+        })
+    }
+
+    fn entry(&self, key: &[u8], with_value: bool) -> Result<StoredEntry> {
         if !with_value {
-            return Ok(self.describe(self.tree.version_of(key, &View::newest())?, None));
+            return Ok(self.describe(self.tree.version_of(key, &self.view)?, None));
         }
-        let found = self.tree.get(key, &View::newest())?;
+        let found = self.tree.get(key, &self.view)?;
         Ok(self.describe(found.as_ref().map(version_of), found.map(|found| found.value)))
     }
 
@@ -128,15 +146,9 @@ impl LockedTree<'_> {
         StoredEntry { version: found.map_or(0, |found| found.version).max(unknown), ..StoredEntry::default() }
     }
 
-    /// Answers [`Query::Elements`]. Blocks.
-    pub(crate) fn elements(
-        &self,
-        (low, high): (&[u8], &[u8]),
-        is_backward: bool,
-        limit: u64,
-    ) -> Result<QueryResult> {
+    fn elements(&self, (low, high): (&[u8], &[u8]), is_backward: bool, limit: u64) -> Result<QueryResult> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        for entry in self.tree.range(low..high, &View::newest(), direction(is_backward))? {
+        for entry in self.tree.range(low..high, &self.view, direction(is_backward))? {
             let (key, found) = entry?;
             bytes += key.len() + found.value.len();
             entries.push((key, found.value));
@@ -147,18 +159,18 @@ impl LockedTree<'_> {
         Ok(QueryResult::Elements { entries, is_complete: true })
     }
 
-    /// Answers [`Query::Count`]. Blocks.
-    pub(crate) fn count(&self, (low, high): (&[u8], &[u8])) -> Result<u64> {
-        let mut all = self.tree.range(low..high, &View::newest(), Direction::Forward)?.keys_only();
+    fn count(&self, (low, high): (&[u8], &[u8])) -> Result<u64> {
+        let mut all = self.tree.range(low..high, &self.view, Direction::Forward)?.keys_only();
         Ok(all.try_fold(0, |count, entry| entry.map(|_| count + 1))?)
     }
 }
 
-/// Answers [`Query::Keyspace`]. Blocks.
+/// Answers [`Query::Keyspace`] from the newest state, or from `past`. Blocks.
 pub(crate) fn scan_group(
     local: &LocalStore,
     (namespace, shards): (NamespaceId, ShardRange),
     (words, hidden, now_ms): (&[Bytes], &[Bytes], u64),
+    past: Option<&PastTrees<'_>>,
 ) -> Result<QueryResult> {
     let invalid = |error: ErrorReply| Error::Invalid(error.text().to_owned());
     let words: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
@@ -169,7 +181,7 @@ pub(crate) fn scan_group(
         KeyspaceCommand::parse(&local.cursors, kind, &Request { namespace, spec, args }, now_ms)
             .map_err(invalid)?;
     (command.group, command.hidden) = (Some(shards), hidden.iter().map(|key| key.to_vec()).collect());
-    let result = command.run(local)?;
+    let result = command.run_on(local, past)?;
     let (number, keys) = match result.answer {
         Answer::Page(cursor, keys) => (cursor, keys),
         Answer::Keys(keys) => (0, keys),

@@ -195,6 +195,6 @@ impl View for GroupsView<'_> {
     }
 
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
-        Ok(self.groups.local.accesses.of(self.groups.now_ms, self.namespace, key))
+        Ok(self.groups.local.accesses.of(self.groups.local.time.now(), self.namespace, key))
     }
 }

@@ -218,7 +218,7 @@ pub(crate) fn dropped(local: &LocalStore, namespace: NamespaceId) -> Error {
 }
 
 /// Creates all trees of a namespace on its first write.
-fn make_trees(local: &LocalStore, namespace: NamespaceId) -> Result<()> {
+pub(crate) fn make_trees(local: &LocalStore, namespace: NamespaceId) -> Result<()> {
     // Once a strong namespace is replicated, its replicas create their own trees.
     let guard = local.standalone();
     if guard.is_none() && namespace.mode() == Mode::Strong {
@@ -237,8 +237,8 @@ fn make_trees(local: &LocalStore, namespace: NamespaceId) -> Result<()> {
     Ok(())
 }
 
-/// Returns the tree settings of a namespace. Strong namespaces have a version history, though a standalone
-/// node retains none of it. Available namespaces keep only the newest version.
+/// Returns the tree settings of a namespace. Strong namespaces keep old versions until their GC watermark
+/// passes them. Available namespaces keep only the newest version.
 pub(crate) fn tree_settings(namespace: NamespaceId) -> TreeSettings {
     match namespace.mode() {
         Mode::Strong => TreeSettings::with_history(),

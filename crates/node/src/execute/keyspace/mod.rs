@@ -7,7 +7,7 @@ pub(crate) mod walk;
 
 use crate::cache::cursor::{Cursor, Cursors, ScanPosition};
 use crate::execute::KeyspaceSnapshot;
-use crate::execute::keyspace::walk::{Page, Walk};
+use crate::execute::keyspace::walk::{Page, PastTrees, Walk};
 use crate::local_store::LocalStore;
 use crate::session::Request;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::range;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Result, ShardId};
-use kvorum_engine::Snapshot;
+use kvorum_engine::{Snapshot, Tree};
 use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, pattern_matches};
 use kvorum_sync::OpId;
 use parking_lot::Mutex;
@@ -168,11 +168,17 @@ impl KeyspaceCommand {
 
     /// Executes the command on a new snapshot. Blocks.
     pub(crate) fn run(self, local: &LocalStore) -> Result<KeyspaceResult> {
+        self.run_on(local, None)
+    }
+
+    /// Like [`KeyspaceCommand::run`], but reads `past` if it is given. It must have the shards of `group`.
+    pub(crate) fn run_on(self, local: &LocalStore, past: Option<&PastTrees<'_>>) -> Result<KeyspaceResult> {
         let snapshot = local.store.snapshot();
         let mut walk = self.walk(local, &snapshot);
-        let trees = || self.shards().iter().filter_map(|shard| local.tree(shard));
+        walk.past = past;
+        let trees = || self.shards().iter().filter_map(|shard| tree_of(local, past, shard));
         let answer = match &self.kind {
-            Kind::Scan { cursor, .. } => self.page(local, *cursor, &mut walk, &snapshot)?,
+            Kind::Scan { cursor, .. } => self.page(local, *cursor, &mut walk)?,
             Kind::Keys { pattern } => {
                 Answer::Keys(walk.keys(trees(), pattern, local.limits.reply_bytes_max)?)
             }
@@ -192,22 +198,16 @@ impl KeyspaceCommand {
         Ok(KeyspaceResult { answer, seen, now_ms: self.now_ms, hidden: self.hidden })
     }
 
-    fn page(
-        &self,
-        local: &LocalStore,
-        cursor: Cursor,
-        walk: &mut Walk<'_>,
-        snapshot: &Snapshot,
-    ) -> Result<Answer> {
+    fn page(&self, local: &LocalStore, cursor: Cursor, walk: &mut Walk<'_>) -> Result<Answer> {
         let Some(options) = self.options() else { return Ok(self.empty()) };
         let mut index = match self.shards().first.index {
             shard if shard > cursor.shard => ScanPosition { shard, after: None },
-            _ => place(local, self.namespace, cursor, snapshot)?,
+            _ => place(local, self.namespace, cursor, walk)?,
         };
         let mut page = Page::default();
         while index.shard < self.shards().end() {
             let after = index.after.take();
-            if let Some(tree) = local.tree(ShardId::of(self.namespace, index.shard)) {
+            if let Some(tree) = tree_of(local, walk.past, ShardId::of(self.namespace, index.shard)) {
                 index.after = walk.page(tree, after.as_deref(), &options, &mut page)?;
                 if index.after.is_some() {
                     let next = local.cursors.lock().give(self.namespace.id(), &index);
@@ -220,20 +220,24 @@ impl KeyspaceCommand {
     }
 }
 
+fn tree_of<'t>(local: &'t LocalStore, past: Option<&'t PastTrees<'_>>, shard: ShardId) -> Option<&'t Tree> {
+    past.map_or_else(|| local.tree(shard), |past| past.tree(shard))
+}
+
 /// Resolves a cursor to the position at which the scan continues.
 fn place(
     local: &LocalStore,
     namespace: NamespaceId,
     cursor: Cursor,
-    snapshot: &Snapshot,
+    walk: &Walk<'_>,
 ) -> Result<ScanPosition> {
     let shard = ShardId { namespace: namespace.id(), index: cursor.shard };
     let mut after = local.cursors.lock().key(shard, cursor);
     if after.is_none()
         && !cursor.is_at_start()
-        && let Some(tree) = local.tree(shard)
+        && let Some(tree) = tree_of(local, walk.past, shard)
     {
-        after = cursor.search(tree, snapshot)?;
+        after = cursor.search(tree, &walk.view(tree))?;
     }
     Ok(ScanPosition { shard: cursor.shard, after })
 }

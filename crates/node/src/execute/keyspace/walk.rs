@@ -2,11 +2,12 @@
 //! shards of a namespace. All functions block.
 
 use bytes::Bytes;
-use kvorum_catalog::keys::{keys_estimate, range};
+use kvorum_catalog::keys::{keys_estimate, range_in};
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::random_key::{random_key, weighted_start};
-use kvorum_catalog::{Error, Result};
-use kvorum_engine::{Found, Snapshot, Tree};
+use kvorum_catalog::{Error, Result, ShardId};
+use kvorum_engine::{Found, Snapshot, Tree, View};
+use kvorum_history::PastState;
 use kvorum_model::{ScanOptions, TAG_STRING, expired_since, literal_prefix, pattern_matches};
 use std::collections::BTreeSet;
 
@@ -21,9 +22,25 @@ pub(crate) fn too_many_keys(bytes_max: u64) -> Error {
     Error::TooLarge(format!("the keys take more than {bytes_max} bytes (a quarter of memory): use SCAN"))
 }
 
+/// The state of consecutive shards at a stamp of their history.
+pub(crate) struct PastTrees<'p> {
+    pub(crate) snapshot: &'p Snapshot,
+    /// The index of the first shard.
+    pub(crate) first: u16,
+    pub(crate) states: Vec<(Tree, PastState)>,
+}
+
+impl PastTrees<'_> {
+    pub(crate) fn tree(&self, shard: ShardId) -> Option<&Tree> {
+        self.states.get(usize::from(shard.index.checked_sub(self.first)?)).map(|(tree, _)| tree)
+    }
+}
+
 /// Reads keys, and notes which of them have expired.
 pub(crate) struct Walk<'w> {
     snapshot: &'w Snapshot,
+    /// If set, the past is read instead of the snapshot, and only its trees may be passed.
+    pub(crate) past: Option<&'w PastTrees<'w>>,
     mode: Mode,
     /// The time against which expiry is checked, in Unix milliseconds.
     now_ms: u64,
@@ -48,7 +65,15 @@ impl<'w> Walk<'w> {
         now_ms: u64,
         hidden: &'w BTreeSet<Vec<u8>>,
     ) -> Walk<'w> {
-        Walk { snapshot, mode, now_ms, hidden, expired: None }
+        Walk { snapshot, past: None, mode, now_ms, hidden, expired: None }
+    }
+
+    /// Returns the view in which `tree` is read.
+    pub(crate) fn view(&self, tree: &Tree) -> View<'w> {
+        let Some(past) = self.past else { return View::newest().of(self.snapshot) };
+        let state = past.states.iter().find(|(other, _)| other.id() == tree.id());
+        debug_assert!(state.is_some(), "the tree is one of the past");
+        state.map_or(View::at(0), |(_, state)| state.view(past.snapshot))
     }
 
     /// Returns the latest expiry time among the keys that were skipped as expired.
@@ -106,7 +131,7 @@ impl<'w> Walk<'w> {
         mut each: impl FnMut(&[u8]),
     ) -> Result<()> {
         for tree in trees {
-            for entry in range(tree, prefix, None, self.snapshot)? {
+            for entry in range_in(tree, prefix, None, &self.view(tree))? {
                 let (key, found) = entry?;
                 let key = key.get(1..).unwrap_or_default();
                 if self.exists(key, &found) {
@@ -119,12 +144,13 @@ impl<'w> Walk<'w> {
 
     /// Returns a random key.
     pub(crate) fn random(&mut self, trees: &[&Tree], seed: u64) -> Result<Option<Bytes>> {
-        let (mut dice, snapshot) = (fastrand::Rng::with_seed(seed), self.snapshot);
+        let mut dice = fastrand::Rng::with_seed(seed);
         let weights: Vec<u64> = trees.iter().map(|tree| keys_estimate(tree)).collect();
         let start = weighted_start(&weights, &mut dice);
         let (before, from) = trees.split_at(start);
         for tree in from.iter().chain(before) {
-            let found = random_key(tree, snapshot, &mut dice, &mut |key, found| self.exists(key, found))?;
+            let found =
+                random_key(tree, &self.view(tree), &mut dice, &mut |key, found| self.exists(key, found))?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -142,7 +168,7 @@ impl<'w> Walk<'w> {
         page: &mut Page,
     ) -> Result<Option<Bytes>> {
         let prefix = options.pattern.map(literal_prefix).unwrap_or_default();
-        for entry in range(tree, &prefix, after, self.snapshot)? {
+        for entry in range_in(tree, &prefix, after, &self.view(tree))? {
             let (key, found) = entry?;
             let key = key.slice(1..);
             page.looked_at += 1;

@@ -33,6 +33,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, ShardId, ShardRange};
 use kvorum_commit::Locks;
 use kvorum_engine::Tree;
+use kvorum_history::{Stamp, WindowChange};
 use kvorum_model::{Args, CommandSpec, Effect, Effects, ElementChanges, Reply};
 use kvorum_sync::OpId;
 use site::LeaderSite;
@@ -67,6 +68,8 @@ pub(crate) trait Leader {
     /// Returns the log position up to which deletes may have left no tombstone in this replica, as when it
     /// was installed from files whose tombstones were already purged.
     fn without_tombstones(&self) -> OpId;
+    /// Returns whether change records are added to the log entries.
+    fn has_history(&self) -> bool;
 }
 
 /// The state that commands are evaluated on: the newest state of a group, including pending items.
@@ -112,6 +115,9 @@ pub(crate) struct Item<'r> {
     pub(crate) commit_records: Vec<(ShardId, RecordKey, Option<Bytes>)>,
     /// A time that the item records if it is later than the leader's.
     pub(crate) time_ms: u64,
+    /// See [`Draft::stamp`](kvorum_replica::Draft::stamp) and [`Draft::window`](kvorum_replica::Draft::window).
+    pub(crate) stamp: Option<Stamp>,
+    pub(crate) window: Option<WindowChange>,
     /// The uncommitted log entries that this one depends on.
     pub(crate) reads: Ops,
     /// The size of the item's writes, in bytes.

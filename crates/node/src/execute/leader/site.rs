@@ -141,7 +141,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
                 Err(full.clone())
             }
             _ if effects.is_empty() => Ok(()),
-            _ => check_item(effects, elements, record_bytes),
+            _ => check_item(effects, elements, record_bytes, self.context.leader.has_history()),
         }
     }
 

@@ -52,6 +52,10 @@ impl Leader for FakeLeader {
         self.last_time_ms
     }
 
+    fn has_history(&self) -> bool {
+        false
+    }
+
     fn without_tombstones(&self) -> OpId {
         self.without_tombstones
     }

@@ -4,6 +4,7 @@
 //! replica: see [`multi_shard`](super::multi_shard).
 
 mod reads;
+mod records;
 
 use super::multi_shard::{Replicated, add};
 use super::plan::{KnownShard, Plan};
@@ -28,8 +29,10 @@ use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, ShardId, SpareBatch};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence, Tree};
+use kvorum_history::ChangedKeys;
 use kvorum_model::{Effect, Effects, ErrorReply, Reply, Stop};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The state that the replies to one input buffer depend on. The replies may be sent once it is durable.
@@ -90,6 +93,8 @@ pub(crate) struct LocalSite<'n> {
     pub(crate) replicated: Option<Replicated>,
     /// The changes that `batch` makes to sorted sets with cached state.
     rank_changes: RankChanges,
+    /// The keys that `batch` changes in shards with a history. `None` if no latched shard has one.
+    changes: Option<BTreeMap<ShardId, ChangedKeys>>,
 }
 
 /// An evaluation of requests directly on this node's trees.
@@ -105,7 +110,8 @@ impl<'f> LocalEvaluation<'f, '_> {
         (fetched, seeds): (&'f Fetched, &'f Seeds),
         idempotency_key: Option<&'f [u8]>,
     ) -> Self {
-        let latches = Latches::take(&local.namespaces, &plan.latches);
+        let mut latches = Latches::take(&local.namespaces, &plan.latches);
+        let has_history = plan.standalone && latches.writers().any(|writer| writer.window.is_some());
         // Read the clock after taking the latches, so that the time is not earlier than that of any visible
         // write.
         let now_ms = local.time.now();
@@ -131,6 +137,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                     is_dependent: Cell::default(),
                     replicated: None,
                     rank_changes: RankChanges::default(),
+                    changes: has_history.then(BTreeMap::new),
                 },
                 services: local.services(),
                 isolation,
@@ -291,6 +298,7 @@ impl LocalSite<'_> {
                 writer.close();
                 self.batch.clear(tree, writer.write());
                 writer.close();
+                self.changed_keys(shard).into_iter().for_each(ChangedKeys::flush);
             }
         }
     }
@@ -302,6 +310,7 @@ impl LocalSite<'_> {
         for (shard, Change { namespace, version, effect, .. }) in overlay.take_waiting() {
             if let Some(tree) = self.local.tree(shard) {
                 put(self.local, &mut self.batch, tree, *version, *namespace, effect);
+                self.changed_keys(shard).into_iter().for_each(|keys| keys.add(effect.key()));
             }
         }
     }
@@ -316,6 +325,7 @@ impl LocalSite<'_> {
         if self.batch.is_empty() {
             return Ok(());
         }
+        let stamps = self.add_records();
         self.rank_changes.begin(&self.local.ranks);
         let written = self.local.store.write(&*self.batch, self.durability);
         self.batch.reset();
@@ -325,6 +335,7 @@ impl LocalSite<'_> {
                 self.rank_changes.taken(&self.local.ranks);
                 self.dependencies.on(sequence);
                 self.latches.writers().for_each(|writer| writer.taken(sequence));
+                self.recorded(&stamps);
                 if note_time {
                     self.local.time.note(self.time_used_ms, sequence);
                 }
@@ -359,9 +370,15 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
     ) -> Result<Reply, Needs> {
         let has_effects = !evaluation.effects.is_empty();
         if has_effects {
-            let LocalSite { batch, waiting_bytes, .. } = &evaluation.view.site;
-            let bytes = batch.bytes() as u64 + waiting_bytes + effects_bytes(&evaluation.effects);
-            if bytes > evaluation.view.services.limits.batch_bytes_max {
+            let LocalSite { batch, waiting_bytes, changes, .. } = &evaluation.view.site;
+            let earlier_bytes = batch.bytes() as u64 + waiting_bytes;
+            if earlier_bytes + effects_bytes(&evaluation.effects)
+                > evaluation.view.services.limits.batch_bytes_max
+            {
+                if changes.is_some() && earlier_bytes > 0 {
+                    // Change records end their versions, and the command has been promised one of those.
+                    return Err(Needs::NewRound);
+                }
                 let refused = evaluation.write(ended.at).map_err(Needs::Capacity)?;
                 if let Some(error) = refused
                     && evaluation.view.site.is_dependent.get()
@@ -417,6 +434,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                     Some(replicated) => replicated.writes(shard).clear(),
                     None => site.batch.clear(tree, writer.write()),
                 }
+                site.changed_keys(shard).into_iter().for_each(ChangedKeys::flush);
             }
         }
         for change in overlay.changes() {
@@ -430,6 +448,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                 None => {
                     let version = writer.write();
                     put(site.local, &mut site.batch, tree, version, change.namespace, &change.effect);
+                    site.changed_keys(shard).into_iter().for_each(|keys| keys.add(change.effect.key()));
                     if let Some(elements) = overlay.elements(change.namespace) {
                         let (ranks, elements) = (&site.local.ranks, (shard.index, elements));
                         site.rank_changes.add(ranks, (tree, version), &change.effect, elements);

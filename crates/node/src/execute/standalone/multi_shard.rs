@@ -15,7 +15,7 @@ use kvorum_engine::Tree;
 use kvorum_engine::{Attributes, Batch, Sequence};
 use kvorum_model::Effect;
 use kvorum_replica::{Draft, Outbox, WriteSet};
-use kvorum_sync::{OpId, ShortList};
+use kvorum_sync::OpId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -146,7 +146,7 @@ impl LocalSite<'_> {
             let replica = self.latches.get_mut(shard).and_then(|writer| writer.replica.as_deref_mut());
             let Some(replica) = replica else { continue };
             let mut proposed = Proposed { shard, op: None, out: Outbox::default() };
-            let draft = Draft { token: None, wall_ms: self.now_ms, writes, reads: ShortList::empty() };
+            let draft = Draft { wall_ms: self.now_ms, writes, ..Draft::default() };
             match replica.propose(now, draft, &mut batch, &mut proposed.out) {
                 Ok(op) => proposed.op = Some(op),
                 // Not expected: every replica's capacity was checked under the latches that are still held.

@@ -18,6 +18,7 @@ use kvorum_catalog::{ShardId, ShardRange, offload};
 use kvorum_commit::{
     Answer, BatchId, Coordinator, DECISION_KEPT_MICROS, GrantId, LEASE_MICROS, Outcome, Rules, Scope, Step,
 };
+use kvorum_history::Stamp;
 use kvorum_sync::{Moment, OpId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -83,6 +84,7 @@ struct GroupState {
     /// The last lock that was granted, or zero.
     grant: GrantId,
     time_ms: u64,
+    stamp: Stamp,
     entries: Entries,
     changes: Vec<ShardChanges>,
     takes_space: bool,
@@ -210,11 +212,14 @@ impl Batch<'_> {
         }
         let tasks = tasks.iter().map(|queued| Arc::clone(&queued.task)).collect();
         let input = Input { tasks, locked, entries, now_ms: self.time_ms, may_take_long };
-        let Ok(evaluated) = self.router.evaluate(input).await.map_err(|lost| coordinator.abort(Some(lost)))
+        let Ok(mut evaluated) =
+            self.router.evaluate(input).await.map_err(|lost| coordinator.abort(Some(lost)))
         else {
             return Vec::new();
         };
         (self.expired_ms, self.evaluated) = (evaluated.expired_ms, now());
+        let stamp = self.groups.iter().map(|group| group.state.lock().stamp).max().unwrap_or_default().next();
+        evaluated.changes.iter_mut().flatten().for_each(|changes| changes.stamp = stamp);
         let (mut used, mut written, map) = (Vec::new(), Vec::new(), self.router.cluster.control.map());
         for (at, (group, changes)) in self.groups.iter().zip(evaluated.changes).enumerate() {
             let (first, bytes) =
@@ -343,10 +348,11 @@ impl GroupState {
             _ => Obstacle::Unavailable,
         };
         match reply {
-            Ok(CommitReply::Granted { grant, time_ms, entries }) => {
+            Ok(CommitReply::Granted { grant, time_ms, stamp, entries }) => {
                 let found =
                     lock.reads.iter().zip(entries).filter_map(|(key, entry)| Some((key.clone(), entry?)));
-                (self.grant, self.time_ms, self.entries) = (grant, time_ms, found.collect());
+                (self.grant, self.time_ms, self.stamp, self.entries) =
+                    (grant, time_ms, stamp, found.collect());
                 Answer::Yes
             }
             Ok(CommitReply::Yes { op }) => {

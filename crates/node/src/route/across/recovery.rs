@@ -1,7 +1,7 @@
 //! Completes the transactions across groups that a failure has interrupted, in the groups that this node leads.
 
 use crate::base::codec::Field;
-use crate::base::commit_records::{DecisionContent, recover};
+use crate::base::commit_records::{DecisionContent, lowest_prepared, recover};
 use crate::node::{Inner, Node};
 use crate::route::detached::DetachedRouting;
 use crate::route::leader::leader_executor::LeaderExecutor;
@@ -9,8 +9,9 @@ use crate::route::router::Router;
 use crate::route::wire::commit_messages::CommitRequest;
 use crate::runtime::{Cluster, now};
 use bytes::Bytes;
-use kvorum_catalog::{ShardId, ShardRange, offload};
+use kvorum_catalog::{Error, ShardId, ShardRange, offload};
 use kvorum_commit::BatchId;
+use kvorum_replica::RecoveredHistory;
 use kvorum_sync::OpId;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -131,17 +132,23 @@ async fn read_records(router: Router<'_>, shards: ShardRange) -> Option<()> {
         Some((replica.group().shards, replica.trees().clone(), replica.next_op()?.epoch()))
     })??;
     // The one blocking thread of this runtime may be busy with opening replicas.
+    let snapshot = router.node.inner.store.snapshot();
     let found = offload::allow(async move {
         offload::begin().await;
-        recover(shards, trees.as_slice(), epoch, now())
+        let (transactions, mut history) = (
+            recover(shards, trees.as_slice(), epoch, now())?,
+            RecoveredHistory::read(trees.as_slice(), &snapshot)?,
+        );
+        history.lowest_prepared = lowest_prepared(&transactions);
+        Ok::<_, Error>((transactions, history))
     });
     let found = found.await.inspect_err(|error| {
         let shard = router.cluster.control.map().group_name(shards.first);
         tracing::warn!(
             shard,
-            "the group {shard} cannot serve until its transaction records are readable: {error}"
+            "the group {shard} cannot serve until its transaction records and history are readable: {error}"
         );
     });
-    let found = found.ok()?;
-    router.cluster.with_replica(shards.first, |replica, _, out| replica.recover_transactions(found, out))
+    let (transactions, history) = found.ok()?;
+    router.cluster.with_replica(shards.first, |replica, _, out| replica.recover(transactions, history, out))
 }

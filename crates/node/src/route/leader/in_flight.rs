@@ -105,6 +105,8 @@ impl LeaderExecutor<'_> {
                 wall_ms: wall_ms.max(item.time_ms),
                 writes: encoded.unwrap_or_else(|| self.writes(item, shards)),
                 reads: ShortList::of(&reads),
+                stamp: item.stamp,
+                window: item.window,
             };
             match replica.propose(now, draft, &mut batch, out) {
                 Ok(op) => {
@@ -125,6 +127,7 @@ impl LeaderExecutor<'_> {
                 Ok(commit) => {
                     rank_changes.taken(ranks);
                     replica.stored(commit.sequence(), out);
+                    self.wake_feeds(replica);
                 }
                 Err(error) => replica.lost(error, out),
             }
@@ -140,6 +143,15 @@ impl LeaderExecutor<'_> {
         let reads = (dependencies.wanted && !is_ready)
             .then(|| ask_for_reads(replica, &mut wait, dependencies, last, whole, (now, out)));
         InFlight { wait, items: asked, reads, ops, met, whole }
+    }
+
+    /// Wakes the consumers that wait for the next change in the history.
+    fn wake_feeds(&self, replica: &ShardReplica) {
+        if replica.has_history()
+            && let Some(namespace) = self.node.inner.namespaces.get(self.namespace.id())
+        {
+            namespace.changed.notify_waiters();
+        }
     }
 
     /// Adds the changes that an item makes to the cached ranks of sorted sets and streams.

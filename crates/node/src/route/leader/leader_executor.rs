@@ -109,6 +109,10 @@ impl Leader for ShardReplica {
         self.item_time_ms(now_ms)
     }
 
+    fn has_history(&self) -> bool {
+        ShardReplica::has_history(self)
+    }
+
     fn without_tombstones(&self) -> OpId {
         ShardReplica::without_tombstones(self)
     }
@@ -227,6 +231,13 @@ impl<'n> LeaderExecutor<'n> {
     pub(crate) async fn clear(&self, shards: ShardRange) -> ForwardReply {
         let tried = self.when_unlocked(Scope::All, |replica, pending_reads, turn, out| {
             check_shards(replica, shards)?;
+            if replica.has_history() && shards.count < self.namespace.shards() {
+                // The feed can only report a flush of all shards. The gateway node sends such a flush as a transaction
+                // across groups once it knows of the history and of the groups.
+                return Err(NotExecuted::Refused(
+                    "TRYAGAIN the namespace has changed: nothing was flushed".to_owned(),
+                ));
+            }
             let item = Item::clear(shards);
             Ok(self.submit(replica, pending_reads, vec![item], ReadDependencies::default(), None, turn, out))
         });

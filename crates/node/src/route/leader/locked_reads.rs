@@ -13,6 +13,7 @@ use crate::route::wire::commit_messages::CommitReply;
 use bytes::Bytes;
 use kvorum_catalog::{Error, ShardId, ShardRange};
 use kvorum_commit::GrantId;
+use kvorum_engine::View;
 use kvorum_model::ElementChanges;
 use kvorum_replica::Trees;
 
@@ -32,6 +33,7 @@ impl LockedState {
     fn tree(&self, shard: ShardId) -> Option<LockedTree<'_>> {
         Some(LockedTree {
             tree: self.trees.get(self.shards.offset(shard)?)?,
+            view: View::newest(),
             without_tombstones: self.without_tombstones,
         })
     }
@@ -58,6 +60,9 @@ impl LeaderExecutor<'_> {
         grant: GrantId,
         reads: &[(ShardId, Bytes)],
     ) -> Result<CommitReply, NotExecuted> {
+        let stamp = self.at_leader_to(false, |replica, _, _, _| {
+            Ok(replica.stamp_for_lock(grant, replica.time_ms(self.node.inner.time.now())))
+        })?;
         let (state, mut room) = (self.locked_state(grant)?, GRANTED_BYTES_MAX);
         let entry = |(shard, key): &(ShardId, Bytes)| {
             let mut entry = state.tree(*shard)?.cached_entry(key)?;
@@ -66,7 +71,12 @@ impl LeaderExecutor<'_> {
             Some(entry)
         };
         crash_points::reach(self.node, "lock-granted");
-        Ok(CommitReply::Granted { grant, time_ms: state.time_ms, entries: reads.iter().map(entry).collect() })
+        Ok(CommitReply::Granted {
+            grant,
+            time_ms: state.time_ms,
+            stamp,
+            entries: reads.iter().map(entry).collect(),
+        })
     }
 
     /// Answers a query from another node.
@@ -92,21 +102,13 @@ impl LeaderExecutor<'_> {
         let state = self.locked_state(grant)?;
         let tree = state.tree(self.shard).ok_or(NotExecuted::NotLeader(None))?;
         let result = match query {
-            Query::Entry { key, with_value } => {
-                tree.entry(key, *with_value).map(|entry| QueryResult::Entry { entry })
-            }
-            Query::Elements { low, high, is_backward, limit } => {
-                tree.elements((low, high), *is_backward, *limit)
-            }
-            Query::Count { low, high } => {
-                tree.count((low, high)).map(|number| QueryResult::Number { number })
-            }
             Query::Keyspace { words, hidden, now_ms } => {
-                scan_group(&self.node.inner, (self.namespace, state.shards), (words, hidden, *now_ms))
+                scan_group(&self.node.inner, (self.namespace, state.shards), (words, hidden, *now_ms), None)
             }
             Query::Stage { owner, elements } => {
                 Ok(QueryResult::Number { number: self.stage(grant, owner, elements)? })
             }
+            query => tree.answer(query).ok_or(NotExecuted::Capacity)?,
         };
         // If the read has found damage, this fails, and the batch runs again under the next leader.
         self.locked_state(grant)?;

@@ -2,6 +2,7 @@
 
 pub(super) mod batcher;
 pub(super) mod follower_reads;
+mod history;
 pub(super) mod in_flight;
 pub(super) mod inbound;
 pub(super) mod leader_executor;

@@ -166,7 +166,7 @@ impl ShardScan {
         let answer = match &self {
             ShardScan::Count => ForwardReply::Count(walk.count(seen.trees.iter())?),
             ShardScan::RandomKey { seed } => page(None, walk.random(&[tree], *seed)?.into_iter().collect()),
-            ShardScan::ResolveCursor(cursor) => page(cursor.search(tree, &seen.snapshot)?, Vec::new()),
+            ShardScan::ResolveCursor(cursor) => page(cursor.search(tree, &walk.view(tree))?, Vec::new()),
             ShardScan::Keys(pattern) => page(None, walk.keys(seen.trees.iter(), pattern, seen.bytes_max)?),
             ShardScan::Records(id) => page(None, seen.records(id)?),
             ShardScan::Folders(query) => {

@@ -46,6 +46,7 @@ pub(crate) async fn execute(
         }
         Work::Versions(keys) => here.watch(&keys.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await,
         Work::Commit(request) => Box::pin(here.take_part(request)).await,
+        Work::History(request) => Box::pin(here.history(request)).await,
         Work::Clear => here.clear(here.shard.into()).await,
         Work::ClearShards(count) => here.clear(from_here(*count)).await,
         Work::CountShards(count) => here.scan_shards(from_here(*count), ShardScan::Count).await,

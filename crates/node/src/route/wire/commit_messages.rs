@@ -6,6 +6,7 @@ use crate::execute::across::query::{Query, QueryResult, StoredEntry};
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId, Scope};
+use kvorum_history::Stamp;
 use kvorum_sync::OpId;
 
 /// A request to the leader of a group.
@@ -105,6 +106,8 @@ pub(crate) enum CommitReply {
     Granted {
         grant: GrantId,
         time_ms: u64,
+        /// A stamp that the batch must exceed.
+        stamp: Stamp,
         entries: Vec<Option<StoredEntry>>,
     },
     Answered {
@@ -116,7 +119,7 @@ fields!(enum CommitReply {
     2 => No {},
     3 => Unknown {},
     4 => Occupied {},
-    5 => Granted { grant, time_ms, entries },
+    5 => Granted { grant, time_ms, stamp, entries },
     6 => Answered { result },
 });
 

@@ -13,6 +13,7 @@ use super::commit_messages::{CommitReply, CommitRequest};
 use crate::base::codec::Field;
 use crate::base::codec::{DecodeError, Reader, Result, put_bytes, put_count, put_maybe, reply, reply_bytes};
 use crate::execute::keyspace::folders::FolderQuery;
+use crate::history::messages::{HistoryReply, HistoryRequest};
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_model::Reply;
@@ -80,6 +81,8 @@ pub(crate) enum Work<B> {
     RecordsOfShards(u16, B),
     /// A step of a transaction across groups.
     Commit(Box<CommitRequest>),
+    /// A read of the history.
+    History(Box<HistoryRequest>),
 }
 
 /// The outcome of a command.
@@ -125,6 +128,7 @@ pub(crate) enum ForwardReply {
     /// Certainly not executed, and a retry will not help. Holds the error for the client.
     Refused(String),
     Commit(Box<CommitReply>),
+    History(Box<HistoryReply>),
 }
 
 const COMMANDS: u8 = 1;
@@ -146,6 +150,7 @@ const COUNT_SHARDS: u8 = 16;
 const KEYS_OF_SHARDS: u8 = 17;
 const RECORDS_OF_SHARDS: u8 = 18;
 const COMMIT: u8 = 19;
+const HISTORY: u8 = 20;
 
 /// Encodes a request.
 pub(crate) fn encode_request<B: AsRef<[u8]>>(
@@ -217,6 +222,7 @@ impl<B: AsRef<[u8]>> Work<B> {
                 put_bytes(id.as_ref(), to);
             }
             Work::Commit(request) => put_field(COMMIT, &**request, to),
+            Work::History(request) => put_field(HISTORY, &**request, to),
             Work::RandomKey => to.put_u8(RANDOM_KEY),
             Work::Scan(words) => {
                 to.put_u8(SCAN);
@@ -340,6 +346,7 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
         KEYS_OF_SHARDS => Work::KeysOfShards(from.short()?, from.bytes()?),
         RECORDS_OF_SHARDS => Work::RecordsOfShards(from.short()?, from.bytes()?),
         COMMIT => Work::Commit(Box::new(Field::get(from)?)),
+        HISTORY => Work::History(Box::new(Field::get(from)?)),
         RANDOM_KEY => Work::RandomKey,
         SCAN => Work::Scan(get_words(from)?),
         BEHIND => Work::ResolveCursor(from.number()?),
@@ -370,6 +377,7 @@ const NOT_HERE: u8 = 6;
 const REFUSED: u8 = 7;
 const HELD_IS: u8 = 8;
 const COMMIT_REPLY: u8 = 9;
+const HISTORY_REPLY: u8 = 10;
 
 const OUTCOME_REPLY: u8 = 0;
 const OUTCOME_AGAIN: u8 = 1;
@@ -408,6 +416,7 @@ impl ForwardReply {
                 all.iter().for_each(|outcome| outcome.put(to));
             }
             ForwardReply::Commit(reply) => put_field(COMMIT_REPLY, &**reply, to),
+            ForwardReply::History(reply) => put_field(HISTORY_REPLY, &**reply, to),
             ForwardReply::Changed => to.put_u8(CHANGED),
             ForwardReply::Versions(versions) => {
                 to.put_u8(VERSIONS_ARE);
@@ -449,6 +458,7 @@ impl ForwardReply {
                 }
             }
             COMMIT_REPLY => ForwardReply::Commit(Box::new(Field::get(from)?)),
+            HISTORY_REPLY => ForwardReply::History(Box::new(Field::get(from)?)),
             CHANGED => ForwardReply::Changed,
             VERSIONS_ARE => {
                 let count = from.count(8)?;

@@ -3,6 +3,7 @@ use crate::base::commit_records::{ElementWrite, KeyChange, ShardChanges};
 use crate::execute::across::query::StoredEntry;
 use crate::route::wire::commit_messages::GroupWrites;
 use kvorum_commit::{BatchId, Scope};
+use kvorum_history::Stamp;
 use kvorum_model::ErrorReply;
 use kvorum_sync::OpId;
 use proptest::prelude::*;
@@ -69,7 +70,12 @@ fn prepare(number: u64, key: Bytes, value: Option<Bytes>) -> Work<Bytes> {
 
 fn granted(version: u64, value: Option<Bytes>) -> ForwardReply {
     let entries = vec![None, Some(StoredEntry { exists: true, version, value, ..StoredEntry::default() })];
-    ForwardReply::Commit(Box::new(CommitReply::Granted { grant: OpId::from_version(9), time_ms: 5, entries }))
+    ForwardReply::Commit(Box::new(CommitReply::Granted {
+        grant: OpId::from_version(9),
+        time_ms: 5,
+        stamp: Stamp(version),
+        entries,
+    }))
 }
 
 fn holders() -> impl Strategy<Value = Holders> {

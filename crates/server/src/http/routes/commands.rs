@@ -7,6 +7,7 @@ use crate::http::answer::ShortResponse;
 use crate::http::body::Body;
 use crate::http::consistency::consistency;
 use crate::http::execute::{Job, read_failed, run, settle};
+use crate::http::past;
 use crate::http::permit::Caller;
 use crate::http::query::Query;
 use crate::http::text::JsonText;
@@ -50,6 +51,7 @@ pub(crate) async fn commands(
     let mut session = Session::of_request(shared, reservation.account(), namespace, rights);
     session.node.consistency = consistency;
     let condition = condition(query, &commands)?;
+    session.node.as_of = past::moment(caller, namespace, query).await?;
     if let Some((key, version)) = condition {
         caller.check(namespace, &[b"WATCH", key])?;
         session.watched.expect(namespace, key, version);
@@ -75,6 +77,7 @@ fn condition<'q>(
     let bad = |text: &str| Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
     let condition = match (query.get("if_key"), query.get("if_version").map(parse_u64)) {
         (None, None) => return Ok(None),
+        _ if query.get("at").is_some() => return bad("a condition cannot be combined with at"),
         (Some(key), Some(Some(version))) => (key, version),
         _ => return bad("a condition needs if_key and a numeric if_version, which is 0 for an absent key"),
     };
@@ -194,7 +197,12 @@ impl Running<'_> {
                 pending.iter().any(|words| resolve(Args::new(words)).is_ok_and(|spec| spec.is_write()));
             let id = self.execution.session.node.request_id.take_if(|_| writes);
             let job = Job::in_order(namespace, self.execution.session.node.consistency);
-            let job = Job { rules: rules.as_ref(), request_id: id.as_deref(), ..job };
+            let job = Job {
+                rules: rules.as_ref(),
+                request_id: id.as_deref(),
+                as_of: self.execution.session.node.as_of,
+                ..job
+            };
             let mut replies = run(self.shared, job, pending).await?;
             for (words, reply) in pending.iter().zip(replies.iter_mut().flatten()) {
                 let args = Args::new(words);

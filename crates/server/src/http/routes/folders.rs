@@ -38,6 +38,9 @@ pub(crate) async fn list(
     query: &Query,
 ) -> Result<Response<Body>, ShortResponse> {
     let bad = |text: &str| ShortResponse::text(StatusCode::BAD_REQUEST, text);
+    if query.get("at").is_some() {
+        return Err(bad("at cannot be combined with delimiter or details"));
+    }
     let with_details = match query.get("details") {
         None | Some(b"false") => false,
         Some(b"true") => true,

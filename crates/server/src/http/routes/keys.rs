@@ -6,6 +6,7 @@ use crate::http::body::Body;
 use crate::http::conditions::{Conditions, conflict};
 use crate::http::consistency::consistency;
 use crate::http::execute::{Job, error_response, error_response_for_key, request_id, run, run_one};
+use crate::http::past;
 use crate::http::permit::Caller;
 use crate::http::query::Query;
 use crate::http::text::{put_text, text};
@@ -34,17 +35,24 @@ const LISTED_KEYS_MAX: u64 = 10_000;
 
 /// `GET`, `PUT`, `DELETE /v1/ns/{namespace}/keys/{key}`.
 pub(crate) async fn one(
-    shared: &Shared,
+    caller: &Caller<'_>,
     namespace: NamespaceId,
     key: &[u8],
     head: &Parts,
     query: &Query,
     body: Upload,
 ) -> Result<Response<Body>, ShortResponse> {
-    let consistency = consistency(query)?;
+    let (shared, consistency) = (caller.shared, consistency(query)?);
     let conditions = Conditions::of(&head.headers)?;
     if head.method == Method::GET {
-        return get(shared, Job::in_order(namespace, consistency), key, &conditions).await;
+        let as_of = past::moment(caller, namespace, query).await?;
+        return get(shared, Job { as_of, ..Job::in_order(namespace, consistency) }, key, &conditions).await;
+    }
+    if query.get("at").is_some() {
+        return Err(ShortResponse::text(
+            StatusCode::BAD_REQUEST,
+            "the past cannot be changed: only GET takes at",
+        ));
     }
     let id = request_id(&head.headers)?;
     let write = Write { shared, namespace, consistency, id, key };
@@ -144,7 +152,10 @@ pub(crate) async fn list(
     pattern.push(b'*');
     let limit = limit.to_string();
     let words = [&b"SCAN"[..], cursor, b"MATCH", &pattern, b"COUNT", limit.as_bytes()];
-    let job = Job::in_order(namespace, consistency(query)?);
+    let job = Job {
+        as_of: past::moment(caller, namespace, query).await?,
+        ..Job::in_order(namespace, consistency(query)?)
+    };
     let mut reply = run_one(caller.shared, job, &words).await?;
     caller.filter(namespace, &words, &mut reply);
     let Reply::Array(parts) = &reply else { return Err(error_response(&reply)) };

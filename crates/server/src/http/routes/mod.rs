@@ -5,6 +5,7 @@
 
 pub(super) mod backup;
 pub(super) mod batch;
+pub(super) mod changes;
 pub(super) mod clients;
 pub(super) mod cluster;
 pub(super) mod command_list;
@@ -46,6 +47,9 @@ pub(super) const OPENAPI: &str = include_str!("../openapi.json");
 /// The URL path at which HTTP clients log in and get a session token.
 pub(super) const SESSION: &str = "/v1/session";
 
+/// The route of the change feed.
+pub(super) const CHANGES: &str = "/v1/ns/{namespace}/changes";
+
 /// A path with its methods, parameters and handler.
 struct Route {
     /// `{…}` matches one segment, `{key}` the whole rest of the path.
@@ -80,15 +84,22 @@ static ROUTES: &[Route] = &[
     route(
         "/v1/ns/{namespace}/keys",
         &["GET"],
-        &["prefix", "delimiter", "details", "cursor", "limit", "read", "durability", "ack", "from"],
+        &["prefix", "delimiter", "details", "cursor", "limit", "at", "read", "durability", "ack", "from"],
         Handler::Keys,
     ),
-    route("/v1/ns/{namespace}/keys/{key}", &["GET", "PUT", "DELETE"], &CONSISTENCY, Handler::Key),
+    route(
+        "/v1/ns/{namespace}/keys/{key}",
+        &["GET", "PUT", "DELETE"],
+        &["at", "read", "durability", "ack", "from"],
+        Handler::Key,
+    ),
+    route("/v1/ns/{namespace}/history/{key}", &["GET"], &["limit", "before", "values"], Handler::KeyHistory),
+    route(CHANGES, &["GET"], &["cursor", "since", "prefix", "limit", "wait_ms", "values"], Handler::Changes),
     route("/v1/ns/{namespace}/batch", &["POST"], &CONSISTENCY, Handler::Batch),
     route(
         "/v1/ns/{namespace}/commands",
         &["POST"],
-        &["if_key", "if_version", "read", "durability", "ack", "from"],
+        &["if_key", "if_version", "at", "read", "durability", "ack", "from"],
         Handler::Commands,
     ),
     route("/v1/status", &["GET"], &["scope"], Handler::Status),
@@ -155,7 +166,13 @@ pub(super) async fn answer(
         Handler::Namespace => namespaces::one(&caller, name(0), &head, body).await,
         Handler::Keys if folders::is_wanted(&query) => folders::list(&caller, namespace()?, &query).await,
         Handler::Keys => keys::list(&caller, namespace()?, &query).await,
-        Handler::Key => keys::one(shared, namespace()?, name(1), &head, &query, body).await,
+        Handler::Key => keys::one(&caller, namespace()?, name(1), &head, &query, body).await,
+        Handler::KeyHistory => {
+            changes::of_key(shared, namespace()?, name(1), &query, body.reservation()).await
+        }
+        Handler::Changes => {
+            changes::feed(shared, &caller, namespace()?, (&query, &head.headers), body.reservation()).await
+        }
         Handler::Batch => batch::batch(&caller, namespace()?, &query, &head.headers, body).await,
         Handler::Commands => {
             commands::commands(shared, &caller, namespace()?, &query, &head.headers, body).await

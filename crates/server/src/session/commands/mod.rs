@@ -7,6 +7,7 @@ pub(super) mod cluster;
 pub(super) mod config;
 pub(super) mod connection;
 pub(super) mod function;
+pub(super) mod history;
 pub(super) mod in_script;
 pub(super) mod move_copy;
 pub(super) mod namespace;

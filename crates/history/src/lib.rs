@@ -1,0 +1,39 @@
+//! The history of a strong namespace: which keys changed in which order, and what a shard contained at any point
+//! of that order.
+//!
+//! The engine already keeps old versions. This crate adds two kinds of entries to a shard's tree, which are
+//! replicated, retracted and transferred like its data:
+//!
+//! - The [`Window`] exists while the shard has a history, and says how far back that history is complete.
+//! - Each commit that writes keys adds a *change record* with these keys, stored under the commit's [`Stamp`].
+//!
+//! Stamps order the commits of all shards of a namespace, and a transaction has the same stamp in all of its shards.
+//! So the state at a stamp never contains half of a transaction. A stamp may be read once it is *closed*: every
+//! commit up to it is stored, and no further one can receive it.
+//!
+//! [`Recorder`] assigns stamps on the leader of a replica group, and [`ShardHistory`] reads.
+#![forbid(unsafe_code)]
+
+mod cursor;
+mod feed;
+mod past;
+mod record;
+mod recorder;
+mod stamp;
+mod time;
+mod versions;
+mod window;
+
+pub use cursor::CursorError;
+pub use feed::{Change, ChangeKind, FeedPage, FeedQuery, feed};
+pub use past::{PastState, Retention, ShardHistory};
+pub use record::{ChangedKeys, Commit};
+pub use recorder::{Entry, ItemChanges, Plan, Recorder};
+pub use stamp::{Position, Stamp};
+pub use time::{parse_time, time_text};
+pub use window::{Window, WindowChange, may_have_history};
+
+use kvorum_catalog::keys::KeyKind;
+
+/// The first byte of the tree keys of windows and change records.
+const KIND: u8 = KeyKind::History as u8;

@@ -1,0 +1,176 @@
+//! Finds the state of a shard at a stamp. All functions block.
+
+use crate::record::{Commit, Record, first_key};
+use crate::stamp::Stamp;
+use crate::window::Window;
+use kvorum_catalog::Result;
+use kvorum_engine::{Direction, Snapshot, Tree, Version, View};
+
+/// The history of one shard, as a snapshot has it.
+#[derive(Clone, Copy)]
+pub struct ShardHistory<'s> {
+    pub(crate) tree: &'s Tree,
+    pub(crate) snapshot: &'s Snapshot,
+    /// The highest version that is read.
+    pub(crate) top: Version,
+    pub(crate) window: Window,
+}
+
+/// The versions of a shard's tree that make up its state at a stamp.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PastState {
+    at: Version,
+    /// The commits up to `at` that have later stamps.
+    hidden: Vec<Version>,
+}
+
+/// The limits that a shard's history sets for compaction.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// The highest history floor that is allowed.
+    pub version: Version,
+    /// Entries that still exist at this time, in Unix milliseconds, must not be dropped as expired.
+    pub time_ms: u64,
+}
+
+impl Retention {
+    /// The retention of a shard without a history.
+    pub const UNLIMITED: Retention = Retention { version: Version::MAX, time_ms: u64::MAX };
+
+    /// Returns the limits that keep the history of `tree`, judged by its entries up to the version `top`. Later
+    /// entries cannot lower them.
+    pub fn of(tree: &Tree, snapshot: &Snapshot, top: Version) -> Result<Retention> {
+        let Some(history) = ShardHistory::open_at(tree, snapshot, top)? else {
+            return Ok(Retention { version: top, ..Retention::UNLIMITED });
+        };
+        let horizon = history.window.horizon;
+        let (top, first) = history.first_after(horizon)?;
+        Ok(Retention { version: first.map_or(top, |first| first.before), time_ms: horizon.time_ms() })
+    }
+
+    /// Returns limits that satisfy both.
+    #[must_use]
+    pub fn and(self, other: Retention) -> Retention {
+        Retention { version: self.version.min(other.version), time_ms: self.time_ms.min(other.time_ms) }
+    }
+}
+
+impl PastState {
+    /// Returns the view of this state in the snapshot for which it was found.
+    pub fn view<'v>(&'v self, snapshot: &'v Snapshot) -> View<'v> {
+        View::at(self.at).hiding(&self.hidden).of(snapshot)
+    }
+
+    /// Returns whether the state includes the write with this version.
+    pub(crate) fn includes(&self, version: Version) -> bool {
+        version <= self.at && !self.hidden.contains(&version)
+    }
+}
+
+impl<'s> ShardHistory<'s> {
+    /// Returns the history of a shard, or `None` if it has none.
+    pub fn open(tree: &'s Tree, snapshot: &'s Snapshot) -> Result<Option<ShardHistory<'s>>> {
+        ShardHistory::open_at(tree, snapshot, Version::MAX)
+    }
+
+    fn open_at(tree: &'s Tree, snapshot: &'s Snapshot, top: Version) -> Result<Option<ShardHistory<'s>>> {
+        let window = Window::read(tree, &View::at(top).of(snapshot))?;
+        Ok(window.map(|window| ShardHistory { tree, snapshot, top, window }))
+    }
+
+    /// Returns the shard's window, with `reserved` raised to the stamp of its last commit. A writer continues from
+    /// there.
+    pub fn recover(tree: &Tree, snapshot: &Snapshot) -> Result<Option<Window>> {
+        let Some(history) = ShardHistory::open(tree, snapshot)? else { return Ok(None) };
+        let window = history.window;
+        let last = history.scan(history.top, (window.reserved, Stamp::MAX), Direction::Backward)?.next();
+        Ok(Some(Window {
+            reserved: last.transpose()?.map_or(window.reserved, |last| last.commit.stamp),
+            ..window
+        }))
+    }
+
+    /// Returns the shard's state at `stamp`, which must be closed and not before the horizon.
+    pub fn state_at(&self, stamp: Stamp) -> Result<PastState> {
+        let (top, first) = self.first_after(stamp)?;
+        let Some(first) = first else { return Ok(PastState { at: top, hidden: Vec::new() }) };
+        // Add the transactions across groups that belong to the state but were stored after `first`. Their keys
+        // were locked in between, so they do not depend on the commits that are hidden.
+        let (mut at, mut high) = (first.before, stamp);
+        for record in self.records(top, first.low, stamp)? {
+            let commit = record?.commit;
+            if commit.op > first.op {
+                (at, high) = (at.max(commit.op), high.max(commit.high));
+            }
+        }
+        let mut hidden = Vec::new();
+        for record in self.records(top, stamp, high)? {
+            let op = record?.commit.op;
+            hidden.extend((op < at && hidden.last() != Some(&op)).then_some(op));
+        }
+        Ok(PastState { at, hidden })
+    }
+
+    /// Returns a version at which the records around `stamp` are visible, and the commit with the lowest version
+    /// among those that it shows after `stamp`.
+    fn first_after(&self, stamp: Stamp) -> Result<(Version, Option<Commit>)> {
+        let top = self.tops(stamp)?.pop().unwrap_or(self.top);
+        let mut later = self.records(top, stamp, Stamp::MAX)?;
+        let Some(mut first) = later.next().transpose()?.map(|record| record.commit) else {
+            return Ok((top, None));
+        };
+        let high = first.high;
+        if high > first.stamp {
+            for record in later {
+                let commit = record?.commit;
+                if commit.stamp > high {
+                    break;
+                }
+                first = if commit.op < first.op { commit } else { first };
+            }
+        }
+        Ok((top, Some(first)))
+    }
+
+    /// Returns the versions at which the records after `stamp` are visible, newest first. There are several if the
+    /// shard was flushed, because a flush hides the records before it. No commit overtakes a flush.
+    pub(crate) fn tops(&self, stamp: Stamp) -> Result<Vec<Version>> {
+        let (mut top, mut tops) = (self.top, vec![self.top]);
+        while let Some(first) = self.records(top, stamp, Stamp::MAX)?.next().transpose()?
+            && first.is_flushed
+        {
+            top = first.commit.before;
+            tops.push(top);
+        }
+        Ok(tops)
+    }
+
+    /// Iterates over the records that are visible at the version `top`, with stamps above `after` and up to `upto`.
+    pub(crate) fn records(&self, top: Version, after: Stamp, upto: Stamp) -> Result<Records> {
+        self.scan(top, (after, upto), Direction::Forward)
+    }
+
+    fn scan(&self, top: Version, (after, upto): (Stamp, Stamp), direction: Direction) -> Result<Records> {
+        let (low, high, view) =
+            (first_key(after.next()), first_key(upto.next()), View::at(top).of(self.snapshot));
+        let range = (after < upto).then(|| self.tree.range(&low[..]..&high[..], &view, direction));
+        Ok(Records { range: range.transpose()?, since: self.window.since })
+    }
+}
+
+/// An iterator over change records.
+pub(crate) struct Records {
+    range: Option<kvorum_engine::Range>,
+    since: Version,
+}
+
+impl Iterator for Records {
+    type Item = Result<Record>;
+
+    fn next(&mut self) -> Option<Result<Record>> {
+        let since = self.since;
+        let entry =
+            self.range.as_mut()?.find(|entry| !matches!(entry, Ok((_, found)) if found.version <= since))?;
+        Some(entry.map_err(Into::into).and_then(|(key, found)| Record::decode(&key, found.value)))
+    }
+}

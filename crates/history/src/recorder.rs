@@ -1,0 +1,176 @@
+//! Assigns stamps on the leader of a replica group, and decides which entries each item adds to the history.
+//!
+//! No later leader of a shard may use a stamp that this one has closed. Usually the time of the last item ensures
+//! that at no cost, because every leader begins above it. Only while the stamps are ahead of that time, after a
+//! clock has gone back, are they also reserved in the windows.
+
+use crate::record::{ChangedKeys, Commit};
+use crate::stamp::Stamp;
+use crate::window::{Window, WindowChange};
+use kvorum_engine::{Attributes, Version};
+use std::collections::BTreeMap;
+
+/// The number of stamps that are reserved at once.
+const RESERVED_STAMPS: u64 = 1 << 20;
+
+/// The state of a group's history that its leader keeps for one epoch.
+#[derive(Debug, Clone, Default)]
+pub struct Recorder {
+    /// The windows of the group's shards, as of the last item.
+    windows: Vec<Option<Window>>,
+    windows_op: Option<Version>,
+    /// The highest stamp that an item has used or closed.
+    clock: Stamp,
+    /// The locks of transactions across groups, each with a stamp that its transaction will exceed.
+    locks: Vec<(u64, Stamp)>,
+    /// The highest stamp that is known to be closed by committed items.
+    confirmed: Stamp,
+}
+
+/// What an item does, as far as the history is concerned.
+#[derive(Debug, Clone, Default)]
+pub struct ItemChanges {
+    /// The changed keys, by the offset of their shard within the group.
+    pub shards: BTreeMap<u16, ChangedKeys>,
+    /// The stamp of a transaction across groups. An item without keys closes the stamps up to it.
+    pub stamp: Option<Stamp>,
+    /// A change of the windows, in an item without keys.
+    pub window: Option<WindowChange>,
+}
+
+/// The value and attributes of an entry that an item writes, or `None` for a deletion.
+pub type Entry<'e> = Option<(&'e [u8], Attributes)>;
+
+/// The consequences of an item that is about to be proposed.
+#[derive(Debug)]
+pub struct Plan {
+    /// The time that the item must record, in Unix milliseconds.
+    pub time_ms: u64,
+    commit: Commit,
+    /// The new windows, if the item writes all of them.
+    windows: Option<Vec<Option<Window>>>,
+}
+
+impl Recorder {
+    /// Returns the state of a new leader. `windows` come from [`ShardHistory::recover`](crate::ShardHistory::recover),
+    /// and `item_time_ms` is the time of the group's last item.
+    pub fn new(windows: Vec<Option<Window>>, item_time_ms: u64) -> Recorder {
+        let reserved = windows.iter().flatten().map(|window| window.reserved).max();
+        let clock = reserved.map_or(Stamp::default(), |reserved| reserved.max(Stamp::last_of(item_time_ms)));
+        // The recovered value may be that of a record, which a flush would hide. Have the next item renew it if needed.
+        let windows =
+            windows.into_iter().map(|window| Some(Window { reserved: Stamp::default(), ..window? }));
+        Recorder { windows: windows.collect(), clock, ..Recorder::default() }
+    }
+
+    /// Returns the windows of the group's shards.
+    pub fn windows(&self) -> &[Option<Window>] {
+        &self.windows
+    }
+
+    /// Returns the last item of this leader that has changed the windows.
+    pub fn windows_op(&self) -> Option<Version> {
+        self.windows_op
+    }
+
+    /// Returns whether any shard has a history.
+    pub fn is_on(&self) -> bool {
+        self.windows.iter().any(Option::is_some)
+    }
+
+    /// Returns the highest stamp in use.
+    pub fn clock(&self) -> Stamp {
+        self.clock
+    }
+
+    /// Returns the highest stamp that is closed once all items so far are committed.
+    pub fn closed(&self) -> Stamp {
+        self.locks.iter().map(|(_, stamp)| *stamp).fold(self.clock, Stamp::min)
+    }
+
+    /// Returns the highest stamp that was passed to [`Recorder::confirm`].
+    pub fn confirmed(&self) -> Stamp {
+        self.confirmed
+    }
+
+    /// Reports that the items are committed for which [`Recorder::closed`] has returned `closed`.
+    pub fn confirm(&mut self, closed: Stamp) {
+        self.confirmed = self.confirmed.max(closed);
+    }
+
+    /// Reports that a lock was granted at `now_ms`, and returns a stamp that its transaction must exceed.
+    pub fn grant(&mut self, lock: u64, now_ms: u64) -> Stamp {
+        let stamp = Stamp::first_of(now_ms);
+        if !self.is_on() {
+            return stamp;
+        }
+        self.hold(lock, stamp.max(self.clock));
+        stamp.max(self.clock)
+    }
+
+    /// Keeps the stamps above `stamp` open for as long as `lock` exists.
+    pub fn hold(&mut self, lock: u64, stamp: Stamp) {
+        self.locks.push((lock, stamp));
+    }
+
+    /// Forgets the locks that no longer exist.
+    pub fn retain_locks(&mut self, exists: impl Fn(u64) -> bool) {
+        self.locks.retain(|(lock, _)| exists(*lock));
+    }
+
+    /// Plans the item `op`, which would record the time `time_ms`. The time may be raised up to `time_ms_max`.
+    pub fn plan(&self, item: &ItemChanges, op: Version, time_ms: u64, time_ms_max: u64) -> Plan {
+        // Other items leave the clock alone. Otherwise closing a stamp in one group would open one in another.
+        let has_keys = !item.shards.is_empty();
+        let stamp = item.stamp.unwrap_or(if has_keys { self.clock.next_at(time_ms) } else { self.clock });
+        let (mut high, mut windows) = (self.clock.max(stamp), None);
+        if let Some(change) = item.window {
+            high = change.advance(&self.windows, high, time_ms);
+            windows = Some(self.windows.iter().map(|old| change.apply(*old, high, op)).collect());
+        }
+        let time_ms = if high.time_ms() <= time_ms_max { time_ms.max(high.time_ms()) } else { time_ms };
+        let is_unreserved = |window: &Window| window.reserved < high;
+        if high.time_ms() > time_ms
+            && windows.as_ref().unwrap_or(&self.windows).iter().flatten().any(is_unreserved)
+        {
+            for window in windows.get_or_insert_with(|| self.windows.clone()).iter_mut().flatten() {
+                window.reserved = Stamp(high.0.saturating_add(RESERVED_STAMPS));
+            }
+        }
+        let low = self.locks.iter().map(|(_, stamp)| *stamp).fold(stamp, Stamp::min);
+        let commit = Commit { stamp, op, before: op - 1, low, high };
+        Plan { time_ms, commit, windows }
+    }
+
+    /// Passes each entry that the item adds to `write`, with the offset of its shard and its tree key.
+    pub fn write(&self, item: &ItemChanges, plan: &Plan, mut write: impl FnMut(u16, &[u8], Entry<'_>)) {
+        let mut write_window = |shard, window: &Option<Window>| {
+            let value = window.as_ref().map(Window::encode);
+            write(shard, Window::KEY, value.as_deref().map(|value| (value, Attributes::default())));
+        };
+        let recorded = || {
+            let window = |shard: u16| self.windows.get(usize::from(shard)).copied().flatten();
+            item.shards.iter().filter_map(move |(shard, keys)| Some((*shard, keys, window(*shard)?)))
+        };
+        match &plan.windows {
+            Some(windows) => (0..).zip(windows).for_each(|(shard, window)| write_window(shard, window)),
+            None => {
+                for (shard, _, window) in recorded().filter(|(_, keys, _)| keys.is_flushed()) {
+                    write_window(shard, &Some(window));
+                }
+            }
+        }
+        for (shard, keys, _) in recorded() {
+            keys.write(&plan.commit, |key, value, attributes| write(shard, key, Some((value, attributes))));
+        }
+    }
+
+    /// Reports that the planned item was proposed.
+    pub fn proposed(&mut self, plan: Plan) {
+        self.clock = plan.commit.high;
+        if let Some(windows) = plan.windows {
+            (self.windows, self.windows_op) = (windows, Some(plan.commit.op));
+            self.confirmed = self.confirmed.min(self.clock);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Lists the changes of one key. All functions block.
+
+use crate::feed::{Change, ChangeKind, FeedQuery, ShardFeed};
+use crate::past::ShardHistory;
+use crate::stamp::{Position, Stamp};
+use kvorum_catalog::Result;
+use kvorum_engine::{FoundKind, Version};
+
+impl ShardHistory<'_> {
+    /// Returns the changes of `key` up to the closed stamp `upto`, newest first. `shard` is the index of this shard.
+    /// The list ends with the value that the key had at the horizon, if any.
+    pub fn changes_of(
+        &self,
+        shard: u16,
+        key: &[u8],
+        mut upto: Stamp,
+        query: &FeedQuery,
+    ) -> Result<Vec<Change>> {
+        let (horizon, mut changes, mut bytes) = (self.window.horizon, Vec::new(), 0);
+        let oldest = self.state_at(horizon)?;
+        while upto >= horizon && !query.is_full(changes.len(), bytes) {
+            let state = self.state_at(upto)?;
+            let view = state.view(self.snapshot);
+            let Some(found) = self.entry(key, &view)? else { break };
+            if oldest.includes(found.version) {
+                let last_seen = upto.min(found.expires_at.map_or(Stamp::MAX, Stamp::last_of));
+                if found.kind == FoundKind::Value && last_seen >= horizon {
+                    changes.push(self.describe(Position::of_initial_value(last_seen), key, &view, query)?);
+                }
+                break;
+            }
+            let stamp = self.stamp_of(found.version, upto)?;
+            upto = stamp.previous();
+            // A flush leaves a tombstone for every key, even for those that did not exist.
+            if found.kind == FoundKind::Tombstone && !self.exists_at(key, upto)? {
+                continue;
+            }
+            let listed = self.position_of(shard, key, stamp)?;
+            let position = listed.unwrap_or(Position { stamp, shard: 0, index: 0 });
+            let mut change = self.describe(position, key, &view, query)?;
+            if listed.is_none() && change.kind == ChangeKind::Delete {
+                change.kind = ChangeKind::Flush;
+            }
+            bytes += change.bytes();
+            changes.push(change);
+        }
+        Ok(changes)
+    }
+
+    fn exists_at(&self, key: &[u8], stamp: Stamp) -> Result<bool> {
+        let found = self.entry(key, &self.state_at(stamp)?.view(self.snapshot))?;
+        Ok(found.is_some_and(|found| found.kind == FoundKind::Value))
+    }
+
+    /// Returns the stamp of the write with this version, which is after the horizon and not after `upto`.
+    fn stamp_of(&self, version: Version, upto: Stamp) -> Result<Stamp> {
+        let (mut without, mut with) = (self.window.horizon, upto);
+        while without.next() < with {
+            let middle = Stamp(without.0.midpoint(with.0));
+            if self.state_at(middle)?.includes(version) {
+                with = middle;
+            } else {
+                without = middle;
+            }
+        }
+        Ok(with)
+    }
+
+    /// Returns the position at which the feed lists `key` with `stamp`.
+    fn position_of(&self, shard: u16, key: &[u8], stamp: Stamp) -> Result<Option<Position>> {
+        let mut feed = ShardFeed::new(shard, *self, Position::end_of(stamp.previous()), stamp)?;
+        while let Some(listed) = feed.next()? {
+            if listed.key.as_deref() == Some(key) {
+                return Ok(Some(listed.position));
+            }
+        }
+        Ok(None)
+    }
+}

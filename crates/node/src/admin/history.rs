@@ -1,0 +1,63 @@
+//! Keeps the histories of the namespaces as long as their settings say.
+
+use crate::node::Inner;
+use kvorum_catalog::version::Feature;
+use kvorum_catalog::{Result, ShardId};
+use kvorum_history::{Retention, WindowChange};
+use kvorum_replica::{Draft, ShardReplica};
+
+impl Inner {
+    /// Returns the version that decides what may be stored: that of the cluster, or else that of the store.
+    pub(crate) fn cluster_version(&self) -> u16 {
+        self.cluster.get().map_or_else(|| self.version(), |cluster| cluster.control.map().cluster_version())
+    }
+
+    /// Returns the length of the history that a namespace should record, in milliseconds.
+    pub(crate) fn wanted_history_ms(&self, namespace: u16) -> u64 {
+        let known = self.namespaces.get(namespace).filter(|_| Feature::History.is_in(self.cluster_version()));
+        known.map_or(0, |known| known.settings().history_ms)
+    }
+
+    /// Tells the replica of the group that begins with `first` what its history needs. On the leader, also starts,
+    /// trims or stops that history. `trusted_ms` is the latest time that a trustworthy clock has shown. Blocks.
+    pub(super) fn upkeep_of_group_history(&self, first: ShardId, trusted_ms: u64) -> Result<()> {
+        let Some(cluster) = self.cluster.get() else { return Ok(()) };
+        let state = |replica: &ShardReplica| {
+            (replica.shard() == first && replica.is_readable())
+                .then(|| (replica.trees().clone(), replica.applied()))
+        };
+        let Some((trees, applied)) = self.namespaces.read_replica(first, state).flatten() else {
+            return Ok(());
+        };
+        // A history that a later item starts needs nothing from before the last applied one.
+        let (snapshot, version) = (self.store.snapshot(), applied.op.version());
+        let mut retention = Retention { version, time_ms: applied.time };
+        for tree in trees.as_slice() {
+            retention = retention.and(Retention::of(tree, &snapshot, version)?);
+        }
+        let history_ms = self.wanted_history_ms(first.namespace);
+        cluster.with_replica(first, |replica, now, out| {
+            if replica
+                .trees()
+                .as_slice()
+                .iter()
+                .map(|tree| tree.id())
+                .eq(trees.as_slice().iter().map(|tree| tree.id()))
+            {
+                replica.retain_history(retention);
+            }
+            let window = replica
+                .history()
+                .and_then(|history| WindowChange::due(history.windows(), history_ms, trusted_ms));
+            if window.is_some() {
+                // A refused change is still due in the next round.
+                _ = replica.propose_and_store(
+                    now,
+                    Draft { wall_ms: self.time.now(), window, ..Draft::default() },
+                    out,
+                );
+            }
+        });
+        Ok(())
+    }
+}

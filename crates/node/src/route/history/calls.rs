@@ -1,0 +1,147 @@
+//! Sends requests about the history to the nodes that have the shards.
+
+use crate::execute::disk::prefetch::dropped;
+use crate::history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
+use crate::history::standalone;
+use crate::node::Node;
+use crate::route::detached::DetachedRouting;
+use crate::route::layout::Layout;
+use crate::route::retry::RetrySafety;
+use crate::route::router::ShardResponse;
+use crate::route::single_member::ExecutionSite;
+use crate::route::wire::forward_codec::{ForwardReply, Work};
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_catalog::version::Feature;
+use kvorum_catalog::{Error, ShardRange};
+use kvorum_history::Stamp;
+use kvorum_model::ErrorReply;
+
+/// The number of times that a request is made although the groups keep changing.
+pub(super) const ATTEMPTS_MAX: usize = 8;
+
+pub(super) fn keeps_changing() -> ErrorReply {
+    ErrorReply::new("TRYAGAIN the replica groups of the namespace are changing")
+}
+
+pub(super) fn unexpected() -> ErrorReply {
+    ErrorReply::new("ERR the nodes of this cluster do not agree on the request type")
+}
+
+impl Node {
+    /// Fails unless a namespace is set to have a history.
+    pub(super) fn check_history(&self, namespace: NamespaceId) -> Result<(), ErrorReply> {
+        let known = self.inner.namespaces.get(namespace.id()).filter(|known| !known.is_dropped());
+        let known = known.ok_or_else(|| dropped(&self.inner, namespace).error_reply())?;
+        let name = known.name();
+        if namespace.mode() == Mode::Available {
+            return Err(ErrorReply::new(format!(
+                "ERR {name} is an available namespace, which has no history"
+            )));
+        }
+        if known.settings().history_ms == 0 {
+            let text = format!(
+                "ERR namespace {name} has no history: start one with `NAMESPACE SET {name} history 1h`"
+            );
+            return Err(ErrorReply::new(text));
+        }
+        Feature::History.check(self.inner.cluster_version()).map_err(|error| error.error_reply())
+    }
+
+    /// Divides `shards` into the parts that one request can cover.
+    pub(super) fn history_groups(&self, shards: ShardRange) -> Vec<ShardRange> {
+        let cluster = self.inner.cluster.get().filter(|_| self.inner.standalone().is_none());
+        cluster.map_or_else(|| vec![shards], |cluster| Layout(cluster.control.map()).divide(shards))
+    }
+
+    /// Sends a request. Returns `None` if it must be repeated for the current [groups](Node::history_groups).
+    pub(super) async fn ask_history(
+        &self,
+        namespace: NamespaceId,
+        request: HistoryRequest,
+    ) -> Result<Option<HistoryReply>, ErrorReply> {
+        if request.work != HistoryWork::Stop {
+            self.check_history(namespace)?;
+        }
+        if let Some(cluster) = self.inner.cluster.get() {
+            let detached = DetachedRouting::default();
+            let router = detached.router(self, cluster);
+            match router.execution_site(namespace).await {
+                ExecutionSite::Standalone => {}
+                ExecutionSite::None(error) => return Err(error),
+                ExecutionSite::Members => {
+                    let (shards, work) = (request.shards, Work::History(Box::new(request)));
+                    return match Box::pin(router.ask(shards, namespace, RetrySafety::Read, &work, None)).await
+                    {
+                        ShardResponse::ForwardReply(ForwardReply::History(reply)) => Ok(Some(*reply)),
+                        ShardResponse::SeveralGroups { .. } => Ok(None),
+                        other => router.read(shards.first, other).and_then(|_| Err(unexpected())),
+                    };
+                }
+            }
+        }
+        let known = self.inner.namespaces.get(namespace.id()).ok_or_else(unexpected)?;
+        standalone::answer(&self.inner.local, known, request).await.map_err(|error| match error {
+            // The request has only waited for the writes of others.
+            Error::Unknown(text) => Error::Storage(text).error_reply(),
+            error => error.error_reply(),
+        })
+    }
+
+    /// Sends a request to each group of `shards`. `work` receives the number of groups.
+    pub(super) async fn ask_groups(
+        &self,
+        namespace: NamespaceId,
+        (shards, stamp): (ShardRange, Stamp),
+        work: impl Fn(usize) -> HistoryWork,
+    ) -> Result<Vec<HistoryReply>, ErrorReply> {
+        for _ in 0..ATTEMPTS_MAX {
+            let groups = self.history_groups(shards);
+            let ask = |shards: &ShardRange| -> Boxed<'_, _> {
+                let request = HistoryRequest { shards: *shards, stamp, work: work(groups.len()) };
+                Box::pin(self.ask_history(namespace, request))
+            };
+            let calls: Vec<_> = groups.iter().map(ask).collect();
+            if let Some(replies) = join(calls).await.into_iter().collect::<Result<Option<_>, _>>()? {
+                return Ok(replies);
+            }
+        }
+        Err(keeps_changing())
+    }
+
+    /// Returns the extent of the history of `shards`, after their groups have advanced to `stamp`.
+    pub(super) async fn extent(
+        &self,
+        namespace: NamespaceId,
+        shards: ShardRange,
+        stamp: Stamp,
+    ) -> Result<Extent, ErrorReply> {
+        let replies = self.ask_groups(namespace, (shards, stamp), |_| HistoryWork::Extent).await?;
+        replies.into_iter().try_fold(Extent::default(), |all, reply| match reply {
+            HistoryReply::Extent { extent } => Ok(all.and(extent)),
+            _ => Err(unexpected()),
+        })
+    }
+
+    /// Starts or discards the history of a namespace whose setting has just changed. The periodic upkeep would do the
+    /// same, but could miss the next write.
+    pub(crate) async fn apply_history_setting(&self, namespace: NamespaceId) -> Result<(), Error> {
+        if !Feature::History.is_in(self.inner.cluster_version()) {
+            return Ok(());
+        }
+        let work = if self.inner.wanted_history_ms(namespace.id()) > 0 {
+            HistoryWork::Extent
+        } else {
+            HistoryWork::Stop
+        };
+        let applied = self
+            .ask_groups(namespace, (ShardRange::all_of(namespace), Stamp::default()), |_| work.clone())
+            .await;
+        applied.map(drop).map_err(|error| {
+            Error::Unknown(format!(
+                "the setting is stored, but the history will follow it only later: {}",
+                error.text()
+            ))
+        })
+    }
+}

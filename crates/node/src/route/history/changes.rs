@@ -1,0 +1,142 @@
+//! Lists the changes of a namespace or of one key.
+
+use super::calls::unexpected;
+use super::past_reads::PastMoment;
+use super::points::HistoryPoint;
+use crate::history::messages::{HistoryReply, HistoryRequest, HistoryWork};
+use crate::node::Node;
+use crate::session::Request;
+use bytes::Bytes;
+use kvorum_catalog::ShardRange;
+use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::tasks::{Boxed, first};
+use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
+use kvorum_model::{Args, ErrorReply, Reply, TAG_PAGED, TAG_STRING, resolve};
+
+/// The size at which a list of changes ends, and the least of it that each group may send.
+const PAGE_BYTES: usize = 1 << 20;
+const GROUP_BYTES_MIN: usize = 16 << 10;
+
+/// How many changes a client wants, and in which form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ChangeOptions {
+    /// The maximum number of changes.
+    pub count: usize,
+    /// Whether the values of strings are included.
+    pub with_values: bool,
+}
+
+impl ChangeOptions {
+    fn query(self, groups: usize) -> FeedQuery {
+        FeedQuery {
+            count: self.count as u64,
+            bytes_max: (PAGE_BYTES / groups.max(1)).max(GROUP_BYTES_MIN) as u64,
+            value_tag: self.with_values.then_some(TAG_STRING),
+        }
+    }
+}
+
+impl Node {
+    /// Returns the next changes after `from` whose keys begin with `prefix`. There may be none even though the page
+    /// ends before the present.
+    pub async fn changes(
+        &self,
+        namespace: NamespaceId,
+        from: HistoryPoint,
+        prefix: &Bytes,
+        options: ChangeOptions,
+    ) -> Result<FeedPage, ErrorReply> {
+        let shards = ShardRange::all_of(namespace);
+        let extent = self.extent(namespace, shards, Stamp::default()).await?;
+        let (after, present) = (from.within(extent)?, Position::end_of(extent.clock));
+        // The groups have closed the stamp of a cursor when it was issued.
+        if after == present && matches!(from, HistoryPoint::Position(_)) {
+            return Ok(FeedPage { changes: Vec::new(), end: after });
+        }
+        let work = |groups| HistoryWork::Feed { after, prefix: prefix.clone(), query: options.query(groups) };
+        let (mut changes, mut end) = (Vec::new(), present);
+        for reply in self.ask_groups(namespace, (shards, extent.clock), work).await? {
+            let HistoryReply::Feed { page } = reply else { return Err(unexpected()) };
+            changes.extend(page.changes);
+            end = end.min(page.end);
+        }
+        changes.retain(|change| change.position <= end);
+        changes.sort_unstable_by_key(|change| change.position);
+        if self.complete(namespace, &mut changes, options).await? {
+            end = changes.last().map_or(after, |last| last.position);
+        }
+        Ok(FeedPage { changes, end })
+    }
+
+    /// Waits until there may be a change after `position`, but for at most about a second.
+    pub async fn await_changes(&self, namespace: NamespaceId, position: Position) -> Result<(), ErrorReply> {
+        let wait = |shards| -> Boxed<'_, _> {
+            let request = HistoryRequest { shards, stamp: position.completed(), work: HistoryWork::Await };
+            Box::pin(self.ask_history(namespace, request))
+        };
+        first(self.history_groups(ShardRange::all_of(namespace)).into_iter().map(wait).collect())
+            .await
+            .map(drop)
+    }
+
+    /// Returns the last changes of a key, or those before a position, newest first.
+    pub async fn changes_of(
+        &self,
+        namespace: NamespaceId,
+        key: &[u8],
+        before: Option<Position>,
+        options: ChangeOptions,
+    ) -> Result<Vec<Change>, ErrorReply> {
+        let shards = shard_of(namespace, key).into();
+        let extent = self.extent(namespace, shards, Stamp::default()).await?;
+        if before.is_some_and(Position::is_initial_value) {
+            return Ok(Vec::new());
+        }
+        let upto = before.map_or(extent.clock, |before| before.stamp.previous().min(extent.clock));
+        let work = |_| HistoryWork::Versions { key: Bytes::copy_from_slice(key), query: options.query(1) };
+        let Some(HistoryReply::Versions { mut changes }) =
+            self.ask_groups(namespace, (shards, upto), work).await?.pop()
+        else {
+            return Err(unexpected());
+        };
+        self.complete(namespace, &mut changes, options).await?;
+        Ok(changes)
+    }
+
+    /// Cuts `changes` to the size of a page, and reads the values of the long strings among them. Returns whether
+    /// changes were removed.
+    async fn complete(
+        &self,
+        namespace: NamespaceId,
+        changes: &mut Vec<Change>,
+        options: ChangeOptions,
+    ) -> Result<bool, ErrorReply> {
+        let (mut count, mut bytes) = (0, 0);
+        while count < options.count
+            && bytes < PAGE_BYTES
+            && let Some(change) = changes.get_mut(count)
+        {
+            let is_string = change.kind == ChangeKind::Write && matches!(change.tag, TAG_STRING | TAG_PAGED);
+            if options.with_values && is_string && change.value.is_none() {
+                change.value = self.long_value(namespace, change).await?;
+            }
+            (count, bytes) = (count + 1, bytes + change.bytes());
+        }
+        let is_cut = count < changes.len();
+        changes.truncate(count);
+        Ok(is_cut)
+    }
+
+    async fn long_value(&self, namespace: NamespaceId, change: &Change) -> Result<Option<Bytes>, ErrorReply> {
+        let words = [b"GET", change.key.as_deref().unwrap_or_default()];
+        let args = Args::new(&words);
+        // At the time 0 the value has not expired, however short its life was.
+        let moment = PastMoment { namespace, stamp: change.position.stamp, time_ms: 0 };
+        match self.read_past(moment, None, &[Request { namespace, spec: resolve(args)?, args }]).await.pop() {
+            Some(Reply::Bulk(value)) => Ok(Some(value)),
+            Some(Reply::Error(error)) => Err(error),
+            _ => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Executes read-only commands on the state of a namespace at a past moment.
+//!
+//! Nothing in that state can change, just as for a batch that has locked all keys of the namespace. So the commands
+//! are [evaluated](crate::execute::across) like such a batch, whose queries are answered from the history.
+
+use super::calls::{ATTEMPTS_MAX, keeps_changing, unexpected};
+use super::points::HistoryPoint;
+use crate::execute::RestrictedRequests;
+use crate::execute::across::batch::{self, EvaluatedTasks};
+use crate::execute::across::groups::{Entries, Groups, LockedGroup, QueryError};
+use crate::execute::across::query::{Query, QueryResult};
+use crate::execute::across::task::{Task, TaskResult};
+use crate::history::messages::{HistoryReply, HistoryRequest, HistoryWork};
+use crate::node::Node;
+use crate::session::{Request, TransactionOutcome};
+use bytes::Bytes;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_commit::{GrantId, Scope};
+use kvorum_history::{Position, Stamp};
+use kvorum_model::{ErrorReply, Reply, Run};
+use std::sync::{Arc, LazyLock};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{mpsc, oneshot};
+
+/// The maximum number of concurrent evaluations, and that of the commands in one.
+const THREADS_MAX: usize = 8;
+const COMMANDS_MAX: usize = 256;
+
+/// Only the blocking threads of this runtime are used. They wait for the threads that read the history, so they cannot
+/// share a pool with those. A pool of their own also keeps long reads of the past from delaying transactions.
+static POOL: LazyLock<Option<Runtime>> = LazyLock::new(|| {
+    Builder::new_current_thread().max_blocking_threads(THREADS_MAX).thread_name("past").build().ok()
+});
+
+/// A past state of a namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PastMoment {
+    pub(super) namespace: NamespaceId,
+    pub(super) stamp: Stamp,
+    /// The time against which expiry is checked, in Unix milliseconds.
+    pub time_ms: u64,
+}
+
+impl PastMoment {
+    /// Returns the namespace.
+    pub fn namespace(self) -> NamespaceId {
+        self.namespace
+    }
+
+    /// Returns the position from which the feed continues this state.
+    pub fn position(self) -> Position {
+        Position::end_of(self.stamp)
+    }
+
+    /// Returns the error for a command that cannot run in the past.
+    pub fn read_only() -> ErrorReply {
+        ErrorReply::new("READONLY the past cannot be changed: return to the present with ASOF NOW")
+    }
+
+    fn check(self, request: &Request<'_>) -> Result<(), ErrorReply> {
+        if request.spec.is_write() && !request.spec.runs_scripts() {
+            return Err(PastMoment::read_only());
+        }
+        if request.namespace != self.namespace && !matches!(request.spec.run, Run::Answer(_)) {
+            return Err(ErrorReply::new(
+                "ERR ASOF was set for another namespace: set it again, or use ASOF NOW",
+            ));
+        }
+        Ok(())
+    }
+}
+
+type Answer = Result<QueryResult, QueryError>;
+
+impl Node {
+    /// Fixes the state of a namespace at a point of its history. A cursor within a commit stands for the whole commit.
+    pub async fn past_moment(
+        &self,
+        namespace: NamespaceId,
+        point: HistoryPoint,
+    ) -> Result<PastMoment, ErrorReply> {
+        let shards = ShardRange::all_of(namespace);
+        let stamp = point.within(self.extent(namespace, shards, Stamp::default()).await?)?.stamp;
+        if self.history_groups(shards).len() > 1 {
+            // Otherwise a group whose clock is behind could still add a later write to this state.
+            self.extent(namespace, shards, stamp).await?;
+        }
+        let time_ms = if let HistoryPoint::Time(time_ms) = point { time_ms } else { stamp.time_ms() };
+        Ok(PastMoment { namespace, stamp, time_ms })
+    }
+
+    /// Executes some or all of `requests` in the past, and returns at least one reply. `rules` restrict scripts.
+    pub async fn read_past(
+        &self,
+        moment: PastMoment,
+        rules: Option<&Bytes>,
+        requests: &[Request<'_>],
+    ) -> Vec<Reply> {
+        let Some(first) = requests.first() else { return Vec::new() };
+        // A script is evaluated by itself, because it is known only afterwards whether it writes.
+        let is_plain = |request: &&Request<'_>| moment.check(request).is_ok() && !request.spec.runs_scripts();
+        let count = requests.iter().take(COMMANDS_MAX).take_while(is_plain).count().max(1);
+        let mut replies = match self.evaluate_past(moment, rules, &requests[..count], false).await {
+            Ok(replies) => replies,
+            Err(error) => vec![Reply::Error(error)],
+        };
+        if !first.spec.runs_scripts() {
+            // A key that was missing in the past causes no notification now.
+            replies.iter_mut().for_each(|reply| reply.take_messages(&mut Vec::new()));
+        }
+        replies
+    }
+
+    /// Executes a transaction in the past.
+    pub(crate) async fn transact_past(
+        &self,
+        moment: PastMoment,
+        rules: Option<&Bytes>,
+        requests: &[Request<'_>],
+    ) -> TransactionOutcome {
+        let replies = self.evaluate_past(moment, rules, requests, true).await;
+        replies.map_or_else(TransactionOutcome::Error, TransactionOutcome::Done)
+    }
+
+    async fn evaluate_past(
+        &self,
+        moment: PastMoment,
+        rules: Option<&Bytes>,
+        requests: &[Request<'_>],
+        is_atomic: bool,
+    ) -> Result<Vec<Reply>, ErrorReply> {
+        requests.iter().try_for_each(|request| moment.check(request))?;
+        let task = {
+            let bound = RestrictedRequests::of(rules, requests);
+            let bound = bound.as_ref().map(|bound| bound.requests(requests));
+            Arc::new(Task::new(bound.as_deref().unwrap_or(requests), is_atomic.then(Vec::new), None))
+        };
+        for _ in 0..ATTEMPTS_MAX {
+            let Some(mut evaluated) = self.run_task(moment, Arc::clone(&task)).await? else { continue };
+            // A read such as `PFCOUNT` may update a cache in its key, which can be dropped.
+            let has_written = evaluated.changes.iter().flatten().any(|changes| changes.bytes() > 0);
+            return match evaluated.results.pop() {
+                _ if has_written && requests.iter().any(|request| request.spec.runs_scripts()) => {
+                    Err(PastMoment::read_only())
+                }
+                Some(TaskResult::Done(replies)) => Ok(replies),
+                Some(TaskResult::Refused(error)) => Err(error),
+                _ => Err(unexpected()),
+            };
+        }
+        Err(keeps_changing())
+    }
+
+    /// Evaluates a task on another thread, and sends its queries meanwhile. Returns `None` if the groups have changed.
+    async fn run_task(
+        &self,
+        moment: PastMoment,
+        task: Arc<Task>,
+    ) -> Result<Option<EvaluatedTasks>, ErrorReply> {
+        let groups = self.history_groups(ShardRange::all_of(moment.namespace));
+        let lock =
+            |shards: &ShardRange| LockedGroup { shards: *shards, grant: GrantId::ZERO, scope: Scope::All };
+        let locked: Vec<_> = groups.iter().map(lock).collect();
+        let (local, (sender, mut queries)) = (Arc::clone(&self.inner.local), mpsc::channel(1));
+        let running = POOL.as_ref().ok_or_else(keeps_changing)?.spawn_blocking(move || {
+            let ask = |_, shard: ShardId, query: Query| -> Answer {
+                let (answer, answered) = oneshot::channel();
+                sender.blocking_send((shard, query, answer)).map_err(|_| QueryError::Interrupted)?;
+                answered.blocking_recv().unwrap_or(Err(QueryError::Interrupted))
+            };
+            batch::evaluate(
+                &Groups::new(&local, &locked, &ask, moment.time_ms, Entries::new()),
+                &[task],
+                true,
+            )
+        });
+        let mut failure = None;
+        while let Some((shard, query, answer)) = queries.recv().await {
+            let group =
+                groups.iter().find(|group| group.contains(shard) && matches!(query, Query::Keyspace { .. }));
+            let result = self.query_past(moment, group.copied().unwrap_or(shard.into()), query).await;
+            // A failure ends the whole evaluation, so that no script can catch it and go on without the data.
+            let result = result.map_err(|error| failure = Some(error)).ok().flatten();
+            _ = answer.send(result.ok_or(QueryError::Interrupted));
+        }
+        // The pool is never shut down, so the only failure is a panic of the evaluation.
+        let evaluated = running.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+        failure.map_or(Ok(evaluated.ok()), Err)
+    }
+
+    async fn query_past(
+        &self,
+        moment: PastMoment,
+        shards: ShardRange,
+        query: Query,
+    ) -> Result<Option<QueryResult>, ErrorReply> {
+        if matches!(query, Query::Stage { .. }) {
+            return Err(PastMoment::read_only());
+        }
+        let request = HistoryRequest { shards, stamp: moment.stamp, work: HistoryWork::Read { query } };
+        match self.ask_history(moment.namespace, request).await? {
+            Some(HistoryReply::Read { result }) => Ok(Some(result)),
+            Some(_) => Err(unexpected()),
+            None => Ok(None),
+        }
+    }
+}

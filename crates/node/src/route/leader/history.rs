@@ -1,0 +1,158 @@
+//! Serves the history of a group on its leader: closes the stamp of a request, and then reads a snapshot.
+
+use super::in_flight::InFlight;
+use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted, check_shards};
+use super::shard_scan::pending;
+use crate::execute::leader::{Item, ReadDependencies};
+use crate::history::answer::ClosedShards;
+use crate::history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
+use crate::history::standalone::AWAIT_MAX;
+use crate::namespaces::pending_reads::PendingReads;
+use crate::route::wire::forward_codec::ForwardReply;
+use crate::runtime::now;
+use kvorum_catalog::ShardRange;
+use kvorum_catalog::tasks::blocking;
+use kvorum_history::{Recorder, Stamp, WindowChange};
+use kvorum_replica::{Outbox, ShardReplica};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a request waits for the transactions across groups that may still commit at or before its stamp.
+const LOCKS_WAIT_MICROS: u64 = 500_000;
+/// How often it checks for locks that have ended without waking it.
+const CHECK_EVERY: Duration = Duration::from_millis(20);
+
+impl LeaderExecutor<'_> {
+    /// Answers a request about the history.
+    pub(crate) async fn history(&self, request: &HistoryRequest) -> ForwardReply {
+        let reply = self.with_outbound_batching(self.answer_history(request)).await;
+        reply.map_or_else(|not| not.answer(1), |reply| ForwardReply::History(Box::new(reply)))
+    }
+
+    async fn answer_history(&self, request: &HistoryRequest) -> Result<HistoryReply, NotExecuted> {
+        match request.work {
+            HistoryWork::Await => {
+                return self.await_commit_after(request.stamp).await.map(|()| HistoryReply::Done);
+            }
+            HistoryWork::Stop => return self.stop_history(request.shards).await.map(|()| HistoryReply::Done),
+            _ => {}
+        }
+        let until = now().after_micros(LOCKS_WAIT_MICROS);
+        let shards = loop {
+            let unlocked = self.cluster.unlocked.notified();
+            let (shards, extent) = self.close(request).await?;
+            match request.work {
+                HistoryWork::Extent => return Ok(HistoryReply::Extent { extent }),
+                _ if shards.closed >= request.stamp => break shards,
+                _ if now() < until => _ = tokio::time::timeout(CHECK_EVERY, unlocked).await,
+                HistoryWork::Feed { .. } => break shards,
+                _ => return Err(NotExecuted::Capacity),
+            }
+        };
+        let (local, request) = (Arc::clone(&self.node.inner.local), request.clone());
+        let reply = blocking(move || shards.answer(&local, &request)).await;
+        // After damage was found, another replica takes over and can answer.
+        let is_damaged = || self.is_damaged() && self.cluster.control.has_successor(self.shard);
+        reply.map_err(
+            |error| if is_damaged() { NotExecuted::Capacity } else { NotExecuted::Refused(error.resp()) },
+        )
+    }
+
+    async fn stop_history(&self, shards: ShardRange) -> Result<(), NotExecuted> {
+        let in_flight = self.at_leader_to(false, |replica, pending_reads, turn, out| {
+            check_shards(replica, shards)?;
+            if self.node.inner.wanted_history_ms(self.shard.namespace) > 0 {
+                // The setting has not reached this node yet.
+                return Err(NotExecuted::Capacity);
+            }
+            let item =
+                replica.has_history().then(|| Item { window: Some(WindowChange::Stop), ..Item::default() });
+            self.submit_and_confirm(item, replica, pending_reads, (turn, out))
+        })?;
+        self.confirmed(in_flight).await
+    }
+
+    async fn await_commit_after(&self, stamp: Stamp) -> Result<(), NotExecuted> {
+        let namespaces = &self.node.inner.namespaces;
+        let changed = namespaces.get(self.shard.namespace).ok_or(NotExecuted::Capacity)?;
+        let (changed, until) = (&changed.changed, tokio::time::Instant::now() + AWAIT_MAX);
+        loop {
+            let woken = changed.notified();
+            let clock = namespaces.read_replica(self.shard, |replica| replica.history().map(Recorder::clock));
+            if clock.flatten().ok_or(NotExecuted::NotLeader(None))? > stamp
+                || tokio::time::timeout_at(until, woken).await.is_err()
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Closes the stamps up to that of the request, as far as the locks allow. Returns the shards in that state, once
+    /// it is committed.
+    async fn close(&self, request: &HistoryRequest) -> Result<(ClosedShards, Extent), NotExecuted> {
+        let (shards, extent, in_flight, epoch) =
+            self.at_leader_to(false, |replica, pending_reads, turn, out| {
+                check_shards(replica, request.shards)?;
+                let confirmed = replica.history().ok_or(NotExecuted::Capacity)?.confirmed();
+                let is_closed = request.work != HistoryWork::Extent && request.stamp <= confirmed;
+                let close = || self.propose_closing(request.stamp, replica, pending_reads, (turn, out));
+                let in_flight = (!is_closed).then(close).transpose()?;
+                let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };
+                let (closed, history) = closed.zip(replica.history()).ok_or(NotExecuted::Capacity)?;
+                let horizon = history.windows().iter().flatten().map(|window| window.horizon).max();
+                let extent = Extent { horizon: horizon.unwrap_or_default(), clock: history.clock() };
+                let trees = request.shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect();
+                let snapshot = self.node.inner.store.snapshot();
+                let epoch = replica.next_op().ok_or(NotExecuted::Capacity)?.epoch();
+                Ok((
+                    ClosedShards { namespace: self.namespace, trees, snapshot, closed },
+                    extent,
+                    in_flight,
+                    epoch,
+                ))
+            })?;
+        if let Some(in_flight) = in_flight {
+            self.confirmed(in_flight).await?;
+            self.cluster
+                .with_replica(self.shard, |replica, _, _| replica.confirm_closed(epoch, shards.closed));
+        }
+        Ok((shards, extent))
+    }
+
+    /// Proposes an item that starts the history or advances it to `stamp`, if one is needed.
+    fn propose_closing(
+        &self,
+        stamp: Stamp,
+        replica: &mut ShardReplica,
+        pending_reads: &mut PendingReads,
+        (turn, out): (BatchContext<'_>, &mut Outbox),
+    ) -> Result<InFlight, NotExecuted> {
+        let history = replica.history().ok_or(NotExecuted::Capacity)?;
+        let window = history.windows().contains(&None).then_some(WindowChange::Start);
+        if window.is_some() && self.node.inner.wanted_history_ms(self.shard.namespace) == 0 {
+            // The setting has not reached this node yet.
+            return Err(NotExecuted::Capacity);
+        }
+        let is_needed = window.is_some() || history.clock() < stamp;
+        let item = is_needed.then(|| Item { stamp: Some(stamp), window, ..Item::default() });
+        self.submit_and_confirm(item, replica, pending_reads, (turn, out))
+    }
+
+    /// Proposes `item`, if there is one, and asks for the commit of all pending items.
+    fn submit_and_confirm(
+        &self,
+        item: Option<Item<'_>>,
+        replica: &mut ShardReplica,
+        pending_reads: &mut PendingReads,
+        (turn, out): (BatchContext<'_>, &mut Outbox),
+    ) -> Result<InFlight, NotExecuted> {
+        let reads =
+            ReadDependencies { wanted: true, ops: pending(replica)?, on_time: item.is_some(), met: None };
+        Ok(self.submit(replica, pending_reads, item.into_iter().collect(), reads, None, turn, out))
+    }
+
+    async fn confirmed(&self, in_flight: InFlight) -> Result<(), NotExecuted> {
+        let is_confirmed = in_flight.whole && self.settle(in_flight).await.are_reads_confirmed();
+        if is_confirmed { Ok(()) } else { Err(NotExecuted::Capacity) }
+    }
+}

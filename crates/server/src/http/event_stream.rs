@@ -1,0 +1,99 @@
+//! The change feed as server-sent events. The next page is read only when the client has taken the previous one, so
+//! a slow client holds at most one page in memory.
+
+use super::text::JsonText;
+use crate::base::time;
+use crate::execute::feed::{Feed, names_of, time_of};
+use crate::memory::Reservation;
+use crate::shared::Shared;
+use bytes::Bytes;
+use kvorum_node::{Change, ChangeOptions, FeedPage};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long the stream may be silent. The id that is then sent keeps the client's cursor within the history.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The pause before a page is requested again from groups that were unavailable.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// The body of a response with server-sent events.
+pub(crate) struct EventStream {
+    shared: Arc<Shared>,
+    /// `None` after the last event.
+    feed: Option<Feed>,
+    unsent: JsonText,
+    reservation: Reservation,
+}
+
+impl EventStream {
+    /// Creates a stream that begins with `page`, which `feed` has just returned.
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        feed: Feed,
+        page: &FeedPage,
+        reservation: Reservation,
+    ) -> EventStream {
+        let mut stream = EventStream { shared, feed: Some(feed), unsent: JsonText::default(), reservation };
+        stream.add(page);
+        stream
+    }
+
+    /// Returns the next piece of the body, or `None` at its end.
+    pub(super) async fn next(&mut self) -> Option<Bytes> {
+        loop {
+            if let Some(piece) = self.unsent.next() {
+                return Some(piece);
+            }
+            self.reservation.set(0);
+            let feed = self.feed.as_mut().filter(|_| !self.shared.shutdown.is_stopping())?;
+            let until: Instant = time::now() + SILENCE_MAX;
+            match feed.next(&self.shared, tokio::time::sleep_until(until)).await {
+                Ok(page) => self.add(&page),
+                Err(error) if matches!(error.code(), "TRYAGAIN" | "CLUSTERDOWN") => {
+                    tokio::time::sleep(RETRY_AFTER).await;
+                    self.unsent.push(": the namespace is unavailable\n\n");
+                }
+                Err(error) => {
+                    self.unsent
+                        .push(&format!("event: error\ndata: {}\n\n", json!({ "error": error.text() })));
+                    self.feed = None;
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, page: &FeedPage) {
+        let Some(feed) = &self.feed else { return };
+        let cursor = self.shared.node.cursors_of(feed.namespace);
+        self.reservation.set(page.changes.iter().map(Change::bytes).sum());
+        for change in &page.changes {
+            let cursor = cursor(change.position);
+            self.unsent.push(&format!("id: {cursor}\ndata: "));
+            add_change(&mut self.unsent, change, &cursor, feed.options);
+            self.unsent.push("\n\n");
+        }
+        if page.changes.is_empty() {
+            self.unsent.push(&format!("id: {}\n\n", cursor(page.end)));
+        }
+    }
+}
+
+/// Appends a change as a JSON object on one line.
+pub(super) fn add_change(text: &mut JsonText, change: &Change, cursor: &str, options: ChangeOptions) {
+    let ((event, type_name), version) = (names_of(change), change.version);
+    let (time, expires_at) = (Value::from(time_of(change)), Value::from(change.expires_at));
+    text.push(&format!(
+        "{{\"cursor\":\"{cursor}\",\"time\":{time},\"event\":\"{event}\",\"type\":\"{type_name}\",\"version\":\"{version}\",\"expires_at\":{expires_at}"
+    ));
+    let value = options.with_values.then_some(("value", &change.value));
+    for (name, bytes) in [("key", &change.key)].into_iter().chain(value) {
+        text.push(",");
+        match bytes {
+            Some(bytes) => text.push_field(name, bytes),
+            None => text.push(&format!("\"{name}\":null")),
+        }
+    }
+    text.push("}");
+}

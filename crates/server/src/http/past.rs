@@ -1,0 +1,23 @@
+//! The parameter `at`, with which a request reads the past.
+
+use super::answer::ShortResponse;
+use super::execute::refusal;
+use super::permit::Caller;
+use super::query::Query;
+use kvorum_node::{HistoryPoint, NamespaceId, PastMoment};
+
+/// Returns the moment that the parameter `at` names, if the request has it. The user needs the permission for `ASOF`.
+pub(super) async fn moment(
+    caller: &Caller<'_>,
+    namespace: NamespaceId,
+    query: &Query,
+) -> Result<Option<PastMoment>, ShortResponse> {
+    let (Some(at), node) = (query.get("at"), &caller.shared.node) else { return Ok(None) };
+    caller.check(namespace, &[b"ASOF"])?;
+    // No time begins with a letter, and every cursor does.
+    let point = match at.first().is_some_and(u8::is_ascii_alphabetic) {
+        true => node.parse_cursor(namespace, at).map(HistoryPoint::Position),
+        false => node.parse_past_time(at),
+    };
+    Box::pin(node.past_moment(namespace, point.map_err(refusal)?)).await.map(Some).map_err(refusal)
+}

@@ -1,0 +1,127 @@
+//! `GET /v1/ns/{namespace}/changes` and `GET /v1/ns/{namespace}/history/{key}`.
+
+use crate::execute::feed::{FEED_COUNTS, Feed, KEY_COUNTS};
+use crate::http::answer::ShortResponse;
+use crate::http::body::Body;
+use crate::http::event_stream::{EventStream, add_change};
+use crate::http::execute::refusal;
+use crate::http::permit::Caller;
+use crate::http::query::Query;
+use crate::http::text::JsonText;
+use crate::memory::Reservation;
+use crate::shared::Shared;
+use bytes::Bytes;
+use hyper::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::{Response, StatusCode};
+use kvorum_model::parse_u64;
+use kvorum_node::{Change, ChangeOptions, HistoryPoint, NamespaceId, Position};
+use std::sync::Arc;
+use std::time::Duration;
+
+const EVENT_STREAM: &str = "text/event-stream";
+
+/// The longest wait of a long poll, in milliseconds.
+const WAIT_MS_MAX: u64 = 600_000;
+
+fn bad(text: impl Into<String>) -> ShortResponse {
+    ShortResponse::text(StatusCode::BAD_REQUEST, text)
+}
+
+/// Parses `limit`, given its default and maximum, and `values`.
+fn options(query: &Query, (count, count_max): (usize, usize)) -> Result<ChangeOptions, ShortResponse> {
+    let limit = query.get("limit").map_or(Some(count), |limit| usize::try_from(parse_u64(limit)?).ok());
+    let count = limit.filter(|limit| (1..=count_max).contains(limit));
+    let count = count.ok_or_else(|| bad(format!("limit must be a number from 1 to {count_max}")))?;
+    match query.get("values") {
+        None | Some(b"false") => Ok(ChangeOptions { count, with_values: false }),
+        Some(b"true") => Ok(ChangeOptions { count, with_values: true }),
+        Some(_) => Err(bad("values must be true or false")),
+    }
+}
+
+fn add_list(
+    text: &mut JsonText,
+    changes: &[Change],
+    cursor: &dyn Fn(Position) -> String,
+    options: ChangeOptions,
+) {
+    text.push("\"changes\":[");
+    for (at, change) in changes.iter().enumerate() {
+        text.push(if at > 0 { "," } else { "" });
+        add_change(text, change, &cursor(change.position), options);
+    }
+    text.push("]}\n");
+}
+
+/// Lists the changes of one key.
+pub(crate) async fn of_key(
+    shared: &Shared,
+    namespace: NamespaceId,
+    key: &[u8],
+    query: &Query,
+    reservation: Reservation,
+) -> Result<Response<Body>, ShortResponse> {
+    let (node, options, mut text) = (&shared.node, options(query, KEY_COUNTS)?, JsonText::default());
+    let before = query.get("before").filter(|cursor| !cursor.is_empty());
+    let before = before.map(|cursor| node.parse_cursor(namespace, cursor)).transpose().map_err(refusal)?;
+    let changes = Box::pin(node.changes_of(namespace, key, before, options)).await.map_err(refusal)?;
+    text.push("{");
+    add_list(&mut text, &changes, &node.cursors_of(namespace), options);
+    Ok(text.into_response(reservation))
+}
+
+/// Serves the feed as a long poll, or as server-sent events.
+pub(crate) async fn feed(
+    shared: &Arc<Shared>,
+    caller: &Caller<'_>,
+    namespace: NamespaceId,
+    (query, headers): (&Query, &HeaderMap),
+    reservation: Reservation,
+) -> Result<Response<Body>, ShortResponse> {
+    let (options, from) = (options(query, FEED_COUNTS)?, start(shared, namespace, query, headers)?);
+    let wait_ms = query.get("wait_ms").map_or(Some(0), parse_u64).filter(|wait_ms| *wait_ms <= WAIT_MS_MAX);
+    let wait_ms = wait_ms.ok_or_else(|| bad(format!("wait_ms must be a number from 0 to {WAIT_MS_MAX}")))?;
+    let prefix = Bytes::copy_from_slice(query.get("prefix").unwrap_or_default());
+    let mut feed = Feed { namespace, user: caller.rights.user().clone(), from, prefix, options };
+    let accepts = |value: &HeaderValue| value.to_str().is_ok_and(|value| value.contains(EVENT_STREAM));
+    let is_stream = headers.get_all(ACCEPT).iter().any(accepts);
+    // A stream reads its first page at once too, so that an error can have a status.
+    let wait = (wait_ms > 0 && !is_stream).then(|| tokio::time::sleep(Duration::from_millis(wait_ms)));
+    let give_up = async {
+        if let Some(wait) = wait {
+            wait.await;
+        }
+    };
+    let page = Box::pin(feed.next(shared, give_up)).await.map_err(refusal)?;
+    if is_stream {
+        let mut response =
+            Response::new(Body::events(EventStream::new(Arc::clone(shared), feed, &page, reservation)));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        return Ok(response);
+    }
+    let (cursor, mut text) = (shared.node.cursors_of(namespace), JsonText::default());
+    text.push(&format!("{{\"cursor\":\"{}\",", cursor(page.end)));
+    add_list(&mut text, &page.changes, &cursor, options);
+    Ok(text.into_response(reservation))
+}
+
+/// Returns where the feed starts. `Last-Event-ID` takes precedence, because a browser reconnects to the same URL.
+fn start(
+    shared: &Shared,
+    namespace: NamespaceId,
+    query: &Query,
+    headers: &HeaderMap,
+) -> Result<HistoryPoint, ShortResponse> {
+    let resumed = headers.get("last-event-id").map(HeaderValue::as_bytes).filter(|id| !id.is_empty());
+    let point = match (resumed, query.get("cursor"), query.get("since")) {
+        (_, Some(_), Some(_)) => return Err(bad("cursor and since cannot be combined")),
+        (None, None, None) | (None, Some(b"$"), _) => Ok(HistoryPoint::Now),
+        (None, Some(b"0"), _) => Ok(HistoryPoint::Oldest),
+        (Some(cursor), ..) | (None, Some(cursor), _) => {
+            shared.node.parse_cursor(namespace, cursor).map(HistoryPoint::Position)
+        }
+        (None, None, Some(time)) => shared.node.parse_past_time(time),
+    };
+    point.map_err(refusal)
+}

@@ -1,0 +1,30 @@
+//! Executes the data commands of a connection that reads the past.
+
+use super::pipeline::Pipeline;
+use super::wire::ClientSocket;
+use crate::base::time;
+use kvorum_node::{PastMoment, Request, Waited};
+use std::io;
+
+impl Pipeline {
+    /// Executes `requests` at `moment`, and adds their replies to the output.
+    pub(super) async fn execute_in_past(
+        &mut self,
+        moment: PastMoment,
+        mut requests: &[Request<'_>],
+        wire: &mut ClientSocket,
+    ) -> io::Result<()> {
+        while !requests.is_empty() {
+            self.make_room(requests, wire).await?;
+            let (session, begun) = (&self.session, time::now());
+            self.replies = session.shared.node.read_past(moment, session.node.rules.as_ref(), requests).await;
+            let rest = requests.get(self.replies.len()..).unwrap_or_default();
+            self.count(requests, begun, Waited::default(), false);
+            self.reserve_reply(wire).await?;
+            self.append(requests, None);
+            self.send_if_long(wire).await?;
+            requests = rest;
+        }
+        Ok(())
+    }
+}

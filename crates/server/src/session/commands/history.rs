@@ -1,0 +1,160 @@
+//! `ASOF`, `HISTORY` and `CHANGES`.
+
+use crate::execute::feed::{FEED_COUNTS, Feed, KEY_COUNTS, names_of, time_of};
+use crate::session::Session;
+use bytes::Bytes;
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, parse_u64};
+use kvorum_node::{Change, ChangeOptions, HistoryPoint, PastMoment, Position};
+use std::time::Duration;
+
+/// The options of `HISTORY` and `CHANGES`.
+struct Options<'a> {
+    changes: ChangeOptions,
+    before: Option<&'a [u8]>,
+    prefix: Option<&'a [u8]>,
+    block_ms: Option<u64>,
+}
+
+impl<'a> Options<'a> {
+    /// Parses `words`, given the default and the maximum of `COUNT`.
+    fn parse(words: &[&'a [u8]], (count, count_max): (usize, usize)) -> Result<Options<'a>, ErrorReply> {
+        let changes = ChangeOptions { count, with_values: false };
+        let (mut options, mut words) =
+            (Options { changes, before: None, prefix: None, block_ms: None }, words.iter());
+        while let Some(name) = words.next() {
+            let mut value = || words.next().copied().ok_or_else(ErrorReply::syntax);
+            match &name.to_ascii_uppercase()[..] {
+                b"WITHVALUES" => options.changes.with_values = true,
+                b"BEFORE" => options.before = Some(value()?),
+                b"PREFIX" => options.prefix = Some(value()?),
+                b"COUNT" => {
+                    let count = parse_u64(value()?).and_then(|count| usize::try_from(count).ok());
+                    let invalid =
+                        || ErrorReply::new(format!("ERR COUNT must be a number from 1 to {count_max}"));
+                    options.changes.count =
+                        count.filter(|count| (1..=count_max).contains(count)).ok_or_else(invalid)?;
+                }
+                b"BLOCK" => {
+                    let invalid = || ErrorReply::new("ERR timeout is not an integer or out of range");
+                    options.block_ms = Some(parse_u64(value()?).ok_or_else(invalid)?);
+                }
+                _ => return Err(ErrorReply::syntax()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+fn number(value: Option<u64>) -> Reply {
+    value.map_or(Reply::Nil, |value| Reply::Integer(i64::try_from(value).unwrap_or(i64::MAX)))
+}
+
+fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
+    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
+}
+
+fn list(changes: Vec<Change>, cursor: impl Fn(Position) -> String, options: ChangeOptions) -> Reply {
+    let describe = |change: Change| {
+        let ((event, type_name), time_ms) = (names_of(&change), time_of(&change));
+        let fields = [
+            ("cursor", Reply::bulk(cursor(change.position))),
+            ("time", number(time_ms)),
+            ("event", Reply::text(event)),
+            ("key", change.key.map_or(Reply::Nil, Reply::Bulk)),
+            ("type", Reply::text(type_name)),
+            ("version", Reply::version(change.version)),
+            ("expires_at", number(change.expires_at)),
+        ];
+        let value = options.with_values.then(|| ("value", change.value.map_or(Reply::Nil, Reply::Bulk)));
+        map(fields.into_iter().chain(value))
+    };
+    Reply::Array(changes.into_iter().map(describe).collect())
+}
+
+impl Session {
+    /// `ASOF [time | CURSOR cursor | NOW]`. After an error, the connection reads what it read before.
+    pub(crate) async fn as_of(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let node = &self.shared.node;
+        let point = match args.from(1) {
+            [] => {
+                let describe = |moment: PastMoment| {
+                    let cursor = node.cursors_of(moment.namespace())(moment.position());
+                    map([("cursor", Reply::bulk(cursor)), ("time", number(Some(moment.time_ms)))])
+                };
+                return Ok(self.node.as_of.map_or(Reply::Nil, describe));
+            }
+            [word] if word.eq_ignore_ascii_case(b"NOW") => {
+                self.node.as_of = None;
+                return Ok(Reply::Ok);
+            }
+            [time] => node.parse_past_time(time)?,
+            [word, cursor] if word.eq_ignore_ascii_case(b"CURSOR") => {
+                HistoryPoint::Position(node.parse_cursor(self.namespace, cursor)?)
+            }
+            _ => return Err(ErrorReply::syntax()),
+        };
+        if self.tracking.is_some() || !self.watched.is_empty() {
+            return Err(ErrorReply::new("ERR ASOF cannot be combined with CLIENT TRACKING or WATCH"));
+        }
+        self.node.as_of = Some(Box::pin(node.past_moment(self.namespace, point)).await?);
+        Ok(Reply::Ok)
+    }
+
+    /// Refuses a command that cannot run while the connection reads the past.
+    pub(in crate::session) fn check_in_past(spec: &CommandSpec) -> Result<(), ErrorReply> {
+        match spec.run {
+            Run::Session(SessionCommand::Watch | SessionCommand::ClientTracking) => Err(ErrorReply::new(
+                "ERR CLIENT TRACKING and WATCH need the present: return to it with ASOF NOW",
+            )),
+            _ if spec.is_write() && !spec.runs_scripts() => Err(PastMoment::read_only()),
+            _ => Ok(()),
+        }
+    }
+
+    /// `HISTORY key [COUNT n] [BEFORE cursor] [WITHVALUES]`.
+    pub(crate) async fn history(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let (node, options) = (&self.shared.node, Options::parse(args.from(2), KEY_COUNTS)?);
+        if options.prefix.is_some() || options.block_ms.is_some() {
+            return Err(ErrorReply::syntax());
+        }
+        let before = options.before.map(|cursor| node.parse_cursor(self.namespace, cursor)).transpose()?;
+        let changes = Box::pin(node.changes_of(self.namespace, args.at(1), before, options.changes)).await?;
+        Ok(list(changes, node.cursors_of(self.namespace), options.changes))
+    }
+
+    /// `CHANGES <$ | 0 | cursor | SINCE time> [PREFIX prefix] [COUNT n] [BLOCK milliseconds] [WITHVALUES]`. `gone`
+    /// resolves when the client has disconnected.
+    pub(crate) async fn changes(
+        &self,
+        args: Args<'_>,
+        gone: impl Future<Output = ()>,
+    ) -> Result<Reply, ErrorReply> {
+        let (node, namespace) = (&self.shared.node, self.namespace);
+        let (from, rest) = match args.from(1) {
+            [b"$", rest @ ..] => (HistoryPoint::Now, rest),
+            [b"0", rest @ ..] => (HistoryPoint::Oldest, rest),
+            [word, time, rest @ ..] if word.eq_ignore_ascii_case(b"SINCE") => {
+                (node.parse_past_time(time)?, rest)
+            }
+            [cursor, rest @ ..] => (HistoryPoint::Position(node.parse_cursor(namespace, cursor)?), rest),
+            [] => return Err(ErrorReply::syntax()),
+        };
+        let Options { changes: options, before: None, prefix, block_ms } = Options::parse(rest, FEED_COUNTS)?
+        else {
+            return Err(ErrorReply::syntax());
+        };
+        let give_up = async {
+            match block_ms {
+                None => {}
+                Some(0) => gone.await,
+                Some(block_ms) => _ = tokio::time::timeout(Duration::from_millis(block_ms), gone).await,
+            }
+        };
+        let (user, prefix) =
+            (self.login.rights.user().clone(), Bytes::copy_from_slice(prefix.unwrap_or_default()));
+        let mut feed = Feed { namespace, user, from, prefix, options };
+        let page = Box::pin(feed.next(&self.shared, give_up)).await?;
+        let cursor = node.cursors_of(namespace);
+        Ok(Reply::Array(vec![Reply::bulk(cursor(page.end)), list(page.changes, cursor, options)]))
+    }
+}
