@@ -19,7 +19,7 @@ impl Action {
     pub(crate) fn commands(flags: &[Arg]) -> Vec<clap::Command> {
         let name = || Arg::new("name").value_name("NAME").required(true).help("Name of the namespace");
         let settings = |least| {
-            let help = "Settings, as SETTING=VALUE or SETTING VALUE: mode, shards (both fixed at creation), groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size";
+            let help = "Settings, as SETTING=VALUE or SETTING VALUE: mode, shards (both fixed at creation), groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size, eviction";
             Arg::new("setting").value_name("SETTING=VALUE").num_args(least..).required(least > 0).help(help)
         };
         let command =
@@ -89,8 +89,18 @@ fn listing(namespaces: &[Value]) -> String {
             Value::String(text) => text.clone(),
             other => other.to_string(),
         };
-        let rest = ["groups", "pipelines", "history", "read", "grace", "conflicts", "expiry", "max-size"]
-            .into_iter();
+        let rest = [
+            "groups",
+            "pipelines",
+            "history",
+            "read",
+            "grace",
+            "conflicts",
+            "expiry",
+            "max-size",
+            "eviction",
+        ]
+        .into_iter();
         let rest: Vec<_> = rest
             .filter(|word| !namespace[*word].is_null())
             .map(|word| format!("{word}={}", text(word)))

@@ -18,7 +18,7 @@ const LETTERS: [(char, EventClasses); 14] = [
     ('h', EventClasses::HASH),
     ('z', EventClasses::SORTED_SET),
     ('x', EventClasses::EXPIRED),
-    ('e', EventClasses(1 << 7)),
+    ('e', EventClasses::EVICTED),
     ('t', EventClasses::STREAM),
     ('d', EventClasses(1 << 9)),
     ('n', EventClasses::NEW),
@@ -39,6 +39,7 @@ impl EventClasses {
     pub(crate) const HASH: EventClasses = EventClasses(1 << 4);
     pub(crate) const SORTED_SET: EventClasses = EventClasses(1 << 5);
     pub(crate) const EXPIRED: EventClasses = EventClasses(1 << 6);
+    pub(crate) const EVICTED: EventClasses = EventClasses(1 << 7);
     pub(crate) const STREAM: EventClasses = EventClasses(1 << 8);
     pub(crate) const NEW: EventClasses = EventClasses(1 << 10);
     pub(crate) const BY_KEY: EventClasses = EventClasses(1 << 11);
@@ -108,6 +109,9 @@ pub(crate) const EXPIRY_SET: Event = (EventClasses::GENERIC, "expire");
 
 /// The event for a key whose time to live has ended.
 pub(crate) const EXPIRED: Event = (EventClasses::EXPIRED, "expired");
+
+/// The event for a key that was deleted to keep its namespace below its size limit.
+pub(crate) const EVICTED: Event = (EventClasses::EVICTED, "evicted");
 
 /// Returns a command's events for one key that it changed, in Redis' order. They follow the events that the
 /// command recorded during its evaluation. Called only after a successful evaluation, and only if

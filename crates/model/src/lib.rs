@@ -40,6 +40,7 @@ mod view;
 mod write_limits;
 
 pub use args::Args;
+pub use command::evict::{EVICT, EVICT_VOLATILE};
 pub use command::keyspace::{SCAN_COUNT_DEFAULT, ScanOptions, check_flush, pattern_matches};
 pub use command::part::STRING_BYTES_MAX;
 pub use command::rename::cross_database_spec;

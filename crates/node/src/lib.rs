@@ -26,6 +26,7 @@ pub mod certificates {
         CertificateStatus, Certificates, FromFiles, NameField, ValidatedCertificates, names,
     };
 }
+mod eviction;
 mod execute;
 mod functions;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -56,18 +57,20 @@ pub use base::request::COMPOSITE_PREFIX;
 pub use base::waits::Waited;
 pub use cache::ranks::RankSettings;
 pub use counters::transactions::TransactionCounters;
+pub use eviction::{EvictionStep, Evictor, Victims};
 pub use execute::disk::fetched::Fetched;
 pub use execute::disk::long_pages::PAGE_BYTES;
 pub use execute::disk::prefetch::Prefetch;
 pub use execute::keyspace::folders::{FolderEntry, FolderPage, FolderQuery, KeyMetadata};
 pub use execute::{OWN_KEYS, RunningCode, ScriptGuard, StringEncoding, StringsRead};
 pub use functions::SentTo;
+pub use kvorum_catalog::eviction::Eviction;
 pub use kvorum_catalog::functions::{FunctionRow, Libraries, LibraryRow, RestorePolicy};
 pub use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
 pub use kvorum_catalog::namespace::{Mode, NamespaceId, SHARDS_DEFAULT, SHARDS_MAX, STRONG_NAMESPACES};
 pub use kvorum_catalog::problem::{Problem, Severity};
-pub use kvorum_catalog::settings::NAMESPACES_MAX;
 pub use kvorum_catalog::settings::{Conflicts, NamespaceChange, NamespaceSettings, REPLICATION_MAX};
+pub use kvorum_catalog::settings::{MAX_SIZE_MIN_BYTES, NAMESPACES_MAX};
 pub use kvorum_catalog::users::{Text, Users, UsersChange};
 pub use kvorum_catalog::words::{ReadMode, durability_name, parse_durability};
 pub use kvorum_catalog::{Commit, Error, Result};

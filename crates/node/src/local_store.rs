@@ -207,10 +207,10 @@ impl LocalStore {
         self.lend_ranks();
     }
 
-    /// Updates the memory accounting after the sorted set caches have grown.
+    /// Updates the memory accounting after the sorted set caches or the table of last uses have grown.
     pub(crate) fn lend_ranks(&self) {
         let others = self.lent_bytes.load(Relaxed) + self.long_command_bytes.load(Relaxed);
-        self.store.lend_memory(others + self.ranks.bytes());
+        self.store.lend_memory(others + self.ranks.bytes() + self.namespaces.last_uses.bytes());
     }
 
     /// Raises the data directory's format to support collections stored with one entry per element. Releases

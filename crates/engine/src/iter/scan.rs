@@ -21,6 +21,9 @@ const SKIPPED_MIN: i64 = 64;
 /// skipping them.
 const HIDDEN_MAX: u32 = 32;
 
+/// The approximate size of an entry's version, lengths and flags in a table.
+const ENTRY_OVERHEAD_BYTES: u64 = 16;
+
 /// The amount of work after which a [`Scan`] pauses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScanLimit {
@@ -235,8 +238,6 @@ impl Scan {
 
     /// Adds up the sizes of the remaining entries of a forward scan, for [`Tree::live_bytes`](crate::Tree::live_bytes).
     pub(crate) fn sum_bytes(mut self, expiry_floor: u64, budget: &mut CountBudget) -> Result<Option<u64>> {
-        /// The approximate size of an entry's version, lengths and flags in a table.
-        const ENTRY_OVERHEAD_BYTES: u64 = 16;
         (self.apart, self.limit) =
             (BlobHandling::Empty, ScanLimit { entries: budget.entries, bytes: u64::MAX });
         let mut sum = 0;
@@ -251,15 +252,45 @@ impl Scan {
             };
             let Some(keys_left) = budget.keys.checked_sub(1) else { return Ok(None) };
             budget.keys = keys_left;
-            let merge = &self.parts.merge;
-            let value_bytes = match merge.head().map(|head| head.kind) {
-                Some(Kind::BlobPointer) => {
-                    BlobPointer::decode(&merge.payload()?).map_or(0, |blob| blob.value_bytes)
-                }
-                _ => found.value.len() as u64,
-            };
-            sum += self.ahead.key.len() as u64 + value_bytes + ENTRY_OVERHEAD_BYTES;
+            sum += self.current_bytes(&found)?;
         }
+    }
+
+    /// Passes each remaining key of a forward scan to `each` until it breaks, with its entry and the size that
+    /// [`Tree::live_bytes`](crate::Tree::live_bytes) counts for it. Values in blob files are passed empty.
+    ///
+    /// # Errors
+    /// As [`Scan::step`].
+    pub fn visit_sizes(
+        mut self,
+        each: &mut impl FnMut(&[u8], &Found, u64) -> ControlFlow<()>,
+    ) -> Result<Visited> {
+        debug_assert!(!self.parts.backward, "sizes are visited in ascending order");
+        self.apart = BlobHandling::Empty;
+        loop {
+            let step = self.found_ahead();
+            let found = match self.note_end(step)? {
+                Some(Next::Entry(found)) => found,
+                Some(Next::LimitReached) => return Ok(Visited::LimitReached),
+                Some(Next::End) => return Ok(Visited::End),
+                None => return Ok(Visited::WouldRead),
+            };
+            if each(&self.ahead.key, &found, self.current_bytes(&found)?).is_break() {
+                return Ok(Visited::Enough);
+            }
+        }
+    }
+
+    /// Returns the uncompressed size of the entry that a forward scan has just found.
+    fn current_bytes(&self, found: &Found) -> Result<u64> {
+        let merge = &self.parts.merge;
+        let value_bytes = match merge.head().map(|head| head.kind) {
+            Some(Kind::BlobPointer) => {
+                BlobPointer::decode(&merge.payload()?).map_or(0, |blob| blob.value_bytes)
+            }
+            _ => found.value.len() as u64,
+        };
+        Ok(self.ahead.key.len() as u64 + value_bytes + ENTRY_OVERHEAD_BYTES)
     }
 
     /// Replaces the remaining limit, so that a paused scan can continue.

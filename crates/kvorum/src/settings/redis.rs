@@ -39,7 +39,10 @@ const NOTES: &[(&str, &str)] = &[
     ("include", "all settings belong in one file"),
     ("loadmodule", "Kvorum has no modules"),
     ("logfile", "the log goes to standard error"),
-    ("maxmemory-policy", "keys are never evicted, because the data does not have to fit in memory"),
+    (
+        "maxmemory-policy",
+        "for a cache, run CONFIG SET maxmemory SIZE maxmemory-policy POLICY once; the namespace keeps them",
+    ),
     ("notify-keyspace-events", "run CONFIG SET notify-keyspace-events"),
     ("rename-command", "restrict commands with ACL rules"),
     ("replicaof", "`join` adds a node to a Kvorum cluster"),

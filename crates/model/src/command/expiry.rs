@@ -68,7 +68,7 @@ const fn write(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
 const fn read(name: &'static str, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, 2, Group::Generic, Run::Data(run))
         .key(RO_ACCESS)
-        .flags(READ)
+        .flags(READ.with(Flags::KEEPS_IDLE))
         .category(Categories::KEYSPACE)
         .arguments(&[KEY])
 }

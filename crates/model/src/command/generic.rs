@@ -42,7 +42,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         "Deletes one or more keys. Identical to DEL, which also frees space in the background.",
     ),
     of_keys("reap", reap, RM_DELETE)
-        .flags(Flags::WRITE.with(Flags::FAST))
+        .flags(Flags::WRITE.with(Flags::FAST).with(Flags::KEEPS_IDLE))
         .available(Available::No)
         .events(reap_events)
         .docs(
@@ -51,15 +51,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
              `hexpired`.",
         ),
     of_keys("exists", exists, RO)
-        .flags(READ.with(Flags::COUNTS_KEYS))
+        .flags(READ.with(Flags::COUNTS_KEYS).with(Flags::KEEPS_IDLE))
         .docs("1.0.0", "Counts the keys that exist. A key given twice counts twice."),
     of_keys("touch", exists, RO)
         .flags(READ.with(Flags::COUNTS_KEYS))
-        .differs("Only counts the keys that exist, because Kvorum does not record access times.")
-        .docs("3.2.1", "Counts how many of the keys exist."),
+        .docs("3.2.1", "Counts how many of the keys exist, and marks them as used for eviction."),
     spec("type", 2, type_of)
         .key(RO)
-        .flags(READ)
+        .flags(READ.with(Flags::KEEPS_IDLE))
         .arguments(&[KEY])
         .docs("1.0.0", "Returns the data type of a key's value."),
     waiting("wait", 3, SessionCommand::Wait)

@@ -13,6 +13,7 @@ pub(crate) mod counter;
 mod distinct;
 pub(crate) mod dump;
 mod encoding;
+pub(crate) mod evict;
 pub(crate) mod expiry;
 pub(crate) mod function;
 pub(crate) mod generic;

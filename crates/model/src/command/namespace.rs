@@ -74,7 +74,7 @@ const NAMESPACE: &[CommandSpec] = &[
             OWN,
             "Creates a namespace, or recreates a numbered database that was never used. Settings: mode, \
              shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, \
-             expiry, max-size.",
+             expiry, max-size, eviction.",
         ),
     session("namespace|set", -5, SessionCommand::NamespaceSet)
         .flags(CHANGE)

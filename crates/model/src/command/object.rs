@@ -21,7 +21,7 @@ const SECOND: &[KeySpec] = &[KeySpec::range(2, 2, RO)];
 const fn spec(name: &'static str, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, 3, Group::Generic, Run::Data(run))
         .key_specs(SECOND)
-        .flags(Flags::READONLY.with(Flags::NO_TOUCH))
+        .flags(Flags::READONLY.with(Flags::NO_TOUCH).with(Flags::KEEPS_IDLE))
         .category(Categories::KEYSPACE)
         .arguments(&[KEY])
         .tips(&["nondeterministic_output"])
@@ -35,7 +35,7 @@ const OBJECT: &[CommandSpec] = &[
         .differs("Always 1: values are not shared.")
         .docs("2.2.3", "Returns the reference count of a value."),
     spec("object|idletime", idletime)
-        .differs("Returns an error, as Redis does with an LFU policy, because access times are not recorded.")
+        .differs("Returns an error, as Redis does with an LFU policy, because access times are not stored with the keys.")
         .docs("2.2.3", "Returns the time since a key was last accessed."),
     spec("object|freq", freq)
         .differs(

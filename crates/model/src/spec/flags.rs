@@ -47,6 +47,8 @@ impl Flags {
     pub const NO_TOUCH: Flags = Flags(1 << 23);
     /// The reply is the number of the command's keys that exist.
     pub const COUNTS_KEYS: Flags = Flags(1 << 24);
+    /// The command does not count as a use of its keys for eviction.
+    pub const KEEPS_IDLE: Flags = Flags(1 << 25);
 }
 
 const FLAG_NAMES: [(Flags, &str); 18] = [

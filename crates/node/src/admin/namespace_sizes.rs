@@ -11,10 +11,11 @@ use kvorum_engine::Tree;
 const COPIES: u64 = 3;
 
 impl Inner {
-    /// Updates the remaining space of each namespace that has a size limit.
+    /// Updates the remaining space of each namespace that has a size limit, unless an evictor does that.
     pub(crate) fn measure_namespaces(&self) -> Result<()> {
         for namespace in self.namespaces.all() {
             if let Some(bytes_max) = namespace.settings().bytes_max
+                && !namespace.eviction.is_on()
                 && namespace.measure(self.share_of(namespace), bytes_max, self.clock.monotonic())
             {
                 self.flush(namespace)?;

@@ -7,6 +7,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::StoreStats;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The statistics of a node, for `INFO` and `/metrics`.
@@ -27,6 +28,8 @@ pub struct NodeStats {
     pub saves: SaveStats,
     /// The number of keys that have expired on this node, including those of dropped namespaces.
     pub expired_keys: u64,
+    /// The number of keys that this node has evicted, including those of dropped namespaces.
+    pub evicted_keys: u64,
     /// The number of large collections that were purged because no key referred to them.
     pub orphans_purged: u64,
     /// The storage engine's statistics by name, for `/metrics`.
@@ -52,6 +55,10 @@ pub struct NamespaceStats {
     pub census: Option<Census>,
     /// The number of expired keys that reads and the storage engine have encountered on this node.
     pub expired: u64,
+    /// The number of keys that this node has evicted.
+    pub evicted: u64,
+    /// The bytes that counted towards `max-size` at the last measurement, or 0 without a limit.
+    pub used_bytes: u64,
 }
 
 impl Node {
@@ -64,9 +71,11 @@ impl Node {
         self.inner.censuses.count(&self.inner)
     }
 
-    /// Resets the statistics that clients may reset: the count of expired keys.
+    /// Resets the statistics that clients may reset: the counts of expired and evicted keys.
     pub fn reset_stats(&self) {
         self.inner.timings.expired.reset();
+        self.inner.namespaces.evicted.store(0, Relaxed);
+        self.inner.namespaces.all().for_each(|namespace| namespace.eviction.evicted.store(0, Relaxed));
     }
 
     /// Returns the statistics for `INFO` and `/metrics`.
@@ -84,6 +93,8 @@ impl Node {
                 .sum(),
             census: inner.censuses.get(namespace.id),
             expired: inner.timings.expired.of(namespace.id.id()),
+            evicted: namespace.eviction.evicted.load(Relaxed),
+            used_bytes: namespace.used_bytes(),
         });
         let store = inner.store.stats();
         NodeStats {
@@ -94,6 +105,7 @@ impl Node {
             poisoned: store.poisoned.clone(),
             saves: inner.saves.stats(inner.store.visible()),
             expired_keys: inner.timings.expired.all(),
+            evicted_keys: inner.namespaces.evicted.load(Relaxed),
             orphans_purged: inner.orphans.purged(),
             engine: engine(&store),
             available: inner.cluster.get().map(|cluster| cluster.available.figures()).unwrap_or_default(),

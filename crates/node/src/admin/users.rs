@@ -5,6 +5,7 @@
 use crate::execute::ScriptGuard;
 use crate::local_store::LocalStore;
 use crate::node::Node;
+use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::users::{Users, UsersChange};
 use kvorum_catalog::{Error, Result};
@@ -63,7 +64,7 @@ impl Node {
     /// first call has an effect.
     pub fn serve_scripts(
         &self,
-        execute: impl Fn(SessionCommand, Args<'_>) -> Option<Reply> + Send + Sync + 'static,
+        execute: impl Fn(NamespaceId, SessionCommand, Args<'_>) -> Option<Reply> + Send + Sync + 'static,
     ) {
         let _ = self.inner.scripts.server_commands.set(Box::new(execute));
     }

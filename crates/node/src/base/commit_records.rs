@@ -67,6 +67,12 @@ pub(crate) struct ElementWrite {
 fields!(struct ElementWrite { key, value, was_there });
 
 impl ShardChanges {
+    /// Returns the user keys that are written and not deleted, each with its expiry time.
+    pub(crate) fn puts(&self) -> impl Iterator<Item = (&[u8], Option<u64>)> {
+        let puts = self.keys.iter().filter(|change| change.value.is_some());
+        puts.map(|change| (&change.key[..], change.expires_at))
+    }
+
     /// Returns the approximate size of the writes, which is zero only if there are none.
     pub(crate) fn bytes(&self) -> usize {
         let size = |key: &Bytes, value: &Option<Bytes>| 1 + key.len() + value.as_ref().map_or(0, Bytes::len);

@@ -5,7 +5,7 @@ use crate::base::limits::{Limits, check_size, effects_bytes};
 use crate::namespaces::Table;
 use crate::pubsub::PubSub;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::{Effects, Flags, Group, Pace, Reply, Stop};
+use kvorum_model::{Effect, Effects, Flags, Group, Pace, Reply, Stop};
 
 /// The state of the node that a data command depends on, apart from the data.
 pub(super) struct CommandEnv<'e> {
@@ -27,6 +27,7 @@ impl CommandEnv<'_> {
         if (spec.uses_version)(args) {
             view.expose_versions();
         }
+        self.namespaces.note_command(self.namespace, spec, args, self.now_ms);
         let mut reply = self.evaluate_short_or_long(call, effects)?;
         if spec.flags.has(Flags::BLOCKING) && spec.group == Group::Stream && spec.is_write() {
             spec.keys_of(args).for_each(|key| self.pubsub.group_streams.insert(key));
@@ -37,6 +38,11 @@ impl CommandEnv<'_> {
         if !effects.is_empty() {
             let fits = self.namespaces.take_space(self.namespace, spec, || effects_bytes(effects));
             fits.map_err(|full| Stop::Error(full.error_reply()))?;
+            self.namespaces.note_writes(
+                self.namespace,
+                effects.as_slice().iter().filter_map(put),
+                self.now_ms,
+            );
         }
         check_size(self.limits, effects)?;
         Ok(reply)
@@ -63,5 +69,13 @@ impl CommandEnv<'_> {
             }
         }
         kvorum_model::evaluate(run, args, view, self.now_ms, effects)
+    }
+}
+
+/// Returns the key and the expiry time that an effect writes, unless it is a delete.
+fn put<'e>(effect: &'e Effect<'_>) -> Option<(&'e [u8], Option<u64>)> {
+    match effect {
+        Effect::Put { expires_at, .. } => Some((effect.key(), *expires_at)),
+        Effect::Delete { .. } => None,
     }
 }

@@ -12,6 +12,7 @@ use super::seeds::Seeds;
 use super::site::{ExecutionServices, Isolation, KeyspaceSnapshot, Read, Site};
 use crate::base::watched::Presence;
 use crate::execute::disk::fetched::{Fetched, FetchedKey, version_of};
+use crate::namespaces::SPACE_WAIT_MAX;
 use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
@@ -19,9 +20,9 @@ use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Error};
 use kvorum_engine::{Cached, Found, FoundKind, FoundVersion, Tree, View as TreeView};
 use kvorum_model::{
-    Anchor, Effect, Effects, ElementKey, ElementRange, ErrorReply, Label, Meta, PackedLimits, Record, Reply,
-    ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, Visit, WholeRead, Window, WriteLimits,
-    expired_since,
+    Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Label, Meta, PackedLimits,
+    Record, Reply, ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, Visit, WholeRead, Window,
+    WriteLimits, expired_since,
 };
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -258,6 +259,16 @@ impl<S: Site> BufferView<'_, '_, S> {
             Error::Busy { retry_after } if self.fetched.waited < CAPACITY_WAIT_MAX => Some(*retry_after),
             _ => None,
         }
+    }
+
+    /// Stops the evaluation if a command has to wait until eviction has made space. A transaction waits only
+    /// before its first write, because each evaluation charges its writes again.
+    #[inline]
+    pub(super) fn check_space(&self, spec: &CommandSpec) -> Result<(), Stop> {
+        let must_wait = self.services.namespaces.awaited_by(self.namespace, spec).is_some()
+            && self.fetched.awaited_space < SPACE_WAIT_MAX
+            && (self.isolation == Isolation::Each || self.overlay.is_empty());
+        if must_wait { Err(self.lacks(Needs::Space(self.namespace))) } else { Ok(()) }
     }
 
     /// Checks that a script may access a key, or all keys for `None`. If not, requests more latches or

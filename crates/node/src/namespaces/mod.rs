@@ -2,7 +2,9 @@
 
 mod agreed;
 mod databases;
+mod eviction;
 mod founding;
+mod last_uses;
 pub(crate) mod pending_reads;
 pub(crate) mod shard;
 mod space;
@@ -11,6 +13,7 @@ mod table;
 mod usage;
 
 pub(crate) use databases::Databases;
+pub(crate) use eviction::{SPACE_WAIT_MAX, active_eviction};
 pub(crate) use founding::founding_rows;
 pub(crate) use table::{Namespace, Table};
 pub(crate) use usage::LocalShare;
@@ -93,6 +96,17 @@ impl Namespaces {
     /// Returns the namespace with this name.
     pub fn get(&self, name: &[u8]) -> Option<NamespaceInfo> {
         self.node.inner.namespaces.named(name).map(info)
+    }
+
+    /// Returns the namespace with this handle, unless it was dropped.
+    pub fn by_id(&self, id: NamespaceId) -> Option<NamespaceInfo> {
+        self.node.inner.namespaces.get(id.id()).filter(|namespace| !namespace.is_dropped()).map(info)
+    }
+
+    /// Returns the bytes that counted towards a namespace's `max-size` at the last measurement on this node, or
+    /// 0 if it has no limit.
+    pub fn used_bytes(&self, id: NamespaceId) -> u64 {
+        self.node.inner.namespaces.get(id.id()).map_or(0, Namespace::used_bytes)
     }
 
     /// Creates a namespace durably. Numbered databases always exist; an unused one is recreated with these

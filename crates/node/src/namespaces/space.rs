@@ -3,11 +3,13 @@
 //! Every write is charged at once with its full size, also one that another node sends to this one. A
 //! measurement corrects the balance for overwritten and deleted data: once a second, and before a write is
 //! refused. Commands that cannot need more space are always executed.
+//!
+//! In a namespace that evicts, the evictor measures instead, and writes wait for it before they are charged.
 
 use super::usage::{LocalShare, Usage, UsageMeter};
 use super::{Namespace, Table};
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_catalog::settings::size_text;
+use kvorum_catalog::settings::{NamespaceSettings, size_text};
 use kvorum_catalog::{Error, Result};
 use kvorum_model::{CommandSpec, Flags};
 use parking_lot::Mutex;
@@ -63,7 +65,7 @@ impl Space {
     }
 }
 
-/// Describes what occupies a full namespace, and what to do about it.
+/// Describes what occupies a full namespace.
 fn explain(usage: Usage, bytes_max: u64) -> String {
     let mib = |bytes: u64| format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20));
     let charged = usage.charged_bytes();
@@ -72,7 +74,19 @@ fn explain(usage: Usage, bytes_max: u64) -> String {
         None => format!("data takes {}, including old versions that are not compacted yet", mib(charged)),
     };
     let rest = if charged < bytes_max { ", and the latest writes take the rest" } else { "" };
-    format!("{measured}{rest}; delete keys, or raise the limit")
+    format!("{measured}{rest}")
+}
+
+/// Describes what to do about the full namespace `name`.
+fn advise(name: &str, settings: &NamespaceSettings) -> String {
+    let history = settings.pairs().into_iter().find(|(setting, _)| *setting == "history");
+    match history.filter(|_| settings.history_ms > 0) {
+        Some((_, history)) => format!(
+            "deleted data can count until the history of {history} has passed: shorten it with `NAMESPACE SET \
+             {name} history 0`, delete keys, or raise the limit"
+        ),
+        None => "delete keys, or raise the limit".to_owned(),
+    }
 }
 
 fn signed(bytes: u64) -> i64 {
@@ -93,17 +107,56 @@ impl Namespace {
             return Ok(());
         }
         if left <= 0 {
-            let Some(bytes_max) = self.settings().bytes_max else { return Ok(()) };
-            if !self.has_space_after_measuring(bytes_max) {
-                let reason = explain(*self.space.usage.lock(), bytes_max);
-                let (name, limit) = (self.name(), size_text(bytes_max));
-                return Err(Error::NamespaceFull(format!(
-                    "the namespace {name} has reached its max-size of {limit}: {reason}"
-                )));
-            }
+            self.check_overdraft(left)?;
         }
         self.adjust_space(-signed(bytes));
+        if self.eviction.is_on() && self.eviction.is_needed_at(left.saturating_sub(signed(bytes))) {
+            self.eviction.needed.notify_one();
+        }
         Ok(())
+    }
+
+    /// Fails unless a write may be executed although the balance `left` is used up.
+    fn check_overdraft(&self, left: i64) -> Result<()> {
+        let settings = self.settings();
+        let Some(bytes_max) = settings.bytes_max else { return Ok(()) };
+        let obstacle = match self.eviction.is_on() {
+            false if self.has_space_after_measuring(bytes_max) => return Ok(()),
+            false => "",
+            true if self.eviction.is_stuck() => "volatile-lru finds no key with a time to live, and ",
+            // The write has waited for eviction, or belongs to a transaction or script that has.
+            true if left > -signed(bytes_max) => return Ok(()),
+            true => "eviction has fallen behind, and ",
+        };
+        let (name, limit) = (self.name(), size_text(bytes_max));
+        let (reason, advice) = (explain(*self.space.usage.lock(), bytes_max), advise(&name, &settings));
+        Err(Error::NamespaceFull(format!(
+            "the namespace {name} has reached its max-size of {limit}: {obstacle}{reason}; {advice}"
+        )))
+    }
+
+    /// Returns the number of bytes that may still be written. Negative if the namespace is over its limit.
+    pub(crate) fn balance(&self) -> i64 {
+        self.space.left.load(Relaxed)
+    }
+
+    /// Returns the bytes that counted towards `max-size` at the last measurement, or 0 without a limit.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        if self.is_unlimited() { 0 } else { self.space.usage.lock().charged_bytes() }
+    }
+
+    /// Credits the size of evicted keys.
+    pub(crate) fn release_space(&self, bytes: u64) {
+        self.adjust_space(signed(bytes));
+        self.eviction.freed.notify_waiters();
+    }
+
+    /// Records a measurement by the evictor: the size of the live keys, and the correction of the balance.
+    pub(crate) fn set_measured(&self, live_bytes: u64, correction: i64) {
+        *self.space.usage.lock() = Usage::of_live(live_bytes);
+        self.adjust_space(correction);
+        self.eviction.freed.notify_waiters();
+        self.log_if_changed(self.eviction.is_stuck() && self.balance() <= 0);
     }
 
     /// Measures the namespace after writes have used up its allowance under `max-size`, and returns whether
@@ -148,9 +201,10 @@ impl Namespace {
         let _ = self.space.left.fetch_update(Relaxed, Relaxed, add);
     }
 
-    /// Charges a write of `bytes` that another node has replicated to this one.
+    /// Charges a write of `bytes` that another node has replicated to this one. With eviction, that node
+    /// makes space for its writes itself.
     pub(crate) fn note_written(&self, bytes: usize) {
-        if self.space.left.load(Relaxed) != UNLIMITED {
+        if self.space.left.load(Relaxed) != UNLIMITED && !self.eviction.is_on() {
             self.space.left.fetch_sub(signed(bytes as u64), Relaxed);
         }
     }
@@ -165,7 +219,20 @@ impl Namespace {
         let usage = meter.measure(self, bytes_max);
         let is_full = !self.correct_balance(balance, usage, bytes_max);
         drop(meter);
-        if space.is_logged_full.swap(is_full, Relaxed) != is_full {
+        self.log_if_changed(is_full);
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        let is_due =
+            now_ms.saturating_sub(space.flushed_ms.load(Relaxed)) >= FLUSHED_EVERY.as_millis() as u64;
+        let should_flush = is_due && usage.stored_bytes >= bytes_max;
+        if should_flush {
+            space.flushed_ms.store(now_ms, Relaxed);
+        }
+        should_flush
+    }
+
+    /// Logs that the namespace has become full or writable.
+    fn log_if_changed(&self, is_full: bool) {
+        if self.space.is_logged_full.swap(is_full, Relaxed) != is_full {
             let name = self.name();
             if is_full {
                 tracing::warn!(
@@ -181,14 +248,6 @@ impl Namespace {
                 );
             }
         }
-        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        let is_due =
-            now_ms.saturating_sub(space.flushed_ms.load(Relaxed)) >= FLUSHED_EVERY.as_millis() as u64;
-        let should_flush = is_due && usage.stored_bytes >= bytes_max;
-        if should_flush {
-            space.flushed_ms.store(now_ms, Relaxed);
-        }
-        should_flush
     }
 }
 

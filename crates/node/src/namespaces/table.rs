@@ -2,6 +2,8 @@
 //! slot is filled once and never changes.
 
 use super::databases::Databases;
+use super::eviction::EvictionState;
+use super::last_uses::LastUses;
 use super::space::Space;
 use crate::namespaces::shard::Shard;
 use kvorum_catalog::ShardId;
@@ -15,6 +17,7 @@ use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::*};
+use tokio::sync::Notify;
 
 /// The number of namespaces in one block of the namespace table. Blocks are allocated on demand.
 const ROW: usize = 64;
@@ -29,6 +32,13 @@ pub(crate) struct Table {
     rows: Box<[OnceLock<SlotRow>]>,
     names: RwLock<BTreeMap<String, u16>>,
     databases: Databases,
+    /// Whether any namespace has evicted since the node started.
+    pub(super) has_evicting: AtomicBool,
+    /// Notified when a namespace gets settings under which it evicts.
+    pub(crate) eviction_enabled: Notify,
+    pub(crate) last_uses: LastUses,
+    /// The number of keys that this node has evicted, including those of dropped namespaces.
+    pub(crate) evicted: AtomicU64,
 }
 
 /// This node's state for a namespace: a set of keys with its own settings and shards, like a Redis database.
@@ -44,6 +54,7 @@ pub(crate) struct Namespace {
     /// The time since which expiry is held, or `u64::MAX`.
     expiry_held_since: AtomicU64,
     pub(super) space: Space,
+    pub(crate) eviction: EvictionState,
     described: RwLock<(String, NamespaceSettings)>,
 }
 
@@ -108,6 +119,7 @@ impl Namespace {
         let mut described = self.described.write();
         self.space.limit(described.1.bytes_max, settings.bytes_max);
         *described = (name.to_owned(), settings.clone());
+        self.eviction.describe(settings);
     }
 }
 
@@ -130,6 +142,10 @@ impl Table {
             rows: (0..(1 << 16) / ROW).map(|_| OnceLock::new()).collect(),
             names: RwLock::default(),
             databases: Databases::default(),
+            has_evicting: AtomicBool::new(false),
+            eviction_enabled: Notify::new(),
+            last_uses: LastUses::default(),
+            evicted: AtomicU64::new(0),
         };
         for (id, row) in rows {
             match row {
@@ -227,6 +243,7 @@ impl Table {
             keeps_siblings: AtomicBool::new(false),
             expiry_held_since: AtomicU64::new(u64::MAX),
             space: Space::default(),
+            eviction: EvictionState::default(),
             // Start without a size limit, because `describe` below adjusts the space balance by the
             // difference between the old and the new limit.
             described: RwLock::new((
@@ -243,6 +260,10 @@ impl Table {
         namespace.describe(name, settings);
         names.retain(|_, other| *other != id);
         names.insert(name.to_owned(), id);
+        if namespace.eviction.is_on() {
+            self.has_evicting.store(true, Relaxed);
+            self.eviction_enabled.notify_one();
+        }
         self.databases.set(namespace.id);
         if let Some(before) = before.and_then(|before| self.get(before)) {
             before.dropped.store(true, Release);

@@ -50,6 +50,11 @@ pub(super) struct Usage {
 }
 
 impl Usage {
+    /// Returns the usage of a namespace of which only the live size is known.
+    pub(super) fn of_live(bytes: u64) -> Usage {
+        Usage { stored_bytes: bytes, live_bytes: Some(bytes), entries: 0 }
+    }
+
     /// The bytes that count towards `max-size`.
     pub(super) fn charged_bytes(&self) -> u64 {
         self.live_bytes.unwrap_or(self.stored_bytes)

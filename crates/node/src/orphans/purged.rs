@@ -18,8 +18,13 @@ impl PurgeFilter {
     /// Builds the filter from the purge markers (range deletions) that are visible in `view`. May block on
     /// the disk.
     pub(crate) fn read(tree: &Tree, view: &View<'_>) -> Result<PurgeFilter> {
+        PurgeFilter::of_collection(tree, view, &[])
+    }
+
+    /// Like [`read`](PurgeFilter::read), but only for the collections whose id begins with `incarnation`.
+    pub(crate) fn of_collection(tree: &Tree, view: &View<'_>, incarnation: &[u8]) -> Result<PurgeFilter> {
         let mut coming = Vec::new();
-        for entry in tree.prefix(&[PURGE_KEYS.marker], view, Direction::Forward)? {
+        for entry in tree.prefix(&[&[PURGE_KEYS.marker], incarnation].concat(), view, Direction::Forward)? {
             let (key, found) = entry?;
             coming.extend(PURGE_KEYS.range(&key, found.version, &found.value));
         }

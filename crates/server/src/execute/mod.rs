@@ -2,6 +2,7 @@
 
 pub(crate) mod auto_idempotency;
 pub(crate) mod caller;
+pub(crate) mod eviction;
 pub(crate) mod expiry;
 mod own;
 pub(crate) mod request_ids;

@@ -2,7 +2,7 @@
 
 use super::caller::publish_messages;
 use crate::shared::Shared;
-use kvorum_model::{Args, Publication, Reply, resolve};
+use kvorum_model::{Args, Publication, Reply, resolve_forwarded};
 use kvorum_node::{NamespaceId, Request, Session};
 
 /// Runs a write on behalf of the server, and returns its reply once it is durable, or `None` if it failed.
@@ -10,7 +10,7 @@ use kvorum_node::{NamespaceId, Request, Session};
 /// No client waits for the outcome, so the write gets no automatic idempotency key.
 pub(crate) async fn run_internal(shared: &Shared, namespace: NamespaceId, words: &[&[u8]]) -> Option<Reply> {
     let args = Args::new(words);
-    let request = Request { namespace, spec: resolve(args).ok()?, args };
+    let request = Request { namespace, spec: resolve_forwarded(args).ok()?, args };
     let mut session = Session::new();
     let mut replies = shared.node.serve(&mut session, &[request]).await;
     publish_messages(shared, &mut session, &mut replies);

@@ -5,7 +5,7 @@ use crate::acl::audit::{Audit, AuditReopen};
 use crate::base::endpoint::Endpoint;
 use crate::base::time;
 use crate::clients::{renewal, staleness};
-use crate::execute::expiry;
+use crate::execute::{eviction, expiry};
 use crate::http;
 use crate::listen::worker::{self};
 use crate::net::arrival::{Arrival, TOO_MANY_CLIENTS};
@@ -194,9 +194,9 @@ impl Bound {
             move |rules: &[u8], namespace: &str| Ok(acl::script_guard(noting.clone(), rules, namespace));
         shared.node.guard_scripts(guard);
         let server = Arc::downgrade(&shared);
-        shared
-            .node
-            .serve_scripts(move |command, args| execute_for_script(&*server.upgrade()?, command, args));
+        shared.node.serve_scripts(move |namespace, command, args| {
+            execute_for_script(&*server.upgrade()?, namespace, command, args)
+        });
         http::register_peer_query_handler(&shared);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(renewal::prepare(&shared)).map_err(io::Error::other)?;
@@ -222,6 +222,7 @@ async fn accept_all(
     let mut next = 0;
     let probes = Arc::new(Semaphore::new(http::probes::CONNECTIONS_MAX));
     let _expiry = AbortOnDrop(tokio::spawn(expiry::run(Arc::clone(shared))).abort_handle());
+    let _eviction = AbortOnDrop(tokio::spawn(eviction::run(Arc::clone(shared))).abort_handle());
     let _history = AbortOnDrop(tokio::spawn(history::run(Arc::clone(shared))).abort_handle());
     let _staleness = AbortOnDrop(tokio::spawn(staleness::watch(Arc::clone(shared))).abort_handle());
     let _users = AbortOnDrop(tokio::spawn(renewal::follow(Arc::clone(shared))).abort_handle());

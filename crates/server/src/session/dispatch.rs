@@ -51,7 +51,9 @@ impl Session {
                 Ok(Reply::Ok)
             }
             C::Reset => Ok(self.reset()),
-            C::Info => Ok(Reply::Verbatim(info::text(&self.shared, self.client.endpoint, args))),
+            C::Info => {
+                Ok(Reply::Verbatim(info::text(&self.shared, self.client.endpoint, self.namespace, args)))
+            }
             C::ConfigGet => Ok(self.config_get(args)),
             C::ConfigSet => self.config_set(args),
             C::ClientId => Ok(Reply::Integer(i64::try_from(self.client.id).unwrap_or(i64::MAX))),

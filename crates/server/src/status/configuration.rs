@@ -1,5 +1,5 @@
 //! The settings that `CONFIG GET` shows and `CONFIG SET` changes: those of Kvorum, and those of
-//! Redis that clients ask for.
+//! Redis that clients ask for. The settings of the selected namespace are in [`maxmemory`](super::maxmemory).
 
 use crate::acl;
 use crate::net::tls::files;
@@ -143,9 +143,6 @@ pub(crate) const TABLE: &[Entry] = &[
             Ok(None)
         },
     ),
-    // Data need not fit into memory, and nothing is evicted.
-    fixed("maxmemory", |_| "0".into()),
-    fixed("maxmemory-policy", |_| "noeviction".into()),
     fixed("memory", |shared| shared.node.settings().memory_bytes.to_string()),
     // A per-namespace setting, which `session::commands::config` reads and changes.
     live(
@@ -284,7 +281,7 @@ fn set_client_limit(settings: &mut ServerSettings, text: &str) -> Result<Option<
 }
 
 /// Redis' memory notation: a number, with `k m g` (powers of 1000) or `kb mb gb` (powers of 1024).
-fn set_bytes(place: &mut u64, text: &str, least: u64) -> Result<Option<Durability>, String> {
+pub(super) fn set_bytes(place: &mut u64, text: &str, least: u64) -> Result<Option<Durability>, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let factor: Option<u64> = match unit.to_ascii_lowercase().as_str() {

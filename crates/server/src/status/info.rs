@@ -3,8 +3,9 @@
 use crate::base::counters::read;
 use crate::base::endpoint::Endpoint;
 use crate::shared::Shared;
+use crate::status::maxmemory;
 use kvorum_model::{Args, CommandSpec, Run, SessionCommand};
-use kvorum_node::{Census, NodeStats};
+use kvorum_node::{Census, NamespaceId, NodeStats};
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -24,6 +25,8 @@ struct SectionInput<'a> {
     figures: NodeStats,
     /// The listener that accepted the requesting client.
     endpoint: Endpoint,
+    /// The namespace that the client has selected.
+    namespace: NamespaceId,
 }
 
 const SECTIONS: &[(&str, Section)] = &[
@@ -58,13 +61,13 @@ fn reports_keys(args: Args<'_>) -> bool {
 }
 
 /// Returns the text of `INFO` on a thread that may block, after counting the keys if it reports their number.
-pub(crate) fn text_blocking(shared: &Shared, args: Args<'_>) -> String {
+pub(crate) fn text_blocking(shared: &Shared, namespace: NamespaceId, args: Args<'_>) -> String {
     if reports_keys(args)
         && let Err(error) = shared.node.count_keys()
     {
         tracing::debug!(%error, "cannot count the keys");
     }
-    text(shared, Endpoint::Resp, args)
+    text(shared, Endpoint::Resp, namespace, args)
 }
 
 /// Counts the keys if a command reports their number. Counting may block on the disk, so it runs on
@@ -85,8 +88,8 @@ pub(crate) async fn count_keys(shared: &Shared) {
 }
 
 /// `INFO [section …]`.
-pub(crate) fn text(shared: &Shared, endpoint: Endpoint, args: Args<'_>) -> String {
-    let about = SectionInput { shared, figures: shared.node.stats(), endpoint };
+pub(crate) fn text(shared: &Shared, endpoint: Endpoint, namespace: NamespaceId, args: Args<'_>) -> String {
+    let about = SectionInput { shared, figures: shared.node.stats(), endpoint, namespace };
     let mut text = String::new();
     for (heading, section) in SECTIONS {
         if includes_section(args, heading) {
@@ -156,7 +159,10 @@ fn memory(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "memory_budget:{budget}\r\nmemory_budget_human:{}\r\n", human(budget))?;
     write!(out, "mem_clients_normal:{}\r\n", shared.memory.held_bytes())?;
     write!(out, "number_of_cached_scripts:{}\r\n", shared.node.cached_scripts())?;
-    write!(out, "maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:noeviction\r\n")
+    let (limit, policy) = maxmemory::of(shared, about.namespace);
+    write!(out, "maxmemory:{limit}\r\nmaxmemory_human:{}\r\n", human(limit))?;
+    let used = shared.node.namespaces().used_bytes(shared.node.current(about.namespace));
+    write!(out, "maxmemory_policy:{}\r\nmaxmemory_used:{used}\r\n", policy.name())
 }
 
 fn persistence(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
@@ -212,8 +218,8 @@ fn stats(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     }
     write!(out, "failed_logins:{}\r\n", shared.logins.failed())?;
     write!(out, "instantaneous_ops_per_sec:{}\r\n", shared.rate.per_second())?;
-    // `evicted_keys` is always 0, because Kvorum never evicts keys.
-    write!(out, "expired_keys:{}\r\nevicted_keys:0\r\n", about.figures.expired_keys)
+    let figures = &about.figures;
+    write!(out, "expired_keys:{}\r\nevicted_keys:{}\r\n", figures.expired_keys, figures.evicted_keys)
 }
 
 fn replication(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {

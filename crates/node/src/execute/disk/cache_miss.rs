@@ -49,6 +49,8 @@ pub(crate) enum Needs {
     Keyspace(usize, Box<KeyspaceCommand>),
     /// Capacity in the write buffers.
     Capacity(Capacity),
+    /// Space under the `max-size` of this namespace, which eviction is about to make.
+    Space(NamespaceId),
     /// The latches of all shards of the namespace, because a script accessed a key in a shard that it did not
     /// declare.
     AllShards,
@@ -118,6 +120,7 @@ impl Needs {
             Needs::Format => Work::Format,
             Needs::Keyspace(at, reading) => Work::Keyspace(at, reading),
             Needs::Capacity(capacity) => Work::Capacity(capacity.retry_after),
+            Needs::Space(namespace) => Work::Space(namespace),
             Needs::AllShards => Work::AllShards,
             Needs::Script(script) => Work::Script(script),
             Needs::Long(call) => {

@@ -88,6 +88,8 @@ pub struct Fetched {
     pub(crate) long: LongState,
     /// How long the request has waited for capacity in the write buffers.
     pub(crate) waited: Duration,
+    /// How long the request has waited for eviction.
+    pub(crate) awaited_space: Duration,
     /// The error with which the prefetch failed. It becomes the reply to the blocked request.
     pub(crate) error: Option<Error>,
 }
@@ -149,6 +151,7 @@ impl Fetched {
             speculations: 0,
             long: LongState::NONE,
             waited: Duration::ZERO,
+            awaited_space: Duration::ZERO,
             error: None,
         };
         &NONE
@@ -165,7 +168,8 @@ impl Fetched {
             || self.speculated.is_some()
             || !self.long.is_empty()
             || self.seed.is_some()
-            || !self.waited.is_zero();
+            || !self.waited.is_zero()
+            || !self.awaited_space.is_zero();
         !has_read && !has_more && self.error.is_none()
     }
 

@@ -7,7 +7,7 @@ use crate::execute::long::holds::TurnWait;
 use crate::execute::long::job::LongJob;
 use crate::execute::{LongScript, RankScan, Source, WantedElements, WindowScan};
 use crate::local_store::LocalStore;
-use crate::namespaces::Namespace;
+use crate::namespaces::{Namespace, SPACE_WAIT_MAX};
 use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, Result, ShardId, offload};
@@ -16,9 +16,13 @@ use kvorum_engine::{Tree, TreeSettings};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The maximum number of keys whose disk reads a network thread starts for one request.
 const STARTED_KEYS_MAX: usize = 128;
+
+/// Each wait for eviction counts as at least this long, which bounds the number of a request's attempts.
+const SPACE_WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// The work that a blocked request needs before it can continue, such as reading records from disk or waiting
 /// for capacity in the write buffers.
@@ -52,6 +56,8 @@ pub(crate) enum Work {
     StampBound,
     /// Waits until the write buffers have capacity again.
     Capacity(Duration),
+    /// Waits until eviction has made space in this namespace.
+    Space(NamespaceId),
     /// Executes a long script speculatively, without latches. The outcome is accepted only if the keys that
     /// the script read are still unchanged afterwards.
     Script(Arc<LongScript>),
@@ -88,8 +94,8 @@ impl Prefetch {
         Prefetch { local: Arc::clone(local), job: Box::new((work, had)) }
     }
 
-    /// Waits for the long commands of other requests, as far as the work depends on them. Call this before
-    /// [`run`](Prefetch::run), so that waiting requests occupy no thread.
+    /// Waits for eviction or the long commands of other requests, as far as the work depends on them. Call this
+    /// before [`run`](Prefetch::run), so that waiting requests occupy no thread.
     pub async fn wait_for_turn(&mut self) {
         let (long_commands, (work, fetched)) = (&self.local.long_commands, &mut *self.job);
         fetched.long.set_busy(true);
@@ -99,6 +105,13 @@ impl Prefetch {
                 job.permit = Box::pin(Arc::clone(&long_commands.running).acquire_owned()).await.ok();
             }
             Work::Turn(wait) => Box::pin(long_commands.holds.wait(wait)).await,
+            Work::Space(namespace) => {
+                let (begun, left) = (Instant::now(), SPACE_WAIT_MAX.saturating_sub(fetched.awaited_space));
+                if let Some(namespace) = self.local.namespaces.get(namespace.id()) {
+                    Box::pin(namespace.await_eviction(left)).await;
+                }
+                fetched.awaited_space += begun.elapsed();
+            }
             _ => {}
         }
     }
@@ -168,6 +181,10 @@ impl Prefetch {
                 local.store.held_back(fetched.waited);
                 local.timings.stalls.note(local.clock.monotonic(), time);
                 local.pause_for_capacity(time)
+            }
+            Work::Space(_) => {
+                fetched.awaited_space += SPACE_WAIT_MIN;
+                Ok(())
             }
             Work::Script(script) => {
                 fetched.speculations += 1;

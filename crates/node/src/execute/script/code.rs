@@ -3,6 +3,7 @@
 use super::guard::Guards;
 use crate::functions::Functions;
 use bytes::Bytes;
+use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{Args, ErrorReply, Reply, ScriptName, SessionCommand};
 use kvorum_script::{Call, Digest, Ended, FunctionLibrary, Host, Interpreter, Limits, Script, Scripts};
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ thread_local! {
 }
 
 /// A function that executes a command of the server for a script, or returns `None` if scripts may not call it.
-type ServerCommands = dyn Fn(SessionCommand, Args<'_>) -> Option<Reply> + Send + Sync;
+type ServerCommands = dyn Fn(NamespaceId, SessionCommand, Args<'_>) -> Option<Reply> + Send + Sync;
 
 /// The scripts and functions that a node knows.
 pub(crate) struct CodeRegistry {

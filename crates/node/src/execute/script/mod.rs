@@ -261,7 +261,12 @@ impl Running<'_, '_, '_> {
             SessionCommand::Select => self.select(words.at(1)).map(Some),
             // `INFO` takes latches and reads the disk, so the script must run again without latches.
             SessionCommand::Info if self.env.latched.is_some() => Err(self.end(Ended::OverBudget)),
-            _ => Ok(self.env.code.server_commands.get().and_then(|execute| execute(command, words))),
+            _ => Ok(self
+                .env
+                .code
+                .server_commands
+                .get()
+                .and_then(|execute| execute(self.env.namespace, command, words))),
         }
     }
 

@@ -98,8 +98,13 @@ pub(crate) fn read<'t>(
     lengths
 }
 
-/// Records the key accesses of executed requests. `lengths` holds the size of each reply's value.
+/// Records the key accesses of executed requests on one string each, in one namespace.
+/// `lengths` holds the size of each reply's value.
 pub(crate) fn note(local: &LocalStore, now_ms: u64, requests: &[Request<'_>], lengths: &[u64]) {
+    if let Some(first) = requests.first() {
+        let keys = requests.iter().take(lengths.len()).map(|request| request.args.at(1));
+        local.namespaces.note_uses(first.namespace, keys, now_ms);
+    }
     if !local.accesses.passes(now_ms, lengths.len() as u64) {
         for (request, length) in requests.iter().zip(lengths) {
             local.accesses.note(now_ms, (request.namespace, request.spec, request.args), || *length);

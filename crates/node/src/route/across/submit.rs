@@ -5,6 +5,7 @@ use super::queue::{Attempted, GroupItems, Obstacle, Queued, SLOW_MICROS, Scopes,
 use crate::execute::across::task::{Deferral, Task, TaskResult, replace_version};
 use crate::execute::disk::prefetch::dropped;
 use crate::execute::idempotency_record_key;
+use crate::namespaces::SPACE_WAIT_MAX;
 use crate::route::retry::{Attempt, LONG_TIMEOUT_MS, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
 use crate::route::router::{Router, millis};
 use crate::route::split::{unknown, unknown_transaction};
@@ -100,6 +101,13 @@ impl Router<'_> {
         requests: &[Request<'_>],
         written: &mut Written,
     ) -> Result<Vec<Reply>, Failure> {
+        // Wait before any lock is taken, because eviction may need the same locks.
+        let namespaces = &self.node.inner.namespaces;
+        if let Some(full) =
+            requests.iter().find_map(|request| namespaces.awaited_by(request.namespace, request.spec))
+        {
+            Box::pin(full.await_eviction(SPACE_WAIT_MAX)).await;
+        }
         let mut scopes = self.scopes_of(&mut task, requests);
         // All writes of a batch to a group get one version, which must not stand for several values of a key.
         let uses_versions = requests.iter().any(|request| (request.spec.uses_version)(request.args));

@@ -11,6 +11,7 @@ use crate::route::crash_points;
 use crate::route::retry::TIMEOUT_MS;
 use crate::route::wire::commit_messages::CommitReply;
 use bytes::Bytes;
+use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Error, ShardId, ShardRange};
 use kvorum_commit::GrantId;
 use kvorum_model::ElementChanges;
@@ -59,6 +60,7 @@ impl LeaderExecutor<'_> {
         reads: &[(ShardId, Bytes)],
     ) -> Result<CommitReply, NotExecuted> {
         let (state, mut room) = (self.locked_state(grant)?, GRANTED_BYTES_MAX);
+        self.note_uses(reads.iter().map(|(_, key)| key), state.time_ms);
         let entry = |(shard, key): &(ShardId, Bytes)| {
             let mut entry = state.tree(*shard)?.cached_entry(key)?;
             entry.value.take_if(|value| value.len() > room.min(GRANTED_VALUE_BYTES_MAX));
@@ -69,12 +71,20 @@ impl LeaderExecutor<'_> {
         Ok(CommitReply::Granted { grant, time_ms: state.time_ms, entries: reads.iter().map(entry).collect() })
     }
 
+    /// Records the user keys among `tree_keys` as used. The batch is evaluated on another node, which does not
+    /// evict them.
+    fn note_uses<'k>(&self, tree_keys: impl Iterator<Item = &'k Bytes>, now_ms: u64) {
+        let keys = tree_keys.filter_map(|key| key.strip_prefix(&[KeyKind::User as u8]));
+        self.node.inner.namespaces.note_uses(self.namespace, keys, now_ms);
+    }
+
     /// Answers a query from another node.
     pub(super) async fn query(&self, grant: GrantId, query: &Query) -> Result<QueryResult, NotExecuted> {
         if let Query::Entry { key, with_value } = query
-            && let Some(mut entry) =
-                self.locked_state(grant)?.tree(self.shard).and_then(|tree| tree.cached_entry(key))
+            && let state = self.locked_state(grant)?
+            && let Some(mut entry) = state.tree(self.shard).and_then(|tree| tree.cached_entry(key))
         {
+            self.note_uses(std::iter::once(key), state.time_ms);
             entry.value.take_if(|value| !with_value && value.len() > GRANTED_VALUE_BYTES_MAX);
             return Ok(QueryResult::Entry { entry });
         }
@@ -93,6 +103,7 @@ impl LeaderExecutor<'_> {
         let tree = state.tree(self.shard).ok_or(NotExecuted::NotLeader(None))?;
         let result = match query {
             Query::Entry { key, with_value } => {
+                self.note_uses(std::iter::once(key), state.time_ms);
                 tree.entry(key, *with_value).map(|entry| QueryResult::Entry { entry })
             }
             Query::Elements { low, high, is_backward, limit } => {

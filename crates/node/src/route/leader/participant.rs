@@ -74,7 +74,10 @@ impl Latched<'_> {
         }
         let charged = inner.namespaces.get(self.here.namespace.id()).filter(|_| writes.takes_space && adds);
         let bytes = || writes.shards.iter().map(|changes| changes.bytes() as u64).sum();
-        charged.map_or(Ok(()), |namespace| namespace.take_space(bytes()).map_err(|full| refused(&full)))
+        charged.map_or(Ok(()), |namespace| namespace.take_space(bytes()).map_err(|full| refused(&full)))?;
+        let puts = writes.shards.iter().flat_map(ShardChanges::puts);
+        inner.namespaces.note_writes(self.here.namespace, puts, writes.time_ms);
+        Ok(())
     }
 }
 

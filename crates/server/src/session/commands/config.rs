@@ -4,26 +4,34 @@ use crate::acl::DEFAULT;
 use crate::net::tls::files;
 use crate::session::Session;
 use crate::status::configuration::{self, Entry};
+use crate::status::maxmemory;
 use kvorum_model::{Args, Case, ErrorReply, EventClasses, Reply, SessionCommand, glob_match};
 use kvorum_node::NamespaceChange;
 
 impl Session {
     /// `CONFIG GET pattern …`: the matching settings, each once.
     pub(crate) fn config_get(&self, args: Args<'_>) -> Reply {
-        let matches = |entry: &&Entry| {
-            args.from(2).iter().any(|pattern| glob_match(pattern, entry.name.as_bytes(), Case::Ignored))
+        let matches = |name: &str| {
+            args.from(2).iter().any(|pattern| glob_match(pattern, name.as_bytes(), Case::Ignored))
         };
         // Omit `requirepass` unless the server needs no password, because tools store the settings that they
         // read.
         let is_open = self.settings.requirepass.is_none() && self.shared.acl.table().is_open(&self.settings);
         let is_shown = |entry: &&Entry| entry.name != PASSWORD || is_open;
-        let pair = |entry: &Entry| (Reply::text(entry.name), Reply::bulk((entry.get)(&self.shared)));
-        Reply::Map(configuration::TABLE.iter().filter(matches).filter(is_shown).map(pair).collect())
+        let of_node = configuration::TABLE.iter().filter(|entry| matches(entry.name)).filter(is_shown);
+        let mut pairs: Vec<_> = of_node.map(|entry| (entry.name, (entry.get)(&self.shared))).collect();
+        for pair in
+            maxmemory::pairs(&self.shared, self.namespace).into_iter().filter(|(name, _)| matches(name))
+        {
+            let index = pairs.iter().take_while(|(name, _)| *name < pair.0).count();
+            pairs.insert(index, pair);
+        }
+        Reply::Map(pairs.into_iter().map(|(name, value)| (Reply::text(name), Reply::bulk(value))).collect())
     }
 
     /// Executes a `CONFIG SET` that includes settings whose change may block: TLS files must be read,
-    /// `notify-keyspace-events` belongs to the namespace, and `requirepass` belongs to the user `default` if
-    /// [that user is stored](Session::is_password_stored). These settings are changed after the others.
+    /// `notify-keyspace-events`, `maxmemory` and `maxmemory-policy` belong to a namespace, and `requirepass`
+    /// belongs to the user `default` if [that user is stored](Session::is_password_stored). These settings are changed after the others.
     pub(crate) async fn config_set_blocking(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let (pairs, rest) = args.from(2).as_chunks::<2>();
         if !rest.is_empty() {
@@ -35,11 +43,16 @@ impl Session {
             others.into_iter().partition(|[name, _]| is_stored && is_password(name));
         let (tls_files, others): (Vec<&[&[u8]; 2]>, Vec<_>) =
             others.into_iter().partition(|[name, _]| files::is_file(name));
+        let (limits, others): (Vec<&[&[u8]; 2]>, Vec<_>) =
+            others.into_iter().partition(|[name, _]| maxmemory::find(name).is_some());
         let is_twice = |name: &&str| {
             let same = |[other, _]: &&[&[u8]; 2]| other.eq_ignore_ascii_case(name.as_bytes());
             pairs.iter().filter(same).count() > 1
         };
-        let twice = [EVENTS, PASSWORD, files::CERTIFICATE, files::KEY].into_iter().find(is_twice);
+        let twice = [EVENTS, PASSWORD, files::CERTIFICATE, files::KEY]
+            .into_iter()
+            .chain(maxmemory::NAMES)
+            .find(is_twice);
         if let Some(name) = twice {
             return Err(failed(name, "duplicate parameter"));
         }
@@ -48,6 +61,7 @@ impl Session {
             classes.ok_or_else(|| failed(EVENTS, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."))
         };
         let classes = events.first().map(classes).transpose()?;
+        let limits = self.limit_changes(&limits)?;
         let certificates = match tls_files.first() {
             None => None,
             Some([name, _]) => {
@@ -80,7 +94,36 @@ impl Session {
             changed.map_err(|error| ErrorReply::new(error.resp()))?;
             self.shared.audit.add(self.event("config_changed").with("object", EVENTS));
         }
+        self.set_limits(limits).await?;
         Ok(Reply::Ok)
+    }
+
+    /// Parses `maxmemory` and `maxmemory-policy`, and checks them against the selected namespace. Returns the
+    /// changes of its settings, each with the name that the client has used.
+    fn limit_changes(
+        &self,
+        pairs: &[&[&[u8]; 2]],
+    ) -> Result<Vec<(&'static str, NamespaceChange)>, ErrorReply> {
+        let mut changes = Vec::new();
+        for (name, value) in pairs.iter().filter_map(|[name, value]| Some((maxmemory::find(name)?, value))) {
+            let change = maxmemory::change(&self.shared, self.namespace, name, value);
+            changes.extend(change.map_err(|reason| failed(name, &reason))?.map(|change| (name, change)));
+        }
+        Ok(changes)
+    }
+
+    async fn set_limits(&self, changes: Vec<(&'static str, NamespaceChange)>) -> Result<(), ErrorReply> {
+        let (names, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let namespace = self.shared.name_of(self.shared.node.current(self.namespace));
+        let changed = self.shared.node.namespaces().set(&namespace, changes).await;
+        changed.map_err(|error| ErrorReply::new(error.resp()))?;
+        for name in names {
+            self.shared.audit.add(self.event("config_changed").with("object", name));
+        }
+        Ok(())
     }
 
     /// Whether `CONFIG SET requirepass` changes the stored user `default` instead of this node's settings. In
@@ -97,7 +140,10 @@ impl Session {
             return Err(ErrorReply::wrong_arity("config|set"));
         }
         let mut changes = Vec::with_capacity(pairs.len());
-        for [name, value] in pairs {
+        if let Some((name, _)) = self.limit_changes(&pairs.iter().collect::<Vec<_>>())?.first() {
+            return Err(failed(name, "not possible inside MULTI"));
+        }
+        for [name, value] in pairs.iter().filter(|[name, _]| maxmemory::find(name).is_none()) {
             let shown = String::from_utf8_lossy(name.get(..64).unwrap_or(name)).into_owned();
             let entry =
                 configuration::TABLE.iter().find(|entry| entry.name.as_bytes().eq_ignore_ascii_case(name));
@@ -160,7 +206,9 @@ fn is_password(name: &[u8]) -> bool {
 /// Returns whether a command may block because it changes a setting that all nodes may share or that names
 /// files.
 pub(crate) fn is_blocking_config_set(command: SessionCommand, args: Args<'_>) -> bool {
-    let is_slow = |name: &&[u8]| is_events(name) || is_password(name) || files::is_file(name);
+    let is_slow = |name: &&[u8]| {
+        is_events(name) || is_password(name) || files::is_file(name) || maxmemory::find(name).is_some()
+    };
     command == SessionCommand::ConfigSet && args.from(2).iter().step_by(2).any(is_slow)
 }
 

@@ -6,13 +6,18 @@ use crate::session::Session;
 use crate::shared::Shared;
 use crate::status::info;
 use kvorum_model::{Args, Reply, SessionCommand};
-use kvorum_node::Held;
+use kvorum_node::{Held, NamespaceId};
 
 /// Executes a command for a script that runs on this node. Returns `None` if scripts may not call it.
-pub(crate) fn execute_for_script(shared: &Shared, command: SessionCommand, args: Args<'_>) -> Option<Reply> {
+pub(crate) fn execute_for_script(
+    shared: &Shared,
+    namespace: NamespaceId,
+    command: SessionCommand,
+    args: Args<'_>,
+) -> Option<Reply> {
     use SessionCommand as C;
     Some(match command {
-        C::Info => Reply::Verbatim(info::text_blocking(shared, args)),
+        C::Info => Reply::Verbatim(info::text_blocking(shared, namespace, args)),
         C::PubSubChannels
         | C::PubSubShardChannels
         | C::PubSubNumSub

@@ -184,6 +184,15 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
         "Keys that have expired on this node, each counted once: when a read finds it expired, or when a flush or compaction removes it",
         |from, to| of_each(from, to, |namespace| namespace.expired),
     ),
+    counter("evicted_keys", &["namespace"], "Keys that this node has evicted", |from, to| {
+        of_each(from, to, |namespace| namespace.evicted);
+    }),
+    gauge(
+        "namespace_used_bytes",
+        &["namespace"],
+        "Size that counted towards `max-size` at the last measurement on this node, or 0 without a limit",
+        |from, to| of_each(from, to, |namespace| namespace.used_bytes),
+    ),
     gauge("namespace_keys", &["namespace"], "Keys on this node: exact up to 100,000", |from, to| {
         of_each(from, to, |namespace| namespace.census.map_or(namespace.keys_estimate, |census| census.keys));
     }),

@@ -230,6 +230,14 @@ const ROWS: &[(&str, &[Panel])] = &[
                 )],
             ),
             panel(
+                "Evicted keys",
+                "ops",
+                &[(
+                    "sum by (namespace) (rate(kvorum_evicted_keys_total{job=~\"$job\",namespace=~\"$namespace\"}[$__rate_interval]))",
+                    "{{namespace}}",
+                )],
+            ),
+            panel(
                 "Keys",
                 "none",
                 &[(

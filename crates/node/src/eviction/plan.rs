@@ -1,0 +1,92 @@
+//! Decides from a measurement how much this node evicts, and how much it may write until the next one.
+//!
+//! The leaders of a namespace do not coordinate. Each measures its own replicas, takes its part of the free
+//! space and evicts its part of the excess. Between measurements it accounts only for its own writes and
+//! evictions, so no leader makes up for another one that is slow.
+
+use super::measurement::Sizes;
+use super::scope::Scope;
+
+/// Eviction keeps this fraction of `max-size` free.
+const FREE_FRACTION: f64 = 0.1;
+
+/// The least fraction of the evictable keys among which victims are chosen, starting with the idlest. A smaller
+/// one would follow the order of use more closely, but the search would read more keys for each victim.
+const CANDIDATES_FRACTION_MIN: f64 = 0.25;
+
+/// The consequences of a measurement for this node. All sizes are in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(super) struct Plan {
+    /// The size of one copy of the whole namespace.
+    pub(super) total: u64,
+    /// How much may be written before writers wait. Negative if the namespace is over its limit.
+    pub(super) balance: i64,
+    /// How much is to be evicted now.
+    pub(super) excess: u64,
+    /// The fraction of the evictable keys among which victims are chosen.
+    pub(super) candidates_fraction: f64,
+    /// The balance below which the next measurement begins.
+    pub(super) measure_below: i64,
+    /// The balance below which eviction does not wait for the end of that measurement.
+    pub(super) urgent_below: i64,
+}
+
+impl Plan {
+    pub(super) fn of(scope: &Scope, sizes: Sizes) -> Plan {
+        let ratio = |part: f64, whole: f64| if whole > 0.0 { part / whole } else { 0.0 };
+        // The shards that this node does not store are assumed to be like those that it does.
+        let stored_part = ratio(scope.shards.len() as f64, f64::from(scope.all_shards));
+        let (total, limit) = (ratio(sizes.all as f64, stored_part), scope.bytes_max as f64);
+        let evicted_part = ratio(sizes.led_evictable as f64, sizes.evictable as f64) * stored_part;
+        let written_part = match scope.led_shards() {
+            // This node only coordinates transactions across groups, whose leaders charge them again.
+            0 => 1.0,
+            led => ratio(led as f64, f64::from(scope.all_shards)).max(evicted_part),
+        };
+        let is_own_debt = total > limit && sizes.evictable > 0;
+        let balance = (limit - total) * if is_own_debt { evicted_part } else { written_part };
+        let excess = (total - limit * (1.0 - FREE_FRACTION)).max(0.0) * evicted_part;
+        Plan {
+            total: total as u64,
+            balance: balance as i64,
+            excess: excess as u64,
+            candidates_fraction: ratio(2.0 * excess, sizes.led_evictable as f64).max(CANDIDATES_FRACTION_MIN),
+            measure_below: ((balance + excess) / 2.0).max(0.0) as i64,
+            urgent_below: (limit * FREE_FRACTION / 4.0 * written_part) as i64,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::eviction::scope::LocalShard;
+    use kvorum_catalog::eviction::Eviction;
+    use kvorum_catalog::testing::shard_id;
+
+    /// Returns the balance and the excess of a node in a namespace of four shards and 1,000 bytes.
+    fn plan(stored: u16, led: u16, all: u64, led_evictable: u64) -> (i64, u64) {
+        let shard = |index| LocalShard { id: shard_id(index), led_group: (index < led).then_some(index) };
+        let shards = (0..stored).map(shard).collect();
+        let scope = Scope { policy: Eviction::AllKeysLru, bytes_max: 1000, all_shards: 4, shards };
+        let plan = Plan::of(&scope, Sizes { all, evictable: all, led_evictable });
+        (plan.balance, plan.excess)
+    }
+
+    #[test]
+    fn a_single_leader_evicts_down_to_nine_tenths() {
+        assert_eq!(plan(4, 4, 900, 900), (100, 0));
+        assert_eq!(plan(4, 4, 960, 960), (40, 60));
+        assert_eq!(plan(4, 4, 3000, 3000), (-2000, 2100));
+    }
+
+    #[test]
+    fn leaders_divide_the_free_space_and_the_excess() {
+        assert_eq!(plan(4, 1, 960, 240), (10, 15));
+        assert_eq!(plan(2, 1, 480, 240), (10, 15), "half of the shards are on other nodes");
+        assert_eq!(plan(4, 1, 960, 960), (40, 60), "all keys are in this leader's shard");
+        assert_eq!(plan(4, 3, 1200, 0), (0, 0), "all keys are in another leader's shard");
+        assert_eq!(plan(4, 0, 960, 0), (40, 0), "a follower");
+        assert_eq!(plan(0, 0, 0, 0), (1000, 0), "a node without replicas");
+    }
+}

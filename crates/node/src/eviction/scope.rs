@@ -1,0 +1,54 @@
+//! The part of a namespace that this node measures, and the part in which it evicts.
+
+use crate::local_store::LocalStore;
+use crate::namespaces::{Namespace, active_eviction};
+use kvorum_catalog::ShardId;
+use kvorum_catalog::eviction::Eviction;
+
+/// The conditions that a measurement is valid for. When they change, the evictor starts again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Scope {
+    pub(super) policy: Eviction,
+    pub(super) bytes_max: u64,
+    /// The number of shards of the namespace.
+    pub(super) all_shards: u16,
+    /// The shards that this node stores, in order.
+    pub(super) shards: Vec<LocalShard>,
+}
+
+/// A shard that this node stores.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LocalShard {
+    pub(super) id: ShardId,
+    /// The index of the first shard of its replica group, if this node executes the group's writes.
+    pub(super) led_group: Option<u16>,
+}
+
+impl Scope {
+    /// Returns the current scope, or `None` if the namespace does not evict. Takes latches.
+    pub(super) fn of(local: &LocalStore, namespace: &Namespace) -> Option<Scope> {
+        let (policy, bytes_max) =
+            active_eviction(&namespace.settings()).filter(|_| !namespace.is_dropped())?;
+        let is_standalone = local.standalone().is_some();
+        let shards = namespace.shards().filter_map(|(id, _)| {
+            if is_standalone {
+                return Some(LocalShard { id, led_group: Some(0) });
+            }
+            local.namespaces.read_replica(id, |replica| LocalShard {
+                id,
+                led_group: replica.leads().then(|| replica.group().shards.first.index),
+            })
+        });
+        Some(Scope { policy, bytes_max, all_shards: namespace.id.shards(), shards: shards.collect() })
+    }
+
+    /// Returns whether the policy may evict a key.
+    pub(super) fn may_evict(&self, has_expiry: bool) -> bool {
+        has_expiry || self.policy == Eviction::AllKeysLru
+    }
+
+    /// Returns the number of shards that this node leads.
+    pub(super) fn led_shards(&self) -> usize {
+        self.shards.iter().filter(|shard| shard.led_group.is_some()).count()
+    }
+}

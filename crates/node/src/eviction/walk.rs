@@ -1,0 +1,155 @@
+//! Visits the keys of a shard in order, each with its size, in steps of bounded work.
+//!
+//! The size of a key includes the elements that its collection stores as separate entries. Entries that no live
+//! key refers to are not visited, so sizes do not depend on compaction or on the orphan sweep.
+
+use crate::orphans::PurgeFilter;
+use kvorum_catalog::Result;
+use kvorum_catalog::keys::{KeyKind, USER_KEYS_END, end_of_prefix, user_key};
+use kvorum_engine::{Direction, Found, ScanLimit, Tree, View, Visited};
+use kvorum_model::{Incarnation, TAG_STRING, expired_since, incarnation_in};
+use std::ops::{Bound, ControlFlow};
+
+/// The work that one step may do, in entries.
+const STEP_ENTRIES_MAX: u64 = 64 << 10;
+
+/// Reading this many bytes of values counts as one more entry.
+const BYTES_PER_ENTRY: u64 = 256;
+
+/// The work that is left in a step, in entries.
+pub(super) struct Budget(u64);
+
+impl Budget {
+    pub(super) fn of_step() -> Budget {
+        Budget(STEP_ENTRIES_MAX)
+    }
+
+    pub(super) fn is_used_up(&self) -> bool {
+        self.0 == 0
+    }
+
+    fn spend(&mut self, found: &Found) -> ControlFlow<()> {
+        self.0 = self.0.saturating_sub(1 + found.value.len() as u64 / BYTES_PER_ENTRY);
+        if self.is_used_up() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}
+
+/// What a walk knows about a key.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeyInfo {
+    pub(super) version: u64,
+    pub(super) has_expiry: bool,
+    /// The uncompressed size of the key, its value and its elements.
+    pub(super) bytes: u64,
+}
+
+/// The receiver of a walk's keys.
+pub(super) trait Visitor {
+    /// Returns whether to visit a key. The elements of other keys are not read.
+    fn wants(&self, key: &[u8], has_expiry: bool) -> bool;
+
+    /// Takes a key, and returns whether the walk should pause.
+    fn visit(&mut self, key: &[u8], info: KeyInfo) -> ControlFlow<()>;
+}
+
+/// A position in a shard. It refers to no files, so it can be kept for any time.
+#[derive(Default)]
+pub(super) struct Walk {
+    /// The tree key of the last user key that was reached, or empty at the start.
+    last: Vec<u8>,
+    /// The collection of that key, while its elements are being added up.
+    collection: Option<Collection>,
+}
+
+struct Collection {
+    incarnation: Incarnation,
+    info: KeyInfo,
+    /// The tree key of the last element that was added.
+    last: Option<Vec<u8>>,
+}
+
+impl Walk {
+    /// Continues until the visitor pauses or the budget is used up. Returns whether the end of the shard was
+    /// reached. Keys that have expired at `now_ms` are skipped. Blocks.
+    pub(super) fn advance(
+        &mut self,
+        tree: &Tree,
+        now_ms: u64,
+        budget: &mut Budget,
+        visitor: &mut impl Visitor,
+    ) -> Result<bool> {
+        while !budget.is_used_up() {
+            let Some(collection) = &mut self.collection else {
+                let is_at_end = self.visit_keys(tree, now_ms, budget, visitor)?;
+                if self.collection.is_none() {
+                    return Ok(is_at_end);
+                }
+                continue;
+            };
+            if collection.add_elements(tree, budget)? {
+                let info = collection.info;
+                self.collection = None;
+                if visitor.visit(self.last.get(1..).unwrap_or_default(), info).is_break() {
+                    break;
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Like [`advance`](Walk::advance), but also stops at a collection whose elements must be read.
+    fn visit_keys(
+        &mut self,
+        tree: &Tree,
+        now_ms: u64,
+        budget: &mut Budget,
+        visitor: &mut impl Visitor,
+    ) -> Result<bool> {
+        let first = user_key(b"");
+        let low =
+            if self.last.is_empty() { Bound::Included(&first[..]) } else { Bound::Excluded(&self.last[..]) };
+        let keys = (low, Bound::Excluded(USER_KEYS_END));
+        let scan = tree.scan(keys, &View::newest(), Direction::Forward, ScanLimit::NONE)?;
+        let visited = scan.visit_sizes(&mut |tree_key, found, bytes| {
+            self.last.clear();
+            self.last.extend_from_slice(tree_key);
+            let (key, has_expiry) = (tree_key.get(1..).unwrap_or_default(), found.expires_at.is_some());
+            if expired_since(found.expires_at, now_ms).is_none() && visitor.wants(key, has_expiry) {
+                let info = KeyInfo { version: found.version, has_expiry, bytes };
+                if found.tag != TAG_STRING
+                    && let Some(incarnation) = incarnation_in(&found.value)
+                {
+                    self.collection = Some(Collection { incarnation, info, last: None });
+                    return ControlFlow::Break(());
+                }
+                visitor.visit(key, info)?;
+            }
+            budget.spend(found)
+        })?;
+        Ok(visited == Visited::End)
+    }
+}
+
+impl Collection {
+    /// Adds the sizes of further elements, and returns whether the last one was reached.
+    fn add_elements(&mut self, tree: &Tree, budget: &mut Budget) -> Result<bool> {
+        let view = View::newest();
+        // Trimmed parts of lists and streams stay readable until they are compacted.
+        let mut purged = PurgeFilter::of_collection(tree, &view, self.incarnation.as_bytes())?;
+        let first = [&[KeyKind::Element as u8], self.incarnation.as_bytes()].concat();
+        let end = end_of_prefix(&first).unwrap_or_default();
+        let low = self.last.as_deref().map_or(Bound::Included(&first[..]), Bound::Excluded);
+        let scan = tree.scan((low, Bound::Excluded(&end[..])), &view, Direction::Forward, ScanLimit::NONE)?;
+        let visited = scan.visit_sizes(&mut |key, found, bytes| {
+            if !purged.has(key, found.version) {
+                self.info.bytes += bytes;
+            }
+            let flow = budget.spend(found);
+            if flow.is_break() {
+                self.last = Some(key.to_vec());
+            }
+            flow
+        })?;
+        Ok(visited == Visited::End)
+    }
+}

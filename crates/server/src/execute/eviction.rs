@@ -1,0 +1,72 @@
+//! Drives the evictors of the node's namespaces, and executes their commands.
+
+use super::own::run_internal;
+use crate::shared::Shared;
+use kvorum_node::{EvictionStep, NamespaceId};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+/// The maximum number of namespaces whose keys are read at the same time.
+const SCANS_MAX: usize = 2;
+
+/// The pause after an attempt that has evicted nothing.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// The pause after the store could not be read.
+const RETRY_AFTER_ERROR: Duration = Duration::from_secs(1);
+
+/// Runs a task for each evicting namespace until the server stops, so that a namespace whose group is
+/// unavailable does not delay the others.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    let scans = Arc::new(Semaphore::new(SCANS_MAX));
+    let (mut tasks, mut running) = (JoinSet::new(), HashMap::new());
+    loop {
+        for namespace in shared.node.evicting_namespaces() {
+            running.entry(namespace).or_insert_with(|| {
+                tasks.spawn(evict(Arc::clone(&shared), namespace, Arc::clone(&scans))).id()
+            });
+        }
+        tokio::select! {
+            () = shared.node.eviction_enabled() => {}
+            Some(ended) = tasks.join_next_with_id() => {
+                let ended = ended.map_or_else(|error| error.id(), |(id, ())| id);
+                running.retain(|_, task| *task != ended);
+            }
+        }
+    }
+}
+
+/// Evicts keys of one namespace for as long as its settings ask for that.
+async fn evict(shared: Arc<Shared>, namespace: NamespaceId, scans: Arc<Semaphore>) {
+    let mut evictor = shared.node.evictor(namespace);
+    loop {
+        let permit = scans.acquire().await;
+        let stepped = tokio::task::spawn_blocking(move || (evictor.step(), evictor)).await;
+        drop(permit);
+        let Ok((step, returned)) = stepped else { return tokio::time::sleep(RETRY_AFTER_ERROR).await };
+        evictor = returned;
+        match step {
+            Ok(EvictionStep::Evict(victims)) => {
+                let reply = run_internal(&shared, namespace, &victims.words()).await;
+                evictor.record(&victims, reply.as_ref());
+                if reply.is_none() {
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+            }
+            Ok(EvictionStep::Continue) => {}
+            Ok(EvictionStep::Pause) => tokio::time::sleep(RETRY_AFTER).await,
+            Ok(EvictionStep::Idle) => evictor.wait().await,
+            Ok(EvictionStep::End) => return,
+            Err(error) => {
+                tracing::warn!(
+                    "cannot find keys to evict in namespace {}: {error}",
+                    shared.name_of(namespace)
+                );
+                tokio::time::sleep(RETRY_AFTER_ERROR).await;
+            }
+        }
+    }
+}

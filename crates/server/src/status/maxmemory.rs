@@ -1,0 +1,63 @@
+//! `maxmemory` and `maxmemory-policy`: Redis' names for the `max-size` and the `eviction` of the selected
+//! namespace.
+
+use super::configuration::set_bytes;
+use crate::shared::Shared;
+use kvorum_node::{Eviction, MAX_SIZE_MIN_BYTES, NamespaceChange, NamespaceId, NamespaceSettings};
+
+const LIMIT: &str = "maxmemory";
+const POLICY: &str = "maxmemory-policy";
+
+/// The names of the settings.
+pub(crate) const NAMES: [&str; 2] = [LIMIT, POLICY];
+
+/// Returns the setting with this name, ignoring case.
+pub(crate) fn find(name: &[u8]) -> Option<&'static str> {
+    NAMES.into_iter().find(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+}
+
+/// Returns the limit of a namespace in bytes, or 0 if it has none, and its policy.
+pub(crate) fn of(shared: &Shared, namespace: NamespaceId) -> (u64, Eviction) {
+    let settings = settings(shared, namespace);
+    settings.map_or((0, Eviction::Off), |settings| (settings.bytes_max.unwrap_or(0), settings.eviction))
+}
+
+/// Returns the names and values for `CONFIG GET`.
+pub(crate) fn pairs(shared: &Shared, namespace: NamespaceId) -> [(&'static str, String); 2] {
+    let (limit, policy) = of(shared, namespace);
+    [(LIMIT, limit.to_string()), (POLICY, policy.name().to_owned())]
+}
+
+/// Returns the change that `CONFIG SET name value` asks for, or why it is invalid. The current value is no
+/// change, so that tools can write back what they have read, whatever the cluster version.
+pub(crate) fn change(
+    shared: &Shared,
+    namespace: NamespaceId,
+    name: &str,
+    value: &[u8],
+) -> Result<Option<NamespaceChange>, String> {
+    let text = std::str::from_utf8(value).map_err(|_| "argument is not valid UTF-8")?;
+    let change = if name == LIMIT { parse_limit(text)? } else { parse_policy(text)? };
+    let current = settings(shared, namespace).ok_or("the selected namespace was dropped")?;
+    let changed = current.with(&[change]).map_err(|error| error.to_string())?;
+    Ok((changed != current).then_some(change))
+}
+
+fn settings(shared: &Shared, namespace: NamespaceId) -> Option<NamespaceSettings> {
+    shared.node.namespaces().by_id(shared.node.current(namespace)).map(|info| info.settings)
+}
+
+fn parse_limit(text: &str) -> Result<NamespaceChange, String> {
+    let mut bytes = 0;
+    set_bytes(&mut bytes, text, 0)?;
+    match bytes {
+        0 => Ok(NamespaceChange::BytesMax(None)),
+        MAX_SIZE_MIN_BYTES.. => Ok(NamespaceChange::BytesMax(Some(bytes))),
+        _ => Err(format!("argument must be 0 or at least {MAX_SIZE_MIN_BYTES}")),
+    }
+}
+
+fn parse_policy(text: &str) -> Result<NamespaceChange, String> {
+    let policy = Eviction::from_name(text).ok_or_else(|| format!("argument must be {}", Eviction::NAMES))?;
+    Ok(NamespaceChange::Eviction(policy))
+}
