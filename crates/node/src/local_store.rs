@@ -147,6 +147,7 @@ impl LocalStore {
         for namespace in local.namespaces.all() {
             local.pubsub.describe(namespace.id, &namespace.name(), namespace.settings().events);
         }
+        local.reserve_last_uses();
         Ok(local)
     }
 

@@ -25,16 +25,20 @@ const SETTINGS = new Map(
     ["history", { note: "how long overwritten versions are kept: 0, 90s, 15m, 36h, 10d" }],
     ["read", { note: "which replicas serve reads", words: ["leader", "follower", "stale"] }],
     ["events", { note: "keyspace events, as the flags of notify-keyspace-events, or off" }],
+    ["max-size", { note: "the size limit of one copy of the data: 500MiB, 50GiB, or off" }],
+    ["eviction", { note: "which keys are deleted to stay below max-size", words: ["noeviction", "allkeys-lru", "volatile-lru"] }],
     ["grace", { note: "how long tombstones are kept" }],
     ["conflicts", { note: "what happens to the losing one of two concurrent writes", words: ["newest", "keep"] }],
   ]),
 );
 
-/** Returns all namespaces. The server omits the defaults of `groups` and `pipelines`. @returns {Promise<Namespace[]>} */
+const STRONG_DEFAULTS = { groups: "auto", pipelines: "ordered", eviction: "noeviction" };
+
+/** Returns all namespaces. The server omits the defaults of some settings. @returns {Promise<Namespace[]>} */
 async function namespaces() {
   /** @type {Namespace[]} */
   const all = (await get("v1/ns")).namespaces;
-  return all.map((one) => (one.mode === "strong" ? { groups: "auto", pipelines: "ordered", ...one } : one));
+  return all.map((one) => ({ "max-size": "off", ...(one.mode === "strong" && STRONG_DEFAULTS), ...one }));
 }
 
 /** Returns a namespace's usage, summed over all nodes. @param {Status} status @param {string} name @returns {Use} */

@@ -6,6 +6,7 @@ mod certificates;
 mod cluster;
 mod command_names;
 mod doors;
+mod eviction;
 mod folder;
 mod format_2;
 mod functions;

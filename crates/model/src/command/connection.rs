@@ -209,7 +209,7 @@ const CLIENT: &[CommandSpec] = &[
     session("client|no-touch", 3, SessionCommand::ClientNoTouch)
         .flags(QUIET)
         .arguments(ON_OR_OFF)
-        .differs("Only sets the flag in `CLIENT LIST`, because access times are not recorded.")
+        .differs("Only sets the flag in `CLIENT LIST`, and does not keep the connection's commands from counting as uses for eviction.")
         .docs("7.2.0", "Controls whether the connection's commands update the access times of keys."),
     session("client|tracking", -3, SessionCommand::ClientTracking)
         .flags(QUIET)

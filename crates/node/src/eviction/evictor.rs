@@ -99,7 +99,6 @@ impl Evictor {
         let Some(scope) = Scope::of(local, namespace) else { return Ok(EvictionStep::End) };
         if self.scope.as_ref() != Some(&scope) {
             (self.scope, self.state) = (Some(scope.clone()), State::default());
-            reserve_last_uses(local);
         }
         let step = self.state.step(local, namespace, &scope).inspect_err(|_| self.state.forget_plan())?;
         // A key that was written after a change of the settings must not be evicted under the old ones.
@@ -215,12 +214,4 @@ fn interval_after(took: Duration, namespace: &Namespace) -> Duration {
         true => took.max(FULL_INTERVAL_MIN),
         false => (took * PERIODIC_INTERVAL_FACTOR).max(PERIODIC_INTERVAL_MIN),
     }
-}
-
-/// Sizes the table of last uses for all namespaces that evict.
-fn reserve_last_uses(local: &LocalStore) {
-    let limits = local.namespaces.all().filter_map(|namespace| active_eviction(&namespace.settings()));
-    let data_bytes = limits.map(|(_, bytes_max)| bytes_max).fold(0, u64::saturating_add);
-    local.namespaces.last_uses.reserve(data_bytes, local.settings.memory_bytes);
-    local.lend_ranks();
 }

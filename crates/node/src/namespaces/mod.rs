@@ -260,6 +260,7 @@ impl LocalStore {
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id, name, settings.events);
+        self.reserve_last_uses();
         Ok(namespace)
     }
 
@@ -279,8 +280,18 @@ impl LocalStore {
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id, name, settings.events);
         self.pubsub.forget(before);
+        self.reserve_last_uses();
         table::drop_trees(&self.store, before)?;
         Ok(namespace)
+    }
+
+    /// Sizes the table of last uses for all namespaces that evict.
+    pub(crate) fn reserve_last_uses(&self) {
+        let limits = self.namespaces.all().filter_map(|namespace| active_eviction(&namespace.settings()));
+        if let Some(data_bytes) = limits.map(|(_, bytes_max)| bytes_max).reduce(u64::saturating_add) {
+            self.namespaces.last_uses.reserve(data_bytes, self.settings.memory_bytes);
+            self.lend_ranks();
+        }
     }
 
     /// Persists that a namespace is dropped and then drops its trees. After a crash in between, the next

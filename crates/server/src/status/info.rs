@@ -160,7 +160,8 @@ fn memory(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "mem_clients_normal:{}\r\n", shared.memory.held_bytes())?;
     write!(out, "number_of_cached_scripts:{}\r\n", shared.node.cached_scripts())?;
     let (limit, policy) = maxmemory::of(shared, about.namespace);
-    write!(out, "maxmemory:{limit}\r\nmaxmemory_human:{}\r\n", human(limit))?;
+    let shown = if limit == 0 { "0B".to_owned() } else { human(limit) };
+    write!(out, "maxmemory:{limit}\r\nmaxmemory_human:{shown}\r\n")?;
     let used = shared.node.namespaces().used_bytes(shared.node.current(about.namespace));
     write!(out, "maxmemory_policy:{}\r\nmaxmemory_used:{used}\r\n", policy.name())
 }

@@ -19,6 +19,8 @@ mod compare_acl;
 mod compare_tracking;
 mod console_api;
 mod every_path;
+mod eviction;
+mod eviction_cluster;
 mod function;
 mod hot_keys;
 mod http;

@@ -216,3 +216,28 @@ fn values_in_blob_files_count_towards_the_limit() {
     let taken = fill(&mut client);
     assert!(taken <= 4, "{taken} values of 256 KiB");
 }
+
+// Regression: the error said to delete something, although only the history kept the namespace full.
+#[test]
+fn a_namespace_that_its_history_keeps_full_says_how_to_shorten_it() {
+    let server = start();
+    let mut client = server.connect();
+    client.script(&[("NAMESPACE CREATE users max-size 4MiB history 1h", "+OK|"), ("SELECT users", "+OK|")]);
+    let value = "v".repeat(4 << 10);
+    let fill = |client: &mut Client| {
+        let replies = (0..2000).map(|field| client.call(&format!("HSET hash {field} {value}")));
+        replies.into_iter().find(|reply| reply != ":1|").unwrap()
+    };
+    let advice = "the history of 1h has passed: shorten it with `NAMESPACE SET users history 0`";
+    let refusal = fill(&mut client);
+    assert!(is_full(&refusal) && refusal.contains(advice), "{refusal}");
+    // The keys of a namespace that is small enough to be counted stop counting with the flush.
+    assert_eq!(client.call("FLUSHDB"), "+OK|");
+    while client.call("SET new 1").contains(advice) {}
+    // The elements of a deleted collection count until they are compacted.
+    assert!(fill(&mut client).contains(advice));
+    assert_eq!(client.call("DEL hash"), ":1|");
+    assert_eq!(client.call("NAMESPACE SET users history 0"), "+OK|");
+    while is_full(&client.call("SET new 2")) {}
+    assert_eq!(client.call("GET new"), "$1|2|");
+}
