@@ -2,7 +2,9 @@
 
 mod agreed;
 mod databases;
+mod eviction;
 mod founding;
+mod last_uses;
 pub(crate) mod pending_reads;
 pub(crate) mod shard;
 mod space;
@@ -11,6 +13,7 @@ mod table;
 mod usage;
 
 pub(crate) use databases::Databases;
+pub(crate) use eviction::{SPACE_WAIT_MAX, active_eviction};
 pub(crate) use founding::founding_rows;
 pub(crate) use table::{Namespace, Table};
 pub(crate) use usage::LocalShare;
@@ -93,6 +96,17 @@ impl Namespaces {
     /// Returns the namespace with this name.
     pub fn get(&self, name: &[u8]) -> Option<NamespaceInfo> {
         self.node.inner.namespaces.named(name).map(info)
+    }
+
+    /// Returns the namespace with this handle, unless it was dropped.
+    pub fn by_id(&self, id: NamespaceId) -> Option<NamespaceInfo> {
+        self.node.inner.namespaces.get(id.id()).filter(|namespace| !namespace.is_dropped()).map(info)
+    }
+
+    /// Returns the bytes that counted towards a namespace's `max-size` at the last measurement on this node, or
+    /// 0 if it has no limit.
+    pub fn used_bytes(&self, id: NamespaceId) -> u64 {
+        self.node.inner.namespaces.get(id.id()).map_or(0, Namespace::used_bytes)
     }
 
     /// Creates a namespace durably. Numbered databases always exist; an unused one is recreated with these
@@ -266,6 +280,7 @@ impl LocalStore {
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id, name, settings.events);
+        self.reserve_last_uses();
         Ok(namespace)
     }
 
@@ -285,8 +300,18 @@ impl LocalStore {
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id, name, settings.events);
         self.pubsub.forget(before);
+        self.reserve_last_uses();
         table::drop_trees(&self.store, before)?;
         Ok(namespace)
+    }
+
+    /// Sizes the table of last uses for all namespaces that evict.
+    pub(crate) fn reserve_last_uses(&self) {
+        let limits = self.namespaces.all().filter_map(|namespace| active_eviction(&namespace.settings()));
+        if let Some(data_bytes) = limits.map(|(_, bytes_max)| bytes_max).reduce(u64::saturating_add) {
+            self.namespaces.last_uses.reserve(data_bytes, self.settings.memory_bytes);
+            self.lend_ranks();
+        }
     }
 
     /// Persists that a namespace is dropped and then drops its trees. After a crash in between, the next

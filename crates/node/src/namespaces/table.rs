@@ -2,6 +2,8 @@
 //! slot is filled once and never changes.
 
 use super::databases::Databases;
+use super::eviction::EvictionState;
+use super::last_uses::LastUses;
 use super::space::Space;
 use crate::namespaces::shard::Shard;
 use kvorum_catalog::ShardId;
@@ -31,6 +33,13 @@ pub(crate) struct Table {
     rows: Box<[OnceLock<SlotRow>]>,
     names: RwLock<BTreeMap<String, u16>>,
     databases: Databases,
+    /// Whether any namespace has evicted since the node started.
+    pub(super) has_evicting: AtomicBool,
+    /// Notified when a namespace gets settings under which it evicts.
+    pub(crate) eviction_enabled: Notify,
+    pub(crate) last_uses: LastUses,
+    /// The number of keys that this node has evicted, including those of dropped namespaces.
+    pub(crate) evicted: AtomicU64,
 }
 
 /// This node's state for a namespace: a set of keys with its own settings and shards, like a Redis database.
@@ -50,6 +59,7 @@ pub(crate) struct Namespace {
     /// Notified when a commit has been added to the history on this node.
     pub(crate) changed: Notify,
     pub(super) space: Space,
+    pub(crate) eviction: EvictionState,
     described: RwLock<(String, NamespaceSettings)>,
 }
 
@@ -142,6 +152,7 @@ impl Namespace {
         let mut described = self.described.write();
         self.space.limit(described.1.bytes_max, settings.bytes_max);
         *described = (name.to_owned(), settings.clone());
+        self.eviction.describe(settings);
     }
 }
 
@@ -164,6 +175,10 @@ impl Table {
             rows: (0..(1 << 16) / ROW).map(|_| OnceLock::new()).collect(),
             names: RwLock::default(),
             databases: Databases::default(),
+            has_evicting: AtomicBool::new(false),
+            eviction_enabled: Notify::new(),
+            last_uses: LastUses::default(),
+            evicted: AtomicU64::new(0),
         };
         for (id, row) in rows {
             match row {
@@ -264,6 +279,7 @@ impl Table {
             last_stamp: AtomicU64::new(0),
             changed: Notify::new(),
             space: Space::default(),
+            eviction: EvictionState::default(),
             // Start without a size limit, because `describe` below adjusts the space balance by the
             // difference between the old and the new limit.
             described: RwLock::new((
@@ -280,6 +296,10 @@ impl Table {
         namespace.describe(name, settings);
         names.retain(|_, other| *other != id);
         names.insert(name.to_owned(), id);
+        if namespace.eviction.is_on() {
+            self.has_evicting.store(true, Relaxed);
+            self.eviction_enabled.notify_one();
+        }
         self.databases.set(namespace.id);
         if let Some(before) = before.and_then(|before| self.get(before)) {
             before.dropped.store(true, Release);
