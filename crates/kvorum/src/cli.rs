@@ -46,7 +46,7 @@ pub(crate) enum Command {
     Playground { nodes: usize },
     /// Send commands to a server of the Redis protocol.
     Prompt { sources: Sources, matches: Box<ArgMatches> },
-    /// Import, export or migrate data.
+    /// Import, export, migrate or rewind data.
     Transfer { sources: Sources, name: String, matches: Box<ArgMatches> },
     /// Print a shell completion script.
     Completions(Shell),
@@ -114,7 +114,7 @@ pub(crate) fn parse() -> Command {
         Some(("cli", matches)) => {
             Command::Prompt { sources: sources(matches), matches: Box::new(matches.clone()) }
         }
-        Some((name @ ("import" | "export" | "migrate"), matches)) => Command::Transfer {
+        Some((name @ ("import" | "export" | "migrate" | "rewind"), matches)) => Command::Transfer {
             sources: sources(matches),
             name: name.to_owned(),
             matches: Box::new(matches.clone()),

@@ -29,7 +29,9 @@ impl Error {
             "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "BUSY" | "LOADING" | "UNAVAILABLE" | "UNKNOWN" => {
                 Error::Transient(text)
             }
-            "OOM" | "MISCONF" | "NOAUTH" | "READONLY" | "MOVED" | "ASK" => Error::Failed(text),
+            "OOM" | "MISCONF" | "NOAUTH" | "READONLY" | "MOVED" | "ASK" | "HISTORYGONE" => {
+                Error::Failed(text)
+            }
             _ if text.starts_with("ERR disk full") => Error::Failed(text),
             _ => Error::Refused(text),
         }

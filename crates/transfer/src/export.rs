@@ -4,6 +4,7 @@ use crate::clock::Interval;
 use crate::data::record::{Item, Namespace, Record, describe_key};
 use crate::error::{Context as _, Result, fail};
 use crate::format::{Format, csv_export, jsonl_export, rdb, resp};
+use crate::moment::When;
 use crate::remote::connection::Endpoint;
 use crate::remote::scan::{ScanPosition, Scanner};
 use crate::report::{Counts, Observer, Progress};
@@ -24,6 +25,8 @@ pub struct ExportOptions {
     pub from: Option<String>,
     /// The prefix of the keys to export.
     pub prefix: Vec<u8>,
+    /// The moment to export, or `None` to read each key as it is when the scan reaches it.
+    pub at: Option<When>,
     /// Whether an existing file may be replaced.
     pub overwrite: bool,
     /// Whether to discard an interrupted export.
@@ -53,6 +56,9 @@ pub fn export(source: &Endpoint, options: &ExportOptions, observer: &dyn Observe
         fail!("this format is binary: name a file, or redirect the output");
     }
     let mut scanner = Scanner::open(source, options.from.as_deref(), &options.prefix)?;
+    if let Some(when) = &options.at {
+        scanner.read_as_of(options.from.as_deref(), when)?;
+    }
     let named = scanner.position.namespaces.iter().find(|name| name.parse::<u64>().is_err());
     if let Some(name) = named.filter(|_| is_for_redis && options.from.is_none()) {
         fail!(
@@ -107,6 +113,9 @@ impl Writer<'_> {
         }
         self.state.identity =
             format!("{} {:?}", scanner.identity, (self.format, &options.from, &options.prefix));
+        if let Some(when) = &options.at {
+            self.state.identity += &format!(" {when:?}");
+        }
         if let Some(state) = saved.load::<Checkpoint>()? {
             if state.identity != self.state.identity {
                 fail!(

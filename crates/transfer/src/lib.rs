@@ -1,4 +1,4 @@
-//! Import, export and live migration. All three are ordinary clients of the Redis protocol.
+//! Import, export, live migration and rewind. All of them are ordinary clients of the Redis protocol.
 //!
 //! A source (a file in `format/`, or a server in `remote/`) produces the items of `data/`, and a destination
 //! consumes them. Writes of whole keys can be repeated; commands are executed exactly once.
@@ -14,10 +14,12 @@ mod format;
 pub mod fuzz;
 mod import;
 mod migrate;
+mod moment;
 mod namespaces;
 mod remote;
 pub mod reply;
 mod report;
+mod rewind;
 mod state;
 pub mod words;
 
@@ -30,6 +32,8 @@ pub use import::import;
 pub use import::options::{ImportOptions, Source};
 pub use migrate::control::request_switch;
 pub use migrate::{MigrateOptions, migrate};
+pub use moment::{Moment, When};
 pub use namespaces::{NamespaceState, create_namespace, namespace_state};
 pub use remote::connection::{Endpoint, Handshake, Stream};
 pub use report::{Counts, Observer, Progress, Silent};
+pub use rewind::{KeyOutcome, KeySelection, Rewind, RewindOptions};

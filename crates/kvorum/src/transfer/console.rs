@@ -1,6 +1,7 @@
 //! Shows the progress of a transfer on standard error: as a status line on a terminal, otherwise every 10 s.
 #![expect(clippy::disallowed_methods, reason = "the clock is used only to show rates")]
 
+use crate::output::print_line;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
 use kvorum_transfer::{Observer, Progress};
 use std::io::{IsTerminal as _, Write as _, stderr, stdin};
@@ -25,6 +26,11 @@ impl Console {
         let line = ProgressBar::new_spinner();
         let every = if line.is_hidden() { Duration::from_secs(10) } else { Duration::from_millis(200) };
         Console { line, every, phase: Mutex::default(), accepts_guesses }
+    }
+
+    /// Writes a line to standard output without mixing it with the status line.
+    pub(crate) fn print(&self, text: &str) {
+        self.line.suspend(|| print_line!("{text}"));
     }
 }
 

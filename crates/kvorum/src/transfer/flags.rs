@@ -1,5 +1,6 @@
-//! The flags of `kvorum import`, `export` and `migrate`.
+//! The flags of `kvorum import`, `export`, `migrate` and `rewind`.
 
+use super::times::parse_when;
 use clap::{Arg, ArgAction, Command, value_parser};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -16,8 +17,12 @@ fn path(arg: Arg) -> Arg {
     arg.value_parser(value_parser!(PathBuf))
 }
 
+fn when(name: &'static str, help: &'static str) -> Arg {
+    value(name, "TIME", help).value_parser(parse_when).allow_hyphen_values(true)
+}
+
 /// Returns the subcommands. `flags_of` returns the flags of settings.
-pub(crate) fn commands(flags_of: fn(&[&str]) -> Vec<Arg>) -> [Command; 3] {
+pub(crate) fn commands(flags_of: fn(&[&str]) -> Vec<Arg>) -> [Command; 4] {
     let node = flags_of(&[
         "resp",
         "user",
@@ -27,7 +32,7 @@ pub(crate) fn commands(flags_of: fn(&[&str]) -> Vec<Arg>) -> [Command; 3] {
         "tls_certificate",
         "tls_key",
     ]);
-    [import(), export(), migrate()]
+    [import(), export(), migrate(), rewind()]
         .map(|command| command.next_help_heading("Kvorum node").args(&node).args_override_self(true))
 }
 
@@ -113,6 +118,7 @@ fn export() -> Command {
             value("from", "NAMESPACE", "Export only this namespace"),
             value("prefix", "PREFIX", "Export only the keys that start with this text")
                 .value_parser(value_parser!(OsString)),
+            when("at", "Export the keys as they were at this time or cursor, or now; needs history"),
             flag("overwrite", "Replace an existing file"),
             flag("restart", "Start from the beginning instead of resuming"),
         ])
@@ -142,4 +148,33 @@ fn migrate() -> Command {
         ])
         .next_help_heading("Source server")
         .args(source_flags())
+}
+
+fn rewind() -> Command {
+    Command::new("rewind")
+        .about("Return keys to the values that they had at an earlier time")
+        .after_help(
+            "Without --yes, nothing is changed. A TIME is a local time such as 14:00 or '2026-12-26 14:00', an \
+             RFC 3339 time, Unix milliseconds, a duration before now such as -10m, or a cursor. The exit status \
+             is 2 if keys were kept because of later writes.",
+        )
+        .args([
+            Arg::new("namespace")
+                .value_name("NAMESPACE")
+                .required_unless_present("all")
+                .help("Namespace or database to rewind; it must have history"),
+            flag("all", "Rewind all numbered databases that have history, as after FLUSHALL")
+                .conflicts_with("namespace"),
+            when("to", "Time or cursor to return to").required(true),
+            when("until", "Undo only the changes up to this time or cursor [default: now]"),
+            value("prefix", "PREFIX", "Rewind only the keys that start with this text")
+                .value_parser(value_parser!(OsString)),
+            value("key", "KEY", "Rewind only this key; can be repeated")
+                .value_parser(value_parser!(OsString))
+                .action(ArgAction::Append)
+                .conflicts_with("prefix"),
+            flag("overwrite", "Also rewind keys that were written again after --until"),
+            flag("list", "List all affected keys instead of the first ten of each kind"),
+            flag("yes", "Write the keys instead of showing what would happen"),
+        ])
 }

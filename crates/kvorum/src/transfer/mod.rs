@@ -1,9 +1,11 @@
-//! `kvorum import`, `kvorum export` and `kvorum migrate`.
+//! `kvorum import`, `kvorum export`, `kvorum migrate` and `kvorum rewind`.
 
 mod console;
 mod endpoints;
 mod flags;
 mod redis_files;
+mod rewind;
+mod times;
 
 pub(crate) use console::Console;
 pub(crate) use endpoints::endpoint;
@@ -34,6 +36,7 @@ pub(crate) fn run(name: &str, matches: &ArgMatches, settings: &Settings) -> Resu
     let missed = match name {
         "import" => import(matches, settings),
         "export" => export(matches, settings),
+        "rewind" => rewind::rewind(matches, &endpoint(settings)?),
         _ => migrate(matches, settings),
     };
     missed
@@ -88,6 +91,7 @@ fn export(matches: &ArgMatches, settings: &Settings) -> Missed {
         format: matches.get_one::<String>("format").and_then(|name| Format::named(name)),
         from: matches.get_one("from").cloned(),
         prefix: matches.get_one::<OsString>("prefix").cloned().unwrap_or_default().into_vec(),
+        at: matches.get_one("at").cloned(),
         overwrite: matches.get_flag("overwrite"),
         restart: matches.get_flag("restart"),
     };

@@ -49,6 +49,23 @@ pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
     Ok((count > 0 || last_id.is_some()).then(|| hash(&(value.tag, sum, last_id))))
 }
 
+/// Like [`digest`], for two values of one Kvorum, which must also agree in what differs between servers. Only the
+/// times of consumers and deliveries are left out, because a large stream is read with idle times.
+pub(crate) fn exact_digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
+    let Some(content) = digest(record, time_ms)? else { return Ok(None) };
+    let mut sum = hash(&(content, record.value.as_string()));
+    if let Some(state) = &record.value.stream {
+        sum = hash(&(sum, state.entries_added, state.max_deleted_id));
+        for group in &state.groups {
+            let consumers = group.consumers.iter().map(|consumer| hash(&(&group.name, &consumer.name)));
+            let pending = group.pending.iter().map(|entry| hash(&(&group.name, entry.id, entry.deliveries)));
+            let parts = consumers.chain(pending).chain([hash(&(&group.name, group.entries_read))]);
+            sum = parts.fold(sum, u64::wrapping_add);
+        }
+    }
+    Ok(Some(sum))
+}
+
 /// Decodes a HyperLogLog, because equal ones can differ in their encoding and their cached count.
 fn registers(string: &[u8]) -> Option<Vec<u8>> {
     let (header, body) = string.strip_prefix(b"HYLL")?.split_at_checked(12)?;

@@ -1,7 +1,8 @@
 //! The ordinary commands that build a value, a piece at a time.
 
 use super::batch::Batch;
-use super::record::stream_id_text;
+use super::payload::to_payload;
+use super::record::{Record, stream_id_text};
 use super::value::Value;
 use crate::error::Result;
 use kvorum_model::rdb::{DumpedStream, Element, save_stream};
@@ -14,6 +15,18 @@ pub(crate) fn push_set(batch: &mut Batch, key: &[u8], value: &[u8], expires_at: 
         Some(at) => batch.push(&[b"SET", key, value, b"PXAT", at.to_string().as_bytes()]),
         None => batch.push(&[b"SET", key, value]),
     }
+}
+
+/// Appends the one command that replaces a key with a string or a small collection.
+pub(crate) fn push_record(batch: &mut Batch, record: &Record) -> Result<()> {
+    let Record { key, expires_at, value, .. } = record;
+    if let Some(string) = value.as_string() {
+        push_set(batch, key, string, *expires_at);
+    } else {
+        let (time, payload) = (expires_at.unwrap_or(0).to_string(), to_payload(value)?);
+        batch.push(&[b"RESTORE", key, time.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+    }
+    Ok(())
 }
 
 /// Passes `each` the commands that replace `key` with a collection.

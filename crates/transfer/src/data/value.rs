@@ -74,6 +74,16 @@ impl Value {
         self.spilled.is_some() || self.tag != TAG_STRING && self.piece.len() > PIECE_BYTES
     }
 
+    /// Returns whether a server whose arguments have at most `value_bytes_max` must get the value in pieces.
+    pub(crate) fn needs_pieces(&self, value_bytes_max: usize) -> bool {
+        self.tag != TAG_STRING && (self.is_large() || self.bytes() > value_bytes_max as u64 / 2)
+    }
+
+    /// Returns the size of the part that is not in the temporary file.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.piece.len() as u64
+    }
+
     pub(crate) fn earliest_field_expiry(&self) -> Option<u64> {
         self.earliest.map(|at| at.max(self.time_floor))
     }

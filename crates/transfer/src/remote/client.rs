@@ -2,7 +2,9 @@
 
 use super::connection::{Connection, Endpoint, refusable};
 use crate::clock;
+use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Context as _, Error, Result, fail, printable};
+use crate::moment::Moment;
 use crate::reply::Reply;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +15,8 @@ const RETRY_FOR: Duration = Duration::from_secs(60);
 pub(crate) struct Client {
     pub(crate) endpoint: Endpoint,
     connection: Option<Connection>,
+    /// The namespace and moment that every connection must read, also after it was reopened.
+    past: Option<(String, Moment)>,
 }
 
 /// The reply to `INFO`.
@@ -36,7 +40,12 @@ impl Info {
 impl Client {
     /// Connects without retrying, so that a wrong address is reported at once.
     pub(crate) fn connect(endpoint: &Endpoint) -> Result<Client> {
-        Ok(Client { endpoint: endpoint.clone(), connection: Some(Connection::open(endpoint)?) })
+        Ok(Client { endpoint: endpoint.clone(), connection: Some(Connection::open(endpoint)?), past: None })
+    }
+
+    /// Makes all later commands read a namespace as of `moment`. Other namespaces can then not be used.
+    pub(crate) fn read_as_of(&mut self, namespace: &str, moment: &Moment) {
+        self.past = Some((namespace.to_owned(), moment.clone()));
     }
 
     /// Runs `work` in a namespace, and repeats it after transient errors. A failed attempt may have taken effect.
@@ -45,12 +54,16 @@ impl Client {
         namespace: &str,
         mut work: impl FnMut(&mut Connection) -> Result<T>,
     ) -> Result<T> {
+        if let Some((other, _)) = self.past.as_ref().filter(|(past, _)| past != namespace) {
+            fail!("cannot use namespace {namespace} while reading the past of namespace {other}");
+        }
         let (mut first_failure, mut pause) = (None, Duration::from_millis(100));
         loop {
             // An error drops the connection, because it may have unread replies.
             let connection = self.connection.take().map_or_else(|| Connection::open(&self.endpoint), Ok);
             let result = connection.and_then(|mut connection| {
                 connection.select(namespace)?;
+                connection.read_as_of(self.past.as_ref().map(|(_, moment)| moment))?;
                 work(&mut connection).inspect(|_| self.connection = Some(connection))
             });
             let Err(Error::Transient(why)) = result else { return result };
@@ -69,7 +82,8 @@ impl Client {
 
     /// Like [`Client::call`], for a command that does not depend on the namespace.
     pub(crate) fn ask(&mut self, words: &[&[u8]]) -> Result<Reply> {
-        let namespace = self.connection.as_ref().map_or("0", Connection::namespace).to_owned();
+        let selected = self.connection.as_ref().map_or("0", Connection::namespace);
+        let namespace = self.past.as_ref().map_or(selected, |(namespace, _)| namespace).to_owned();
         self.call(&namespace, words)
     }
 
@@ -93,6 +107,11 @@ impl Client {
         Ok(refusable(self.ask(&[b"CONFIG", b"GET", name.as_bytes()]))?
             .map(|reply| reply.at(1).text())
             .unwrap_or_default())
+    }
+
+    /// Returns the size of the largest argument that the server accepts.
+    pub(crate) fn value_bytes_max(&mut self) -> Result<usize> {
+        Ok(self.setting("proto-max-bulk-len")?.parse().unwrap_or(STRING_BYTES_MAX))
     }
 
     pub(crate) fn is_empty(&mut self, namespace: &str) -> Result<bool> {

@@ -3,6 +3,7 @@
 use crate::data::batch::Batch;
 use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Error, Result, fail, printable};
+use crate::moment::Moment;
 use crate::reply::Reply;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
@@ -67,6 +68,8 @@ pub(crate) struct Connection {
     pub(crate) socket: TcpStream,
     address: String,
     namespace: String,
+    /// The moment that `ASOF` has set, or `None` for the present.
+    moment: Option<Moment>,
 }
 
 impl Connection {
@@ -76,7 +79,7 @@ impl Connection {
             .connect()
             .map_err(|error| Error::Transient(format!("cannot connect to {address}: {error}")))?;
         let stream = BufReader::with_capacity(64 << 10, stream);
-        let mut connection = Connection { stream, socket, address, namespace: "0".to_owned() };
+        let mut connection = Connection { stream, socket, address, namespace: "0".to_owned(), moment: None };
         let password = endpoint.password.as_deref().unwrap_or_default().as_bytes();
         let greeted = match &endpoint.user {
             Some(user) => connection.call(&[b"AUTH", user.as_bytes(), password]),
@@ -95,6 +98,10 @@ impl Connection {
         &self.namespace
     }
 
+    pub(crate) fn moment(&self) -> Option<&Moment> {
+        self.moment.as_ref()
+    }
+
     /// Closes the socket, so that further reads fail at once, and returns the error for the caller.
     pub(crate) fn lost(&self, error: &io::Error) -> Error {
         let _ = self.socket.shutdown(std::net::Shutdown::Both);
@@ -106,6 +113,7 @@ impl Connection {
         if self.namespace == namespace {
             return Ok(());
         }
+        self.read_as_of(None)?;
         match self.call(&[b"SELECT", namespace.as_bytes()]) {
             Err(Error::Refused(why)) => fail!(
                 "cannot select namespace {} at {}: {why}",
@@ -114,6 +122,20 @@ impl Connection {
             ),
             other => other.map(|_| namespace.clone_into(&mut self.namespace)),
         }
+    }
+
+    /// Makes later commands read a moment of the selected namespace, or the present. This waits for the reply,
+    /// so that no command can read the wrong state.
+    pub(crate) fn read_as_of(&mut self, moment: Option<&Moment>) -> Result<()> {
+        if self.moment.as_ref() == moment {
+            return Ok(());
+        }
+        match moment {
+            Some(moment) => self.call(&[b"ASOF", b"CURSOR", moment.cursor.as_bytes()])?,
+            None => self.call(&[b"ASOF", b"NOW"])?,
+        };
+        self.moment = moment.cloned();
+        Ok(())
     }
 
     pub(crate) fn send(&mut self, batch: &Batch) -> Result<()> {

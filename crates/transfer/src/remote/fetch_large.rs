@@ -1,6 +1,7 @@
 //! Reads a key without `DUMP`, from replies that are processed as they arrive.
 
 use super::connection::{Connection, refusable};
+use super::fetch_pages::read_pages;
 use crate::data::batch::Batch;
 use crate::data::payload::MaybeValue;
 use crate::data::record::{parse_stream_id, stream_id_text};
@@ -10,7 +11,8 @@ use crate::reply::Reply;
 use kvorum_model::rdb::{DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, Element};
 use kvorum_model::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM};
 
-/// Returns `None` if the key does not exist. All elements come from one reply, and so from one moment.
+/// Returns `None` if the key does not exist. All elements are from one moment: in the present, they come
+/// from one reply.
 pub(super) fn fetch_large(connection: &mut Connection, key: &[u8]) -> Result<Option<MaybeValue>> {
     let (tag, command): (_, &[&[u8]]) = match connection.call(&[b"TYPE", key])?.bytes() {
         b"none" => return Ok(None),
@@ -25,23 +27,21 @@ pub(super) fn fetch_large(connection: &mut Connection, key: &[u8]) -> Result<Opt
         b"stream" => (TAG_STREAM, &[b"XRANGE", key, b"-", b"+"]),
         other => return Ok(Some(Err(printable(other)))),
     };
-    connection.send(&Batch::of(command))?;
     let width = if matches!(tag, TAG_HASH | TAG_SORTED_SET) { 2 } else { 1 };
     let (mut value, mut top_id) = (Value::new(tag), 0);
-    for _ in 0..connection.read_length('*')?.unwrap_or(0) / width {
-        let first = connection.read()?;
-        match tag {
-            TAG_HASH => value.push(Element::Field(first.bytes(), connection.read()?.bytes(), None))?,
-            TAG_SORTED_SET => {
-                let score = connection.read()?.text().parse::<f64>().context("invalid score")?;
-                value.push(Element::Scored(first.bytes(), score))?;
-            }
-            TAG_STREAM => {
-                let words: Vec<_> = first.at(1).items().iter().map(|word| word.bytes().to_vec()).collect();
-                top_id = id_of(first.at(0));
-                value.push(Element::Entry(top_id, &words))?;
-            }
-            _ => value.push(Element::Item(first.bytes()))?,
+    if connection.moment().is_some() {
+        let length = read_pages(connection, key, tag, &mut |items| {
+            let (count, mut items) = (items.len() as u64 / width, items.into_iter());
+            let mut next = || Ok(items.next().unwrap_or(Reply::Nil));
+            (0..count).try_for_each(|_| push_element(&mut value, &mut top_id, &mut next))
+        })?;
+        if length != value.count() {
+            fail!("the server has returned {} of {length} elements", value.count());
+        }
+    } else {
+        connection.send(&Batch::of(command))?;
+        for _ in 0..connection.read_length('*')?.unwrap_or(0) / width {
+            push_element(&mut value, &mut top_id, &mut || connection.read())?;
         }
     }
     if tag == TAG_STREAM {
@@ -54,6 +54,24 @@ pub(super) fn fetch_large(connection: &mut Connection, key: &[u8]) -> Result<Opt
         value = with_field_times(connection, key, &value)?;
     }
     Ok(Some(Ok(value)))
+}
+
+/// Appends the element that consists of the next one or two items of a reply.
+fn push_element(value: &mut Value, top_id: &mut u128, next: &mut dyn FnMut() -> Result<Reply>) -> Result<()> {
+    let first = next()?;
+    match value.tag {
+        TAG_HASH => value.push(Element::Field(first.bytes(), next()?.bytes(), None)),
+        TAG_SORTED_SET => {
+            let score = next()?.text().parse::<f64>().context("invalid score")?;
+            value.push(Element::Scored(first.bytes(), score))
+        }
+        TAG_STREAM => {
+            let words: Vec<_> = first.at(1).items().iter().map(|word| word.bytes().to_vec()).collect();
+            *top_id = id_of(first.at(0));
+            value.push(Element::Entry(*top_id, &words))
+        }
+        _ => value.push(Element::Item(first.bytes())),
+    }
 }
 
 fn id_of(reply: &Reply) -> u128 {
@@ -86,13 +104,14 @@ fn with_field_times(connection: &mut Connection, key: &[u8], hash: &Value) -> Re
 }
 
 fn stream_state(connection: &mut Connection, key: &[u8]) -> Result<DumpedStream> {
-    let now_ms = connection
-        .call(&[b"TIME"])?
-        .at(0)
-        .text()
-        .parse::<u64>()
-        .context("invalid reply to TIME")?
-        .saturating_mul(1000);
+    // Idle times count from the moment that the connection reads.
+    let now_ms = match connection.moment() {
+        Some(moment) => moment.time_ms,
+        None => {
+            let seconds = connection.call(&[b"TIME"])?.at(0).text();
+            seconds.parse::<u64>().context("invalid reply to TIME")?.saturating_mul(1000)
+        }
+    };
     let mut groups = Vec::new();
     for info in connection.call(&[b"XINFO", b"GROUPS", key])?.items() {
         let mut group = DumpedGroup {

@@ -11,26 +11,43 @@ use kvorum_model::{TAG_LIST, slot};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Returns a key in the slot of `key`, so that `RENAME` copies nothing. The name is the same in every run, so a
-/// resumed import replaces what an interrupted one has left.
-fn temporary_key(key: &[u8]) -> String {
+/// resumed run replaces what an interrupted one has left.
+pub(crate) fn temporary_key(program: &str, key: &[u8]) -> String {
     let wanted = slot(key);
     let tag = (0..u32::MAX)
         .find(|tag| slot(tag.to_string().as_bytes()) == wanted)
         .expect("every slot has a number");
-    format!("kvorum-import:{{{tag}}}:{:016x}", xxh3_64(key))
+    format!("kvorum-{program}:{{{tag}}}:{:016x}", xxh3_64(key))
 }
 
 pub(super) fn load_large(client: &mut Client, record: &Record) -> Result<()> {
-    let temporary = temporary_key(&record.key);
-    // Appending cannot be repeated, so every attempt starts with an empty key.
+    let temporary = temporary_key("import", &record.key);
     let result = client.retry(&record.namespace, |connection| {
-        rebuild(temporary.as_bytes(), &record.value, &mut |batch| connection.pipeline(batch).map(drop))?;
+        build(connection, temporary.as_bytes(), record)?;
         publish(connection, temporary.as_bytes(), record)
     });
     if matches!(result, Err(Error::Refused(_))) {
         client.call(&record.namespace, &[b"DEL", temporary.as_bytes()])?;
     }
     result
+}
+
+/// Writes the value to the temporary key. Appending cannot be repeated, so this starts with an empty key.
+pub(crate) fn build(connection: &mut Connection, temporary: &[u8], record: &Record) -> Result<()> {
+    rebuild(temporary, &record.value, &mut |batch| connection.pipeline(batch).map(drop))
+}
+
+/// Appends the commands that replace a key with the temporary one, for use in a transaction.
+pub(crate) fn push_rename(batch: &mut Batch, temporary: &[u8], record: &Record) {
+    batch.push(&[b"RENAME", temporary, &record.key]);
+    if let Some(at) = record.expires_at {
+        batch.push(&[b"PEXPIREAT", &record.key, at.to_string().as_bytes()]);
+    }
+}
+
+/// Returns whether `RENAME` has failed because all fields of the temporary hash have expired.
+pub(crate) fn have_all_fields_expired(error: &[u8], record: &Record) -> bool {
+    error == b"ERR no such key" && record.value.earliest_field_expiry().is_some()
 }
 
 fn publish(connection: &mut Connection, temporary: &[u8], record: &Record) -> Result<()> {
@@ -42,15 +59,11 @@ fn publish(connection: &mut Connection, temporary: &[u8], record: &Record) -> Re
         return disturbed();
     }
     let mut batch = Batch::of(&[b"MULTI"]);
-    batch.push(&[b"RENAME", temporary, key]);
-    if let Some(at) = record.expires_at {
-        batch.push(&[b"PEXPIREAT", key, at.to_string().as_bytes()]);
-    }
+    push_rename(&mut batch, temporary, record);
     batch.push(&[b"EXEC"]);
     match connection.pipeline(&batch)?.last().map_or(&Reply::Nil, |replies| replies.at(0)) {
         Reply::Nil => disturbed(),
-        // All fields of the hash have expired.
-        Reply::Error(text) if text == b"ERR no such key" && value.earliest_field_expiry().is_some() => {
+        Reply::Error(text) if have_all_fields_expired(text, record) => {
             connection.call(&[b"DEL", key]).map(drop)
         }
         Reply::Error(text) => Err(Error::of_reply(text)),

@@ -4,10 +4,8 @@ use super::client::Client;
 use super::connection::{Endpoint, refusable};
 use super::load_large::load_large;
 use crate::data::batch::Batch;
-use crate::data::payload::to_payload;
-use crate::data::rebuild::push_set;
+use crate::data::rebuild::push_record;
 use crate::data::record::{Namespace, Record, Words, describe_key};
-use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Context as _, Result};
 use crate::reply::Reply;
 use crate::report::Counts;
@@ -123,7 +121,7 @@ impl Loader {
         let mut client = Client::connect(endpoint)?;
         Ok(Loader {
             started_ms: client.time_ms()?,
-            value_bytes_max: client.setting("proto-max-bulk-len")?.parse().unwrap_or(STRING_BYTES_MAX),
+            value_bytes_max: client.value_bytes_max()?,
             lanes: (0..LANES).map(|_| Lane::start(endpoint)).collect::<Result<_>>()?,
             client,
             outcome: Outcome::default(),
@@ -150,22 +148,13 @@ impl Loader {
             self.outcome.expired += 1;
         } else if let Some(limit) = self.exceeded_limit(key.len(), value.longest_word()) {
             self.outcome.add(Err(limit), || describe_key(namespace, key));
-        } else if let Some(string) = value.as_string() {
-            self.set(namespace, key, string, *expires_at)?;
-        } else if value.is_large() || value.bytes() > self.value_bytes_max as u64 / 2 {
+        } else if value.needs_pieces(self.value_bytes_max) {
             self.flush()?;
             self.outcome
                 .add(refusable(load_large(&mut self.client, &record))?, || describe_key(namespace, key));
         } else {
-            let (time, payload) = (expires_at.unwrap_or(0).to_string(), to_payload(value)?);
-            self.batch_for(namespace, key)?.push(&[
-                b"RESTORE",
-                key,
-                time.as_bytes(),
-                &payload,
-                b"REPLACE",
-                b"ABSTTL",
-            ]);
+            push_record(self.batch_for(namespace, key)?, &record)?;
+            self.limit_memory(value.bytes() as usize)?;
         }
         Ok(())
     }
@@ -174,17 +163,6 @@ impl Loader {
     pub(crate) fn assign(&mut self, namespace: &Namespace, words: &Words) -> Result<()> {
         self.batch_for(namespace, &words[1])?.push_words(words);
         self.limit_memory(words.iter().map(Vec::len).sum())
-    }
-
-    fn set(
-        &mut self,
-        namespace: &Namespace,
-        key: &[u8],
-        value: &[u8],
-        expires_at: Option<u64>,
-    ) -> Result<()> {
-        push_set(self.batch_for(namespace, key)?, key, value, expires_at);
-        self.limit_memory(value.len())
     }
 
     /// Completes a very large write at once, so that only one is in memory at a time.

@@ -1,14 +1,17 @@
 //! Reads all keys of a running server, in pages between which a transfer can be resumed.
 
+use super::client::Client;
 use super::connection::{Endpoint, refusable};
 use super::fetch::Fetcher;
+use super::history::{history_settings, resolve_all};
 use crate::data::recent::RecentKeys;
 use crate::data::record::{Item, Namespace, Sink};
 use crate::data::value::STRING_BYTES_MAX;
-use crate::error::{Context as _, Result};
+use crate::error::{Context as _, Result, fail};
+use crate::moment::{Moment, When};
 use crate::reply::Reply;
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The remaining work of a scan.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -17,6 +20,9 @@ pub(crate) struct ScanPosition {
     /// The cursor in the first namespace.
     cursor: Option<String>,
     needs_libraries: bool,
+    /// The moment of each namespace, if the past is read. A resumed scan keeps the moments of its first run.
+    #[serde(default)]
+    moments: BTreeMap<String, Moment>,
 }
 
 pub(crate) struct Scanner {
@@ -63,9 +69,27 @@ impl Scanner {
             .sum::<Option<u64>>()
             .filter(|_| prefix.is_empty());
         let identity = format!("{} {}", endpoint.address, if is_kvorum { "" } else { info.get("run_id") });
-        let escape = |byte: &u8| b"\\*?[]".contains(byte).then_some(b'\\').into_iter().chain([*byte]);
-        let pattern = prefix.iter().flat_map(escape).chain(*b"*").collect();
+        let pattern = prefix_pattern(prefix);
         Ok(Scanner { fetcher, pattern, position, seen: RecentKeys::default(), identity, total })
+    }
+
+    /// Makes a scan that has not begun read the past. `only` is the argument of [`Scanner::open`].
+    pub(crate) fn read_as_of(&mut self, only: Option<&str>, when: &When) -> Result<()> {
+        let client = &mut self.fetcher.client;
+        let names = match only {
+            Some(name) => vec![name.to_owned()],
+            None => namespaces_with_history(client, &self.position.namespaces)?,
+        };
+        self.position.moments = names.iter().cloned().zip(resolve_all(client, &names, when)?).collect();
+        self.position.namespaces.clear();
+        for name in names {
+            client.read_as_of(&name, &self.position.moments[&name]);
+            if !client.is_empty(&name)? {
+                self.position.namespaces.push_back(name);
+            }
+        }
+        self.total = None;
+        Ok(())
     }
 
     /// Passes the next page to `sink`. Returns `false` if the scan was already complete.
@@ -77,6 +101,9 @@ impl Scanner {
         else {
             return Ok(false);
         };
+        if let Some(moment) = self.position.moments.get(&*namespace) {
+            self.fetcher.client.read_as_of(&namespace, moment);
+        }
         let cursor = self.position.cursor.as_deref().unwrap_or("0").as_bytes();
         let page = self
             .fetcher
@@ -98,7 +125,9 @@ impl Scanner {
     }
 
     fn read_libraries(&mut self, sink: Sink<'_>) -> Result<()> {
-        let payload = match refusable(self.fetcher.client.ask(&[b"FUNCTION", b"DUMP"]))? {
+        // Libraries have no history, and the scan's own client may read the past.
+        let mut client = Client::connect(&self.fetcher.client.endpoint)?;
+        let payload = match refusable(client.ask(&[b"FUNCTION", b"DUMP"]))? {
             Err(why) if why.contains("unknown command") => return Ok(()),
             other => other.context("cannot read the function libraries (--from leaves them out)")?,
         };
@@ -106,4 +135,23 @@ impl Scanner {
             .context("cannot decode the function libraries")?;
         libraries.into_iter().try_for_each(|code| sink(Item::Library(code.into())))
     }
+}
+
+/// Returns the pattern that matches the keys with a prefix.
+pub(crate) fn prefix_pattern(prefix: &[u8]) -> Vec<u8> {
+    let escape = |byte: &u8| b"\\*?[]".contains(byte).then_some(b'\\').into_iter().chain([*byte]);
+    prefix.iter().flat_map(escape).chain(*b"*").collect()
+}
+
+/// Returns the namespaces that have history. Fails if one of `in_use` has none, because its keys would be missing.
+fn namespaces_with_history(client: &mut Client, in_use: &VecDeque<String>) -> Result<Vec<String>> {
+    let settings = history_settings(client).context("cannot list the namespaces")?;
+    let names: Vec<_> = settings.into_iter().map(|setting| setting.namespace).collect();
+    if let Some(name) = in_use.iter().find(|name| !names.contains(name)) {
+        fail!("namespace {name} contains keys but has no history: export each of the others with --from");
+    }
+    if names.is_empty() {
+        fail!("no namespace has history");
+    }
+    Ok(names)
 }

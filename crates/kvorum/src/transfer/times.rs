@@ -1,0 +1,122 @@
+//! The times and cursors on the command lines of `kvorum rewind` and `kvorum export`.
+#![expect(clippy::disallowed_methods, reason = "a time of day refers to the user's present date")]
+
+use jiff::Timestamp;
+use jiff::civil::{DateTime, Time};
+use jiff::tz::TimeZone;
+use kvorum_transfer::When;
+use std::time::SystemTime;
+
+const TIME_FORMATS: [&str; 2] = ["%H:%M", "%H:%M:%S%.f"];
+const DATE_FORMATS: [&str; 2] = ["%Y-%m-%d ", "%Y-%m-%dT"];
+
+/// Parses an argument. Local times are converted here, and the server checks all other forms.
+pub(super) fn parse_when(text: &str) -> Result<When, String> {
+    let now = Timestamp::try_from(SystemTime::now()).map_err(|error| error.to_string())?;
+    parse(text, now, local_zone)
+}
+
+/// Formats Unix milliseconds in a form that [`parse_when`] reads.
+pub(super) fn time_text(time_ms: u64) -> String {
+    let time = i64::try_from(time_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    let zone = local_zone().unwrap_or(TimeZone::UTC);
+    time.map_or_else(
+        || time_ms.to_string(),
+        |time| format!("{:.3}", time.display_with_offset(zone.to_offset(time))),
+    )
+}
+
+fn local_zone() -> Result<TimeZone, String> {
+    match TimeZone::try_system() {
+        Err(error) if std::env::var_os("TZ").is_some() => {
+            Err(format!("TZ names no known time zone: {error}"))
+        }
+        // A machine without a configured zone, such as a container, uses UTC.
+        zone => Ok(zone.unwrap_or(TimeZone::UTC)),
+    }
+}
+
+fn parse(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, String>) -> Result<When, String> {
+    let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    if text.eq_ignore_ascii_case("now") {
+        return Ok(When::Now);
+    } else if text.starts_with(|first: char| first.is_ascii_alphabetic()) {
+        return Ok(When::Cursor(text.to_owned()));
+    } else if is_number || text.strip_prefix('-').is_some_and(|rest| rest.starts_with(char::is_numeric)) {
+        return Ok(When::Time(text.to_owned()));
+    }
+    let time = match text.parse::<Timestamp>() {
+        Ok(time) => time,
+        Err(_) => local_time(text, now, &zone()?)?,
+    };
+    // A negative number would be read as a duration.
+    let time_ms = u64::try_from(time.as_millisecond()).map_err(|_| "the time is before 1970")?;
+    Ok(When::Time(time_ms.to_string()))
+}
+
+fn local_time(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, String> {
+    let today = zone.to_datetime(now).date();
+    let in_format = |format: &str| {
+        let dated =
+            DATE_FORMATS.iter().find_map(|date| DateTime::strptime(format!("{date}{format}"), text).ok());
+        dated.or_else(|| Some(today.to_datetime(Time::strptime(format, text).ok()?)))
+    };
+    let local = TIME_FORMATS.into_iter().find_map(in_format).ok_or(
+        "expected a cursor, or a time such as 14:00, '2026-12-26 14:00', 2026-12-26T14:00:00Z or -10m",
+    )?;
+    zone.to_ambiguous_timestamp(local).unambiguous().map_err(|_| {
+        format!(
+            "the clocks were changed, so {local} occurred twice or never: add an offset, as in {local}+01:00"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(text: &str) -> Result<When, String> {
+        let zone = || Ok(TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap());
+        parse(text, "2026-12-25T23:30:00Z".parse().unwrap(), zone)
+    }
+
+    #[test]
+    fn local_times_use_the_date_and_offset_of_the_zone() {
+        for (text, utc) in [
+            ("00:10", "2026-12-25T23:10:00Z"),
+            ("14:00:05.25", "2026-12-26T13:00:05.250Z"),
+            ("2026-07-01 14:00", "2026-07-01T12:00:00Z"),
+            ("2026-12-01T14:00:30", "2026-12-01T13:00:30Z"),
+            ("2026-10-25T02:30:00+02:00", "2026-10-25T00:30:00Z"),
+        ] {
+            let time_ms = utc.parse::<Timestamp>().unwrap().as_millisecond();
+            assert_eq!(parsed(text), Ok(When::Time(time_ms.to_string())), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_forms_of_the_server_are_passed_on() {
+        assert_eq!(parsed("-10m"), Ok(When::Time("-10m".to_owned())));
+        assert_eq!(parsed("1798293600123"), Ok(When::Time("1798293600123".to_owned())));
+        assert_eq!(parsed("cAZt_-8x"), Ok(When::Cursor("cAZt_-8x".to_owned())));
+        assert_eq!(parsed("NOW"), Ok(When::Now));
+    }
+
+    #[test]
+    fn unclear_times_are_refused() {
+        let changed_clocks = ["2026-10-25 02:30", "2026-03-29 02:30"];
+        let malformed = [
+            "",
+            "10m",
+            "25:00",
+            "14:00+02:00",
+            "2026-12-26",
+            "26.12.2026 14:00",
+            "1969-01-01 00:00",
+            "--yes",
+        ];
+        for text in changed_clocks.into_iter().chain(malformed) {
+            assert!(parsed(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Finds the namespaces that have history, and resolves times and cursors in them.
+
+use super::client::Client;
+use crate::clock;
+use crate::error::{Context as _, Result, fail, printable};
+use crate::moment::{Moment, When, cursor_of};
+use crate::reply::Reply;
+use std::time::Duration;
+
+const UNITS_MS: [(&str, u64); 5] =
+    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+
+/// The `history` setting of a namespace.
+#[derive(Clone)]
+pub(crate) struct HistorySetting {
+    pub(crate) namespace: String,
+    /// The setting as the server shows it, such as `24h`.
+    pub(crate) text: String,
+    pub(crate) duration_ms: u64,
+}
+
+/// Returns the settings of the namespaces that have history.
+pub(crate) fn history_settings(client: &mut Client) -> Result<Vec<HistorySetting>> {
+    let setting = |row: &Reply| {
+        let text = row.field("history").text();
+        let (number, unit) = text.split_at(text.find(|char: char| !char.is_ascii_digit())?);
+        let (_, unit_ms) = UNITS_MS.into_iter().find(|(name, _)| *name == unit)?;
+        let duration_ms = number.parse::<u64>().ok()?.saturating_mul(unit_ms);
+        Some(HistorySetting { namespace: printable(row.field("name").bytes()), text, duration_ms })
+    };
+    Ok(client.ask(&[b"NAMESPACE", b"LIST"])?.items().iter().filter_map(setting).collect())
+}
+
+/// Resolves `when` in one namespace. `client` must read the present.
+pub(crate) fn resolve(client: &mut Client, namespace: &str, when: &When) -> Result<Moment> {
+    let words: &[&[u8]] = match when {
+        When::Time(time) => &[b"ASOF", time.as_bytes()],
+        When::Cursor(cursor) => &[b"ASOF", b"CURSOR", cursor.as_bytes()],
+        When::Now => {
+            let cursor = cursor_of(client.call(namespace, &[b"CHANGES", b"$"])?.at(0))?;
+            return resolve(client, namespace, &When::Cursor(cursor));
+        }
+    };
+    // An error drops the connection, so it never remains in the past.
+    client.retry(namespace, |connection| {
+        connection.call(words)?;
+        let moment = Moment::of_reply(&connection.call(&[b"ASOF"])?)?;
+        connection.call(&[b"ASOF", b"NOW"]).map(|_| moment)
+    })
+}
+
+/// Resolves `when` in each namespace. Several namespaces get the same time, even if `when` is relative.
+pub(crate) fn resolve_all(client: &mut Client, namespaces: &[String], when: &When) -> Result<Vec<Moment>> {
+    let mut when = match when {
+        When::Cursor(_) if namespaces.len() > 1 => {
+            fail!("a cursor belongs to one namespace: name that namespace, or give a time")
+        }
+        When::Now if namespaces.len() > 1 => When::Time(finished_millisecond(client)?.to_string()),
+        other => other.clone(),
+    };
+    let mut moments = Vec::new();
+    for namespace in namespaces {
+        let moment = resolve(client, namespace, &when).context(format_args!(
+            "cannot read the history of namespace {}",
+            printable(namespace.as_bytes())
+        ))?;
+        when = When::Time(moment.time_ms.to_string());
+        moments.push(moment);
+    }
+    Ok(moments)
+}
+
+/// Returns the server's time once it has passed, so that it separates earlier writes from later ones.
+fn finished_millisecond(client: &mut Client) -> Result<u64> {
+    let time_ms = client.time_ms()?;
+    while client.time_ms()? == time_ms {
+        clock::pause(Duration::from_millis(1));
+    }
+    Ok(time_ms)
+}

@@ -1,0 +1,162 @@
+//! Reads the change feed, and orders changes relative to the end of a rewind's period.
+//!
+//! Cursors are opaque, so changes are ordered by their times. Within the millisecond in which the period ends,
+//! they are ordered by the first change that the feed returns after that end.
+
+use crate::data::batch::Batch;
+use crate::error::{Result, fail, printable};
+use crate::moment::{Moment, When, cursor_of};
+use crate::remote::client::Client;
+use crate::remote::history::resolve;
+use crate::reply::Reply;
+
+const PAGE_CHANGES: &[u8] = b"1000";
+
+#[derive(PartialEq, Eq, Clone, Copy)]
+enum Event {
+    Write,
+    Delete,
+    Flush,
+}
+
+struct Change {
+    cursor: String,
+    /// `None` for a value that is older than the history.
+    time_ms: Option<u64>,
+    event: Event,
+    key: Vec<u8>,
+}
+
+impl Change {
+    fn of_reply(reply: &Reply) -> Result<Change> {
+        let event = match reply.field("event").bytes() {
+            b"write" => Event::Write,
+            b"delete" => Event::Delete,
+            b"flush" => Event::Flush,
+            other => fail!("the history contains the unknown event \"{}\"", printable(other)),
+        };
+        let (cursor, key) = (reply.field("cursor").text(), reply.field("key").bytes().to_vec());
+        Ok(Change { cursor, time_ms: reply.field("time").number(), event, key })
+    }
+
+    fn list(reply: &Reply) -> Result<Vec<Change>> {
+        let Reply::Array(items) = reply else { fail!("the server has not returned a list of changes") };
+        items.iter().map(Change::of_reply).collect()
+    }
+}
+
+/// The changes of one page of the feed that belong to the period.
+#[derive(Default)]
+pub(super) struct ChangedKeys {
+    pub(super) keys: Vec<Vec<u8>>,
+    pub(super) has_flush: bool,
+    /// The cursor of the next page, unless the period has ended.
+    pub(super) next: Option<String>,
+}
+
+/// The newest change of a key.
+pub(super) struct LastChange {
+    pub(super) is_after_period: bool,
+    pub(super) has_removed_key: bool,
+}
+
+pub(super) struct Feed {
+    client: Client,
+    namespace: String,
+    prefix: Vec<u8>,
+    until: Moment,
+    /// The cursor of the first change after `until`, if one has been seen in the same millisecond.
+    first_later: Option<String>,
+}
+
+impl Feed {
+    pub(super) fn new(client: Client, namespace: &str, prefix: &[u8], until: &Moment) -> Feed {
+        let (namespace, prefix) = (namespace.to_owned(), prefix.to_vec());
+        Feed { client, namespace, prefix, until: until.clone(), first_later: None }
+    }
+
+    /// Returns the next keys that were changed after `cursor` and within the period.
+    pub(super) fn changed_keys(&mut self, cursor: &str) -> Result<ChangedKeys> {
+        let (changes, next) = self.page(cursor)?;
+        let first_later = self.first_later(changes.iter())?;
+        let mut changed = ChangedKeys { next, ..ChangedKeys::default() };
+        for change in changes {
+            if first_later.as_ref() == Some(&change.cursor) {
+                changed.next = None;
+                break;
+            }
+            match change.event {
+                Event::Flush => changed.has_flush = true,
+                Event::Write | Event::Delete => changed.keys.push(change.key),
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Returns the newest change of each key.
+    pub(super) fn last_changes(&mut self, keys: &[&[u8]]) -> Result<Vec<LastChange>> {
+        let newest = self.newest_changes(keys, None)?;
+        let earlier = match self.first_later(newest.iter().flatten())? {
+            Some(cursor) => Some(self.newest_changes(keys, Some(&cursor))?),
+            None => None,
+        };
+        let describe = |(index, change): (usize, &Option<Change>)| {
+            let Some(change) = change else {
+                return LastChange { is_after_period: false, has_removed_key: false };
+            };
+            let is_earlier = |earlier: &Vec<Option<Change>>| {
+                earlier[index].as_ref().is_some_and(|earlier| earlier.cursor == change.cursor)
+            };
+            let is_after_period = change.time_ms > Some(self.until.time_ms)
+                || change.time_ms == Some(self.until.time_ms) && !earlier.as_ref().is_none_or(is_earlier);
+            LastChange { is_after_period, has_removed_key: change.event != Event::Write }
+        };
+        Ok(newest.iter().enumerate().map(describe).collect())
+    }
+
+    fn newest_changes(&mut self, keys: &[&[u8]], before: Option<&str>) -> Result<Vec<Option<Change>>> {
+        let mut batch = Batch::default();
+        for key in keys {
+            match before {
+                Some(cursor) => batch.push(&[b"HISTORY", key, b"COUNT", b"1", b"BEFORE", cursor.as_bytes()]),
+                None => batch.push(&[b"HISTORY", key, b"COUNT", b"1"]),
+            }
+        }
+        // This fails if the end of the period has left the history, in which case later changes may have too.
+        batch.push(&[b"CHANGES", self.until.cursor.as_bytes(), b"COUNT", b"1"]);
+        let replies = self.client.retry(&self.namespace, |connection| connection.pipeline(&batch))?;
+        replies[..keys.len()].iter().map(|reply| Ok(Change::list(reply)?.into_iter().next())).collect()
+    }
+
+    /// Returns the cursor that divides the period's last millisecond, if any of `changes` is in that millisecond.
+    /// The changes must have been read before, so that the feed already contains them.
+    fn first_later<'c>(&mut self, mut changes: impl Iterator<Item = &'c Change>) -> Result<Option<String>> {
+        if !changes.any(|change| change.time_ms == Some(self.until.time_ms)) {
+            return Ok(None);
+        }
+        let mut next = Some(self.until.cursor.clone());
+        while let Some(cursor) = next.as_deref().filter(|_| self.first_later.is_none()) {
+            let (changes, after) = self.page(cursor)?;
+            self.first_later = changes.into_iter().next().map(|change| change.cursor);
+            next = after;
+        }
+        Ok(self.first_later.clone())
+    }
+
+    /// Returns changes up to the period's last millisecond, and a cursor if more of them can follow.
+    fn page(&mut self, cursor: &str) -> Result<(Vec<Change>, Option<String>)> {
+        let words = [b"CHANGES", cursor.as_bytes(), b"PREFIX", &self.prefix, b"COUNT", PAGE_CHANGES];
+        let reply = self.client.call(&self.namespace, &words)?;
+        let (next, mut changes) = (cursor_of(reply.at(0))?, Change::list(reply.at(1))?);
+        if next == cursor {
+            return Ok((changes, None));
+        }
+        // While other keys are written, the cursor keeps moving although no change matches.
+        let reached_ms = match changes.last().and_then(|change| change.time_ms) {
+            Some(time_ms) => time_ms,
+            None => resolve(&mut self.client, &self.namespace, &When::Cursor(next.clone()))?.time_ms,
+        };
+        changes.retain(|change| change.time_ms <= Some(self.until.time_ms));
+        Ok((changes, (reached_ms <= self.until.time_ms).then_some(next)))
+    }
+}

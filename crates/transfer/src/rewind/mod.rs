@@ -1,0 +1,209 @@
+//! Returns keys to the states that they had at a moment of the history.
+//!
+//! The keys come from the change feed, and after a flush also from a scan of the past. A rewind keeps no state:
+//! repeating it with the same period skips the keys that already have their past state.
+
+mod feed;
+mod past;
+mod restorer;
+mod retention;
+
+pub use restorer::KeyOutcome;
+
+use crate::clock::Interval;
+use crate::data::recent::RecentKeys;
+use crate::data::record::Namespace;
+use crate::error::{Context as _, Result, fail};
+use crate::moment::{Moment, When};
+use crate::remote::client::Client;
+use crate::remote::connection::{Endpoint, refusable};
+use crate::remote::fetch::Fetcher;
+use crate::remote::history::{history_settings, resolve_all};
+use crate::remote::scan::prefix_pattern;
+use crate::reply::Reply;
+use crate::report::{Observer, Progress};
+use feed::Feed;
+use past::{PastKey, read_groups};
+use restorer::Restorer;
+use retention::Retention;
+
+/// The number of keys that are read together.
+const BATCH_KEYS: usize = 500;
+
+const RETENTION_CHECK_SECONDS: u64 = 10;
+
+/// The keys that a rewind considers.
+#[derive(Debug, Clone)]
+pub enum KeySelection {
+    /// The keys with this prefix that were changed in the period. An empty prefix selects all.
+    Prefix(Vec<u8>),
+    /// Exactly these keys.
+    Keys(Vec<Vec<u8>>),
+}
+
+/// The options of a [`Rewind`].
+#[derive(Debug, Clone)]
+pub struct RewindOptions {
+    /// The namespace, or `None` for all numbered databases that have history.
+    pub namespace: Option<String>,
+    /// The keys to rewind.
+    pub keys: KeySelection,
+    /// The moment to return to, at which the period begins.
+    pub to: When,
+    /// The end of the period.
+    pub until: When,
+    /// Whether keys that were written after the period are rewound too.
+    pub overwrite: bool,
+    /// Whether to report the outcomes without changing anything.
+    pub dry_run: bool,
+}
+
+/// A rewind whose period is fixed. Its moments have one entry for each namespace.
+pub struct Rewind {
+    /// The namespaces, of which there is at least one.
+    pub namespaces: Vec<String>,
+    /// The beginning of the period.
+    pub to: Vec<Moment>,
+    /// The end of the period.
+    pub until: Vec<Moment>,
+    /// The moment before the first write of this rewind.
+    pub start: Vec<Moment>,
+    options: RewindOptions,
+    client: Client,
+    retentions: Vec<Retention>,
+}
+
+impl Rewind {
+    /// Resolves the period in all namespaces, without changing anything.
+    ///
+    /// # Errors
+    /// Fails if the server is unavailable, or the period is invalid or outside the history of a namespace.
+    pub fn prepare(server: &Endpoint, options: RewindOptions) -> Result<Rewind> {
+        let mut client = Client::connect(server)?;
+        // A user who may not list the namespaces can still rewind one, but without lengthening its history.
+        let settings = refusable(history_settings(&mut client))?;
+        let namespaces: Vec<String> = match &options.namespace {
+            Some(name) => vec![name.clone()],
+            None => {
+                let settings = settings.as_ref().context("cannot list the namespaces")?;
+                let names = settings.iter().map(|setting| setting.namespace.clone());
+                names.filter(|name| name.parse::<u64>().is_ok()).collect()
+            }
+        };
+        if namespaces.is_empty() {
+            fail!("no numbered database has history");
+        }
+        let to = resolve_all(&mut client, &namespaces, &options.to)?;
+        let until = resolve_all(&mut client, &namespaces, &options.until)?;
+        let start = match options.until {
+            When::Now => until.clone(),
+            _ => resolve_all(&mut client, &namespaces, &When::Now)?,
+        };
+        if options.until != When::Now && until[0].time_ms < to[0].time_ms {
+            fail!("--until is earlier than --to");
+        }
+        let retentions = settings.unwrap_or_default().into_iter().filter_map(|setting| {
+            let index = namespaces.iter().position(|name| *name == setting.namespace)?;
+            Some(Retention::new(setting, to[index].time_ms))
+        });
+        Ok(Rewind { retentions: retentions.collect(), namespaces, to, until, start, options, client })
+    }
+
+    /// Rewinds the keys, and passes the namespace, name and outcome of each to `report`. Returns the moment
+    /// after the last write.
+    ///
+    /// # Errors
+    /// Fails if the server stays unavailable or refuses a request. Keys that were not reported may then have
+    /// been written, and a history that was lengthened stays so, because a repetition needs it.
+    pub fn run(
+        &mut self,
+        observer: &dyn Observer,
+        report: &mut dyn FnMut(&str, &[u8], KeyOutcome),
+    ) -> Result<Vec<Moment>> {
+        self.extend_history(observer)?;
+        let mut progress = Progress::new(if self.options.dry_run { "comparing" } else { "rewinding" }, None);
+        let mut interval = Interval::of_seconds(RETENTION_CHECK_SECONDS);
+        for (index, name) in self.namespaces.clone().iter().enumerate() {
+            let (mut run, keys) = (self.connect(index)?, self.options.keys.clone());
+            run.for_each_key(&keys, &mut |run, group| {
+                for past in &group {
+                    progress.advance(past.bytes(), observer);
+                }
+                if interval.is_due() {
+                    self.extend_history(observer)?;
+                }
+                let writer = (!self.options.dry_run).then_some(&mut self.client);
+                run.rewind(group, writer, &mut |key, outcome| report(name, key, outcome))
+            })?;
+        }
+        let end = resolve_all(&mut self.client, &self.namespaces, &When::Now)?;
+        self.retentions.iter().for_each(|retention| retention.restore(&mut self.client, observer));
+        Ok(end)
+    }
+
+    fn extend_history(&mut self, observer: &dyn Observer) -> Result<()> {
+        let (client, is_dry_run) = (&mut self.client, self.options.dry_run);
+        self.retentions.iter_mut().try_for_each(|retention| retention.extend(client, is_dry_run, observer))
+    }
+
+    fn connect(&self, index: usize) -> Result<NamespaceRun> {
+        let (endpoint, name) = (&self.client.endpoint, self.namespaces[index].as_str());
+        let prefix =
+            if let KeySelection::Prefix(prefix) = &self.options.keys { prefix.as_slice() } else { &[] };
+        let feed = Feed::new(Client::connect(endpoint)?, name, prefix, &self.until[index]);
+        let mut past = Fetcher::connect(endpoint)?;
+        past.client.read_as_of(name, &self.to[index]);
+        Ok(NamespaceRun {
+            namespace: name.into(),
+            to: self.to[index].clone(),
+            past,
+            seen: RecentKeys::default(),
+            restorer: Restorer::connect(endpoint, name, feed, self.options.overwrite)?,
+        })
+    }
+}
+
+/// A callback that receives each group of keys.
+type EachGroup<'e> = &'e mut dyn FnMut(&mut Restorer, Vec<PastKey>) -> Result<()>;
+
+/// The connections for one namespace.
+struct NamespaceRun {
+    namespace: Namespace,
+    to: Moment,
+    past: Fetcher,
+    seen: RecentKeys,
+    restorer: Restorer,
+}
+
+impl NamespaceRun {
+    /// Finds the selected keys, and passes them to `each` with their past states.
+    fn for_each_key(&mut self, selection: &KeySelection, each: EachGroup<'_>) -> Result<()> {
+        let prefix = match selection {
+            KeySelection::Keys(keys) => return self.read(keys.iter().map(Vec::as_slice), each),
+            KeySelection::Prefix(prefix) => prefix,
+        };
+        let (mut next, mut has_flush) = (Some(self.to.cursor.clone()), false);
+        while let Some(cursor) = &next {
+            let changed = self.restorer.feed.changed_keys(cursor)?;
+            self.read(changed.keys.iter().map(Vec::as_slice), each)?;
+            (next, has_flush) = (changed.next, has_flush || changed.has_flush);
+        }
+        // A flush does not name the keys that it has removed.
+        let (mut next, pattern) = (has_flush.then(|| "0".to_owned()), prefix_pattern(prefix));
+        while let Some(cursor) = &next {
+            let count = BATCH_KEYS.to_string();
+            let words = [b"SCAN", cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()];
+            let page = self.past.client.call(&self.namespace, &words)?;
+            self.read(page.at(1).items().iter().map(Reply::bytes), each)?;
+            next = Some(page.at(0).text()).filter(|cursor| cursor != "0");
+        }
+        Ok(())
+    }
+
+    fn read<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, each: EachGroup<'_>) -> Result<()> {
+        let keys: Vec<_> = keys.filter(|key| self.seen.insert(&self.namespace, key)).collect();
+        keys.chunks(BATCH_KEYS).try_for_each(|keys| {
+            read_groups(&mut self.past, &self.namespace, keys, &mut |group| each(&mut self.restorer, group))
+        })
+    }
+}

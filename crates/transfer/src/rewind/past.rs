@@ -1,0 +1,79 @@
+//! Reads keys as they were, in groups that each fit into one transaction.
+
+use crate::data::record::{Item, Namespace, Record, describe_key};
+use crate::error::{Result, fail};
+use crate::remote::fetch::Fetcher;
+
+/// The size of the values that are kept from one request. Further ones are read again later.
+const MEMORY_BYTES_MAX: u64 = 16 << 20;
+
+/// The size of the keys and values of a group, unless it has only one key.
+const GROUP_BYTES_MAX: u64 = 512 << 10;
+
+/// A key with its past state.
+pub(super) struct PastKey {
+    pub(super) key: Vec<u8>,
+    /// `None` if the key did not exist.
+    pub(super) record: Option<Record>,
+}
+
+impl PastKey {
+    pub(super) fn bytes(&self) -> u64 {
+        self.key.len() as u64 + self.record.as_ref().map_or(0, |record| record.value.bytes())
+    }
+}
+
+/// Converts what a [`Fetcher`] has read. Only the server's statement that a key is missing becomes `None`.
+pub(super) fn record_of(item: Item) -> Result<Option<Record>> {
+    match item {
+        Item::Record(record) => Ok(Some(record)),
+        Item::Missing => Ok(None),
+        Item::Unsupported { namespace, kind, key } => {
+            fail!("the {} has the unsupported {kind}", describe_key(&namespace, &key))
+        }
+        Item::Library(_) | Item::Command(..) | Item::Invalid(_) => unreachable!("a fetcher reads only keys"),
+    }
+}
+
+/// Reads `keys` with a fetcher of the past, and passes them to `each` in groups.
+pub(super) fn read_groups(
+    fetcher: &mut Fetcher,
+    namespace: &Namespace,
+    keys: &[&[u8]],
+    each: &mut dyn FnMut(Vec<PastKey>) -> Result<()>,
+) -> Result<()> {
+    let (mut kept, mut postponed, mut memory_bytes) = (Vec::new(), Vec::new(), 0);
+    fetcher.fetch(namespace, keys, &mut |index, item| {
+        let record = record_of(item)?;
+        let bytes = record.as_ref().map_or(0, |record| record.value.memory_bytes());
+        if memory_bytes < MEMORY_BYTES_MAX {
+            memory_bytes += bytes;
+            kept.push(PastKey { key: keys[index].to_vec(), record });
+        } else {
+            postponed.push((keys[index], bytes));
+        }
+        Ok(())
+    })?;
+    split_by_size(kept, PastKey::bytes, GROUP_BYTES_MAX).into_iter().try_for_each(&mut *each)?;
+    for part in split_by_size(postponed, |(_, bytes)| *bytes, MEMORY_BYTES_MAX) {
+        let keys: Vec<_> = part.into_iter().map(|(key, _)| key).collect();
+        read_groups(fetcher, namespace, &keys, each)?;
+    }
+    Ok(())
+}
+
+/// Splits items into parts that are smaller than `bytes_max`, or have one item.
+fn split_by_size<T>(items: Vec<T>, size: impl Fn(&T) -> u64, bytes_max: u64) -> Vec<Vec<T>> {
+    let (mut parts, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    for item in items {
+        bytes += size(&item);
+        match parts.last_mut().filter(|_| bytes < bytes_max) {
+            Some(part) => part.push(item),
+            None => {
+                bytes = size(&item);
+                parts.push(vec![item]);
+            }
+        }
+    }
+    parts
+}
