@@ -8,6 +8,14 @@ passed=0 failed=0
 # Builds the release binary, unless KVORUM names another one.
 build_release() { [ -n "${KVORUM:-}" ] || (cd "$root" && cargo build --release --quiet); }
 
+# install_peer PACKAGE=VERSION: installs a server from conda-forge in $target/peers/PACKAGE, or exits.
+install_peer() {
+  local server=${1%=*}
+  [ -x "$target/peers/$server/bin/$server" ] && return
+  command -v micromamba >/dev/null || { echo "NOT RUN: micromamba is needed to install $server"; exit 77; }
+  micromamba create --yes --quiet --prefix "$target/peers/$server" --channel conda-forge "$1" || exit 1
+}
+
 # require_network_namespaces: exits with 77 unless network namespaces and bridges can be created.
 require_network_namespaces() {
   [ "$(id -u)" -eq 0 ] || { echo "NOT RUN: network namespaces and mounts need root"; exit 77; }
