@@ -16,9 +16,10 @@ from node import Node, Program
 from report import Report
 
 SPARE_NODES = 2
-# Most workloads use database 0. Some combine it with a second one, and one needs a database that it can flush.
-SECOND_DATABASE, FLUSHED_DATABASE = 1, 2
-DATABASES = [0, SECOND_DATABASE, FLUSHED_DATABASE]
+# Most workloads use database 0. Some combine it with a second one, one needs a database that it can flush,
+# and two share a database with history.
+SECOND_DATABASE, FLUSHED_DATABASE, HISTORY_DATABASE = 1, 2, 3
+DATABASES = [0, SECOND_DATABASE, FLUSHED_DATABASE, HISTORY_DATABASE]
 
 
 @dataclass(frozen=True)

@@ -86,7 +86,7 @@ class Regrouper:
             cluster.report.sleep(self._rng.uniform(0.5, 4))
             since = cluster.awaited_since
             if since is None or time.monotonic() - since < SETTLING_SECONDS:
-                self._request(self._rng.choices(DATABASES, [4, 1, 1])[0], self._draw())
+                self._request(self._rng.choices(DATABASES, [4, 1, 1, 3])[0], self._draw())
 
     def _insist(self, database: int) -> None:
         cluster, setting = self._cluster, self._settings[database]

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from faults import FAULTS, PREVIOUS_FAULTS, STRESS_FAULTS, Kind
+from feed_selftest import run_feed_selftest
 from history_selftest import run_selftest
 from layout import Layout
 from load_append import AppendWorkload, OrderWorkload
@@ -19,8 +20,10 @@ from load_atomic import AtomicWorkload
 from load_bank import BankWorkload
 from load_entity import EntityWorkload
 from load_expiry import ExpiryWorkload
+from load_feed import FeedWorkload
 from load_model import ModelWorkload
 from load_moves import MoveWorkload
+from load_past import PastWorkload
 from load_pipelines import PipelineWorkload
 from load_queues import AbandonedWorkload, QueueWorkload
 from load_tracking import TrackingWorkload
@@ -33,7 +36,7 @@ from workload import Workload
 T = TypeVar("T")
 
 # These workloads cannot be run with hash tags.
-CROSSING_WORKLOADS: list[type[Workload]] = [OrderWorkload, AtomicWorkload, MoveWorkload, ExpiryWorkload]
+CROSSING_WORKLOADS: list[type[Workload]] = [OrderWorkload, AtomicWorkload, MoveWorkload, ExpiryWorkload, PastWorkload, FeedWorkload]
 WORKLOAD_TYPES: list[type[Workload]] = [
     ModelWorkload, AppendWorkload, BankWorkload, QueueWorkload, AbandonedWorkload,
     PipelineWorkload, TrackingWorkload, UserWorkload, EntityWorkload, *CROSSING_WORKLOADS,
@@ -117,6 +120,7 @@ def main() -> int:
         _print_list()
         return 0
     run_selftest()
+    run_feed_selftest()
     interrupts, passed, failed = Interrupts(), 0, []
     with tempfile.TemporaryDirectory(prefix="kvorum-shim-") as directory:
         program = Program(arguments.program, build_library(Path(directory)), not arguments.plain, arguments.previous)
