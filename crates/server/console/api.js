@@ -110,10 +110,11 @@ export async function run(namespace, commands, access = "read") {
 /** Executes reads for a view. Leaders serve them, so they are never older than a version read earlier.
  * @param {string} namespace
  * @param {Command[]} commands
+ * @param {string} [cursor] reads the past, just after this change
  * @returns {Promise<any[]>}
  */
-export async function browse(namespace, commands) {
-  return (await send("POST", `v1/ns/${percent(namespace)}/commands?read=leader`, commands, { access: "read", headers: BROWSING })).replies;
+export async function browse(namespace, commands, cursor) {
+  return (await send("POST", `v1/ns/${percent(namespace)}/commands?${cursor ? `at=${percent(cursor)}` : "read=leader"}`, commands, { access: "read", headers: BROWSING })).replies;
 }
 
 /** Returns the text of an error reply; null for any other reply.

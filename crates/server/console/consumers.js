@@ -12,8 +12,8 @@ import { html, useState } from "./vendor/htm/standalone.module.js";
 /** @typedef {{ namespace: string, found: import("./data.js").Found, propose: ((change: import("./change.js").Proposal) => void) | null }} Props */
 /** @typedef {import("./parts.js").Column<any>[]} Columns */
 
-/** Loads the rows of `XINFO`. @param {string} namespace @param {import("./api.js").Command} words @returns {Promise<import("./paging.js").Page<any>>} */
-const info = async (namespace, words) => ({ rows: (await query(namespace, ["XINFO", ...words])).map((/** @type {any[]} */ row) => Object.fromEntries(pairs(row))), next: null });
+/** Loads the rows of `XINFO`. @param {string} namespace @param {import("./api.js").Command} words @param {string | undefined} cursor @returns {Promise<import("./paging.js").Page<any>>} */
+const info = async (namespace, words, cursor) => ({ rows: (await query(namespace, ["XINFO", ...words], cursor)).map((/** @type {any[]} */ row) => Object.fromEntries(pairs(row))), next: null });
 
 /** @param {string} title */
 const number = (title) => ({ title, end: true, cell: (/** @type {any} */ row) => count(row[title]) });
@@ -26,10 +26,10 @@ const deletion = (row) => ({ title: "Delete permanently", isDeletion: true, cont
 /** @param {Props & { group: import("./bytes.js").Bytes }} props */
 function Group({ namespace, found, propose, group }) {
   const { key, version } = found;
-  const consumers = usePages(() => info(namespace, ["CONSUMERS", key, group]), [], found);
+  const consumers = usePages(() => info(namespace, ["CONSUMERS", key, group], found.cursor), [], found);
   const pending = usePages(async (from) => {
     /** @type {any[]} */
-    const rows = await query(namespace, ["XPENDING", key, group, from ?? "-", "+", PAGE_ROWS]);
+    const rows = await query(namespace, ["XPENDING", key, group, from ?? "-", "+", PAGE_ROWS], found.cursor);
     return { rows: rows.map(([id, name, idle, deliveries]) => ({ id, name, idle, deliveries })), next: rows.length < PAGE_ROWS ? null : `(${rows.at(-1)[0]}` };
   }, [], found);
   /** @type {Columns} */
@@ -49,7 +49,7 @@ function Group({ namespace, found, propose, group }) {
 export function ConsumerGroups(props) {
   const { namespace, found, propose } = props;
   const { key, version } = found;
-  const groups = usePages(() => info(namespace, ["GROUPS", key]), [], found);
+  const groups = usePages(() => info(namespace, ["GROUPS", key], found.cursor), [], found);
   const [name, choose] = useState(null);
   const chosen = groups.rows.find((row) => isSame(row.name, name)) ?? groups.rows[0];
   const lastId = "Last delivered id (0: start, $: end)";

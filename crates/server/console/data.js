@@ -16,14 +16,15 @@ import { isSame, keyOf, percent, raw, wrapped } from "./bytes.js";
  * @property {Uint8Array | null} value the value of a string, or its beginning
  * @property {boolean} isWhole whether `value` is complete
  * @property {(Bytes | null)[]} siblings concurrent values that lost; null: a deletion
+ * @property {string} [cursor] the place in the history, if this is an earlier value
  */
 
 /** Longer strings are truncated and cannot be edited here. */
-const WHOLE_BYTES = 1 << 20;
-const PART_BYTES = 1 << 16;
-/** Deleting a larger value cannot be undone, because the browser would have to keep it. */
-const UNDONE_BYTES = 1 << 24;
-const LENGTH_COMMANDS = new Map([["hash", "HLEN"], ["list", "LLEN"], ["set", "SCARD"], ["zset", "ZCARD"], ["stream", "XLEN"]]);
+export const WHOLE_BYTES = 1 << 20;
+export const PART_BYTES = 1 << 16;
+/** A larger value cannot be restored, because the browser would have to keep it. */
+export const RESTORABLE_BYTES = 1 << 24;
+export const LENGTH_COMMANDS = new Map([["hash", "HLEN"], ["list", "LLEN"], ["set", "SCARD"], ["zset", "ZCARD"], ["stream", "XLEN"]]);
 
 /** Thrown if the key's version has changed since it was read. */
 export class Conflict extends Error {
@@ -33,14 +34,14 @@ export class Conflict extends Error {
 }
 
 /** Returns the reply, or throws it if it is an error. @param {any} reply */
-function good(reply) {
+export function good(reply) {
   const error = errorOf(reply);
   if (error === null) return reply;
   throw error.startsWith("CONFLICT ") ? new Conflict() : new Refusal(409, error);
 }
 
-/** Returns the reply to a read. @param {string} namespace @param {Command} command */
-export const query = async (namespace, command) => good((await browse(namespace, [command]))[0]);
+/** Returns the reply to a read. @param {string} namespace @param {Command} command @param {string} [cursor] */
+export const query = async (namespace, command, cursor) => good((await browse(namespace, [command], cursor))[0]);
 
 /** Runs a transaction if the key has this version (0: if it is absent; null: always). Returns the replies.
  * @param {string} namespace
@@ -120,7 +121,7 @@ export async function expire(namespace, found, ttl) {
 }
 
 /** Whether a deletion can be undone. @param {Found} found */
-export const isUndoable = (found) => (found.value !== null && found.isWhole) || (found.type !== "stream" && found.bytes !== null && found.bytes <= UNDONE_BYTES);
+export const isUndoable = (found) => (found.value !== null && found.isWhole) || (found.type !== "stream" && found.bytes !== null && found.bytes <= RESTORABLE_BYTES);
 
 /** Deletes a key if its version is unchanged. Returns a function that restores it with its remaining time to live, or null if that is impossible.
  * @param {string} namespace

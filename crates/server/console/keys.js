@@ -27,7 +27,7 @@ const SCREEN = 40;
 const columns = (params) => [
   {
     title: "Key",
-    cell: (row) => html`<a class=${row.isFolder ? "folder" : "leaf"} href=${link("keys", row.isFolder ? { ...params, prefix: row.id, key: null, new: null } : { ...params, key: row.id, new: null, view: null })}><${Text} of=${row.id} /></a>`,
+    cell: (row) => html`<a class=${row.isFolder ? "folder" : "leaf"} href=${link("keys", row.isFolder ? { ...params, prefix: row.id, key: null, new: null } : { ...params, key: row.id, new: null, view: null, history: null })}><${Text} of=${row.id} /></a>`,
   },
   { title: "Type", cell: (row) => (row.isFolder ? html`<span class="dim aside">folder</span>` : row.type) },
   { title: "Size", end: true, cell: (row) => (row.isFolder ? "" : size(row.bytes)) },
@@ -96,16 +96,20 @@ export function Keys({ status, params }) {
   const { data: names } = useLive(/** @returns {Promise<string[]>} */ async () => (await get("v1/ns")).namespaces.map((/** @type {{ name: string }} */ one) => one.name), 0, []);
   const key = params.key ?? null;
   const isNew = params.new !== undefined;
+  const isFolder = typeof prefix === "string" && delimiter !== "" && prefix.endsWith(delimiter);
+  // A deleted key is in no listing, so its name is the only way to reach it.
+  const mayBeDeleted = prefix !== "" && !isFiltered && !pages.rows.some((row) => isSame(row.id, prefix) || isFolder);
   return html`<h1 class="unseen">Keys</h1>
     <${Search} params=${params} prefix=${prefix} delimiter=${delimiter} names=${(names ?? []).toSorted((one, other) => Number(isUnused(status, one)) - Number(isUnused(status, other)))} />
     <div class="title"><${Path} params=${params} prefix=${prefix} delimiter=${delimiter} />
-      ${isUnlocked && html`<span class="buttons"><a class="button" href=${link("keys", { ...params, key: null, new: prefix })}>New key</a>${prefix !== "" && !isFiltered && html`<button type="button" class="danger" onClick=${() => erase(true)}>Delete prefix …</button>`}</span>`}
+      ${isUnlocked && html`<span class="buttons"><a class="button" href=${link("keys", { ...params, key: null, new: prefix, history: null })}>New key</a>${prefix !== "" && !isFiltered && html`<button type="button" class="danger" onClick=${() => erase(true)}>Delete prefix …</button>`}</span>`}
     </div>
     <div class=${key !== null || isNew ? "split" : ""}>
       <div class="list">
         <${Table} name="Keys" columns=${columns(params)} rows=${pages.rows.toSorted(order)} id=${(/** @type {Row} */ row) => `${row.isFolder} ${idOf(row.id)}`}
           isChosen=${(/** @type {Row} */ row) => !row.isFolder && isSame(row.id, key)} empty=${empty} />
         ${pages.footer}
+        ${mayBeDeleted && html`<p class="dim">Was it deleted? <a href=${link("keys", { ...params, key: prefix, new: null, view: null, history: "all" })}>History of <${Text} of=${prefix} /></a></p>`}
       </div>
       ${key !== null && !isNew && html`<${Key} key=${`${namespace} ${idOf(key)}`} namespace=${namespace} id=${key} params=${params} onChange=${changed} />`}
       ${isNew && html`<${NewKey} namespace=${namespace} params=${params} onChange=${changed} />`}

@@ -29,10 +29,10 @@ function expiryOption(seconds) {
 /** @type {Type} */
 const hash = {
   columns: ["field", "value"],
-  async page(namespace, { key }, from, count) {
-    const [next, items] = await query(namespace, ["HSCAN", key, from ?? 0, "COUNT", count]);
+  async page(namespace, { cursor, key }, from, count) {
+    const [next, items] = await query(namespace, ["HSCAN", key, from ?? 0, "COUNT", count], cursor);
     const rows = pairs(items);
-    const ttls = rows.length > 0 ? await query(namespace, ["HTTL", key, "FIELDS", rows.length, ...rows.map(([field]) => field)]) : [];
+    const ttls = rows.length > 0 ? await query(namespace, ["HTTL", key, "FIELDS", rows.length, ...rows.map(([field]) => field)], cursor) : [];
     return { rows: rows.map((row, at) => [...row, ttls[at]]), next: next === "0" ? null : next };
   },
   add: (key) => ({
@@ -53,11 +53,11 @@ const hash = {
 const list = {
   columns: ["index", "element"],
   isOrdered: true,
-  async page(namespace, { key, length }, from, count, isDown) {
+  async page(namespace, { cursor, key, length }, from, count, isDown) {
     const first = from ?? (isDown ? Number(length) - 1 : 0);
     const [start, stop] = isDown ? [Math.max(0, first - count + 1), Math.max(0, first)] : [first, first + count - 1];
     /** @type {Bytes[]} */
-    const items = await query(namespace, ["LRANGE", key, start, stop]);
+    const items = await query(namespace, ["LRANGE", key, start, stop], cursor);
     const rows = items.map((item, at) => [start + at, item]);
     return isDown ? { rows: rows.reverse(), next: start > 0 ? start - 1 : null } : { rows, next: stop + 1 < Number(length) ? stop + 1 : null };
   },
@@ -76,8 +76,8 @@ const list = {
 /** @type {Type} */
 const set = {
   columns: ["member"],
-  async page(namespace, { key }, from, count) {
-    const [next, items] = await query(namespace, ["SSCAN", key, from ?? 0, "COUNT", count]);
+  async page(namespace, { cursor, key }, from, count) {
+    const [next, items] = await query(namespace, ["SSCAN", key, from ?? 0, "COUNT", count], cursor);
     return { rows: items.map((/** @type {Bytes} */ item) => [item]), next: next === "0" ? null : next };
   },
   add: (key) => ({ inputs: [{ name: "Member" }], commands: ([member]) => [["SADD", key, member]], ifZero: "This member already exists." }),
@@ -90,9 +90,9 @@ const set = {
 const zset = {
   columns: ["member", "score"],
   isOrdered: true,
-  async page(namespace, { key, length }, from, count, isDown) {
+  async page(namespace, { cursor, key, length }, from, count, isDown) {
     const end = (from ?? 0) + count;
-    const items = await query(namespace, ["ZRANGE", key, from ?? 0, end - 1, ...(isDown ? ["REV"] : []), "WITHSCORES"]);
+    const items = await query(namespace, ["ZRANGE", key, from ?? 0, end - 1, ...(isDown ? ["REV"] : []), "WITHSCORES"], cursor);
     return { rows: pairs(items), next: end < Number(length) ? end : null };
   },
   add: (key) => ({ inputs: [{ name: "Member" }, { name: "Score", line: "0" }], commands: ([member, score]) => [["ZADD", key, "NX", score, member]], ifZero: "This member already exists." }),
@@ -104,9 +104,9 @@ const zset = {
 const stream = {
   columns: ["id", "fields"],
   isOrdered: true,
-  async page(namespace, { key }, from, count, isDown) {
+  async page(namespace, { cursor, key }, from, count, isDown) {
     /** @type {any[]} */
-    const items = await query(namespace, [...(isDown ? ["XREVRANGE", key, from ?? "+", "-"] : ["XRANGE", key, from ?? "-", "+"]), "COUNT", count]);
+    const items = await query(namespace, [...(isDown ? ["XREVRANGE", key, from ?? "+", "-"] : ["XRANGE", key, from ?? "-", "+"]), "COUNT", count], cursor);
     return { rows: items.map(([id, fields]) => [id, pairs(fields)]), next: items.length < count ? null : `(${items.at(-1)[0]}` };
   },
   add: (key) => ({

@@ -5,6 +5,7 @@ import { setTimeout as pause } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 import { barriers, foreign, launch, show, tab, timed } from "./browser.mjs";
 import { collections } from "./collections.mjs";
+import { history } from "./history.mjs";
 import { HOSTILE, spread, walk } from "./hostile.mjs";
 import { lightLoad, p99 } from "./light.mjs";
 import { end, Node, three, until } from "./nodes.mjs";
@@ -452,7 +453,7 @@ const BENCHMARKS = ["cost", "load"];
 const isWanted = (group) => groups.includes(group) || (groups.length === 0 && !BENCHMARKS.includes(group));
 
 /** The groups that need a cluster. */
-const TOGETHER = { cost, looks, injection, editing, collections, summaries, prompt, groups: replicaGroups, faults };
+const TOGETHER = { cost, looks, injection, editing, collections, history, summaries, prompt, groups: replicaGroups, faults };
 const ALONE = { login, version, many, load };
 
 let browser;

@@ -45,6 +45,7 @@ static FILES: &[File] = files! {
     "chart.js"
     "connection.js"
     "consumers.js"
+    "contents.js"
     "create.js"
     "data.js"
     "edit.js"
@@ -63,6 +64,7 @@ static FILES: &[File] = files! {
     "overview.js"
     "paging.js"
     "parts.js"
+    "past.js"
     "prefix.js"
     "prompt.js"
     "reply.js"
@@ -75,6 +77,7 @@ static FILES: &[File] = files! {
     "types.js"
     "undo.js"
     "value.js"
+    "versions.js"
     "vendor/htm/standalone.module.js"
     "vendor/uplot/uPlot.iife.min.js"
     "vendor/uplot/uPlot.min.css"
@@ -165,7 +168,7 @@ mod tests {
 
     /// The size limit for all files together, because a browser loads them all at once, even on a slow
     /// connection.
-    const BYTES_MAX: usize = 260 << 10;
+    const BYTES_MAX: usize = 270 << 10;
 
     /// The hashes of the libraries as published on npm (htm 3.1.1 with Preact, uPlot 1.6.32), to detect
     /// modifications.

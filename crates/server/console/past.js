@@ -1,0 +1,68 @@
+// Reads the history of a key, and restores its earlier values.
+import { browse, get, Refusal } from "./api.js";
+import { percent, raw } from "./bytes.js";
+import { good, LENGTH_COMMANDS, PART_BYTES, query, RESTORABLE_BYTES, transact, WHOLE_BYTES } from "./data.js";
+import { PAGE_ROWS } from "./paging.js";
+import { pairs } from "./types.js";
+
+/** @typedef {import("./bytes.js").Bytes} Bytes */
+/** @typedef {{ cursor: string, time: number | null, event: string, type: string, version: string, expires_at: number | null }} KeyChange */
+/** @typedef {import("./data.js").Found & { cursor: string, deadline: number | null }} Earlier `deadline`: Unix milliseconds */
+
+const TOO_LARGE = "This value is too large to restore through the browser. Use kvorum rewind.";
+
+/** Returns whether a namespace keeps history. @param {string} namespace */
+export async function hasHistory(namespace) {
+  const { history } = await get(`v1/ns/${percent(namespace)}`);
+  return Boolean(history) && history !== "0";
+}
+
+/** @param {unknown} error @returns {never} */
+function explain(error) {
+  throw error instanceof Refusal && error.message.startsWith("HISTORYGONE") ? new Error(`This part of the history is no longer kept. ${error.message}`) : error;
+}
+
+/** Returns a page of changes, newest first.
+ * @param {string} namespace
+ * @param {Bytes} key
+ * @param {string | null} before
+ * @returns {Promise<import("./paging.js").Page<KeyChange>>}
+ */
+export async function changesOf(namespace, key, before) {
+  // The route for histories has the key in its path, where a browser cannot send keys such as `..`.
+  const reply = await query(namespace, ["HISTORY", key, "COUNT", PAGE_ROWS, ...(before ? ["BEFORE", before] : [])]).catch(explain);
+  const changes = reply.map((/** @type {any[]} */ fields) => Object.fromEntries(pairs(fields)));
+  return { rows: changes, next: changes.length < PAGE_ROWS ? null : changes.at(-1).cursor };
+}
+
+/** Reads a key as of a cursor; null if it did not exist.
+ * @param {string} namespace
+ * @param {Bytes} key
+ * @param {string} cursor
+ * @returns {Promise<Earlier | null>}
+ */
+export async function readEarlier(namespace, key, cursor) {
+  const [type, deadline, bytes] = (await browse(namespace, [["TYPE", key], ["PEXPIRETIME", key], ["MEMORY", "USAGE", key]], cursor).catch(explain)).map(good);
+  if (type === "none") return null;
+  const earlier = { key, type, bytes, cursor, deadline: deadline > 0 ? deadline : null, ttl: null, readAt: Date.now(), version: "", value: null, isWhole: true, siblings: [] };
+  const counting = LENGTH_COMMANDS.get(type);
+  if (counting) return { ...earlier, length: await query(namespace, [counting, key], cursor) };
+  const isWhole = bytes <= WHOLE_BYTES;
+  return { ...earlier, isWhole, value: raw(await query(namespace, ["GETRANGE", key, 0, isWhole ? -1 : PART_BYTES - 1], cursor)) };
+}
+
+/** Writes an earlier value if the key still has this version (0: if it is absent).
+ * @param {string} namespace
+ * @param {Earlier} earlier
+ * @param {string} version
+ * @param {number | null} deadline
+ */
+export async function restore(namespace, { key, cursor, bytes }, version, deadline) {
+  if (Number(bytes) > RESTORABLE_BYTES) throw new Error(TOO_LARGE);
+  const dump = await query(namespace, ["DUMP", key], cursor).catch(explain);
+  // With a deadline in the past, RESTORE would delete the key.
+  if (deadline !== null && deadline <= Date.now()) throw new Error("This value has expired by now. Restore it without its expiry.");
+  await transact(namespace, key, version, [["RESTORE", key, deadline ?? 0, dump, "REPLACE", "ABSTTL"]]).catch((error) => {
+    throw error instanceof Refusal && error.status === 413 ? new Error(TOO_LARGE) : error;
+  });
+}
