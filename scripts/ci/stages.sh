@@ -8,7 +8,7 @@ trap 'rm -rf "$folder"' EXIT
 results=$folder/results failures=$folder/failures
 touch "$results" "$failures"
 # Lines that report a failure in the output of cargo and of our scripts.
-failing='FAILED|OVER THE LIMIT|panicked at|^error|^warning: unused|Error:|: failed'
+failing='FAILED|VIOLATION|OVER THE LIMIT|panicked at|^error|^warning: unused|Error:|: failed'
 # The exit status of a stage that this machine cannot run.
 not_run=77
 

@@ -2,13 +2,17 @@
 
 import itertools
 from collections import Counter
+from collections.abc import Callable
 from random import Random
 from typing import Any
 
 from cluster import Cluster
 from node import Node
 from report import brief
-from resp import Command, Connection, errors_in
+from resp import Command, Connection, Error, errors_in
+
+# Says whether an error that is otherwise a violation is correct for one request.
+Tolerance = Callable[[Error], bool] | None
 
 
 def transaction_over(commands: list[tuple[int, Command]]) -> list[Command]:
@@ -53,7 +57,7 @@ class Client:
     def any_node(self) -> Node:
         return self._only_node or self.cluster.any_node(self._routing)
 
-    def attempt(self, *commands: Command, node: Node | None = None) -> list[Any] | None:
+    def attempt(self, *commands: Command, node: Node | None = None, tolerates: Tolerance = None) -> list[Any] | None:
         """Sends one pipeline. Returns None if the connection failed, in which case the outcome is unknown."""
         self.cluster.report.sleep(0)
         node = self.node = node or self.any_node()
@@ -66,7 +70,7 @@ class Client:
             return None
         errors = errors_in(replies)
         for error in errors:
-            if not error.expected:
+            if not (error.expected or (tolerates and tolerates(error))):
                 self.cluster.report.violation("reply", f"{node.name} returned {error.text!r} to {brief(commands)}")
         if errors:
             self.outcomes["refused" if all(error.not_executed for error in errors) else "unknown"] += 1
@@ -76,9 +80,9 @@ class Client:
             self.outcomes["acknowledged"] += 1
         return replies
 
-    def succeed(self, *commands: Command, node: Node | None = None) -> list[Any] | None:
+    def succeed(self, *commands: Command, node: Node | None = None, tolerates: Tolerance = None) -> list[Any] | None:
         """Like `attempt`, but also returns None if any reply is an error."""
-        replies = self.attempt(*commands, node=node)
+        replies = self.attempt(*commands, node=node, tolerates=tolerates)
         return None if errors_in(replies) else replies
 
     def retry(self, *commands: Command) -> Any:

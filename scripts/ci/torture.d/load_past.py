@@ -8,7 +8,7 @@ from cluster import HISTORY_DATABASE, Backup
 from feed import Consumer, current_cursor, enable_history, read_at, scan_at
 from feed_checker import check_balances
 from load_bank import OPENING_BALANCE, TRANSFER, UNDECLARED_AUDIT
-from resp import Command
+from resp import Command, Error
 from workload import Workload
 
 PREFIX = "past:"
@@ -52,7 +52,12 @@ class PastWorkload(Workload):
         # Transactions of the last moments are still being committed.
         age_ms = client.rng.choice([0, 20, now_ms - self._opened_ms]) * client.rng.random()
         moment = max(self._opened_ms, now_ms - int(age_ms))
-        if replies := client.succeed(["ASOF", moment], ["MGET", *ACCOUNTS], ["ASOF"], ["ASOF", "NOW"]):
+        start = time.monotonic()
+
+        def is_clock_behind(error: Error) -> bool:
+            return error.text.startswith("ERR the time is in the future") and start < self.cluster.clocks_right_from
+
+        if replies := client.succeed(["ASOF", moment], ["MGET", *ACCOUNTS], ["ASOF"], ["ASOF", "NOW"], tolerates=is_clock_behind):
             balances, cursor = dict(zip(ACCOUNTS, replies[1], strict=True)), replies[2][replies[2].index("cursor") + 1]
             self._judge(client, f"MGET as of {moment}", balances, {})
             self._audited.append((cursor, self._audit(client, cursor, balances)))

@@ -3,6 +3,7 @@
 //! `SEED=7 cargo test -p kvorum-node --test it backup` uses another seed for the simulated disk, and `STEP=1`
 //! interrupts at every operation.
 
+use crate::history::{feed, read_at, set_history};
 use crate::support::{Client, TestClock, Words, try_open};
 use kvorum_catalog::keys::store_settings;
 use kvorum_engine::fs::Fs;
@@ -10,7 +11,7 @@ use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{Clock, Parts, Store};
 use kvorum_model::Reply;
 use kvorum_node::backup::{self, Held, Page, held, inspect, restore};
-use kvorum_node::{Node, NodeParts, NodeSettings};
+use kvorum_node::{HistoryPoint, NamespaceId, Node, NodeParts, NodeSettings};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -154,6 +155,25 @@ fn a_backup_replaces_an_earlier_one_atomically() {
         },
     );
     assert!(old > 5 && new > 0, "the runs show too little: {old} and {new}");
+}
+
+#[test]
+fn a_restored_store_begins_a_new_history_and_refuses_old_cursors() {
+    let clock = TestClock::new();
+    let (fs, node) = begin(&clock);
+    set_history(&node, "1h");
+    Client::new(&node).run("SET k old; SET k backed-up");
+    let cursor = node.cursors_of(NamespaceId::ZERO)(feed(&node, HistoryPoint::Now).unwrap().end);
+    receive(&fs, &stream(&node), Path::new("/backup")).unwrap();
+    restore(&parts(&clock, &fs), Path::new("/backup"), Path::new("/new"), &mut |_| ()).unwrap();
+
+    let restored = try_open(&settings("/new"), &clock, Arc::new(fs)).unwrap();
+    let refusal = restored.parse_cursor(NamespaceId::ZERO, cursor.as_bytes()).unwrap_err();
+    assert_eq!(refusal.code(), "HISTORYGONE");
+    assert_eq!(feed(&restored, HistoryPoint::Oldest).unwrap().changes, []);
+    Client::new(&restored).run("SET k new");
+    assert_eq!(feed(&restored, HistoryPoint::Oldest).unwrap().changes.len(), 1);
+    assert_eq!(read_at(&restored, HistoryPoint::Oldest, "GET k"), "backed-up");
 }
 
 #[test]

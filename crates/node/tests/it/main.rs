@@ -21,6 +21,7 @@ mod durability;
 mod expiry;
 mod fixture;
 mod folders;
+mod history;
 mod long_commands;
 mod long_commands_cluster;
 mod namespaces;

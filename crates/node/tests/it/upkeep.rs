@@ -4,12 +4,12 @@ use crate::available::{ANY, wait};
 use crate::support::{Client, World};
 use kvorum_node::{Durability, Node, NodeParts};
 
-fn entries(node: &Node) -> u64 {
+pub(crate) fn entries(node: &Node) -> u64 {
     node.stats().namespaces.iter().map(|each| each.keys_estimate).sum()
 }
 
 /// Flushes the memtables and runs all pending compactions.
-fn settle(node: &Node) {
+pub(crate) fn settle(node: &Node) {
     node.flush().unwrap();
     for _ in 0..1000 {
         if !node.run_background().unwrap() {

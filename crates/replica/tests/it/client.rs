@@ -15,11 +15,11 @@ enum Fate {
 }
 
 /// The writes of one log item.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Written {
     /// The indexes of the shards that are cleared first.
-    cleared: Vec<u16>,
-    keys: BTreeMap<Key, Option<Vec<u8>>>,
+    pub(crate) cleared: Vec<u16>,
+    pub(crate) keys: BTreeMap<Key, Option<Vec<u8>>>,
 }
 
 impl Written {
@@ -46,6 +46,8 @@ pub(crate) struct Client {
     by_token: HashMap<Token, (StoreId, Option<OpId>)>,
     /// The length in bytes of occasional large values, or 0 for none.
     pub(crate) large: usize,
+    /// Whether a write clears all shards or none, as a history requires.
+    pub(crate) clears_all_shards: bool,
 }
 
 impl Client {
@@ -66,6 +68,9 @@ impl Client {
         if dice.u8(..60) == 0 {
             // Shards may be drawn twice, so that any subset of them is cleared.
             written.cleared = shards.iter().map(|_| any_shard(dice)).collect();
+            if self.clears_all_shards {
+                written.cleared = (first..shards.end()).collect();
+            }
         }
         for _ in 0..dice.usize(0..4) {
             let name = format!("\u{10}key-{}", dice.u8(..40)).into();
@@ -130,6 +135,21 @@ impl Client {
 
     pub(crate) fn is_quiet(&self) -> bool {
         self.items.values().all(|item| item.fate != Fate::Waits)
+    }
+
+    /// Asserts that a feed that began after the item `start` has every acknowledged item, no cancelled one, and
+    /// of each item exactly what it wrote.
+    pub(crate) fn check_feed(&self, start: OpId, feed: &BTreeMap<OpId, Written>) {
+        for (op, item) in self.items.range(start..).filter(|(op, _)| **op != start) {
+            match feed.get(op) {
+                Some(written) => {
+                    assert_ne!(item.fate, Fate::Cancelled, "{op} was cancelled and is in the feed");
+                    assert_eq!(*written, item.written, "{op}");
+                }
+                None if item.written == Written::default() => {}
+                None => assert_ne!(item.fate, Fate::Committed, "{op} is missing from the feed"),
+            }
+        }
     }
 
     /// Describes the items that wrote `key` and their outcomes, for failure messages.

@@ -132,7 +132,7 @@ impl Group {
         self.crash(at, true, 0);
         let id = StoreId(100 + self.draw());
         let fresh = Node::in_group(self.nodes[at].group, id, self.dice.u64(..));
-        self.nodes[at] = fresh;
+        self.nodes[at] = Node { mutations: self.nodes[at].mutations, ..fresh };
         self.target.retain(|store| *store != old);
         self.target.push(id);
         self.met.replaced += 1;
@@ -162,7 +162,7 @@ impl Group {
         self.carry_out(at, out);
     }
 
-    fn carry_out(&mut self, at: usize, out: Outbox) {
+    pub(crate) fn carry_out(&mut self, at: usize, out: Outbox) {
         assert!(out.halted.is_none(), "{} is halted: {:?}", self.nodes[at].id, out.halted);
         let from = self.nodes[at].id;
         self.met.quarantined +=
@@ -317,7 +317,11 @@ impl Group {
         }
         let time_limit = if is_led { u64::MAX } else { 500_000 };
         let waited = self.now - self.nominated_at;
-        if waited < 120_000 || !(changes || self.wanted.is_some() || waited >= time_limit) {
+        // Like the planner, wait for a transfer, which a new epoch would restart.
+        let is_receiving =
+            || self.nodes.iter().filter_map(Node::member).any(|member| member.status().receiving);
+        let pause = if self.healed && !is_led && is_receiving() { 3_000_000 } else { 120_000 };
+        if waited < pause || !(changes || self.wanted.is_some() || waited >= time_limit) {
             return;
         }
         let able: Vec<StoreId> = self
@@ -380,10 +384,15 @@ impl Group {
             && self.sealed_reports.get(&store) == Some(&self.epoch())
     }
 
+    /// Returns what the clock of a machine shows.
+    pub(crate) fn wall_ms(&self, at: usize) -> u64 {
+        self.now / 1000 + self.nodes[at].skew_ms
+    }
+
     /// Proposes a few items at the leader, in one batch.
     pub(crate) fn write(&mut self) {
         let Some(at) = self.leading() else { return };
-        let leader = self.nodes[at].id;
+        let (leader, wall_ms) = (self.nodes[at].id, self.wall_ms(at));
         let Some(process) = &mut self.nodes[at].process else { return };
         let mut batch = Batch::new();
         let mut out = Outbox::default();
@@ -394,7 +403,7 @@ impl Group {
             }
             let (token, written, writes) =
                 self.client.draw(&mut self.dice, leader, process.member.group().shards);
-            let draft = Draft { token: Some(token), wall_ms: self.now / 1000, writes, ..Draft::default() };
+            let draft = Draft { token: Some(token), wall_ms, writes, ..Draft::default() };
             let Ok(op) = process.member.propose(Moment(self.now), draft, &mut batch, &mut out) else { break };
             self.client.proposed(op, token, written);
         }

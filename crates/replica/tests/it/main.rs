@@ -8,6 +8,7 @@
 mod client;
 mod directed;
 mod group;
+mod history;
 mod node;
 mod regroup;
 
@@ -44,27 +45,31 @@ struct Faults {
 fn run(seed: u64, faults: Faults) -> Coverage {
     let mut group = Group::new(seed);
     for _ in 0..TURNS {
-        group.turn();
-        if group.dice.u8(..6) == 0 {
-            group.write();
-        }
-        let at = group.dice.usize(..group.nodes.len());
-        let up = group.nodes.iter().filter(|node| node.process.is_some()).count();
-        if group.dice.u32(..faults.crash) == 0 && up > 1 && group.nodes[at].process.is_some() {
-            let (power, micros) = (group.dice.bool(), group.dice.u64(5_000..faults.down_max));
-            group.crash(at, power, micros);
-        }
-        if group.dice.u32(..faults.unsettle) == 0 {
-            group.unsettle();
-        }
-        // Wipe only one member at a time, because a group of three cannot survive more.
-        if faults.wipe > 0 && group.dice.u32(..faults.wipe) == 0 && !group.is_changing() && up == 3 {
-            group.wipe(at);
-        }
+        turn_with_faults(&mut group, faults);
     }
     heal(&mut group, seed);
     check(&group);
     group.met
+}
+
+fn turn_with_faults(group: &mut Group, faults: Faults) {
+    group.turn();
+    if group.dice.u8(..6) == 0 {
+        group.write();
+    }
+    let at = group.dice.usize(..group.nodes.len());
+    let up = group.nodes.iter().filter(|node| node.process.is_some()).count();
+    if group.dice.u32(..faults.crash) == 0 && up > 1 && group.nodes[at].process.is_some() {
+        let (power, micros) = (group.dice.bool(), group.dice.u64(5_000..faults.down_max));
+        group.crash(at, power, micros);
+    }
+    if group.dice.u32(..faults.unsettle) == 0 {
+        group.unsettle();
+    }
+    // Wipe only one member at a time, because a group of three cannot survive more.
+    if faults.wipe > 0 && group.dice.u32(..faults.wipe) == 0 && !group.is_changing() && up == 3 {
+        group.wipe(at);
+    }
 }
 
 fn heal(group: &mut Group, seed: u64) {

@@ -1,12 +1,13 @@
 //! A machine with a simulated disk, on which a member may run.
 
 use bytes::Bytes;
-use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
+use kvorum_catalog::keys::{KeyKind, PURGE_KEYS, store_settings};
 use kvorum_catalog::testing::TestClock;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{Direction, Durability, Parts, Store, View};
 use kvorum_replica::{
-    Group, HardStates, Job, Outbox, ReplicaConfig, ReplicaParts, ShardId, ShardRange, ShardReplica,
+    Group, HardStates, Job, Outbox, ReplicaConfig, ReplicaMutations, ReplicaParts, ShardId, ShardRange,
+    ShardReplica,
 };
 use kvorum_sync::{Epoch, Moment, StoreId};
 use std::collections::VecDeque;
@@ -41,6 +42,10 @@ pub(crate) struct Node {
     pub(crate) group: Group,
     pub(crate) process: Option<Process>,
     pub(crate) down_until: u64,
+    /// The rules that the next process disables.
+    pub(crate) mutations: ReplicaMutations,
+    /// How far the machine's clock is ahead, in milliseconds.
+    pub(crate) skew_ms: u64,
 }
 
 /// Returns settings with small limits, so that little data reaches the limits on items in flight and a
@@ -69,7 +74,15 @@ impl Node {
     }
 
     pub(crate) fn in_group(group: Group, id: StoreId, seed: u64) -> Node {
-        Node { id, fs: SimFs::new(seed), group, process: None, down_until: 0 }
+        Node {
+            id,
+            fs: SimFs::new(seed),
+            group,
+            process: None,
+            down_until: 0,
+            mutations: ReplicaMutations::default(),
+            skew_ms: 0,
+        }
     }
 
     /// Starts a process from the contents of the disk.
@@ -99,7 +112,7 @@ impl Node {
             group: self.group,
             me: self.id,
             nonce,
-            config: config(),
+            config: ReplicaConfig { mutations: self.mutations, ..config() },
         }
     }
 
@@ -139,15 +152,15 @@ impl Process {
     }
 
     /// Returns the user keys of one shard, and asserts that a lookup agrees with the scan and finds
-    /// the collection element written with each value. Purge markers and elements are omitted, because each
-    /// replica drops purged ones at its own pace.
+    /// the collection element written with each value. Purge markers, elements and change records are omitted,
+    /// because each replica drops obsolete ones at its own pace.
     fn shown_in(&self, shard: ShardId) -> Shown {
         let (tree, view) = (self.member.tree(shard).unwrap(), View::at(self.member.applied().op.version()));
-        let is_collection = |key: &[u8]| [PURGE_KEYS.marker, PURGE_KEYS.covered].contains(&key[0]);
+        let omitted = [PURGE_KEYS.marker, PURGE_KEYS.covered, KeyKind::History as u8];
         let mut shown = Shown::new();
         for entry in tree.range(.., &view, Direction::Forward).unwrap() {
             let (key, found) = entry.unwrap();
-            if is_collection(&key) {
+            if omitted.contains(&key[0]) {
                 continue;
             }
             assert_eq!(tree.get(&key, &view).unwrap().as_ref(), Some(&found), "a lookup of {key:?}");

@@ -240,8 +240,14 @@ fn maxmemory_and_its_policy_belong_to_the_selected_namespace() {
     assert!(
         other.call("INFO memory").contains("|maxmemory:0|maxmemory_human:0B|maxmemory_policy:noeviction|")
     );
-    let (status, _, body) = ask(&server, "PUT /v1/ns/cache", "", br#"{"eviction": "allkeys-lru"}"#);
-    assert!(status == 200 && String::from_utf8(body).unwrap().contains(r#""eviction":"allkeys-lru""#));
+    let (status, _, body) = ask(
+        &server,
+        "PUT /v1/ns/cache",
+        "Content-Type: application/json\r\n",
+        br#"{"eviction": "allkeys-lru"}"#,
+    );
+    let body = String::from_utf8(body).unwrap();
+    assert!(status == 200 && body.contains(r#""eviction":"allkeys-lru""#), "{status} {body}");
     refused(
         &mut client,
         "CONFIG SET maxmemory 0 maxmemory-policy allkeys-lfu",

@@ -22,6 +22,8 @@ mod every_path;
 mod eviction;
 mod eviction_cluster;
 mod function;
+mod history;
+mod history_http;
 mod hot_keys;
 mod http;
 mod http_json;

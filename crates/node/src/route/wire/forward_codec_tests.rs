@@ -1,9 +1,10 @@
 use super::*;
 use crate::base::commit_records::{ElementWrite, KeyChange, ShardChanges};
 use crate::execute::across::query::StoredEntry;
+use crate::history::messages::HistoryWork;
 use crate::route::wire::commit_messages::GroupWrites;
 use kvorum_commit::{BatchId, Scope};
-use kvorum_history::Stamp;
+use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
 use kvorum_model::ErrorReply;
 use kvorum_sync::OpId;
 use proptest::prelude::*;
@@ -44,6 +45,7 @@ fn work() -> impl Strategy<Value = Work<Bytes>> {
         (any::<u16>(), bytes()).prop_map(|(shards, id)| Work::RecordsOfShards(shards, id)),
         (any::<u64>(), bytes(), proptest::option::of(bytes()))
             .prop_map(|(number, key, value)| prepare(number, key, value)),
+        (any::<u64>(), bytes()).prop_map(|(stamp, prefix)| feed_request(Stamp(stamp), prefix)),
         Just(Work::RandomKey),
         words().prop_map(Work::Scan),
         any::<u64>().prop_map(Work::ResolveCursor),
@@ -76,6 +78,23 @@ fn granted(version: u64, value: Option<Bytes>) -> ForwardReply {
         stamp: Stamp(version),
         entries,
     }))
+}
+
+fn feed_request(stamp: Stamp, prefix: Bytes) -> Work<Bytes> {
+    let (shards, query) = (
+        ShardId { namespace: 7, index: 3 }.into(),
+        FeedQuery { count: 9, bytes_max: 99, value_tag: Some(0) },
+    );
+    let work = HistoryWork::Feed { after: Position::end_of(stamp.previous()), prefix, query };
+    Work::History(Box::new(HistoryRequest { shards, stamp, work }))
+}
+
+fn feed_reply(stamp: Stamp, key: Option<Bytes>) -> ForwardReply {
+    let (position, value) = (Position { stamp, shard: 3, index: 1 }, key.clone());
+    let change =
+        Change { position, kind: ChangeKind::Write, key, version: 8, tag: 0, expires_at: Some(5), value };
+    let page = FeedPage { changes: vec![change], end: Position::end_of(stamp) };
+    ForwardReply::History(Box::new(HistoryReply::Feed { page }))
 }
 
 fn holders() -> impl Strategy<Value = Holders> {
@@ -122,6 +141,7 @@ fn answer() -> impl Strategy<Value = ForwardReply> {
             .prop_map(|(last, all)| ForwardReply::CommandOutcome { last, all }),
         Just(ForwardReply::Changed),
         (any::<u64>(), proptest::option::of(bytes())).prop_map(|(number, value)| granted(number, value)),
+        (any::<u64>(), proptest::option::of(bytes())).prop_map(|(stamp, key)| feed_reply(Stamp(stamp), key)),
         Just(ForwardReply::one(0, CommandOutcome::OtherGroups)),
         proptest::collection::vec(any::<u64>(), 0..5).prop_map(ForwardReply::Versions),
         (proptest::option::of(bytes()), words()).prop_map(|(next, keys)| ForwardReply::Page { next, keys }),

@@ -5,10 +5,12 @@ use super::*;
 use crate::base::commit_records::{KeyChange, ShardChanges, user_lock};
 use crate::execute::across::query::Query;
 use crate::route::{CommitReply, CommitRequest, GroupWrites, LockRequest};
+use crate::{ChangeOptions, HistoryPoint};
 use kvorum_catalog::settings::NamespaceChange;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId, Scope};
+use kvorum_history::Stamp;
 use kvorum_model::Reply;
 
 /// A lock on one key. `a` and `b` are in different halves of the shards.
@@ -17,6 +19,7 @@ struct Lock {
     key: &'static str,
     shards: ShardRange,
     grant: GrantId,
+    stamp: Stamp,
 }
 
 fn shard(key: &str) -> ShardId {
@@ -36,8 +39,13 @@ impl Lock {
             tag: 0,
         }];
         let used = Scope::from_iter([user_lock(self.key.as_bytes())]);
-        let shards =
-            vec![ShardChanges { index: shard(self.key).index, used, keys, ..ShardChanges::default() }];
+        let shards = vec![ShardChanges {
+            index: shard(self.key).index,
+            used,
+            keys,
+            stamp: self.stamp.next(),
+            ..ShardChanges::default()
+        }];
         GroupWrites { shards, time_ms: 0, takes_space: false }
     }
 }
@@ -73,10 +81,10 @@ impl World {
             CommitRequest::Lock { request: LockRequest { shards, scope, may_wait: true, reads: Vec::new() } };
         let granted = async {
             loop {
-                if let Some(CommitReply::Granted { grant, .. }) =
+                if let Some(CommitReply::Granted { grant, stamp, .. }) =
                     node.send_step(shards.first, request.clone()).await
                 {
-                    return Lock { key, shards, grant };
+                    return Lock { key, shards, grant, stamp };
                 }
                 tokio::task::yield_now().await;
             }
@@ -104,6 +112,8 @@ impl World {
     /// Prepares a write of `value` to `a`. Returns the lock on `b`, and the decision that writes `b` too.
     async fn prepare(&self, value: &str) -> (Lock, CommitRequest) {
         let (home, other) = (self.lock("b").await, self.lock("a").await);
+        let stamp = home.stamp.max(other.stamp);
+        let (home, other) = (Lock { stamp, ..home }, Lock { stamp, ..other });
         let prepare =
             CommitRequest::Prepare { grant: other.grant, batch: home.batch(), writes: other.writes(value) };
         assert!(self.holding(home, self.succeeds(other, prepare)).await);
@@ -188,6 +198,31 @@ fn records_survive_a_clear_a_restart_and_regrouping_and_are_then_removed() {
             };
             until("no record is left", node, is_clean).await;
         }
+    });
+}
+
+#[test]
+fn the_feed_does_not_pass_a_decided_write_that_a_new_leader_has_yet_to_store() {
+    run(async {
+        let mut world = World::of_two_groups().await;
+        let history = vec![NamespaceChange::parse("history", "1h").unwrap()];
+        world.node(0).namespaces().set("0", history).await.unwrap();
+        world.commit_unresolved("both").await;
+        world.restart_all().await;
+        // This key is in the group of `a`, and gets a later stamp.
+        while world.command(0, ReadMode::Leader, "SET {a}later 1").await != Reply::Ok {}
+        let (mut from, mut changes) = (HistoryPoint::Oldest, Vec::new());
+        let (options, prefix) = (ChangeOptions { count: 10, with_values: false }, bytes::Bytes::new());
+        while !changes.iter().any(|(key, _)| key == "{a}later") {
+            let Ok(page) = world.node(1).changes(NamespaceId::ZERO, from, &prefix, options).await else {
+                continue;
+            };
+            changes
+                .extend(page.changes.into_iter().map(|change| (change.key.unwrap(), change.position.stamp)));
+            from = HistoryPoint::Position(page.end);
+        }
+        let [(first, stamp), (second, same_stamp), ..] = &changes[..] else { panic!("{changes:?}") };
+        assert_eq!((&first[..], &second[..], stamp), (&b"b"[..], &b"a"[..], same_stamp));
     });
 }
 

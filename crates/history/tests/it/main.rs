@@ -1,0 +1,43 @@
+//! Compares the history of a namespace with a list of everything that was written to it.
+//!
+//! Two groups with skewed clocks commit their own writes, and transactions across both that are stored late. Leaders
+//! change, and the history is flushed, trimmed and compacted. `SEED=7` repeats one run, and `SEEDS=1000` runs more.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod checks;
+mod namespace;
+
+use checks::Consumer;
+use namespace::Namespace;
+
+const STEPS: usize = 250;
+
+#[test]
+fn past_states_versions_and_the_feed_equal_the_model() {
+    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(20), |seed| seed..seed + 1);
+    let mut late_commits = 0;
+    for seed in seeds {
+        println!("seed {seed}");
+        let (mut namespace, mut consumer) = (Namespace::new(seed), None);
+        for step in 0..STEPS {
+            namespace.step();
+            if step % 10 == 0 {
+                let closed = namespace.close();
+                consumer.get_or_insert_with(|| Consumer::after(closed)).follow(&mut namespace, closed);
+                checks::a_state(&mut namespace, closed);
+                checks::versions_of_a_key(&mut namespace, closed);
+                if step % 50 == 0 {
+                    namespace.trim_and_compact(closed);
+                }
+            }
+        }
+        namespace.finish_transactions();
+        let closed = namespace.close();
+        let mut consumer = consumer.unwrap();
+        consumer.follow(&mut namespace, closed);
+        consumer.assert_complete(&namespace);
+        late_commits += namespace.late_commits;
+    }
+    assert!(late_commits > 0);
+}
