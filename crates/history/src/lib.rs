@@ -32,8 +32,3 @@ pub use recorder::{Entry, ItemChanges, Plan, Recorder};
 pub use stamp::{Position, Stamp};
 pub use time::{parse_time, time_text};
 pub use window::{Window, WindowChange, may_have_history};
-
-use kvorum_catalog::keys::KeyKind;
-
-/// The first byte of the tree keys of windows and change records.
-const KIND: u8 = KeyKind::History as u8;

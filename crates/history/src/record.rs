@@ -6,8 +6,8 @@
 //! flags = 1: the shard was flushed before the keys were written · 2: has low and high
 //! ```
 
-use crate::KIND;
 use crate::stamp::Stamp;
+use crate::window::KIND;
 use bytes::{Buf, BufMut, Bytes};
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Attributes, Version};

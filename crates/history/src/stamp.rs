@@ -27,6 +27,11 @@ impl Stamp {
         self.0 >> COUNTER_BITS
     }
 
+    /// Returns whether the stamp's time is more than `age_ms` before `now_ms`.
+    pub fn is_older_than(self, age_ms: u64, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.time_ms()) > age_ms
+    }
+
     /// Returns the following stamp.
     #[must_use]
     pub fn next(self) -> Stamp {

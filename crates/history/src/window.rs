@@ -5,11 +5,14 @@
 //! value = horizon 8 · reserved 8 · since 8
 //! ```
 
-use crate::KIND;
 use crate::stamp::Stamp;
 use bytes::{Buf, BufMut};
+use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Found, Tree, Version, View};
+
+/// The first byte of the tree keys of windows and change records.
+pub(crate) const KIND: u8 = KeyKind::History as u8;
 
 /// The shortest history that is kept, so that the cursor of a consumer outlasts its request.
 const HISTORY_MS_MIN: u64 = 5_000;

@@ -107,8 +107,9 @@ pub(super) fn rewind(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<d
     let noun = if rewind.namespaces.len() == 1 { "namespace" } else { "namespaces" };
     console.note(&format!("changes in {noun} {names} after {to} and until {until}"));
     if !is_dry_run {
-        console
-            .note(&format!("if this is interrupted, repeat it with {period}, or undo it with --to {start}"));
+        console.note(&format!(
+            "if this is interrupted, repeat it with {period}, or undo it with --to {start} --until now"
+        ));
     }
     let (mut totals, lists_all) = (Totals::default(), matches.get_flag("list"));
     let result = rewind.run(&console, &mut |namespace, key, outcome| {

@@ -150,8 +150,10 @@ impl State {
             return Ok(EvictionStep::Idle);
         };
         if running.measurement.advance(local, scope)? {
+            // This key goes first. It is probably the newest, so all others would otherwise be evicted before it.
+            let oversized = running.measurement.oversized.take();
             self.adopt(running, local, namespace, scope);
-            return Ok(EvictionStep::Continue);
+            return Ok(oversized.map_or(EvictionStep::Continue, EvictionStep::Evict));
         }
         self.running = Some(running);
         // The balance charges overwrites in full, so acting on it may evict too much. But writers must not

@@ -1,6 +1,7 @@
 //! Measures the live keys of a namespace on this node, and samples how long they have been idle.
 
 use super::scope::Scope;
+use super::victims::Victims;
 use super::walk::{Budget, KeyInfo, Visitor, Walk};
 use crate::local_store::LocalStore;
 use kvorum_catalog::Result;
@@ -28,6 +29,8 @@ pub(super) struct Measurement {
     walk: Walk,
     pub(super) sizes: Sizes,
     pub(super) idle_times: IdleSample,
+    /// A key of a led shard that would not fit even into the empty cache.
+    pub(super) oversized: Option<Victims>,
 }
 
 impl Measurement {
@@ -42,6 +45,7 @@ impl Measurement {
                 idle_ms: &idle_ms,
                 sizes: &mut self.sizes,
                 idle_times: &mut self.idle_times,
+                oversized: &mut self.oversized,
             };
             if let Some(tree) = local.tree(shard.id)
                 && !self.walk.advance(tree, now_ms, &mut budget, &mut counter)?
@@ -61,6 +65,7 @@ struct Counter<'c> {
     idle_ms: &'c dyn Fn(&[u8]) -> u32,
     sizes: &'c mut Sizes,
     idle_times: &'c mut IdleSample,
+    oversized: &'c mut Option<Victims>,
 }
 
 impl Visitor for Counter<'_> {
@@ -69,6 +74,13 @@ impl Visitor for Counter<'_> {
     }
 
     fn visit(&mut self, key: &[u8], info: KeyInfo) -> ControlFlow<()> {
+        if self.scope.may_evict(info.has_expiry) && info.bytes > self.scope.target_bytes() {
+            if !self.is_led {
+                // Its leader evicts it, so other keys need not make room for it.
+                return ControlFlow::Continue(());
+            }
+            *self.oversized = Some(Victims::one(self.scope, key, info));
+        }
         self.sizes.all += info.bytes;
         if self.scope.may_evict(info.has_expiry) {
             self.sizes.evictable += info.bytes;

@@ -5,10 +5,7 @@
 //! evictions, so no leader makes up for another one that is slow.
 
 use super::measurement::Sizes;
-use super::scope::Scope;
-
-/// Eviction keeps this fraction of `max-size` free.
-const FREE_FRACTION: f64 = 0.1;
+use super::scope::{FREE_FRACTION, Scope};
 
 /// The least fraction of the evictable keys among which victims are chosen, starting with the idlest. A smaller
 /// one would follow the order of use more closely, but the search would read more keys for each victim.
@@ -45,7 +42,7 @@ impl Plan {
         };
         let is_own_debt = total > limit && sizes.evictable > 0;
         let balance = (limit - total) * if is_own_debt { evicted_part } else { written_part };
-        let excess = (total - limit * (1.0 - FREE_FRACTION)).max(0.0) * evicted_part;
+        let excess = (total - scope.target_bytes() as f64).max(0.0) * evicted_part;
         Plan {
             total: total as u64,
             balance: balance as i64,

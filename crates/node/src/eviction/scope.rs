@@ -5,6 +5,9 @@ use crate::namespaces::{Namespace, active_eviction};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::eviction::Eviction;
 
+/// Eviction keeps this fraction of `max-size` free.
+pub(super) const FREE_FRACTION: f64 = 0.1;
+
 /// The conditions that a measurement is valid for. When they change, the evictor starts again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Scope {
@@ -40,6 +43,11 @@ impl Scope {
             })
         });
         Some(Scope { policy, bytes_max, all_shards: namespace.id.shards(), shards: shards.collect() })
+    }
+
+    /// Returns the size to which eviction reduces the namespace.
+    pub(super) fn target_bytes(&self) -> u64 {
+        (self.bytes_max as f64 * (1.0 - FREE_FRACTION)) as u64
     }
 
     /// Returns whether the policy may evict a key.

@@ -30,7 +30,21 @@ struct Victim {
     bytes: u64,
 }
 
+impl Victim {
+    fn new(key: &[u8], info: KeyInfo) -> Victim {
+        Victim { key: key.to_vec(), version: info.version.to_string(), bytes: info.bytes }
+    }
+}
+
 impl Victims {
+    fn new(scope: &Scope, keys: Vec<Victim>) -> Victims {
+        Victims { command: if scope.policy == Eviction::VolatileLru { EVICT_VOLATILE } else { EVICT }, keys }
+    }
+
+    pub(super) fn one(scope: &Scope, key: &[u8], info: KeyInfo) -> Victims {
+        Victims::new(scope, vec![Victim::new(key, info)])
+    }
+
     /// Returns the internal command that evicts the keys.
     pub fn words(&self) -> Vec<&[u8]> {
         let pairs = self.keys.iter().flat_map(|victim| [&victim.key[..], victim.version.as_bytes()]);
@@ -105,8 +119,7 @@ impl Search {
                 break;
             }
         }
-        let command = if scope.policy == Eviction::VolatileLru { EVICT_VOLATILE } else { EVICT };
-        Ok((!picker.keys.is_empty()).then_some(Victims { command, keys: picker.keys }))
+        Ok((!picker.keys.is_empty()).then(|| Victims::new(scope, picker.keys)))
     }
 }
 
@@ -124,7 +137,7 @@ impl Visitor for Picker<'_> {
     }
 
     fn visit(&mut self, key: &[u8], info: KeyInfo) -> ControlFlow<()> {
-        self.keys.push(Victim { key: key.to_vec(), version: info.version.to_string(), bytes: info.bytes });
+        self.keys.push(Victim::new(key, info));
         self.key_bytes += key.len();
         self.wanted_bytes = self.wanted_bytes.saturating_sub(info.bytes);
         if self.wanted_bytes == 0 || self.keys.len() >= KEYS_MAX || self.key_bytes >= KEY_BYTES_MAX {

@@ -80,7 +80,7 @@ impl ClosedShards {
                 let tree = LockedTree { tree, view: state.view(&self.snapshot), without_tombstones: 0 };
                 HistoryReply::Read { result: tree.answer(query).ok_or_else(invalid)?? }
             }
-            HistoryWork::Extent | HistoryWork::Stop | HistoryWork::Await => return Err(invalid()),
+            HistoryWork::Extent { .. } | HistoryWork::Stop | HistoryWork::Await => return Err(invalid()),
         })
     }
 }

@@ -18,8 +18,9 @@ fields!(struct HistoryRequest { shards, stamp, work });
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum HistoryWork {
-    /// Returns the current [`Extent`]. Starts the history if the namespace should have one.
-    Extent,
+    /// Returns the current [`Extent`]. Starts the history if the namespace should have one. A group whose highest stamp is
+    /// older than `max_age_ms` first advances it to the present, if its disk has room.
+    Extent { max_age_ms: u64 },
     /// Discards the history of a namespace that has been set to have none.
     Stop,
     /// Waits a limited time for a commit after the stamp.
@@ -32,7 +33,7 @@ pub(crate) enum HistoryWork {
     Read { query: Query },
 }
 fields!(enum HistoryWork {
-    1 => Extent {},
+    1 => Extent { max_age_ms },
     2 => Await {},
     3 => Feed { after, prefix, query },
     4 => Versions { key, query },

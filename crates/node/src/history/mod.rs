@@ -3,4 +3,5 @@
 
 pub(crate) mod answer;
 pub(crate) mod messages;
+pub(crate) mod moment;
 pub(crate) mod standalone;

@@ -11,7 +11,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::{Commit, Result};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence};
-use kvorum_history::{Window, WindowChange};
+use kvorum_history::{Stamp, Window, WindowChange};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,12 @@ pub(crate) async fn answer(
 ) -> Result<Option<HistoryReply>> {
     let (id, own) = (namespace.id, Arc::clone(local));
     match request.work {
-        HistoryWork::Extent => {
+        HistoryWork::Extent { max_age_ms } => {
+            let is_old = |(extent, _): (Extent, _)| extent.clock.is_older_than(max_age_ms, local.time.now());
+            if extent(local, namespace).is_some_and(is_old) && local.store.admission().is_ok() {
+                let own = Arc::clone(local);
+                blocking(move || advance(&own, id)).await?;
+            }
             let Some((extent, sequence)) = extent(local, namespace) else {
                 return blocking(move || make_trees(&own, id).and_then(|()| adjust(&own, id)))
                     .await
@@ -80,16 +85,32 @@ fn adjust(local: &LocalStore, id: NamespaceId) -> Result<()> {
     local.namespaces.get(id.id()).map_or(Ok(()), |namespace| adjust_windows(local, namespace, 0))
 }
 
+/// Advances the stamps of an idle namespace to the present.
+fn advance(local: &LocalStore, id: NamespaceId) -> Result<()> {
+    let trim_nothing = |_: &[_]| Some(WindowChange::Trim(Stamp::default()));
+    local.namespaces.get(id.id()).map_or(Ok(()), |namespace| change_windows(local, namespace, trim_nothing))
+}
+
 /// Durably starts, trims or stops the history of a namespace, as its setting requires. `trusted_ms` is the latest time
 /// that a trustworthy clock has shown, or 0. Blocks.
 pub(crate) fn adjust_windows(local: &LocalStore, namespace: &Namespace, trusted_ms: u64) -> Result<()> {
+    change_windows(local, namespace, |windows| {
+        WindowChange::due(windows, namespace.settings().history_ms, trusted_ms)
+    })
+}
+
+fn change_windows(
+    local: &LocalStore,
+    namespace: &Namespace,
+    choose: impl Fn(&[Option<Window>]) -> Option<WindowChange>,
+) -> Result<()> {
     let Some(guard) = local.standalone().filter(|guard| guard.covers(namespace) && namespace.has_trees())
     else {
         return Ok(());
     };
     let mut latches = latch_all(local, namespace.id);
     let mut windows: Vec<_> = latches.writers().map(|writer| writer.window).collect();
-    let Some(change) = WindowChange::due(&windows, namespace.settings().history_ms, trusted_ms) else {
+    let Some(change) = choose(&windows) else {
         return Ok(());
     };
     let clock = change.advance(&windows, namespace.last_stamp(), local.time.now());

@@ -3,6 +3,7 @@
 mod agreed;
 mod databases;
 mod eviction;
+mod eviction_hooks;
 mod founding;
 mod last_uses;
 pub(crate) mod pending_reads;

@@ -86,6 +86,20 @@ fn old_states_survive_compaction_and_restarts_until_they_leave_the_history() {
     assert!(entries(&node) <= 3, "{} versions are left", entries(&node));
 }
 
+/// Regression: the cursor stayed at the last change, and left the history together with it.
+#[test]
+fn a_consumer_of_an_idle_namespace_stays_within_the_history() {
+    let world = World::new();
+    let node = world.open();
+    set_history(&node, "10s");
+    let mut cursor = HistoryPoint::Now;
+    for _ in 0..10 {
+        cursor = HistoryPoint::Position(feed(&node, cursor).unwrap().end);
+        pass(&world, &node, 3);
+    }
+    assert_eq!(read_at(&node, HistoryPoint::Time(NOW), "DBSIZE"), "HISTORYGONE");
+}
+
 #[test]
 fn a_history_that_was_discarded_does_not_return() {
     let world = World::new();

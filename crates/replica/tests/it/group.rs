@@ -318,8 +318,7 @@ impl Group {
         let time_limit = if is_led { u64::MAX } else { 500_000 };
         let waited = self.now - self.nominated_at;
         // Like the planner, wait for a transfer, which a new epoch would restart.
-        let is_receiving =
-            || self.nodes.iter().filter_map(Node::member).any(|member| member.status().receiving);
+        let is_receiving = || self.nodes.iter().filter_map(Node::member).any(ShardReplica::is_behind);
         let pause = if self.healed && !is_led && is_receiving() { 3_000_000 } else { 120_000 };
         if waited < pause || !(changes || self.wanted.is_some() || waited >= time_limit) {
             return;

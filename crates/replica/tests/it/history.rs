@@ -239,9 +239,9 @@ fn a_consumer_misses_and_repeats_nothing_and_all_replicas_keep_the_history() {
 fn each_deliberate_bug_is_detected() {
     // Each search begins at a seed that has detected the bug before.
     for (bug, first_seed) in [
-        (Bug::ReadsAboveCommitIndex, 0),
+        (Bug::ReadsAboveCommitIndex, 3),
         (Bug::Without(ReplicaRule::ExpiryLagsHistory), 0),
-        (Bug::Without(ReplicaRule::StampsFollowItems), 0),
+        (Bug::Without(ReplicaRule::StampsFollowItems), 28),
         (Bug::Without(ReplicaRule::TransferFlushedHistory), 0),
     ] {
         let fails = |seed: &u64| std::panic::catch_unwind(|| run(*seed, Some(bug))).is_err();

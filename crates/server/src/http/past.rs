@@ -16,6 +16,7 @@ pub(super) async fn moment(
     caller.check(namespace, &[b"ASOF"])?;
     // No time begins with a letter, and every cursor does.
     let point = match at.first().is_some_and(u8::is_ascii_alphabetic) {
+        true if at.eq_ignore_ascii_case(b"now") => Ok(HistoryPoint::Now),
         true => node.parse_cursor(namespace, at).map(HistoryPoint::Position),
         false => node.parse_past_time(at),
     };

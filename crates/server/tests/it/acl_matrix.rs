@@ -209,7 +209,7 @@ fn denied_commands_are_denied_on_every_entry_point() {
 }
 
 /// Routes that involve no keys, or report only keys that the user may see.
-const WITHOUT_KEYS: [&str; 24] = [
+const WITHOUT_KEYS: [&str; 25] = [
     "/healthz",
     "/metrics",
     "/readyz",
@@ -228,6 +228,7 @@ const WITHOUT_KEYS: [&str; 24] = [
     "/v1/log",
     "/v1/ns",
     "/v1/ns/{namespace}",
+    "/v1/ns/{namespace}/changes",
     "/v1/ns/{namespace}/keys",
     "/v1/openapi.json",
     "/v1/session",

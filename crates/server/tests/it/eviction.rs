@@ -58,6 +58,17 @@ pub(crate) fn info(client: &mut Client, field: &str) -> usize {
     text.split('|').find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok()).unwrap()
 }
 
+/// Regression: the value was the most recently used, so all other keys were evicted before it.
+#[test]
+fn a_value_that_is_larger_than_the_cache_is_evicted_alone() {
+    let server = start();
+    let mut client = cache(&server, "allkeys-lru");
+    write(&mut client, 0..CAPACITY / 2, "", |_| ());
+    assert_eq!(client.call(&format!("SET large {}", "v".repeat(LIMIT))), "+OK|");
+    while client.call("EXISTS large") != ":0|" {}
+    assert_eq!(number(&mut client, "DBSIZE"), CAPACITY / 2);
+}
+
 #[test]
 fn a_cache_takes_ten_times_its_size_and_keeps_the_keys_that_are_read() {
     let server = start();

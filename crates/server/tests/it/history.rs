@@ -58,6 +58,7 @@ fn the_commands_behave_the_same_on_one_node_and_across_groups() {
         the_past_cannot_be_written,
         the_feed_has_each_change_once,
         a_blocked_consumer_is_woken,
+        the_cursor_of_an_idle_namespace_advances,
         permissions_apply,
     ]);
 }
@@ -145,6 +146,15 @@ fn a_blocked_consumer_is_woken(writer: &mut Client, reader: &mut Client) {
     assert_eq!(fields(&reader.reply(), "key"), ["c"]);
 }
 
+/// Regression: the cursor stayed at the last change, so it showed expired keys and finally left the history.
+fn the_cursor_of_an_idle_namespace_advances(writer: &mut Client, reader: &mut Client) {
+    writer.script(&[("SET b brief PX 20", "+OK|")]);
+    while writer.call("EXISTS b") != ":0|" {}
+    let cursor = present(reader);
+    reader.script(&[(&format!("ASOF CURSOR {cursor}"), "+OK|"), ("GET b", "$-1|")]);
+    while cursor_of(&reader.call(&format!("CHANGES {cursor} BLOCK 100"))) == cursor {}
+}
+
 fn permissions_apply(writer: &mut Client, reader: &mut Client) {
     writer.script(&[
         ("ACL SETUSER limited reset on >secret %R~a* +@read +eval", "+OK|"),
@@ -178,6 +188,7 @@ fn bad_requests_get_clear_errors() {
         ("ASOF CURSOR c", "-ERR invalid cursor"),
         ("CHANGES $ COUNT 10001", "-ERR COUNT must be"),
         ("CHANGES $ BLOCK -1", "-ERR timeout"),
+        ("CHANGES $ PREFIX a PREFIX b", "-ERR syntax"),
         ("HISTORY k BLOCK 1", "-ERR syntax"),
         ("EVAL return(redis.call('HISTORY','k')) 0", "-ERR This Redis command is not allowed from script"),
     ] {

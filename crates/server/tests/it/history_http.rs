@@ -44,7 +44,7 @@ fn keys_listings_and_commands_read_the_past() {
     client.script(&[("FLUSHDB", "+OK|"), ("SET new 1", "+OK|")]);
     assert_eq!(api.ask(&format!("GET /v1/ns/0/keys/k?at={at}"), "", b"").body, b"old");
     assert_eq!(api.status(&format!("GET /v1/ns/0/keys/new?at={at}")), 404);
-    assert_eq!(api.status("GET /v1/ns/0/keys/new?at=-0s"), 200);
+    assert_eq!(api.status("GET /v1/ns/0/keys/new?at=now"), 200);
     assert_eq!(api.ask(&format!("GET /v1/ns/0/keys?at={at}"), "", b"").json()["keys"], json!([{"key": "k"}]));
     let commands = |commands: Value| api.json(&format!("POST /v1/ns/0/commands?at={at}"), &commands);
     assert!(commands(json!([["GET", "k"]])).json().to_string().contains("old"));

@@ -20,6 +20,9 @@ use kvorum_model::ErrorReply;
 /// The number of times that a request is made although the groups keep changing.
 pub(super) const ATTEMPTS_MAX: usize = 8;
 
+/// The `max_age_ms` of a request that does not need idle groups to advance.
+pub(super) const ANY_AGE: u64 = u64::MAX;
+
 pub(super) fn keeps_changing() -> ErrorReply {
     ErrorReply::new("TRYAGAIN the replica groups of the namespace are changing")
 }
@@ -109,14 +112,17 @@ impl Node {
         Err(keeps_changing())
     }
 
-    /// Returns the extent of the history of `shards`, after their groups have advanced to `stamp`.
+    /// Returns the extent of the history of `shards`, after their groups have advanced to `stamp`, and to at most
+    /// `max_age_ms` before their present.
     pub(super) async fn extent(
         &self,
         namespace: NamespaceId,
         shards: ShardRange,
         stamp: Stamp,
+        max_age_ms: u64,
     ) -> Result<Extent, ErrorReply> {
-        let replies = self.ask_groups(namespace, (shards, stamp), |_| HistoryWork::Extent).await?;
+        let replies =
+            self.ask_groups(namespace, (shards, stamp), |_| HistoryWork::Extent { max_age_ms }).await?;
         replies.into_iter().try_fold(Extent::default(), |all, reply| match reply {
             HistoryReply::Extent { extent } => Ok(all.and(extent)),
             _ => Err(unexpected()),
@@ -130,7 +136,7 @@ impl Node {
             return Ok(());
         }
         let work = if self.inner.wanted_history_ms(namespace.id()) > 0 {
-            HistoryWork::Extent
+            HistoryWork::Extent { max_age_ms: ANY_AGE }
         } else {
             HistoryWork::Stop
         };

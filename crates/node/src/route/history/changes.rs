@@ -1,9 +1,9 @@
 //! Lists the changes of a namespace or of one key.
 
-use super::calls::unexpected;
-use super::past_reads::PastMoment;
+use super::calls::{ANY_AGE, unexpected};
 use super::points::HistoryPoint;
 use crate::history::messages::{HistoryReply, HistoryRequest, HistoryWork};
+use crate::history::moment::PastMoment;
 use crate::node::Node;
 use crate::session::Request;
 use bytes::Bytes;
@@ -17,6 +17,9 @@ use kvorum_model::{Args, ErrorReply, Reply, TAG_PAGED, TAG_STRING, resolve};
 /// The size at which a list of changes ends, and the least of it that each group may send.
 const PAGE_BYTES: usize = 1 << 20;
 const GROUP_BYTES_MIN: usize = 16 << 10;
+
+/// How far the cursor of an idle namespace may lag. If it stayed at the last change, it would leave the history with it.
+const CURSOR_AGE_MS_MAX: u64 = 1_000;
 
 /// How many changes a client wants, and in which form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +51,8 @@ impl Node {
         options: ChangeOptions,
     ) -> Result<FeedPage, ErrorReply> {
         let shards = ShardRange::all_of(namespace);
-        let extent = self.extent(namespace, shards, Stamp::default()).await?;
+        let max_age_ms = if from == HistoryPoint::Now { 0 } else { CURSOR_AGE_MS_MAX };
+        let extent = self.extent(namespace, shards, Stamp::default(), max_age_ms).await?;
         let (after, present) = (from.within(extent)?, Position::end_of(extent.clock));
         // The groups have closed the stamp of a cursor when it was issued.
         if after == present && matches!(from, HistoryPoint::Position(_)) {
@@ -89,7 +93,7 @@ impl Node {
         options: ChangeOptions,
     ) -> Result<Vec<Change>, ErrorReply> {
         let shards = shard_of(namespace, key).into();
-        let extent = self.extent(namespace, shards, Stamp::default()).await?;
+        let extent = self.extent(namespace, shards, Stamp::default(), ANY_AGE).await?;
         if before.is_some_and(Position::is_initial_value) {
             return Ok(Vec::new());
         }

@@ -3,7 +3,7 @@
 //! Nothing in that state can change, just as for a batch that has locked all keys of the namespace. So the commands
 //! are [evaluated](crate::execute::across) like such a batch, whose queries are answered from the history.
 
-use super::calls::{ATTEMPTS_MAX, keeps_changing, unexpected};
+use super::calls::{ANY_AGE, ATTEMPTS_MAX, keeps_changing, unexpected};
 use super::points::HistoryPoint;
 use crate::execute::RestrictedRequests;
 use crate::execute::across::batch::{self, EvaluatedTasks};
@@ -11,13 +11,14 @@ use crate::execute::across::groups::{Entries, Groups, LockedGroup, QueryError};
 use crate::execute::across::query::{Query, QueryResult};
 use crate::execute::across::task::{Task, TaskResult};
 use crate::history::messages::{HistoryReply, HistoryRequest, HistoryWork};
+use crate::history::moment::PastMoment;
 use crate::node::Node;
 use crate::session::{Request, TransactionOutcome};
 use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{GrantId, Scope};
-use kvorum_history::{Position, Stamp};
+use kvorum_history::Stamp;
 use kvorum_model::{ErrorReply, Reply, Run};
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Runtime};
@@ -33,31 +34,7 @@ static POOL: LazyLock<Option<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread().max_blocking_threads(THREADS_MAX).thread_name("past").build().ok()
 });
 
-/// A past state of a namespace.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PastMoment {
-    pub(super) namespace: NamespaceId,
-    pub(super) stamp: Stamp,
-    /// The time against which expiry is checked, in Unix milliseconds.
-    pub time_ms: u64,
-}
-
 impl PastMoment {
-    /// Returns the namespace.
-    pub fn namespace(self) -> NamespaceId {
-        self.namespace
-    }
-
-    /// Returns the position from which the feed continues this state.
-    pub fn position(self) -> Position {
-        Position::end_of(self.stamp)
-    }
-
-    /// Returns the error for a command that cannot run in the past.
-    pub fn read_only() -> ErrorReply {
-        ErrorReply::new("READONLY the past cannot be changed: return to the present with ASOF NOW")
-    }
-
     fn check(self, request: &Request<'_>) -> Result<(), ErrorReply> {
         if request.spec.is_write() && !request.spec.runs_scripts() {
             return Err(PastMoment::read_only());
@@ -81,10 +58,11 @@ impl Node {
         point: HistoryPoint,
     ) -> Result<PastMoment, ErrorReply> {
         let shards = ShardRange::all_of(namespace);
-        let stamp = point.within(self.extent(namespace, shards, Stamp::default()).await?)?.stamp;
+        let max_age_ms = if point == HistoryPoint::Now { 0 } else { ANY_AGE };
+        let stamp = point.within(self.extent(namespace, shards, Stamp::default(), max_age_ms).await?)?.stamp;
         if self.history_groups(shards).len() > 1 {
             // Otherwise a group whose clock is behind could still add a later write to this state.
-            self.extent(namespace, shards, stamp).await?;
+            self.extent(namespace, shards, stamp, ANY_AGE).await?;
         }
         let time_ms = if let HistoryPoint::Time(time_ms) = point { time_ms } else { stamp.time_ms() };
         Ok(PastMoment { namespace, stamp, time_ms })

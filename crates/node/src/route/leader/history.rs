@@ -42,7 +42,7 @@ impl LeaderExecutor<'_> {
             let unlocked = self.cluster.unlocked.notified();
             let (shards, extent) = self.close(request).await?;
             match request.work {
-                HistoryWork::Extent => return Ok(HistoryReply::Extent { extent }),
+                HistoryWork::Extent { .. } => return Ok(HistoryReply::Extent { extent }),
                 _ if shards.closed >= request.stamp => break shards,
                 _ if now() < until => _ = tokio::time::timeout(CHECK_EVERY, unlocked).await,
                 HistoryWork::Feed { .. } => break shards,
@@ -94,8 +94,9 @@ impl LeaderExecutor<'_> {
             self.at_leader_to(false, |replica, pending_reads, turn, out| {
                 check_shards(replica, request.shards)?;
                 let confirmed = replica.history().ok_or(NotExecuted::Capacity)?.confirmed();
-                let is_closed = request.work != HistoryWork::Extent && request.stamp <= confirmed;
-                let close = || self.propose_closing(request.stamp, replica, pending_reads, (turn, out));
+                let is_closed =
+                    !matches!(request.work, HistoryWork::Extent { .. }) && request.stamp <= confirmed;
+                let close = || self.propose_closing(request, replica, pending_reads, (turn, out));
                 let in_flight = (!is_closed).then(close).transpose()?;
                 let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };
                 let (closed, history) = closed.zip(replica.history()).ok_or(NotExecuted::Capacity)?;
@@ -119,10 +120,10 @@ impl LeaderExecutor<'_> {
         Ok((shards, extent))
     }
 
-    /// Proposes an item that starts the history or advances it to `stamp`, if one is needed.
+    /// Proposes an item that starts the history or advances it as far as `request` asks, if one is needed.
     fn propose_closing(
         &self,
-        stamp: Stamp,
+        request: &HistoryRequest,
         replica: &mut ShardReplica,
         pending_reads: &mut PendingReads,
         (turn, out): (BatchContext<'_>, &mut Outbox),
@@ -132,6 +133,13 @@ impl LeaderExecutor<'_> {
         if window.is_some() && self.node.inner.wanted_history_ms(self.shard.namespace) == 0 {
             // The setting has not reached this node yet.
             return Err(NotExecuted::Capacity);
+        }
+        let (mut stamp, now_ms) = (request.stamp, self.node.inner.time.now());
+        if let HistoryWork::Extent { max_age_ms } = request.work
+            && history.clock().is_older_than(max_age_ms, now_ms)
+            && self.node.inner.store.admission().is_ok()
+        {
+            stamp = stamp.max(Stamp::first_of(now_ms));
         }
         let is_needed = window.is_some() || history.clock() < stamp;
         let item = is_needed.then(|| Item { stamp: Some(stamp), window, ..Item::default() });

@@ -26,7 +26,7 @@ impl<'a> Options<'a> {
             match &name.to_ascii_uppercase()[..] {
                 b"WITHVALUES" => options.changes.with_values = true,
                 b"BEFORE" => options.before = Some(value()?),
-                b"PREFIX" => options.prefix = Some(value()?),
+                b"PREFIX" if options.prefix.is_none() => options.prefix = Some(value()?),
                 b"COUNT" => {
                     let count = parse_u64(value()?).and_then(|count| usize::try_from(count).ok());
                     let invalid =
@@ -86,6 +86,9 @@ impl Session {
             [word] if word.eq_ignore_ascii_case(b"NOW") => {
                 self.node.as_of = None;
                 return Ok(Reply::Ok);
+            }
+            [word] if node.parse_cursor(self.namespace, word).is_ok() => {
+                return Err(ErrorReply::new("ERR this is a cursor, not a time: use ASOF CURSOR"));
             }
             [time] => node.parse_past_time(time)?,
             [word, cursor] if word.eq_ignore_ascii_case(b"CURSOR") => {
