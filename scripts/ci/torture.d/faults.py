@@ -37,7 +37,9 @@ class Fault:
 
 
 NONE: frozenset[str] = frozenset()
-OUTAGE = frozenset({"no_cluster", "no_control_plane", "shard_without_leader", "outcome_unknown", "catching_up"})
+OUTAGE = frozenset(
+    {"no_cluster", "no_control_plane", "shard_without_leader", "transaction_unresolved", "outcome_unknown", "catching_up"}
+)
 # A node that is unresponsive, or that is just returning, can look like a broken link to the others.
 UNREACHABLE = OUTAGE | {"link_broken"}
 STALL = UNREACHABLE | {"disk_stalled"}
