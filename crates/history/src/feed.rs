@@ -1,6 +1,6 @@
 //! Lists the changes of several shards in the order of their positions. All functions block.
 
-use crate::past::{Records, ShardHistory};
+use crate::past::{Records, Segment, ShardHistory};
 use crate::record::Record;
 use crate::stamp::{Position, Stamp};
 use bytes::Bytes;
@@ -169,8 +169,8 @@ pub(crate) struct ShardFeed<'s> {
     history: ShardHistory<'s>,
     after: Position,
     stamps: (Stamp, Stamp),
-    /// The versions at which records remain to be read, newest first.
-    tops: Vec<Version>,
+    /// The segments that remain to be read, newest first.
+    segments: Vec<Segment>,
     records: Option<Records>,
     record: Option<Record>,
     /// The position of the last key that was read.
@@ -180,8 +180,8 @@ pub(crate) struct ShardFeed<'s> {
 impl<'s> ShardFeed<'s> {
     pub(crate) fn new(shard: u16, history: ShardHistory<'s>, after: Position, upto: Stamp) -> Result<Self> {
         let from = if shard < after.shard { after.stamp } else { after.stamp.previous() };
-        let (tops, last) = (history.tops(from)?, Position { stamp: from, shard, index: 0 });
-        Ok(ShardFeed { history, after, stamps: (from, upto), tops, records: None, record: None, last })
+        let (segments, last) = (history.segments(from)?, Position { stamp: from, shard, index: 0 });
+        Ok(ShardFeed { history, after, stamps: (from, upto), segments, records: None, record: None, last })
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<Listed>> {
@@ -218,8 +218,8 @@ impl<'s> ShardFeed<'s> {
             if let Some(record) = self.records.as_mut().and_then(Iterator::next) {
                 return record.map(Some);
             }
-            let Some(top) = self.tops.pop() else { return Ok(None) };
-            self.records = Some(self.history.records(top, self.stamps.0, self.stamps.1)?);
+            let Some(segment) = self.segments.pop() else { return Ok(None) };
+            self.records = Some(self.history.records(segment, self.stamps.0, self.stamps.1)?);
         }
     }
 }

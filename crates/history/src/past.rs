@@ -1,6 +1,6 @@
 //! Finds the state of a shard at a stamp. All functions block.
 
-use crate::record::{Commit, Record, first_key};
+use crate::record::{Commit, LAST_FLUSH_KEY, Record, decode_flush, first_key};
 use crate::stamp::Stamp;
 use crate::window::Window;
 use kvorum_catalog::Result;
@@ -44,8 +44,8 @@ impl Retention {
             return Ok(Retention { version: top, ..Retention::UNLIMITED });
         };
         let horizon = history.window.horizon;
-        let (top, first) = history.first_after(horizon)?;
-        Ok(Retention { version: first.map_or(top, |first| first.before), time_ms: horizon.time_ms() })
+        let (segment, first) = history.first_after(horizon)?;
+        Ok(Retention { version: first.map_or(segment.top, |first| first.before), time_ms: horizon.time_ms() })
     }
 
     /// Returns limits that satisfy both.
@@ -92,32 +92,31 @@ impl<'s> ShardHistory<'s> {
 
     /// Returns the shard's state at `stamp`, which must be closed and not before the horizon.
     pub fn state_at(&self, stamp: Stamp) -> Result<PastState> {
-        let (top, first) = self.first_after(stamp)?;
-        let Some(first) = first else { return Ok(PastState { at: top, hidden: Vec::new() }) };
+        let (segment, first) = self.first_after(stamp)?;
+        let Some(first) = first else { return Ok(PastState { at: segment.top, hidden: Vec::new() }) };
         // Add the transactions across groups that belong to the state but were stored after `first`. Their keys
         // were locked in between, so they do not depend on the commits that are hidden.
         let (mut at, mut high) = (first.before, stamp);
-        for record in self.records(top, first.low, stamp)? {
+        for record in self.records(segment, first.low, stamp)? {
             let commit = record?.commit;
             if commit.op > first.op {
                 (at, high) = (at.max(commit.op), high.max(commit.high));
             }
         }
         let mut hidden = Vec::new();
-        for record in self.records(top, stamp, high)? {
+        for record in self.records(segment, stamp, high)? {
             let op = record?.commit.op;
             hidden.extend((op < at && hidden.last() != Some(&op)).then_some(op));
         }
         Ok(PastState { at, hidden })
     }
 
-    /// Returns a version at which the records around `stamp` are visible, and the commit with the lowest version
-    /// among those that it shows after `stamp`.
-    fn first_after(&self, stamp: Stamp) -> Result<(Version, Option<Commit>)> {
-        let top = self.tops(stamp)?.pop().unwrap_or(self.top);
-        let mut later = self.records(top, stamp, Stamp::MAX)?;
+    /// Returns the segment of `stamp`, and the commit with the lowest version among those that it has after `stamp`.
+    fn first_after(&self, stamp: Stamp) -> Result<(Segment, Option<Commit>)> {
+        let segment = self.segments(stamp)?.pop().unwrap_or(Segment::whole(self.top));
+        let mut later = self.records(segment, stamp, Stamp::MAX)?;
         let Some(mut first) = later.next().transpose()?.map(|record| record.commit) else {
-            return Ok((top, None));
+            return Ok((segment, None));
         };
         let high = first.high;
         if high > first.stamp {
@@ -129,25 +128,28 @@ impl<'s> ShardHistory<'s> {
                 first = if commit.op < first.op { commit } else { first };
             }
         }
-        Ok((top, Some(first)))
+        Ok((segment, Some(first)))
     }
 
-    /// Returns the versions at which the records after `stamp` are visible, newest first. There are several if the
-    /// shard was flushed, because a flush hides the records before it. No commit overtakes a flush.
-    pub(crate) fn tops(&self, stamp: Stamp) -> Result<Vec<Version>> {
-        let (mut top, mut tops) = (self.top, vec![self.top]);
-        while let Some(first) = self.records(top, stamp, Stamp::MAX)?.next().transpose()?
-            && first.is_flushed
+    /// Returns the segments that have records after `stamp`, newest first. The last one has the state at `stamp`.
+    pub(crate) fn segments(&self, stamp: Stamp) -> Result<Vec<Segment>> {
+        let (mut segment, mut segments) = (Segment::whole(self.top), Vec::new());
+        while let Some(found) = self.tree.get(LAST_FLUSH_KEY, &View::at(segment.top).of(self.snapshot))?
+            && found.is_value()
+            && found.version > self.window.since
+            && let (flush, before) = decode_flush(found)?
+            && flush > stamp
         {
-            top = first.commit.before;
-            tops.push(top);
+            segments.push(Segment { after: flush.previous(), ..segment });
+            segment = Segment { upto: flush.previous(), ..Segment::whole(before) };
         }
-        Ok(tops)
+        segments.push(segment);
+        Ok(segments)
     }
 
-    /// Iterates over the records that are visible at the version `top`, with stamps above `after` and up to `upto`.
-    pub(crate) fn records(&self, top: Version, after: Stamp, upto: Stamp) -> Result<Records> {
-        self.scan(top, (after, upto), Direction::Forward)
+    /// Iterates over the records of a segment with stamps above `after` and up to `upto`.
+    pub(crate) fn records(&self, segment: Segment, after: Stamp, upto: Stamp) -> Result<Records> {
+        self.scan(segment.top, (after.max(segment.after), upto.min(segment.upto)), Direction::Forward)
     }
 
     fn scan(&self, top: Version, (after, upto): (Stamp, Stamp), direction: Direction) -> Result<Records> {
@@ -155,6 +157,22 @@ impl<'s> ShardHistory<'s> {
             (first_key(after.next()), first_key(upto.next()), View::at(top).of(self.snapshot));
         let range = (after < upto).then(|| self.tree.range(&low[..]..&high[..], &view, direction));
         Ok(Records { range: range.transpose()?, since: self.window.since })
+    }
+}
+
+/// A part of a history between two flushes. No commit overtakes a flush, so it is a range of both versions and stamps.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Segment {
+    /// The last version before the next flush, which hides the segment's records.
+    pub(crate) top: Version,
+    /// The bounds of the stamps that are read. They keep scans from passing over the records of other segments.
+    after: Stamp,
+    upto: Stamp,
+}
+
+impl Segment {
+    fn whole(top: Version) -> Segment {
+        Segment { top, after: Stamp::default(), upto: Stamp::MAX }
     }
 }
 

@@ -5,14 +5,23 @@
 //! value = flags 1 · version before 8 · [low 8 · high 8] · (length 2 · user key)…
 //! flags = 1: the shard was flushed before the keys were written · 2: has low and high
 //! ```
+//!
+//! A flush hides all earlier records, and a scan would have to pass over them to find it. So each flush also writes an
+//! entry that a lookup finds:
+//!
+//! ```text
+//! key   = 0x60 · 2
+//! value = stamp 8 · version before 8
+//! ```
 
 use crate::stamp::Stamp;
 use crate::window::KIND;
 use bytes::{Buf, BufMut, Bytes};
 use kvorum_catalog::{Error, Result};
-use kvorum_engine::{Attributes, Version};
+use kvorum_engine::{Attributes, Found, Version};
 
 const RECORD: u8 = 1;
+pub(crate) const LAST_FLUSH_KEY: &[u8] = &[KIND, 2];
 const FLUSHED: u8 = 1;
 const HAS_BOUNDS: u8 = 2;
 
@@ -97,6 +106,13 @@ impl ChangedKeys {
             value.extend_from_slice(keys);
             put(&key, &value, attributes);
         }
+        if self.is_flushed {
+            put(
+                LAST_FLUSH_KEY,
+                [commit.stamp.0, commit.before].map(u64::to_be_bytes).as_flattened(),
+                attributes,
+            );
+        }
     }
 }
 
@@ -105,6 +121,13 @@ pub(crate) fn first_key(stamp: Stamp) -> [u8; 10] {
     let mut key = [KIND, RECORD, 0, 0, 0, 0, 0, 0, 0, 0];
     key[2..].copy_from_slice(&stamp.0.to_be_bytes());
     key
+}
+
+/// Decodes the entry of the last flush into its stamp and the version before it.
+pub(crate) fn decode_flush(found: Found) -> Result<(Stamp, Version)> {
+    let mut value = found.value;
+    let stamp = value.try_get_u64().ok().map(Stamp);
+    stamp.zip(value.try_get_u64().ok().filter(|before| *before < found.version)).ok_or_else(malformed)
 }
 
 /// One stored part of a change record.

@@ -55,8 +55,12 @@ impl ShardHistory<'_> {
     /// Returns the stamp of the write with this version, which is after the horizon and not after `upto`.
     fn stamp_of(&self, version: Version, upto: Stamp) -> Result<Stamp> {
         let (mut without, mut with) = (self.window.horizon, upto);
+        // If the guess is right, these two steps end the search.
+        let mut guesses =
+            self.guess_stamp(version, upto)?.into_iter().flat_map(|guess| [guess, guess.previous()]);
         while without.next() < with {
-            let middle = Stamp(without.0.midpoint(with.0));
+            let guess = guesses.find(|guess| without < *guess && *guess < with);
+            let middle = guess.unwrap_or(Stamp(without.0.midpoint(with.0)));
             if self.state_at(middle)?.includes(version) {
                 with = middle;
             } else {
@@ -64,6 +68,21 @@ impl ShardHistory<'_> {
             }
         }
         Ok(with)
+    }
+
+    /// Searches for the record of `version` as if the records were in the order of their versions, as nearly all are.
+    fn guess_stamp(&self, version: Version, mut upto: Stamp) -> Result<Option<Stamp>> {
+        let (mut after, mut middle) = (self.window.horizon, self.window.horizon);
+        let segment = self.segments(after)?.into_iter().rfind(|segment| segment.top >= version);
+        while let Some(segment) = segment.filter(|_| after < upto) {
+            match self.records(segment, middle, upto)?.next().transpose()?.map(|record| record.commit) {
+                Some(commit) if commit.op < version => after = commit.stamp,
+                Some(commit) if commit.before < version => return Ok(Some(commit.stamp)),
+                _ => upto = middle,
+            }
+            middle = Stamp(after.0.midpoint(upto.0));
+        }
+        Ok(None)
     }
 
     /// Returns the position at which the feed lists `key` with `stamp`.

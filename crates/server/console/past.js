@@ -47,8 +47,10 @@ export async function readEarlier(namespace, key, cursor) {
   const earlier = { key, type, bytes, cursor, deadline: deadline > 0 ? deadline : null, ttl: null, readAt: Date.now(), version: "", value: null, isWhole: true, siblings: [] };
   const counting = LENGTH_COMMANDS.get(type);
   if (counting) return { ...earlier, length: await query(namespace, [counting, key], cursor) };
-  const isWhole = bytes <= WHOLE_BYTES;
-  return { ...earlier, isWhole, value: raw(await query(namespace, ["GETRANGE", key, 0, isWhole ? -1 : PART_BYTES - 1], cursor)) };
+  // A sparse string is longer than the space that it takes.
+  const length = await query(namespace, ["STRLEN", key], cursor);
+  const isWhole = length <= WHOLE_BYTES;
+  return { ...earlier, bytes: length, isWhole, value: raw(await query(namespace, ["GETRANGE", key, 0, isWhole ? -1 : PART_BYTES - 1], cursor)) };
 }
 
 /** Writes an earlier value if the key still has this version (0: if it is absent).

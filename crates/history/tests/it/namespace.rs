@@ -265,6 +265,7 @@ impl Namespace {
             tree.set_expiry_floor(retention.time_ms - 1).unwrap();
         }
         drop(snapshot);
+        self.store.flush().unwrap();
         self.store.compact().unwrap();
     }
 

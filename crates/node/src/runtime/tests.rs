@@ -11,6 +11,7 @@ mod cluster_fixture;
 mod conflicts;
 mod control_links;
 mod full;
+mod history;
 mod hung_syncs;
 mod interrupted_commits;
 mod long_replies;

@@ -204,6 +204,7 @@ impl Run {
             &self.received[self.received.partition_point(|change| change.position.stamp <= after)..];
         for node in &self.group.nodes {
             let process = node.process.as_ref().unwrap();
+            process.store.flush().unwrap();
             process.store.compact().unwrap();
             let stored = changes(&process.member, &process.store.snapshot(), after, self.consumed);
             assert!(stored == expected, "{} has {} of {} changes", node.id, stored.len(), expected.len());
