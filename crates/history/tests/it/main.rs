@@ -8,6 +8,7 @@ mod checks;
 mod namespace;
 
 use checks::Consumer;
+use kvorum_history::ShardHistory;
 use namespace::Namespace;
 
 const STEPS: usize = 250;
@@ -40,4 +41,30 @@ fn past_states_versions_and_the_feed_equal_the_model() {
         late_commits += namespace.late_commits;
     }
     assert!(late_commits > 0);
+}
+
+/// Regression: the search for a state scanned all records that a later flush had hidden.
+#[test]
+fn a_state_before_a_flush_is_found_without_reading_the_records_in_between() {
+    let mut namespace = Namespace::new(1);
+    let write_many = |namespace: &mut Namespace| {
+        for _ in 0..10 {
+            (0..1000).for_each(|_| namespace.write());
+            namespace.store.flush().unwrap();
+            namespace.store.compact().unwrap();
+        }
+    };
+    let first = namespace.close();
+    write_many(&mut namespace);
+    let last = namespace.close();
+    namespace.flush();
+    write_many(&mut namespace);
+    let snapshot = namespace.store.snapshot();
+    let history = ShardHistory::open(&namespace.trees[0], &snapshot).unwrap().unwrap();
+    let blocks_read = || namespace.store.stats().cache_hits + namespace.store.stats().cache_misses;
+    for stamp in [first, last] {
+        let before = blocks_read();
+        history.state_at(stamp).unwrap();
+        assert!((1..=10).contains(&(blocks_read() - before)), "{} blocks", blocks_read() - before);
+    }
 }

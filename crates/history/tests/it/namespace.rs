@@ -115,7 +115,7 @@ impl Namespace {
         writes
     }
 
-    fn write(&mut self) {
+    pub(crate) fn write(&mut self) {
         let (group, mut writes) = (self.dice.usize(..2), self.draw_writes());
         writes.retain(|key, _| group_of(*key) == group);
         self.commit(group, &writes, false, ItemChanges::default());
@@ -159,7 +159,7 @@ impl Namespace {
         }
     }
 
-    fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         self.finish_transactions();
         let (id, stamp) = self.lock();
         self.events.push(Event { stamp, key: None, value: None });
