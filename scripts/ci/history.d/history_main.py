@@ -35,7 +35,7 @@ def expiry(rig: Rig) -> None:
 
 
 def flush(rig: Rig) -> None:
-    rig.apply([[[rig.random.choice(["FLUSHDB", "FLUSHALL"])]]])
+    rig.flush(rig.random.choice(["FLUSHDB", "FLUSHALL"]))
     rig.mark("empty after a flush")
     rig.write(20)
     rig.check_rewind(rig.marks[-2])

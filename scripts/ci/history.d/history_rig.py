@@ -108,6 +108,12 @@ class Rig:
                 ours, theirs = (len(errors_in(send(server, *request))) for server in (connection, self.redis))
                 assert ours == theirs, f"{str(request)[:500]} caused {ours} errors instead of {theirs}"
 
+    def flush(self, command: str) -> None:
+        with self.connect() as connection:
+            call(connection, command)
+        # The other databases of Redis hold the marks.
+        send(self.redis, ["SELECT", PRESENT], ["FLUSHDB"])
+
     def write(self, count: int) -> None:
         """Sends random requests, of which the first ones create large collections."""
         self.apply([*self.writes.large(), *(self.writes.request() for _ in range(count))])
@@ -116,7 +122,12 @@ class Rig:
         call(self.redis, "EVAL", COPY, 0, source, target, prefix)
 
     def read_redis(self, database: int) -> list[Any]:
+        def have_fields_expired() -> bool:
+            # Redis counts expired fields until it has removed them.
+            return all(call(self.redis, "HLEN", key) * 2 == len(call(self.redis, "HGETALL", key)) for key in KEYS if key[0] == "t")
+
         call(self.redis, "SELECT", database)
+        until("Redis has removed expired fields", 10, have_fields_expired, every=0.01)
         return read_all(self.redis)
 
     def mark(self, name: str) -> Mark:
@@ -176,13 +187,6 @@ class Rig:
         self.compare_scratch("export --at", mark)
 
     def compare_scratch(self, subject: str, mark: Mark) -> None:
-        def have_fields_expired() -> bool:
-            # Redis counts restored fields that have expired until it has removed them.
-            return all(call(self.redis, "HLEN", key) * 2 == len(call(self.redis, "HGETALL", key)) for key in KEYS if key[0] == "t")
-
-        for database in (SCRATCH, mark.database):
-            call(self.redis, "SELECT", database)
-            until("Redis has removed expired fields", 10, have_fields_expired)
         self.compare(f"{subject} ({mark.name})", self.read_redis(SCRATCH), self.read_redis(mark.database))
 
     def argument(self, mark: Mark) -> str:

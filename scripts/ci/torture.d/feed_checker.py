@@ -30,6 +30,8 @@ class Write:
     marks: Data
     outcome: Outcome
     period: Period
+    # Whether the client may have sent it several times, with one request id.
+    is_retried: bool = False
 
 
 @dataclass(frozen=True)
@@ -53,8 +55,18 @@ def check_writes(feed: Sequence[Change], writes: Sequence[Write], flushes: Seque
             by_key[key].append(index)
     # The writes that have appeared so far, in the order of the feed.
     seen: dict[str, list[int]] = defaultdict(list)
+    # The keys that have changed since the last flush.
+    recent: set[str] = set()
     for change in feed:
-        if change.key is not None and change.key.startswith(prefix):
+        if change.key is None:
+            recent.clear()
+        elif change.key.startswith(prefix):
+            follows_flush = change.key not in recent
+            recent.add(change.key)
+            # A flush deletes the request ids, so a write that is retried after it is executed again.
+            if follows_flush and seen[change.key] and (last := writes[seen[change.key][-1]]).is_retried:
+                if last.marks[change.key] == mark_of(change) and any(last.period.overlaps(flush) for flush in flushes):
+                    continue
             if anomaly := _match(change, change.key, writes, by_key[change.key], seen[change.key]):
                 yield anomaly
     for index, write in enumerate(writes):

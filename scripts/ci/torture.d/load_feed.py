@@ -73,9 +73,10 @@ class FeedWorkload(Workload):
     def _write(self, client: Client, writer: int) -> None:
         marks, commands, is_certain = self._request(client, client.rng.sample(self._keys[writer], 3))
         start = time.monotonic()
-        replies = [client.write_once(*commands)] if is_certain and client.rng.random() < 0.5 else client.attempt(*commands)
+        is_retried = is_certain and client.rng.random() < 0.5
+        replies = [client.write_once(*commands)] if is_retried else client.attempt(*commands)
         outcome = _outcome(commands, replies)
-        self._writes.append(Write(marks, outcome, Period(start, time.monotonic())))
+        self._writes.append(Write(marks, outcome, Period(start, time.monotonic()), is_retried))
         # A write with an unknown outcome could be committed together with a later one, and replace its change.
         if outcome is Outcome.UNKNOWN or client.rng.random() < 0.05:
             self._keys[writer] = [self._new_key(writer) if key in marks else key for key in self._keys[writer]]

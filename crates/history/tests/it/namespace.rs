@@ -204,7 +204,7 @@ impl Namespace {
             item.shards.entry(offset).or_default().add(name.as_bytes());
             match value {
                 Some(value) => {
-                    batch.put(tree, &tree_key, op, value.to_string().as_bytes(), Attributes::default())
+                    batch.put(tree, &tree_key, op, value.to_string().as_bytes(), Attributes::default());
                 }
                 None => batch.delete(tree, &tree_key, op, Attributes::default()),
             }

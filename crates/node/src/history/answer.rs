@@ -8,6 +8,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Snapshot, Tree, View};
 use kvorum_history::{ShardHistory, Stamp, Window, feed, time_text};
+use kvorum_model::ErrorReply;
 
 /// The shards of a request at a moment when every commit up to `closed` was stored.
 pub(crate) struct ClosedShards {
@@ -23,6 +24,13 @@ pub(crate) fn gone(horizon: Stamp) -> Error {
     Error::HistoryGone(format!(
         "the history of this namespace begins at {} ({oldest_ms})",
         time_text(oldest_ms)
+    ))
+}
+
+/// Returns the error for a request to a namespace that is set to have no history.
+pub(crate) fn no_history(name: &str) -> ErrorReply {
+    ErrorReply::new(format!(
+        "ERR namespace {name} has no history: start one with `NAMESPACE SET {name} history 1h`"
     ))
 }
 
@@ -80,7 +88,9 @@ impl ClosedShards {
                 let tree = LockedTree { tree, view: state.view(&self.snapshot), without_tombstones: 0 };
                 HistoryReply::Read { result: tree.answer(query).ok_or_else(invalid)?? }
             }
-            HistoryWork::Extent { .. } | HistoryWork::Stop | HistoryWork::Await => return Err(invalid()),
+            HistoryWork::Extent { .. } | HistoryWork::Start | HistoryWork::Stop | HistoryWork::Await => {
+                return Err(invalid());
+            }
         })
     }
 }

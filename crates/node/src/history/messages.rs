@@ -21,6 +21,8 @@ pub(crate) enum HistoryWork {
     /// Returns the current [`Extent`]. Starts the history if the namespace should have one. A group whose highest stamp is
     /// older than `max_age_ms` first advances it to the present, if its disk has room.
     Extent { max_age_ms: u64 },
+    /// Starts the history of a namespace that has been set to have one, as soon as the leader knows that setting.
+    Start,
     /// Discards the history of a namespace that has been set to have none.
     Stop,
     /// Waits a limited time for a commit after the stamp.
@@ -39,6 +41,7 @@ fields!(enum HistoryWork {
     4 => Versions { key, query },
     5 => Read { query },
     6 => Stop {},
+    7 => Start {},
 });
 
 #[derive(Debug, Clone, PartialEq)]

@@ -34,9 +34,7 @@ pub(crate) async fn answer(
                 blocking(move || advance(&own, id)).await?;
             }
             let Some((extent, sequence)) = extent(local, namespace) else {
-                return blocking(move || make_trees(&own, id).and_then(|()| adjust(&own, id)))
-                    .await
-                    .map(|()| None);
+                return blocking(move || start(&own, id)).await.map(|()| None);
             };
             // Whatever the durability class, a cursor must not name commits that a crash can take back.
             Commit::new(&local.store, sequence, Durability::Synced).durable().await?;
@@ -49,7 +47,11 @@ pub(crate) async fn answer(
             }
             Ok(Some(HistoryReply::Done))
         }
-        HistoryWork::Stop => blocking(move || adjust(&own, id)).await.map(|()| Some(HistoryReply::Done)),
+        HistoryWork::Start | HistoryWork::Stop => {
+            let starts = request.work == HistoryWork::Start;
+            let change = move || if starts { start(&own, id) } else { adjust(&own, id) };
+            blocking(change).await.map(|()| Some(HistoryReply::Done))
+        }
         _ => {
             let Some(trees) = request.shards.iter().map(|shard| local.tree(shard).cloned()).collect() else {
                 return Ok(None);
@@ -79,6 +81,10 @@ fn extent(local: &LocalStore, namespace: &Namespace) -> Option<(Extent, Sequence
         let Window { horizon, reserved, .. } = writer.window?;
         Some((all.and(Extent { horizon, clock: reserved }), writer.sequence().max(sequence)))
     })
+}
+
+fn start(local: &LocalStore, id: NamespaceId) -> Result<()> {
+    make_trees(local, id).and_then(|()| adjust(local, id))
 }
 
 fn adjust(local: &LocalStore, id: NamespaceId) -> Result<()> {

@@ -144,7 +144,7 @@ impl Namespace {
         }
     }
 
-    fn describe(&self, name: &str, settings: &NamespaceSettings) {
+    pub(crate) fn describe(&self, name: &str, settings: &NamespaceSettings) {
         let own = settings.durability.map_or(NODE_DEFAULT, |durability| durability as u8);
         self.durability.store(own, Relaxed);
         self.keeps_siblings.store(settings.conflicts == Conflicts::Keep, Relaxed);

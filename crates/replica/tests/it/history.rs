@@ -141,7 +141,7 @@ impl Run {
         }
         match self.start {
             Some(_) => {
-                self.received.extend(changes(member, &request.snapshot, self.consumed, request.closed))
+                self.received.extend(changes(member, &request.snapshot, self.consumed, request.closed));
             }
             None => self.start = Some((request.op, request.closed)),
         }

@@ -36,6 +36,10 @@ impl Session {
         self.subscriptions.get_or_insert_with(none).change(command, args.from(1))
     }
 
+    fn info(&self, args: Args<'_>) -> Reply {
+        Reply::Verbatim(info::text(&self.shared, self.client.endpoint, self.namespace, args))
+    }
+
     fn session_command(
         &mut self,
         command: SessionCommand,
@@ -51,9 +55,7 @@ impl Session {
                 Ok(Reply::Ok)
             }
             C::Reset => Ok(self.reset()),
-            C::Info => {
-                Ok(Reply::Verbatim(info::text(&self.shared, self.client.endpoint, self.namespace, args)))
-            }
+            C::Info => Ok(self.info(args)),
             C::ConfigGet => Ok(self.config_get(args)),
             C::ConfigSet => self.config_set(args),
             C::ClientId => Ok(Reply::Integer(i64::try_from(self.client.id).unwrap_or(i64::MAX))),

@@ -1,6 +1,7 @@
 //! Sends requests about the history to the nodes that have the shards.
 
 use crate::execute::disk::prefetch::dropped;
+use crate::history::answer::no_history;
 use crate::history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
 use crate::history::standalone;
 use crate::node::Node;
@@ -32,8 +33,9 @@ pub(super) fn unexpected() -> ErrorReply {
 }
 
 impl Node {
-    /// Fails unless a namespace is set to have a history.
-    pub(super) fn check_history(&self, namespace: NamespaceId) -> Result<(), ErrorReply> {
+    /// Fails unless a namespace can have a history. Only the leaders know whether it has one, because the setting may not
+    /// have reached this node yet.
+    fn check_history(&self, namespace: NamespaceId) -> Result<(), ErrorReply> {
         let known = self.inner.namespaces.get(namespace.id()).filter(|known| !known.is_dropped());
         let known = known.ok_or_else(|| dropped(&self.inner, namespace).error_reply())?;
         let name = known.name();
@@ -41,12 +43,6 @@ impl Node {
             return Err(ErrorReply::new(format!(
                 "ERR {name} is an available namespace, which has no history"
             )));
-        }
-        if known.settings().history_ms == 0 {
-            let text = format!(
-                "ERR namespace {name} has no history: start one with `NAMESPACE SET {name} history 1h`"
-            );
-            return Err(ErrorReply::new(text));
         }
         Feature::History.check(self.inner.cluster_version()).map_err(|error| error.error_reply())
     }
@@ -84,6 +80,9 @@ impl Node {
             }
         }
         let known = self.inner.namespaces.get(namespace.id()).ok_or_else(unexpected)?;
+        if known.settings().history_ms == 0 && request.work != HistoryWork::Stop {
+            return Err(no_history(&known.name()));
+        }
         standalone::answer(&self.inner.local, known, request).await.map_err(|error| match error {
             // The request has only waited for the writes of others.
             Error::Unknown(text) => Error::Storage(text).error_reply(),
@@ -136,7 +135,7 @@ impl Node {
             return Ok(());
         }
         let work = if self.inner.wanted_history_ms(namespace.id()) > 0 {
-            HistoryWork::Extent { max_age_ms: ANY_AGE }
+            HistoryWork::Start
         } else {
             HistoryWork::Stop
         };

@@ -4,7 +4,7 @@ use super::in_flight::InFlight;
 use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted, check_shards};
 use super::shard_scan::pending;
 use crate::execute::leader::{Item, ReadDependencies};
-use crate::history::answer::ClosedShards;
+use crate::history::answer::{ClosedShards, no_history};
 use crate::history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
 use crate::history::standalone::AWAIT_MAX;
 use crate::namespaces::pending_reads::PendingReads;
@@ -42,6 +42,7 @@ impl LeaderExecutor<'_> {
             let unlocked = self.cluster.unlocked.notified();
             let (shards, extent) = self.close(request).await?;
             match request.work {
+                HistoryWork::Start => return Ok(HistoryReply::Done),
                 HistoryWork::Extent { .. } => return Ok(HistoryReply::Extent { extent }),
                 _ if shards.closed >= request.stamp => break shards,
                 _ if now() < until => _ = tokio::time::timeout(CHECK_EVERY, unlocked).await,
@@ -94,8 +95,8 @@ impl LeaderExecutor<'_> {
             self.at_leader_to(false, |replica, pending_reads, turn, out| {
                 check_shards(replica, request.shards)?;
                 let confirmed = replica.history().ok_or(NotExecuted::Capacity)?.confirmed();
-                let is_closed =
-                    !matches!(request.work, HistoryWork::Extent { .. }) && request.stamp <= confirmed;
+                let is_closed = !matches!(request.work, HistoryWork::Start | HistoryWork::Extent { .. })
+                    && request.stamp <= confirmed;
                 let close = || self.propose_closing(request, replica, pending_reads, (turn, out));
                 let in_flight = (!is_closed).then(close).transpose()?;
                 let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };
@@ -131,8 +132,13 @@ impl LeaderExecutor<'_> {
         let history = replica.history().ok_or(NotExecuted::Capacity)?;
         let window = history.windows().contains(&None).then_some(WindowChange::Start);
         if window.is_some() && self.node.inner.wanted_history_ms(self.shard.namespace) == 0 {
-            // The setting has not reached this node yet.
-            return Err(NotExecuted::Capacity);
+            let known = self.node.inner.namespaces.get(self.shard.namespace);
+            // After `Start`, the setting has only not reached this node yet.
+            let refusal =
+                known.filter(|_| request.work != HistoryWork::Start).map(|known| no_history(&known.name()));
+            return Err(
+                refusal.map_or(NotExecuted::Capacity, |error| NotExecuted::Refused(error.text().to_owned()))
+            );
         }
         let (mut stamp, now_ms) = (request.stamp, self.node.inner.time.now());
         if let HistoryWork::Extent { max_age_ms } = request.work

@@ -32,3 +32,21 @@ fn a_long_history_retains_old_values_but_not_their_log_entries() {
         assert_eq!(tree.get(&key, &View::at(version)).unwrap().unwrap().value, "old");
     });
 }
+
+/// Regression: a node that had not received the setting yet told its clients that the namespace has no history.
+#[test]
+fn only_the_leader_decides_whether_a_namespace_has_a_history() {
+    run(async {
+        let world = World::new(3);
+        world.wait_for_leaders().await;
+        let gateway = world.node((world.leader(b"k").unwrap() + 1) % 3);
+        let read = || gateway.past_moment(NamespaceId::ZERO, crate::HistoryPoint::Now);
+        assert!(read().await.unwrap_err().text().contains("has no history"));
+        let known = gateway.inner.namespaces.get(0).unwrap();
+        let (name, stale) = (known.name(), known.settings());
+        let history = vec![NamespaceChange::parse("history", "1h").unwrap()];
+        gateway.namespaces().set("0", history).await.unwrap();
+        known.describe(&name, &stale);
+        read().await.unwrap();
+    });
+}

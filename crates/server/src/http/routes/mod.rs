@@ -38,6 +38,7 @@ use super::{console, home};
 use crate::shared::Shared;
 use health::{about, measures};
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 use std::sync::Arc;
 
@@ -126,6 +127,23 @@ static ROUTES: &[Route] = &[
     for_probes("/metrics", Handler::Metrics),
 ];
 
+/// Finds the handler of a request and checks its method, parameters and permissions. Also returns the names in its path.
+async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<(Handler, Vec<Vec<u8>>, Query), ShortResponse> {
+    let path = head.uri.path();
+    let (route, names) = find(path).ok_or_else(|| no_such(path))?;
+    route.takes(&head.method)?;
+    let query = match route.parameters {
+        Some(known) => Query::of(&head.uri, known)?,
+        None => Query::default(),
+    };
+    caller.permit(route.to, &head.method, &names, &query)?;
+    let reads_data = path == "/get" || path.starts_with("/v0/") || path.starts_with("/v1/ns/");
+    if reads_data && head.method == Method::GET {
+        caller.shared.memory.admission().await;
+    }
+    Ok((route.to, names, query))
+}
+
 /// Routes an authenticated request.
 pub(super) async fn answer(
     shared: &Arc<Shared>,
@@ -143,20 +161,10 @@ pub(super) async fn answer(
     if home::is_asked_for(&head) || console::has(path) {
         return console::answer(&shared.settings(), &head);
     }
-    let (route, names) = find(path).ok_or_else(|| no_such(path))?;
-    route.takes(&head.method)?;
-    let query = match route.parameters {
-        Some(known) => Query::of(&head.uri, known)?,
-        None => Query::default(),
-    };
-    caller.permit(route.to, &head.method, &names, &query)?;
-    let reads_data = path == "/get" || path.starts_with("/v0/") || path.starts_with("/v1/ns/");
-    if reads_data && head.method == Method::GET {
-        shared.memory.admission().await;
-    }
+    let (handler, names, query) = admit(&caller, &head).await?;
     let name = |at: usize| names.get(at).map(Vec::as_slice).unwrap_or_default();
     let namespace = || namespaces::named(shared, name(0));
-    match route.to {
+    match handler {
         Handler::Entity => entity::one(shared, &head.method, &query, body).await,
         Handler::Entities => entity::range(shared, &query).await,
         Handler::Get => json::get(shared, &query, body.reservation()).await,

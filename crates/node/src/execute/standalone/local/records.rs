@@ -29,7 +29,7 @@ impl LocalSite<'_> {
             // The next batch has another stamp, so it must not share a version with this one.
             writer.close();
             keys.write(&commit, |key, value, attributes| {
-                self.batch.put(tree, key, commit.op, value, attributes)
+                self.batch.put(tree, key, commit.op, value, attributes);
             });
             if let Some(window) = writer.window.filter(|_| keys.is_flushed()) {
                 self.batch.put(tree, Window::KEY, commit.op, &window.encode(), Attributes::default());
