@@ -14,8 +14,14 @@ impl Inner {
 
     /// Returns the length of the history that a namespace should record, in milliseconds.
     pub(crate) fn wanted_history_ms(&self, namespace: u16) -> u64 {
-        let known = self.namespaces.get(namespace).filter(|_| Feature::History.is_in(self.cluster_version()));
-        known.map_or(0, |known| known.settings().history_ms)
+        if !Feature::History.is_in(self.cluster_version()) {
+            return 0;
+        }
+        // A node can begin to lead before it has stored the settings of the map that nominated it. It must not then
+        // discard a history because of an older setting.
+        let map = self.cluster.get().map(|cluster| cluster.control.map());
+        let mapped = map.and_then(|map| Some(map.namespaces.get(&namespace)?.settings.history_ms));
+        mapped.or_else(|| Some(self.namespaces.get(namespace)?.settings().history_ms)).unwrap_or(0)
     }
 
     /// Tells the replica of the group that begins with `first` what its history needs. On the leader, also starts,
