@@ -18,7 +18,7 @@ const CHECKSUM_BYTES: usize = 3;
 pub enum CursorError {
     /// The text is not a cursor, or has been altered.
     Malformed,
-    /// The cursor has another origin.
+    /// The cursor was issued by another cluster or for another namespace.
     Foreign,
 }
 

@@ -37,7 +37,7 @@ pub struct Change {
     pub key: Option<Bytes>,
     /// The key's version after the change.
     pub version: Version,
-    /// The type of the written value.
+    /// The engine's tag of the written value, which encodes its Redis type.
     pub tag: u8,
     /// The expiry time of the written value, in Unix milliseconds.
     pub expires_at: Option<u64>,
@@ -71,7 +71,7 @@ pub struct FeedQuery {
     pub count: u64,
     /// The size at which the page ends, in bytes. A value that is larger by itself is left out.
     pub bytes_max: u64,
-    /// The type whose values are included.
+    /// The tag of the values that are returned with their changes, or `None` to return no values.
     pub value_tag: Option<u8>,
 }
 
@@ -139,7 +139,7 @@ impl ShardHistory<'_> {
         view: &View<'_>,
         query: &FeedQuery,
     ) -> Result<Change> {
-        // Copies do not keep the blocks in memory that they were read from.
+        // Copy the key and value, because slices would keep whole table blocks in memory.
         let (found, own_key) = (self.entry(key, view)?, Some(Bytes::copy_from_slice(key)));
         let Some(FoundVersion { kind: FoundKind::Value, version, expires_at, tag, .. }) = found else {
             let version = found.map_or(view.at, |found| found.version);
@@ -169,7 +169,7 @@ pub(crate) struct ShardFeed<'s> {
     history: ShardHistory<'s>,
     after: Position,
     stamps: (Stamp, Stamp),
-    /// The segments that remain to be read, newest first.
+    /// The parts of the history between flushes that have not been read yet. The oldest is at the end.
     segments: Vec<Segment>,
     records: Option<Records>,
     record: Option<Record>,

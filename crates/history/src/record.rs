@@ -40,14 +40,14 @@ pub struct Commit {
     pub op: Version,
     /// A version at which the shard has all commits with a lower `op`, and nothing of this one.
     pub before: Version,
-    /// Every commit with a higher `op` has a stamp above this one.
+    /// A lower bound: every commit with a higher `op` has a stamp above `low`.
     pub low: Stamp,
-    /// No commit with a lower `op` has a stamp above this one.
+    /// An upper bound: no commit with a lower `op` has a stamp above `high`.
     pub high: Stamp,
 }
 
 impl Commit {
-    /// Describes a commit that no other one overtakes, and that overtakes none.
+    /// Describes a commit whose place is the same in the order of stamps and in the order of versions.
     pub fn in_order(stamp: Stamp, op: Version, before: Version) -> Commit {
         Commit { stamp, op, before, low: stamp, high: stamp }
     }
@@ -87,7 +87,7 @@ impl ChangedKeys {
     /// Passes the tree key, the value and the attributes of each part of the record to `put`.
     pub fn write(&self, commit: &Commit, mut put: impl FnMut(&[u8], &[u8], Attributes)) {
         let has_bounds = commit.low != commit.stamp || commit.high != commit.stamp;
-        // The state at a stamp may need a record with a lower stamp, but never one with a lower `high`.
+        // The record expires at `high`, not at its own stamp, because reads of the states up to `high` may need it.
         let attributes = Attributes { expires_at: Some(commit.high.time_ms()), tag: 0 };
         let mut key = [0; 22];
         for (number, keys) in (0_u32..).zip(&self.parts) {

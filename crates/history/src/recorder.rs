@@ -27,7 +27,7 @@ pub struct Recorder {
     confirmed: Stamp,
 }
 
-/// What an item does, as far as the history is concerned.
+/// The parts of a log item that affect the history.
 #[derive(Debug, Clone, Default)]
 pub struct ItemChanges {
     /// The changed keys, by the offset of their shard within the group.
@@ -38,16 +38,16 @@ pub struct ItemChanges {
     pub window: Option<WindowChange>,
 }
 
-/// The value and attributes of an entry that an item writes, or `None` for a deletion.
+/// The value and attributes that a log item writes under a tree key, or `None` for a deletion.
 pub type Entry<'e> = Option<(&'e [u8], Attributes)>;
 
-/// The consequences of an item that is about to be proposed.
+/// The stamp and the windows that were chosen for a log item. They take effect once it has been proposed.
 #[derive(Debug)]
 pub struct Plan {
     /// The time that the item must record, in Unix milliseconds.
     pub time_ms: u64,
     commit: Commit,
-    /// The new windows, if the item writes all of them.
+    /// The new [`Window`] of each shard of the group, if the item starts, trims or stops the history or reserves stamps.
     windows: Option<Vec<Option<Window>>>,
 }
 
@@ -57,7 +57,8 @@ impl Recorder {
     pub fn new(windows: Vec<Option<Window>>, item_time_ms: u64) -> Recorder {
         let reserved = windows.iter().flatten().map(|window| window.reserved).max();
         let clock = reserved.map_or(Stamp::default(), |reserved| reserved.max(Stamp::last_of(item_time_ms)));
-        // The recovered value may be that of a record, which a flush would hide. Have the next item renew it if needed.
+        // The recovered `reserved` may come from the last change record instead of the stored window, and a flush
+        // would hide that record. Resetting it makes the next item store a reservation if it needs one.
         let windows =
             windows.into_iter().map(|window| Some(Window { reserved: Stamp::default(), ..window? }));
         Recorder { windows: windows.collect(), clock, ..Recorder::default() }
@@ -120,7 +121,8 @@ impl Recorder {
 
     /// Plans the item `op`, which would record the time `time_ms`. The time may be raised up to `time_ms_max`.
     pub fn plan(&self, item: &ItemChanges, op: Version, time_ms: u64, time_ms_max: u64) -> Plan {
-        // Other items leave the clock alone. Otherwise closing a stamp in one group would open one in another.
+        // Only items that write keys take a new stamp. If the empty item that closes a stamp took a higher one, the
+        // other groups would have to close that one too, without end.
         let has_keys = !item.shards.is_empty();
         let stamp = item.stamp.unwrap_or(if has_keys { self.clock.next_at(time_ms) } else { self.clock });
         let (mut high, mut windows) = (self.clock.max(stamp), None);

@@ -58,7 +58,7 @@ pub struct Position {
     pub stamp: Stamp,
     /// The index of the key's shard.
     pub shard: u16,
-    /// The number of the key among those with this stamp and shard, from 1. A flush has 0.
+    /// The ordinal of this change among those with the same stamp and shard, counted from 1. It is 0 for a flush.
     pub index: u32,
 }
 

@@ -31,7 +31,7 @@ impl ShardHistory<'_> {
             }
             let stamp = self.stamp_of(found.version, upto)?;
             upto = stamp.previous();
-            // A flush leaves a tombstone for every key, even for those that did not exist.
+            // After a flush, a lookup reports a tombstone for any key, even for one that did not exist.
             if found.kind == FoundKind::Tombstone && !self.exists_at(key, upto)? {
                 continue;
             }

@@ -40,7 +40,7 @@ pub struct Window {
 pub enum WindowChange {
     /// Begins a history in the shards that have none.
     Start,
-    /// Gives up the states before this stamp.
+    /// Moves the horizon to this stamp, so that compaction may drop earlier states.
     Trim(Stamp),
     /// Discards the history.
     Stop,

@@ -124,7 +124,7 @@ impl WriteSet {
     pub(super) fn changed_keys(&mut self) -> BTreeMap<u16, ChangedKeys> {
         let mut shards = BTreeMap::<u16, ChangedKeys>::new();
         self.cleared.iter().for_each(|shard| shards.entry(*shard).or_default().flush());
-        // Neither conversion copies the bytes.
+        // The decoder needs `Bytes`. Converting the vector to it and back does not copy the buffer.
         let bytes = Bytes::from(std::mem::take(&mut self.bytes));
         for (_, write) in encoded_writes(&bytes) {
             if let Some(key) = write.key.strip_prefix(&[KeyKind::User as u8]) {

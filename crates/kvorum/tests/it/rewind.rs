@@ -208,6 +208,23 @@ fn a_period_can_end_between_changes_of_one_millisecond() {
     }
 }
 
+/// Regression: these flags had no `--until`, so the one of the original command stayed in effect and nothing was undone.
+#[test]
+fn the_undo_flags_that_are_printed_at_the_start_replace_the_end_of_the_period() {
+    let mut rig = Rig::new();
+    rig.run("SET k good");
+    let to = rig.cursor();
+    rig.run("SET k bad");
+    let flags = format!("--to {to} --until {} --yes", rig.cursor());
+    let done = rig.rewind(&flags, 0, "restored 1 key and deleted 0");
+    rig.rewind(
+        &format!("{flags} {}", flags_after(&done, "or undo it with")),
+        0,
+        "restored 1 key and deleted 0",
+    );
+    assert_eq!(rig.run("GET k"), "bad");
+}
+
 #[test]
 fn flushall_is_undone_in_all_databases_that_have_history() {
     let mut rig = Rig::new();

@@ -35,7 +35,7 @@ impl Inner {
         let Some((trees, applied)) = self.namespaces.read_replica(first, state).flatten() else {
             return Ok(());
         };
-        // A history that a later item starts needs nothing from before the last applied one.
+        // Limit retention to the applied index even without a history, because an unapplied item may start one.
         let (snapshot, version) = (self.store.snapshot(), applied.op.version());
         let mut retention = Retention { version, time_ms: applied.time };
         for tree in trees.as_slice() {

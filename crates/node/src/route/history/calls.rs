@@ -18,7 +18,7 @@ use kvorum_catalog::{Error, ShardRange};
 use kvorum_history::Stamp;
 use kvorum_model::ErrorReply;
 
-/// The number of times that a request is made although the groups keep changing.
+/// The maximum number of attempts at a request while groups are being split or merged.
 pub(super) const ATTEMPTS_MAX: usize = 8;
 
 /// The `max_age_ms` of a request that does not need idle groups to advance.
@@ -84,7 +84,7 @@ impl Node {
             return Err(no_history(&known.name()));
         }
         standalone::answer(&self.inner.local, known, request).await.map_err(|error| match error {
-            // The request has only waited for the writes of others.
+            // `UNKNOWN` would be misleading, because this request has written none of the client's data.
             Error::Unknown(text) => Error::Storage(text).error_reply(),
             error => error.error_reply(),
         })

@@ -14,7 +14,7 @@ use kvorum_catalog::tasks::{Boxed, first};
 use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
 use kvorum_model::{Args, ErrorReply, Reply, TAG_PAGED, TAG_STRING, resolve};
 
-/// The size at which a list of changes ends, and the least of it that each group may send.
+/// The size limit of a page in bytes, and the minimum share of it that each group may fill.
 const PAGE_BYTES: usize = 1 << 20;
 const GROUP_BYTES_MIN: usize = 16 << 10;
 
@@ -135,7 +135,7 @@ impl Node {
     async fn long_value(&self, namespace: NamespaceId, change: &Change) -> Result<Option<Bytes>, ErrorReply> {
         let words = [b"GET", change.key.as_deref().unwrap_or_default()];
         let args = Args::new(&words);
-        // At the time 0 the value has not expired, however short its life was.
+        // Check expiry against the time 0, so that the value is returned however short its time to live was.
         let moment = PastMoment { namespace, stamp: change.position.stamp, time_ms: 0 };
         match self.read_past(moment, None, &[Request { namespace, spec: resolve(args)?, args }]).await.pop() {
             Some(Reply::Bulk(value)) => Ok(Some(value)),

@@ -51,7 +51,7 @@ impl PastMoment {
 type Answer = Result<QueryResult, QueryError>;
 
 impl Node {
-    /// Fixes the state of a namespace at a point of its history. A cursor within a commit stands for the whole commit.
+    /// Resolves a time or cursor to a state that can no longer change. A cursor within a commit stands for the whole commit.
     pub async fn past_moment(
         &self,
         namespace: NamespaceId,

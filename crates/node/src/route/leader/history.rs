@@ -133,7 +133,7 @@ impl LeaderExecutor<'_> {
         let window = history.windows().contains(&None).then_some(WindowChange::Start);
         if window.is_some() && self.node.inner.wanted_history_ms(self.shard.namespace) == 0 {
             let known = self.node.inner.namespaces.get(self.shard.namespace);
-            // After `Start`, the setting has only not reached this node yet.
+            // `Start` follows a change of the setting, so it is retried until that change has reached this node.
             let refusal =
                 known.filter(|_| request.work != HistoryWork::Start).map(|known| no_history(&known.name()));
             return Err(

@@ -81,7 +81,7 @@ pub(crate) enum Work<B> {
     RecordsOfShards(u16, B),
     /// A step of a transaction across groups.
     Commit(Box<CommitRequest>),
-    /// A read of the history.
+    /// A request for `HISTORY`, `ASOF` or `CHANGES`, or to start or stop a group's history.
     History(Box<HistoryRequest>),
 }
 
