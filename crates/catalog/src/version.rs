@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 pub const OLDEST: u16 = 3;
 
 /// The newest cluster version that this build can run. The cluster version decides what a node may store.
-pub const NEWEST: u16 = 4;
+pub const NEWEST: u16 = 5;
 
 /// Something that is stored in a form that earlier releases cannot read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
