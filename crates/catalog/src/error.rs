@@ -62,6 +62,9 @@ pub enum Error {
     /// the reason.
     #[error("{0}")]
     NotNow(String),
+    /// The control plane could not be reached in time, and nothing was executed.
+    #[error("{0}")]
+    TryAgain(String),
     /// The request needs a part of the history that does not exist any more; the message says what does.
     #[error("{0}")]
     HistoryGone(String),
@@ -89,6 +92,7 @@ impl Error {
             Error::ReadOnly(_) => format!("MISCONF {self}"),
             Error::TooFew { .. } => format!("NOREPLICAS {self}"),
             Error::Unknown(_) => format!("UNKNOWN {self}"),
+            Error::TryAgain(_) => format!("TRYAGAIN {self}"),
             Error::HistoryGone(_) => format!("HISTORYGONE {self}"),
             Error::TooLarge(_)
             | Error::Invalid(_)

@@ -29,6 +29,8 @@ pub enum Feature {
     Eviction,
     /// The change records of a namespace with the setting `history`.
     History,
+    /// The zones of nodes in the cluster map, which then determine the replicas of available namespaces.
+    ZonedPlacement,
 }
 
 impl Feature {
@@ -42,6 +44,7 @@ impl Feature {
             Feature::CrossGroupTransactions => (4, "an atomic operation across replica groups"),
             Feature::Eviction => (4, "the setting eviction"),
             Feature::History => (4, "reading the history"),
+            Feature::ZonedPlacement => (5, "spreading available namespaces over zones"),
         }
     }
 

@@ -90,12 +90,12 @@ impl Map {
             };
         }
         let mut map = Map { cluster, version: self.version, voters: self.voters.clone(), ..Map::default() };
-        for (store, info) in nodes {
-            map.enter(*store, &NodeInfo { founding_version: 0, ..info.clone() })?;
-        }
         let lowest = nodes.values().map(|info| info.founding_version).min().unwrap_or(0);
         if lowest > version::OLDEST {
             (map.finalized, map.finalizing) = (lowest, lowest);
+        }
+        for (store, info) in nodes {
+            map.enter(*store, &map.storable(info))?;
         }
         for (id, row) in namespaces {
             row.settings.check()?;
@@ -169,7 +169,14 @@ impl Map {
     /// registered for `store`.
     fn with_life(&self, store: StoreId, info: &NodeInfo) -> NodeInfo {
         let last = self.nodes.get(&store).map(|row| row.info.life).filter(|_| info.life.number == 0);
-        NodeInfo { life: last.unwrap_or(info.life), founding_version: 0, ..info.clone() }
+        NodeInfo { life: last.unwrap_or(info.life), ..self.storable(info) }
+    }
+
+    /// Returns `info` without the fields that the map does not keep at its cluster version.
+    pub(crate) fn storable(&self, info: &NodeInfo) -> NodeInfo {
+        let has_zones = Feature::ZonedPlacement.is_in(self.cluster_version());
+        let zone = if has_zones { info.zone.clone() } else { String::new() };
+        NodeInfo { zone, founding_version: 0, ..info.clone() }
     }
 
     /// Adds a row for a new node and assigns it a slot: its 10-bit id in hybrid timestamps.
@@ -410,9 +417,9 @@ impl Map {
 }
 
 fn check_node(info: &NodeInfo) -> Result<(), Refused> {
-    let NodeInfo { name, peer, resp, resp_cluster, http, .. } = info;
+    let NodeInfo { name, peer, resp, resp_cluster, http, zone, .. } = info;
     let fits = |text: &String| text.len() <= NAME_BYTES_MAX;
-    if name.is_empty() || ![name, peer, resp, resp_cluster, http].into_iter().all(fits) {
+    if name.is_empty() || ![name, peer, resp, resp_cluster, http, zone].into_iter().all(fits) {
         return Err(Refused(format!("name and addresses of a node have 1 to {NAME_BYTES_MAX} bytes")));
     }
     if peer.is_empty() {

@@ -4,7 +4,7 @@
 //! ```text
 //! already has a log ──► continues, regardless of its bootstrap settings
 //! already admitted ───► like Join, through any node that it knows
-//! Alone ──────────────► initializes the log with itself
+//! Alone ──────────────► initializes the log with itself, unless it is empty and a cluster claims it
 //! Peers ─ asks all ───► all new, with the same list ─ the first one ─► initializes the log with all of them
 //!            ▲        │                             └ the others ────► wait for the log, and ask again
 //!            └────────┴ some are members ── asks them in turn for admission
@@ -131,6 +131,14 @@ impl Inner {
             }
             match bootstrap {
                 Bootstrap::Alone => {
+                    if let Some(claim) = self.claims.before_founding().await {
+                        let (caller, name) = (&claim.caller, &claim.name);
+                        tracing::warn!(
+                            event = "cluster_rejoined",
+                            "the data directory is empty, but {caller:?} expects `{name}` of its cluster at this address: this node joins that cluster instead of founding one"
+                        );
+                        return self.join(&claim.addresses).await;
+                    }
                     self.begin([(self.me.0, self.info.clone())].into()).await;
                     std::future::pending::<()>().await;
                 }
@@ -376,13 +384,7 @@ impl Inner {
         let epoch = row.info.epoch.max(self.info.epoch);
         let is_told = self.leader().is_some() && *self.registered_at.lock() == self.leader();
         let info = if life == row.info.life || is_told {
-            NodeInfo {
-                epoch,
-                life: row.info.life,
-                protocol: row.info.protocol,
-                founding_version: 0,
-                ..self.info.clone()
-            }
+            NodeInfo { epoch, life: row.info.life, protocol: row.info.protocol, ..map.storable(&self.info) }
         } else {
             NodeInfo { life, ..row.info.clone() }
         };

@@ -5,6 +5,7 @@
 //! of available namespaces. Only the node itself can hand off entries, so decommissioning makes no progress
 //! while it is down.
 
+use crate::available::AvailableReplicas;
 use crate::detector::View;
 use crate::map::{Map, NamespaceRow, NodeState, REPLICATION_DEFAULT};
 use kvorum_catalog::namespace::Mode;
@@ -129,8 +130,7 @@ pub(crate) fn check_forced_removal(map: &Map, view: &View, store: StoreId) -> Re
             ));
         }
         if namespace.settings.mode == Mode::Available {
-            notes
-                .push(format!("possibly lost: writes to `{}` that only `{name}` had stored", namespace.name));
+            notes.push(AvailableReplicas::of(map, view).losses_without(store, *id));
         }
     }
     Ok(notes)

@@ -1,6 +1,7 @@
 //! The failure detector. It uses only heartbeats and times that the caller passes in. Every voter runs one,
 //! so that a new Raft leader has a current view immediately.
 
+use crate::available::AvailableReport;
 use crate::decommission::Remaining;
 use crate::heartbeat::{Heartbeat, REPORT_LIFE_MICROS, Report};
 use crate::load_report::LoadReport;
@@ -50,6 +51,8 @@ struct LastHeartbeat {
     sentinel: String,
     synced: u64,
     replicas: ReplicaReport,
+    available: Option<AvailableReport>,
+    applied_version: u64,
     stored_version: u16,
     load: Option<Arc<LoadReport>>,
 }
@@ -125,6 +128,8 @@ pub(crate) struct View {
     /// The state of the replicas on each live node, from its heartbeats. Nodes with nothing to report are
     /// omitted.
     pub replicas: BTreeMap<StoreId, ReplicaReport>,
+    /// The last report of each node about its replicas of available namespaces, dead nodes included.
+    pub available: BTreeMap<StoreId, AvailableReport>,
     /// Pairs of running nodes of which one has not heard the other for a while, the lower store first.
     pub broken_links: BTreeSet<(StoreId, StoreId)>,
 }
@@ -224,6 +229,8 @@ impl Detector {
             sentinel: heartbeat.sentinel,
             synced: heartbeat.synced,
             replicas: heartbeat.replicas,
+            available: heartbeat.available,
+            applied_version: heartbeat.applied_version.unwrap_or(heartbeat.map_version),
             stored_version: heartbeat.stored_version,
             load: heartbeat
                 .load
@@ -279,6 +286,11 @@ impl Detector {
     /// Returns the address of a node's Sentinel listener from its last heartbeat, if it has one.
     pub(crate) fn sentinel(&self, store: StoreId) -> Option<&str> {
         self.nodes.get(&store).map(|node| node.sentinel.as_str()).filter(|address| !address.is_empty())
+    }
+
+    /// Returns the version of the map whose namespaces a node used at its last heartbeat; 0 if it has sent none.
+    pub(crate) fn applied_version(&self, store: StoreId) -> u64 {
+        self.nodes.get(&store).map_or(0, |heard| heard.applied_version)
     }
 
     /// Returns whether a recent heartbeat has arrived from `store`.
@@ -352,6 +364,7 @@ impl Detector {
             if !heard.zone.is_empty() {
                 view.zones.insert(store, heard.zone.clone());
             }
+            view.available.extend(heard.available.clone().map(|report| (store, report)));
             if !self.is_alive(store, now) {
                 view.dead.insert(store, heard.last);
                 continue;
@@ -399,6 +412,8 @@ impl View {
             }
             Report::StoreState { .. }
             | Report::StoredVersion(_)
+            | Report::Available(_)
+            | Report::Applied { .. }
             | Report::Remaining(_)
             | Report::Behind(_)
             | Report::Problems(_)

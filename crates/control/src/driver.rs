@@ -1,11 +1,13 @@
 //! Starts the control plane and runs its background tasks: heartbeats, planning rounds, and updates of the
 //! transport's peers. The decisions are made in other modules.
 
-use super::{Control, ControlParts, Inner, eviction};
+use super::{Control, ControlParts, Inner, eviction, micros_of};
 use crate::admission::{Admission, RolledBack, Verdict};
 use crate::bootstrap::{Bootstrap, BootstrapProgress, JoinRecord};
 use crate::change::Change;
+use crate::claims::Claims;
 use crate::clocks::LocalClock;
+use crate::current_map::MapReads;
 use crate::detector::{Detector, HEARTBEAT_EVERY_MICROS};
 use crate::heartbeat::{Heartbeat, Reports};
 use crate::lives::Lives;
@@ -134,6 +136,7 @@ impl Control {
         };
         peers.sort_unstable();
         let arrival = BootstrapProgress { begun, peers, known: BTreeMap::new(), joined };
+        let claims = Claims::new(micros_of(&*parts.clock), parts.is_empty);
         let inner = Arc::new(Inner {
             me: parts.me,
             boot: parts.boot,
@@ -152,12 +155,13 @@ impl Control {
             clocks: Mutex::default(),
             compared: Mutex::default(),
             knows_clocks: AtomicBool::new(false),
-            zone: parts.zone,
             sentinel: parts.sentinel,
             planner_config: PlannerConfig::new(parts.stress, parts.eager_planner),
             store: parts.store,
             log,
             diverged: AtomicBool::new(diverged),
+            claims,
+            map_reads: MapReads::default(),
             ahead: watch::Sender::new(None),
             log_tree,
             raft,
@@ -194,6 +198,7 @@ impl Inner {
             tokio::spawn(self.clone().run_planner()),
             tokio::spawn(self.clone().sync_own_row()),
             tokio::spawn(self.clone().ask_unresponsive()),
+            tokio::spawn(Control(self.clone()).claim_absent_nodes()),
             tokio::spawn(self.clone().probe_moved_nodes(given)),
         ];
         *self.tasks.lock() = tasks;
@@ -300,7 +305,7 @@ impl Inner {
                 hears,
                 sync_micros: reports.sync_micros(),
                 control_sync_micros: self.log_tree.sync_micros(),
-                halted: reports.halted() || self.is_diverged(),
+                halted: reports.halted() || self.is_diverged() || self.claims.is_displaced(),
                 behind: reports.behind(),
                 map_version: map.version,
                 problems: reports.problems(),
@@ -310,10 +315,12 @@ impl Inner {
                 knows_users: true,
                 protocol: PROTOCOL,
                 knows_max_size: true,
-                zone: self.zone.clone(),
+                zone: self.info.zone.clone(),
                 sentinel: self.sentinel.clone(),
                 synced: self.store.synced(),
                 replicas: reports.replicas.clone(),
+                available: Some(reports.available.clone()),
+                applied_version: Some(reports.applied_version),
                 stored_version: reports.stored_version,
                 load: reports.load.take(),
             }
@@ -390,7 +397,7 @@ impl Inner {
             self.keep_pace();
             let (map, now) = (self.map(), self.now());
             self.detector.lock().check_clock(&map, now);
-            if self.yields.load(Relaxed) || self.is_diverged() {
+            if self.yields.load(Relaxed) || self.is_diverged() || self.claims.is_displaced() {
                 // While this node gives up the Raft leadership or its log has diverged, it proposes nothing:
                 // the other voters would take a log entry as a heartbeat, and not hold an election.
                 continue;

@@ -1,6 +1,7 @@
 //! The health of the cluster, for readiness, status pages and maintenance.
 
 use super::{Control, safety};
+use crate::available::{AvailableReplicas, Fetching};
 use crate::replica_report::Transfer;
 use kvorum_catalog::ShardId;
 use kvorum_sync::StoreId;
@@ -17,6 +18,10 @@ pub struct Health {
     pub incomplete: BTreeSet<(ShardId, StoreId)>,
     /// The zones whose loss would stop something, with a description of what would stop.
     pub zones_at_risk: Vec<(String, String)>,
+    /// The nodes that still have to fetch entries of available namespaces.
+    pub fetching: Vec<Fetching>,
+    /// The available namespaces in which some slots have too few running replicas for the default quorum.
+    pub without_quorum: Vec<u16>,
     /// Running transfers, with their sources.
     pub transfers: Vec<(StoreId, Transfer)>,
 }
@@ -25,7 +30,10 @@ impl Control {
     /// The health of the cluster.
     pub fn health(&self) -> Health {
         let (map, view) = (self.map(), self.view());
+        let available = AvailableReplicas::of(&map, &view);
         let mut health = Health {
+            fetching: available.fetching(),
+            without_quorum: available.without_quorum(),
             has_majority: safety::has_majority(&map, &view),
             zones_at_risk: safety::zones_at_risk(&map, &view),
             broken_links: view.broken_links,
@@ -70,7 +78,19 @@ impl Control {
         self.0.had_map
     }
 
-    /// The reasons why a node may not stop now; none if it may.
+    /// Like [`Control::obstacles_to_stopping`], but gives its permission only by a current map.
+    pub async fn confirmed_obstacles_to_stopping(&self, store: StoreId) -> Vec<String> {
+        let obstacles = self.obstacles_to_stopping(store);
+        if !obstacles.is_empty() {
+            return obstacles;
+        }
+        match self.current_map().await {
+            Ok(_) => self.obstacles_to_stopping(store),
+            Err(error) => vec![error.to_string()],
+        }
+    }
+
+    /// The reasons why a node may not stop now, according to this node's map; none if it may.
     pub fn obstacles_to_stopping(&self, store: StoreId) -> Vec<String> {
         safety::obstacles_to_stopping(&self.map(), &self.view(), store)
     }

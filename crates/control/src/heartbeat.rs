@@ -1,6 +1,7 @@
 //! The information that a node sends to the control plane: heartbeats, and reports from its replicas.
 //! No decisions are made here.
 
+use crate::available::AvailableReport;
 use crate::clocks::ClockReport;
 use crate::decommission::Remaining;
 use crate::load_report::LoadReport;
@@ -50,6 +51,11 @@ pub enum Report {
     Sealed { shard: ShardId, epoch: Epoch },
     /// The cluster version that this node has durably recorded in its store.
     StoredVersion(u16),
+    /// The state of this node's replicas of available namespaces.
+    Available(AvailableReport),
+    /// This node uses the namespaces of this version of the map. `is_awaited` says that they have just changed, so
+    /// that the node which changed them is waiting for this report.
+    Applied { version: u64, is_awaited: bool },
 }
 
 /// The complete state of a node, as far as the control plane needs it. Each heartbeat replaces the previous
@@ -104,6 +110,12 @@ pub(crate) struct Heartbeat {
     pub synced: u64,
     #[serde(default, skip_serializing_if = "ReplicaReport::is_empty")]
     pub replicas: ReplicaReport,
+    /// Absent before protocol version 5.
+    #[serde(default)]
+    pub available: Option<AvailableReport>,
+    /// The version of the map whose namespaces the sender uses. Absent before protocol version 5.
+    #[serde(default)]
+    pub applied_version: Option<u64>,
     /// The cluster version that the sender has recorded in its store. Earlier releases omit it.
     #[serde(default)]
     pub stored_version: u16,
@@ -125,6 +137,8 @@ pub(crate) struct Reports {
     behind: bool,
     problems: Vec<Problem>,
     pub(crate) replicas: ReplicaReport,
+    pub(crate) available: AvailableReport,
+    pub(crate) applied_version: u64,
     sealed: BTreeMap<ShardId, Epoch>,
     pub(crate) stored_version: u16,
     /// The measurement of the load that has not been sent yet.
@@ -161,6 +175,13 @@ impl Reports {
             Report::Replicas(ref replicas) => {
                 let before = std::mem::replace(&mut self.replicas, replicas.bounded());
                 before.damaged != self.replicas.damaged
+            }
+            Report::Available(ref available) => {
+                std::mem::replace(&mut self.available, available.clone()) != *available
+            }
+            Report::Applied { version, is_awaited } => {
+                self.applied_version = self.applied_version.max(version);
+                is_awaited
             }
             Report::Behind(behind) => {
                 self.behind = behind;
@@ -316,6 +337,8 @@ mod tests {
         let heartbeat = Heartbeat {
             load: None,
             stored_version: 4,
+            available: Some(AvailableReport { placement: Some(u64::MAX), ..AvailableReport::default() }),
+            applied_version: Some(3),
             zone: "a".to_owned(),
             sentinel: "a:26379".to_owned(),
             synced: 7,

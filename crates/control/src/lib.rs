@@ -9,11 +9,16 @@
 
 mod admission;
 mod apply;
+mod available;
 mod bootstrap;
 mod change;
+mod claims;
 mod clocks;
 #[cfg(test)]
 mod copied_store_tests;
+mod current_map;
+#[cfg(test)]
+mod current_map_tests;
 mod decision_log;
 mod decisions;
 mod decommission;
@@ -70,8 +75,10 @@ mod voter_changes;
 mod voters;
 mod welcome;
 
+pub use available::{AvailableReport, Fetching, most_replicas_on};
 pub use bootstrap::Bootstrap;
 pub use change::{Applied, Change};
+pub use claims::Claim;
 pub use clocks::ClockComparison;
 pub use decisions::{Action, Decision, Decisions, Reason};
 pub use decommission::{Leaving, Remaining};
@@ -129,6 +136,8 @@ pub struct ControlParts {
     pub info: NodeInfo,
     /// How this node finds a cluster if it does not belong to one yet.
     pub bootstrap: Bootstrap,
+    /// Whether the store has neither data nor the state of a cluster.
+    pub is_empty: bool,
     /// Whether an operator has declared that this node replaces one that is permanently gone.
     pub replaces: bool,
     /// The namespaces that a new cluster begins with. Namespaces that hold data are active.
@@ -137,8 +146,6 @@ pub struct ControlParts {
     pub functions: Libraries,
     /// The users that a new cluster begins with.
     pub users: Users,
-    /// The failure domain of this node; empty if it has none.
-    pub zone: String,
     /// `host:port` of this node's Sentinel listener; empty if it has none.
     pub sentinel: String,
     /// The store's last durable write-ahead log sequence when it was opened, before this process wrote
@@ -177,12 +184,13 @@ struct Inner {
     compared: Mutex<ClockComparison>,
     /// Whether the clocks of a majority of all nodes have been compared since this node started.
     knows_clocks: AtomicBool,
-    zone: String,
     sentinel: String,
     planner_config: planner::PlannerConfig,
     store: Store,
     log: log_store::LogStore,
     diverged: AtomicBool,
+    claims: claims::Claims,
+    map_reads: current_map::MapReads,
     /// The last node that announced a newer cluster map than this node had, and the version of that map.
     ahead: watch::Sender<Option<(StoreId, u64)>>,
     log_tree: Arc<log_tree::LogTree>,
@@ -388,6 +396,9 @@ impl Control {
             Call::Propose(proposal) => encode(&self.0.propose_here(&proposal).await),
             Call::Relay(proposal) => encode(&self.0.propose_at(self.0.leader(), &proposal).await),
             Call::Map => encode(&*self.map()),
+            Call::CurrentMap { known, may_relay } => {
+                encode(&self.0.current_map_for(known, may_relay).await?.as_deref())
+            }
             Call::LastEntry => encode(&self.0.last_entry()),
             Call::TakeOver { term } => encode(&self.0.take_over(term).await?),
         }
@@ -399,8 +410,14 @@ impl Control {
         match decode(body)? {
             Question::MayReplace { name } => {
                 let store = self.map().named(&name).filter(|store| *store != self.0.me);
-                let unknown = || vec![format!("the cluster has no other node `{name}`")];
-                encode(&store.map_or_else(unknown, |store| self.obstacles_to_stopping(store)))
+                match store {
+                    Some(store) => encode(&self.confirmed_obstacles_to_stopping(store).await),
+                    None => encode(&[format!("the cluster has no other node `{name}`")]),
+                }
+            }
+            Question::Claim(claim) => {
+                self.0.receive_claim(claim);
+                encode(&())
             }
             Question::Hello => encode(&self.0.introduce()),
             Question::Join { store, info, cluster, replaces } => {
@@ -474,10 +491,14 @@ impl Control {
     }
 }
 
+fn micros_of(clock: &dyn Clock) -> u64 {
+    u64::try_from(clock.monotonic().as_micros()).unwrap_or(u64::MAX)
+}
+
 impl Inner {
     /// Returns the monotonic time in microseconds, as used by the detector and the reports.
     fn now(&self) -> u64 {
-        u64::try_from(self.clock.monotonic().as_micros()).unwrap_or(u64::MAX)
+        micros_of(&*self.clock)
     }
 
     fn map(&self) -> Arc<Map> {

@@ -71,6 +71,10 @@ pub struct NodeInfo {
     /// The node's protocol version (see `protocol`); 0 for nodes of version 1, which do not announce it.
     #[serde(default)]
     pub protocol: u16,
+    /// The node's zone; empty if it has none. The map keeps it only from cluster version 5 on, because earlier
+    /// releases would drop it, and would then place the entries of available namespaces differently.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub zone: String,
     /// The highest cluster version at which the node may found a cluster; 0 for earlier releases. It is not
     /// kept in the map, because earlier releases would drop it.
     #[serde(default, skip_serializing_if = "is_zero")]

@@ -7,6 +7,7 @@
 //! ```
 
 use crate::change::{Answers, Proposal};
+use crate::claims::Claim;
 use crate::map::{ClusterId, NodeInfo};
 use crate::network::Links;
 use crate::raft::Types;
@@ -32,6 +33,12 @@ pub(crate) enum Call {
     Relay(Proposal),
     /// Asks for the newest map.
     Map,
+    /// Asks the leader to confirm that it leads, and then for its map if that is newer than the version `known`.
+    /// With `may_relay`, a node that does not lead asks the leader on the caller's behalf.
+    CurrentMap {
+        known: u64,
+        may_relay: bool,
+    },
     /// Asks for the current term and the last entry of the log.
     LastEntry,
     /// Makes the called node the only voter, by appending a membership entry with this term. Used in disaster
@@ -64,6 +71,8 @@ pub(crate) enum Question {
     /// Asks whether the cluster can do without the store of the named node. The reply lists the reasons why
     /// not.
     MayReplace { name: String },
+    /// Tells the node at an address whom the sender's cluster expects there.
+    Claim(Claim),
     /// Asks to join. `replaces` means that an operator has declared the node with the same name permanently
     /// gone.
     Join {

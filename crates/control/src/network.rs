@@ -44,6 +44,15 @@ pub trait Links: Send + Sync + 'static {
     /// Sends a request to whichever node listens at `address`, which need not be a known peer, and returns
     /// its reply.
     fn ask(&self, address: &str, body: Bytes, deadline: Duration) -> Pending<Result<Bytes, LinkError>>;
+    /// Like [`Links::ask`], but also reaches a node of another cluster that has the same credentials.
+    fn ask_any_cluster(
+        &self,
+        address: &str,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Pending<Result<Bytes, LinkError>> {
+        self.ask(address, body, deadline)
+    }
     /// Whether there is a session with a peer.
     fn is_up(&self, store: StoreId) -> bool;
     /// Returns the round-trip time to a peer in microseconds; 0 if it is unknown.

@@ -82,6 +82,11 @@ impl Inner {
     /// Proposes changes, retrying until the deadline. The request id ensures that they are applied at most
     /// once.
     pub(super) async fn propose(&self, changes: Vec<Change>) -> Result<Answers, ControlError> {
+        if self.claims.is_displaced() {
+            return Err(ControlError::Refused(
+                "this node's name and address belong to another cluster".to_owned(),
+            ));
+        }
         let proposal = self.proposal(changes);
         let mut last = "there is no leader".to_owned();
         let tries = async {

@@ -57,7 +57,7 @@ impl Control {
 
 impl Inner {
     /// Returns a node's protocol version: from its heartbeat if it is alive, otherwise from the map.
-    fn protocol_of(&self, store: StoreId, map: &Map) -> u16 {
+    pub(super) fn protocol_of(&self, store: StoreId, map: &Map) -> u16 {
         if store == self.me {
             return PROTOCOL;
         }

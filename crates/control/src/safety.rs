@@ -1,14 +1,15 @@
 //! Whether the cluster can do without a node, and whether a node holds its replicas. These are
 //! functions of the map and of the heartbeats.
 
+use crate::available::AvailableReplicas;
 use crate::decommission::{name_of, names};
 use crate::detector::View;
 use crate::map::{GroupRow, Map, NodeState, ShardId};
 use kvorum_sync::{Members, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The reasons why a node may not stop now. If there are none, the control plane and every group
-/// keep a majority of running, up-to-date replicas without it.
+/// The reasons why a node may not stop now. If there are none, the control plane, every group and every
+/// slot of the available namespaces keep a majority of running, up-to-date replicas without it.
 pub(crate) fn obstacles_to_stopping(map: &Map, view: &View, store: StoreId) -> Vec<String> {
     let name = name_of(map, store);
     let runs = |other: StoreId| {
@@ -39,6 +40,12 @@ pub(crate) fn obstacles_to_stopping(map: &Map, view: &View, store: StoreId) -> V
             "{shards} of the namespace `{namespace}` would have no majority of up-to-date replicas without {name}"
         ));
     }
+    for namespace in AvailableReplicas::of(map, view).depending_on(store) {
+        let namespace = map.namespace_name(namespace);
+        obstacles.push(format!(
+            "the available namespace `{namespace}` would have no quorum of complete replicas without {name}"
+        ));
+    }
     if !obstacles.is_empty() {
         obstacles.extend(causes(map, view, store));
     }
@@ -53,11 +60,17 @@ fn causes(map: &Map, view: &View, store: StoreId) -> Vec<String> {
     let is_catching_up = |other: &StoreId| {
         view.is_alive(*other) && (lagging.contains(other) || missing_replicas(map, view, *other) > 0)
     };
+    let fetching = AvailableReplicas::of(map, view).fetching();
+    let is_fetching = |other: &StoreId| fetching.iter().any(|node| node.store == *other);
+    let is_damaged =
+        |other: &StoreId| view.available.get(other).is_some_and(|report| !report.damaged.is_empty());
     let lists = [
         ("not reachable", names(map, others().filter(|other| !view.is_alive(*other)))),
         ("not accepting writes", names(map, others().filter(|other| view.halted.contains(other)))),
         // A node that has just stopped is reported as lagging before its heartbeats are missed.
         ("catching up or just stopped", names(map, others().filter(is_catching_up))),
+        ("still fetching entries", names(map, others().filter(is_fetching))),
+        ("with a damaged file", names(map, others().filter(is_damaged))),
     ];
     let listed = lists.into_iter().filter(|(_, nodes)| !nodes.is_empty());
     listed.map(|(state, nodes)| format!("{state}: {nodes}")).collect()
@@ -81,8 +94,8 @@ pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize 
     map.groups.iter().filter(is_missing).map(|(_, row)| usize::from(row.shards)).sum()
 }
 
-/// Returns whether a node holds current replicas of all its groups, and has become a control plane voter in
-/// place of a voter that it replaces.
+/// Returns whether a node holds current replicas of all its groups, has fetched its entries of available
+/// namespaces, and has become a control plane voter in place of a voter that it replaces.
 pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
     let removed_voters = map.voters.iter().filter(|voter| map.state(**voter) == NodeState::Left).count();
     let awaits_vote = removed_voters > 0 && 2 * removed_voters < map.voters.len();
@@ -97,6 +110,7 @@ pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
         && !managers.into_iter().any(|(_, manager)| is_awaited(manager))
         && !view.lagging().contains(&store)
         && missing_replicas(map, view, store) == 0
+        && AvailableReplicas::of(map, view).has_fetched(store)
 }
 
 /// Whether a majority of the voters is running, according to this node or a node that it hears from.
@@ -104,9 +118,11 @@ pub(crate) fn has_majority(map: &Map, view: &View) -> bool {
     map.voters.iter().filter(|voter| view.is_running(**voter)).count() > map.voters.len() / 2
 }
 
-/// The zones whose loss would stop the control plane or a group, with a description of what would stop.
+/// The zones whose loss would stop the control plane, a group or a slot, with a description of what would stop.
 pub(crate) fn zones_at_risk(map: &Map, view: &View) -> Vec<(String, String)> {
     let zones: BTreeSet<&String> = view.zones.values().collect();
+    let available = AvailableReplicas::of(map, view);
+    let available: Vec<u16> = available.in_use().filter(|id| map.wanted(*id) >= 3).collect();
     let of_zone = |zone: &String| {
         let is_needed = |stores: &[StoreId]| {
             let outside = stores.iter().filter(|store| view.zones.get(store) != Some(zone)).count();
@@ -122,8 +138,11 @@ pub(crate) fn zones_at_risk(map: &Map, view: &View) -> Vec<(String, String)> {
         let shards: usize = at_risk.map(|(_, row)| usize::from(row.shards)).sum();
         let voters: Vec<StoreId> = map.voters.iter().copied().collect();
         let control = (voters.len() >= 3 && is_needed(&voters)).then(|| "the control plane".to_owned());
+        let is_in_zone = |store| view.zones.get(&store) == Some(zone);
+        let keys = available.iter().filter(|id| !map.has_quorum_without(**id, is_in_zone));
+        let keys = keys.map(|id| format!("keys of `{}`", map.namespace_name(*id)));
         let parts: Vec<String> =
-            control.into_iter().chain((shards > 0).then(|| count_of_shards(shards))).collect();
+            control.into_iter().chain((shards > 0).then(|| count_of_shards(shards))).chain(keys).collect();
         (!parts.is_empty()).then(|| (zone.clone(), parts.join(" and ")))
     };
     zones.into_iter().filter_map(of_zone).collect()

@@ -75,6 +75,8 @@ impl NodeSide {
             remaining: None,
             clock: None,
             reports: self.reports.list(),
+            available: None,
+            applied_version: None,
             knows_users: true,
             protocol: PROTOCOL,
             knows_max_size: true,

@@ -287,7 +287,7 @@ impl Machine {
             namespaces: namespaces(),
             functions: Libraries::default(),
             users: Users::default(),
-            zone: String::new(),
+            is_empty: self.boots == 1,
             sentinel: String::new(),
             synced_at_open,
             stress: false,

@@ -95,6 +95,12 @@ pub(crate) fn run_node_command(settings: &Settings, command: &NodeCommand) -> Re
             if *waits {
                 let node = follow(&asked, name, DRAIN_IDLE_POLLS_MAX, leads)?;
                 print_line!("{}", describe_drained(name, &node));
+                // A drain usually precedes a stop, but moves no data.
+                if let Err(reasons) =
+                    asked.json(&format!("/v1/cluster/nodes/{}/may-stop", part(name)), &HttpRequest::Get)
+                {
+                    print_line!("{reasons}");
+                }
             }
             Ok(())
         }

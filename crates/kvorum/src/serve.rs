@@ -93,13 +93,13 @@ fn check_users(settings: &Settings, node: &Node) -> Result<(), String> {
     }
 }
 
-/// Re-executes the program in this process, so that the node replaces its damaged store at startup.
+/// Re-executes the program in this process, so that the node replaces its store at startup.
 fn restart() -> Result<(), String> {
     log::flush();
     let mut words = std::env::args_os();
     let program = words.next().unwrap_or_default();
     Err(format!(
-        "cannot restart to replace the damaged store: {}",
+        "cannot restart to replace the store: {}",
         std::process::Command::new(program).args(words).exec()
     ))
 }

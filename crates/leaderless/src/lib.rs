@@ -8,6 +8,7 @@
 
 mod anti_entropy;
 mod batch;
+mod completeness;
 mod coordinator;
 mod coordinator_io;
 mod counts;
@@ -33,6 +34,7 @@ mod replica;
 mod request;
 mod request_handler;
 mod restamp;
+mod roster;
 mod scan_cursors;
 mod service;
 mod siblings;

@@ -1,8 +1,8 @@
 //! Range reads across all nodes. Yields, in key order, the newest entry that any node has for each key, and
 //! reads ahead one bounded page per node at a time.
 //!
-//! The result is as consistent as reading each key with the same `ack` and `from`. At most `from` − `ack`
-//! nodes may fail to respond, so at least `ack` of every slot's `from` replicas have responded.
+//! The result is as consistent as reading each key with the same `ack` and `from`. At least `ack` of every
+//! slot's `from` replicas must respond.
 
 use super::host::Host;
 use super::replica::KEYS_MAX;
@@ -104,9 +104,11 @@ impl MergedRange {
         }
     }
 
-    /// Returns the number of nodes that have failed to respond.
-    fn unresponsive(&self) -> usize {
-        self.context.placement.node_count().saturating_sub(self.cursors.len())
+    /// Returns the highest number of a slot's replicas that have failed to respond, or that are among `pending`.
+    fn unresponsive(&self, pending: &[StoreId]) -> usize {
+        let is_missing =
+            |store| pending.contains(&store) || self.cursors.iter().all(|cursor| cursor.store != store);
+        self.context.placement.most_replicas_on(self.copies.1, is_missing)
     }
 
     fn unresponsive_max(&self) -> usize {
@@ -133,18 +135,18 @@ impl MergedRange {
 
     /// Reads the next page from each node whose buffer is empty.
     async fn read_ahead(&mut self) -> Result<()> {
-        let were_silent = self.unresponsive();
+        let were_silent = self.unresponsive(&[]);
         self.fetch_missing().await;
         let others = self.service.placement().fingerprint() != self.context.placement.fingerprint();
-        if self.unresponsive() > self.unresponsive_max() && (were_silent > 0 || others) {
+        if self.unresponsive(&[]) > self.unresponsive_max() && (were_silent > 0 || others) {
             // Nodes that did not answer before may do so by now.
             self.rejoin_nodes();
             self.fetch_missing().await;
         }
-        if self.unresponsive() <= self.unresponsive_max() {
+        if self.unresponsive(&[]) <= self.unresponsive_max() {
             return Ok(());
         }
-        let ((ack, from), unresponsive) = (self.copies, self.unresponsive());
+        let ((ack, from), unresponsive) = (self.copies, self.unresponsive(&[]));
         Err(Error::TooFew {
             at_most: usize::from(from).saturating_sub(unresponsive) as u32,
             wanted: ack.into(),
@@ -163,16 +165,17 @@ impl MergedRange {
             };
             asked.spawn(async move { (store, service.ask(&context, store, ask).await) });
         }
-        let (stragglers_until, mut failed) = (Instant::now() + STRAGGLERS_WAIT, self.unresponsive());
+        let stragglers_until = Instant::now() + STRAGGLERS_WAIT;
         while !asked.is_empty() {
-            let is_enough = failed + asked.len() <= self.unresponsive_max();
+            let pending = self.cursors.iter().filter(|cursor| cursor.needs_more()).map(|cursor| cursor.store);
+            let is_enough = self.unresponsive(&pending.collect::<Vec<_>>()) <= self.unresponsive_max();
             let next = asked.join_next();
             let next = if is_enough { timeout_at(stragglers_until, next).await } else { Ok(next.await) };
             match next {
                 Ok(Some(Ok((store, Some(ReplicaResponse::Fetched(entries)))))) => {
                     self.take_in(store, entries);
                 }
-                Ok(_) => failed += 1,
+                Ok(_) => {}
                 Err(_) => break,
             }
         }

@@ -1,29 +1,42 @@
-//! Which nodes store a slot: rendezvous hashing gives each slot its preference list, a fixed order
+//! Which nodes store a slot: the [`Roster`] gives each slot its preference list, a fixed order
 //! of all nodes, and the replicas of an entry are the first `from` of it. So the replicas for a
 //! smaller `from` are a prefix of those for a larger one, and a node that joins or leaves moves
 //! only the entries that it has to.
 
+use super::roster::{Roster, hash};
 use kvorum_sync::StoreId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The set of nodes that store available namespaces. It determines the preference list of each slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
+    /// The store id of each node, and the hash of its name.
     nodes: Vec<(StoreId, u64)>,
+    roster: Roster,
     fingerprint: u64,
 }
 
 impl Placement {
-    /// Creates a placement from store ids and node names. Ranks depend on the names, so a new store under an
-    /// old name keeps its rank.
+    /// Creates a placement of nodes without zones.
     pub(crate) fn of<'a>(nodes: impl IntoIterator<Item = (StoreId, &'a str)>) -> Placement {
-        let named = |(store, name): (StoreId, &str)| (store, xxh3_64_with_seed(name.as_bytes(), 0));
-        let mut nodes: Vec<_> = nodes.into_iter().map(named).collect();
+        Placement::in_zones(nodes.into_iter().map(|(store, name)| (store, name, "")))
+    }
+
+    /// Creates a placement from store ids, node names and zones. Ranks depend on the names, so a new store under
+    /// an old name keeps its rank.
+    pub(crate) fn in_zones<'a>(nodes: impl IntoIterator<Item = (StoreId, &'a str, &'a str)>) -> Placement {
+        let (mut nodes, named): (Vec<_>, Vec<_>) =
+            nodes.into_iter().map(|(store, name, zone)| ((store, hash(name)), (name, zone))).unzip();
         nodes.sort_unstable();
-        let fingerprint = |sum, (store, name): &(StoreId, u64)| {
+        let roster = Roster::of(&named);
+        let add = |sum, (store, name): &(StoreId, u64)| {
             xxh3_64_with_seed(&[store.0.to_le_bytes(), name.to_le_bytes()].concat(), sum)
         };
-        Placement { fingerprint: nodes.iter().fold(0, fingerprint), nodes }
+        let mut fingerprint = nodes.iter().fold(0, add);
+        if roster.has_zones() {
+            fingerprint = xxh3_64_with_seed(&roster.encode(), fingerprint);
+        }
+        Placement { nodes, roster, fingerprint }
     }
 
     /// Returns a digest of the set of nodes. A coordinator and its replicas must agree on it. Otherwise a
@@ -33,11 +46,9 @@ impl Placement {
         self.fingerprint
     }
 
-    /// Returns the sorted hashes of the node names, which determine the ranks.
-    pub(crate) fn names(&self) -> Vec<u64> {
-        let mut names: Vec<u64> = self.nodes.iter().map(|(_, name)| *name).collect();
-        names.sort_unstable();
-        names
+    /// Returns the names and zones, which determine the ranks.
+    pub(crate) fn roster(&self) -> &Roster {
+        &self.roster
     }
 
     /// Returns whether there are no nodes, which is the case until there is a cluster map.
@@ -57,10 +68,8 @@ impl Placement {
 
     /// Returns all nodes in the preference order of `slot`.
     pub fn preference_list(&self, slot: u16) -> Vec<StoreId> {
-        let mut weighed: Vec<_> =
-            self.nodes.iter().map(|(store, name)| (weight(*name, slot), *store)).collect();
-        weighed.sort_unstable_by(|one, other| other.cmp(one));
-        weighed.into_iter().map(|(_, store)| store).collect()
+        let store_of = |name| self.nodes.iter().find(|(_, other)| *other == name).map(|(store, _)| *store);
+        self.roster.preference_list(slot).filter_map(store_of).collect()
     }
 
     /// Returns whether `store` is one of the nodes.
@@ -68,26 +77,24 @@ impl Placement {
         self.nodes.iter().any(|(other, _)| *other == store)
     }
 
-    /// Returns the rank that node `of` had in a slot's preference list under another placement, given by its
-    /// name hashes. Returns `None` if the node was not part of it.
-    pub(crate) fn rank_in_placement(&self, names: &[u64], slot: u16, of: StoreId) -> Option<u8> {
+    /// Returns the rank that node `of` has in a slot's preference list under `roster`, which may be an earlier one.
+    /// Returns `None` if the node is not part of it.
+    pub(crate) fn rank_in(&self, roster: &Roster, slot: u16, of: StoreId) -> Option<u8> {
         let (_, name) = self.nodes.iter().find(|(store, _)| *store == of)?;
-        names.contains(name).then_some(())?;
-        let mine = weight(*name, slot);
-        u8::try_from(names.iter().filter(|other| weight(**other, slot) > mine).count()).ok()
+        roster.rank(slot, *name)
     }
 
     /// Returns a node's rank in a slot's preference list, or `None` if it is not in the placement.
     pub(crate) fn rank(&self, slot: u16, of: StoreId) -> Option<u8> {
-        let (_, name) = self.nodes.iter().find(|(store, _)| *store == of)?;
-        let mine = (weight(*name, slot), of);
-        let before = self.nodes.iter().filter(|(store, name)| (weight(*name, slot), *store) > mine).count();
-        u8::try_from(before).ok()
+        self.rank_in(&self.roster, slot, of)
     }
-}
 
-fn weight(name: u64, slot: u16) -> u64 {
-    xxh3_64_with_seed(&slot.to_le_bytes(), name)
+    /// Returns the highest number of a slot's `from` replicas that can be on nodes for which `is_selected` holds.
+    pub(crate) fn most_replicas_on(&self, from: u8, is_selected: impl Fn(StoreId) -> bool) -> usize {
+        let zone_of = |name| self.roster.member(name).and_then(|member| member.zone);
+        let nodes = self.nodes.iter().map(|(store, name)| (zone_of(*name), is_selected(*store)));
+        kvorum_control::most_replicas_on(nodes, from.into())
+    }
 }
 
 #[cfg(test)]
@@ -117,9 +124,9 @@ mod tests {
         let (before, after) = (placement(&FIVE[..4]), placement(&FIVE));
         for slot in 0..2000 {
             for store in (1..=4).map(StoreId) {
-                assert_eq!(after.rank_in_placement(&before.names(), slot, store), before.rank(slot, store));
+                assert_eq!(after.rank_in(before.roster(), slot, store), before.rank(slot, store));
             }
-            assert_eq!(after.rank_in_placement(&before.names(), slot, StoreId(5)), None);
+            assert_eq!(after.rank_in(before.roster(), slot, StoreId(5)), None);
         }
     }
 

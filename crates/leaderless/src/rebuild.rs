@@ -7,7 +7,7 @@ use super::replica::{LeaderlessReplica, Sources};
 use super::request::RequestContext;
 use super::service::{LeaderlessService, ceiling, refused};
 use super::streaming::{Handoff, HandoffStep, Stream, StreamStep};
-use super::{ReplicaRequest, ReplicaResponse};
+use super::{Placement, ReplicaRequest, ReplicaResponse};
 use kvorum_catalog::Result;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::tasks::{Boxed, join};
@@ -57,9 +57,13 @@ impl LeaderlessService {
         }
     }
 
-    /// Records which namespaces were in the first cluster map that this store saw, since they may be older
-    /// than the store.
+    /// Records which namespaces were in the first cluster map that lists this store, since they may be older
+    /// than the store. A new node passes through earlier maps while it receives the control plane's log, and those
+    /// may lack a namespace that was full of entries before it joined.
     fn record_first_map(&self, map: &Map) -> Result<()> {
+        if !map.nodes.contains_key(&self.me) {
+            return Ok(());
+        }
         self.rebuild_state.begin(map.namespaces.keys().next_back().copied().unwrap_or(0))
     }
 
@@ -81,49 +85,17 @@ impl LeaderlessService {
         }
     }
 
-    /// For each namespace that this node has never stored data for, asks whether any other node has. If none
-    /// has, marks the namespace as complete. Returns whether all such namespaces could be checked.
-    pub(super) async fn check_unused_namespaces(self: &Arc<Self>) -> bool {
-        let Some(host) = self.host() else { return false };
-        let placement = self.placement();
-        let unused =
-            |id: &u16| super::service::is_served(&host, *id) && super::service::is_unused(&host, *id);
-        let namespaces: Vec<u16> = self.control.map().namespaces.keys().copied().filter(unused).collect();
-        let never = LeaseTime { now_ms: 0, lease_ms: u64::MAX };
-        let mut all = true;
-        for namespace in namespaces {
-            let (service, names) = (Arc::clone(self), placement.names());
-            let start_state =
-                blocking(move || service.rebuild_state.start_state(namespace, &names, never)).await;
-            if !start_state.is_ok_and(|start_state| start_state.is_incomplete) {
-                continue;
-            }
-            let mut is_unused = true;
-            for store in placement.stores().filter(|store| *store != self.me) {
-                let answer = self
-                    .ask(&RequestContext::internal(namespace, &placement), store, ReplicaRequest::Status)
-                    .await;
-                is_unused &= matches!(answer, Some(ReplicaResponse::Status(status)) if status.is_unused);
-                all &= answer.is_some();
-            }
-            if is_unused {
-                let (service, names) = (Arc::clone(self), placement.names());
-                all &= blocking(move || service.rebuild_state.set_complete(namespace, &names)).await.is_ok();
-            }
-        }
-        all
-    }
-
     /// Applies a changed set of nodes to all open replicas, some of which may now own more hash slots.
-    pub(super) async fn update_replicas(self: &Arc<Self>) {
-        for (_, replica) in self.opened() {
+    pub(super) async fn update_replicas(self: &Arc<Self>, placement: &Placement) {
+        for (_, replica) in self.opened().into_iter().filter(|(_, replica)| !replica.has_placement(placement))
+        {
             let service = Arc::clone(self);
             let begun = blocking(move || match service.host() {
                 Some(host) => service.set_placement(&host, &replica, false),
                 None => Ok(()),
             });
             if let Err(error) = begun.await {
-                tracing::warn!("could not apply the new placement to a replica yet: {error}");
+                tracing::debug!("could not apply the new placement to a replica yet: {error}");
             }
         }
     }
@@ -154,7 +126,7 @@ impl LeaderlessService {
                 let placement = service.placement();
                 let holds = replica.is_complete() && replica.has_placement(&placement);
                 if holds {
-                    service.rebuild_state.set_complete(replica.namespace(), &placement.names())
+                    service.rebuild_state.set_complete(replica.namespace(), placement.roster())
                 } else {
                     Ok(())
                 }

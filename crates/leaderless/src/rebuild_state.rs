@@ -3,7 +3,7 @@
 //!
 //! - A new store, whatever its name, lacks the data of every namespace that is older than the store. It
 //!   serves no reads until it has been rebuilt from all other nodes.
-//! - A store that now owns slots of a node that left lacks their entries.
+//! - A store that now owns more slots, because a node has left or changed its zone, lacks their entries.
 //! - A store that was suspended or isolated for longer than the tombstone grace period may have entries whose
 //!   tombstones were purged meanwhile. It is stale, serves no reads, and drops entries that the other owners
 //!   should store but do not.
@@ -11,7 +11,8 @@
 use super::Placement;
 use super::mutations::{Mutation, is_mutated};
 use super::replica::{LeaderlessReplica, Sources, StartState};
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use super::roster::Roster;
+use bytes::Bytes;
 use kvorum_catalog::system::System;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Batch, Durability, Store};
@@ -76,20 +77,20 @@ impl RebuildState {
             // liveness lease starts now.
             self.set_alive(moment.now_ms)?;
         }
-        let (namespace, names) = (replica.namespace(), placement.names());
-        let mut start_state = self.start_state(namespace, &names, moment)?;
+        let (namespace, roster) = (replica.namespace(), placement.roster());
+        let mut start_state = self.start_state(namespace, roster, moment)?;
         if !is_opened {
             // Only the set of nodes has changed. The liveness lease was checked when the replica was opened,
             // so do not mark it stale here.
-            start_state =
-                StartState { is_incomplete: self.is_incomplete(namespace, &names)?, is_stale: false };
+            let is_incomplete = !replica.is_complete() || self.is_incomplete(namespace, roster)?;
+            start_state = StartState { is_incomplete, is_stale: false };
         }
         let before = self.complete_placement(namespace)?.unwrap_or_default();
         replica.set_placement(placement, start_state, sources, before);
-        if replica.is_complete() { self.set_complete(namespace, &names) } else { Ok(()) }
+        if replica.is_complete() { self.set_complete(namespace, roster) } else { Ok(()) }
     }
 
-    /// Records the highest namespace id in the first cluster map that this store sees. Namespaces up to that
+    /// Records the highest namespace id in the first cluster map that lists this store. Namespaces up to that
     /// id may have entries older than the store. Only the first call has an effect. Blocks on disk I/O.
     pub(super) fn begin(&self, highest: u16) -> Result<()> {
         match self.number(FIRST)? {
@@ -98,43 +99,36 @@ impl RebuildState {
         }
     }
 
-    /// Returns the initial state of a replica in a cluster whose nodes have the sorted name hashes `names`.
-    pub(super) fn start_state(&self, namespace: u16, names: &[u64], moment: LeaseTime) -> Result<StartState> {
+    /// Returns the initial state of a replica in a cluster of these nodes.
+    pub(super) fn start_state(
+        &self,
+        namespace: u16,
+        roster: &Roster,
+        moment: LeaseTime,
+    ) -> Result<StartState> {
         let is_expired = |alive| moment.now_ms.saturating_sub(alive) > moment.lease_ms;
         let is_stale = self.alive_ms().is_some_and(is_expired) && !is_mutated(Mutation::StaleMerges);
-        Ok(StartState { is_incomplete: is_stale || self.is_incomplete(namespace, names)?, is_stale })
+        Ok(StartState { is_incomplete: is_stale || self.is_incomplete(namespace, roster)?, is_stale })
     }
 
-    fn is_incomplete(&self, namespace: u16, names: &[u64]) -> Result<bool> {
+    fn is_incomplete(&self, namespace: u16, roster: &Roster) -> Result<bool> {
         Ok(match self.complete_placement(namespace)? {
-            // The replica is incomplete only if a node has been removed since it was last complete: this node
-            // may have inherited that node's slots, whereas added nodes only take slots away from it.
-            Some(known) => known.iter().any(|name| names.binary_search(name).is_err()),
+            Some(before) => roster.may_promote(&before),
             None => u64::from(namespace) <= self.number(FIRST)?.unwrap_or(u64::MAX),
         })
     }
 
-    /// Returns the hashed names of the nodes that the cluster had when the replica was last complete.
-    fn complete_placement(&self, namespace: u16) -> Result<Option<Vec<u64>>> {
-        let Some(mut bytes) = self.system.available(&format!("{COMPLETE}{namespace}"))? else {
-            return Ok(None);
-        };
-        let mut names = Vec::with_capacity(bytes.len() / 8);
-        while let Ok(name) = bytes.try_get_u64_le() {
-            names.push(name);
-        }
-        Ok(Some(names))
+    /// Returns the nodes that the cluster had when the replica was last complete.
+    fn complete_placement(&self, namespace: u16) -> Result<Option<Roster>> {
+        Ok(self.system.available(&format!("{COMPLETE}{namespace}"))?.map(|bytes| Roster::decode(&bytes)))
     }
 
-    /// Records that the replica has all its entries in a cluster whose nodes have the hashed names `names`.
-    /// Blocks on disk I/O.
-    pub(super) fn set_complete(&self, namespace: u16, names: &[u64]) -> Result<()> {
-        if self.complete_placement(namespace)?.as_deref() == Some(names) {
+    /// Records that the replica has all its entries in a cluster of these nodes. Blocks on disk I/O.
+    pub(super) fn set_complete(&self, namespace: u16, roster: &Roster) -> Result<()> {
+        if self.complete_placement(namespace)?.as_ref() == Some(roster) {
             return Ok(());
         }
-        let mut bytes = BytesMut::new();
-        names.iter().for_each(|name| bytes.put_u64_le(*name));
-        self.put(&format!("{COMPLETE}{namespace}"), &bytes)
+        self.put(&format!("{COMPLETE}{namespace}"), &roster.encode())
     }
 
     /// Records that the liveness lease was renewed at `now_ms`. Blocks on disk I/O.
@@ -176,40 +170,41 @@ mod tests {
             (RebuildState::open(&system, &store).unwrap(), store)
         };
         let start_state = |is_incomplete, is_stale| StartState { is_incomplete, is_stale };
+        let nodes = |count| Roster::of(&[("a", ""), ("b", ""), ("c", ""), ("d", "")][..count]);
         let at = |now_ms| LeaseTime { now_ms, lease_ms: HOUR };
         let (rebuild_state, store) = open();
         rebuild_state.begin(16).unwrap();
         rebuild_state.begin(20).unwrap();
         assert_eq!(
-            rebuild_state.start_state(16, &[1, 2, 3], at(0)).unwrap(),
+            rebuild_state.start_state(16, &nodes(3), at(0)).unwrap(),
             start_state(true, false),
             "older than the store"
         );
         assert_eq!(
-            rebuild_state.start_state(17, &[1, 2, 3], at(0)).unwrap(),
+            rebuild_state.start_state(17, &nodes(3), at(0)).unwrap(),
             start_state(false, false),
             "made in its time"
         );
-        rebuild_state.set_complete(16, &[1, 2, 3]).unwrap();
+        rebuild_state.set_complete(16, &nodes(3)).unwrap();
         rebuild_state.set_alive(5 * HOUR).unwrap();
         drop(rebuild_state);
         store.close().unwrap();
         drop(store);
         let (rebuild_state, _store) = open();
         let now = 6 * HOUR;
-        assert_eq!(rebuild_state.start_state(16, &[1, 2, 3], at(now)).unwrap(), start_state(false, false));
+        assert_eq!(rebuild_state.start_state(16, &nodes(3), at(now)).unwrap(), start_state(false, false));
         assert_eq!(
-            rebuild_state.start_state(16, &[1, 2, 3, 4], at(now)).unwrap(),
+            rebuild_state.start_state(16, &nodes(4), at(now)).unwrap(),
             start_state(false, false),
             "it keeps less"
         );
         assert_eq!(
-            rebuild_state.start_state(16, &[1, 2], at(now)).unwrap(),
+            rebuild_state.start_state(16, &nodes(2), at(now)).unwrap(),
             start_state(true, false),
             "it keeps more"
         );
         assert_eq!(
-            rebuild_state.start_state(17, &[1, 2], at(now + 1)).unwrap(),
+            rebuild_state.start_state(17, &nodes(2), at(now + 1)).unwrap(),
             start_state(true, true),
             "its lease has expired"
         );

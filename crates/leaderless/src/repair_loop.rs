@@ -27,6 +27,9 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 /// fraction of a core.
 const PAUSE_FACTOR: u32 = 9;
 
+/// The longest pause before a rebuild that could not finish is tried again.
+const REBUILD_PAUSE_MAX: Duration = Duration::from_secs(5);
+
 /// The maximum number of hints delivered in one step.
 const HINTS_AT_ONCE: usize = 32;
 
@@ -36,9 +39,8 @@ struct RepairRound {
     next: usize,
     /// A hash of the set of nodes that this repair progress applies to.
     nodes: u64,
-    /// Whether this node has checked, for every namespace that it has never stored data for, whether other
-    /// nodes have data.
-    knows_unused: bool,
+    /// Whether every namespace without an open replica is known to need no entries.
+    is_checked: bool,
     /// The shards that, under the current set of nodes, hold no more entries that belong on other nodes.
     handed_off: HandedOff,
     schedule: RepairSchedule,
@@ -51,20 +53,39 @@ impl LeaderlessService {
         loop {
             tokio::select! {
                 () = self.rebuild_needed.notified() => {}
+                () = self.placement_differs(round.nodes) => {}
                 () = tokio::time::sleep(pause) => {}
             }
             if self.nodes() == 0 {
                 continue;
             }
-            let now = Instant::now();
             if let Some(host) = self.host() {
                 self.check_lease(&host);
             }
-            self.repair_once(&mut round).await;
-            // A node that is being removed has nothing else to do, so it does not throttle its repair steps.
-            let rest = if self.placement().has(self.me) { PAUSE_FACTOR } else { 0 };
+            // Neither a rebuild nor a removal is throttled, because the cluster lacks copies until they end.
+            let (placement, begun) = (self.placement(), Instant::now());
+            self.move_entries(&placement, &mut round).await;
+            let now = Instant::now();
+            if placement.has(self.me) {
+                self.repair_once(&placement, &mut round).await;
+            }
             let least = if self.has_nothing_to_repair() { POLL_EVERY } else { REPAIR_EVERY };
-            pause = least.max(since(now) * rest);
+            pause = least.max(since(now) * PAUSE_FACTOR);
+            let is_complete =
+                round.is_checked && self.opened().iter().all(|(_, replica)| replica.is_complete());
+            if placement.has(self.me) && !is_complete {
+                pause = since(begun).clamp(least, REBUILD_PAUSE_MAX);
+            }
+        }
+    }
+
+    /// Waits until there is a placement whose fingerprint is not `known`.
+    async fn placement_differs(&self, known: u64) {
+        let mut maps = self.control.changes();
+        while self.nodes() == 0 || self.placement().fingerprint() == known {
+            if maps.changed().await.is_err() {
+                return std::future::pending().await;
+            }
         }
     }
 
@@ -76,24 +97,29 @@ impl LeaderlessService {
             && self.hints.try_lock().is_some_and(|hints| hints.all_bytes() == 0)
     }
 
-    async fn repair_once(self: &Arc<Self>, round: &mut RepairRound) {
-        let placement = self.placement();
+    /// Follows a change of the placement. Then fetches the entries that this node lacks or, if it is being removed,
+    /// hands off some of those that it has.
+    async fn move_entries(self: &Arc<Self>, placement: &Arc<Placement>, round: &mut RepairRound) {
         if round.nodes != placement.fingerprint() {
             self.open_replicas().await;
-            self.update_replicas().await;
             self.drop_hints().await;
             *round = RepairRound { nodes: placement.fingerprint(), ..RepairRound::default() };
             *self.remaining.lock() = None;
         }
+        self.update_replicas(placement).await;
         if !placement.has(self.me) {
-            self.decommission(&placement, round).await;
+            self.decommission(placement, round).await;
             return;
         }
-        round.knows_unused = round.knows_unused || self.check_unused_namespaces().await;
-        let open = self.opened();
-        for (_, replica) in open.iter().filter(|(_, replica)| !replica.is_complete()) {
+        round.is_checked = round.is_checked || self.check_closed_replicas(placement).await;
+        for (_, replica) in self.opened().iter().filter(|(_, replica)| !replica.is_complete()) {
             self.rebuild(replica).await;
         }
+    }
+
+    /// Delivers hints to the next peer, and compares a shard with it.
+    async fn repair_once(self: &Arc<Self>, placement: &Arc<Placement>, round: &mut RepairRound) {
+        let open = self.opened();
         let is_there = |store: &StoreId| *store != self.me && self.transport.is_up(*store);
         let others: Vec<_> = placement.stores().filter(is_there).collect();
         let Some(peer) = others.get(round.next % others.len().max(1)).copied() else { return };
@@ -117,7 +143,7 @@ impl LeaderlessService {
         });
         if let Some((replica, index)) = due.copied() {
             round.schedule.begin_comparison((replica.namespace(), index), peer, now);
-            let context = RequestContext::internal(replica.namespace(), &placement);
+            let context = RequestContext::internal(replica.namespace(), placement);
             self.begin_comparison(replica, peer);
             if self.repair(&context, replica, peer, ShardRepair::begin(peer, index)).await {
                 self.end_comparison(replica, peer, index);

@@ -11,6 +11,7 @@ pub use listing::KEYS_MAX;
 pub(super) use restamp::VersionShift;
 
 use super::mutations::{Mutation, is_mutated};
+use super::roster::Roster;
 use super::wire::{KeyVersion, ReplicaRequest, ReplicaResponse, ReplicaStatus, WriteReason};
 use super::{Entry, Placement};
 use bytes::Bytes;
@@ -156,16 +157,17 @@ impl LeaderlessReplica {
     }
 
     /// Switches to the set of nodes in `placement`. An incomplete replica must be rebuilt from all `sources`.
-    /// `before` holds the hashed names of the nodes that the cluster had when the replica was last complete.
+    /// `before` holds the nodes that the cluster had when the replica was last complete.
     pub(super) fn set_placement(
         &self,
         placement: &Placement,
         start_state: StartState,
         sources: &Sources,
-        before: Vec<u64>,
+        before: Roster,
     ) {
         let mut among = self.among.write();
         self.coverage.begin(start_state, sources, before);
+        self.coverage.add_roster(placement.roster());
         *among = Some(placement.fingerprint());
     }
 
@@ -174,13 +176,20 @@ impl LeaderlessReplica {
         *self.among.read() == Some(placement.fingerprint())
     }
 
+    /// Like [`LeaderlessReplica::has_placement`], but returns `false` instead of waiting for a change of the
+    /// placement, which itself waits for requests that read from disk.
+    pub(super) fn is_known_to_have_placement(&self, placement: &Placement) -> bool {
+        self.among.try_read().is_some_and(|among| *among == Some(placement.fingerprint()))
+    }
+
     /// Marks the replica as stale after its lease has expired. It may have entries that were deleted
     /// meanwhile, until it is rebuilt from all `sources`. `placement` is the current placement.
     pub(super) fn mark_stale(&self, placement: &Placement, sources: &Sources) {
         // The write lock waits for running requests to finish.
         let among = self.among.write();
-        let names = if *among == Some(placement.fingerprint()) { placement.names() } else { Vec::new() };
-        self.coverage.mark_stale(sources, names);
+        let is_current = *among == Some(placement.fingerprint());
+        self.coverage
+            .mark_stale(sources, if is_current { placement.roster().clone() } else { Roster::default() });
     }
 
     /// Returns whether the replica may have entries that were deleted while it was isolated.

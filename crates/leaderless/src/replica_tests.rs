@@ -29,7 +29,7 @@ fn set_placement(replica: &LeaderlessReplica, placement: &Placement, others: &[S
         placement,
         StartState { is_incomplete: !others.is_empty(), is_stale },
         &sources,
-        Vec::new(),
+        crate::roster::Roster::default(),
     );
 }
 

@@ -1,6 +1,7 @@
 //! The service that runs available namespaces on a node. It connects coordinators and replicas to the
 //! network, the disk and the clock, and makes no protocol decisions itself.
 
+use super::completeness::Unchecked;
 use super::counts::{self, LeaderlessStats};
 use super::durable_replies::DurableReplies;
 use super::hints::{Hint, Hints};
@@ -64,6 +65,7 @@ pub struct LeaderlessService {
     pub(super) rebuild_state: RebuildState,
     /// Notified when a local replica lacks entries and must be rebuilt from other nodes.
     pub(super) rebuild_needed: Notify,
+    pub(super) unchecked: Mutex<Unchecked>,
     pub(super) counts: LeaderlessStats,
     pub(super) scan_cursors: Mutex<ScanCursors>,
     /// The requests that this node is coordinating.
@@ -116,6 +118,7 @@ impl LeaderlessService {
             placement: Mutex::new((0, Arc::new(Placement::of([])))),
             rebuild_state: RebuildState::open(system, host.store())?,
             rebuild_needed: Notify::new(),
+            unchecked: Mutex::default(),
             counts: LeaderlessStats::default(),
             scan_cursors: Mutex::default(),
             in_flight: InFlight::default(),
@@ -141,7 +144,9 @@ impl LeaderlessService {
         let mut known = self.placement.lock();
         // Never go back to an older map: another thread may already have installed a newer one.
         if known.0 < map.version {
-            let placement = Placement::of(map.eligible().map(|(store, row)| (store, row.info.name.as_str())));
+            let placement = Placement::in_zones(
+                map.eligible().map(|(store, row)| (store, &*row.info.name, &*row.info.zone)),
+            );
             if let (Some(row), Some(host)) = (map.nodes.get(&self.me), self.host.upgrade()) {
                 host.hybrid_clock().set_node_slot(row.slot);
             }
@@ -150,8 +155,11 @@ impl LeaderlessService {
         Arc::clone(&known.1)
     }
 
-    /// Returns the number of nodes that store available namespaces, or 0 before there is a cluster.
+    /// Returns the number of nodes that store available namespaces, or 0 if this node has no cluster to serve.
     pub fn nodes(&self) -> u32 {
+        if self.control.is_displaced() {
+            return 0;
+        }
         u32::try_from(self.placement().node_count()).unwrap_or(u32::MAX)
     }
 

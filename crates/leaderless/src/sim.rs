@@ -90,6 +90,20 @@ fn acknowledged_writes_survive_while_nodes_join_lose_their_disks_leave_and_are_s
     }
 }
 
+#[test]
+fn acknowledged_writes_survive_while_nodes_change_their_zones() {
+    let mut zoned = 0;
+    for seed in seeds() {
+        println!("seed {seed}");
+        let mut world = World::zoned(seed);
+        (0..STEPS).for_each(|_| world.step());
+        world.heal();
+        world.check();
+        zoned += world.maps.iter().filter(|map| map.placement.roster().has_zones()).count();
+    }
+    assert!(zoned > 0 || seeds().len() == 1, "no two nodes shared a zone");
+}
+
 /// Regression test: a node that had never held the liveness lease since its first start counted as new at
 /// each restart, however long it had been isolated.
 #[test]

@@ -90,8 +90,8 @@ pub use route::history::points::HistoryPoint;
 pub use route::long_read::LongRead;
 pub use route::{Caller, Held, STALE_AGE_MAX_MS};
 pub use runtime::{
-    ClusterStatus, DecisionCount, DecisionStatus, GroupStatus, LeavingStatus, NodeStatus, Nodes,
-    PlannerStatus, Removal, ReplicaStatus, ShardStatus, TransferStatus,
+    ClusterStatus, DecisionCount, DecisionStatus, FetchingStatus, GroupStatus, LeavingStatus, NodeStatus,
+    Nodes, PlannerStatus, Removal, ReplicaStatus, ShardStatus, TransferStatus,
 };
 pub use session::{Progress, Request, Session, Step, Transaction, TransactionOutcome, Watched};
 pub use settings::{Bootstrap, ClusterSettings, Durability, NodeSettings, PeerListener, PeerTls};

@@ -13,7 +13,7 @@ use crate::execute::standalone::transaction;
 use crate::execute::{RestrictedRequests, StringEncoding, StringsRead};
 use crate::local_store::LocalStore;
 use crate::orphans::OrphanSweep;
-use crate::repair::Replacement;
+use crate::repair::{Replacement, rejoin};
 use crate::route::Batcher;
 use crate::route::TaskQueue;
 use crate::runtime::{Cluster, ClusterStatus};
@@ -85,6 +85,7 @@ impl Node {
 
     /// Like [`Node::open`], but with the given file system, clock and seed.
     pub fn open_with(settings: NodeSettings, parts: NodeParts) -> Result<Node> {
+        rejoin::resume(&*parts.storage.fs, &settings)?;
         let Some(replacement) = Replacement::of(&*parts.storage.fs, &settings) else {
             return Node::open_once(settings, parts);
         };
@@ -191,7 +192,7 @@ impl Node {
     }
 
     /// Waits until the node must be shut down and opened again, because a file with its own state is
-    /// damaged. The next [`Node::open`] then replaces the store with data from the other nodes.
+    /// damaged or it has founded a second cluster. The next [`Node::open`] then replaces the store with data from the other nodes.
     pub async fn wants_restart(&self) {
         // The sender lives as long as this node.
         let _ = self.inner.wants_restart.subscribe().wait_for(|wanted| *wanted).await;

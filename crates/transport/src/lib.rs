@@ -42,6 +42,7 @@ pub use {frame::decode_all, handshake::decode_handshake};
 
 use bytes::Bytes;
 use kvorum_sync::{Lane, StoreId};
+use one_shot::Audience;
 use sessions::Sessions;
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -151,7 +152,33 @@ impl Transport {
         body: Bytes,
         deadline: Duration,
     ) -> impl Future<Output = Result<(Identity, Bytes), CallError>> + Send + use<> {
-        one_shot::ask(Arc::clone(&self.sessions), address.to_owned(), channel, body, deadline)
+        one_shot::ask(
+            Arc::clone(&self.sessions),
+            address.to_owned(),
+            Audience::OwnCluster,
+            channel,
+            body,
+            deadline,
+        )
+    }
+
+    /// Like [`Transport::ask`], but the node at `address` may belong to another cluster. Both sides must still
+    /// prove that they have the same secret or certificate authority.
+    pub fn ask_any_cluster(
+        &self,
+        address: &str,
+        channel: Channel,
+        body: Bytes,
+        deadline: Duration,
+    ) -> impl Future<Output = Result<(Identity, Bytes), CallError>> + Send + use<> {
+        one_shot::ask(
+            Arc::clone(&self.sessions),
+            address.to_owned(),
+            Audience::AnyCluster,
+            channel,
+            body,
+            deadline,
+        )
     }
 
     /// Whether the control connection and all data connections to a node are up.

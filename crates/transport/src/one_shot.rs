@@ -28,10 +28,18 @@ enum Progress {
     GivenUp,
 }
 
+/// The nodes that a call may reach, apart from those without a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audience {
+    OwnCluster,
+    AnyCluster,
+}
+
 /// Makes a single call to the node at `address`.
 pub(super) async fn ask(
     sessions: Arc<Sessions>,
     address: String,
+    audience: Audience,
     channel: Channel,
     body: Bytes,
     deadline: Duration,
@@ -41,8 +49,13 @@ pub(super) async fn ask(
     }
     let progress = Arc::new(Mutex::new(Progress::Waiting));
     let frame = Frame { kind: Kind::Call, channel, call: 1, body };
-    let mut task =
-        sessions.control.spawn(ask_now(Arc::clone(&sessions), address, frame, Arc::clone(&progress)));
+    let mut task = sessions.control.spawn(ask_now(
+        Arc::clone(&sessions),
+        address,
+        audience,
+        frame,
+        Arc::clone(&progress),
+    ));
     match tokio::time::timeout(deadline, &mut task).await {
         Ok(Ok(answer)) => answer,
         over => {
@@ -57,17 +70,25 @@ pub(super) async fn ask(
 async fn ask_now(
     sessions: Arc<Sessions>,
     address: String,
+    audience: Audience,
     frame: Frame,
     progress: Arc<Mutex<Progress>>,
 ) -> Result<(Identity, Bytes), CallError> {
-    let rules = sessions.rules();
+    let mut rules = sessions.rules();
+    // The handshake fails only if both sides name a cluster.
+    rules.identity.cluster.take_if(|_| audience == Audience::AnyCluster);
     let request = DialRequest { purpose: Purpose::Ask, session: 0, expected: None };
     let shaken = sessions.with_connect_timeout(dial(&rules, &address, request)).await;
     let Established { mut io, hello } = shaken.map_err(|reason| {
-        sessions.log_warning(&address, &reason);
+        // Calls for any cluster go to peers without a session, whose absence is logged already.
+        if audience == Audience::OwnCluster {
+            sessions.log_warning(&address, &reason);
+        }
         CallError::NotSent(format!("{address}: {reason}"))
     })?;
-    sessions.clear_warning(&address);
+    if audience == Audience::OwnCluster {
+        sessions.clear_warning(&address);
+    }
     {
         let mut progress = progress.lock();
         if *progress == Progress::GivenUp {

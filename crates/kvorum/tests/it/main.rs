@@ -1,5 +1,6 @@
 //! Integration tests of the program and of the workspace as a whole.
 
+mod available;
 mod backup;
 mod bench;
 mod certificates;
@@ -25,6 +26,7 @@ mod ready;
 mod released;
 mod repair;
 mod rewind;
+mod second_cluster;
 mod sentinel;
 mod settings_files;
 mod start;

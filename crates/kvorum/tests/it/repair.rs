@@ -31,11 +31,11 @@ pub(crate) fn get(node: &Node, path: &str) -> Value {
     serde_json::from_slice(&node.http(&format!("GET {path}"), b"").raw).expect("JSON")
 }
 
-fn problem(node: &Node, code: &str) -> Option<Value> {
+pub(crate) fn problem(node: &Node, code: &str) -> Option<Value> {
     get(node, "/v1/status")["problems"].as_array()?.iter().find(|problem| problem["code"] == code).cloned()
 }
 
-fn wait_healthy(nodes: &[Node]) {
+pub(crate) fn wait_healthy(nodes: &[Node]) {
     until("no problems", || {
         nodes.iter().all(|node| get(node, "/v1/status")["problems"] == Value::Array(Vec::new()))
     });

@@ -11,7 +11,7 @@ fn start(cluster: &Cluster) -> Vec<Node> {
     nodes
 }
 
-fn primary_of(node: &Node, service: &str) -> Reply {
+pub(crate) fn primary_of(node: &Node, service: &str) -> Reply {
     sentinel_of(node).call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", service])
 }
 

@@ -10,10 +10,14 @@
 
 use super::super::Placement;
 use super::super::mutations::{Mutation, is_mutated};
+use super::super::roster::Roster;
 use kvorum_sync::StoreId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::*};
+
+/// The number of rosters that an incomplete replica remembers. After more changes it assumes that all slots are new.
+const ROSTERS_MAX: usize = 64;
 
 /// Whether a replica lacks entries or may have missed deletions, as determined when it is opened or the set
 /// of nodes changes.
@@ -47,8 +51,8 @@ struct CoverageState {
     /// Nodes that have all the entries that they own under the current set of nodes, so that no previous
     /// owner serves requests in their place.
     complete: BTreeSet<StoreId>,
-    /// The hashed names of the nodes that the cluster had when the replica was last complete.
-    before: Vec<u64>,
+    /// The nodes that the cluster had when the replica was last complete, and after each change since then.
+    rosters: Vec<Roster>,
     /// The number of nodes that left without handing off their copies, possibly of slots that this node now
     /// owns.
     removed: usize,
@@ -77,25 +81,39 @@ pub(super) struct Coverage {
 
 impl Coverage {
     /// Starts tracking a rebuild if `start_state` is incomplete, and otherwise changes nothing. `before`
-    /// holds the hashed names of the nodes that the cluster had when the replica was last complete.
-    pub(super) fn begin(&self, start_state: StartState, sources: &Sources, before: Vec<u64>) {
+    /// holds the nodes that the cluster had when the replica was last complete.
+    pub(super) fn begin(&self, start_state: StartState, sources: &Sources, before: Roster) {
         if start_state.is_incomplete {
             let mut state = self.state.lock();
+            if state.not_streamed.is_empty() {
+                state.rosters = vec![before];
+            }
             state.not_streamed.extend(&sources.others);
             state.unaware.extend(&sources.others);
             state.partial.clear();
             state.complete.clear();
-            (state.before, state.removed) = (before, sources.removed);
+            state.removed = sources.removed;
             state.is_stale |= start_state.is_stale;
             self.publish(&state);
         }
     }
 
-    /// Marks the replica as stale: it may have entries that were deleted elsewhere. `names` holds the hashed
-    /// names of the current nodes.
-    pub(super) fn mark_stale(&self, sources: &Sources, names: Vec<u64>) {
-        let before = if self.is_complete() { names } else { self.state.lock().before.clone() };
-        self.begin(StartState { is_incomplete: true, is_stale: true }, sources, before);
+    /// Records a roster that an incomplete replica has used. It misses the writes to the slots that it does not own
+    /// there, even if a later roster gives them back.
+    pub(super) fn add_roster(&self, roster: &Roster) {
+        let mut state = self.state.lock();
+        if state.rosters.len() >= ROSTERS_MAX {
+            state.rosters = vec![Roster::default()];
+        }
+        if !state.not_streamed.is_empty() && !state.rosters.contains(roster) {
+            state.rosters.push(roster.clone());
+        }
+    }
+
+    /// Marks the replica as stale: it may have entries that were deleted elsewhere. `roster` holds the current
+    /// nodes.
+    pub(super) fn mark_stale(&self, sources: &Sources, roster: Roster) {
+        self.begin(StartState { is_incomplete: true, is_stale: true }, sources, roster);
     }
 
     /// Updates the atomic `is_stale` and `is_incomplete` flags, which are read without the lock, from
@@ -159,7 +177,8 @@ impl Coverage {
         }
         let state = self.state.lock();
         let missing = if is_read { &state.not_streamed } else { &state.unaware };
-        let kept = placement.rank_in_placement(&state.before, slot, me).is_some_and(|rank| rank < from);
+        let is_owner = |roster| placement.rank_in(roster, slot, me).is_some_and(|rank| rank < from);
+        let kept = state.rosters.iter().all(is_owner);
         if missing.is_empty() || (kept && !(is_read && state.is_stale)) {
             return true;
         }
@@ -168,25 +187,31 @@ impl Coverage {
             // any.
             missing.contains(store) || (is_read && state.partial.contains(store))
         };
-        if kept && state.before == placement.names() {
+        if kept && state.rosters.iter().all(|roster| roster == placement.roster()) {
             // The nodes are unchanged, so only the slot's other replicas can have deleted entries of this
             // stale one. Only they are needed for its rebuild.
             let keepers =
                 placement.preference_list(slot).into_iter().take(from.into()).filter(|store| *store != me);
             return keepers.filter(is_missed).count() <= usize::from(from.saturating_sub(ack));
         }
-        if is_mutated(Mutation::OwnersAnswerAtOnce) && !state.before.is_empty() && !state.is_stale {
+        if is_mutated(Mutation::OwnersAnswerAtOnce)
+            && !state.rosters.contains(&Roster::default())
+            && !state.is_stale
+        {
             return true;
         }
         // A node that is no longer in the placement may have owned the slot.
         let mut missed = missing.iter().filter(|store| !placement.has(**store)).count();
         missed += if is_read { state.removed } else { 0 };
+        // Without zones the nodes keep their relative order, so the previous owners come first. With zones, any
+        // node may have been an owner.
+        let is_order_kept = !placement.roster().has_zones() && !state.rosters.iter().any(Roster::has_zones);
         let mut known = 0;
         for store in placement.preference_list(slot).into_iter().filter(|store| *store != me) {
             let is_known = is_read || state.complete.contains(&store);
             missed += usize::from(is_missed(&store));
-            known += u8::from(is_known && !is_missed(&store));
-            if known >= from {
+            known += usize::from(is_known && !is_missed(&store));
+            if known >= from.into() && is_order_kept {
                 break;
             }
         }
@@ -212,7 +237,11 @@ mod tests {
 
     fn coverage(others: &[u64]) -> Coverage {
         let coverage = Coverage::default();
-        coverage.begin(StartState { is_incomplete: true, is_stale: false }, &sources(others), Vec::new());
+        coverage.begin(
+            StartState { is_incomplete: true, is_stale: false },
+            &sources(others),
+            Roster::default(),
+        );
         coverage
     }
 
@@ -255,7 +284,7 @@ mod tests {
     fn a_lost_disk_counts_as_a_replica_that_missed_the_write() {
         let (coverage, placement) = (Coverage::default(), placement(4));
         let sources = Sources { removed: 1, ..sources(&[1, 2, 3]) };
-        coverage.begin(StartState { is_incomplete: true, is_stale: false }, &sources, Vec::new());
+        coverage.begin(StartState { is_incomplete: true, is_stale: false }, &sources, Roster::default());
         [1, 2].iter().for_each(|store| coverage.streamed(StoreId(*store), true));
         assert!(coverage.is_counted(read(1, 7), &placement, NEW));
         let missed = (0..200).filter(|slot| !coverage.is_counted(read(2, *slot), &placement, NEW)).count();
@@ -269,20 +298,39 @@ mod tests {
         let coverage = Coverage::default();
         let (before, after) = (placement(5), placement(4));
         let others = sources(&[1, 2, 3]);
-        coverage.begin(StartState { is_incomplete: true, is_stale: false }, &others, before.names());
+        coverage.begin(StartState { is_incomplete: true, is_stale: false }, &others, before.roster().clone());
         for slot in 0..2000 {
             let kept = before.rank(slot, NEW).unwrap() < FROM;
             assert_eq!(coverage.is_counted(read(1, slot), &after, NEW), kept);
         }
-        coverage.begin(StartState { is_incomplete: true, is_stale: true }, &others, before.names());
+        coverage.begin(StartState { is_incomplete: true, is_stale: true }, &others, before.roster().clone());
         assert!((0..2000).all(|slot| !coverage.is_counted(read(1, slot), &after, NEW)), "all of it is stale");
+    }
+
+    /// Regression test: a node that had lost a slot and got it back during one rebuild counted as its owner
+    /// throughout, although it had missed the writes in between.
+    #[test]
+    fn a_slot_that_was_lost_and_regained_counts_as_new() {
+        let (coverage, others) = (Coverage::default(), sources(&[1, 2, 3]));
+        let (four, five) = (placement(4), placement(5));
+        for roster in [five.roster(), four.roster()] {
+            coverage.begin(
+                StartState { is_incomplete: true, is_stale: false },
+                &others,
+                four.roster().clone(),
+            );
+            coverage.add_roster(roster);
+        }
+        for slot in 0..2000 {
+            assert_eq!(coverage.is_counted(read(2, slot), &four, NEW), five.rank(slot, NEW).unwrap() < FROM);
+        }
     }
 
     #[test]
     fn a_stale_replica_counts_for_reads_once_enough_peers_were_compared() {
         let (coverage, placement) = (Coverage::default(), placement(3));
         let me = StoreId(3);
-        coverage.mark_stale(&sources(&[1, 2]), placement.names());
+        coverage.mark_stale(&sources(&[1, 2]), placement.roster().clone());
         let counts = |ack, from| {
             (0..2000).filter(|slot| placement.rank(*slot, me).unwrap() < from).all(|slot| {
                 coverage.is_counted(CountedRequest { slot, ack, from, is_read: true }, &placement, me)
@@ -293,7 +341,7 @@ mod tests {
         assert!(counts(2, 3) && !counts(3, 3));
         // Marking the replica as stale must also make it incomplete, because other nodes may have purged
         // tombstones that it has not seen.
-        coverage.mark_stale(&sources(&[1, 2]), Vec::new());
+        coverage.mark_stale(&sources(&[1, 2]), Roster::default());
         assert!(!coverage.is_complete() && coverage.is_stale());
     }
 

@@ -113,7 +113,7 @@ impl World {
             && up.replica.is_complete()
             && up.replica.has_placement(placement)
         {
-            up.rebuild_state.set_complete(NAMESPACE, &placement.names()).expect("a note");
+            up.rebuild_state.set_complete(NAMESPACE, placement.roster()).expect("a note");
         }
     }
 

@@ -15,6 +15,9 @@ pub(super) enum Change {
     Leave,
     /// The node leaves permanently once it has handed off everything.
     Left(usize),
+    /// A node that joins or is already a member gets one of the zones.
+    JoinZone,
+    ChangeZone,
     /// A node is switched off, or paused, for longer than the grace period.
     Sleep,
     /// The node wakes up after simulated time has leapt forward the given number of times.
@@ -31,6 +34,8 @@ pub(super) enum Change {
 /// The number of client requests that the simulation starts before it applies the first membership change or
 /// fault.
 const REQUESTS_BEFORE: u64 = 60;
+
+const ZONES: [&str; 3] = ["x", "y", "z"];
 
 impl World {
     /// Creates a simulated cluster in which nodes join, leave and fail. The seed selects these events.
@@ -62,6 +67,18 @@ impl World {
         world
     }
 
+    /// Creates a cluster whose nodes get zones and change them, while others join, leave and lose their disks.
+    pub(super) fn zoned(seed: u64) -> World {
+        let mut world = World::new(seed, 4, false);
+        world.changes = vec![Change::JoinZone, Change::JoinZone, Change::Wipe, Change::Leave];
+        world.changes.extend([Change::ChangeZone; 4]);
+        for _ in 0..world.changes.len() {
+            let (one, other) = (world.dice.index(world.changes.len()), world.dice.index(world.changes.len()));
+            world.changes.swap(one, other);
+        }
+        world
+    }
+
     /// Creates a world with partitions that last longer than the grace period.
     pub(super) fn parting(seed: u64) -> World {
         let mut world = World::new(seed, 3 + (seed % 3) as usize, false);
@@ -81,6 +98,16 @@ impl World {
             Change::Join => {
                 self.changes.pop();
                 self.join();
+            }
+            Change::JoinZone => {
+                self.changes.pop();
+                let zone = ZONES[self.dice.index(ZONES.len())];
+                self.join_in(zone);
+            }
+            Change::ChangeZone if self.dice.below(4) == 0 => {
+                self.changes.pop();
+                self.nodes[at].zone = ZONES[self.dice.index(ZONES.len())];
+                self.enact(None);
             }
             Change::Wipe if !self.nodes[at].is_gone && self.is_complete() => {
                 self.changes.pop();
@@ -148,13 +175,18 @@ impl World {
     /// the loss of one more copy.
     fn is_complete(&self) -> bool {
         self.nodes.iter().all(|node| match &node.up {
-            Some(up) => up.replica.is_complete(),
+            Some(up) => up.replica.is_complete() && up.replica.has_placement(self.placement()),
             None => node.is_gone,
         })
     }
 
     pub(super) fn join(&mut self) -> usize {
+        self.join_in("")
+    }
+
+    fn join_in(&mut self, zone: &'static str) -> usize {
         let at = self.add_node();
+        self.nodes[at].zone = zone;
         self.enact(None);
         self.nodes[at].map = self.maps.len() - 1;
         self.start(at, false);

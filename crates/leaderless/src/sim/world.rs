@@ -36,6 +36,7 @@ pub(super) struct Map {
 pub(super) struct Node {
     pub(super) store_id: StoreId,
     pub(super) name: &'static str,
+    pub(super) zone: &'static str,
     pub(super) fs: SimFs,
     /// The number of times that the node has started. Messages from before its last restart are ignored.
     pub(super) boot: u64,
@@ -148,6 +149,7 @@ impl World {
         self.nodes.push(Node {
             store_id: StoreId(at as u64 + 1),
             name: NAMES[at],
+            zone: "",
             fs: SimFs::new(self.seed * 100 + at as u64),
             boot: 0,
             skew_ms: 0,
@@ -166,7 +168,7 @@ impl World {
         let here = || self.nodes.iter().filter(|node| !node.is_gone);
         let there: BTreeSet<_> = here().map(|node| node.store_id).collect();
         let keeps = here().filter(|node| Some(node.store_id) != leaving);
-        let placement = Placement::of(keeps.map(|node| (node.store_id, node.name)));
+        let placement = Placement::in_zones(keeps.map(|node| (node.store_id, node.name, node.zone)));
         let mut left = self.maps.last().map_or(Vec::new(), |map| map.left.clone());
         if let Some(before) = self.maps.last() {
             let named = |store: &StoreId| NAMES[(store.0 as usize - 1) % 100];

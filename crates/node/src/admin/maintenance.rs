@@ -61,10 +61,14 @@ impl Inner {
     fn watch(&self) {
         self.problems();
         let Some(cluster) = self.cluster.get().filter(|_| !*self.wants_restart.borrow()) else { return };
-        match repair::request_if_needed(self, cluster) {
+        let requested = match cluster.control.cluster_to_rejoin() {
+            Some(claim) => repair::rejoin::request(self, &claim).map(|()| true),
+            None => repair::request_if_needed(self, cluster),
+        };
+        match requested {
             Ok(false) => {}
             Ok(true) => drop(self.wants_restart.send_replace(true)),
-            Err(error) => tracing::warn!("cannot request the replacement of the damaged store: {error}"),
+            Err(error) => tracing::warn!("cannot request the replacement of the store: {error}"),
         }
     }
 

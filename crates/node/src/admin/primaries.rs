@@ -88,7 +88,9 @@ impl Node {
                 .map(|store| describe(cluster, &map, *store, running.contains(store)))
                 .collect(),
             primaries: namespaces.map(primary).collect(),
-            is_current: map.nodes.contains_key(&cluster.me) && self.reaches_majority(),
+            is_current: map.nodes.contains_key(&cluster.me)
+                && self.reaches_majority()
+                && !cluster.control.is_displaced(),
         }
     }
 }

@@ -5,9 +5,10 @@ use crate::node::Node;
 use crate::runtime::Cluster;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::Map;
-use kvorum_leaderless::{LeaderlessService, ReplicaRequest, ReplicaResponse, RequestContext};
+use kvorum_leaderless::{LeaderlessService, ReplicaRequest, ReplicaResponse, ReplicaStatus, RequestContext};
 use kvorum_sync::StoreId;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,10 +70,16 @@ impl Node {
     pub async fn verify_cluster(&self) -> Result<Verified> {
         let cluster = self.inner.cluster.get();
         let cluster = cluster.ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
+        self.namespaces().refresh().await?;
         let verifying = Verifier { node: self, cluster, map: cluster.control.map() };
-        let available = self.inner.namespaces.all().filter(|namespace| namespace.has_trees());
-        let available = available.filter(|namespace| namespace.id.mode() == Mode::Available);
-        let available: Vec<ShardId> = available.flat_map(|namespace| ShardId::all_of(namespace.id)).collect();
+        let mut available = Vec::new();
+        for namespace in self.namespaces().list().iter().filter(|info| info.id.mode() == Mode::Available) {
+            // This node's own trees prove nothing, because it may have an empty disk.
+            let statuses = verifying.statuses(namespace.id.id()).await;
+            if statuses.iter().any(|(_, status)| !status.is_unused) {
+                available.extend(ShardId::all_of(namespace.id));
+            }
+        }
         let strong = verifying.map.shards().map(|(shard, _)| (shard, Mode::Strong));
         let all = strong.chain(available.into_iter().map(|shard| (shard, Mode::Available)));
         let mut checks: Vec<ShardCheck> = all.map(|(shard, mode)| ShardCheck::at(shard, mode)).collect();
@@ -223,6 +230,22 @@ impl Verifier<'_> {
         }
     }
 
+    /// Returns the state of an available namespace on each node that responds.
+    async fn statuses(&self, namespace: u16) -> Vec<(StoreId, ReplicaStatus)> {
+        let placement = self.service().placement();
+        let context = &RequestContext::internal(namespace, &placement);
+        let ask = |store| -> Boxed<'_, _> {
+            Box::pin(async move {
+                match self.service().ask(context, store, ReplicaRequest::Status).await? {
+                    ReplicaResponse::Status(status) => Some((store, status)),
+                    _ => None,
+                }
+            })
+        };
+        let (_, here) = self.apart(&placement.stores().collect::<Vec<_>>());
+        join(here.into_iter().map(ask).collect()).await.into_iter().flatten().collect()
+    }
+
     /// Compares each pair of nodes on the data that both should store.
     async fn available(&self, check: &mut ShardCheck) -> VerifiedShard {
         let shard = check.shard;
@@ -250,7 +273,16 @@ impl Verifier<'_> {
             None => now,
         };
         if both.is_empty() {
-            return self.same(shard, &stores, &away);
+            // Replicas are also equal if they all lack what a leaving node holds, or share no slots.
+            let mut fetching = self.statuses(shard.namespace).await;
+            fetching.retain(|(_, status)| !status.is_complete && !status.is_unused);
+            if fetching.is_empty() || !away.is_empty() {
+                return self.same(shard, &stores, &away);
+            }
+            check.is_over = false;
+            let detail =
+                format!("still fetching entries: {}", self.names(fetching.iter().map(|(store, _)| store)));
+            return self.verified(shard, &stores, None, detail);
         }
         check.is_over = false;
         let pairs: BTreeSet<_> = both.iter().map(|(one, other, _)| (*one, *other)).collect();

@@ -5,8 +5,6 @@ use super::folder::{BACKUP_RUNS, PAGE};
 use super::page::{FILES, Page};
 use super::part::{BackupCall, BackupRequest, BeginResponse, TakeResponse, handle_request};
 use super::parts::{NodePart, Parts};
-use crate::available::copies;
-use crate::base::consistency::Quorum;
 use crate::node::Node;
 use crate::runtime::Cluster;
 use bytes::Bytes;
@@ -166,7 +164,7 @@ impl ClusterBackup {
         let mut missing = describe_shards(&map, &without_leader);
         let taken = self.take(&map, &by_store, &namespaces).await?;
         for namespace in namespaces {
-            match self.check_available(&map, namespace, &taken) {
+            match Self::check_available(&map, namespace, &taken) {
                 Err(AttemptFailure::Transient(reason)) if is_partial => missing.push(reason),
                 checked => checked?,
             }
@@ -249,22 +247,18 @@ impl ClusterBackup {
 
     /// Checks that every write acknowledged with the namespace's default `ack` is on a contributing node. The
     /// rule is the same as for reads of all keys.
-    fn check_available(
-        &self,
-        map: &Map,
-        namespace: u16,
-        taken: &[(StoreId, TakeResponse)],
-    ) -> AttemptResult<()> {
-        let (order, title) = (self.cluster.available.placement(), namespace_name(map, namespace));
-        let copies = copies(&self.node, &self.cluster.available, namespace, Quorum::default());
-        let (ack, from) =
-            copies.map_err(|error| AttemptFailure::Transient(format!("namespace {title}: {error}")))?;
+    fn check_available(map: &Map, namespace: u16, taken: &[(StoreId, TakeResponse)]) -> AttemptResult<()> {
+        let title = namespace_name(map, namespace);
         let is_whole = |store: &StoreId| {
             taken.iter().any(|(other, taken)| other == store && taken.whole.contains(&namespace))
         };
-        let lacking: Vec<String> =
-            order.stores().filter(|store| !is_whole(store)).map(|store| name(map, store)).collect();
-        if lacking.len() > usize::from(from.saturating_sub(ack)) {
+        let lacking: Vec<String> = map
+            .eligible()
+            .map(|(store, _)| store)
+            .filter(|store| !is_whole(store))
+            .map(|store| name(map, store))
+            .collect();
+        if !map.has_quorum_without(namespace, |store| !is_whole(&store)) {
             return Err(AttemptFailure::Transient(format!(
                 "namespace {title} may have entries only on {}, which cannot be reached or are still catching up",
                 lacking.join(", ")

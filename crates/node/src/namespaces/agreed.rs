@@ -3,6 +3,7 @@
 use super::{NamespaceChange, NamespaceInfo, NamespaceSettings, Namespaces, info, used_database};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Applied, Change, Control, ControlError, Map};
+use kvorum_sync::{Members, StoreId};
 use std::time::Duration;
 
 /// The timeout for this node to apply a change that the control plane has committed.
@@ -11,7 +12,31 @@ const FOLLOW_WITHIN: Duration = Duration::from_secs(5);
 /// How often to check whether this node has applied a namespace change that the control plane has committed.
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 
+/// How long a change waits for the other running nodes to apply it.
+const OTHERS_WITHIN: Duration = Duration::from_secs(2);
+
 impl Namespaces {
+    /// Waits until this node knows every change to the namespaces that any node has acknowledged. A node that
+    /// reaches no majority keeps the namespaces that it has, so that it can go on serving the available ones.
+    ///
+    /// # Errors
+    /// [`Error::TryAgain`] if the control plane does not reply although a majority is running.
+    pub async fn refresh(&self) -> Result<()> {
+        match self.node.inner.cluster.get().filter(|cluster| cluster.control.reaches_majority()) {
+            Some(cluster) => cluster.current_namespaces().await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Like [`Namespaces::refresh`], but fails without a majority, because a change is about to be derived from the
+    /// namespaces.
+    pub(super) async fn refresh_for_change(&self) -> Result<()> {
+        match self.node.inner.cluster.get() {
+            Some(cluster) => cluster.current_namespaces().await.map(drop),
+            None => Ok(()),
+        }
+    }
+
     pub(super) async fn agree_on_new(
         &self,
         control: &Control,
@@ -51,11 +76,13 @@ impl Namespaces {
         if !also_used && is_used(&control.map()) {
             return Err(Error::NotNow(used_database(name)));
         }
+        let before = control.map();
         let change = Change::NewDatabase { name: name.to_owned(), settings, also_used };
         let Applied::Namespace(id) = agree(control, change).await? else {
             return Err(Error::Unknown(format!("the control plane returned no result for {name}")));
         };
-        self.follow(control, id, |map| map.namespaces.contains_key(&id)).await?;
+        let behind = self.follow(control, id, |map| map.namespaces.contains_key(&id)).await?;
+        check_stopped(&before, name, &behind)?;
         let made = self.node.inner.namespaces.get(id);
         made.map(info)
             .ok_or_else(|| Error::Unknown(format!("{name} was created, but this node does not know it yet")))
@@ -83,13 +110,22 @@ impl Namespaces {
     }
 
     pub(super) async fn agree_on_drop(&self, control: &Control, name: &str) -> Result<()> {
-        let id = find(control, name)?;
+        let (id, before) = (find(control, name)?, control.map());
         agree(control, Change::DropNamespace { id }).await?;
-        self.follow(control, id, |map| map.namespaces.get(&id).is_none_or(|row| row.dropped)).await
+        let behind =
+            self.follow(control, id, |map| map.namespaces.get(&id).is_none_or(|row| row.dropped)).await?;
+        check_stopped(&before, name, &behind)
     }
 
-    /// Waits until this node's map satisfies `is_so` and its namespace table matches the map.
-    async fn follow(&self, control: &Control, id: u16, mut is_so: impl FnMut(&Map) -> bool) -> Result<()> {
+    /// Waits until this node's map satisfies `is_so` and its namespace table matches the map, and then
+    /// for the other running nodes, because the client's next command may reach any of them. Returns the nodes
+    /// that have not confirmed the change.
+    async fn follow(
+        &self,
+        control: &Control,
+        id: u16,
+        mut is_so: impl FnMut(&Map) -> bool,
+    ) -> Result<Vec<StoreId>> {
         let follow = async {
             let mut maps = control.changes();
             // An error means that the node is shutting down, in which case the timeout expires.
@@ -100,7 +136,16 @@ impl Namespaces {
             }
         };
         let late = |_| Error::Unknown("the change was made, but this node has not applied it yet".to_owned());
-        tokio::time::timeout(FOLLOW_WITHIN, follow).await.map_err(late)
+        tokio::time::timeout(FOLLOW_WITHIN, follow).await.map_err(late)?;
+        let version = control.map().version;
+        let others = async {
+            while control.nodes_behind(version).into_iter().any(|store| control.takes_writes(store)) {
+                tokio::time::sleep(CHECK_EVERY).await;
+            }
+        };
+        // The change holds without a slow node, which applies it when it can.
+        let _ = tokio::time::timeout(OTHERS_WITHIN, others).await;
+        Ok(control.nodes_behind(version))
     }
 
     fn matches_map(&self, map: &Map, id: u16) -> bool {
@@ -110,6 +155,24 @@ impl Namespaces {
             (row, here) => row.is_none() && here.is_none(),
         }
     }
+}
+
+/// Fails if a group of a dropped namespace may still acknowledge writes, because a majority of its members is among
+/// the nodes that are `behind`. `before` is a map that has the namespace.
+fn check_stopped(before: &Map, name: &str, behind: &[StoreId]) -> Result<()> {
+    let mut groups = before.namespace(name).into_iter().flat_map(|id| before.groups_of(id));
+    let may_serve = |members: &Members| {
+        members.is_majority(behind.iter().copied().filter(|store| members.contains(*store)))
+    };
+    if !groups.any(|(_, row)| may_serve(row.acting())) {
+        return Ok(());
+    }
+    let names: Vec<&str> =
+        behind.iter().filter_map(|store| Some(&*before.nodes.get(store)?.info.name)).collect();
+    Err(Error::Unknown(format!(
+        "{name} was dropped, but these nodes have not confirmed that, and may serve it until they do: {}",
+        names.join(", ")
+    )))
 }
 
 fn find(control: &Control, name: &str) -> Result<u16> {

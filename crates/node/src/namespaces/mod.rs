@@ -116,6 +116,7 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Exists`]; [`Error::Invalid`] if the name or the settings are invalid, or a limit is reached.
     pub async fn create(&self, name: &str, settings: NamespaceSettings) -> Result<NamespaceInfo> {
+        self.refresh_for_change().await?;
         self.follow_history(self.store_new(name, settings).await?, false).await
     }
 
@@ -146,6 +147,7 @@ impl Namespaces {
     /// # Errors
     /// [`Error::NoNamespace`]; [`Error::Invalid`] if the settings are invalid.
     pub async fn set(&self, name: &str, changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
+        self.refresh_for_change().await?;
         let sets_history = changes.iter().any(|change| matches!(change, NamespaceChange::HistoryMs(_)));
         let had_history = self.get(name.as_bytes()).is_some_and(|info| info.settings.history_ms > 0);
         let info = self.store_changes(name, changes).await?;
@@ -199,6 +201,7 @@ impl Namespaces {
     /// # Errors
     /// [`Error::NoNamespace`]; [`Error::Invalid`] for the built-in available namespace.
     pub async fn drop(&self, name: &str) -> Result<()> {
+        self.refresh_for_change().await?;
         if let Some(database) = self.get(name.as_bytes()).filter(|info| info.id.number().is_some()) {
             let emptied = self.create_database(name, database.settings, true).await?;
             return self.follow_history(emptied, false).await.map(drop);

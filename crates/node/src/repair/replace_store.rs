@@ -4,27 +4,19 @@
 //! majority without this store. So a mistake that makes all stores look damaged, such as a log
 //! device that is not mounted, stops the nodes and costs no data.
 
+use super::set_aside::{DAMAGED, StoreDirectory};
 use crate::local_store::LocalStore;
 use crate::runtime::{Cluster, Inquirer, known_peers};
 use crate::settings::{ClusterSettings, NodeSettings};
-use kvorum_catalog::files::{failed, list, write_whole};
+use kvorum_catalog::files::{failed, write_whole};
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::fs::Fs;
-use std::path::Path;
 use std::time::Duration;
 
-/// The directory that keeps the last store that was set aside.
-const KEPT: &str = "damaged";
-/// The name of the `damaged` directory while files are moved into it. A start that finds it finishes the
-/// move.
-const MOVING: &str = "damaged.tmp";
 /// Written by a running node that wants its next start to replace the store. It contains the reason.
 const REQUEST: &str = "REPLACE";
-/// The directory entries that stay in place when a store is set aside, including the lock file and a mount
-/// point's `lost+found`.
-const STAYING: [&str; 5] = [KEPT, MOVING, known_peers::FILE, "LOCK", "lost+found"];
 const ASK_EVERY: Duration = Duration::from_secs(1);
 /// How many times the other nodes are asked for permission to replace a store that can still be opened.
 /// Without permission, the node then resumes serving from that store.
@@ -49,11 +41,11 @@ impl<'a> Replacement<'a> {
     /// Finishes a replacement that was interrupted, or that the last run has requested. Blocks.
     pub(crate) fn resume(&self) -> Result<()> {
         let dir = &self.settings.data_dir;
-        if self.exists(&dir.join(MOVING))? {
+        if self.directory().is_moving_to(&DAMAGED)? {
             return self.set_aside();
         }
         let request = dir.join(REQUEST);
-        if !self.exists(&request)? {
+        if !self.directory().exists(&request)? {
             return Ok(());
         }
         let why = "a file with the node's own state is damaged";
@@ -74,7 +66,7 @@ impl<'a> Replacement<'a> {
         let mut logged = String::new();
         for _ in 0..tries {
             let Err(obstacle) = inquirer.may_be_replaced(&self.peers) else {
-                let kept = self.settings.data_dir.join(KEPT);
+                let kept = self.settings.data_dir.join(DAMAGED.kept);
                 let kept = kept.display();
                 tracing::warn!(
                     event = "store_damaged",
@@ -94,61 +86,12 @@ impl<'a> Replacement<'a> {
         Ok(false)
     }
 
-    /// Moves the store's files aside. The data directory is finished last, because its unfinished move makes
-    /// the next start repeat everything.
     fn set_aside(&self) -> Result<()> {
-        let dir = &self.settings.data_dir;
-        let lock = dir.join("LOCK");
-        let _lock = self.fs.lock(&lock).map_err(|error| failed("lock", &lock, error))?;
-        self.begin_move(dir)?;
-        if let Some(wal_dir) = self.settings.wal_dir.as_deref().filter(|wal_dir| !wal_dir.starts_with(dir)) {
-            let has_log = list(self.fs, wal_dir)?.iter().any(|entry| !STAYING.contains(&entry.name.as_str()));
-            if has_log || self.exists(&wal_dir.join(MOVING))? {
-                self.begin_move(wal_dir)?;
-                self.finish_move(wal_dir)?;
-            }
-        }
-        self.finish_move(dir)
+        self.directory().move_to(&DAMAGED)
     }
 
-    fn begin_move(&self, dir: &Path) -> Result<()> {
-        let moving = dir.join(MOVING);
-        self.fs.create_dir_all(&moving).map_err(|error| failed("create", &moving, error))?;
-        self.sync(dir)
-    }
-
-    fn finish_move(&self, dir: &Path) -> Result<()> {
-        let (moving, kept) = (dir.join(MOVING), dir.join(KEPT));
-        for entry in list(self.fs, dir)?.iter().filter(|entry| !STAYING.contains(&entry.name.as_str())) {
-            let from = dir.join(&entry.name);
-            self.fs.rename(&from, &moving.join(&entry.name)).map_err(|error| failed("move", &from, error))?;
-        }
-        self.sync(&moving)?;
-        if self.exists(&kept)? {
-            self.remove_all(&kept)?;
-        }
-        self.sync(dir)?;
-        self.fs.rename(&moving, &kept).map_err(|error| failed("rename", &moving, error))?;
-        self.sync(dir)
-    }
-
-    fn remove_all(&self, dir: &Path) -> Result<()> {
-        for entry in list(self.fs, dir)? {
-            let path = dir.join(&entry.name);
-            match entry.is_dir {
-                true => self.remove_all(&path)?,
-                false => self.fs.remove(&path).map_err(|error| failed("remove", &path, error))?,
-            }
-        }
-        self.fs.remove_dir(dir).map_err(|error| failed("remove", dir, error))
-    }
-
-    fn exists(&self, path: &Path) -> Result<bool> {
-        self.fs.exists(path).map_err(|error| failed("look for", path, error))
-    }
-
-    fn sync(&self, dir: &Path) -> Result<()> {
-        self.fs.sync_dir(dir).map_err(|error| failed("sync", dir, error))
+    fn directory(&self) -> StoreDirectory<'_> {
+        StoreDirectory { fs: self.fs, settings: self.settings }
     }
 }
 

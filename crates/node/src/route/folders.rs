@@ -12,6 +12,7 @@ use crate::execute::keyspace::walk::Walk;
 use crate::node::Node;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, Result};
+use kvorum_control::Map;
 use kvorum_engine::{Sequence, Snapshot};
 use kvorum_model::{ErrorReply, Reply};
 use std::collections::BTreeSet;
@@ -30,9 +31,12 @@ impl Node {
         let Some(cluster) = self.inner.cluster.get() else {
             return self.own_folders(namespace, query, self.inner.store.snapshot()).await;
         };
-        let map = cluster.control.map();
-        let is_unused = map.namespaces.get(&namespace.id()).is_some_and(|row| !row.active);
-        if is_unused && namespace.mode() == Mode::Strong {
+        let is_unused =
+            |map: &Map| map.namespaces.get(&namespace.id()).is_some_and(|row| !row.active && !row.dropped);
+        if namespace.mode() == Mode::Strong
+            && is_unused(&cluster.control.map())
+            && is_unused(&*cluster.current_map().await.map_err(|error| error.error_reply())?)
+        {
             // The namespace has no shards yet, and a listing should not create them.
             return Ok(FolderPage::default());
         }

@@ -44,7 +44,7 @@ impl Nodes {
     /// [`Error::Unknown`] if the control plane has no majority, in which case the change may still take
     /// effect.
     pub async fn drain(&self, name: &str) -> Result<NodeStatus> {
-        let cluster = self.cluster()?;
+        let cluster = self.current_cluster().await?;
         cluster
             .set_state(name, NodeState::Draining, |state| matches!(state, NodeState::Up | NodeState::Down))
             .await
@@ -55,7 +55,7 @@ impl Nodes {
     /// # Errors
     /// The same as for [`Nodes::drain`].
     pub async fn end_drain(&self, name: &str) -> Result<NodeStatus> {
-        let cluster = self.cluster()?;
+        let cluster = self.current_cluster().await?;
         cluster.set_state(name, NodeState::Up, |state| state == NodeState::Draining).await
     }
 
@@ -69,7 +69,7 @@ impl Nodes {
     /// nodes are reachable; [`Error::Unknown`] if the control plane has no majority, in which case the change
     /// may still take effect.
     pub async fn remove(&self, name: &str) -> Result<Removal> {
-        let cluster = self.cluster()?;
+        let cluster = self.current_cluster().await?;
         let map = cluster.control.map();
         let Ok(store) = store_named(&map, name) else {
             let was = map.nodes.iter().find(|(_, row)| row.info.name == name);
@@ -94,7 +94,7 @@ impl Nodes {
     /// majority without it; [`Error::Unknown`] if the control plane has no majority, in which case the change
     /// may still take effect.
     pub async fn remove_lost(&self, name: &str) -> Result<Removal> {
-        let cluster = self.cluster()?;
+        let cluster = self.current_cluster().await?;
         let store = store_named(&cluster.control.map(), name)?;
         // A running node can be silent for a moment, on a busy machine or just after a start.
         cluster.wait_for_running_nodes().await;
@@ -102,14 +102,18 @@ impl Nodes {
         Ok(Removal { node: cluster.set_state(name, NodeState::Left, |_| true).await?, notes })
     }
 
-    /// Succeeds if the control plane and every group keep a majority of running, up-to-date replicas without
-    /// this node.
+    /// Succeeds if the control plane, every group and every slot of the available namespaces keep a majority of
+    /// running, up-to-date replicas without this node.
     ///
     /// # Errors
     /// [`Error::NoNode`]; [`Error::NotNow`] with the reasons why it may not stop.
-    pub fn may_stop(&self, name: &str) -> Result<()> {
+    pub async fn may_stop(&self, name: &str) -> Result<()> {
         let control = &self.cluster()?.control;
-        let obstacles = control.obstacles_to_stopping(store_named(&control.map(), name)?);
+        let store = store_named(&control.map(), name)?;
+        let mut obstacles = control.confirmed_obstacles_to_stopping(store).await;
+        if control.map().named(name) != Some(store) {
+            obstacles.push("it has just been replaced".to_owned());
+        }
         if obstacles.is_empty() {
             return Ok(());
         }
@@ -134,6 +138,16 @@ impl Nodes {
         let (removed, notes) = (recovery.removed.join(", "), recovery.notes.join("; "));
         tracing::warn!(event = "cluster_recovered", "the cluster was recovered without [{removed}]: {notes}");
         Ok(recovery)
+    }
+
+    /// Returns the cluster once its map is current, because a name may by now belong to another store, and a node
+    /// may have another state. Without a majority nothing can change, and the caller's checks explain that.
+    async fn current_cluster(&self) -> Result<&Arc<Cluster>> {
+        let cluster = self.cluster()?;
+        if cluster.control.reaches_majority() {
+            cluster.current_map().await?;
+        }
+        Ok(cluster)
     }
 
     fn cluster(&self) -> Result<&Arc<Cluster>> {

@@ -42,6 +42,16 @@ impl Links for ControlLinks {
         })
     }
 
+    fn ask_any_cluster(
+        &self,
+        address: &str,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Pending<Result<Bytes, LinkError>> {
+        let answer = self.transport.ask_any_cluster(address, Channel::Control, body, deadline);
+        Box::pin(async move { answer.await.map(|(_, answer)| answer).map_err(failed) })
+    }
+
     fn is_up(&self, store: StoreId) -> bool {
         self.transport.is_up(store)
     }

@@ -80,7 +80,13 @@ impl<A: NodeHandler> Handler for Inbound<A> {
             return Box::pin(async move { answer });
         };
         match channel {
-            Channel::Control => Box::pin(async move { cluster.control.handle_question(&body).await }),
+            Channel::Control => Box::pin(async move {
+                let answer = cluster.control.handle_question(&body).await;
+                if cluster.control.is_displaced() {
+                    cluster.reconcile.notify_one();
+                }
+                answer
+            }),
             _ => refuse("unauthenticated peers may only ask to join"),
         }
     }

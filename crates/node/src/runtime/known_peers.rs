@@ -15,12 +15,7 @@ const BYTES_MAX: usize = 256 << 10;
 /// Returns the addresses in the file and in the settings. The result is empty if the file is missing, because
 /// the store has then never had peers.
 pub(crate) fn read(fs: &dyn Fs, dir: &Path, settings: &ClusterSettings) -> Vec<String> {
-    let Ok(file) = fs.open(&dir.join(FILE), false) else { return Vec::new() };
-    let mut bytes = vec![0; BYTES_MAX];
-    let length = file.read_at(&mut bytes, 0).unwrap_or(0);
-    bytes.truncate(length);
-    let mut addresses: BTreeSet<String> =
-        String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect();
+    let Some(mut addresses) = read_from(fs, &dir.join(FILE)) else { return Vec::new() };
     match &settings.bootstrap {
         Bootstrap::Alone => {}
         Bootstrap::Join(address) => addresses.extend([address.clone()]),
@@ -33,8 +28,16 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path, settings: &ClusterSettings) -> Vec<S
     addresses.into_iter().collect()
 }
 
+/// Returns the addresses in a file that [`write_to`] has written, or `None` if it cannot be opened.
+pub(crate) fn read_from(fs: &dyn Fs, path: &Path) -> Option<BTreeSet<String>> {
+    let mut bytes = vec![0; BYTES_MAX];
+    let length = fs.open(path, false).ok()?.read_at(&mut bytes, 0).unwrap_or(0);
+    bytes.truncate(length);
+    Some(String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect())
+}
+
 /// Writes the file, or removes it if there are no other nodes. Blocks.
-pub(super) fn write(fs: &dyn Fs, dir: &Path, addresses: &[String]) -> Result<()> {
+pub(crate) fn write(fs: &dyn Fs, dir: &Path, addresses: &[String]) -> Result<()> {
     let path = dir.join(FILE);
     if addresses.is_empty() {
         return match fs.remove(&path) {
@@ -42,10 +45,16 @@ pub(super) fn write(fs: &dyn Fs, dir: &Path, addresses: &[String]) -> Result<()>
             _ => Ok(()),
         };
     }
+    write_to(fs, &path, addresses)
+}
+
+/// Replaces a file with a list of addresses. Blocks.
+pub(crate) fn write_to(fs: &dyn Fs, path: &Path, addresses: &[String]) -> Result<()> {
+    let dir = path.parent().unwrap_or(path);
     // Renamed into place, so that a crash never leaves a store with other nodes without the file.
     let unfinished = path.with_extension("tmp");
     let _ = fs.remove(&unfinished);
     write_whole(fs, &unfinished, (addresses.join("\n") + "\n").as_bytes())?;
-    fs.rename(&unfinished, &path).map_err(|error| failed("rename", &unfinished, error))?;
+    fs.rename(&unfinished, path).map_err(|error| failed("rename", &unfinished, error))?;
     fs.sync_dir(dir).map_err(|error| failed("sync", dir, error))
 }

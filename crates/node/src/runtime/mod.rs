@@ -10,11 +10,13 @@
 //! ```
 
 mod admin;
+mod available_status;
 mod become_replicated;
 mod check_state;
 mod completions;
 mod consistent_cut;
 mod control_links;
+mod current_map;
 mod drain;
 mod event_loop;
 mod group_commit;
@@ -43,6 +45,7 @@ mod ticks;
 mod unreached_writers;
 
 pub use admin::{Nodes, Removal};
+pub use available_status::FetchingStatus;
 pub(crate) use completions::{Completion, Completions};
 #[cfg(test)]
 pub(crate) use control_links::ControlLinks;

@@ -8,7 +8,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::namespace::database_number;
-use kvorum_control::{GroupRow, Map, NamespaceRow};
+use kvorum_control::{GroupRow, Map, NamespaceRow, Report};
 use kvorum_replica::ReplicaInput;
 use kvorum_sync::{Epoch, Members, Moment};
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,13 +62,16 @@ impl Cluster {
         // newer one.
         let _one = self.following.lock();
         let map = self.control.map();
-        let mut more = map.namespaces.iter().any(|(id, row)| self.namespace_differs(*id, row));
+        let mut more = self.namespaces_differ(&map);
+        if !more {
+            self.control.report(&Report::Applied { version: map.version, is_awaited: false });
+        }
         more |= map.functions.version > self.functions_stored.load(Relaxed);
         more |= map.users.version > self.users_stored.load(Relaxed);
         more |= map.finalizing > self.version_stored.load(Relaxed);
         more |= self.unwritten_peers(&map).is_some();
         match self.standalone.replication_mode() {
-            _ if self.control.is_diverged() => return more,
+            _ if self.control.is_diverged() || self.control.is_displaced() => return more,
             ReplicationMode::Unknown => return more || map.is_founded(),
             ReplicationMode::Standalone => return more | !self.run_standalone(&map),
             ReplicationMode::Replicated => {}
@@ -88,9 +91,12 @@ impl Cluster {
     /// Installs namespaces and opens and closes replicas as the map requires. Blocks.
     pub(super) fn apply_map_blocking(self: &Arc<Self>, local: &LocalStore, map: &Map) -> Result<()> {
         self.write_known_peers(map);
-        if self.control.is_diverged() {
-            // This node holds committed data that the other nodes have lost. Close the replicas and leave the
-            // data untouched until an operator has decided what to do.
+        if self.control.is_displaced() {
+            self.standalone.end();
+        }
+        if self.control.is_diverged() || self.control.is_displaced() {
+            // This node holds committed data that the other nodes lack. Close the replicas and leave the data
+            // untouched until an operator has decided what to do.
             self.open_shards().into_iter().for_each(|shard| self.close_replica(shard));
             return Ok(());
         }
@@ -126,7 +132,8 @@ impl Cluster {
         // anything that they do not understand.
         local.store_version(map.finalizing)?;
         self.version_stored.fetch_max(map.finalizing, Relaxed);
-        self.control.report(&kvorum_control::Report::StoredVersion(local.version()));
+        self.control.report(&Report::StoredVersion(local.version()));
+        let is_awaited = self.namespaces_differ(map);
         // Install numbered databases first, so that a recreated one replaces its predecessor atomically.
         let is_database = |row: &NamespaceRow| !row.dropped && database_number(&row.name).is_some();
         let (databases, others): (Vec<_>, Vec<_>) =
@@ -136,11 +143,17 @@ impl Cluster {
                 install(local, *id, row)?;
             }
         }
+        self.control.report(&Report::Applied { version: map.version, is_awaited });
         local.follow_libraries(&map.functions)?;
         self.functions_stored.fetch_max(map.functions.version, Relaxed);
         local.follow_users(&map.users)?;
         self.users_stored.fetch_max(map.users.version, Relaxed);
         Ok(())
+    }
+
+    /// Returns whether this node's namespaces are not yet those of `map`.
+    pub(super) fn namespaces_differ(&self, map: &Map) -> bool {
+        map.namespaces.iter().any(|(id, row)| self.namespace_differs(*id, row))
     }
 
     fn namespace_differs(&self, id: u16, row: &NamespaceRow) -> bool {

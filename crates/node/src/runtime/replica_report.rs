@@ -2,9 +2,9 @@
 
 use super::Cluster;
 use super::check_state::ShardSizes;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::keys::tree_name;
+use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::{GroupRow, Map, ReplicaReport, Report, Transfer};
 use kvorum_replica::ShardReplica;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +28,14 @@ impl Cluster {
             |shard: &ShardId| map.groups.get(shard).is_some_and(|row| row.members().contains(self.me));
         self.control.report(&Report::Behind(report.receiving.iter().any(is_member)));
         self.control.report(&Report::Replicas(report));
+        let mut available = self.available.report();
+        if !self.store.damage().is_empty() {
+            let is_damaged = |id: &u16| {
+                self.table.get(*id).is_some_and(|namespace| self.is_damaged(ShardRange::all_of(namespace.id)))
+            };
+            available.damaged = available.used.iter().copied().filter(is_damaged).collect();
+        }
+        self.control.report(&Report::Available(available));
     }
 
     /// Returns the groups whose replica on this node has a damaged file, whether or not it could be opened.
@@ -42,7 +50,7 @@ impl Cluster {
             .collect()
     }
 
-    pub(super) fn is_damaged(&self, shards: kvorum_catalog::ShardRange) -> bool {
+    pub(super) fn is_damaged(&self, shards: ShardRange) -> bool {
         shards
             .iter()
             .filter_map(|shard| self.store.find_tree(&tree_name(shard)))

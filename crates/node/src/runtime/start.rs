@@ -88,6 +88,7 @@ impl Cluster {
         answering: impl NodeHandler,
     ) -> Result<Arc<Cluster>> {
         let (begun, has_data) = inspect_store(local, settings)?;
+        let is_empty = !begun && !has_data;
         let (me, mut random) = (store_id(local.store_id), [0; 16]);
         getrandom::fill(&mut random).map_err(|error| failed("no random bytes", &io::Error::other(error)))?;
         let boot = u128::from_le_bytes(random) as u64;
@@ -96,7 +97,7 @@ impl Cluster {
             store: me,
             name: settings.name.clone(),
             cluster: None,
-            empty: !begun && !has_data,
+            empty: is_empty,
             map_version: 0,
             life: boot,
         };
@@ -109,9 +110,10 @@ impl Cluster {
         // Only an empty store takes the configured number of shards; existing data keeps its layout.
         let bootstrap = bootstrap(local, settings, begun);
         let is_founder =
-            !begun && !has_data && matches!(bootstrap, ControlBootstrap::Alone | ControlBootstrap::Peers(_));
+            is_empty && matches!(bootstrap, ControlBootstrap::Alone | ControlBootstrap::Peers(_));
         let rows = founding_rows(&local.namespaces, is_founder.then_some(local.settings.database_shards));
-        let parts = control_parts(local, settings, control_links, bootstrap, (boot, synced_at_open, rows));
+        let parts =
+            control_parts(local, settings, control_links, bootstrap, is_empty, (boot, synced_at_open, rows));
         let started = start_control(parts, transport.control_thread(), stopped.subscribe());
         let (control, control_ended) = started.map_err(|error| {
             transport.stop();
@@ -311,6 +313,7 @@ fn control_parts(
     settings: &ClusterSettings,
     control_links: ControlLinks,
     bootstrap: ControlBootstrap,
+    is_empty: bool,
     (boot, synced_at_open, namespaces): (u64, u64, BTreeMap<u16, NamespaceRow>),
 ) -> ControlParts {
     let info = NodeInfo {
@@ -321,6 +324,7 @@ fn control_parts(
         http: settings.http.clone(),
         epoch: u32::try_from(local.epoch).ok().and_then(Epoch::new).unwrap_or_default(),
         protocol: PROTOCOL,
+        zone: settings.zone.clone(),
         founding_version: local.founding_version,
         ..NodeInfo::default()
     };
@@ -333,7 +337,7 @@ fn control_parts(
         boot,
         info,
         bootstrap,
-        zone: settings.zone.clone(),
+        is_empty,
         sentinel: settings.sentinel.clone(),
         synced_at_open,
         stress: local.settings.stress,

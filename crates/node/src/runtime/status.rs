@@ -1,6 +1,7 @@
 //! The status of the cluster as one node sees it, for operators and their tools.
 
 use super::Cluster;
+use super::available_status::FetchingStatus;
 use super::group_status::{GroupStatus, list_groups};
 use super::planner_status::PlannerStatus;
 use crate::namespaces::standalone::ReplicationMode;
@@ -34,7 +35,12 @@ pub struct ClusterStatus {
     pub clocks_differ: bool,
     /// Whether this node holds committed data that the other nodes have forgotten.
     pub diverged: bool,
-    /// How many replicas this node still has to receive after its start; `None` once it has caught up.
+    /// Whether this node serves nothing, because another cluster has a node at its name and address.
+    pub displaced: bool,
+    /// The node of another cluster that expects one of its own at this node's name and address.
+    pub claimed_by: Option<String>,
+    /// How many replicas of shards this node still has to receive after its start; `None` once it has caught up in
+    /// both strong and available namespaces.
     pub catching_up: Option<usize>,
     /// Pairs of running nodes that cannot reach each other.
     pub broken_links: Vec<[String; 2]>,
@@ -42,6 +48,10 @@ pub struct ClusterStatus {
     pub zones_at_risk: Vec<[String; 2]>,
     /// The replicas that are being sent from one node to another.
     pub transfers: Vec<TransferStatus>,
+    /// The nodes that still have to fetch entries of available namespaces.
+    pub fetching: Vec<FetchingStatus>,
+    /// The available namespaces in which some keys have too few running replicas for the default quorum.
+    pub without_quorum: Vec<String>,
     /// All nodes that have not left, sorted by name.
     pub nodes: Vec<NodeStatus>,
     /// All shards of namespaces in use, in order.
@@ -233,7 +243,15 @@ impl Cluster {
             // A leader that has lost its majority still believes that it leads.
             control: control.leader.filter(|_| health.has_majority).map(name),
             diverged: self.control.is_diverged(),
+            displaced: self.control.is_displaced(),
+            claimed_by: self.control.claim().map(|claim| claim.caller),
             catching_up: self.catching_up(),
+            fetching: health
+                .fetching
+                .iter()
+                .map(|fetching| FetchingStatus::of(&map, fetching, name))
+                .collect(),
+            without_quorum: health.without_quorum.iter().map(|id| map.namespace_name(*id)).collect(),
             broken_links: health.broken_links.iter().map(|(one, other)| [name(*one), name(*other)]).collect(),
             zones_at_risk: health.zones_at_risk.iter().cloned().map(Into::into).collect(),
             transfers: health

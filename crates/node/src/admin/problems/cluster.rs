@@ -1,6 +1,6 @@
 //! Checks for problems of the cluster, as one of its nodes sees it.
 
-use super::Finding;
+use super::{Finding, available};
 use crate::runtime::{ClusterStatus, NodeStatus, ShardStatus};
 use crate::settings::ClusterSettings;
 use kvorum_catalog::problem::Severity;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// How long a problem that a failover can cause must last before it is logged. A cluster fails over within
 /// three seconds of losing a node.
-const FAILOVER_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const FAILOVER_WITHIN: Duration = Duration::from_secs(5);
 
 /// The time within which nodes that are started one after another should find each other.
 pub(super) const FOUND_WITHIN: Duration = Duration::from_secs(30);
@@ -21,7 +21,7 @@ const FINALIZED_WITHIN: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(super) fn look(status: &ClusterStatus) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(no_cluster(status));
-    if status.version > 0 {
+    if status.version > 0 && !status.displaced {
         found.extend(catching_up(status));
         found.extend(unreachable(status));
         found.extend(broken_links(status));
@@ -29,6 +29,8 @@ pub(super) fn look(status: &ClusterStatus) -> Vec<Finding> {
         found.extend(no_control(status));
         found.extend(unserved(status));
         found.extend(under_replicated(status));
+        found.extend(available::fetching(status));
+        found.extend(available::without_quorum(status));
         found.extend(wrong_clocks(status));
         found.extend(undecided_clocks(status));
     }
@@ -91,12 +93,36 @@ pub(super) fn diverged(status: &ClusterStatus) -> Option<Finding> {
     Some(Finding::new("diverged", Severity::Critical, text, remedy))
 }
 
+/// Reports that another cluster expects one of its nodes at this node's name and address.
+pub(super) fn second_cluster(status: &ClusterStatus) -> Option<Finding> {
+    let caller = status.claimed_by.as_ref()?;
+    let text = format!(
+        "the node {caller:?} of another cluster expects one of its own at this node's name and address"
+    );
+    if !status.displaced {
+        let remedy = "if that node is left over from a former cluster, stop it";
+        return Some(Finding::new("second_cluster", Severity::Warning, text, remedy));
+    }
+    let remedy = "if this node's original data directory is only missing, restart the node with it. To join that cluster, move the present directory aside and restart with --join. To keep this cluster, stop the nodes of the other one and restart this node";
+    Some(Finding::new(
+        "second_cluster",
+        Severity::Critical,
+        format!("{text}: this node serves nothing"),
+        remedy,
+    ))
+}
+
 /// Reports that this node is catching up. Stopping another node now could cost a majority, so an orchestrator
 /// has to wait.
 fn catching_up(status: &ClusterStatus) -> Option<Finding> {
-    let text = match status.catching_up.filter(|_| !status.diverged)? {
-        0 => "this node has started and is catching up with the others".to_owned(),
-        missing => format!("this node has started and still has to receive replicas of {missing} shards"),
+    let me = status.nodes.iter().find(|node| node.id == status.me);
+    let fetching = status.fetching.iter().find(|fetching| me.is_some_and(|me| me.name == fetching.node));
+    let text = match (status.catching_up.filter(|_| !status.diverged)?, fetching) {
+        (0, Some(fetching)) => format!("this node has started and {}", available::describe(fetching)),
+        (0, None) => "this node has started and is catching up with the others".to_owned(),
+        (missing, _) => {
+            format!("this node has started and still has to receive replicas of {missing} shards")
+        }
     };
     let finding = Finding::new(
         "catching_up",
@@ -166,7 +192,7 @@ fn zones_at_risk(status: &ClusterStatus) -> Option<Finding> {
         .iter()
         .map(|[zone, what]| format!("the loss of zone {zone} would stop {what}"))
         .collect();
-    let remedy = "with at least three zones, replicas and voters move by themselves: wait, or add a zone";
+    let remedy = "with at least three zones, replicas and voters move by themselves: wait, or add a zone. Available namespaces follow zones from cluster version 5 on";
     let finding = Finding::new("zone_holds_majority", Severity::Warning, risks.join("; "), remedy);
     (!risks.is_empty()).then(|| finding.log_after(Duration::from_secs(300)))
 }

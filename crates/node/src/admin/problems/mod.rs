@@ -5,6 +5,7 @@
 //! remembered. To add one, write a function that returns a [`Finding`], call it from [`of_node`] or
 //! [`cluster::look`], and add a row to `docs/problems.md`.
 
+mod available;
 mod certificates;
 mod cluster;
 mod finding;
@@ -74,6 +75,7 @@ impl Inner {
         let mut found = of_node(self);
         let cluster = self.cluster.get().map(|cluster| (cluster, cluster.status()));
         found.extend(cluster.as_ref().and_then(|(_, status)| cluster::diverged(status)));
+        found.extend(cluster.as_ref().and_then(|(_, status)| cluster::second_cluster(status)));
         let own = found.len();
         if let Some((_, status)) = &cluster {
             found.extend(cluster::look(status));

@@ -100,7 +100,7 @@ impl Node {
         let settings = NamespaceSettings::new(Mode::Strong);
         let first = NamespaceRow { name: "0".to_owned(), settings, active: true, dropped: false };
         let control = Control::start(ControlParts {
-            zone: String::new(),
+            is_empty: empty,
             sentinel: String::new(),
             synced_at_open: store.synced(),
             stress: false,

@@ -53,8 +53,8 @@ pub(crate) async fn drain(
 }
 
 /// `GET /v1/cluster/nodes/{name}/may-stop`: 200 if the node may be stopped, otherwise 409 with the reasons.
-pub(crate) fn may_stop(shared: &Shared, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
-    shared.node.nodes().may_stop(&name_of(shared, name)?).map_err(|error| ShortResponse::of(&error))?;
+pub(crate) async fn may_stop(shared: &Shared, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
+    shared.node.nodes().may_stop(&name_of(shared, name)?).await.map_err(|error| ShortResponse::of(&error))?;
     json(Ok(serde_json::json!({ "may_stop": true })))
 }
 

@@ -199,7 +199,7 @@ pub(super) async fn answer(
         Handler::Remove => cluster::remove(&caller, name(0)).await,
         Handler::RemoveLost => cluster::remove_lost(&caller, name(0)).await,
         Handler::Drain => cluster::drain(&caller, name(0), &head.method).await,
-        Handler::MayStop => cluster::may_stop(shared, name(0)),
+        Handler::MayStop => cluster::may_stop(shared, name(0)).await,
         Handler::Recover => cluster::recover(&caller, &query, &head.method).await,
         Handler::Upgrade => cluster::upgrade(&caller, &head.method).await,
         Handler::Backup => {

@@ -1,0 +1,158 @@
+//! Prevents a second cluster at the name and address of a node that belongs to another one.
+//!
+//! A founder that loses its disk cannot know that it had a cluster, but the other nodes do. They *claim* each
+//! node with which they have no session: they call its address and say whom they expect there. The call is
+//! authenticated like any other, and is the only one that reaches a node of a different cluster.
+//!
+//! ```text
+//! the node is empty, and has not founded a cluster yet ──► it joins the caller's cluster
+//! it is alone in its cluster, or the caller has a majority ──► it is displaced, and serves nothing any more
+//! otherwise ──► it only reports the claim, so that a forgotten node cannot stop a working cluster
+//! ```
+
+use super::{Control, Inner};
+use crate::map::{ClusterId, Map};
+use crate::message::{Question, encode};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The interval at which one of the nodes without a session is claimed.
+const CLAIM_EVERY: Duration = Duration::from_millis(250);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long an empty node waits for a claim before it founds a cluster by itself.
+const FOUNDING_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a node without a majority runs before it claims others. Its stored map may list a node that has been
+/// removed since, and a newer map arrives within this time if any is in reach.
+const STORED_MAP_MICROS: u64 = 3_000_000;
+
+/// How long a claim that displaces nothing is reported.
+const CLAIM_LIFE_MICROS: u64 = 30_000_000;
+
+/// How long after its start with an empty store a displaced node still rejoins by itself. After that, its data may
+/// be what the operator wants to keep.
+const REJOIN_WITHIN_MICROS: u64 = 600_000_000;
+
+/// A cluster's statement that one of its nodes belongs at an address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// The caller's cluster.
+    pub cluster: ClusterId,
+    /// The name of the calling node.
+    pub caller: String,
+    /// The name of the node that the caller expects.
+    pub name: String,
+    /// The peer address of the node that the caller expects.
+    pub peer: String,
+    /// The peer addresses of the other nodes of the caller's cluster.
+    pub addresses: Vec<String>,
+    /// Whether the caller reaches a majority of its cluster's voters.
+    pub has_majority: bool,
+}
+
+/// The claims that this node has received.
+pub(super) struct Claims {
+    /// The last claim, and the time of its arrival.
+    last: watch::Sender<Option<(Claim, u64)>>,
+    /// Stays set until the process ends, because a claim also ceases when the network fails.
+    is_displaced: AtomicBool,
+    started: u64,
+    started_empty: bool,
+}
+
+impl Claims {
+    pub(super) fn new(started: u64, started_empty: bool) -> Claims {
+        Claims {
+            last: watch::Sender::new(None),
+            is_displaced: AtomicBool::new(false),
+            started,
+            started_empty,
+        }
+    }
+
+    pub(super) fn is_displaced(&self) -> bool {
+        self.is_displaced.load(SeqCst)
+    }
+
+    /// Returns the claim that an empty node receives before it founds a cluster, if any.
+    pub(super) async fn before_founding(&self) -> Option<Claim> {
+        if !self.started_empty {
+            return None;
+        }
+        let mut claims = self.last.subscribe();
+        let last = tokio::time::timeout(FOUNDING_DELAY, claims.wait_for(Option::is_some)).await.ok()?.ok()?;
+        last.clone().map(|(claim, _)| claim)
+    }
+}
+
+impl Control {
+    /// Returns whether this node must serve nothing, because another cluster has a node at its name and address.
+    pub fn is_displaced(&self) -> bool {
+        self.0.claims.is_displaced()
+    }
+
+    /// Returns the claim of another cluster that has displaced this node, or that has arrived recently.
+    pub fn claim(&self) -> Option<Claim> {
+        let (map, (claim, arrived)) = (self.map(), self.0.claims.last.borrow().clone()?);
+        let is_current = self.is_displaced() || self.0.now().saturating_sub(arrived) < CLAIM_LIFE_MICROS;
+        (is_current && map.is_founded() && claim.cluster != map.cluster).then_some(claim)
+    }
+
+    /// Returns the claim of the cluster that this node should join with a new store: that which has displaced it,
+    /// if the node has just founded its own cluster from nothing.
+    pub fn cluster_to_rejoin(&self) -> Option<Claim> {
+        let Claims { started, started_empty, .. } = self.0.claims;
+        let is_new = started_empty && self.0.now().saturating_sub(started) < REJOIN_WITHIN_MICROS;
+        self.claim().filter(|_| is_new && self.is_displaced() && self.map().nodes.len() == 1)
+    }
+
+    /// Claims the nodes without a session in turn, until the node shuts down.
+    pub(super) async fn claim_absent_nodes(self) {
+        let inner: &Arc<Inner> = &self.0;
+        // Nodes begin at different places, so that together they soon cover many absent nodes.
+        for round in inner.boot >> 1.. {
+            tokio::time::sleep(CLAIM_EVERY).await;
+            let map = self.map();
+            let mut absent = map.addresses();
+            absent.retain(|(store, _)| *store != inner.me && !inner.links.is_up(*store));
+            let chosen = absent.get((round % absent.len().max(1) as u64) as usize);
+            let Some(row) = chosen.and_then(|(store, _)| map.nodes.get(store)) else { continue };
+            let has_majority = self.reaches_majority();
+            let has_waited = inner.now().saturating_sub(inner.claims.started) >= STORED_MAP_MICROS;
+            let trusts_map = if has_majority { self.has_current_map() } else { has_waited };
+            if !trusts_map || self.is_displaced() {
+                continue;
+            }
+            let (name, peer) = (row.info.name.clone(), row.info.peer.clone());
+            let addresses = other_addresses(&map, &peer);
+            let caller = inner.info.name.clone();
+            let claim = Claim { cluster: map.cluster, caller, name, peer, addresses, has_majority };
+            if let Ok(body) = encode(&Question::Claim(claim)) {
+                // Usually nothing listens there, or the node is only restarting.
+                drop(inner.links.ask_any_cluster(&row.info.peer, body, REPLY_TIMEOUT).await);
+            }
+        }
+    }
+}
+
+fn other_addresses(map: &Map, peer: &str) -> Vec<String> {
+    map.addresses().into_iter().map(|(_, address)| address).filter(|address| address != peer).collect()
+}
+
+impl Inner {
+    /// Records a claim, unless it concerns another node or comes from this node's own cluster.
+    pub(super) fn receive_claim(&self, claim: Claim) {
+        let map = self.map();
+        let is_addressed = claim.name == self.info.name && claim.peer == self.info.peer;
+        if !is_addressed || claim.cluster == map.cluster || claim.addresses.is_empty() {
+            return;
+        }
+        let displaces = map.is_founded() && (claim.has_majority || map.addresses().len() == 1);
+        self.claims.last.send_replace(Some((claim, self.now())));
+        self.claims.is_displaced.fetch_or(displaces, SeqCst);
+    }
+}

@@ -1,0 +1,123 @@
+//! Reads the map linearizably, for results that must not depend on the age of this node's copy.
+//!
+//! The Raft leader confirms with a majority that it still leads, and sends its map if the caller's is older.
+//! Nothing is written to the log.
+
+use super::{Control, ControlError, Inner};
+use crate::map::Map;
+use crate::message::{Call, decode, encode};
+use crate::newer_map::publish;
+use kvorum_sync::StoreId;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+/// The protocol version that introduced [`Call::CurrentMap`].
+const CURRENT_MAP_SINCE: u16 = 5;
+
+/// The timeout for one attempt, and for all attempts together, which allows for two elections.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+const DEADLINE: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Lets concurrent reads of the map share one confirmation, so that clients cannot flood the control plane.
+#[derive(Default)]
+pub(super) struct MapReads {
+    /// The number of confirmations that have begun.
+    begun: AtomicU64,
+    /// The number of the last one that succeeded. The lock is held while one runs.
+    confirmed: tokio::sync::Mutex<u64>,
+}
+
+impl Control {
+    /// Returns a map with every change that was acknowledged, by any node, before this call.
+    ///
+    /// # Errors
+    /// [`ControlError::Unknown`] if no leader with a majority replies in time.
+    pub async fn current_map(&self) -> Result<Arc<Map>, ControlError> {
+        let (inner, reads) = (&self.0, &self.0.map_reads);
+        // A confirmation that has already begun may miss a change that precedes this call.
+        let needed = reads.begun.load(SeqCst) + 1;
+        let mut last_error = "there is no leader".to_owned();
+        let attempts = async {
+            let mut confirmed = reads.confirmed.lock().await;
+            let mut round = 0;
+            while *confirmed < needed {
+                let number = reads.begun.fetch_add(1, SeqCst) + 1;
+                round += 1;
+                match inner.confirm_map(Some(round)).await {
+                    Ok(()) => *confirmed = number,
+                    Err(error) => {
+                        last_error = error;
+                        tokio::time::sleep(PAUSE).await;
+                    }
+                }
+            }
+        };
+        match tokio::time::timeout(inner.time_limit(DEADLINE), attempts).await {
+            Ok(()) => Ok(self.map()),
+            Err(_) => Err(ControlError::Unknown(last_error)),
+        }
+    }
+
+    /// Returns the nodes that have not reported that they use the namespaces of this version of the map.
+    pub fn nodes_behind(&self, version: u64) -> Vec<StoreId> {
+        let (map, detector) = (self.map(), self.0.detector.lock());
+        let others = map.addresses().into_iter().map(|(store, _)| store).filter(|store| *store != self.0.me);
+        others.filter(|store| detector.applied_version(*store) < version).collect()
+    }
+}
+
+impl Inner {
+    /// Makes one attempt to bring this node's map up to date. With the number of a `round`, another node may relay
+    /// the call.
+    async fn confirm_map(&self, round: Option<usize>) -> Result<(), String> {
+        let timeout = self.time_limit(ATTEMPT_TIMEOUT);
+        if !self.map().is_founded() {
+            return Err("this node has no cluster yet".to_owned());
+        }
+        if self.leads() {
+            let confirmed = tokio::time::timeout(timeout, self.raft.ensure_linearizable()).await;
+            return confirmed
+                .map_err(|error| error.to_string())?
+                .map(drop)
+                .map_err(|error| error.to_string());
+        }
+        let leader = self.leader().filter(|leader| self.links.is_up(*leader));
+        // A leader of release 0.3.0 cannot confirm its leadership, so its word has to do.
+        let is_old = |store: &StoreId| self.protocol_of(*store, &self.map()) < CURRENT_MAP_SINCE;
+        let (to, call) = match (leader, round) {
+            (Some(leader), _) if is_old(&leader) => (leader, Call::Map),
+            // Every other round tries a relay, because the link to the leader may have just failed.
+            (Some(leader), _) if round.is_none_or(|round| round % 2 == 1) => (leader, self.map_call(false)),
+            _ => {
+                let mut others = self.detector.lock().heard(self.now());
+                others.retain(|store| *store != self.me && !is_old(store));
+                let relay = round.and_then(|round| others.get(round / 2 % others.len().max(1)));
+                (*relay.ok_or("there is no leader")?, self.map_call(true))
+            }
+        };
+        let reply = self.links.call(to, encode(&call)?, timeout).await.map_err(|error| error.to_string())?;
+        if let Some(map) = decode::<Option<Map>>(&reply)? {
+            self.told.lock().iter().for_each(|maps| publish(maps, &map));
+        }
+        Ok(())
+    }
+
+    fn map_call(&self, may_relay: bool) -> Call {
+        Call::CurrentMap { known: self.map().version, may_relay }
+    }
+
+    /// Handles [`Call::CurrentMap`]. Returns the map if it is newer than the version `known`.
+    pub(super) async fn current_map_for(
+        &self,
+        known: u64,
+        may_relay: bool,
+    ) -> Result<Option<Arc<Map>>, String> {
+        if !may_relay && !self.leads() {
+            return Err("the called node does not lead the control plane".to_owned());
+        }
+        self.confirm_map(None).await?;
+        Ok(Some(self.map()).filter(|map| map.version > known))
+    }
+}

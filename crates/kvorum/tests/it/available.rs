@@ -1,0 +1,157 @@
+//! The safeguards of maintenance, in clusters of real processes whose data is in available namespaces.
+
+use crate::backup::{backup, restore, succeeded};
+use crate::cluster::{Cluster, wait_formed};
+use crate::process::{Client, Node, Reply, encode};
+use crate::repair::{get, kvorum, until, wait_healthy};
+
+/// Enough keys that a node takes several seconds to fetch them.
+const KEYS: usize = 12_000;
+const PIPELINE: usize = 100;
+
+fn select(node: &Node, namespace: &str) -> Client {
+    let mut client = node.connect();
+    assert_eq!(client.call(&["SELECT", namespace]), Reply::ok());
+    client
+}
+
+/// Sends `command` for each of the first `keys` keys, and repeats a pipeline until none of its replies is an error.
+fn for_all_keys(client: &mut Client, keys: usize, command: &[&str], expected: &Reply) {
+    for first in (0..keys).step_by(PIPELINE) {
+        let request = |number| encode(&[&[command[0], &format!("key:{number}")], &command[1..]].concat());
+        let pipeline: Vec<u8> = (first..first + PIPELINE).flat_map(request).collect();
+        until("a pipeline succeeds", || {
+            client.send(&pipeline).expect("a connection");
+            let replies: Vec<Reply> = (0..PIPELINE).map(|_| client.read().expect("a reply")).collect();
+            let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
+            assert!(
+                replies.iter().all(|reply| reply == expected || is_error(reply)),
+                "keys from {first}: {replies:?}"
+            );
+            !replies.iter().any(is_error)
+        });
+    }
+}
+
+fn fill(node: &Node, namespace: &str, keys: usize) {
+    if namespace != "entity" {
+        assert_eq!(
+            node.connect().call(&["NAMESPACE", "CREATE", namespace, "mode", "available"]),
+            Reply::ok()
+        );
+    }
+    for_all_keys(&mut select(node, namespace), keys, &["SET", "value"], &Reply::ok());
+}
+
+fn assert_has_all(node: &Node, namespace: &str, keys: usize) {
+    for_all_keys(&mut select(node, namespace), keys, &["GET"], &Reply::bulk("value"));
+}
+
+/// Counts the entries of the namespace `entity` in the node's own store.
+fn stored_entities(node: &Node) -> usize {
+    node.http("GET /v0/entities?start=key", b"").chunks().len()
+}
+
+/// Starts a node with an empty disk in place of `nodes[number]`.
+fn replace(cluster: &Cluster, nodes: &mut Vec<Node>, number: usize) {
+    nodes.remove(number).kill();
+    std::fs::remove_dir_all(cluster.data(number)).expect("its data");
+    nodes.insert(number, cluster.join(number, (number + 1) % cluster.peers.len()));
+}
+
+fn assert_backup_has_all(cluster: &Cluster, node: &Node, namespace: &str, keys: usize) {
+    let (copy, data) = (cluster.data(98), cluster.data(99));
+    until("a backup succeeds", || backup(node, &copy, &[]).status.success());
+    succeeded(&restore(&copy, &data));
+    assert_has_all(&Node::start(&data, &[]), namespace, keys);
+}
+
+/// Regression test: readiness and `may-stop` counted only strong groups, so this procedure of the manual lost most
+/// keys of an available namespace.
+#[test]
+fn replacing_all_nodes_in_turn_loses_no_key() {
+    let cluster = Cluster::new(3);
+    let mut nodes = cluster.start_all();
+    fill(&nodes[0], "carts", KEYS);
+    for number in 0..3 {
+        kvorum(&nodes[number], &format!("cluster may-stop n{number} --wait 180")).expect("it may stop");
+        replace(&cluster, &mut nodes, number);
+        until("it is ready", || nodes[number].http("GET /readyz", b"").status == 200);
+    }
+    assert_has_all(&nodes[0], "carts", KEYS);
+}
+
+/// Regression test: each of these reported that all was well while a replaced node still lacked entries.
+#[test]
+fn no_safeguard_gives_the_all_clear_while_a_node_lacks_entries() {
+    let cluster = Cluster::new(3);
+    let mut nodes = cluster.start_all();
+    fill(&nodes[0], "entity", KEYS);
+    let old = get(&nodes[0], "/v1/cluster")["me"].clone();
+    replace(&cluster, &mut nodes, 0);
+    for node in &nodes {
+        let has_new =
+            |rows: &Vec<serde_json::Value>| rows.len() == 3 && rows.iter().all(|row| row["id"] != old);
+        until("it has joined", || get(node, "/v1/cluster")["nodes"].as_array().is_some_and(has_new));
+    }
+    let has_no_problem = |node| get(node, "/v1/status")["problems"].as_array().is_some_and(Vec::is_empty);
+    let safeguards: [(&str, &(dyn Fn() -> bool + Sync)); 6] = [
+        ("readiness", &|| nodes[0].http("GET /readyz", b"").status == 200),
+        ("its own status", &|| has_no_problem(&nodes[0])),
+        ("the status of another node", &|| has_no_problem(&nodes[1])),
+        ("may-stop", &|| kvorum(&nodes[1], "cluster may-stop n1").is_ok()),
+        ("a drain", &|| {
+            kvorum(&nodes[2], "cluster drain n2").is_ok_and(|text| !text.contains("may not stop"))
+        }),
+        ("verify", &|| kvorum(&nodes[0], "cluster verify").is_ok()),
+    ];
+    let early: Vec<_> = std::thread::scope(|scope| {
+        let new = &nodes[0];
+        let watch = |(name, is_clear): (&'static str, &(dyn Fn() -> bool + Sync))| {
+            until(name, is_clear);
+            Some((name, stored_entities(new))).filter(|(_, stored)| *stored < KEYS)
+        };
+        let watchers = safeguards.map(|safeguard| scope.spawn(move || watch(safeguard)));
+        assert_backup_has_all(&cluster, new, "entity", KEYS);
+        watchers.into_iter().filter_map(|watcher| watcher.join().expect("a watcher")).collect()
+    });
+    assert_eq!(early, []);
+}
+
+#[test]
+fn a_node_that_is_removed_while_another_is_replaced_takes_no_key_with_it() {
+    let cluster = Cluster::new(4);
+    let mut nodes = cluster.start_all();
+    fill(&nodes[0], "carts", KEYS);
+    replace(&cluster, &mut nodes, 0);
+    until("the removal completes", || kvorum(&nodes[1], "cluster remove n3").is_ok());
+    nodes.truncate(3);
+    kvorum(&nodes[1], "cluster may-stop n1 --wait 180").expect("it may stop");
+    replace(&cluster, &mut nodes, 1);
+    until("it is ready", || nodes[1].http("GET /readyz", b"").status == 200);
+    assert_has_all(&nodes[2], "carts", KEYS);
+}
+
+/// Regression test: available namespaces ignored zones, so the loss of one left many keys without a quorum, and no
+/// problem had warned of that.
+#[test]
+fn all_keys_survive_the_loss_of_a_zone_once_the_upgrade_is_finalized() {
+    const FEW: usize = 1000;
+    let cluster = Cluster::new(6);
+    let start = |number: usize| {
+        let zone = ["a", "b", "c"][number / 2];
+        cluster.start_with(number, &["--peers", &cluster.list(), "--zone", zone, "--initial-version", "4"])
+    };
+    let mut nodes: Vec<Node> = (0..6).map(start).collect();
+    wait_formed(&nodes);
+    fill(&nodes[0], "carts", FEW);
+    until("the risk is reported", || {
+        kvorum(&nodes[0], "cluster status").is_ok_and(|text| text.contains("keys of `carts`"))
+    });
+    until("the upgrade is finalized", || kvorum(&nodes[0], "cluster upgrade --finalize").is_ok());
+    wait_healthy(&nodes);
+    nodes.split_off(4).into_iter().for_each(Node::kill);
+    assert_has_all(&nodes[0], "carts", FEW);
+    until("all keys are counted", || select(&nodes[1], "carts").call(&["DBSIZE"]) == Reply::Integer(1000));
+    assert_backup_has_all(&cluster, &nodes[2], "carts", FEW);
+}

@@ -1,0 +1,110 @@
+//! A founder that has only `--peer` and loses its disk must not serve a second cluster.
+
+use crate::cluster::{Cluster, call_with_retry};
+use crate::process::{Node, Reply, encode};
+use crate::repair::{get, kvorum, problem, until, wait_healthy};
+
+/// Returns a cluster that `n0` has founded and two nodes have joined, with the key `old`. `n0` is not running, and
+/// its data directory is gone.
+fn without_founder() -> (Cluster, Vec<Node>) {
+    let cluster = Cluster::new(3);
+    let mut nodes = vec![cluster.start_with(0, &[]), cluster.join(1, 0), cluster.join(2, 0)];
+    assert_eq!(call_with_retry(&mut nodes[0].connect(), &["SET", "old", "1"]), Reply::ok());
+    wait_healthy(&nodes);
+    until("three replicas and voters", || kvorum(&nodes[0], "cluster may-stop n0").is_ok());
+    nodes.remove(0).kill();
+    std::fs::remove_dir_all(cluster.data(0)).expect("its data");
+    (cluster, nodes)
+}
+
+fn signal_all(nodes: &[Node], name: &str) {
+    nodes.iter().for_each(|node| node.signal(name));
+}
+
+/// Waits until the cluster has a third node again, and returns its view of that node.
+fn wait_for_rejoin(other: &Node) -> serde_json::Value {
+    let founder = || get(other, "/v1/cluster")["nodes"][0].clone();
+    until("it has rejoined", || founder()["name"] == "n0" && founder()["reachable"] == true);
+    founder()
+}
+
+fn read_at(node: &serde_json::Value, key: &str) -> Reply {
+    let address = node["resp"].as_str().and_then(|text| text.parse().ok()).expect("an address");
+    call_with_retry(&mut crate::process::Client::connect(address), &["GET", key])
+}
+
+/// Regression test: the node founded a cluster of its own, was ready at once, and answered nil for every key.
+#[test]
+fn a_founder_with_an_empty_disk_joins_the_cluster_that_expects_it() {
+    let (cluster, others) = without_founder();
+    let _founder = cluster.start_with(0, &[]);
+    assert_eq!(read_at(&wait_for_rejoin(&others[0]), "old"), Reply::bulk("1"));
+}
+
+#[test]
+fn a_founder_that_is_claimed_later_sets_its_writes_aside_and_rejoins() {
+    let (cluster, others) = without_founder();
+    signal_all(&others, "STOP");
+    let founder = cluster.start_with(0, &[]);
+    assert_eq!(call_with_retry(&mut founder.connect(), &["SET", "meanwhile", "1"]), Reply::ok());
+    signal_all(&others, "CONT");
+    let rejoined = wait_for_rejoin(&others[0]);
+    assert_eq!([read_at(&rejoined, "old"), read_at(&rejoined, "meanwhile")], [Reply::bulk("1"), Reply::Nil]);
+
+    let (aside, saved) = (cluster.data(0).join("second-cluster"), cluster.data(99));
+    let mut salvage = crate::process::program();
+    crate::backup::succeeded(&crate::process::run(
+        salvage.arg("check").arg(aside).arg("--salvage").arg(&saved),
+    ));
+    assert_eq!(Node::start(&saved, &[]).connect().call(&["GET", "meanwhile"]), Reply::bulk("1"));
+}
+
+#[test]
+fn a_claimed_node_with_data_of_its_own_serves_nothing_and_keeps_that_data() {
+    let (cluster, others) = without_founder();
+    let standalone = Node::start(&cluster.data(0), &[]);
+    assert_eq!(standalone.connect().call(&["SET", "restored", "1"]), Reply::ok());
+    standalone.kill();
+    let claimed = cluster.start_with(0, &["--sentinel", "127.0.0.1:0"]);
+    until("it is displaced", || {
+        problem(&claimed, "second_cluster").is_some_and(|it| it["severity"] == "critical")
+    });
+    assert_eq!(claimed.http("GET /readyz", b"").status, 503);
+    let commands: [&[&str]; 3] = [&["GET", "old"], &["SET", "new", "1"], &["NAMESPACE", "CREATE", "more"]];
+    for command in commands {
+        // A node with a sentinel also disconnects its clients, so that they look for another primary.
+        let mut client = claimed.connect();
+        let reply = client.send(&encode(command)).and_then(|()| client.read());
+        assert!(matches!(reply, Ok(Reply::Error(_)) | Err(_)), "{command:?}: {reply:?}");
+    }
+    assert!(claimed.http("PUT /v0/entity?id=new", b"1").status >= 500);
+    assert!(matches!(crate::sentinel::primary_of(&claimed, "mymaster"), Reply::Error(_)));
+
+    others.into_iter().chain([claimed]).for_each(Node::kill);
+    let kept = cluster.start_with(0, &[]);
+    assert_eq!(call_with_retry(&mut kept.connect(), &["GET", "restored"]), Reply::bulk("1"));
+}
+
+#[test]
+fn neither_a_forgotten_node_nor_one_without_the_secret_stops_a_working_cluster() {
+    let (cluster, mut others) = without_founder();
+    others.remove(0).kill();
+    std::fs::remove_dir_all(cluster.data(1)).expect("its data");
+    let secret = ["--cluster-secret", "the secret of another cluster"];
+    let (unrelated, mut log) = {
+        let peer = cluster.peers[0].to_string();
+        Node::start_that_logs(&cluster.data(98), &[&["--name", "n0", "--peer", &peer], &secret[..]].concat())
+    };
+    log.wait_for(&["cluster secret"]);
+    assert_eq!(call_with_retry(&mut unrelated.connect(), &["SET", "new", "1"]), Reply::ok());
+    assert_eq!(problem(&unrelated, "second_cluster"), None);
+    unrelated.kill();
+
+    signal_all(&others, "STOP");
+    let new = [cluster.start_with(0, &[]), cluster.join(1, 0)];
+    crate::cluster::wait_formed(&new);
+    signal_all(&others, "CONT");
+    until("it is reported", || problem(&new[0], "second_cluster").is_some());
+    assert_eq!(new[0].http("GET /readyz", b"").status, 200);
+    assert_eq!(call_with_retry(&mut new[0].connect(), &["SET", "new", "1"]), Reply::ok());
+}

@@ -1,0 +1,100 @@
+//! Moves the files of a store into a subdirectory of their data directory, so that a new store can begin there.
+//! A move that is interrupted is finished at the next start.
+
+use crate::runtime::known_peers;
+use crate::settings::NodeSettings;
+use kvorum_catalog::Result;
+use kvorum_catalog::files::{failed, list};
+use kvorum_engine::fs::Fs;
+use std::path::Path;
+
+/// A subdirectory that keeps the last store that was set aside for some reason.
+pub(super) struct Destination {
+    pub(super) kept: &'static str,
+    /// The name of the subdirectory while files are moved into it.
+    moving: &'static str,
+}
+
+pub(super) const DAMAGED: Destination = Destination { kept: "damaged", moving: "damaged.tmp" };
+pub(super) const SECOND_CLUSTER: Destination =
+    Destination { kept: "second-cluster", moving: "second-cluster.tmp" };
+
+/// The directory entries that stay in place, including the lock file and a mount point's `lost+found`.
+const STAYING: [&str; 7] = [
+    DAMAGED.kept,
+    DAMAGED.moving,
+    SECOND_CLUSTER.kept,
+    SECOND_CLUSTER.moving,
+    known_peers::FILE,
+    "LOCK",
+    "lost+found",
+];
+
+/// The data directory of a store that is not open, and the directory of its log.
+pub(super) struct StoreDirectory<'a> {
+    pub(super) fs: &'a dyn Fs,
+    pub(super) settings: &'a NodeSettings,
+}
+
+impl StoreDirectory<'_> {
+    pub(super) fn is_moving_to(&self, to: &Destination) -> Result<bool> {
+        self.exists(&self.settings.data_dir.join(to.moving))
+    }
+
+    /// Moves the store's files aside. The data directory is finished last, because its unfinished move makes
+    /// the next start repeat everything.
+    pub(super) fn move_to(&self, to: &Destination) -> Result<()> {
+        let dir = &self.settings.data_dir;
+        let lock = dir.join("LOCK");
+        let _lock = self.fs.lock(&lock).map_err(|error| failed("lock", &lock, error))?;
+        self.begin_move(dir, to)?;
+        if let Some(wal_dir) = self.settings.wal_dir.as_deref().filter(|wal_dir| !wal_dir.starts_with(dir)) {
+            let has_log = list(self.fs, wal_dir)?.iter().any(|entry| !STAYING.contains(&entry.name.as_str()));
+            if has_log || self.exists(&wal_dir.join(to.moving))? {
+                self.begin_move(wal_dir, to)?;
+                self.finish_move(wal_dir, to)?;
+            }
+        }
+        self.finish_move(dir, to)
+    }
+
+    fn begin_move(&self, dir: &Path, to: &Destination) -> Result<()> {
+        let moving = dir.join(to.moving);
+        self.fs.create_dir_all(&moving).map_err(|error| failed("create", &moving, error))?;
+        self.sync(dir)
+    }
+
+    fn finish_move(&self, dir: &Path, to: &Destination) -> Result<()> {
+        let (moving, kept) = (dir.join(to.moving), dir.join(to.kept));
+        for entry in list(self.fs, dir)?.iter().filter(|entry| !STAYING.contains(&entry.name.as_str())) {
+            let from = dir.join(&entry.name);
+            self.fs.rename(&from, &moving.join(&entry.name)).map_err(|error| failed("move", &from, error))?;
+        }
+        self.sync(&moving)?;
+        if self.exists(&kept)? {
+            self.remove_all(&kept)?;
+        }
+        self.sync(dir)?;
+        self.fs.rename(&moving, &kept).map_err(|error| failed("rename", &moving, error))?;
+        self.sync(dir)
+    }
+
+    fn remove_all(&self, dir: &Path) -> Result<()> {
+        for entry in list(self.fs, dir)? {
+            let path = dir.join(&entry.name);
+            match entry.is_dir {
+                true => self.remove_all(&path)?,
+                false => self.fs.remove(&path).map_err(|error| failed("remove", &path, error))?,
+            }
+        }
+        self.fs.remove_dir(dir).map_err(|error| failed("remove", dir, error))
+    }
+
+    pub(super) fn exists(&self, path: &Path) -> Result<bool> {
+        self.fs.exists(path).map_err(|error| failed("look for", path, error))
+    }
+
+    fn sync(&self, dir: &Path) -> Result<()> {
+        self.fs.sync_dir(dir).map_err(|error| failed("sync", dir, error))
+    }
+}
