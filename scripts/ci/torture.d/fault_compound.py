@@ -1,11 +1,12 @@
 """Sequences of faults that random combination would rarely produce. Each runs without other faults."""
 
 import time
+from functools import partial
 from random import Random
 
 from client import Client
 from cluster import Cluster
-from fault_damage import wipe
+from fault_damage import erase, wipe
 from fault_membership import ensure_spare, ensure_surplus, remove, start_removal
 from fault_transient import killed, names, paused, stopped, syncs_delayed
 from health import await_whole
@@ -35,6 +36,22 @@ def slow_wipe(cluster: Cluster, rng: Random) -> None:
         cluster.report.note(f"slow-wipe: syncs take {SLOW_SYNC_MS} ms until the cluster is whole")
         wipe(cluster, rng)
         await_whole(cluster)
+
+
+def rolling_wipe(cluster: Cluster, rng: Random) -> None:
+    """Gives each node an empty disk in turn, and waits only for its readiness, as an orchestrator does."""
+    for node in rng.sample(cluster.nodes, len(cluster.nodes)):
+        with killed(cluster, [node]):
+            cluster.report.note(f"rolling-wipe: wipe {node.name}")
+            erase(node)
+            node.bootstrap = cluster.peers_flag()
+        cluster.report.wait_until(f"{node.name} is ready", cluster.bound, partial(_unreadiness, node), every=0.1)
+    await_whole(cluster)
+
+
+def _unreadiness(node: Node) -> str | None:
+    status, body = node.request("GET", "/readyz")
+    return None if status == 200 else f"HTTP {status}: {body}"
 
 
 def _fill(cluster: Cluster, rng: Random) -> None:

@@ -38,7 +38,7 @@ class Fault:
 
 NONE: frozenset[str] = frozenset()
 OUTAGE = frozenset(
-    {"no_cluster", "no_control_plane", "shard_without_leader", "transaction_unresolved", "outcome_unknown", "catching_up"}
+    {"no_cluster", "no_control_plane", "shard_without_leader", "no_quorum", "transaction_unresolved", "outcome_unknown", "catching_up"}
 )
 # A node that is unresponsive, or that is just returning, can look like a broken link to the others.
 UNREACHABLE = OUTAGE | {"link_broken"}
@@ -73,6 +73,7 @@ FAULTS = {
         Fault(damage.rollback, Kind.EXCLUSIVE, DAMAGE | STALL),
         Fault(compound.slow_growth, Kind.FOUNDING, OUTAGE),
         Fault(compound.slow_wipe, Kind.EXCLUSIVE, UNREACHABLE),
+        Fault(compound.rolling_wipe, Kind.EXCLUSIVE, UNREACHABLE),
         Fault(compound.unknown_leader, Kind.EXCLUSIVE, STALL | REMOVAL),
         Fault(compound.interrupted_removal, Kind.EXCLUSIVE, UNREACHABLE | REMOVAL),
     ]

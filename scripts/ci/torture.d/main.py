@@ -17,6 +17,7 @@ from history_selftest import run_selftest
 from layout import Layout
 from load_append import AppendWorkload, OrderWorkload
 from load_atomic import AtomicWorkload
+from load_available import AvailableWorkload
 from load_bank import BankWorkload
 from load_entity import EntityWorkload
 from load_expiry import ExpiryWorkload
@@ -39,7 +40,7 @@ T = TypeVar("T")
 CROSSING_WORKLOADS: list[type[Workload]] = [OrderWorkload, AtomicWorkload, MoveWorkload, ExpiryWorkload, PastWorkload, FeedWorkload]
 WORKLOAD_TYPES: list[type[Workload]] = [
     ModelWorkload, AppendWorkload, BankWorkload, QueueWorkload, AbandonedWorkload,
-    PipelineWorkload, TrackingWorkload, UserWorkload, EntityWorkload, *CROSSING_WORKLOADS,
+    PipelineWorkload, TrackingWorkload, UserWorkload, EntityWorkload, AvailableWorkload, *CROSSING_WORKLOADS,
 ]
 WORKLOADS = {workload.name: workload for workload in WORKLOAD_TYPES}
 # The previous release neither puts back undelivered jobs nor catches up with changes to users before it serves.
