@@ -54,7 +54,7 @@ pub use admin::verify::{Verified, VerifiedShard};
 pub use available::entity::{Entity, Entry, Range};
 pub use base::consistency::{Consistency, EffectiveConsistency, Quorum};
 pub use base::durations::{DurationCounter, Durations};
-pub use base::request::COMPOSITE_PREFIX;
+pub use base::request::{COMPOSITE_PREFIX, TransactionMode};
 pub use base::waits::Waited;
 pub use cache::ranks::RankSettings;
 pub use counters::transactions::TransactionCounters;
@@ -88,7 +88,7 @@ pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic};
 pub use route::history::changes::ChangeOptions;
 pub use route::history::points::HistoryPoint;
 pub use route::long_read::LongRead;
-pub use route::{Caller, Held, STALE_AGE_MAX_MS};
+pub use route::{Caller, Cancellation, Held, STALE_AGE_MAX_MS};
 pub use runtime::{
     ClusterStatus, DecisionCount, DecisionStatus, GroupStatus, LeavingStatus, NodeStatus, Nodes,
     PlannerStatus, Removal, ReplicaStatus, ShardStatus, TransferStatus,

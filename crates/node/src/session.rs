@@ -1,6 +1,7 @@
 //! The types exchanged between a connection and the node.
 
 use crate::base::consistency::Consistency;
+use crate::base::request::TransactionMode;
 use crate::base::waits::{Waited, Waits};
 use crate::base::watched::Watch;
 use crate::execute::ChunkProgress;
@@ -34,6 +35,8 @@ pub struct Session {
     /// The idempotency key of the next write request. A retry with the same key, on any connection, is not
     /// executed again.
     pub request_id: Option<Bytes>,
+    /// The mode of the session's transactions.
+    pub transaction_mode: TransactionMode,
     /// The rules that the scripts of this connection obey; `None`: its user has all rights.
     pub rules: Option<Bytes>,
     /// An upper bound on the staleness of the last reads, in milliseconds. Zero unless they were stale reads.
@@ -102,6 +105,11 @@ impl Session {
     /// invalidations attached to that reply were lost too, and the caller must invalidate all keys.
     pub fn lost_answer(&mut self) -> bool {
         self.lost_answer.swap(false, Relaxed)
+    }
+
+    /// Like [`Session::lost_answer`], but does not reset the flag.
+    pub fn has_lost_answer(&self) -> bool {
+        self.lost_answer.load(Relaxed)
     }
 
     /// Returns the wait times of [`Node::serve`](crate::Node::serve) and related methods since the last call.

@@ -14,8 +14,22 @@ pub struct Request<'a> {
     pub args: Args<'a>,
 }
 
+/// What a transaction does apart from executing its commands.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum TransactionMode {
+    /// As in Redis, a command that fails does not affect the others.
+    #[default]
+    Multi,
+    /// The first write that fails aborts the transaction with its error. A read may fail by itself.
+    AllOrNothing,
+    /// The idempotency record is stored although nothing is written, so that no other request can run under the
+    /// same key. [`Node::cancel`](crate::Node::cancel) uses this.
+    Cancel,
+}
+
 /// A transaction that begins with `ECHO` of this prefix and a description implements one command of a client, such as
-/// `MOVE`. It writes nothing if any of its commands fails, and only the description identifies it to its retries.
+/// `MOVE`. It is [all or nothing](TransactionMode::AllOrNothing), and only the description identifies it to its
+/// retries.
 pub const COMPOSITE_PREFIX: &[u8] = b"kvorum:composite:";
 
 /// Returns whether a transaction begins with [`COMPOSITE_PREFIX`].

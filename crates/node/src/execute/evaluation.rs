@@ -3,7 +3,7 @@
 
 use super::command::CommandEnv;
 use super::disk::cache_miss::Needs;
-use super::idempotency::IdempotencyRecord;
+use super::idempotency::{IdempotencyRecord, with_record_namespace};
 use super::lock_contacts::LockContacts;
 use super::long::call::Call;
 use super::overlay::Change;
@@ -78,7 +78,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             Run::Data(run) => self.data(run, request, has_idempotency_key),
             run => {
                 self.effects.clear();
-                self.without_keys(run, request)
+                self.without_keys(run, request, has_idempotency_key)
             }
         };
         self.check_locks()?;
@@ -137,8 +137,24 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         Ok(reply)
     }
 
-    fn without_keys(&mut self, run: Run, request: &Request<'r>) -> Result<Reply, Stop> {
+    fn without_keys(
+        &mut self,
+        run: Run,
+        request: &Request<'r>,
+        has_idempotency_key: bool,
+    ) -> Result<Reply, Stop> {
         match run {
+            Run::Keyspace(kind) if has_idempotency_key && request.spec.is_write() => {
+                let identity = [with_record_namespace(self.view.services.namespaces.databases(), request)];
+                if let Some(reply) = self.remembered(&identity, &[])? {
+                    return Ok(reply);
+                }
+                let reply = self.keyspace(kind, request)?;
+                if let Some((shard, record)) = self.record(&identity, &[], &reply) {
+                    self.view.site.remember(shard, record);
+                }
+                Ok(reply)
+            }
             Run::Keyspace(kind) => self.keyspace(kind, request),
             Run::Answer(answer) => Ok(answer(request.args)?),
             _ => Err(not_a_data_command(request)),

@@ -9,13 +9,14 @@ use super::transaction::WatchedKey;
 use super::view::stop;
 use crate::base::codec::{Reader, reply, reply_bytes};
 use crate::base::request::is_composite;
+use crate::namespaces::Databases;
 use crate::session::Request;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::keys::{KeyKind, shard_of};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_engine::{Cached, Found, View};
-use kvorum_model::{ErrorReply, Reply, Stop, expired_since};
+use kvorum_model::{ErrorReply, Keyspace, Reply, Run, Stop, expired_since};
 use xxhash_rust::xxh3::Xxh3;
 
 /// How long a shard keeps an idempotency record, in milliseconds of the shard's time.
@@ -23,7 +24,14 @@ pub(crate) const IDEMPOTENCY_MS: u64 = 600_000;
 
 /// The retention of records whose idempotency keys the server generates, in milliseconds. It is shorter
 /// because the server retries for only a few seconds and generates an idempotency key for every pop.
-const OWN_MS: u64 = 60_000;
+pub(super) const OWN_MS: u64 = 60_000;
+
+/// The retention of the record that cancels a request, in milliseconds. The request may be waiting on a leader with
+/// the timeout of a long command, which is an hour.
+pub(super) const CANCELLED_MS: u64 = 2 * 3_600_000;
+
+/// The error of a request whose idempotency key has a record of other commands.
+pub(crate) const REUSED_ID: &str = "ERR the request id was used for another command";
 
 /// The prefix of the idempotency keys that the server generates.
 pub const OWN_KEYS: &[u8] = b"kvorum:";
@@ -40,15 +48,30 @@ pub(crate) struct IdempotencyRecord {
 impl IdempotencyRecord {
     /// Returns the record, with the tree key `key`, of requests that are executed at `now_ms`.
     pub(super) fn new(key: &[u8], requests: &[Request<'_>], reply: &Reply, now_ms: u64) -> IdempotencyRecord {
-        let is_own = key.get(1..).is_some_and(|id| id.starts_with(OWN_KEYS));
-        let expires_at = now_ms.saturating_add(if is_own { OWN_MS } else { IDEMPOTENCY_MS });
+        let expires_at = now_ms.saturating_add(if is_own(key) { OWN_MS } else { IDEMPOTENCY_MS });
         IdempotencyRecord { key: key.to_vec(), value: encode(fingerprint(requests), reply), expires_at }
+    }
+}
+
+/// Returns whether the tree key of a record belongs to an idempotency key that the server has generated.
+pub(super) fn is_own(record_key: &[u8]) -> bool {
+    record_key.get(1..).is_some_and(|id| id.starts_with(OWN_KEYS))
+}
+
+/// Returns a request outside a transaction with the namespace that stores its record. For `FLUSHALL` that is database
+/// 0, because its effect does not depend on what its connection has selected.
+pub(crate) fn with_record_namespace<'r>(databases: &Databases, request: &Request<'r>) -> Request<'r> {
+    match request.spec.run {
+        Run::Keyspace(Keyspace::FlushAll) => {
+            Request { namespace: databases.current(NamespaceId::ZERO), ..*request }
+        }
+        _ => *request,
     }
 }
 
 /// Returns the error for a request whose idempotency key has a record of other commands.
 pub(super) fn reused_id() -> Stop {
-    ErrorReply::new("ERR the request id was used for another command").into()
+    ErrorReply::new(REUSED_ID).into()
 }
 
 /// Returns the tree key of the record for the idempotency key `id`.
@@ -84,7 +107,11 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         let Some((namespace, first)) = self.place(requests, watched) else { return Ok(None) };
         let view = &self.view;
         view.site.lock_contacts().inspect(|contacts| contacts.use_record(key));
-        let Some(tree) = view.site.tree(namespace, first) else { return Ok(None) };
+        let Some(tree) = view.site.tree(namespace, first) else {
+            // The request may write elsewhere, or flush, and then needs a tree for its record.
+            let needs_tree = view.site.led_group().is_none() && index(requests).is_some();
+            return if needs_tree { Err(view.lacks(Needs::Trees(namespace))) } else { Ok(None) };
+        };
         let found = match tree.get_cached(key, &View::newest()) {
             Ok(Cached::Ready(found)) => found,
             Ok(Cached::WouldRead) => {
@@ -124,7 +151,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     }
 
     /// Returns the key whose shard stores the record: the requests' first key. The empty key stands in for a
-    /// script that declares none, and for other requests without keys if they are confined to one shard.
+    /// flush, for a script that declares none, and for other requests without keys if they are confined to one shard.
     fn place<'q>(
         &self,
         requests: &[Request<'q>],
@@ -134,10 +161,9 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             request.spec.keys_of(request.args).next().map(|key| (request.namespace, key))
         };
         let any = || {
-            let script =
-                requests.iter().find(|request| request.spec.runs_scripts() && request.spec.is_write());
+            let write = requests.iter().find(|request| request.spec.is_write());
             let request =
-                script.or_else(|| requests.first().filter(|_| self.view.site.led_group().is_some()))?;
+                write.or_else(|| requests.first().filter(|_| self.view.site.led_group().is_some()))?;
             // A transaction without keys of its own runs in the replica group of its watched keys, and can
             // store its record only there.
             let is_elsewhere =

@@ -47,6 +47,11 @@ impl<'l> LockContacts<'l> {
         self.add(Some(lock_of(tree_key)));
     }
 
+    /// Makes a transaction wait like one that writes, whatever its commands are.
+    pub(super) fn note_write(&self) {
+        self.seen.borrow_mut().is_write = true;
+    }
+
     pub(super) fn note_expiry(&self) {
         self.seen.borrow_mut().saw_expiry = true;
     }

@@ -1,6 +1,7 @@
 //! Evaluates commands on this node's data. The files in this directory are shared by the execution sites
 //! [`standalone`], [`leader`] and [`across`].
 
+mod abort_rule;
 pub(crate) mod across;
 mod collections;
 mod command;
@@ -9,6 +10,7 @@ mod counted_node;
 pub(crate) mod disk;
 mod evaluation;
 mod idempotency;
+pub(crate) mod kept_records;
 pub(crate) mod keyspace;
 pub(crate) mod leader;
 mod lock_contacts;
@@ -28,7 +30,9 @@ pub(crate) use collections::tree_elements::{WantedElements, add_element};
 pub(crate) use collections::window_scan::WindowScan;
 pub(crate) use disk::cache_miss::{Needs, Source};
 pub use idempotency::OWN_KEYS;
-pub(crate) use idempotency::{IdempotencyRecord, idempotency_record_key, recorded_reply};
+pub(crate) use idempotency::{
+    IdempotencyRecord, REUSED_ID, idempotency_record_key, recorded_reply, with_record_namespace,
+};
 pub(crate) use keyspace::scan::{KEEPS_CHANGING, SCANS_MAX};
 pub(crate) use script::code::{CodeRegistry, find_script};
 pub(crate) use script::guard::RestrictedRequests;

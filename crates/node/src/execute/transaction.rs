@@ -1,10 +1,11 @@
 //! Evaluates transactions and records the state of watched keys.
 
+use super::abort_rule::AbortRule;
 use super::disk::cache_miss::{Capacity, Needs};
 use super::evaluation::{CommitSite, Evaluation};
-use super::idempotency::IdempotencyRecord;
+use super::idempotency::{CANCELLED_MS, IdempotencyRecord};
 use crate::base::limits::Limits;
-use crate::base::request::is_composite;
+use crate::base::request::TransactionMode;
 use crate::base::watched::{Presence, Watch};
 use crate::session::Request;
 use kvorum_catalog::namespace::NamespaceId;
@@ -20,6 +21,8 @@ pub(crate) enum TransactionResult {
     Changed,
     /// The transaction was refused with this error and certainly not executed.
     Refused(Error),
+    /// Not executed: one of its writes has failed with this error, and the transaction is all or nothing.
+    Aborted(ErrorReply),
     /// Not executed yet: the request at this index must first wait for what `Needs` describes, such as a disk
     /// read or a latch.
     Blocked(usize, Needs),
@@ -34,7 +37,12 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         &mut self,
         requests: &[Request<'r>],
         watched: &[WatchedKey<'_>],
+        mode: TransactionMode,
     ) -> TransactionResult {
+        if mode == TransactionMode::Cancel {
+            // The request to cancel may be part of a batch across groups that is still being evaluated.
+            self.view.site.lock_contacts().inspect(|contacts| contacts.note_write());
+        }
         match self.remembered(requests, watched) {
             Ok(None) => {}
             Ok(Some(Reply::Array(replies))) => return self.store(None, TransactionResult::Done(replies)),
@@ -64,27 +72,49 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
                 }
             }
         }
+        self.execute_all(requests, watched, mode)
+    }
+
+    /// Executes the requests of a transaction whose conditions hold, and stores their changes.
+    fn execute_all(
+        &mut self,
+        requests: &[Request<'r>],
+        watched: &[WatchedKey<'_>],
+        mode: TransactionMode,
+    ) -> TransactionResult {
+        let mut rule = AbortRule::new(mode, requests, self.view.services.namespaces);
         let mut replies = Vec::with_capacity(requests.len());
         let mut bytes = 0;
         for (at, request) in requests.iter().enumerate() {
-            match self.step(request, at, false) {
-                Ok(reply) => replies.push(reply),
+            let reply = match self.step(request, at, false) {
+                Ok(reply) => reply,
                 Err(needs) => return TransactionResult::Blocked(at, needs),
+            };
+            if let Err(error) = rule.check(request, &reply) {
+                self.view.overlay.reset();
+                return self.store(None, TransactionResult::Aborted(error));
             }
-            bytes += replies.last().map_or(0, Reply::value_bytes);
+            rule.note(request, &self.effects);
+            bytes += reply.value_bytes();
+            replies.push(reply);
             if let Err(error) =
                 check_totals(self.view.services.limits, self.view.overlay.content_bytes(), bytes)
             {
                 return TransactionResult::Refused(error);
             }
         }
-        if is_composite(requests) && replies.iter().any(Reply::is_error) {
-            self.view.overlay.reset();
-        }
-        let is_remembered = self.idempotency_key.is_some() && !self.view.overlay.is_empty();
+        let is_cancel = mode == TransactionMode::Cancel;
+        let is_remembered = self.idempotency_key.is_some() && (is_cancel || !self.view.overlay.is_empty());
         let reply = is_remembered.then(|| Reply::Array(replies.clone()));
-        let record = reply.and_then(|reply| self.record(requests, watched, &reply));
-        self.store(record, TransactionResult::Done(replies))
+        let mut record = reply.and_then(|reply| self.record(requests, watched, &reply));
+        if let Some((_, record)) = record.as_mut().filter(|_| is_cancel) {
+            record.expires_at = self.view.now_ms.saturating_add(CANCELLED_MS);
+        }
+        let result = self.store(record, TransactionResult::Done(replies));
+        if matches!(result, TransactionResult::Done(_)) {
+            rule.commit();
+        }
+        result
     }
 
     /// Stores the changes and returns `outcome`, or the reason why they could not be stored.

@@ -1,5 +1,6 @@
 //! The entry points through which connections execute commands on a cluster.
 
+use super::cancel::Losses;
 use super::partial_replies::PartialReplies;
 use super::router::{FirstAttempt, ReadOptions, Router};
 use super::single_member::{ExecutionSite, shards_of};
@@ -96,7 +97,10 @@ impl Node {
         let router =
             Router { node: self, cluster, own_shards: session.own_shards, lost_answer: &lost, waits: &waits };
         let (mut replies, mut length) = (Vec::with_capacity(requests.len()), ReplySizeCounter::default());
+        let mut checked = 0;
         loop {
+            self.refuse_after_interruption(session, requests, &mut replies, checked);
+            checked = replies.len();
             if length.is_enough(&replies) {
                 return replies;
             }
@@ -112,7 +116,7 @@ impl Node {
             let Some(first) = requests.get(replies.len()) else { return replies };
             let rest = requests.get(replies.len()..).unwrap_or_default();
             if !self.has(first.namespace) {
-                replies.push(dropped(&self.inner, first.namespace).reply());
+                replies.push(refuse(session, first, dropped(&self.inner, first.namespace).error_reply()));
                 continue;
             }
             // `FLUSHALL` empties the numbered namespaces, regardless of the selected one.
@@ -129,7 +133,7 @@ impl Node {
                     continue;
                 }
                 ExecutionSite::None(error) => {
-                    replies.push(Reply::Error(error));
+                    replies.push(refuse(session, first, error));
                     continue;
                 }
             }
@@ -146,21 +150,29 @@ impl Node {
                 }
                 continue;
             }
-            // Take the run of consecutive requests of the same kind. Keyspace commands end it, so that they
-            // see the earlier writes.
-            let mode = first.namespace.mode();
-            let is_alike = |request: &&Request<'_>| {
-                request.namespace.mode() == mode
-                    && !matches!(request.spec.run, Run::Keyspace(_))
-                    && (mode == Mode::Available || self.has(request.namespace) && !router.spans_own(request))
-            };
-            let alike = rest.get(..rest.iter().take_while(is_alike).count().max(1)).unwrap_or_default();
+            let alike = self.leading_alike(&router, first.namespace.mode(), rest);
             if first.namespace.mode() == Mode::Available {
                 replies.extend(Box::pin(self.serve_available(cluster, session, alike)).await);
                 continue;
             }
             replies.extend(self.serve_keys(&router, session, alike, None).await);
         }
+    }
+
+    /// Returns the leading requests that are served together in namespaces of `mode`, and at least one. Keyspace
+    /// commands end the run, so that they see the earlier writes.
+    fn leading_alike<'r, 'a>(
+        &self,
+        router: &Router<'_>,
+        mode: Mode,
+        requests: &'r [Request<'a>],
+    ) -> &'r [Request<'a>] {
+        let is_alike = |request: &&Request<'_>| {
+            request.namespace.mode() == mode
+                && !matches!(request.spec.run, Run::Keyspace(_))
+                && (mode == Mode::Available || self.has(request.namespace) && !router.spans_own(request))
+        };
+        requests.get(..requests.iter().take_while(is_alike).count().max(1)).unwrap_or_default()
     }
 
     /// Serves a keyspace command.
@@ -171,6 +183,10 @@ impl Node {
         kind: Keyspace,
         request: &Request<'_>,
     ) -> Reply {
+        if let Some(id) = session.request_id.take_if(|_| request.spec.is_write()) {
+            let once: Boxed<'_, Reply> = Box::pin(router.flush_once(request, &id, &mut session.written));
+            return once.await;
+        }
         // Boxed to keep the nesting of futures within the compiler's limits.
         let all: Boxed<'_, Reply> = if request.namespace.mode() == Mode::Strong || request.spec.is_write() {
             Box::pin(router.keyspace(kind, request, &mut session.written))
@@ -196,7 +212,14 @@ impl Node {
         let (age_ms, replied) = (AtomicU64::new(0), AtomicU64::new(0));
         let options =
             ReadOptions { read, id: first_write.zip(id.as_deref()), age_ms: &age_ms, replied: &replied };
-        let replies = router.requests(requests, options, session, tried).await;
+        let losses = Losses::begin(router.lost_answer);
+        let mut replies = router.requests(requests, options, session, tried).await;
+        if let Some((at, id)) = first_write.zip(losses.end(id.as_deref()))
+            && let Some((request, reply)) = requests.get(at).zip(replies.get_mut(at))
+        {
+            let confirm: Boxed<'_, ()> = Box::pin(router.confirm_command(request, (id, options), reply));
+            confirm.await;
+        }
         session.age_ms = age_ms.into_inner();
         replies
     }
@@ -289,4 +312,10 @@ impl Node {
             session.waits.committed(executed_at, 0);
         }
     }
+}
+
+/// Returns the reply to a request that could not be routed. A write consumes the idempotency key nevertheless.
+fn refuse(session: &mut Session, request: &Request<'_>, error: ErrorReply) -> Reply {
+    session.request_id.take_if(|_| request.spec.is_write());
+    Reply::Error(error)
 }

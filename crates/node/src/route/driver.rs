@@ -58,7 +58,9 @@ impl Node {
         loop {
             self.run_standalone(caller, requests, &mut replies, &mut commit).await?;
             let Some(rest) = unanswered(requests, &replies) else { return Ok((replies, commit)) };
+            let before = replies.len();
             replies.extend(caller.forward(self, rest).await?);
+            self.refuse_after_interruption(caller.session(), requests, &mut replies, before);
         }
     }
 

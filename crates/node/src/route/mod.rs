@@ -2,6 +2,7 @@
 //! retries while there is no leader.
 
 mod across;
+mod cancel;
 mod crash_points;
 mod detached;
 mod dispatch;
@@ -9,6 +10,7 @@ mod driver;
 mod fan_out;
 mod folders;
 pub(crate) mod history;
+mod interruption;
 mod key_list;
 mod layout;
 mod leader;
@@ -31,6 +33,7 @@ mod wire;
 
 pub(crate) use across::queue::TaskQueue;
 pub(crate) use across::recovery::recover_transactions;
+pub use cancel::Cancellation;
 pub use driver::Caller;
 pub use leader::follower_reads::STALE_AGE_MAX_MS;
 pub(crate) use leader::inbound::answer;

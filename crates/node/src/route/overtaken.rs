@@ -2,9 +2,12 @@
 //!
 //! A change of leader can keep a write and yet leave an earlier command of the same connection
 //! unanswered. Executing that command again would let it see the later write, so it fails instead.
+//! Conversely, a command is not executed after an earlier write whose outcome is unknown.
 
+use super::interruption::refusal_after;
 use super::retry::RetryReason;
-use super::split::ShardPart;
+use super::router::set;
+use super::split::{ShardPart, unknown};
 use super::wire::forward_codec::CommandOutcome;
 use kvorum_model::{ErrorReply, Reply};
 
@@ -33,4 +36,49 @@ pub(super) fn fail(
         }
         stays
     });
+}
+
+/// Fails the unfinished commands, at the indexes `left`, that follow a write whose outcome is unknown.
+pub(super) fn fail_after_unknown(
+    part: &ShardPart<'_>,
+    left: &mut Vec<usize>,
+    outcomes: &mut [CommandOutcome],
+) {
+    let mut all = part.pieces.iter().zip(&*outcomes).enumerate();
+    let first =
+        all.find(|(_, (piece, outcome))| piece.spec.is_write() && **outcome == CommandOutcome::Unknown);
+    let Some((first, refusal)) =
+        first.and_then(|(at, (piece, _))| Some((at, refusal_after(&unknown(piece.spec))?)))
+    else {
+        return;
+    };
+    for at in left.split_off(left.partition_point(|at| *at <= first)) {
+        set(outcomes, at, CommandOutcome::Reply(Reply::Error(refusal.clone())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::route::layout::Layout;
+    use crate::route::split::SplitRequests;
+    use crate::session::Request;
+    use kvorum_catalog::namespace::NamespaceId;
+    use kvorum_model::{Args, resolve};
+
+    /// Regression test: a write that the leader had not begun was sent again after one whose commit had timed out.
+    #[test]
+    fn nothing_is_retried_after_a_write_whose_outcome_is_unknown() {
+        let args = Args::new(&[b"INCR", b"k"]);
+        let requests = [Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }; 3];
+        let split = SplitRequests::of(&Layout::default(), &requests);
+        let mut outcomes =
+            [CommandOutcome::Reply(Reply::Integer(1)), CommandOutcome::Unknown, CommandOutcome::Again];
+        let mut left = vec![2];
+        fail_after_unknown(&split.parts[0], &mut left, &mut outcomes);
+        assert!(left.is_empty());
+        assert!(
+            matches!(&outcomes[2], CommandOutcome::Reply(Reply::Error(error)) if error.code() == "UNAVAILABLE")
+        );
+    }
 }

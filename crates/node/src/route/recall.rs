@@ -4,15 +4,17 @@
 //! `DEL` that was divided among groups, as it is before cluster version 4 or with very many keys. After a split or
 //! merge it is divided into other commands, some of which would find no record and run again. The gateway node
 //! therefore reads the records of such a request itself, before it routes it.
+//!
+//! A flush has no keys at all. With an idempotency key it runs as a batch across groups, which has one record.
 
 use super::layout::shards_used;
 use super::retry::RetrySafety;
 use super::router::{Router, ShardResponse};
 use super::scan::unexpected_reply;
-use super::split::{SplitRequests, is_divisible};
+use super::split::{SplitRequests, is_divisible, unknown};
 use super::wire::forward_codec::{ForwardReply, Work};
-use crate::execute::{OWN_KEYS, recorded_reply};
-use crate::session::Request;
+use crate::execute::{OWN_KEYS, recorded_reply, with_record_namespace};
+use crate::session::{Request, Written};
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
@@ -54,6 +56,22 @@ impl Router<'_> {
                 .any(|piece| recorded_reply(record, &[Request { args: piece.args(), ..*request }]).is_some())
         };
         (!records.iter().all(is_recognized)).then(|| Reply::Error(ErrorReply::new(DIVIDED_DIFFERENTLY)))
+    }
+
+    /// Executes `FLUSHDB` or `FLUSHALL`, unless that has already been done under the request id `id`.
+    pub(super) async fn flush_once(&self, request: &Request<'_>, id: &[u8], written: &mut Written) -> Reply {
+        let request = with_record_namespace(self.node.inner.namespaces.databases(), request);
+        let refusal = if request.namespace.mode() != Mode::Strong {
+            "ERR request ids need a strong namespace"
+        } else if self.own_shards {
+            "ERR request ids do not cover a flush on the listener for cluster clients: nothing was flushed"
+        } else if !self.layout().can_cross_groups() {
+            "ERR request ids do not cover a flush before `kvorum cluster upgrade --finalize`: nothing was flushed"
+        } else {
+            let mut replies = self.run_across(&[request], Some((0, id)), written).await;
+            return replies.pop().unwrap_or_else(|| Reply::Error(unknown(request.spec)));
+        };
+        Reply::Error(ErrorReply::new(refusal))
     }
 
     /// Returns the idempotency records that `shards` have for `id`.

@@ -1,8 +1,9 @@
 //! Routes commands again after their replica group was split while they were waiting or being retried.
 
+use super::interruption::refusal_after_reply;
 use super::layout::Layout;
 use super::router::{PartResult, ReadOptions, Router, set};
-use super::split::{Piece, ShardPart};
+use super::split::{Piece, ShardPart, unknown};
 use super::wire::forward_codec::CommandOutcome;
 use crate::execute::leader::Command;
 use crate::session::{Request, Session};
@@ -102,10 +103,16 @@ impl Router<'_> {
                         .await;
                 }
                 options.replied.fetch_add(replies.iter().map(Reply::value_bytes).sum(), Relaxed);
-                outcomes.extend(replies.pop().map(|reply| match may_have_run && was_not_executed(&reply) {
-                    true => CommandOutcome::Unknown,
-                    false => CommandOutcome::Reply(reply),
-                }));
+                let Some(mut reply) = replies.pop() else { break };
+                if may_have_run && was_not_executed(&reply) {
+                    reply = Reply::Error(unknown(piece.spec));
+                }
+                let refusal = requests.first().and_then(|request| refusal_after_reply(request, &reply));
+                outcomes.push(CommandOutcome::Reply(reply));
+                if let Some(refusal) = refusal {
+                    outcomes.resize(pieces.len(), CommandOutcome::Reply(Reply::Error(refusal)));
+                    break;
+                }
             }
             outcomes
         })

@@ -1,5 +1,6 @@
 //! Routes transactions and `WATCH` to the replica group that has their keys.
 
+use super::cancel::Losses;
 use super::detached::DetachedRouting;
 use super::driver::{drive, drive_to_commit};
 use super::layout::{Layout, shards_used, without_keys};
@@ -8,6 +9,8 @@ use super::router::{Router, ShardResponse};
 use super::single_member::{ExecutionSite, shards_of};
 use super::split::{cross_group, unknown_transaction, without_key};
 use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
+use super::wire::transaction_mode;
+use crate::base::request::TransactionMode;
 use crate::base::watched::{Watch, encode_watches};
 use crate::execute::RestrictedRequests;
 use crate::node::Node;
@@ -69,13 +72,12 @@ impl Node {
                 ExecutionSite::None(error) => return TransactionOutcome::Error(error),
             }
         }
-        match place(&router.layout(), requests, watched) {
-            Ok(Place::Nowhere) => serve_without_keys(requests),
-            Ok(Place::Group(namespace, shards)) => {
-                router.transact((namespace, shards), session, requests, watched).await
-            }
-            Ok(Place::SeveralGroups) => router.transact_in_several(session, requests, watched).await,
-            Err(error) => TransactionOutcome::Error(error),
+        let (id, losses) = (session.request_id.clone(), Losses::begin(&lost));
+        let outcome = router.route_transaction(session, requests, watched).await;
+        let has_writes = requests.iter().any(|request| request.spec.is_write());
+        match losses.end(id.as_deref()).filter(|_| has_writes) {
+            Some(id) => Box::pin(router.confirm_transaction(session, (requests, watched), id, outcome)).await,
+            None => outcome,
         }
     }
 
@@ -131,6 +133,23 @@ impl Node {
 }
 
 impl Router<'_> {
+    /// Executes a transaction in replicated namespaces.
+    pub(super) async fn route_transaction(
+        &self,
+        session: &mut Session,
+        requests: &[Request<'_>],
+        watched: &Watched,
+    ) -> TransactionOutcome {
+        match place(&self.layout(), requests, watched) {
+            Ok(Place::Nowhere) => serve_without_keys(requests),
+            Ok(Place::Group(namespace, shards)) => {
+                self.transact((namespace, shards), session, requests, watched).await
+            }
+            Ok(Place::SeveralGroups) => self.transact_in_several(session, requests, watched).await,
+            Err(error) => TransactionOutcome::Error(error),
+        }
+    }
+
     /// Executes a transaction on the leader of the replica group that contains `shards`.
     async fn transact(
         &self,
@@ -139,13 +158,21 @@ impl Router<'_> {
         requests: &[Request<'_>],
         watched: &Watched,
     ) -> TransactionOutcome {
+        let mut mode = transaction_mode::encode(session.transaction_mode);
+        if mode.is_some() && !transaction_mode::is_understood(&self.layout().0) {
+            // The leader may run an earlier release, so this node evaluates the transaction if it can.
+            if session.transaction_mode == TransactionMode::AllOrNothing && self.layout().can_cross_groups() {
+                return self.transact_in_several(session, requests, watched).await;
+            }
+            mode = None;
+        }
         let id = session.request_id.take();
         let words = |request: &Request<'_>| {
             request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect()
         };
         let work = Work::Transaction {
             watched: encode_watches(&watched.keys),
-            commands: requests.iter().map(words).collect(),
+            commands: mode.into_iter().chain(requests.iter().map(words)).collect(),
         };
         let kind = match (requests.iter().any(|request| request.spec.is_write()), &id) {
             (false, _) => RetrySafety::Read,
@@ -187,7 +214,8 @@ impl Router<'_> {
         Box::pin(async move {
             if self.layout().can_cross_groups() {
                 let id = session.request_id.take();
-                return self.transact_across(requests, watched, id.as_deref(), &mut session.written).await;
+                let options = (id.as_deref(), session.transaction_mode);
+                return self.transact_across(requests, watched, options, &mut session.written).await;
             }
             let shards = shards_of(self.node.inner.namespaces.databases(), requests, watched);
             let served = self.execute_as_sole_replica(session, requests, watched, &shards).await;

@@ -5,6 +5,7 @@ mod available;
 mod backup;
 mod batching;
 mod cache_miss;
+mod cancellations;
 mod clocks;
 #[path = "../../tests/it/cluster_fixture.rs"]
 mod cluster_fixture;

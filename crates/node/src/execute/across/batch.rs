@@ -8,8 +8,9 @@ use super::task::{Deferral, LockedKey, Task, TaskResult, replace_version};
 use super::view::GroupsView;
 use crate::base::commit_records::{KeyChange, ShardChanges};
 use crate::base::limits::{REPLIES_BYTES, check_item, effects_bytes};
-use crate::base::request::{Request, is_composite};
+use crate::base::request::Request;
 use crate::base::watched::{Presence, Watch};
+use crate::execute::abort_rule::AbortRule;
 use crate::execute::idempotency::{IdempotencyRecord, recorded_reply, reused_id};
 use crate::execute::transaction::check_totals;
 use bytes::Bytes;
@@ -127,7 +128,7 @@ impl Evaluation<'_> {
         if let Some(reply) = self.remembered(record, requests)? {
             return Ok(reply);
         }
-        let (reply, _) = self.command(task, request, &mut own)?;
+        let (reply, _) = self.command(task, request, &mut own, None)?;
         self.keep(own, record, requests, || reply.clone())?;
         Ok(reply)
     }
@@ -151,11 +152,13 @@ impl Evaluation<'_> {
         }
         let (mut own, mut replies, mut written, mut replied) = (Writes::new(), Vec::new(), 0, 0);
         let limits = &self.groups.local.limits;
+        let mut rule = AbortRule::new(task.mode, requests, &self.groups.local.namespaces);
         for request in requests {
-            let (reply, bytes) = match self.command(task, request, &mut own) {
+            let (reply, bytes) = match self.command(task, request, &mut own, Some(&mut rule)) {
                 Err(Stop::Error(error)) => (Reply::Error(error), 0),
                 other => other?,
             };
+            rule.check(request, &reply)?;
             (written, replied) = (written + bytes, replied + reply.value_bytes());
             if written > limits.batch_bytes_max {
                 // The sum includes the writes that later commands have replaced.
@@ -163,9 +166,6 @@ impl Evaluation<'_> {
             }
             check_totals(limits, written, replied).map_err(|error| error.error_reply())?;
             replies.push(reply);
-        }
-        if is_composite(requests) && replies.iter().any(Reply::is_error) {
-            own.clear();
         }
         self.keep(own, record, requests, || {
             // The record is written before the versions are known.
@@ -176,6 +176,7 @@ impl Evaluation<'_> {
                 .for_each(|(request, reply)| replace_version(request, reply, |_| 0));
             Reply::Array(stored)
         })?;
+        rule.commit();
         self.reply_bytes += replied;
         Ok(TaskResult::Done(replies))
     }
@@ -186,6 +187,7 @@ impl Evaluation<'_> {
         task: &Task,
         request: &Request<'_>,
         own: &mut Writes,
+        rule: Option<&mut AbortRule<'_>>,
     ) -> Result<(Reply, u64), Stop> {
         let (namespace, none, mut effects) = (request.namespace, Effects::new(), Effects::new());
         let layers = [&self.writes, &*own].map(|writes| writes.get(&namespace).unwrap_or(&none));
@@ -212,6 +214,7 @@ impl Evaluation<'_> {
             state.stored.next_version(key)
         });
         drop(state);
+        rule.into_iter().for_each(|rule| rule.note(request, &effects));
         let bytes = effects_bytes(&effects);
         if !effects.is_empty() {
             if request.spec.flags.has(Flags::DENYOOM) && !self.grown.contains(&namespace) {

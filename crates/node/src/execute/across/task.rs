@@ -1,7 +1,7 @@
 //! The work that one connection contributes to a batch.
 
 use crate::base::commit_records::lock_of;
-use crate::base::request::Request;
+use crate::base::request::{Request, TransactionMode};
 use crate::base::watched::Watch;
 use crate::execute::long::call::Words;
 use bytes::Bytes;
@@ -15,6 +15,7 @@ pub(crate) struct Task {
     commands: Vec<(NamespaceId, &'static CommandSpec, Words)>,
     /// The watched keys if the commands are one transaction, and `None` if each is atomic by itself.
     pub(crate) watched: Option<Vec<(NamespaceId, Bytes, Watch)>>,
+    pub(crate) mode: TransactionMode,
     /// The index of the command that has an idempotency key (0 in a transaction), and the key of its record.
     pub(crate) record: Option<(usize, LockedKey)>,
     /// The keys that the task is known to use.
@@ -94,7 +95,8 @@ impl Task {
         let bytes = requests.iter().map(request_bytes).sum();
         let commands =
             requests.iter().map(|request| (request.namespace, request.spec, Words::of(request.args)));
-        Task { commands: commands.collect(), watched, record, keys, databases: Vec::new(), bytes }
+        let mode = TransactionMode::Multi;
+        Task { commands: commands.collect(), watched, mode, record, keys, databases: Vec::new(), bytes }
     }
 
     pub(super) fn with_requests<T>(&self, then: impl FnOnce(&[Request<'_>]) -> T) -> T {

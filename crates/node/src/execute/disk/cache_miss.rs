@@ -45,6 +45,10 @@ pub(crate) enum Needs {
     /// The request needs the stored outcome for its idempotency key from disk. Holds the shard and the key of
     /// that record.
     Record(ShardId, Vec<u8>),
+    /// The trees of this namespace, for the request's idempotency record.
+    Trees(NamespaceId),
+    /// The idempotency records of these namespaces in the block cache, because a flush keeps them.
+    AllRecords(Vec<NamespaceId>),
     /// A scan of all keys, for the command at this index.
     Keyspace(usize, Box<KeyspaceCommand>),
     /// Capacity in the write buffers.
@@ -118,6 +122,8 @@ impl Needs {
             Needs::Window(scan) => Work::Window(scan),
             Needs::Latches => Work::Latches,
             Needs::Format => Work::Format,
+            Needs::Trees(namespace) => Work::Trees(namespace),
+            Needs::AllRecords(namespaces) => Work::AllRecords(namespaces),
             Needs::Keyspace(at, reading) => Work::Keyspace(at, reading),
             Needs::Capacity(capacity) => Work::Capacity(capacity.retry_after),
             Needs::Space(namespace) => Work::Space(namespace),

@@ -71,6 +71,8 @@ pub struct Fetched {
     pub(crate) latched: bool,
     /// Whether the keys that the request needs were brought into the caches instead of being fetched.
     pub(crate) relies_on_caches: bool,
+    /// Whether the idempotency records that a flush keeps were brought into the block cache.
+    pub(crate) has_loaded_records: bool,
     /// The record of the request's idempotency key. An inner `None` means that it does not exist.
     pub(crate) record: Option<(Option<Found>, PendingRead)>,
     /// The results of keyspace commands, by the command's index in its transaction.
@@ -142,6 +144,7 @@ impl Fetched {
             window_scans: 0,
             latched: false,
             relies_on_caches: false,
+            has_loaded_records: false,
             record: None,
             scanned: Vec::new(),
             scans: 0,

@@ -73,6 +73,8 @@ pub(crate) enum Work {
     AllShards,
     /// Reads the idempotency record whose key is in the `PendingRead`, from the given tree or else the shard's.
     Record(ShardId, Option<Tree>, Option<PendingRead>),
+    /// Brings the idempotency records of these namespaces into the block cache.
+    AllRecords(Vec<NamespaceId>),
     /// Runs a keyspace command. The number is its index in the transaction.
     Keyspace(usize, Box<KeyspaceCommand>),
 }
@@ -203,6 +205,10 @@ impl Prefetch {
             }
             Work::Record(shard, tree, pending_read) => {
                 fetched.read_record(&local, shard, tree.as_ref(), pending_read)
+            }
+            Work::AllRecords(namespaces) => {
+                fetched.load_records(&local, &namespaces);
+                Ok(())
             }
             Work::Keyspace(at, reading) => {
                 reading.run(&local).map(|scanned| fetched.add_scanned(at, scanned))

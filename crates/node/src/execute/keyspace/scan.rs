@@ -3,6 +3,7 @@
 
 use crate::execute::disk::cache_miss::Needs;
 use crate::execute::evaluation::{CommitSite, Evaluation};
+use crate::execute::kept_records::has_any_records;
 use crate::execute::keyspace::KeyspaceCommand;
 use crate::execute::site::{Isolation, Read};
 use crate::session::Request;
@@ -75,6 +76,12 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Empties namespaces, in constant time.
     fn flush(&mut self, request: &Request<'r>, namespaces: &[NamespaceId]) -> Result<Reply, Stop> {
         check_flush(request.args)?;
+        let has_any = |namespace: &NamespaceId| {
+            self.view.services.namespaces.get(namespace.id()).is_some_and(has_any_records)
+        };
+        if !self.view.fetched.has_loaded_records && namespaces.iter().any(has_any) {
+            return Err(self.view.lacks(Needs::AllRecords(namespaces.to_vec())));
+        }
         for namespace in namespaces {
             if self.view.isolation == Isolation::Each {
                 S::clear(self, *namespace)?;

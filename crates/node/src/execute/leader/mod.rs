@@ -23,6 +23,7 @@ use super::transaction::TransactionResult;
 use super::view::BufferView;
 use crate::base::codec::reply_bytes;
 use crate::base::commit_records::RecordKey;
+use crate::base::request::TransactionMode;
 use crate::base::watched::Watch;
 use crate::execute::disk::fetched::Fetched;
 use crate::namespaces::pending_reads::PendingReads;
@@ -247,11 +248,12 @@ pub(crate) fn transaction<'r>(
     list: &[Command<'r>],
     watched: &[(&[u8], Watch)],
     idempotency_key: Option<&[u8]>,
+    mode: TransactionMode,
 ) -> (TransactionResult, Option<Item<'r>>, ReadDependencies) {
     let requests: Vec<_> = list.iter().map(|command| context.request(*command)).collect();
     let watched: Vec<_> = watched.iter().map(|(key, watch)| (context.namespace, *key, *watch)).collect();
     let mut evaluation = context.evaluation(Isolation::All, idempotency_key.map(|key| (0, key)));
-    let transacted = evaluation.transaction(&requests, &watched);
+    let transacted = evaluation.transaction(&requests, &watched, mode);
     let (item, dependencies) = evaluation.view.site.into_item();
     (transacted, item, dependencies)
 }

@@ -359,7 +359,12 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
     ) -> Result<(), Error> {
         let BufferView { site, overlay, .. } = &mut evaluation.view;
         if overlay.is_empty() {
-            return Ok(());
+            match (&record, site.context.full) {
+                (None, _) => return Ok(()),
+                // Full followers would refuse the item of a cancellation, and with it the deletes behind it.
+                (Some(_), Some(full)) => return Err(full.clone()),
+                (Some(_), None) => {}
+            }
         }
         let effects: Vec<_> = overlay.changes().iter().map(|change| change.effect.clone()).collect();
         let elements = overlay.elements(site.context.namespace).cloned().unwrap_or_default();

@@ -339,7 +339,8 @@ fn a_transaction_stores_only_the_last_write_of_each_key() {
     world.store_value("n", "5", 90, None);
     world.mark_pending(90);
     let text = lines("INCR n · INCR n · SETV m 1 · DEL m · GET n");
-    let (transacted, item, dependencies) = transaction(&world.context(), &text.list(), &[], None);
+    let (transacted, item, dependencies) =
+        transaction(&world.context(), &text.list(), &[], None, TransactionMode::Multi);
     let item = item.expect("it writes");
     let version = Reply::version(op_at(100).version());
     let number = Reply::Integer;
@@ -348,7 +349,8 @@ fn a_transaction_stores_only_the_last_write_of_each_key() {
     assert_eq!(serials(&item.reads), [90]);
     assert!(!dependencies.wanted, "its replies share the item's fate");
     let reads = lines("GET n · GET none");
-    let (_, item, dependencies) = transaction(&world.context(), &reads.list(), &[], None);
+    let (_, item, dependencies) =
+        transaction(&world.context(), &reads.list(), &[], None, TransactionMode::Multi);
     assert!(item.is_none() && dependencies.wanted);
     assert_eq!(serials(&dependencies.ops), [90]);
 }
@@ -360,7 +362,9 @@ fn a_watched_key_with_another_version_aborts_a_transaction() {
     world.mark_pending(90);
     let text = lines("SET a 1");
     let version = |serial| Watch::Version(op_at(serial).version());
-    let with = |watched: &[(&[u8], Watch)]| transaction(&world.context(), &text.list(), watched, None);
+    let with = |watched: &[(&[u8], Watch)]| {
+        transaction(&world.context(), &text.list(), watched, None, TransactionMode::Multi)
+    };
     let (_, item, _) = with(&[(b"k", version(90)), (b"none", Watch::ABSENT)]);
     let reads = item.expect("unchanged").reads;
     assert_eq!(serials(&reads), [90], "that it is unchanged rests on a pending write");
@@ -375,7 +379,8 @@ fn a_watched_absent_key_counts_as_changed_if_tombstones_may_be_missing() {
     let mut world = World::new();
     let text = lines("SET a 1");
     let absent = [(&b"none"[..], Watch::AbsentBefore(op_at(90).version()))];
-    let run = |world: &World| transaction(&world.context(), &text.list(), &absent, None);
+    let run =
+        |world: &World| transaction(&world.context(), &text.list(), &absent, None, TransactionMode::Multi);
     assert!(matches!(run(&world), (TransactionResult::Done(_), Some(_), _)));
     // The tree was installed from files in which the tombstones up to this op id had already been purged.
     world.leader.without_tombstones = op_at(90);
@@ -406,7 +411,8 @@ fn a_request_with_an_id_is_executed_once() {
     assert!(refused.done[0].reply.is_error() && refused.items.is_empty());
     let unnamed = commands(&world.context(), text.list().into_iter(), None);
     assert_eq!(unnamed.done[0].reply, Reply::Integer(2));
-    let (transacted, item, _) = transaction(&world.context(), &text.list(), &[], Some(&key));
+    let (transacted, item, _) =
+        transaction(&world.context(), &text.list(), &[], Some(&key), TransactionMode::Multi);
     assert!(matches!(transacted, TransactionResult::Refused(_)) && item.is_none(), "it was no transaction");
 }
 
@@ -423,7 +429,8 @@ fn on_a_full_disk_only_deletes_create_items() {
     assert_eq!(evaluated_batch.done[2].reply, Reply::Nil, "what was refused is not seen");
     for (text, is_taken) in [("DEL k · GET a", true), ("DEL k · SET a 1", false)] {
         let text = lines(text);
-        let (transacted, item, _) = transaction(&world.context(), &text.list(), &[], None);
+        let (transacted, item, _) =
+            transaction(&world.context(), &text.list(), &[], None, TransactionMode::Multi);
         let is_refused = matches!(transacted, TransactionResult::Refused(_));
         assert_eq!((item.is_some(), is_refused), (is_taken, !is_taken), "all of it or nothing");
     }
@@ -477,7 +484,7 @@ fn a_command_too_large_to_forward_is_refused_before_anything_is_done() {
     let evaluated_batch = run(&world, &text);
     assert!(evaluated_batch.done[1].reply.is_error() && !evaluated_batch.done[0].reply.is_error());
     let text = lines("INCR n · GET k");
-    let whole = transaction(&world.context(), &text.list(), &[], None);
+    let whole = transaction(&world.context(), &text.list(), &[], None, TransactionMode::Multi);
     assert!(matches!(whole, (TransactionResult::Refused(_), None, _)), "its replies are too long");
     // The limits of a leader with a large memory budget.
     let limits = Limits {
@@ -496,7 +503,7 @@ fn a_command_too_large_to_forward_is_refused_before_anything_is_done() {
     let command = (resolve(Args::new(&words)).unwrap(), Args::new(&words));
     let refused = commands(&context, std::iter::once(command), None);
     assert!(refused.done[0].reply.is_error() && refused.items.is_empty());
-    let refused = transaction(&context, &[command], &[], None);
+    let refused = transaction(&context, &[command], &[], None, TransactionMode::Multi);
     assert!(matches!(refused, (TransactionResult::Refused(_), None, _)));
 }
 
@@ -529,7 +536,7 @@ fn a_cache_miss_stops_the_following_commands() {
         _ => false,
     };
     assert!(evaluated_batch.stopped.as_ref().is_some_and(is_cold), "{:?}", evaluated_batch.stopped);
-    let (whole, ..) = transaction(&world.context(), &text.list(), &[], None);
+    let (whole, ..) = transaction(&world.context(), &text.list(), &[], None, TransactionMode::Multi);
     assert!(matches!(&whole, TransactionResult::Blocked(1, needs) if is_cold(needs)), "{whole:?}");
 }
 
@@ -554,7 +561,8 @@ fn all_keys_that_a_command_needs_from_disk_are_reported_together() {
     };
     let all = BTreeSet::from([b"{k}".to_vec(), b"{k}1".to_vec(), b"{k}2".to_vec()]);
     assert_eq!(lacks(run(&world, &text).stopped), all);
-    let (TransactionResult::Blocked(0, needs), ..) = transaction(&world.context(), &text.list(), &[], None)
+    let (TransactionResult::Blocked(0, needs), ..) =
+        transaction(&world.context(), &text.list(), &[], None, TransactionMode::Multi)
     else {
         panic!("nothing is in memory");
     };

@@ -17,6 +17,7 @@ use crate::execute::disk::pending_read::PendingRead;
 use crate::execute::disk::prefetch::Work;
 use crate::execute::evaluation::{CommitSite, Ended, Evaluation};
 use crate::execute::idempotency::IdempotencyRecord;
+use crate::execute::kept_records::RecordKeeper;
 use crate::execute::overlay::{Change, Overlay};
 use crate::execute::seeds::Seeds;
 use crate::execute::site::Isolation;
@@ -32,7 +33,7 @@ use kvorum_engine::{Attributes, Batch, Durability, Sequence, Tree};
 use kvorum_history::ChangedKeys;
 use kvorum_model::{Effect, Effects, ErrorReply, Reply, Stop};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The state that the replies to one input buffer depend on. The replies may be sent once it is durable.
@@ -95,6 +96,8 @@ pub(crate) struct LocalSite<'n> {
     rank_changes: RankChanges,
     /// The keys that `batch` changes in shards with a history. `None` if no latched shard has one.
     changes: Option<BTreeMap<ShardId, ChangedKeys>>,
+    /// The shards that `batch` clears.
+    cleared: BTreeSet<ShardId>,
 }
 
 /// An evaluation of requests directly on this node's trees.
@@ -138,6 +141,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                     replicated: None,
                     rank_changes: RankChanges::default(),
                     changes: has_history.then(BTreeMap::new),
+                    cleared: BTreeSet::new(),
                 },
                 services: local.services(),
                 isolation,
@@ -172,6 +176,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
     pub(crate) fn write(&mut self, next: usize) -> Result<Option<Reply>, Capacity> {
         let BufferView { site, overlay, .. } = &mut self.view;
         site.add_waiting(overlay);
+        site.keep_records();
         let from = std::mem::replace(&mut site.batch_from, next);
         let dependents = std::mem::take(&mut site.dependents);
         let Err(error) = site.write_batch() else {
@@ -298,6 +303,7 @@ impl LocalSite<'_> {
                 writer.close();
                 self.batch.clear(tree, writer.write());
                 writer.close();
+                self.cleared.insert(shard);
                 self.changed_keys(shard).into_iter().for_each(ChangedKeys::flush);
             }
         }
@@ -313,6 +319,20 @@ impl LocalSite<'_> {
                 self.changed_keys(shard).into_iter().for_each(|keys| keys.add(effect.key()));
             }
         }
+    }
+
+    /// Writes the idempotency records of the shards that the batch clears again.
+    #[inline]
+    fn keep_records(&mut self) {
+        if self.cleared.is_empty() {
+            return;
+        }
+        let mut keeper = RecordKeeper::new(self.local, self.now_ms, self.batch.bytes() as u64);
+        for shard in std::mem::take(&mut self.cleared) {
+            let records = self.local.tree(shard).map(|tree| keeper.records_of(tree)).unwrap_or_default();
+            records.into_iter().for_each(|record| self.remember(shard, record));
+        }
+        keeper.finish();
     }
 
     /// Writes the batch, if there is anything in it.
@@ -434,6 +454,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                     Some(replicated) => replicated.writes(shard).clear(),
                     None => site.batch.clear(tree, writer.write()),
                 }
+                site.cleared.insert(shard);
                 site.changed_keys(shard).into_iter().for_each(ChangedKeys::flush);
             }
         }
@@ -471,6 +492,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         if let Some((shard, record)) = record {
             site.remember(shard, record);
         }
+        site.keep_records();
         match site.replicated {
             Some(_) => site.propose(overlay),
             None => site.write_batch(),

@@ -120,6 +120,8 @@ impl Plan {
             Run::Keyspace(Keyspace::FlushDb) => self.latches.insert_namespace(request.namespace),
             Run::Keyspace(Keyspace::FlushAll) => {
                 local.namespaces.databases().all().for_each(|each| self.latches.insert_namespace(each));
+                // In a transaction, this shard stores the idempotency record.
+                self.latches.insert(shard_of(request.namespace, b""));
             }
             Run::Keyspace(_) if isolation == Isolation::All => {
                 self.latches.insert_namespace(request.namespace);

@@ -81,10 +81,11 @@ fn execute(
     }
     let watched: Vec<_> =
         watched.keys.iter().map(|(namespace, key, watch)| (*namespace, &key[..], *watch)).collect();
-    let transacted = match evaluation.transaction(requests, &watched) {
+    let transacted = match evaluation.transaction(requests, &watched, session.transaction_mode) {
         TransactionResult::Done(replies) => Ok(TransactionOutcome::Done(replies)),
         TransactionResult::Changed => Ok(TransactionOutcome::Changed),
         TransactionResult::Refused(error) => Ok(refused(error)),
+        TransactionResult::Aborted(error) => Ok(TransactionOutcome::Error(error)),
         TransactionResult::Blocked(at, needs) => {
             Err(evaluation.work(needs, requests.get(at..).unwrap_or_default()))
         }

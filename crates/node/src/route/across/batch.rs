@@ -165,7 +165,11 @@ impl Batch<'_> {
         let mut coordinator = Coordinator::new(self.groups.len(), Rules::default());
         while let Some(&(_, step)) = coordinator.round().last() {
             match step {
-                Step::Evaluate => results = self.evaluate(&mut coordinator, &tasks, is_long).await,
+                Step::Evaluate => {
+                    // A client may have left while the batch waited for its locks.
+                    tasks.retain(|queued| !queued.reply.is_closed());
+                    results = self.evaluate(&mut coordinator, &tasks, is_long).await;
+                }
                 _ => {
                     if step == Step::Forget {
                         running.end();

@@ -57,7 +57,7 @@ impl Router<'_> {
         };
         match reply {
             Ok(ForwardReply::Commit(reply)) => Ok(*reply),
-            Ok(ForwardReply::Refused(text)) => Err(CallFailure::Refused(ErrorReply::new(text))),
+            Ok(ForwardReply::Refused(text)) => Err(CallFailure::Refused(ErrorReply::from_wire(&text))),
             Err(RetryReason::Lost) => Err(CallFailure::Lost),
             _ => Err(CallFailure::NotExecuted),
         }

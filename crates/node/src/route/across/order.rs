@@ -72,6 +72,7 @@ impl Router<'_> {
                 .and_then(|(at, id)| Some((at.checked_sub(replies.len()).filter(|at| *at < count)?, id)));
             // The step with the idempotency key must be reached in this call, so no earlier one may stop halfway.
             let own = ReadOptions { id: id.or(options.id.map(|(_, id)| (usize::MAX, id))), ..options };
+            let before = replies.len();
             replies.extend(match next {
                 Next::AtLeaders(_) => self.at_leaders(layout, &rest[..count], own, session, None).await,
                 Next::Across(_) => {
@@ -86,6 +87,7 @@ impl Router<'_> {
                     replies
                 }
             });
+            self.node.refuse_after_interruption(session, requests, &mut replies, before);
             if replies.len() >= requests.len() || options.has_enough() || session.has_partial_replies() {
                 return replies;
             }

@@ -2,6 +2,7 @@
 
 use super::batch::start_batches;
 use super::queue::{Attempted, GroupItems, Obstacle, Queued, SLOW_MICROS, Scopes, Sharing};
+use crate::base::request::TransactionMode;
 use crate::execute::across::task::{Deferral, Task, TaskResult, replace_version};
 use crate::execute::disk::prefetch::dropped;
 use crate::execute::idempotency_record_key;
@@ -34,11 +35,12 @@ impl Router<'_> {
         &self,
         requests: &[Request<'_>],
         watched: &Watched,
-        id: Option<&[u8]>,
+        (id, mode): (Option<&[u8]>, TransactionMode),
         written: &mut Written,
     ) -> TransactionOutcome {
-        let task =
+        let mut task =
             Task::new(requests, Some(watched.keys.clone()), id.map(|id| (0, idempotency_record_key(id))));
+        task.mode = mode;
         match self.run_task(task, requests, written).await {
             Ok(replies) => TransactionOutcome::Done(replies),
             Err(Failure::Changed) => TransactionOutcome::Changed,

@@ -89,6 +89,7 @@ impl LeaderExecutor<'_> {
             let earlier = dependencies.ops.iter().filter(|op| Some(**op) < replica.next_op());
             first.reads.extend(earlier.filter(|op| !first.reads.contains(op)).copied().collect::<Ops>());
         }
+        self.keep_records(replica, &mut items);
         let wall_ms = self.node.inner.time.now();
         let (mut batch, mut ops, mut rank_changes) = (SpareBatch::take(), Ops::new(), RankChanges::default());
         let (ranks, shards) = (&self.node.inner.ranks, replica.group().shards);

@@ -4,6 +4,7 @@
 use super::in_flight::InFlight;
 use super::prefetched::{CacheMiss, Prefetched};
 use super::shard_scan::pending;
+use crate::base::request::TransactionMode;
 use crate::base::waits::Waits;
 use crate::base::watched::Watch;
 use crate::execute::disk::fetched::Fetched;
@@ -150,8 +151,9 @@ impl<'n> LeaderExecutor<'n> {
         list: &[Command<'_>],
         watched: &[(&[u8], Watch)],
         id: Option<&[u8]>,
+        mode: TransactionMode,
     ) -> ForwardReply {
-        self.with_outbound_batching(self.transact(list, watched, id)).await
+        self.with_outbound_batching(self.transact(list, watched, id, mode)).await
     }
 
     async fn transact(
@@ -159,11 +161,14 @@ impl<'n> LeaderExecutor<'n> {
         list: &[Command<'_>],
         watched: &[(&[u8], Watch)],
         id: Option<&[u8]>,
+        mode: TransactionMode,
     ) -> ForwardReply {
         let key = id.map(idempotency_record_key);
+        let cancelled = key.as_deref().filter(|_| mode == TransactionMode::Cancel);
+        let _cancelling = cancelled.map(|key| self.node.inner.batcher.cancellations.begin(key));
         let mut prefetched = Prefetched::default();
         let (transacted, in_flight) = loop {
-            match self.try_transaction(list, watched, key.as_deref(), &prefetched) {
+            match self.try_transaction(list, watched, (key.as_deref(), mode), &prefetched) {
                 Err(not) => return not.answer(1),
                 Ok(Ok(done)) => break done,
                 Ok(Err(_)) if prefetched.fetched.scans >= list.len() + SCANS_MAX => {
@@ -183,6 +188,7 @@ impl<'n> LeaderExecutor<'n> {
         let reply = match transacted {
             TransactionResult::Done(replies) => Reply::Array(replies),
             TransactionResult::Refused(error) => error.reply(),
+            TransactionResult::Aborted(error) => Reply::Error(error),
             TransactionResult::Changed if fates.are_reads_confirmed() => return ForwardReply::Changed,
             TransactionResult::Changed | TransactionResult::Blocked(..) => {
                 return ForwardReply::one(fates.kept.version(), CommandOutcome::Again);
@@ -229,6 +235,7 @@ impl<'n> LeaderExecutor<'n> {
 
     /// Empties shards of the group, atomically.
     pub(crate) async fn clear(&self, shards: ShardRange) -> ForwardReply {
+        self.load_records(shards.iter()).await;
         let tried = self.when_unlocked(Scope::All, |replica, pending_reads, turn, out| {
             check_shards(replica, shards)?;
             if replica.has_history() && shards.count < self.namespace.shards() {
@@ -453,7 +460,7 @@ impl<'n> LeaderExecutor<'n> {
         &self,
         list: &[Command<'_>],
         watched: &[(&[u8], Watch)],
-        key: Option<&[u8]>,
+        (key, mode): (Option<&[u8]>, TransactionMode),
         prefetched: &Prefetched,
     ) -> Result<Result<(TransactionResult, InFlight), CacheMiss>, NotExecuted> {
         self.at_leader(|replica, pending_reads, turn, out| {
@@ -463,7 +470,7 @@ impl<'n> LeaderExecutor<'n> {
             }
             let context = self.context(replica, pending_reads, prefetched, turn)?;
             let epoch = context.next.epoch();
-            let (transacted, item, dependencies) = leader::transaction(&context, list, watched, key);
+            let (transacted, item, dependencies) = leader::transaction(&context, list, watched, key, mode);
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Capacity);
             }

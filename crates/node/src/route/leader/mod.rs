@@ -1,10 +1,12 @@
 //! The side of a forwarded request that holds a replica: it executes the request and replies.
 
 pub(super) mod batcher;
+mod cancellations;
 pub(super) mod follower_reads;
 mod history;
 pub(super) mod in_flight;
 pub(super) mod inbound;
+mod kept_records;
 pub(super) mod leader_executor;
 mod lock_waits;
 pub(super) mod locked_reads;

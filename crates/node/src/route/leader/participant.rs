@@ -55,8 +55,9 @@ impl Latched<'_> {
 
     /// Checks that the group can take the writes of a batch. Once they are prepared, it cannot refuse them.
     fn admit(&mut self, writes: &GroupWrites) -> Result<(), NotExecuted> {
-        let (inner, refused) =
-            (&self.here.node.inner, |error: &kvorum_catalog::Error| NotExecuted::Refused(error.resp()));
+        let inner = &self.here.node.inner;
+        // The cause decides the status of an HTTP response.
+        let refused = |error: &kvorum_catalog::Error| NotExecuted::Refused(error.error_reply().to_wire());
         writes
             .shards
             .iter()
@@ -84,6 +85,15 @@ impl Latched<'_> {
 impl LeaderExecutor<'_> {
     /// Executes a coordinator's request.
     pub(crate) async fn take_part(&self, request: &CommitRequest) -> ForwardReply {
+        if let CommitRequest::Prepare { writes, .. } | CommitRequest::Decide { writes, .. } = request {
+            let cleared: Vec<_> = writes
+                .shards
+                .iter()
+                .filter(|changes| changes.clears)
+                .map(|changes| self.shard_of(changes))
+                .collect();
+            self.load_records(cleared.into_iter()).await;
+        }
         let answer = match request {
             CommitRequest::Lock { request } => self.lock(request).await,
             CommitRequest::Renew { grant } => {

@@ -117,6 +117,10 @@ impl LeaderExecutor<'_> {
                     break;
                 }
             }
+            let record_key = record_keys.get(begun.done).copied().flatten();
+            if record_key.is_some_and(|key| self.node.inner.batcher.cancellations.contains(key)) {
+                break;
+            }
             self.advance(list, record_keys, &|_| list.len(), &mut begun)?;
         }
         let read_micros = begun_at.map_or(0, |begun_at| now().micros_since(begun_at));

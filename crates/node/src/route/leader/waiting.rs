@@ -1,5 +1,6 @@
 //! Queues the commands for this node's replicas until their thread has processed all ready input.
 
+use super::cancellations::Cancellations;
 use crate::base::gatherer::{Gatherer, STRIPES};
 use crate::execute::leader::Ops;
 use crate::route::retry::RetryReason;
@@ -25,6 +26,7 @@ pub(crate) struct Batcher {
     /// The encoded string commands for a leader. The flag separates writes from reads.
     pub(crate) calls: Gatherer<(StoreId, ShardId, bool), Bytes, Result<ForwardReply, RetryReason>>,
     pub(crate) transactions: Gatherer<(NamespaceId, ShardId), QueuedTransaction, Option<ForwardReply>>,
+    pub(super) cancellations: Cancellations,
 }
 
 #[derive(Default)]
@@ -84,6 +86,7 @@ impl Default for Batcher {
             read_rounds: Gatherer::default(),
             calls: Gatherer::default(),
             transactions: Gatherer::default(),
+            cancellations: Cancellations::default(),
         }
     }
 }

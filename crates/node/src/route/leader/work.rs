@@ -4,10 +4,12 @@ use super::batcher::execute_list;
 use super::leader_executor::LeaderExecutor;
 use super::pages::next_page;
 use super::shard_scan::ShardScan;
+use crate::base::request::TransactionMode;
 use crate::base::watched::decode_watches;
 use crate::cache::cursor::Cursor;
 use crate::route::wire::forward_batch::resolved;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
+use crate::route::wire::transaction_mode;
 use bytes::Bytes;
 use kvorum_catalog::{ShardRange, offload};
 use kvorum_model::ErrorReply;
@@ -28,6 +30,7 @@ pub(crate) async fn execute(
             execute_words(here, &words, id).await
         }
         Work::Transaction { watched, commands } => {
+            let (mode, commands) = transaction_mode::decode(commands);
             if commands.len() >= offload::COMMANDS_MIN {
                 offload::begin().await;
             }
@@ -38,11 +41,12 @@ pub(crate) async fn execute(
                 Err(error) => return bad(error),
             };
             if watched.is_empty()
+                && mode == TransactionMode::Multi
                 && let Some(reply) = here.share_transaction(commands, &list, id).await
             {
                 return reply;
             }
-            here.transaction(&list, &decode_watches(watched), id).await
+            here.transaction(&list, &decode_watches(watched), id, mode).await
         }
         Work::Versions(keys) => here.watch(&keys.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await,
         Work::Commit(request) => Box::pin(here.take_part(request)).await,

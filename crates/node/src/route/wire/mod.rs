@@ -3,3 +3,4 @@
 pub(super) mod commit_messages;
 pub(super) mod forward_batch;
 pub(super) mod forward_codec;
+pub(crate) mod transaction_mode;

@@ -43,7 +43,7 @@ fn transactions_share_an_item_with_a_record_for_each_unless_one_is_a_retry() {
     }
     world.store.write(&batch, Durability::Written).unwrap().wait().unwrap();
     assert!(transactions(&world.context(), &text.list(), &[(3, None), (1, c)]).is_none());
-    let (retried, item, _) = transaction(&world.context(), &text.list()[3..], &[], c);
+    let (retried, item, _) = transaction(&world.context(), &text.list()[3..], &[], c, TransactionMode::Multi);
     assert_eq!((replies(retried), item.is_none()), (vec![Reply::Integer(3)], true));
 }
 

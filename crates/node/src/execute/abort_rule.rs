@@ -1,0 +1,54 @@
+//! Aborts a transaction at its first refused write, if its mode asks for that.
+
+use crate::base::limits::effects_bytes;
+use crate::base::request::{Request, TransactionMode, is_composite};
+use crate::namespaces::Table;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_model::{Effects, ErrorReply, Flags, Reply};
+use std::collections::BTreeMap;
+
+/// Follows the commands of one evaluation of a transaction.
+pub(super) struct AbortRule<'n> {
+    is_on: bool,
+    namespaces: &'n Table,
+    /// The bytes that the writes so far were charged under `max-size`. They are given back on drop, or else a
+    /// transaction that wrote nothing would make the next writes fail.
+    charged: BTreeMap<NamespaceId, u64>,
+}
+
+impl<'n> AbortRule<'n> {
+    pub(super) fn new(
+        mode: TransactionMode,
+        requests: &[Request<'_>],
+        namespaces: &'n Table,
+    ) -> AbortRule<'n> {
+        let is_on = mode == TransactionMode::AllOrNothing || is_composite(requests);
+        AbortRule { is_on, namespaces, charged: BTreeMap::new() }
+    }
+
+    /// Takes the reply of a command. Fails with its error if the transaction must write nothing.
+    pub(super) fn check(&self, request: &Request<'_>, reply: &Reply) -> Result<(), ErrorReply> {
+        reply.error().filter(|_| self.is_on && request.spec.is_write()).cloned().map_or(Ok(()), Err)
+    }
+
+    /// Takes the effects of a command that has succeeded.
+    pub(super) fn note(&mut self, request: &Request<'_>, effects: &Effects<'_>) {
+        if self.is_on && request.spec.flags.has(Flags::DENYOOM) && !effects.is_empty() {
+            *self.charged.entry(request.namespace).or_default() += effects_bytes(effects);
+        }
+    }
+
+    /// Reports that the transaction's writes are kept.
+    pub(super) fn commit(mut self) {
+        self.charged.clear();
+    }
+}
+
+impl Drop for AbortRule<'_> {
+    fn drop(&mut self) {
+        for (namespace, bytes) in &self.charged {
+            let limited = self.namespaces.get(namespace.id()).filter(|namespace| !namespace.is_unlimited());
+            limited.into_iter().for_each(|namespace| namespace.release_space(*bytes));
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Cancels requests that this node has sent and given up, so that they cannot run later.
+//!
+//! A request that changes nothing leaves no idempotency record. So a retry that finds nothing to pop proves nothing
+//! about the first attempt, which may still be on its way or waiting for a lock. A cancellation is a transaction that
+//! stores a record under the request's idempotency key. Whichever of the two comes second is refused.
+
+use super::interruption::is_unknown;
+use super::router::{ReadOptions, Router};
+use super::split::{unknown, unknown_transaction};
+use crate::base::codec;
+use crate::base::request::TransactionMode;
+use crate::execute::{OWN_KEYS, REUSED_ID};
+use crate::node::Node;
+use crate::session::{Request, Session, TransactionOutcome, Watched};
+use bytes::{Bytes, BytesMut};
+use kvorum_catalog::tasks::Boxed;
+use kvorum_model::{Args, ErrorReply, Reply, resolve};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The result of [`Node::cancel`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cancellation {
+    /// The request has had no effect, and never will.
+    Cancelled,
+    /// The request was executed. Repeating it under its idempotency key returns its reply.
+    TooLate,
+}
+
+impl Node {
+    /// Cancels the command or transaction that was sent under the idempotency key `id`. After an error it is safe
+    /// to call this again.
+    ///
+    /// A leader that runs release 0.3.0 only reports whether the request has been executed so far.
+    pub fn cancel<'f>(
+        &'f self,
+        requests: &'f [Request<'f>],
+        id: &'f [u8],
+    ) -> Boxed<'f, Result<Cancellation, ErrorReply>> {
+        Box::pin(async move {
+            // The record belongs to the shard of the first key, or else to that of the empty key.
+            let first =
+                |request: &Request<'f>| Some((request.namespace, request.spec.keys_of(request.args).next()?));
+            let keyless =
+                || Some((requests.iter().find(|request| request.spec.is_write())?.namespace, &b""[..]));
+            let Some((namespace, key)) = requests.iter().find_map(first).or_else(keyless) else {
+                return Ok(Cancellation::Cancelled);
+            };
+            let words = [&b"EXISTS"[..], key];
+            let args = Args::new(&words);
+            let mut session = Session::new();
+            session.request_id = Some(Bytes::copy_from_slice(id));
+            session.transaction_mode = TransactionMode::Cancel;
+            let (probe, nothing) = ([Request { namespace, spec: resolve(args)?, args }], Watched::new());
+            let done = self.run_transaction(&mut session, &probe, &nothing).await;
+            let done = done.map_err(|error| error.error_reply())?;
+            match done.durable().await.map_err(|error| error.error_reply())? {
+                TransactionOutcome::Error(error) if error.text() == REUSED_ID => Ok(Cancellation::TooLate),
+                TransactionOutcome::Error(error) => Err(error),
+                TransactionOutcome::Done(_) | TransactionOutcome::Changed => Ok(Cancellation::Cancelled),
+            }
+        })
+    }
+}
+
+/// Finds out whether a reply is lost during one request. The connection's flag may be set from earlier ones.
+pub(super) struct Losses<'l> {
+    flag: &'l AtomicBool,
+    was_set: bool,
+}
+
+impl<'l> Losses<'l> {
+    pub(super) fn begin(flag: &'l AtomicBool) -> Losses<'l> {
+        Losses { flag, was_set: flag.load(Relaxed) && flag.swap(false, Relaxed) }
+    }
+
+    /// Returns `id` if an attempt under it was given up and must be cancelled. An id that a client has chosen is
+    /// never cancelled, because the client may repeat the request.
+    pub(super) fn end(self, id: Option<&[u8]>) -> Option<&[u8]> {
+        id.filter(|id| self.flag.load(Relaxed) && id.starts_with(OWN_KEYS))
+    }
+}
+
+impl Drop for Losses<'_> {
+    fn drop(&mut self) {
+        if self.was_set {
+            self.flag.store(true, Relaxed);
+        }
+    }
+}
+
+/// Returns whether a reply is the one in an idempotency record, which has no pub/sub messages.
+fn is_recorded(reply: &Reply, recorded: &Reply) -> bool {
+    let encode = |reply: &Reply| {
+        let (mut bare, mut bytes) = (reply.clone(), BytesMut::new());
+        bare.take_messages(&mut Vec::new());
+        codec::reply::put(&bare, &mut bytes);
+        bytes
+    };
+    encode(reply) == encode(recorded)
+}
+
+impl Router<'_> {
+    /// Makes `reply` final, which the retry of a write got after an attempt under `id` was given up.
+    pub(super) async fn confirm_command(
+        &self,
+        request: &Request<'_>,
+        (id, options): (&[u8], ReadOptions<'_>),
+        reply: &mut Reply,
+    ) {
+        let requests = std::slice::from_ref(request);
+        if reply.error().is_some_and(is_unknown) {
+            return;
+        }
+        let recorded = match self.node.cancel(requests, id).await {
+            Ok(Cancellation::Cancelled) => return,
+            Ok(Cancellation::TooLate) => {
+                let options = ReadOptions { id: Some((0, id)), ..options };
+                self.requests(requests, options, &mut Session::new(), None).await.pop()
+            }
+            Err(_) => None,
+        };
+        match recorded {
+            Some(recorded) if is_recorded(reply, &recorded) => {}
+            Some(recorded) if !recorded.is_error() => *reply = recorded,
+            _ => *reply = Reply::Error(unknown(request.spec)),
+        }
+    }
+
+    /// Like [`Router::confirm_command`], for a transaction.
+    pub(super) async fn confirm_transaction(
+        &self,
+        session: &mut Session,
+        (requests, watched): (&[Request<'_>], &Watched),
+        id: &[u8],
+        outcome: TransactionOutcome,
+    ) -> TransactionOutcome {
+        if matches!(&outcome, TransactionOutcome::Error(error) if is_unknown(error)) {
+            return outcome;
+        }
+        match self.node.cancel(requests, id).await {
+            Ok(Cancellation::Cancelled) => return outcome,
+            Ok(Cancellation::TooLate) => session.request_id = Some(Bytes::copy_from_slice(id)),
+            Err(_) => return TransactionOutcome::Error(unknown_transaction()),
+        }
+        match (outcome, self.route_transaction(session, requests, watched).await) {
+            (TransactionOutcome::Done(replies), TransactionOutcome::Done(recorded))
+                if replies.iter().zip(&recorded).all(|(reply, recorded)| is_recorded(reply, recorded)) =>
+            {
+                TransactionOutcome::Done(replies)
+            }
+            (_, recorded @ TransactionOutcome::Done(_)) => recorded,
+            _ => TransactionOutcome::Error(unknown_transaction()),
+        }
+    }
+}
