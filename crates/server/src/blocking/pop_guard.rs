@@ -1,8 +1,8 @@
-//! Restores elements that a blocking pop in a cluster removed but did not deliver.
+//! Cancels a blocking command in a cluster whose reply no client will get, or restores the elements that it removed.
 //!
-//! A pop that was sent to a shard's leader cannot be recalled, and may commit after its client has gone. It
-//! runs under a request id, however, so repeating it returns the original reply. If the first attempt was
-//! never executed, the repetition pops instead. In both cases the reply lists exactly what to push back.
+//! A pop that was sent to a shard's leader may run after its client has gone. It has a request id, however, under
+//! which it can be cancelled. If it is too late for that, repeating the pop returns the original reply, which lists
+//! exactly what to push back.
 
 use crate::base::time;
 use crate::blocking::put_back::undo_command;
@@ -11,12 +11,13 @@ use crate::execute::caller::publish_messages;
 use crate::execute::retryable_errors::is_retryable;
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, lookup};
-use kvorum_node::{Consistency, Request, Session};
+use kvorum_model::{Args, BlockingCall, ErrorReply, Publication, Reply, lookup};
+use kvorum_node::{Cancellation, Consistency, Request, Session};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 /// How long a request is repeated. A shard remembers the server's request ids for 60 seconds, and a later
 /// repetition could push the elements twice.
@@ -28,7 +29,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// outlive their connections.
 static RECOVERIES: Semaphore = Semaphore::const_new(16_384);
 
-/// Undoes a pop in the background when it is dropped, unless it was [disarmed](PopGuard::disarm).
+/// Cancels or undoes a pop in the background when it is dropped, unless it was [disarmed](PopGuard::disarm).
 pub(crate) struct PopGuard(Option<Box<Pop>>);
 
 struct Pop {
@@ -40,14 +41,14 @@ struct Pop {
 
 impl PopGuard {
     /// Guards `request`, which is about to run under the server-generated `id`. Returns `None` for commands
-    /// that cannot be undone.
+    /// that only read.
     pub(crate) fn new(
         shared: &Arc<Shared>,
         request: Request<'_>,
         id: &Bytes,
         consistency: Consistency,
     ) -> Option<PopGuard> {
-        BlockingCall::can_undo(request.spec).then(|| {
+        request.spec.is_write().then(|| {
             let words = request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
             let command = BlockedCommand { spec: request.spec, namespace: request.namespace, words };
             PopGuard(Some(Box::new(Pop { shared: Arc::clone(shared), command, id: id.clone(), consistency })))
@@ -89,6 +90,16 @@ pub(crate) fn is_unknown(reply: &Reply) -> bool {
 
 impl Pop {
     async fn undo(&self) -> Result<(), ErrorReply> {
+        if self.cancel().await? == Cancellation::Cancelled {
+            return Ok(());
+        }
+        if self.shared.node.pubsub().publishes_writes() {
+            // The invalidations of client-side caches were attached to the reply.
+            self.shared.publish(Publication::any_written(), None);
+        }
+        if !BlockingCall::can_undo(self.command.spec) {
+            return Ok(());
+        }
         let popped = self.execute(&self.command, &self.id).await?;
         let Some(words) = undo_command(&self.command, &popped) else { return Ok(()) };
         let Some(spec) = words.first().and_then(|name| lookup(name)) else { return Ok(()) };
@@ -96,7 +107,34 @@ impl Pop {
         self.execute(&push, &self.shared.request_ids.make()).await.map(drop)
     }
 
-    /// Repeats `command` under `id` until its outcome is definite, the time is up, or the server stops.
+    async fn cancel(&self) -> Result<Cancellation, ErrorReply> {
+        let BlockedCommand { spec, namespace, words } = &self.command;
+        let words: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
+        let requests = [Request { namespace: *namespace, spec, args: Args::new(&words) }];
+        let deadline = time::now() + RETRY_FOR;
+        loop {
+            match self.shared.node.cancel(&requests, &self.id).await {
+                Ok(Cancellation::Cancelled) if time::now() >= deadline => {
+                    return Err(ErrorReply::new("its request id may have expired during a wait for locks"));
+                }
+                Ok(result) => return Ok(result),
+                Err(error) => self.pause_before_retry(error, deadline).await?,
+            }
+        }
+    }
+
+    /// Fails with `error` if it is final, the time is up, or the server stops.
+    async fn pause_before_retry(&self, error: ErrorReply, deadline: Instant) -> Result<(), ErrorReply> {
+        let reply = Reply::Error(error.clone());
+        let is_transient = is_retryable(&reply) || is_unknown(&reply);
+        if !is_transient || time::now() >= deadline || self.shared.shutdown.is_stopping() {
+            return Err(error);
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+
+    /// Repeats `command` under `id` until its outcome is definite.
     async fn execute(&self, command: &BlockedCommand, id: &Bytes) -> Result<Reply, ErrorReply> {
         let words: Vec<&[u8]> = command.words.iter().map(Bytes::as_ref).collect();
         let requests =
@@ -110,11 +148,7 @@ impl Pop {
             // caches.
             publish_messages(shared, &mut session, std::slice::from_mut(&mut reply));
             let Some(error) = reply.error() else { return Ok(reply) };
-            let is_transient = is_retryable(&reply) || is_unknown(&reply);
-            if !is_transient || time::now() >= deadline || shared.shutdown.is_stopping() {
-                return Err(error.clone());
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            self.pause_before_retry(error.clone(), deadline).await?;
         }
     }
 }

@@ -12,7 +12,8 @@ use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderValue, RETRY_AFTER};
 use kvorum_model::{Args, Cause, ErrorReply, Publication, Reply, resolve};
 use kvorum_node::{
-    Commit, Consistency, NamespaceId, PastMoment, Request, Session, TransactionOutcome, Watched,
+    Commit, Consistency, NamespaceId, PastMoment, Request, Session, TransactionMode, TransactionOutcome,
+    Watched,
 };
 use serde_json::json;
 use std::io;
@@ -49,9 +50,16 @@ impl Job<'_> {
         }
     }
 
-    /// Commands that are executed as a transaction.
+    /// Commands that are executed as a transaction, which writes nothing if one of its writes fails.
     pub(super) fn atomically(namespace: NamespaceId, consistency: Consistency) -> Job<'static> {
         Job { atomic: true, ..Job::in_order(namespace, consistency) }
+    }
+
+    fn transaction_mode(&self) -> TransactionMode {
+        // The claim of an idempotency key, whose id no header can contain, must not fail if database 0 is full: the
+        // request may be a delete, or concern another namespace.
+        let is_claim = self.request_id.is_some_and(|id| id.starts_with(b"\0"));
+        if is_claim { TransactionMode::Multi } else { TransactionMode::AllOrNothing }
     }
 }
 
@@ -87,6 +95,7 @@ pub(super) async fn run(
     let mut session = Session::new();
     session.consistency = job.consistency;
     session.request_id = job.request_id.map(Bytes::copy_from_slice);
+    session.transaction_mode = job.transaction_mode();
     session.rules = job.rules.cloned();
     session.as_of = job.as_of;
     // Charge the replies to a new memory account, because the connection's account may still include an
@@ -136,9 +145,25 @@ async fn execute(
     let done = shared.node.run_transaction(execution, requests, &watched).await.map_err(read_failed)?;
     settle(done.commit).await?;
     match done.outcome {
+        TransactionOutcome::Done(replies) if job.transaction_mode() == TransactionMode::AllOrNothing => {
+            check_writes(requests, &replies).map(|()| Some(replies))
+        }
         TransactionOutcome::Done(replies) => Ok(Some(replies)),
         TransactionOutcome::Changed => Ok(None),
         TransactionOutcome::Error(error) => Err(error_response(&Reply::Error(error))),
+    }
+}
+
+/// Fails if a transaction has gone on after a refused write, as it does on a leader of release 0.3.0 before cluster
+/// version 4. The response then must not say that nothing was written.
+fn check_writes(requests: &[Request<'_>], replies: &[Reply]) -> Result<(), ShortResponse> {
+    let writes = || requests.iter().zip(replies).filter(|(request, _)| request.spec.is_write());
+    match writes().find_map(|(_, reply)| reply.error()) {
+        None => Ok(()),
+        Some(error) if writes().all(|(_, reply)| reply.is_error()) => Err(refusal(error.clone())),
+        Some(error) => Err(refusal(ErrorReply::new(format!(
+            "UNKNOWN executed for only some of the keys; the others failed with: {error}"
+        )))),
     }
 }
 

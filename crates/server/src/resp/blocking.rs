@@ -70,11 +70,13 @@ enum Event {
 
 /// The retry state of a blocked client.
 pub(super) struct RetryState {
-    /// The idempotency key of the attempts. It is always set in a cluster, so that retrying a pop whose reply
+    /// The idempotency key of the next attempt. It is always set in a cluster, so that retrying a pop whose reply
     /// was lost returns that reply instead of popping again.
     id: Option<Bytes>,
     /// Whether the client chose the blocking command's idempotency key itself, with `CLIENT REQUESTID`.
     has_client_request_id: bool,
+    /// Whether an attempt under the client's idempotency key got no reply, and so may still be executed.
+    may_run_later: bool,
     /// Whether each key is tried separately, because the keys are in different shards.
     tries_keys_separately: bool,
     /// Whether this is the first attempt at the blocking command, which reports errors that later attempts
@@ -120,9 +122,10 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
         self.session.client.facts.lock().last_command = request.spec.name;
-        let Ok(call) = BlockingCall::parse(request.spec, request.args) else {
-            // The arguments are invalid: execute the command normally, so that it produces its own error
-            // reply.
+        let call = BlockingCall::parse(request.spec, request.args);
+        let (Ok(call), None) = (call, &self.refusal) else {
+            // The arguments are invalid, or the pipeline was interrupted. Executing the command normally produces
+            // the right error.
             return self.execute(&mut vec![request], wire).await;
         };
         if call.last_ids().is_empty() {
@@ -172,8 +175,6 @@ impl Pipeline {
         let command = BlockedCommand { spec: request.spec, namespace: request.namespace, words };
         let waiting = PendingWait { command: Arc::new(command), tries, until };
         if may_defer {
-            // The saved retry state keeps the idempotency key: if the first attempt at the pop is executed
-            // late, the next attempt returns the elements that it popped.
             self.waiting = Some(Box::new(waiting));
             return Ok(());
         }
@@ -200,6 +201,7 @@ impl Pipeline {
         RetryState {
             id,
             has_client_request_id,
+            may_run_later: false,
             tries_keys_separately: false,
             is_first: true,
             pause: None,
@@ -270,12 +272,11 @@ impl Pipeline {
                 }
             }
             if let Event::Over(reply) = event {
-                // Prefer the last error: nil would wrongly suggest to a retrying client that its earlier
-                // attempt popped nothing.
-                break tries.refusal.take().unwrap_or(reply);
+                break tries.final_error().unwrap_or(reply);
             }
         };
         drop(place);
+        self.note_failure(&reply);
         // As in Redis, the time for which a command was blocked does not count as its duration.
         shared.command_stats.command(command.spec, &reply, Duration::ZERO);
         self.answer(reply, wire).await
@@ -415,22 +416,31 @@ impl Pipeline {
         tries: &mut RetryState,
         wire: &mut ClientSocket,
     ) -> io::Result<Attempt> {
-        if tries.grace_until.is_none() && has_ended(wire).await {
+        if tries.grace_until.is_none() && wire.has_ended().await {
             return Err(CLIENT_GONE.into());
         }
-        // The guard pushes popped elements back if the client never receives them. It is not needed if the
-        // client chose the idempotency key, because that client can fetch the elements by repeating the
-        // command.
+        // The guard cancels the attempt, or pushes its elements back, if the client never receives them. It is
+        // not needed if the client chose the idempotency key, because that client can fetch the elements by
+        // repeating the command.
         let own_id = tries.id.as_ref().filter(|_| !tries.has_client_request_id);
         let (shared, consistency) = (&self.session.shared, self.session.node.consistency);
         let guard = own_id.and_then(|id| PopGuard::new(shared, request, id, consistency));
-        let abandon_from = guard.as_ref().map(|_| tries.grace_until.unwrap_or_else(time::now));
+        let abandon_from =
+            (!tries.has_client_request_id).then(|| tries.grace_until.unwrap_or_else(time::now));
         self.session.node.request_id.clone_from(&tries.id);
         self.session.note_reads(&[request], self.output.is_publishing());
         let attempt = self.run_or_abandon(request, abandon_from, wire).await;
         self.session.confirm_reads();
         self.session.node.request_id = None;
         let mut attempt = attempt?;
+        if self.session.node.has_lost_answer() {
+            match tries.has_client_request_id {
+                true => tries.may_run_later = request.spec.is_write(),
+                // The node has cancelled the idempotency key, unless the attempt has elements.
+                false => tries.id = Some(self.shared().request_ids.make()),
+            }
+            self.invalidate_after_lost_reply();
+        }
         tries.refusal = (tries.has_client_request_id && retryable_errors::is_retryable(&attempt.reply))
             .then(|| attempt.reply.clone());
         let is_refused = attempt.reply.is_error() && !pop_guard::is_unknown(&attempt.reply);
@@ -474,7 +484,9 @@ impl Pipeline {
         tries: &RetryState,
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
-        self.invalidate_after_lost_reply();
+        if request.spec.is_write() {
+            self.note_failure(&attempt.reply);
+        }
         // If the reply is an error such as `UNKNOWN`, the client gets no elements. Drop the guard in that
         // case, which pushes back any elements that the pop removed.
         let guard = attempt.guard.filter(|_| !attempt.reply.is_error());
@@ -489,15 +501,6 @@ impl Pipeline {
     }
 }
 
-/// Whether the client is already known to have closed its side of the connection.
-async fn has_ended(wire: &mut ClientSocket) -> bool {
-    tokio::select! {
-        biased;
-        () = wire.until_ended() => true,
-        () = std::future::ready(()) => false,
-    }
-}
-
 /// Returns the kind of wait queue that a blocking command joins: its namespace, the type of collection that
 /// it waits for, and its consumer group, if any.
 fn kind(namespace: NamespaceId, call: &BlockingCall<'_>) -> WaitKind {
@@ -506,6 +509,14 @@ fn kind(namespace: NamespaceId, call: &BlockingCall<'_>) -> WaitKind {
 }
 
 impl RetryState {
+    /// Returns the error that replaces the reply after a timeout or `CLIENT UNBLOCK`, if nil would wrongly suggest
+    /// that nothing was popped under the client's idempotency key.
+    fn final_error(&mut self) -> Option<Reply> {
+        let unknown =
+            "UNKNOWN an attempt got no reply and may still be executed: repeat it with the same request id";
+        self.may_run_later.then(|| Reply::Error(ErrorReply::new(unknown))).or(self.refusal.take())
+    }
+
     /// Returns whether a connection that writes one of the awaited keys may execute the blocked command on
     /// this client's behalf.
     fn can_be_parked(&self) -> bool {

@@ -19,7 +19,7 @@ pub(super) const CLIENT_GONE: io::ErrorKind = io::ErrorKind::ConnectionAborted;
 pub(super) struct ConnectionCaller<'c> {
     pipeline: &'c mut Pipeline,
     wire: &'c mut ClientSocket,
-    /// The time from which a disconnect ends the wait for other nodes with [`CLIENT_GONE`].
+    /// The time from which a disconnect ends the execution with [`CLIENT_GONE`].
     pub(super) abandon_from: Option<Instant>,
     disk_time: Duration,
 }
@@ -51,11 +51,15 @@ impl Caller for ConnectionCaller<'_> {
     async fn fetch(&mut self, prefetch: Prefetch) -> io::Result<Fetched> {
         let (fetched, took) = self.pipeline.fetch(prefetch, self.wire).await?;
         self.disk_time += took;
+        // The wait may have been for another client's long command.
+        if self.abandon_from.is_some_and(|from| from <= time::now()) && self.wire.has_ended().await {
+            return Err(CLIENT_GONE.into());
+        }
         Ok(fetched)
     }
 
-    /// Forwards requests without assigning an idempotency key, because a blocking command keeps one
-    /// idempotency key for all its attempts.
+    /// Forwards requests without assigning an idempotency key, because a blocking command has
+    /// assigned its own.
     async fn forward(&mut self, node: &Node, requests: &[Request<'_>]) -> io::Result<Vec<Reply>> {
         tokio::select! {
             biased;
@@ -88,7 +92,10 @@ impl Pipeline {
         let mut caller = ConnectionCaller::new(self, wire);
         let done = shared.node.run_watch(&mut caller, namespace, args.from(1), &mut watched).await;
         self.session.watched = watched;
-        Ok(done?.map_or_else(Reply::Error, |()| Reply::Ok))
+        let reply = done?.map_or_else(Reply::Error, |()| Reply::Ok);
+        // A transaction that follows would run without its condition.
+        self.note_failure(&reply);
+        Ok(reply)
     }
 
     pub(super) async fn exec(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
@@ -104,6 +111,7 @@ impl Pipeline {
         let (begun, mut caller) = (time::now(), ConnectionCaller::new(self, wire));
         let Executed { reply, commit, invalidation } = session::run_queue(&mut caller, &queue).await?;
         let waited = caller.waited();
+        self.note_failure(&reply);
         self.session.confirm_reads();
         self.count_queue(&queue, &reply, begun, waited);
         if let Some(invalidation) = invalidation {

@@ -17,12 +17,22 @@ use kvorum_model::{ErrorReply, Reply};
 use kvorum_node::offload;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::timeout_at;
 
 /// How much input may be executed before its replies are sent, when a client sends faster than the
 /// server executes. A long pipeline then waits for the disk a few times instead of once per input
 /// buffer, and still does not block the thread's other connections for long.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
+
+/// After an interrupted write, a client that has sent this much may have more that flow control has held back. Its
+/// pipeline lasts until less than this arrives within `REST_INTERVAL`.
+const REST_BYTES: usize = 16 * 1024;
+const REST_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long the rest of an interrupted pipeline is refused. If it still continues, the connection is closed.
+const REST_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The number of consecutive command batches that a connection executes on a thread other than its assigned
 /// one before it migrates there. For fewer batches a migration is not worth its cost.
@@ -144,6 +154,10 @@ impl Connection {
         loop {
             taken += self.input.unused().len();
             self.serve_input(wire).await?;
+            if self.pipeline.refusal.is_some() {
+                Box::pin(self.refuse_rest(taken, wire)).await?;
+                break;
+            }
             if self.pipeline.is_closing() || taken >= BATCH_BYTES_MAX {
                 break;
             }
@@ -161,6 +175,31 @@ impl Connection {
         self.pipeline.flush(wire).await?;
         // A subscriber must not wait here, because it also has to wait for messages.
         if self.pipeline.is_listening() { Ok(()) } else { wire.until_more().await }
+    }
+
+    /// Receives and refuses the rest of an interrupted pipeline, which is whatever arrives before the client can know
+    /// of the failure. `bytes` is the size of the input so far.
+    async fn refuse_rest(&mut self, mut bytes: usize, wire: &mut ClientSocket) -> io::Result<()> {
+        let close_at = time::now() + REST_TIME_MAX;
+        // The first interval only takes what has already arrived.
+        let mut until = time::now() + Duration::from_millis(1);
+        while !self.pipeline.is_closing() {
+            match timeout_at(until, self.input.receive(wire)).await {
+                Ok(Ok(received @ 1..)) => {
+                    bytes += received;
+                    self.serve_input(wire).await?;
+                    if time::now() >= close_at {
+                        self.pipeline.close();
+                    }
+                }
+                Ok(_) => self.pipeline.close(),
+                Err(_) if bytes >= REST_BYTES => (bytes, until) = (0, time::now() + REST_INTERVAL),
+                Err(_) => break,
+            }
+        }
+        // A command that has arrived in part still belongs to the pipeline.
+        self.pipeline.refusal.take_if(|_| self.input.unused().is_empty());
+        Ok(())
     }
 
     /// Executes all complete commands of the input.

@@ -12,6 +12,7 @@ mod output;
 pub(crate) mod parser;
 mod past_reads;
 mod pipeline;
+mod refusals;
 mod reserving;
 mod stream_reads;
 mod strings;

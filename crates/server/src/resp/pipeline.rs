@@ -14,7 +14,7 @@ use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
 use crate::status::info;
-use kvorum_model::{Args, Audience, BlockingCall, CommandSpec, Reply, Run, SessionCommand};
+use kvorum_model::{Args, Audience, BlockingCall, CommandSpec, ErrorReply, Reply, Run, SessionCommand};
 use kvorum_node::{Commit, Request, Waited};
 use std::io;
 use std::sync::Arc;
@@ -49,6 +49,8 @@ pub(crate) struct Pipeline {
     pub(super) was_held_back: bool,
     /// The last command of the input, if it has to wait for elements.
     pub(super) waiting: Option<Box<PendingWait>>,
+    /// The error for the remaining commands, while the pipeline is [interrupted](super::refusals).
+    pub(super) refusal: Option<ErrorReply>,
 }
 
 impl Drop for Pipeline {
@@ -76,6 +78,7 @@ impl Pipeline {
             read_for: Duration::ZERO,
             was_held_back: false,
             waiting: None,
+            refusal: None,
         }
     }
 
@@ -152,7 +155,7 @@ impl Pipeline {
                 Admitted::Request(request) if self.session.node.as_of.is_some() => pending.push(request),
                 Admitted::Request(request) if self.lists_keys(&request) => {
                     self.execute(&mut pending, wire).await?;
-                    if !self.reply_by_pages(&request, wire).await? {
+                    if self.refusal.is_some() || !self.reply_by_pages(&request, wire).await? {
                         pending.push(request);
                     }
                 }
@@ -164,6 +167,7 @@ impl Pipeline {
                 Admitted::Request(request) => pending.push(request),
                 other => {
                     self.execute(&mut pending, wire).await?;
+                    let other = self.refusal_of(&other).map_or(other, Admitted::Refused);
                     self.step(other, wire).await?;
                     self.session.client.watched.store(self.session.watched.len(), Relaxed);
                 }
@@ -195,6 +199,9 @@ impl Pipeline {
     ) -> io::Result<()> {
         if let Some(last) = pending.last() {
             self.session.client.facts.lock().last_command = last.spec.name;
+        }
+        if self.refusal.is_some() {
+            return Box::pin(self.refuse_all(&std::mem::take(pending), wire)).await.map(drop);
         }
         if let Some(moment) = self.session.node.as_of {
             Box::pin(self.execute_in_past(moment, &std::mem::take(pending), wire)).await?;
@@ -232,6 +239,7 @@ impl Pipeline {
                     let rest = pending.get(done..end).unwrap_or_default();
                     let (served, more) = self.serve(rest, has_client_request_id, &mut is_split, wire).await?;
                     (done, bytes) = (done + served, bytes + more);
+                    done += self.refuse_all(pending.get(done..).unwrap_or_default(), wire).await?;
                 } else if let (Some(prefetch), Some(blocked)) = (progress.blocked, pending.get(done)) {
                     is_halfway = !self.unblock(blocked, prefetch, wire).await?;
                     done += usize::from(!is_halfway);
@@ -267,6 +275,7 @@ impl Pipeline {
         let refused = self.take_refused(requests);
         let served = self.replies.len();
         retryable_errors::mask_retryable_errors(requests, &mut self.replies, *is_split);
+        self.refusal = self.shared().node.interruption(&self.session.node, requests, &self.replies);
         let waited = self.session.node.waited();
         self.count(requests, begun, waited, has_client_request_id);
         let bytes = self.append(requests, None);
@@ -385,6 +394,11 @@ impl Pipeline {
             }
             SessionCommand::Changes => {
                 self.session.changes(args, wire.until_ended()).await.unwrap_or_else(Reply::Error)
+            }
+            SessionCommand::Move | SessionCommand::CopyToDatabase => {
+                let reply = self.session.wait_for(command, args).await;
+                self.note_failure(&reply);
+                reply
             }
             _ => self.session.wait_for(command, args).await,
         })

@@ -336,6 +336,15 @@ impl ClientSocket {
         }
     }
 
+    /// Returns whether the client is already known to have closed its side of the connection.
+    pub(super) async fn has_ended(&mut self) -> bool {
+        tokio::select! {
+            biased;
+            () = self.until_ended() => true,
+            () = std::future::ready(()) => false,
+        }
+    }
+
     /// Waits until the client has read all replies.
     pub(crate) async fn finish(&mut self) -> io::Result<()> {
         while self.unsent.bytes > 0 {

@@ -1,6 +1,7 @@
 //! Tests of the server over real sockets. Each server runs on a node in its own directory.
 #![expect(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
+mod abandoned_pops;
 mod acl;
 mod acl_cluster;
 mod acl_matrix;
@@ -8,6 +9,7 @@ mod acl_namespaces;
 mod acl_visibility;
 mod across_groups;
 mod admin;
+mod all_or_nothing;
 mod available_cluster;
 mod blocking;
 mod blocking_cluster;
@@ -29,6 +31,7 @@ mod http;
 mod http_json;
 mod http_rules;
 mod info;
+mod interrupted_pipelines;
 mod limits;
 mod long_replies;
 mod metrics;
@@ -38,6 +41,7 @@ mod openapi;
 mod pubsub;
 mod pubsub_cluster;
 mod replica_groups;
+mod request_ids;
 mod script;
 mod sentinel;
 mod session;

@@ -41,7 +41,7 @@ impl Operation {
     }
 }
 
-/// Executes all operations, or none if one of the keys does not have the required version.
+/// Executes all operations, or none if one of the keys does not have the required version or a write is refused.
 pub(crate) async fn batch(
     caller: &Caller<'_>,
     namespace: NamespaceId,
@@ -142,8 +142,8 @@ fn add_result(to: &mut JsonText, operation: &Operation, reply: &Reply) -> Result
             }
             to.push(&format!(",\"version\":\"{}\"}}", version_in(reply)?));
         }
-        // The key does not hold a string. Report the error in this operation's result; the other operations
-        // of the batch are still executed.
+        // A `get` has found a key that does not hold a string. Report the error in this operation's result; the
+        // other operations of the batch are still executed.
         Reply::Error(error) => {
             to.push("{");
             to.push_field("key", &Bytes::copy_from_slice(operation.key()));

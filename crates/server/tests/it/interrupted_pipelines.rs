@@ -1,0 +1,99 @@
+//! Nothing of a pipeline takes effect after a write that the cluster could not complete.
+
+use crate::client::{Client, encode};
+use crate::pubsub_cluster::Cluster;
+use std::time::Duration;
+
+/// Returns a cluster whose third node has stopped. In the namespace `lone`, that node had the only replica of
+/// the first of the returned keys, but not of the second.
+fn with_lost_group() -> (Cluster, String, String) {
+    let mut cluster = Cluster::new();
+    let mut client = cluster.connect(0);
+    client.script(&[("NAMESPACE CREATE lone replication 1 groups 4", "+OK|"), ("SELECT lone", "+OK|")]);
+    client.script(&[("DEL a b c d", ":0|")]);
+    let node = &cluster.server(0).node;
+    let namespace = node.namespace(b"lone").unwrap();
+    let key_on = |status: &kvorum_node::ClusterStatus, name: &str| {
+        let shards = || status.shards.iter().filter(|shard| shard.namespace == "lone");
+        let is_settled = shards().all(|shard| shard.led && shard.learners.is_empty());
+        let is_there = |key: &&str| {
+            shards().any(|shard| shard.index == namespace.index_of(key.as_bytes()) && shard.members == [name])
+        };
+        ["a", "b", "c", "d"].into_iter().find(is_there).filter(|_| is_settled).map(str::to_owned)
+    };
+    let mut keys = None;
+    let placed = node.cluster_until(|status| {
+        keys = key_on(status, "n2").zip(key_on(status, "n1"));
+        keys.is_some()
+    });
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let placed = runtime.block_on(async { tokio::time::timeout(Duration::from_secs(60), placed).await });
+    assert!(placed.is_ok(), "{:#?}", node.cluster_status().map(|status| status.groups));
+    cluster.stop(2);
+    let (lost, alive) = keys.unwrap();
+    (cluster, lost, alive)
+}
+
+fn pipeline(client: &mut Client, lines: &[String]) -> Vec<String> {
+    let request = |line: &String| encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+    client.send(&lines.iter().flat_map(request).collect::<Vec<_>>());
+    lines.iter().map(|_| client.reply()).collect()
+}
+
+/// Sends commands of which the first writes to the lost group, and checks that none has written the key `%`.
+fn check_prefix(cluster: &Cluster, (lost, witness): (&str, &str), commands: &str) {
+    let mut client = cluster.connect(0);
+    client.script(&[("SELECT lone", "+OK|")]);
+    let lines: Vec<_> =
+        commands.split(", ").map(|line| line.replace('#', lost).replace('%', witness)).collect();
+    let replies = pipeline(&mut client, &lines);
+    let last = replies.last().unwrap();
+    assert!(last.starts_with("-TRYAGAIN") || last.starts_with("-UNAVAILABLE"), "{commands:.80}: {last}");
+    // The connection works again once the client has seen the errors, and keeps no request id or transaction.
+    client.script(&[(&format!("EXISTS {witness}"), ":0|"), (&format!("INCR {witness}"), ":1|")]);
+}
+
+/// Regression test: each step of a pipeline was executed whatever had become of the previous one.
+#[test]
+fn nothing_takes_effect_after_an_interrupted_write() {
+    let (cluster, lost, alive) = with_lost_group();
+    let many_reads =
+        format!("HSET # f 1, {}LPUSH % job", format!("ECHO {}, ", "x".repeat(100)).repeat(8_000));
+    let cases = [
+        "HSET # f 1, LPUSH % job",
+        "HSET # f 1, PING, LPUSH % job",
+        "HSET # f 1, MULTI, LPUSH % job, EXEC",
+        "HSET # f 1, CLIENT REQUESTID id, LPUSH % job",
+        "HSET # f 1, BLPOP % 0",
+        "HSET # f 1, PUBLISH % job",
+        "HSET # f 1, MOVE % 3",
+        "MULTI, HSET # f 1, EXEC, LPUSH % job",
+        "WATCH #, MULTI, LPUSH % job, EXEC",
+        "MOVE # 3, LPUSH % job",
+        "EVAL redis.call('SET',KEYS[1],1) 1 #, EVAL redis.call('SET',KEYS[1],1) 1 %",
+        "MSET # 1 % 1, PING, SET % 1",
+        "FLUSHDB, LPUSH % job",
+        &many_reads,
+    ];
+    std::thread::scope(|scope| {
+        for (at, commands) in cases.into_iter().enumerate() {
+            let (cluster, lost, witness) = (&cluster, &lost, format!("{{{alive}}}{at}"));
+            scope.spawn(move || check_prefix(cluster, (lost, &witness), commands));
+        }
+    });
+    let mut client = cluster.connect(0);
+    let body = format!(r#"[["HSET", "{lost}", "f", "1"], ["SET", "{alive}", "1"]]"#);
+    let headers = "Content-Type: application/json\r\n";
+    assert_eq!(
+        crate::http::ask(cluster.server(0), "POST /v1/ns/lone/commands", headers, body.as_bytes()).0,
+        200
+    );
+    client.script(&[("SELECT lone", "+OK|"), (&format!("EXISTS {alive}"), ":0|")]);
+    // Errors of the commands themselves end nothing, even with the same codes.
+    let own =
+        [format!("EVAL return(redis.error_reply('UNKNOWN\\32user')) 1 {alive}"), format!("INCR {alive}")];
+    assert_eq!(pipeline(&mut client, &own), ["-UNKNOWN user|", ":1|"]);
+    client.script(&[("NAMESPACE SET lone pipelines unordered", "+OK|")]);
+    let unordered = [format!("INCR {lost}"), "PING".to_owned(), format!("INCR {alive}")];
+    assert_eq!(pipeline(&mut client, &unordered)[2], ":2|");
+}
