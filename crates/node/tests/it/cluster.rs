@@ -272,22 +272,24 @@ async fn reads(here: &mut Client, there: &mut Client) {
 }
 
 async fn names(here: &mut Client, there: &mut Client) {
+    // A flush keeps the request ids, so each call needs its own.
+    let version = text(&here.call("SETV once 0").await);
+    let id = |name: &str| Some(format!("{name}-{version}").into());
     for client in [&mut *here, &mut *there] {
-        client.session.request_id = Some("the-same".into());
+        client.session.request_id = id("the-same");
         assert_eq!(client.call("INCR once").await, Reply::Integer(1));
     }
-    there.session.request_id = Some("the-same".into());
+    there.session.request_id = id("the-same");
     assert_eq!(there.code("INCRBY once 5").await, "ERR");
     assert_eq!(there.call("GET once").await, Reply::bulk("1"));
     for client in [&mut *here, &mut *there] {
-        client.session.request_id = Some("whole".into());
+        client.session.request_id = id("whole");
         let done = client.exec("INCR once · INCR once", &Watched::new()).await;
         assert!(
             matches!(&done, TransactionOutcome::Done(replies) if replies[..] == [2, 3].map(Reply::Integer)),
             "{done:?}"
         );
     }
-    // `FLUSHDB` removes the idempotency records along with the keys.
     assert_eq!(here.call("FLUSHDB").await, Reply::Ok);
 }
 

@@ -58,7 +58,7 @@ fn check_prefix(cluster: &Cluster, (lost, witness): (&str, &str), commands: &str
 fn nothing_takes_effect_after_an_interrupted_write() {
     let (cluster, lost, alive) = with_lost_group();
     let many_reads =
-        format!("HSET # f 1, {}LPUSH % job", format!("ECHO {}, ", "x".repeat(100)).repeat(8_000));
+        format!("HSET # f 1, {}LPUSH % job", format!("ECHO {}, ", "x".repeat(2_000)).repeat(300));
     let cases = [
         "HSET # f 1, LPUSH % job",
         "HSET # f 1, PING, LPUSH % job",
