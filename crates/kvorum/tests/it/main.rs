@@ -16,6 +16,7 @@ mod health;
 mod kill;
 mod log;
 mod namespaces;
+mod old_map;
 mod openssl_files;
 mod playground;
 mod process;

@@ -22,9 +22,12 @@ impl Namespaces {
     /// # Errors
     /// [`Error::TryAgain`] if the control plane does not reply although a majority is running.
     pub async fn refresh(&self) -> Result<()> {
-        match self.node.inner.cluster.get().filter(|cluster| cluster.control.reaches_majority()) {
-            Some(cluster) => cluster.current_namespaces().await.map(drop),
-            None => Ok(()),
+        let with_majority =
+            || self.node.inner.cluster.get().filter(|cluster| cluster.control.reaches_majority());
+        let Some(cluster) = with_majority() else { return Ok(()) };
+        match cluster.current_namespaces().await {
+            Err(error) if with_majority().is_some() => Err(error),
+            _ => Ok(()),
         }
     }
 

@@ -4,6 +4,7 @@
 mod across;
 mod cancel;
 mod crash_points;
+mod databases;
 mod detached;
 mod dispatch;
 mod driver;

@@ -42,22 +42,22 @@ impl Router<'_> {
                 Ok(()) => self.clear(&[namespace], written).await,
                 Err(error) => Err(error),
             },
-            Keyspace::FlushAll => match check_flush(args) {
-                Ok(()) => {
-                    let databases: Vec<_> = self.node.inner.namespaces.databases().all().collect();
-                    self.clear(&databases, written).await
-                }
-                Err(error) => Err(error),
-            },
+            Keyspace::FlushAll => {
+                let flush = async {
+                    check_flush(args)?;
+                    self.clear(&self.databases_in_use().await?, written).await
+                };
+                flush.await
+            }
         };
         done.unwrap_or_else(Reply::Error)
     }
 
-    /// Returns whether a request clears several groups, and can do so atomically.
+    /// Returns whether a request may clear several groups, and can do so atomically.
     fn is_flush_across(&self, kind: Keyspace, request: &Request<'_>) -> bool {
         let namespaces = match kind {
             Keyspace::FlushDb if request.namespace.mode() == Mode::Strong => vec![request.namespace],
-            Keyspace::FlushAll => self.databases_in_use(&[]),
+            Keyspace::FlushAll => self.node.inner.namespaces.databases().all().collect(),
             _ => return false,
         };
         let layout = self.layout();
@@ -208,8 +208,7 @@ impl Router<'_> {
         }
     }
 
-    /// Deletes all keys of the namespaces, with one log item per replica group. Unused namespaces have
-    /// nothing to clear.
+    /// Deletes all keys of the namespaces, with one log item per replica group.
     async fn clear(&self, namespaces: &[NamespaceId], written: &mut Written) -> Outcome {
         let map = self.cluster.control.map();
         if let Some(available) = namespaces.iter().find(|namespace| namespace.mode() == Mode::Available) {
@@ -218,13 +217,9 @@ impl Router<'_> {
             let text = format!("ERR {name} is an available namespace, which cannot be flushed{remedy}");
             return Err(ErrorReply::new(text));
         }
-        let is_used = |namespace: &&NamespaceId| {
-            namespaces.len() == 1 || map.namespaces.get(&namespace.id()).is_some_and(|row| row.active)
-        };
-        let used: Vec<NamespaceId> = namespaces.iter().filter(is_used).copied().collect();
         let (mut cleared, mut unknown, mut refused) = (0, Vec::new(), None);
         let work = |shards| if shards == 1 { Work::Clear } else { Work::ClearShards(shards) };
-        for (group, asked) in self.ask_each_group(&used, RetrySafety::Write, work).await {
+        for (group, asked) in self.ask_each_group(namespaces, RetrySafety::Write, work).await {
             match asked {
                 ShardResponse::ForwardReply(ForwardReply::CommandOutcome { all, last })
                     if matches!(all.as_slice(), [CommandOutcome::Reply(Reply::Ok)]) =>

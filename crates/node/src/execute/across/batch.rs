@@ -195,7 +195,7 @@ impl Evaluation<'_> {
             Run::Data(run) => run,
             Run::Answer(answer) => return Ok((answer(request.args)?, 0)),
             Run::Keyspace(Keyspace::FlushDb) => return self.flush(request, &[namespace], own),
-            Run::Keyspace(Keyspace::FlushAll) => return self.flush(request, &task.databases, own),
+            Run::Keyspace(Keyspace::FlushAll) => return self.flush(request, &task.databases(), own),
             Run::Keyspace(kind) => return Ok((read_all(self.groups, kind, request, &layers)?, 0)),
             Run::Session(_) | Run::Container => {
                 return Err(crate::execute::evaluation::not_a_data_command(request));

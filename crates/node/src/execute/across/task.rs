@@ -9,6 +9,7 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::{shard_of, user_key};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply};
+use parking_lot::Mutex;
 
 /// A transaction, or consecutive commands of a pipeline.
 pub(crate) struct Task {
@@ -20,8 +21,8 @@ pub(crate) struct Task {
     pub(crate) record: Option<(usize, LockedKey)>,
     /// The keys that the task is known to use.
     pub(crate) keys: Vec<LockedKey>,
-    /// The databases that `FLUSHALL` clears.
-    pub(crate) databases: Vec<NamespaceId>,
+    /// The databases that `FLUSHALL` clears; empty if the task has none. More may come into use while it waits.
+    databases: Mutex<Vec<NamespaceId>>,
     /// The size of the commands.
     pub(crate) bytes: usize,
 }
@@ -96,7 +97,21 @@ impl Task {
         let commands =
             requests.iter().map(|request| (request.namespace, request.spec, Words::of(request.args)));
         let mode = TransactionMode::Multi;
-        Task { commands: commands.collect(), watched, mode, record, keys, databases: Vec::new(), bytes }
+        Task { commands: commands.collect(), watched, mode, record, keys, databases: Mutex::default(), bytes }
+    }
+
+    /// Returns the databases that `FLUSHALL` clears.
+    pub(crate) fn databases(&self) -> Vec<NamespaceId> {
+        self.databases.lock().clone()
+    }
+
+    pub(crate) fn add_databases(&self, more: &[NamespaceId]) {
+        let mut databases = self.databases.lock();
+        for database in more {
+            if !databases.contains(database) {
+                databases.push(*database);
+            }
+        }
     }
 
     pub(super) fn with_requests<T>(&self, then: impl FnOnce(&[Request<'_>]) -> T) -> T {

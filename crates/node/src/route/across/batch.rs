@@ -168,6 +168,7 @@ impl Batch<'_> {
                 Step::Evaluate => {
                     // A client may have left while the batch waited for its locks.
                     tasks.retain(|queued| !queued.reply.is_closed());
+                    self.confirm_databases(&mut tasks).await;
                     results = self.evaluate(&mut coordinator, &tasks, is_long).await;
                 }
                 _ => {
@@ -197,6 +198,30 @@ impl Batch<'_> {
                     coordinator.failed_group(),
                     (std::mem::take(&mut tasks), std::mem::take(&mut results)),
                 );
+            }
+        }
+    }
+
+    /// Adds the databases that have come into use since a `FLUSHALL` chose its locks, so that its evaluation defers
+    /// it until it has theirs too. If there are none, the flush takes effect on all keys of this moment.
+    async fn confirm_databases(&self, tasks: &mut Vec<Queued>) {
+        let is_flush = |queued: &Queued| !queued.task.databases().is_empty();
+        if !tasks.iter().any(is_flush) {
+            return;
+        }
+        match self.router.databases_in_use().await {
+            Ok(databases) => {
+                tasks
+                    .iter()
+                    .filter(|queued| is_flush(queued))
+                    .for_each(|queued| queued.task.add_databases(&databases));
+            }
+            Err(error) => {
+                for queued in tasks.extract_if(.., |queued| is_flush(queued)) {
+                    _ = queued
+                        .reply
+                        .send(Attempted::Done(TaskResult::Refused(error.clone()), Arc::default()));
+                }
             }
         }
     }

@@ -7,6 +7,7 @@ use crate::execute::across::task::{Deferral, Task, TaskResult, replace_version};
 use crate::execute::disk::prefetch::dropped;
 use crate::execute::idempotency_record_key;
 use crate::namespaces::SPACE_WAIT_MAX;
+use crate::route::databases::is_flush_all;
 use crate::route::retry::{Attempt, LONG_TIMEOUT_MS, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
 use crate::route::router::{Router, millis};
 use crate::route::split::{unknown, unknown_transaction};
@@ -15,7 +16,7 @@ use crate::session::{Request, TransactionOutcome, Watched, Written};
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_commit::Scope;
-use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
+use kvorum_model::{ErrorReply, Reply, Run};
 use kvorum_transport::gather;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -66,27 +67,19 @@ impl Router<'_> {
         }
     }
 
-    /// Returns the databases that `FLUSHALL` has to clear.
-    pub(crate) fn databases_in_use(&self, requests: &[Request<'_>]) -> Vec<NamespaceId> {
-        let map = self.cluster.control.map();
-        let is_used = |database: &NamespaceId| {
-            let is_active = map.namespaces.get(&database.id()).is_some_and(|row| row.active);
-            is_active
-                || database.number() == Some(0)
-                || requests.iter().any(|request| request.namespace == *database)
-        };
-        self.node.inner.namespaces.databases().all().filter(is_used).collect()
-    }
-
     /// Returns the locks that a task is expected to need.
-    fn scopes_of(&self, task: &mut Task, requests: &[Request<'_>]) -> Scopes {
+    async fn scopes_of(&self, task: &Task, requests: &[Request<'_>]) -> Result<Scopes, ErrorReply> {
         let mut scopes = Scopes::new();
         task.keys.iter().for_each(|key| scopes.entry(key.namespace).or_default().insert(key.lock()));
         for request in requests {
             let has_no_keys = request.spec.runs_scripts() && task.keys.is_empty();
-            if matches!(request.spec.run, Run::Keyspace(Keyspace::FlushAll)) {
-                task.databases = self.databases_in_use(requests);
-                scopes.extend(task.databases.iter().map(|database| (*database, Scope::All)));
+            if is_flush_all(request) {
+                // The other commands of the task may be the first to use their databases.
+                let named = requests.iter().filter(|other| !is_flush_all(other)).map(|other| other.namespace);
+                let mut databases = self.databases_in_use().await?;
+                databases.extend(named.filter(|namespace| namespace.number().is_some()));
+                scopes.extend(databases.iter().map(|database| (*database, Scope::All)));
+                task.add_databases(&databases);
             } else if matches!(request.spec.run, Run::Keyspace(_))
                 || has_no_keys
                 || self.node.inner.across.expects_undeclared(request)
@@ -94,12 +87,12 @@ impl Router<'_> {
                 scopes.insert(request.namespace, Scope::All);
             }
         }
-        scopes
+        Ok(scopes)
     }
 
     async fn run_task(
         &self,
-        mut task: Task,
+        task: Task,
         requests: &[Request<'_>],
         written: &mut Written,
     ) -> Result<Vec<Reply>, Failure> {
@@ -110,7 +103,7 @@ impl Router<'_> {
         {
             Box::pin(full.await_eviction(SPACE_WAIT_MAX)).await;
         }
-        let mut scopes = self.scopes_of(&mut task, requests);
+        let mut scopes = self.scopes_of(&task, requests).await.map_err(Failure::NotExecuted)?;
         // All writes of a batch to a group get one version, which must not stand for several values of a key.
         let uses_versions = requests.iter().any(|request| (request.spec.uses_version)(request.args));
         let mut retries = Retries {
