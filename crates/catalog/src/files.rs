@@ -1,7 +1,9 @@
-//! File helpers for backup and restore, built on the engine's file system abstraction.
+//! File helpers for backups and settings files, built on the engine's file system abstraction.
 
 use crate::error::{Error, Result};
-use kvorum_engine::fs::{DirEntry, File, Fs};
+use kvorum_engine::fs::{DirEntry, File, Fs, StdFs, replace_file_with};
+use parking_lot::Mutex;
+use std::fs::Permissions;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -87,6 +89,24 @@ pub fn write_whole(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> Result<()> {
     let mut output = Output::create(fs, path)?;
     output.write(bytes)?;
     output.finish()
+}
+
+/// Durably creates or replaces a file that an operator maintains, such as the users file. If `path` is a
+/// symbolic link, its target is replaced. Without `permissions`, only the owner can read the new file. Blocks.
+pub fn replace_settings_file(
+    path: &Path,
+    content: &[u8],
+    permissions: Option<&Permissions>,
+) -> io::Result<()> {
+    // Several clients may ask at once, and replacements of one file must not overlap.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
+    let path = match std::fs::canonicalize(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => path.to_owned(),
+        resolved => resolved?,
+    };
+    let prepare = |new: &Path| permissions.map_or(Ok(()), |all| std::fs::set_permissions(new, all.clone()));
+    replace_file_with(&StdFs, &path, content, &prepare).map_err(io::Error::other)
 }
 
 /// Copies a file and syncs the copy. Its directory entry is not synced.

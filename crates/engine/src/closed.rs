@@ -11,10 +11,10 @@
 //! manifest is used for salvage when no other manifest is left; it may be outdated by then.
 
 use crate::error::{Error, Result};
-use crate::fs::Fs;
+use crate::fs::{Fs, replace_file};
 use crate::mutations::{Mutation, is_mutated};
 use crate::types::Sequence;
-use crate::version::{Change, MANIFEST_BYTES_MAX, copy_of, read_whole, write_whole};
+use crate::version::{Change, MANIFEST_BYTES_MAX, copy_of, read_whole};
 use std::path::Path;
 
 const NAME: &str = "CLOSED";
@@ -31,10 +31,10 @@ pub(crate) fn write_mark(fs: &dyn Fs, path: &Path, reaches: Sequence, state: &[C
     }
     let line = line(reaches);
     let whole = [line.as_bytes(), &copy_of(state)?].concat();
-    match write_whole(fs, path, NAME, &whole) {
+    match replace_file(fs, &path.join(NAME), &whole) {
         // On a full disk, omit the backup copy of the manifest from the clean-shutdown marker. The line that
         // records the end of the log may still fit.
-        Err(error) if error.is_full() => write_whole(fs, path, NAME, line.as_bytes()),
+        Err(error) if error.is_full() => replace_file(fs, &path.join(NAME), line.as_bytes()),
         written => written,
     }
 }

@@ -36,6 +36,8 @@ pub enum Mutation {
     EditNotSynced,
     /// `CURRENT` names a manifest before its bytes are durable.
     CurrentNotSynced,
+    /// The directory is not synced after a file in it was replaced.
+    ReplacementFolderNotSynced,
     /// Reads see writes that failed to become durable.
     ServesAfterPoison,
     /// Files that the manifest does not refer to are not removed.

@@ -5,7 +5,7 @@ use crate::ballast;
 use crate::cache::{Cache, CacheSettings};
 use crate::closed;
 use crate::error::{Error, Result};
-use crate::fs::Fs;
+use crate::fs::{Fs, replace_file};
 use crate::make_dir::make_dir;
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::{Parts, Settings, WalRetention};
@@ -15,7 +15,7 @@ use crate::tree::TreeState;
 use crate::types::Sequence;
 use crate::version::{
     Files, Graveyard, StoreState, VersionSet, current_is_missing, read_manifest, read_whole,
-    repair_legacy_order, rescue, sort_legacy_level_0, write_whole,
+    repair_legacy_order, rescue, sort_legacy_level_0,
 };
 use crate::wal::{self, Log, LogSettings, Recovered as LogFound, Torn, write_catalog};
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
-/// The format of a new store, which earlier releases can also read.
+/// The format of a new store, which release 0.1.0 can also read.
 const FORMAT_FIRST: u32 = 1;
 /// The format that adds purge markers and the keys that they cover.
 pub(crate) const FORMAT_NEWEST: u32 = 2;
@@ -219,7 +219,7 @@ fn format_content(format: u32) -> String {
 
 /// Marks a directory as a store of this format.
 pub(crate) fn write_format(fs: &dyn Fs, path: &Path, format: u32) -> Result<()> {
-    write_whole(fs, path, FORMAT, format_content(format).as_bytes())
+    replace_file(fs, &path.join(FORMAT), format_content(format).as_bytes())
 }
 
 /// Returns the format of a store's directory, or `None` if it contains no store yet. Fails if the format is

@@ -2,15 +2,13 @@
 //! all other lines are preserved.
 
 use crate::settings::{Settings, Sources, parse_toml};
-use kvorum_node::{Durability, durability_name, text_file};
+use kvorum_node::{Durability, durability_name, replace_settings_file, text_file};
 use kvorum_server::{ServerSettings, TlsSettings};
-use std::fs::{self, OpenOptions};
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
 use std::path::Path;
 
-/// Writes the current settings to `file`. The file is replaced atomically, so that no reader sees a partial
-/// one.
+/// Writes the current settings to `file`. The file is replaced atomically and durably, and keeps its
+/// permissions.
 pub(crate) fn rewrite(
     file: &Path,
     sources: &Sources,
@@ -19,9 +17,7 @@ pub(crate) fn rewrite(
     tls: Option<&TlsSettings>,
 ) -> Result<(), String> {
     let explain = |error: std::io::Error| error.to_string();
-    // Resolve symbolic links, so that the rename does not replace the link.
-    let file = fs::canonicalize(file).map_err(explain)?;
-    let former = text_file::read_to_string(&file).map_err(explain)?;
+    let former = text_file::read_to_string(file).map_err(explain)?;
     let mut settings = live(server, durability).to_vec();
     let stored = Settings::load(sources).map_err(|error| error.to_string())?;
     if let Some(password_file) = &stored.requirepass_file {
@@ -41,19 +37,8 @@ pub(crate) fn rewrite(
     if new == former {
         return Ok(());
     }
-    let aside = file.with_extension("rewritten");
-    let write = || {
-        // The file may contain a password, so no other user may read it, not even briefly.
-        let mut to = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
-        to.write_all(new.as_bytes())?;
-        to.set_permissions(fs::metadata(&file)?.permissions())?;
-        to.sync_all()?;
-        fs::rename(&aside, &file)
-    };
-    write().map_err(|error| {
-        let _ = fs::remove_file(&aside);
-        explain(error)
-    })
+    let permissions = fs::metadata(file).map_err(explain)?.permissions();
+    replace_settings_file(file, new.as_bytes(), Some(&permissions)).map_err(explain)
 }
 
 /// Returns the settings that both `CONFIG SET` and the file support, as TOML values.

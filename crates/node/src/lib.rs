@@ -67,6 +67,7 @@ pub use execute::{OWN_KEYS, RunningCode, ScriptGuard, StringEncoding, StringsRea
 pub use functions::SentTo;
 pub use history::moment::PastMoment;
 pub use kvorum_catalog::eviction::Eviction;
+pub use kvorum_catalog::files::replace_settings_file;
 pub use kvorum_catalog::functions::{FunctionRow, Libraries, LibraryRow, RestorePolicy};
 pub use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
 pub use kvorum_catalog::namespace::{Mode, NamespaceId, SHARDS_DEFAULT, SHARDS_MAX, STRONG_NAMESPACES};

@@ -1,9 +1,11 @@
 //! The engine's file system abstraction. It lets the real engine run on a simulated disk that loses power.
 
 mod optional_calls;
+mod replace;
 pub mod sim;
 mod std;
 
+pub use self::replace::{replace_file, replace_file_with};
 pub use self::std::StdFs;
 
 use ::std::io;

@@ -21,7 +21,7 @@ use super::edit::{self, Change};
 use crate::codec::Reader;
 use crate::codec::is_zero;
 use crate::error::{Error, Result};
-use crate::fs::{File, Fs};
+use crate::fs::{File, Fs, replace_file};
 use crate::mutations::{Mutation, is_mutated};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -182,21 +182,6 @@ fn checksum(number: u64, serial: u64, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, body)
 }
 
-/// Writes a small file atomically and durably.
-pub(crate) fn write_whole(fs: &dyn Fs, dir: &Path, name: &str, content: &[u8]) -> Result<()> {
-    let (temporary, path) = (dir.join(format!("{name}.tmp")), dir.join(name));
-    if fs.exists(&temporary).map_err(|e| Error::io("look for", &temporary, e))? {
-        fs.remove(&temporary).map_err(|e| Error::io("remove", &temporary, e))?;
-    }
-    let file = fs.create(&temporary).map_err(|e| Error::io("create", &temporary, e))?;
-    file.write_at(content, 0).map_err(|e| Error::io("write", &temporary, e))?;
-    if !is_mutated(Mutation::CurrentNotSynced) {
-        file.sync().map_err(|e| Error::io("sync", &temporary, e))?;
-    }
-    fs.rename(&temporary, &path).map_err(|e| Error::io("rename", &temporary, e))?;
-    fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))
-}
-
 /// Reads a small file.
 pub(crate) fn read_whole(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
     let file = fs.open(path, false).map_err(|e| Error::io("open", path, e))?;
@@ -217,7 +202,7 @@ fn current_line(name: &str) -> String {
 }
 
 fn point_current(fs: &dyn Fs, dir: &Path, number: u64) -> Result<()> {
-    write_whole(fs, dir, CURRENT, current_line(&format!("{PREFIX}{number:06}")).as_bytes())
+    replace_file(fs, &dir.join(CURRENT), current_line(&format!("{PREFIX}{number:06}")).as_bytes())
 }
 
 /// Reads the manifest that `CURRENT` names. Returns `None` if there is no `CURRENT`.

@@ -16,6 +16,7 @@ mod order;
 mod purge;
 mod rebuild;
 mod reopen;
+mod replace;
 mod replay;
 mod rows;
 mod rows_threads;

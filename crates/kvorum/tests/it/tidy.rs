@@ -197,6 +197,22 @@ fn files_are_small_and_hold_no_unfinished_work() {
     }
 }
 
+/// Regression: `ACL SAVE` and `CONFIG REWRITE` renamed their files without syncing the directory.
+#[test]
+fn files_are_replaced_only_through_the_engine() {
+    // `transfer` cannot depend on the engine, and has a function of its own.
+    let allowed = ["engine/src/fs/std.rs", "transfer"].map(|path| root().join("crates").join(path));
+    let is_product = |file: &PathBuf| {
+        let name = file.strip_prefix(root()).expect("a file of the workspace");
+        !name.to_string_lossy().contains("test") && !allowed.iter().any(|path| file.starts_with(path))
+    };
+    for file in sources(&root().join("crates")).into_iter().filter(is_product) {
+        let text = std::fs::read_to_string(&file).expect("a source file");
+        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        assert!(!product.contains("fs::rename("), "{}: use `replace_file`, which is durable", file.display());
+    }
+}
+
 /// Returns the words of a text in lower case, with a space around each. Identifiers are split into their
 /// words.
 fn words(text: &str) -> String {

@@ -3,8 +3,8 @@
 
 use crate::settings::{Bootstrap, ClusterSettings};
 use kvorum_catalog::Result;
-use kvorum_catalog::files::{failed, write_whole};
-use kvorum_engine::fs::Fs;
+use kvorum_catalog::files::failed;
+use kvorum_engine::fs::{Fs, replace_file};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -42,10 +42,5 @@ pub(super) fn write(fs: &dyn Fs, dir: &Path, addresses: &[String]) -> Result<()>
             _ => Ok(()),
         };
     }
-    // Renamed into place, so that a crash never leaves a store with other nodes without the file.
-    let unfinished = path.with_extension("tmp");
-    let _ = fs.remove(&unfinished);
-    write_whole(fs, &unfinished, (addresses.join("\n") + "\n").as_bytes())?;
-    fs.rename(&unfinished, &path).map_err(|error| failed("rename", &unfinished, error))?;
-    fs.sync_dir(dir).map_err(|error| failed("sync", dir, error))
+    Ok(replace_file(fs, &path, (addresses.join("\n") + "\n").as_bytes())?)
 }

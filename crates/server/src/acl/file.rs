@@ -6,11 +6,8 @@ use super::table::UserTable;
 use super::user::{User, is_valid_user_name, merge_selectors, shown, words};
 use crate::settings::ServerSettings;
 use bytes::Bytes;
-use kvorum_node::text_file;
+use kvorum_node::{replace_settings_file, text_file};
 use std::collections::BTreeMap;
-use std::fs::OpenOptions;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 /// Checks that an ACL file can be read and is valid. The error describes all invalid lines.
@@ -86,19 +83,14 @@ fn rules<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<User, String> {
     Ok(user)
 }
 
-/// Writes all users. The file is replaced atomically, and only its owner may read it.
+/// Writes all users. The file is replaced atomically and durably, and only its owner may read it.
 pub(crate) fn write(file: &Path, users: &UserTable, settings: &ServerSettings) -> std::io::Result<()> {
-    let aside = file.with_extension("new");
-    let write = || {
-        let mut to = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
-        for line in users.lines(settings) {
-            to.write_all(&line)?;
-            to.write_all(b"\n")?;
-        }
-        to.sync_all()?;
-        std::fs::rename(&aside, file)
-    };
-    write().inspect_err(|_| _ = std::fs::remove_file(&aside))
+    let mut text = Vec::new();
+    for line in users.lines(settings) {
+        text.extend_from_slice(&line);
+        text.push(b'\n');
+    }
+    replace_settings_file(file, &text, None)
 }
 
 #[cfg(test)]
