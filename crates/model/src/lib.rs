@@ -50,7 +50,8 @@ pub use effects::{Effect, Effects, Value};
 pub use element::{
     Anchor, ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
     LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, earliest_field_expiry,
-    incarnation_in, incarnation_of, is_by_score, is_named_by_key, merge_changes, rest_of, string_bytes,
+    incarnation_in, incarnation_of, is_by_score, is_named_by_key, key_expiry, merge_changes, rest_of,
+    string_bytes,
 };
 pub use error::{Cause, ErrorReply, Stop};
 pub use event::EventClasses;

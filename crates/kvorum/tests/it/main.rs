@@ -7,6 +7,7 @@ mod cluster;
 mod command_names;
 mod doors;
 mod eviction;
+mod field_expiry;
 mod folder;
 mod format_2;
 mod functions;

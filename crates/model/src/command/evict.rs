@@ -54,9 +54,8 @@ fn evict<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, needs_expiry: bool) 
     for &[key, version] in pairs {
         let version = parse_u64(version).ok_or_else(ErrorReply::syntax)?;
         let is_victim = !context.has_changed(key)
-            && context
-                .meta(key)?
-                .is_some_and(|meta| meta.version == version && (!needs_expiry || meta.expires_at.is_some()));
+            && context.meta(key)?.is_some_and(|meta| meta.version == version)
+            && (!needs_expiry || context.expiry(key)?.flatten().is_some());
         deleted.push(Reply::Integer(i64::from(is_victim && context.delete_present(key)?)));
     }
     Ok(Reply::Array(deleted))

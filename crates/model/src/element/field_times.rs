@@ -73,6 +73,15 @@ impl FieldTimes {
         Some(FieldTimes { earliest: u64::from_be_bytes(*earliest), count, key_expires_at })
     }
 
+    /// Returns the summary in the stored value of a hash, if its fields have expiry times.
+    fn of_hash(value: &[u8]) -> Option<FieldTimes> {
+        // Fast path: only a hash that is stored with one entry per field can have field expiry times.
+        if !Expanded::is(value) {
+            return None;
+        }
+        FieldTimes::read(&Expanded::read(&Bytes::copy_from_slice(value), None)?.state)
+    }
+
     fn to_bytes(self) -> Bytes {
         let mut state = Vec::with_capacity(2 * TIME_BYTES + 3);
         state.extend(self.earliest.to_be_bytes());
@@ -85,12 +94,17 @@ impl FieldTimes {
 /// Returns the time before which no field of the hash stored in `value` expires, or `None` if its fields have
 /// no expiry times.
 pub fn earliest_field_expiry(value: &[u8]) -> Option<u64> {
-    // Fast path: only a hash that is stored with one entry per field can have field expiry times.
-    if !Expanded::is(value) {
-        return None;
-    }
-    let all = Expanded::read(&Bytes::copy_from_slice(value), None)?;
-    FieldTimes::read(&all.state).map(|times| times.earliest)
+    FieldTimes::of_hash(value).map(|times| times.earliest)
+}
+
+/// Returns the expiry that `TTL` reports for a stored key, given the tag, value and expiry of its entry.
+///
+/// The entry's own expiry says only when the key disappears, which a hash also does with its last field. A value
+/// that is large enough to be stored separately has no field expiry times, so it may be passed as empty.
+pub fn key_expiry(tag: u8, value: &[u8], entry_expires_at: Option<u64>) -> Option<u64> {
+    let at = entry_expires_at?;
+    let times = if tag == TAG_HASH { FieldTimes::of_hash(value) } else { None };
+    times.map_or(Some(at), |times| times.key_expires_at)
 }
 
 fn time(bytes: &[u8]) -> Option<u64> {

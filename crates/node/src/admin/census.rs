@@ -7,7 +7,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_engine::{Direction, Snapshot, Tree, View};
-use kvorum_model::expired_since;
+use kvorum_model::{expired_since, key_expiry};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -124,7 +124,8 @@ impl KeyCounts {
             if expired_since(found.expires_at, now_ms).is_some() {
                 continue;
             }
-            let ttl_ms = found.expires_at.map(|at| at.saturating_sub(now_ms));
+            let ttl_ms =
+                key_expiry(found.tag, &found.value, found.expires_at).map(|at| at.saturating_sub(now_ms));
             self.keys += 1;
             self.expires += u64::from(ttl_ms.is_some());
             self.ttl_ms = self.ttl_ms.saturating_add(ttl_ms.unwrap_or(0));

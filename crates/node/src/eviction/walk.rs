@@ -7,7 +7,7 @@ use crate::orphans::PurgeFilter;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, USER_KEYS_END, end_of_prefix, user_key};
 use kvorum_engine::{Direction, Found, ScanLimit, Tree, View, Visited};
-use kvorum_model::{Incarnation, TAG_STRING, expired_since, incarnation_in};
+use kvorum_model::{Incarnation, TAG_STRING, expired_since, incarnation_in, key_expiry};
 use std::ops::{Bound, ControlFlow};
 
 /// The work that one step may do, in entries.
@@ -38,6 +38,7 @@ impl Budget {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KeyInfo {
     pub(super) version: u64,
+    /// Whether the key itself has a time to live, whatever its fields have.
     pub(super) has_expiry: bool,
     /// The uncompressed size of the key, its value and its elements.
     pub(super) bytes: u64,
@@ -113,7 +114,8 @@ impl Walk {
         let visited = scan.visit_sizes(&mut |tree_key, found, bytes| {
             self.last.clear();
             self.last.extend_from_slice(tree_key);
-            let (key, has_expiry) = (tree_key.get(1..).unwrap_or_default(), found.expires_at.is_some());
+            let key = tree_key.get(1..).unwrap_or_default();
+            let has_expiry = key_expiry(found.tag, &found.value, found.expires_at).is_some();
             if expired_since(found.expires_at, now_ms).is_none() && visitor.wants(key, has_expiry) {
                 let info = KeyInfo { version: found.version, has_expiry, bytes };
                 if found.tag != TAG_STRING
