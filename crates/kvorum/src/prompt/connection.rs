@@ -1,5 +1,6 @@
 //! A connection of the Redis protocol, one command at a time.
 
+use super::command::command;
 use super::interrupt;
 use super::tls::Tls;
 use kvorum_node::certificates::with_advice;
@@ -161,18 +162,17 @@ impl Connection {
 
 impl Target {
     fn greeting(&self) -> Vec<Vec<Vec<u8>>> {
-        let words = |all: &[&str]| all.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
         let mut all = Vec::new();
         match (&self.user, &self.password) {
-            (Some(user), Some(password)) => all.push(words(&["AUTH", user, password])),
-            (None, Some(password)) => all.push(words(&["AUTH", password])),
+            (Some(user), Some(password)) => all.push(command(&["AUTH", user, password])),
+            (None, Some(password)) => all.push(command(&["AUTH", password])),
             _ => {}
         }
         if self.is_version_3 {
-            all.push(words(&["HELLO", "3"]));
+            all.push(command(&["HELLO", "3"]));
         }
         if let Some(namespace) = &self.namespace {
-            all.push(words(&["SELECT", namespace]));
+            all.push(command(&["SELECT", namespace]));
         }
         all
     }

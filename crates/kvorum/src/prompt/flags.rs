@@ -111,7 +111,7 @@ fn output_flags() -> Vec<Arg> {
         flag("csv").help("Print replies as comma-separated values, one per line"),
         flag("raw").help("Print replies as raw bytes, even on a terminal"),
         flag("no-raw").help("Print replies with types and quotes, even to a pipe"),
-        flag("yes").help("Do not ask for confirmation before FLUSHALL, FLUSHDB, SHUTDOWN and NAMESPACE DROP"),
+        flag("yes").help("Do not ask for confirmation before FLUSHALL, FLUSHDB, SHUTDOWN, NAMESPACE DROP and settings that delete data"),
         // redis-cli needs these two flags for behaviour that is the default here.
         flag("exit-status").short('e').hide(true),
         flag("no-auth-warning").hide(true),

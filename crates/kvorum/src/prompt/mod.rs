@@ -1,5 +1,6 @@
 //! `kvorum cli`: a prompt for Kvorum, Redis and Valkey.
 
+mod command;
 mod complete;
 mod connection;
 mod docs;
@@ -12,7 +13,9 @@ mod pipe;
 mod safety;
 mod session;
 mod show;
+mod state;
 mod tls;
+mod transaction;
 mod url;
 
 pub(crate) use flags::command;
@@ -72,7 +75,7 @@ pub(crate) fn run(options: Options) -> ExitCode {
     let outcome = match mode {
         Mode::Interactive => return prompt.interact(),
         Mode::Lines => prompt.read_lines().map_err(|error| input::unreadable(&error)),
-        Mode::Pipe => pipe::run(&prompt.session.target),
+        Mode::Pipe => pipe::run(prompt.session.target()),
         Mode::Command { words, times } => Ok(prompt.repeat(&words, times) != Outcome::Failed),
         Mode::Scan { pattern, count } => prompt.scan(&pattern, count).map(|()| true),
     };
@@ -173,20 +176,12 @@ impl Prompt {
     }
 
     fn type_line(&mut self) -> Result<Typed, String> {
-        let prompt = self.text();
+        let prompt = self.session.prompt();
         let editor = match &mut self.editor {
             Some(editor) => editor,
             None => self.editor.insert(Editor::new()?),
         };
-        editor.read(&prompt, &self.docs, &self.session.target)
-    }
-
-    /// Returns the prompt text, such as `127.0.0.1:6379[users] tx 2> `.
-    fn text(&self) -> String {
-        let Session { target, queued, .. } = &self.session;
-        let namespace = target.namespace.as_ref().map(|name| format!("[{name}]")).unwrap_or_default();
-        let transaction = queued.map(|queued| format!(" tx {queued}")).unwrap_or_default();
-        format!("{}{namespace}{transaction}> ", target.address)
+        editor.read(&prompt, &self.docs, self.session.target())
     }
 
     /// Fetches the command documentation, which is empty for servers before Redis 7.
@@ -266,7 +261,7 @@ impl Prompt {
         }
         let name = words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
         if matches!(name.as_slice(), b"subscribe" | b"psubscribe" | b"ssubscribe" | b"monitor")
-            && self.session.queued.is_none()
+            && !self.session.is_queueing()
         {
             return self.listen(words);
         }
@@ -290,7 +285,9 @@ impl Prompt {
     /// Asks the user to confirm a destructive command by typing a name. Returns whether the command may be
     /// sent.
     fn confirm(&mut self, words: &[Vec<u8>]) -> bool {
-        let Some((wanted, what)) = safety::question(words, self.session.target.namespace.as_deref()) else {
+        let namespace = self.session.next_namespace();
+        let ask = |words: &[&str]| safety::ask_server(self.session.target(), &namespace, words);
+        let Some((wanted, what)) = safety::question(words, &namespace, ask) else {
             return true;
         };
         let question = format!("This {what}. Type {wanted} to continue: ");

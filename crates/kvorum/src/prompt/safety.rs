@@ -1,21 +1,125 @@
 //! Confirmation prompts for irreversible commands.
 
-/// Returns the word that the user must type to confirm a command, and a description of its effect; `None` if
-/// it needs no confirmation.
-pub(crate) fn question(words: &[Vec<u8>], namespace: Option<&str>) -> Option<(String, String)> {
-    let word =
-        |at: usize| words.get(at).map(|word| String::from_utf8_lossy(word).into_owned()).unwrap_or_default();
-    let name = word(0).to_ascii_uppercase();
-    let namespace = namespace.unwrap_or("0");
-    match name.as_str() {
-        "FLUSHALL" => Some((name, "deletes all keys of all databases".to_owned())),
-        "FLUSHDB" => Some((namespace.to_owned(), format!("deletes all keys of {namespace}"))),
-        "SHUTDOWN" if !word(1).eq_ignore_ascii_case("ABORT") => {
-            Some((name, "shuts down the server".to_owned()))
+use super::command::{is, word};
+use super::connection::{Connection, Target};
+use kvorum_node::{Eviction, NamespaceChange, NamespaceSettings};
+use kvorum_transfer::reply::Reply;
+use std::time::Duration;
+
+/// How long the server may take to report the current settings.
+const SETTINGS_WITHIN: Duration = Duration::from_secs(5);
+
+/// Returns the word that the user must type to confirm a command in `namespace`, and a description of its
+/// effect; `None` if it needs no confirmation. `ask` executes a command that reads the current settings.
+pub(super) fn question(
+    words: &[Vec<u8>],
+    namespace: &str,
+    ask: impl FnOnce(&[&str]) -> Option<Reply>,
+) -> Option<(String, String)> {
+    let name = word(words, 0).to_ascii_uppercase();
+    let (target, changes, current) = match name.as_str() {
+        "FLUSHALL" => return Some((name, "deletes all keys of all databases".to_owned())),
+        "FLUSHDB" => return Some((namespace.to_owned(), format!("deletes all keys of {namespace}"))),
+        "SHUTDOWN" if !is(words, 1, "ABORT") => return Some((name, "shuts down the server".to_owned())),
+        "NAMESPACE" if is(words, 1, "DROP") && words.len() == 3 => {
+            return Some((word(words, 2), format!("deletes {} and all its data", word(words, 2))));
         }
-        "NAMESPACE" if word(1).eq_ignore_ascii_case("DROP") && words.len() == 3 => {
-            Some((word(2), format!("deletes {} and all its data", word(2))))
+        "NAMESPACE" if is(words, 1, "SET") => {
+            let (target, changes) = (word(words, 2), changes(typed_pairs(words, 3), namespace_change)?);
+            let current = ask(&["NAMESPACE", "LIST"]).and_then(|list| {
+                let mut rows = list.into_items().into_iter().map(reply_pairs);
+                rows.find(|row| row.first().is_some_and(|(_, name)| *name == target))
+            });
+            (target, changes, current.and_then(|row| self::changes(row, namespace_change)))
         }
+        "CONFIG" if is(words, 1, "SET") => {
+            let changes = changes(typed_pairs(words, 2), config_change)?;
+            let current = ask(&["CONFIG", "GET", "maxmemory*"]).map(reply_pairs);
+            (namespace.to_owned(), changes, current.and_then(|pairs| self::changes(pairs, config_change)))
+        }
+        _ => return None,
+    };
+    let current = current.and_then(|current| NamespaceSettings::from_changes(&current).ok());
+    let effect = changes.iter().find_map(|change| loss(current.as_ref(), *change, &changes))?;
+    Some((target.clone(), format!("{effect} {target}")))
+}
+
+/// Executes a command on a connection of its own, because that of the session may be in a transaction.
+pub(super) fn ask_server(target: &Target, namespace: &str, words: &[&str]) -> Option<Reply> {
+    let namespace = (namespace != "0").then(|| namespace.to_owned());
+    let mut connection =
+        Connection::open(&Target { namespace, ..target.clone() }, Some(SETTINGS_WITHIN)).ok()?;
+    connection.call(words).ok()
+}
+
+/// Describes the data that `change`, one of `all` changes of a command, deletes. If the `current` settings are not
+/// known, the worst is assumed.
+fn loss(
+    current: Option<&NamespaceSettings>,
+    change: NamespaceChange,
+    all: &[NamespaceChange],
+) -> Option<&'static str> {
+    let former = current.map(|current| current.eviction);
+    match change {
+        NamespaceChange::HistoryMs(ms) if current.is_none_or(|current| ms < current.history_ms) => {
+            Some("permanently discards earlier values from the history of")
+        }
+        NamespaceChange::Eviction(policy)
+            if !policy.is_off() && former != Some(policy) && former != Some(Eviction::AllKeysLru) =>
+        {
+            Some("lets eviction delete keys of")
+        }
+        NamespaceChange::BytesMax(Some(bytes))
+            if former != Some(Eviction::Off)
+                && !all.contains(&NamespaceChange::Eviction(Eviction::Off))
+                && current.and_then(|current| current.bytes_max).is_none_or(|former| bytes < former) =>
+        {
+            Some("lowers the size above which eviction deletes keys of")
+        }
+        _ => None,
+    }
+}
+
+fn typed_pairs(words: &[Vec<u8>], first: usize) -> Vec<(String, String)> {
+    (first..words.len()).step_by(2).map(|at| (word(words, at), word(words, at + 1))).collect()
+}
+
+fn reply_pairs(reply: Reply) -> Vec<(String, String)> {
+    reply.into_items().as_chunks::<2>().0.iter().map(|[name, value]| (name.text(), value.text())).collect()
+}
+
+/// Returns the settings among `pairs` that can delete data, or `None` if there are none.
+fn changes(
+    pairs: Vec<(String, String)>,
+    parse: fn(&str, &str) -> Option<NamespaceChange>,
+) -> Option<Vec<NamespaceChange>> {
+    let parsed = pairs.into_iter().filter_map(|(name, value)| parse(&name.to_ascii_lowercase(), &value));
+    Some(parsed.collect::<Vec<_>>()).filter(|changes| !changes.is_empty())
+}
+
+fn namespace_change(name: &str, value: &str) -> Option<NamespaceChange> {
+    // An available namespace lists none of these, so its mode shows that its settings are known.
+    let is_relevant = ["mode", "history", "eviction", "max-size"].contains(&name);
+    NamespaceChange::parse(name, value).ok().filter(|_| is_relevant)
+}
+
+/// Translates a setting of `CONFIG`. Redis has more policies, which differ only in the order of their victims.
+fn config_change(name: &str, value: &str) -> Option<NamespaceChange> {
+    let value = value.to_ascii_lowercase();
+    match name {
+        "maxmemory" => {
+            let (number, unit) = value.split_at(value.bytes().take_while(u8::is_ascii_digit).count());
+            let base: u64 = if unit.len() == 2 { 1024 } else { 1000 };
+            let power =
+                (0..).zip(["", "k", "m", "g"]).find(|(_, name)| *name == unit.trim_end_matches('b'))?.0;
+            let bytes = number.parse::<u64>().ok()?.checked_mul(base.pow(power))?;
+            Some(NamespaceChange::BytesMax((bytes > 0).then_some(bytes)))
+        }
+        "maxmemory-policy" => Some(NamespaceChange::Eviction(match value.split('-').next()? {
+            "allkeys" => Eviction::AllKeysLru,
+            "volatile" => Eviction::VolatileLru,
+            _ => Eviction::from_name(&value)?,
+        })),
         _ => None,
     }
 }
@@ -24,16 +128,60 @@ pub(crate) fn question(words: &[Vec<u8>], namespace: Option<&str>) -> Option<(St
 mod tests {
     use super::*;
 
+    /// Returns the word that confirms `line`, if the server reports these settings.
+    fn asked(line: &str, settings: Option<&str>) -> Option<String> {
+        let words = |text: &str| text.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
+        let ask = |command: &[&str]| {
+            let pairs = Reply::Array(words(settings?).into_iter().map(Reply::Bulk).collect());
+            Some(if command[0] == "CONFIG" { pairs } else { Reply::Array(vec![pairs]) })
+        };
+        question(&words(line), "users", ask).map(|(word, _)| word)
+    }
+
     #[test]
     fn destructive_commands_need_confirmation_by_name() {
-        let asked = |line: &str| {
-            let words: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
-            question(&words, Some("users")).map(|(word, _)| word)
-        };
+        let asked = |line| asked(line, None);
         assert_eq!(asked("flushall async").as_deref(), Some("FLUSHALL"));
         assert_eq!(asked("FLUSHDB").as_deref(), Some("users"));
         assert_eq!(asked("NAMESPACE drop shop").as_deref(), Some("shop"));
         assert_eq!(asked("shutdown nosave").as_deref(), Some("SHUTDOWN"));
         assert_eq!([asked("SHUTDOWN ABORT"), asked("DEL a"), asked("NAMESPACE LIST")], [None, None, None]);
+    }
+
+    #[test]
+    fn only_settings_that_delete_data_need_confirmation() {
+        let (kept, cache) =
+            (Some("name a history 1h max-size 1GiB"), Some("name a max-size 1GiB eviction volatile-lru"));
+        for (settings, current, is_asked) in [
+            ("history 0", kept, true),
+            ("read stale HISTORY 59m", kept, true),
+            ("history 60m", kept, false),
+            ("history 2h", None, true),
+            ("read stale", None, false),
+            ("max-size 1MiB", kept, false),
+            ("max-size 1MiB", Some("name a mode available"), false),
+            ("max-size 1MiB", cache, true),
+            ("max-size 1MiB eviction noeviction", cache, false),
+            ("max-size 2GiB eviction volatile-lru", cache, false),
+            ("max-size off", cache, false),
+            ("max-size 2GiB", Some("name a eviction allkeys-lru"), true),
+            ("eviction allkeys-lru", cache, true),
+            ("eviction volatile-lru", Some("name a eviction allkeys-lru"), false),
+            ("eviction volatile-lru", Some("name a history 0"), true),
+        ] {
+            let asked = asked(&format!("NAMESPACE SET a {settings}"), current);
+            assert_eq!(asked.as_deref(), is_asked.then_some("a"), "{settings} after {current:?}");
+        }
+        let cache = Some("maxmemory 1048576 maxmemory-policy volatile-ttl");
+        for (settings, is_asked) in [
+            ("maxmemory 1m", true),
+            ("maxmemory 1MB", false),
+            ("maxmemory 0", false),
+            ("maxmemory-policy allkeys-lfu", true),
+            ("timeout 5", false),
+        ] {
+            let asked = asked(&format!("CONFIG SET {settings}"), cache);
+            assert_eq!(asked.as_deref(), is_asked.then_some("users"), "{settings}");
+        }
     }
 }

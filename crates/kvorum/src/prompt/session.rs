@@ -1,176 +1,249 @@
-//! Executes commands, and tracks the state that must be restored after a reconnect.
+//! Executes commands, and reconnects. A command is sent only on a connection that has the whole state of the
+//! session, unless it replaces the part that could not be restored.
 
+use super::command::{command, is, word};
 use super::connection::{Connection, Target, join_address};
 use super::interrupt;
+use super::state::{Part, State};
+use super::transaction::Transaction;
 use kvorum_transfer::reply::Reply;
+use std::io::ErrorKind;
 
 /// The maximum number of redirects that one command follows.
 const REDIRECTS_MAX: usize = 16;
 
+/// No subcommand has a longer name.
+const NAME_CHARS_MAX: usize = 32;
+
 /// A connection and its state, which the prompt displays.
-pub(crate) struct Session {
-    pub(crate) target: Target,
+pub(super) struct Session {
     connection: Option<Connection>,
-    /// Commands queued since `MULTI`; `None`: there is no transaction.
-    pub(crate) queued: Option<usize>,
-    /// The id set by `CLIENT REQUESTID` for the next write.
-    request_id: Option<String>,
-}
-
-fn word(words: &[Vec<u8>], at: usize) -> String {
-    words.get(at).map(|word| String::from_utf8_lossy(word).into_owned()).unwrap_or_default()
-}
-
-fn is(words: &[Vec<u8>], at: usize, name: &str) -> bool {
-    words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+    state: State,
+    transaction: Transaction,
 }
 
 impl Session {
-    pub(crate) fn new(target: Target) -> Session {
-        Session { target, connection: None, queued: None, request_id: None }
+    pub(super) fn new(target: Target) -> Session {
+        Session { connection: None, state: State::new(target), transaction: Transaction::default() }
+    }
+
+    pub(super) fn target(&self) -> &Target {
+        &self.state.target
+    }
+
+    /// Returns whether commands are queued instead of executed.
+    pub(super) fn is_queueing(&self) -> bool {
+        self.transaction.is_queueing()
+    }
+
+    /// Returns the namespace in which the next command runs.
+    pub(super) fn next_namespace(&self) -> String {
+        self.transaction.queued_namespace().unwrap_or_else(|| self.state.namespace().to_owned())
+    }
+
+    /// Returns the prompt text, such as `127.0.0.1:6379[users] tx 2> `.
+    pub(super) fn prompt(&self) -> String {
+        format!("{}{}> ", self.state.describe(), self.transaction.describe())
     }
 
     /// Connects, unless there is a connection.
-    pub(crate) fn connect(&mut self) -> Result<(), String> {
-        if self.connection.as_mut().is_none_or(Connection::is_closed) {
-            self.connection = None;
-            self.connection = Some(Connection::open(&self.target, None)?);
-            if self.queued.take().is_some() {
-                return Err(
-                    "the connection was lost: the transaction was discarded and none of its commands ran"
-                        .to_owned(),
-                );
-            }
+    pub(super) fn connect(&mut self) -> Result<(), String> {
+        if self.connection.is_none() {
+            self.connection = Some(open(&self.state)?);
         }
         Ok(())
     }
 
+    fn disconnect(&mut self) {
+        self.connection = None;
+        self.transaction.lose();
+    }
+
     /// Executes a command. If the connection is lost, the error explains what that means for the command.
-    pub(crate) fn call(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
-        let mut reply = self.call_once(words)?;
+    pub(super) fn call(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
+        let mut reply = self.call_once(words);
+        // A command that affects only its connection can be repeated. The next commands rely on its effect.
+        if reply.is_err() && Part::changed_by(words).is_some() && !interrupt::is_pending() {
+            reply = self.call_once(words);
+        }
+        let mut reply = reply?;
         for _ in 0..REDIRECTS_MAX {
             let Some(address) = self.redirect(&reply) else { break };
-            (self.target.address, self.connection) = (address, None);
+            (self.state.target.address, self.connection) = (address, None);
             if reply.text().starts_with("ASK") {
-                self.call_once(&[b"ASKING".to_vec()])?;
+                self.call_once(&command(&["ASKING"]))?;
             }
             reply = self.call_once(words)?;
         }
+        self.note_use_of_request_id(words, &reply);
         Ok(reply)
     }
 
-    /// Returns the address to which a reply redirects. A transaction or a request id would not survive the
-    /// change of connection, so neither is redirected.
+    /// Returns the address to which a reply redirects. A transaction would not survive the change of
+    /// connection, and the other server may not know the outcome of a request id, so neither is redirected.
     fn redirect(&self, reply: &Reply) -> Option<String> {
-        let may_follow = self.target.follows_redirects && self.queued.is_none() && self.request_id.is_none();
+        let State { target, request_id, .. } = &self.state;
+        let may_follow = target.follows_redirects && !self.transaction.is_open() && request_id.is_none();
         let text = (may_follow && matches!(reply, Reply::Error(_))).then(|| reply.text())?;
         let rest = text.strip_prefix("MOVED ").or_else(|| text.strip_prefix("ASK "))?;
         let (host, port) = rest.split_once(' ')?.1.rsplit_once(':')?;
-        let host = if host.is_empty() { self.target.address.rsplit_once(':')?.0 } else { host };
+        let host = if host.is_empty() { target.address.rsplit_once(':')?.0 } else { host };
         Some(join_address(host, port)).filter(|address| !address.contains(char::is_control))
     }
 
     fn call_once(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
-        self.connect()?;
-        let Some(connection) = &mut self.connection else { return Err("there is no connection".to_owned()) };
-        match connection.call(words) {
-            Ok(reply) => {
-                self.note(words, &reply);
-                Ok(reply)
+        if self.connection.as_mut().is_some_and(Connection::is_closed) {
+            self.disconnect();
+        }
+        if let Some(answer) = self.transaction.answer_if_lost(words) {
+            return answer;
+        }
+        let Err(problem) = self.connect() else { return self.send(words) };
+        // Otherwise there would be no way out of a state that the server refuses, such as a dropped namespace.
+        let Some(part) = Part::changed_by(words) else { return Err(problem) };
+        let mut rest = self.state.clone();
+        rest.forget(if part == Part::Login { Part::All } else { part });
+        self.connection = Some(open(&rest).map_err(|_| problem)?);
+        let reply = self.send(words);
+        // This connection may lack a part of the state.
+        self.disconnect();
+        reply
+    }
+
+    fn send(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
+        let connection = self.connection.as_mut().ok_or("there is no connection")?;
+        let reply = match connection.call(words) {
+            Ok(reply) => reply,
+            Err(error) => return self.after_loss(words, &error),
+        };
+        self.transaction.note(words, &reply, &mut self.state);
+        if self.state.lacks_moment() && is(words, 0, "ASOF") {
+            match connection.call(&["ASOF"]) {
+                Ok(moment) => self.state.note_moment(moment),
+                Err(_) => self.disconnect(),
             }
-            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                self.connection = None;
-                Err(error.to_string())
-            }
-            Err(_) if interrupt::is_pending() => {
-                self.connection = None;
-                let name = word(words, 0).to_ascii_uppercase();
-                Err(match self.queued.take() {
-                    Some(_) if name != "EXEC" => "interrupted: the transaction was discarded".to_owned(),
-                    _ => format!("interrupted: {name} may have been executed"),
-                })
-            }
-            Err(_) => {
-                self.connection = None;
-                self.after_loss(words)
-            }
+        }
+        Ok(reply)
+    }
+
+    /// Forgets the request id if this command may have used it. Restoring a used id would give the next write
+    /// the outcome of this one.
+    fn note_use_of_request_id(&mut self, words: &[Vec<u8>], reply: &Reply) {
+        let was_refused = matches!(reply, Reply::Error(_))
+            && ["ERR unknown", "ERR wrong number", "NOPERM"]
+                .iter()
+                .any(|start| reply.text().starts_with(start));
+        if self.state.request_id.is_none()
+            || self.is_queueing()
+            || was_refused
+            || Part::changed_by(words).is_some()
+        {
+            return;
+        }
+        let Some(connection) = &mut self.connection else { return };
+        let runs_script = ["EVAL", "EVALSHA", "FCALL"].into_iter().any(|name| is(words, 0, name));
+        // The reply to another command could not be told from the messages that follow.
+        let is_listening =
+            is(words, 0, "MONITOR") || word(words, 0).to_ascii_uppercase().ends_with("SUBSCRIBE");
+        if is_listening {
+            return;
+        }
+        let flags = flags(connection, words);
+        if flags.is_err() {
+            self.disconnect();
+        }
+        if runs_script || flags.ok().flatten().is_none_or(|flags| flags.iter().any(|flag| flag == "write")) {
+            self.state.request_id = None;
         }
     }
 
     /// The next message of a subscription or of `MONITOR`.
-    pub(crate) fn next(&mut self) -> Result<Reply, String> {
+    pub(super) fn next(&mut self) -> Result<Reply, String> {
         let connection = self.connection.as_mut().ok_or("there is no connection")?;
         connection.read().map_err(|_| {
-            self.connection = None;
+            self.disconnect();
             String::from(if interrupt::is_pending() { "interrupted" } else { "the connection was lost" })
         })
     }
 
-    /// Handles a lost connection. Only read-only commands are retried.
-    fn after_loss(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
+    /// Handles a command that has no reply. Only read-only commands are retried.
+    fn after_loss(&mut self, words: &[Vec<u8>], error: &std::io::Error) -> Result<Reply, String> {
+        self.disconnect();
         let name = word(words, 0).to_ascii_uppercase();
-        let queued = self.queued.take();
-        if queued.is_some() && name != "EXEC" {
-            return Err(
-                "the connection was lost: the transaction was discarded and none of its commands ran"
-                    .to_owned(),
-            );
+        let was_in_transaction = self.transaction.is_open();
+        if name == "EXEC" {
+            self.transaction = Transaction::default();
+        } else if self.is_queueing() || name == "MULTI" || name == "WATCH" {
+            self.transaction.lose_with(words);
+            if let Some(answer) = self.transaction.answer_if_lost(words) {
+                return answer;
+            }
         }
-        let unknown = match &self.request_id {
-            Some(id) => format!(
-                "the connection was lost: {name} may have been executed. To get its outcome, send CLIENT REQUESTID {id}, then the same command again"
-            ),
-            None => format!(
-                "the connection was lost: {name} may have been executed. Check the data before you retry it"
-            ),
+        if Part::changed_by(words).is_some() {
+            return Err(format!("the connection was lost: {name} had no effect"));
+        }
+        let request_id = self.state.request_id.take();
+        let advice = match &request_id {
+            Some(id) => {
+                let id = String::from_utf8_lossy(id);
+                format!("To get its outcome, send CLIENT REQUESTID {id}, then the same command again")
+            }
+            None => "Check the data before you retry it".to_owned(),
         };
+        if error.kind() == ErrorKind::InvalidData {
+            return Err(error.to_string());
+        }
+        if interrupt::is_pending() {
+            return Err(format!("interrupted: {name} may have been executed. {advice}"));
+        }
         if name == "SHUTDOWN" {
             return Err("the connection was closed: the server is shutting down".to_owned());
         }
-        let mut again =
-            Connection::open(&self.target, None).map_err(|error| format!("{unknown}.\n{error}"))?;
-        let repeated =
-            if queued.is_none() && only_reads(&mut again, words) { again.call(words).ok() } else { None };
-        self.connection = Some(again);
+        let unknown = format!("the connection was lost: {name} may have been executed. {advice}");
+        if was_in_transaction {
+            return Err(unknown);
+        }
+        let mut state = self.state.clone();
+        state.request_id = request_id;
+        let mut again = open(&state).map_err(|error| format!("{unknown}.\n{error}"))?;
+        let only_reads =
+            flags(&mut again, words).ok().flatten().unwrap_or_default().contains(&"readonly".to_owned());
+        let repeated = if only_reads { again.call(words).ok() } else { None };
+        if repeated.is_some() {
+            (self.state, self.connection) = (state, Some(again));
+        }
         repeated.ok_or(unknown)
-    }
-
-    fn note(&mut self, words: &[Vec<u8>], reply: &Reply) {
-        if matches!(reply, Reply::Error(_)) {
-            return;
-        }
-        let queues = *reply == Reply::Status(b"QUEUED".to_vec());
-        match &mut self.queued {
-            Some(queued) if queues => *queued += 1,
-            _ => self.request_id = None,
-        }
-        match word(words, 0).to_ascii_lowercase().as_str() {
-            _ if queues => {}
-            "multi" => self.queued = Some(0),
-            "exec" | "discard" => self.queued = None,
-            "select" => self.target.namespace = Some(word(words, 1)).filter(|name| name != "0"),
-            "auth" if words.len() > 2 => {
-                (self.target.user, self.target.password) = (Some(word(words, 1)), Some(word(words, 2)));
-            }
-            "auth" => (self.target.user, self.target.password) = (None, Some(word(words, 1))),
-            "hello" if words.len() > 1 => self.target.is_version_3 = is(words, 1, "3"),
-            "client" if is(words, 1, "requestid") => self.request_id = Some(word(words, 2)),
-            "reset" => {
-                self.queued = None;
-                self.target.namespace = None;
-                self.target.is_version_3 = false;
-            }
-            _ => {}
-        }
     }
 }
 
-/// Returns whether the server flags a command as read-only.
-fn only_reads(connection: &mut Connection, words: &[Vec<u8>]) -> bool {
-    let Some(name) = words.first() else { return false };
-    let question: [&[u8]; 3] = [b"COMMAND", b"INFO", name];
-    let Ok(about) = connection.call(&question) else { return false };
-    let about = about.into_items().into_iter().next().map(Reply::into_items).unwrap_or_default();
-    let flags = about.into_iter().nth(2).map(Reply::into_items).unwrap_or_default();
-    flags.iter().any(|flag| flag.text() == "readonly")
+/// Opens a connection that has this state.
+fn open(state: &State) -> Result<Connection, String> {
+    let lost = |name: &str, why: &str| {
+        let way_out = if name == "ASOF" { "ASOF NOW" } else { name };
+        format!(
+            "{name} could not be restored on a new connection: {why}. Nothing was sent; {way_out} or RESET changes that state"
+        )
+    };
+    let commands = state.restoring_commands().ok_or_else(|| lost("ASOF", "its moment is not known"))?;
+    let mut connection = Connection::open(&state.target, None)?;
+    for words in commands {
+        let name = word(&words, 0).to_ascii_uppercase();
+        let name =
+            if name == "CLIENT" { format!("CLIENT {}", word(&words, 1).to_ascii_uppercase()) } else { name };
+        match connection.call(&words) {
+            Ok(refusal @ Reply::Error(_)) => return Err(lost(&name, &refusal.text())),
+            Ok(_) => {}
+            Err(error) => return Err(format!("could not connect to {}: {error}", state.target.address)),
+        }
+    }
+    Ok(connection)
+}
+
+/// Returns the flags of a command, or of its subcommand if it has one; `None` if the server does not report them.
+fn flags(connection: &mut Connection, words: &[Vec<u8>]) -> std::io::Result<Option<Vec<String>>> {
+    let name = word(words, 0);
+    let subcommand = format!("{name}|{}", word(words, 1).chars().take(NAME_CHARS_MAX).collect::<String>());
+    let rows = connection.call(&["COMMAND", "INFO", &subcommand, &name])?.into_items();
+    let flags = rows.into_iter().find_map(|row| row.into_items().into_iter().nth(2));
+    Ok(flags.map(|flags| flags.into_items().iter().map(Reply::text).collect()))
 }

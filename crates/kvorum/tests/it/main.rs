@@ -21,6 +21,7 @@ mod playground;
 mod process;
 mod prompt;
 mod prompt_flags;
+mod prompt_state;
 mod proxy;
 mod ready;
 mod released;

@@ -26,7 +26,7 @@ fn cli(address: SocketAddr, home: &Path) -> Command {
 }
 
 /// Pipes these lines into the program. Returns its output and exit status.
-fn piped(address: SocketAddr, home: &Path, flags: &[&str], lines: &str) -> (String, Option<i32>) {
+pub(crate) fn piped(address: SocketAddr, home: &Path, flags: &[&str], lines: &str) -> (String, Option<i32>) {
     let mut child = cli(address, home)
         .args(flags)
         .stdin(Stdio::piped())
@@ -40,7 +40,7 @@ fn piped(address: SocketAddr, home: &Path, flags: &[&str], lines: &str) -> (Stri
 }
 
 /// The program running in a terminal created by `script`. Killed when dropped.
-struct Terminal {
+pub(crate) struct Terminal {
     child: Child,
     keys: ChildStdin,
     shown: Receiver<Vec<u8>>,
@@ -48,7 +48,7 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn open(address: SocketAddr, home: &Path) -> Terminal {
+    pub(crate) fn open(address: SocketAddr, home: &Path) -> Terminal {
         let program = cli(address, home);
         let words = std::iter::once(program.get_program()).chain(program.get_args());
         let line = words.map(|word| format!("'{}'", word.to_str().unwrap())).collect::<Vec<_>>().join(" ");
@@ -74,13 +74,13 @@ impl Terminal {
         Terminal { child, keys, shown, seen: String::new() }
     }
 
-    fn press(&mut self, keys: &str) {
+    pub(crate) fn press(&mut self, keys: &str) {
         self.keys.write_all(keys.as_bytes()).unwrap();
     }
 
     /// Waits until the terminal shows `text`, and returns the output from the end of the last wait up to and
     /// including it.
-    fn wait_for(&mut self, text: &str) -> String {
+    pub(crate) fn wait_for(&mut self, text: &str) -> String {
         loop {
             if let Some(at) = self.seen.find(text) {
                 let rest = self.seen.split_off(at + text.len());

@@ -1,0 +1,267 @@
+//! The state that commands leave on a connection: which part a command changes, how the prompt shows it, and
+//! which commands restore it on a new connection.
+
+use super::command::{command, is, word};
+use super::connection::Target;
+use jiff::Timestamp;
+use kvorum_transfer::reply::Reply;
+
+/// A part of a connection's state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    /// Everything, as `RESET` changes it.
+    All,
+    Login,
+    Protocol,
+    Namespace,
+    Past,
+    Consistency,
+    RequestId,
+    /// The setting of a subcommand of `CLIENT`.
+    Client(&'static str),
+}
+
+/// The subcommands of `CLIENT` whose effect lasts as long as the connection.
+const CLIENT_SETTINGS: [&str; 6] = ["SETNAME", "SETINFO", "TRACE", "NO-EVICT", "NO-TOUCH", "TRACKING"];
+
+impl Part {
+    /// Returns the part that a command changes.
+    pub(super) fn changed_by(words: &[Vec<u8>]) -> Option<Part> {
+        let has_arguments = words.len() > 1;
+        match word(words, 0).to_ascii_uppercase().as_str() {
+            "RESET" => Some(Part::All),
+            "AUTH" => Some(Part::Login),
+            "HELLO" if hello_option(words, "AUTH").is_some() => Some(Part::Login),
+            "HELLO" if has_arguments => Some(Part::Protocol),
+            "SELECT" => Some(Part::Namespace),
+            "ASOF" if has_arguments => Some(Part::Past),
+            "CONSISTENCY" if has_arguments => Some(Part::Consistency),
+            "READONLY" | "READWRITE" => Some(Part::Consistency),
+            "CLIENT" if is(words, 1, "REQUESTID") => Some(Part::RequestId),
+            "CLIENT" => CLIENT_SETTINGS.into_iter().find(|name| is(words, 1, name)).map(Part::Client),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the position of the first value of an option of `HELLO`.
+fn hello_option(words: &[Vec<u8>], name: &str) -> Option<usize> {
+    let mut at = 2;
+    while at < words.len() && !is(words, at, name) {
+        at += if is(words, at, "AUTH") { 3 } else { 2 };
+    }
+    (at < words.len()).then_some(at + 1)
+}
+
+/// The moment that `ASOF` has chosen.
+#[derive(Debug, Clone)]
+struct Past {
+    namespace: String,
+    /// The cursor and its Unix milliseconds, once the server has reported them. The command that the user typed
+    /// cannot be repeated instead, because a time such as `-1m` would then name a later moment.
+    moment: Option<(String, i64)>,
+}
+
+/// The state of a connection, apart from its transaction.
+#[derive(Debug, Clone)]
+pub(super) struct State {
+    pub(super) target: Target,
+    past: Option<Past>,
+    /// Whether `READONLY` is in effect, apart from a later `CONSISTENCY READ`.
+    is_read_only: bool,
+    /// The options of `CONSISTENCY` and their values, in lower case.
+    consistency: Vec<(String, String)>,
+    /// The `CLIENT` commands that are in effect, oldest first.
+    client: Vec<Vec<Vec<u8>>>,
+    /// The id that `CLIENT REQUESTID` has set for the next write.
+    pub(super) request_id: Option<Vec<u8>>,
+}
+
+impl State {
+    pub(super) fn new(target: Target) -> State {
+        let (consistency, client) = (Vec::new(), Vec::new());
+        State { target, past: None, is_read_only: false, consistency, client, request_id: None }
+    }
+
+    /// Returns the name of the selected namespace.
+    pub(super) fn namespace(&self) -> &str {
+        self.target.namespace.as_deref().unwrap_or("0")
+    }
+
+    /// Records a command that has succeeded.
+    pub(super) fn note(&mut self, words: &[Vec<u8>]) {
+        match Part::changed_by(words) {
+            None => {}
+            Some(Part::All) => self.forget(Part::All),
+            Some(Part::Login | Part::Protocol) => self.note_login(words),
+            Some(Part::Namespace) => self.target.namespace = Some(word(words, 1)).filter(|name| name != "0"),
+            Some(Part::Past) if is(words, 1, "NOW") => self.past = None,
+            Some(Part::Past) => {
+                self.past = Some(Past { namespace: self.namespace().to_owned(), moment: None })
+            }
+            Some(Part::Consistency) => self.note_consistency(words),
+            Some(Part::RequestId) => self.request_id = words.get(2).cloned(),
+            Some(Part::Client(name)) => {
+                // `SETINFO` has several attributes, and each `TRACKING ON` adds its prefixes.
+                let is_replaced = |former: &[Vec<u8>]| match name {
+                    "SETINFO" => is(former, 2, &word(words, 2)),
+                    "TRACKING" => is(words, 2, "OFF") || former == words,
+                    _ => true,
+                };
+                self.client.retain(|former| !(is(former, 1, name) && is_replaced(former)));
+                if !(name == "TRACKING" && is(words, 2, "OFF")) {
+                    self.client.push(words.to_vec());
+                }
+            }
+        }
+    }
+
+    /// Records `AUTH` or `HELLO`.
+    fn note_login(&mut self, words: &[Vec<u8>]) {
+        let mut user_at = (words.len() > 2).then_some(1);
+        if is(words, 0, "HELLO") {
+            self.target.is_version_3 = is(words, 1, "3");
+            if let Some(at) = hello_option(words, "SETNAME") {
+                self.note(&command(&["CLIENT", "SETNAME", &word(words, at)]));
+            }
+            let Some(at) = hello_option(words, "AUTH") else { return };
+            user_at = Some(at);
+        }
+        self.target.user = user_at.map(|at| word(words, at));
+        self.target.password = Some(word(words, user_at.map_or(1, |at| at + 1)));
+    }
+
+    /// Records `CONSISTENCY`, `READONLY` or `READWRITE`.
+    fn note_consistency(&mut self, words: &[Vec<u8>]) {
+        if words.len() == 1 {
+            self.is_read_only = is(words, 0, "READONLY");
+            self.consistency.retain(|(option, _)| option != "read");
+        }
+        for at in (1..words.len()).step_by(2) {
+            let [option, value] = [at, at + 1].map(|at| word(words, at).to_ascii_lowercase());
+            self.is_read_only &= option != "read";
+            self.consistency.retain(|(former, _)| *former != option);
+            if value != "default" {
+                self.consistency.push((option, value));
+            }
+        }
+    }
+
+    /// Returns whether the connection reads a past moment whose cursor is not known.
+    pub(super) fn lacks_moment(&self) -> bool {
+        self.past.as_ref().is_some_and(|past| past.moment.is_none())
+    }
+
+    /// Records the reply to `ASOF` without arguments.
+    pub(super) fn note_moment(&mut self, reply: Reply) {
+        if let (Some(past), [_, cursor, _, Reply::Integer(time_ms), ..]) =
+            (&mut self.past, reply.into_items().as_slice())
+        {
+            past.moment = Some((cursor.text(), *time_ms));
+        }
+    }
+
+    /// Returns a part to the state of a new connection.
+    pub(super) fn forget(&mut self, part: Part) {
+        match part {
+            Part::All => {
+                let kept = self.target.clone();
+                *self = State::new(Target {
+                    user: None,
+                    password: None,
+                    namespace: None,
+                    is_version_3: false,
+                    ..kept
+                });
+            }
+            Part::Login => (self.target.user, self.target.password) = (None, None),
+            Part::Protocol => self.target.is_version_3 = false,
+            Part::Namespace => self.target.namespace = None,
+            Part::Past => self.past = None,
+            Part::Consistency => (self.is_read_only, self.consistency) = (false, Vec::new()),
+            Part::RequestId => self.request_id = None,
+            Part::Client(name) => self.client.retain(|words| !is(words, 1, name)),
+        }
+    }
+
+    /// Returns the commands that complete this state on a connection that was opened with `target`, or `None` if
+    /// the moment of `ASOF` is not known.
+    pub(super) fn restoring_commands(&self) -> Option<Vec<Vec<Vec<u8>>>> {
+        let mut all = Vec::new();
+        if let Some(Past { namespace, moment }) = &self.past {
+            all.push(command(&["ASOF", "CURSOR", &moment.as_ref()?.0]));
+            // A cursor is valid only in its own namespace.
+            if namespace != self.namespace() {
+                all.insert(0, command(&["SELECT", namespace]));
+                all.push(command(&["SELECT", self.namespace()]));
+            }
+        }
+        all.extend(self.is_read_only.then(|| command(&["READONLY"])));
+        if !self.consistency.is_empty() {
+            let options = self.consistency.iter().flat_map(|(option, value)| command(&[option, value]));
+            all.push(command(&["CONSISTENCY"]).into_iter().chain(options).collect());
+        }
+        all.extend(self.client.iter().cloned());
+        all.extend(
+            self.request_id.iter().map(|id| vec![b"CLIENT".to_vec(), b"REQUESTID".to_vec(), id.clone()]),
+        );
+        Some(all)
+    }
+
+    /// Describes the state for the prompt, such as `ada@127.0.0.1:6379[users] resp3 read=stale`.
+    pub(super) fn describe(&self) -> String {
+        let Target { address, user, namespace, is_version_3, .. } = &self.target;
+        let user = user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
+        let namespace = namespace.as_ref().map(|name| format!("[{name}]")).unwrap_or_default();
+        let mut parts = vec![format!("{user}{address}{namespace}")];
+        parts.extend(is_version_3.then(|| "resp3".to_owned()));
+        parts.extend(self.past.as_ref().map(|past| {
+            let time = past.moment.as_ref().and_then(|(_, ms)| Timestamp::from_millisecond(*ms).ok());
+            time.map_or_else(|| "asof".to_owned(), |time| format!("asof={time:.3}"))
+        }));
+        parts.extend(self.is_read_only.then(|| "readonly".to_owned()));
+        parts.extend(self.consistency.iter().map(|(option, value)| format!("{option}={value}")));
+        for name in ["tracking", "no-touch"] {
+            let is_on = self.client.iter().any(|words| is(words, 1, name) && is(words, 2, "ON"));
+            parts.extend(is_on.then(|| name.to_owned()));
+        }
+        parts.extend(self.request_id.as_ref().map(|id| format!("id={}", String::from_utf8_lossy(id))));
+        parts.join(" ").replace(char::is_control, "?")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the prompt and the restoring commands after these commands.
+    fn after(lines: &str) -> (String, String) {
+        let mut state = State::new(Target { address: "host:1".into(), ..Target::default() });
+        lines.split("; ").for_each(|line| state.note(&command(&line.split(' ').collect::<Vec<_>>())));
+        let commands = state.restoring_commands().unwrap();
+        let lines = commands.iter().map(|words| String::from_utf8(words.join(&b' ')).unwrap());
+        (state.describe(), lines.collect::<Vec<_>>().join("; "))
+    }
+
+    #[test]
+    fn later_commands_replace_or_extend_the_state() {
+        for (lines, prompt, restoring) in [
+            ("HELLO 3 SETNAME auth AUTH ada x", "ada@host:1 resp3", "CLIENT SETNAME auth"),
+            ("AUTH ada x; AUTH y; HELLO; ASOF; CONSISTENCY", "host:1", ""),
+            ("AUTH ada x; HELLO 2", "ada@host:1", ""),
+            ("AUTH ada x; SELECT 2; READONLY; CLIENT REQUESTID a; ASOF -1m; RESET", "host:1", ""),
+            (
+                "CONSISTENCY READ stale ACK 2; READONLY",
+                "host:1 readonly ack=2",
+                "READONLY; CONSISTENCY ack 2",
+            ),
+            ("READONLY; CONSISTENCY READ default FROM 3", "host:1 from=3", "CONSISTENCY from 3"),
+            ("CLIENT TRACKING ON; CLIENT TRACKING ON", "host:1 tracking", "CLIENT TRACKING ON"),
+            ("CLIENT TRACKING ON; CLIENT TRACKING OFF", "host:1", ""),
+            ("CLIENT NO-TOUCH ON; client no-touch off", "host:1", "client no-touch off"),
+            ("CLIENT REQUESTID \x1b", "host:1 id=?", "CLIENT REQUESTID \x1b"),
+        ] {
+            assert_eq!(after(lines), (prompt.to_owned(), restoring.to_owned()), "{lines}");
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The transaction of a session. It ends with its connection, and cannot be restored.
+
+use super::command::{is, word};
+use super::state::{Part, State};
+use kvorum_transfer::reply::Reply;
+
+const DISCARDED: &str = "the connection was lost: the transaction was discarded and none of its commands ran";
+
+/// What `WATCH` and `MULTI` have begun.
+#[derive(Default)]
+pub(super) struct Transaction {
+    is_watching: bool,
+    /// The number of commands queued since `MULTI`.
+    queued: Option<usize>,
+    /// The queued commands that change the connection's state, with their positions in the reply to `EXEC`.
+    changes: Vec<(usize, Vec<Vec<u8>>)>,
+    /// Whether the connection has ended. The remaining commands of the transaction are then refused, because
+    /// they would run one by one, or without the condition of `WATCH`.
+    is_lost: bool,
+}
+
+impl Transaction {
+    /// Returns whether keys are watched or commands are being queued.
+    pub(super) fn is_open(&self) -> bool {
+        self.is_watching || self.is_queueing()
+    }
+
+    pub(super) fn is_queueing(&self) -> bool {
+        self.queued.is_some()
+    }
+
+    /// Returns the namespace that the last queued `SELECT` chooses.
+    pub(super) fn queued_namespace(&self) -> Option<String> {
+        self.changes.iter().rev().find(|(_, words)| is(words, 0, "SELECT")).map(|(_, words)| word(words, 1))
+    }
+
+    /// Records that the connection has ended.
+    pub(super) fn lose(&mut self) {
+        self.is_lost = self.is_open();
+    }
+
+    /// Records that the connection has ended during a command. If that was `MULTI` or `WATCH`, the commands
+    /// that follow expect a transaction all the same.
+    pub(super) fn lose_with(&mut self, words: &[Vec<u8>]) {
+        self.is_watching |= is(words, 0, "WATCH");
+        self.queued = self.queued.or(is(words, 0, "MULTI").then_some(0));
+        self.lose();
+    }
+
+    fn is_ended_by(&self, words: &[Vec<u8>]) -> bool {
+        let is_unwatch = is(words, 0, "UNWATCH") && !self.is_queueing();
+        is_unwatch || ["EXEC", "DISCARD", "RESET"].into_iter().any(|name| is(words, 0, name))
+    }
+
+    /// Answers a command of a lost transaction. Returns `None` if the command may be sent.
+    pub(super) fn answer_if_lost(&mut self, words: &[Vec<u8>]) -> Option<Result<Reply, String>> {
+        if !self.is_lost {
+            return None;
+        }
+        if !self.is_ended_by(words) {
+            self.lose_with(words);
+            return Some(Err(format!("{DISCARDED}. Nothing is sent until you end it with DISCARD")));
+        }
+        *self = Transaction::default();
+        match word(words, 0).to_ascii_uppercase().as_str() {
+            "RESET" => None,
+            "EXEC" => Some(Err(DISCARDED.to_owned())),
+            _ => Some(Ok(Reply::Status(b"OK".to_vec()))),
+        }
+    }
+
+    /// Records a command and its reply, in this transaction or in `state`.
+    pub(super) fn note(&mut self, words: &[Vec<u8>], reply: &Reply, state: &mut State) {
+        match (&mut self.queued, reply) {
+            (Some(queued), Reply::Status(status)) if status == b"QUEUED" => {
+                self.changes.extend(Part::changed_by(words).map(|_| (*queued, words.to_vec())));
+                *queued += 1;
+            }
+            // `EXEC` ends the transaction even if it fails.
+            (Some(_), _)
+                if is(words, 0, "EXEC") && (words.len() == 1 || reply.text().starts_with("EXECABORT")) =>
+            {
+                state.request_id = None;
+                let replies = if let Reply::Array(replies) = reply { replies.as_slice() } else { &[] };
+                for (at, words) in std::mem::take(self).changes {
+                    if replies.get(at).is_some_and(|reply| !matches!(reply, Reply::Error(_))) {
+                        state.note(&words);
+                    }
+                }
+            }
+            (_, Reply::Error(_)) => {}
+            _ if is(words, 0, "MULTI") => self.queued = Some(0),
+            _ if is(words, 0, "WATCH") => self.is_watching = true,
+            _ => {
+                if self.is_ended_by(words) {
+                    *self = Transaction::default();
+                }
+                state.note(words);
+            }
+        }
+    }
+
+    /// Describes the transaction for the prompt, such as ` watch tx 2`.
+    pub(super) fn describe(&self) -> String {
+        if self.is_lost {
+            return " tx lost".to_owned();
+        }
+        let queued = self.queued.map(|queued| format!(" tx {queued}")).unwrap_or_default();
+        format!("{}{queued}", if self.is_watching { " watch" } else { "" })
+    }
+}
