@@ -156,7 +156,7 @@ impl Inner {
         {
             self.arrival.lock().begun = false;
             self.wait_for(&format!(
-                "cannot initialize the control plane's log: {error}; if this persists, start with an empty data directory"
+                "cannot initialize the control plane's log: {error}; if this persists, start with an empty data directory, and keep this one: it may have the only copy of its data"
             ));
         }
     }

@@ -6,6 +6,9 @@ use crate::settings::Settings;
 use clap::{Arg, ArgMatches};
 use serde_json::{Map, Value};
 
+const SET_WARNING: &str = "This command does not ask for confirmation. A shorter history permanently discards \
+    earlier values. Enabling eviction, or lowering max-size under eviction, deletes keys.";
+
 /// A subcommand of `kvorum namespace`.
 pub(crate) enum Action {
     List,
@@ -27,7 +30,10 @@ impl Action {
         vec![
             command("list", "List the namespaces"),
             command("create", "Create a namespace").arg(name()).arg(settings(0)),
-            command("set", "Change the settings of a namespace").arg(name()).arg(settings(1)),
+            command("set", "Change the settings of a namespace")
+                .after_help(SET_WARNING)
+                .arg(name())
+                .arg(settings(1)),
             command("drop", "Drop a namespace and delete all its data").arg(name()),
         ]
     }

@@ -2,6 +2,7 @@
 import { get, send } from "./api.js";
 import { count, rate, size } from "./format.js";
 import { useLive } from "./live.js";
+import { lossOf } from "./losses.js";
 import { Confirmation, Dialog, Form, Table, Trouble } from "./parts.js";
 import { go, link, word } from "./route.js";
 import { session } from "./session.js";
@@ -22,7 +23,7 @@ const SETTINGS = new Map(
     ["pipelines", { note: "whether a pipeline takes effect in order across groups", words: ["ordered", "unordered"] }],
     ["expiry", { note: "held during a migration, so that nothing expires", words: ["active", "held"] }],
     ["durability", { note: "what an acknowledged write survives", words: ["default", "synced", "written", "buffered"] }],
-    ["history", { note: "how long overwritten versions are kept: 0, 90s, 15m, 36h, 10d" }],
+    ["history", { note: "how long overwritten versions are kept: 0, 90s, 15m, 36h, 10d. A shorter time discards the older ones" }],
     ["read", { note: "which replicas serve reads", words: ["leader", "follower", "stale"] }],
     ["events", { note: "keyspace events, as the flags of notify-keyspace-events, or off" }],
     ["max-size", { note: "the size limit of one copy of the data: 500MiB, 50GiB, or off" }],
@@ -71,10 +72,19 @@ function Setting({ namespace, name, onChange }) {
   const [isEdited, edit] = useState(false);
   const { note, words } = SETTINGS.get(name) ?? { note: "" };
   const value = String(namespace[name]);
-  const save = async (/** @type {FormData} */ form) => {
-    await send("PUT", `v1/ns/${encodeURIComponent(namespace.name)}`, { [name]: String(form.get(name)) });
+  const [asked, ask] = useState({ wanted: "", loss: "" });
+  const dismiss = () => ask({ wanted: "", loss: "" });
+  const store = async (/** @type {string} */ wanted) => {
+    await send("PUT", `v1/ns/${encodeURIComponent(namespace.name)}`, { [name]: wanted });
+    dismiss();
     edit(false);
     onChange();
+  };
+  const save = async (/** @type {FormData} */ form) => {
+    const wanted = String(form.get(name));
+    const loss = await lossOf(namespace.name, [[name, wanted]]);
+    if (loss) ask({ wanted, loss });
+    else await store(wanted);
   };
   const field = words
     ? html`<select name=${name} aria-label=${name}>${words.map((one) => html`<option value=${one} selected=${one === value}>${one}</option>`)}</select>`
@@ -83,6 +93,10 @@ function Setting({ namespace, name, onChange }) {
     isEdited
       ? html`<${Form} label="Save" act=${save} onCancel=${() => edit(false)}>${field} <small>${note}</small></${Form}>`
       : html`${value} ${isUnlocked && html`<button type="button" class="plain" aria-label=${`Change ${name}`} onClick=${() => edit(true)}>change</button>`}`
+  }${
+    asked.loss &&
+    html`<${Confirmation} title=${`Set ${name} to ${asked.wanted}`} name=${namespace.name} label="Change" act=${() => store(asked.wanted)} onClose=${dismiss}>
+      <p>This ${asked.loss}.</p></${Confirmation}>`
   }</dd></div>`;
 }
 

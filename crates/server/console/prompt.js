@@ -3,6 +3,7 @@ import { get, textOf } from "./api.js";
 import { raw, wrapped } from "./bytes.js";
 import { abortTransaction, call, connection } from "./connection.js";
 import { useLive } from "./live.js";
+import { lossOf } from "./losses.js";
 import { Confirmation, focused } from "./parts.js";
 import { Reply } from "./reply.js";
 import { current, word } from "./route.js";
@@ -25,6 +26,9 @@ const DANGEROUS = new Map([
   ["SHUTDOWN", "shuts down this node"],
   ["NAMESPACE DROP", "deletes a namespace with all its keys"],
 ]);
+
+/** The settings of `CONFIG SET` that change the selected namespace, with their names there. */
+const CONFIG_NAMES = new Map([["maxmemory", "max-size"], ["maxmemory-policy", "eviction"]]);
 
 /** The history, kept only in memory because lines may contain passwords. @type {Entry[]} */
 let entries = [];
@@ -107,6 +111,27 @@ async function execute(namespace, line, commands) {
   }
 }
 
+/** Returns the word that confirms a line and what the line destroys, or null if it needs no confirmation.
+ * @param {string} namespace
+ * @param {string} line
+ */
+async function questionFor(namespace, line) {
+  const all = (words(line) ?? []).map((part) => (typeof part === "string" ? part : "?"));
+  const [first, both] = [1, 2].map((length) => all.slice(0, length).join(" ").toUpperCase());
+  for (const [name, effect] of DANGEROUS) if (name === first || name === both) return { name, effect };
+  const isConfig = both === "CONFIG SET";
+  if (!isConfig && both !== "NAMESPACE SET") return null;
+  /** @type {[string, string][]} */
+  const settings = [];
+  for (let at = isConfig ? 2 : 3; at < all.length; at += 2) {
+    const setting = all[at] ?? "";
+    settings.push([isConfig ? (CONFIG_NAMES.get(setting.toLowerCase()) ?? "") : setting, all[at + 1] ?? ""]);
+  }
+  const name = isConfig ? namespace : (all[2] ?? "");
+  const effect = await lossOf(name, settings);
+  return effect ? { name, effect } : null;
+}
+
 /** @returns {Promise<Command[]>} */
 const loadCommands = async () => (await get("v1/commands")).commands;
 
@@ -116,21 +141,30 @@ export function Prompt({ params }) {
   const namespace = transaction?.namespace ?? word(params, "ns", "0");
   const [line, type] = useState(word(params, "line"));
   const [shown, show] = useState(entries);
-  const [asked, ask] = useState("");
+  const [asked, ask] = useState(/** @type {{ name: string, effect: string } | null} */ (null));
+  const pending = useRef((/** @type {boolean} */ _isConfirmed) => {});
+  const isShown = useRef(true);
+  // A question that is left unanswered would hold back all later lines.
+  useEffect(() => () => {
+    isShown.current = false;
+    pending.current(false);
+  }, []);
   const place = useRef(lines.length);
   const end = useRef(/** @type {HTMLElement | null} */ (null));
   const { data } = useLive(loadCommands, 0, []);
   const commands = data ?? [];
   useEffect(() => end.current?.scrollIntoView({ block: "nearest" }), [shown]);
-  const send = async () => {
-    ask("");
-    if (line.trim() === "") return;
-    lines.push(line);
-    place.current = lines.length;
-    type("");
-    // One line at a time, as on a connection: a SELECT decides where the next line goes.
-    running = running.then(async () => add(await execute(currentNamespace(), line, commands)));
-    await running;
+  /** Waits for the user's answer if the line needs confirmation. @param {string} line @returns {Promise<boolean>} */
+  const confirm = async (line) => {
+    const question = session.get().isUnlocked ? await questionFor(currentNamespace(), line) : null;
+    if (question === null) return true;
+    const isConfirmed = await new Promise((answer) => {
+      if (!isShown.current) return answer(false);
+      pending.current = answer;
+      ask(question);
+    });
+    ask(null);
+    return isConfirmed;
   };
   /** @param {Entry} entry */
   const add = (entry) => {
@@ -148,9 +182,16 @@ export function Prompt({ params }) {
   /** @param {Event} event */
   const submit = (event) => {
     event.preventDefault();
-    const name = [...DANGEROUS.keys()].find((name) => `${line.trim().toUpperCase().replace(/\s+/g, " ")} `.startsWith(`${name} `));
-    if (name && session.get().isUnlocked) ask(name);
-    else send();
+    if (line.trim() === "") return;
+    lines.push(line);
+    place.current = lines.length;
+    type("");
+    // One line at a time, as on a connection: a SELECT decides where the next line goes.
+    running = running.then(async () => {
+      if (await confirm(line)) return add(await execute(currentNamespace(), line, commands));
+      last += 1;
+      add({ id: last, namespace: currentNamespace(), line, reply: undefined, trouble: "Not sent." });
+    });
   };
   /** @param {KeyboardEvent} event */
   const press = (event) => {
@@ -176,5 +217,5 @@ export function Prompt({ params }) {
       </form>
       <${Hint} commands=${commands} line=${line} />
     </div>
-    ${asked && html`<${Confirmation} title=${asked} name=${asked} label="Send" act=${send} onClose=${() => ask("")}><p>It ${DANGEROUS.get(asked)}.</p></${Confirmation}>`}`;
+    ${asked && html`<${Confirmation} title="Confirm the command" name=${asked.name} label="Send" act=${() => pending.current(true)} onClose=${() => pending.current(false)}><p>It ${asked.effect}.</p></${Confirmation}>`}`;
 }

@@ -290,6 +290,27 @@ async function summaries(browser, [node]) {
     await page.click("text=Save");
     await until("the setting is shown", async () => (await fact(page, "durability")) === "written change");
   });
+  // Regression: a shorter history and eviction deleted data without a question.
+  await check("settings that delete data are confirmed, and others are not", async () => {
+    for (const [name, value, loss] of [["history", "1h"], ["history", "0", "permanently discards"], ["max-size", "2GiB"], ["eviction", "allkeys-lru", "lets eviction"], ["max-size", "1GiB", "lowers the size"]]) {
+      await page.click(`button[aria-label="Change ${name}"]`);
+      await (name === "eviction" ? page.selectOption("select[name=eviction]", value) : page.fill(`input[name=${name}]`, value));
+      await page.click("text=Save");
+      if (loss) {
+        await page.waitForSelector(`dialog:has-text("${loss}")`);
+        await page.fill("dialog input", "zoo");
+        await page.click("dialog button[type=submit]");
+      }
+      await until(`${name} is ${value}`, async () => (await fact(page, name)) === `${value} change`);
+    }
+    await page.evaluate(() => location.assign("#prompt?ns=zoo"));
+    for (const line of ["CONFIG SET maxmemory 1mb", '"NAMESPACE" SET zoo max-size 1MiB', '"FLUSHDB"']) {
+      await page.fill("input[name=line]", line);
+      await page.keyboard.press("Enter");
+      await page.click("dialog >> text=Cancel");
+      await until(`${line} is not sent`, async () => (await page.locator(".entry").last().innerText({ timeout: 1000 })).replace(/\s+/g, " ").endsWith(`${line} Not sent.`));
+    }
+  });
   assert.deepEqual(page.findings, []);
   await page.context().close();
 }

@@ -82,8 +82,9 @@ fn advise(name: &str, settings: &NamespaceSettings) -> String {
     let history = settings.pairs().into_iter().find(|(setting, _)| *setting == "history");
     match history.filter(|_| settings.history_ms > 0) {
         Some((_, history)) => format!(
-            "deleted data can count until the history of {history} has passed: shorten it with `NAMESPACE SET \
-             {name} history 0`, delete keys, or raise the limit"
+            "deleted data can count until the history of {history} has passed: raise the limit with `NAMESPACE \
+             SET {name} max-size SIZE`, or delete keys and wait. A shorter history frees the space sooner, but \
+             permanently discards the earlier values that a rewind would need"
         ),
         None => "delete keys, or raise the limit".to_owned(),
     }

@@ -52,7 +52,7 @@ fn inspect_store(local: &LocalStore, settings: &ClusterSettings) -> Result<(bool
     let has_data = has_trees || !local.users.newest().is_untouched();
     if !begun && has_data && settings.bootstrap != Bootstrap::Alone {
         return Err(Error::Invalid(format!(
-            "{} has data, so it cannot join other nodes: start it by itself with --peer and let them join, or start with an empty directory",
+            "{} has data, so it cannot join other nodes: start it by itself with --peer and let them join, or start with an empty directory, which leaves this data out of the cluster",
             local.settings.data_dir.display()
         )));
     }

@@ -58,6 +58,7 @@ static FILES: &[File] = files! {
     "live.js"
     "log.js"
     "login.js"
+    "losses.js"
     "main.js"
     "namespaces.js"
     "nodes.js"

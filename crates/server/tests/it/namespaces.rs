@@ -217,9 +217,10 @@ fn values_in_blob_files_count_towards_the_limit() {
     assert!(taken <= 4, "{taken} values of 256 KiB");
 }
 
-// Regression: the error said to delete something, although only the history kept the namespace full.
+// Regression: the error said to delete something, although only the history kept the namespace full. Then it
+// advised `history 0`, without saying that this destroys the only copy of the deleted data.
 #[test]
-fn a_namespace_that_its_history_keeps_full_says_how_to_shorten_it() {
+fn a_namespace_that_its_history_keeps_full_says_so_and_warns_against_shortening_it() {
     let server = start();
     let mut client = server.connect();
     client.script(&[("NAMESPACE CREATE users max-size 4MiB history 1h", "+OK|"), ("SELECT users", "+OK|")]);
@@ -228,9 +229,10 @@ fn a_namespace_that_its_history_keeps_full_says_how_to_shorten_it() {
         let replies = (0..2000).map(|field| client.call(&format!("HSET hash {field} {value}")));
         replies.into_iter().find(|reply| reply != ":1|").unwrap()
     };
-    let advice = "the history of 1h has passed: shorten it with `NAMESPACE SET users history 0`";
+    let advice = "the history of 1h has passed: raise the limit with `NAMESPACE SET users max-size SIZE`";
     let refusal = fill(&mut client);
     assert!(is_full(&refusal) && refusal.contains(advice), "{refusal}");
+    assert!(refusal.contains("permanently discards") && !refusal.contains("history 0"), "{refusal}");
     // The keys of a namespace that is small enough to be counted stop counting with the flush.
     assert_eq!(client.call("FLUSHDB"), "+OK|");
     while client.call("SET new 1").contains(advice) {}

@@ -54,7 +54,7 @@ pub(super) fn not_finalized(upgrade: Option<&Upgrade>, stored: u16, uptime: Dura
         version < NEWEST && uptime >= FINALIZED_WITHIN && upgrade.and_then(Upgrade::obstacle).is_none();
     is_due.then(|| {
         let text = format!("all nodes can run cluster version {NEWEST}, but the version is still {version}");
-        let remedy = "once you no longer need to go back to the previous release, run kvorum cluster upgrade --finalize";
+        let remedy = "once you no longer need to go back to the release that you upgraded from, run kvorum cluster upgrade --finalize";
         Finding::new("upgrade_not_finalized", Severity::Warning, text, remedy)
     })
 }
@@ -85,7 +85,7 @@ pub(super) fn diverged(status: &ClusterStatus) -> Option<Finding> {
     let others = status.nodes.iter().filter(|node| node.id != status.me).map(|node| node.name.as_str());
     let text = "this node has acknowledged writes that the other nodes have forgotten, as after a rollback of their disks; it keeps its data and does not participate in the cluster";
     let remedy = format!(
-        "to continue from this node's data, stop the others and run here: kvorum cluster recover --dry-run {}. To continue from theirs, restart this node with an empty data directory",
+        "to continue from this node's data, stop the others and run here: kvorum cluster recover --dry-run {}. To continue from theirs, restart this node with an empty data directory. Either way, the writes that only the other side has are lost",
         others.collect::<Vec<_>>().join(" ")
     );
     Some(Finding::new("diverged", Severity::Critical, text, remedy))

@@ -42,7 +42,7 @@ fn expiry_held(node: &Inner) -> Option<Finding> {
     let held = node.namespaces.all().filter(|namespace| node.namespaces.holds_expiry(namespace.id.id()));
     let names: Vec<String> = held.map(|namespace| namespace.name()).collect();
     let remedy = format!(
-        "finish the migration or import, or run kvorum namespace set {} expiry=active",
+        "finish the migration or import, or run kvorum namespace set {} expiry=active, which deletes the keys whose time has passed",
         names.first()?
     );
     let text = format!("keys do not expire in these namespaces: {}", names.join(", "));
