@@ -96,7 +96,7 @@ class Client:
         request: list[Command] = [["CLIENT", "REQUESTID", self.unique()], *commands]
         reply = self.retry(*request)
         # Faults lose few replies of committed requests, so the client sometimes acts as if it had lost one.
-        if self.cluster.combines_any_keys and self._routing.random() < 0.05 and (repeated := self.retry(*request)) != reply:
+        if self._routing.random() < 0.05 and (repeated := self.retry(*request)) != reply:
             self.cluster.report.violation("retry", f"{brief(request)} returned {brief(reply)} and then {brief(repeated)}")
         return reply
 

@@ -12,7 +12,7 @@ from random import Random
 from typing import Any
 
 from cluster_net import Net
-from node import Node, Program
+from node import PREVIOUS_RELEASE, Node, Program
 from report import Report
 
 SPARE_NODES = 2
@@ -38,8 +38,6 @@ class Cluster:
         self.nodes: list[Node] = []
         # The contents of files with a flipped bit, to recognize when they have been replaced.
         self.flipped: dict[Path, bytes] = {}
-        # A cluster at the previous version needs hash tags, and keeps each transaction within one database.
-        self.combines_any_keys = program.previous is None
         # Whether the workloads and the layout are certain to cause transactions across groups.
         self.expects_crossing = False
         # The time from which no group is affected by a wrong clock.
@@ -58,12 +56,12 @@ class Cluster:
         self._net = Net(size + SPARE_NODES + 1)
 
     def found(self, count: int, previous: Collection[int]) -> None:
-        """Starts the first nodes. Those whose numbers are in `previous` run the previous release."""
+        """Starts the first nodes. Those whose numbers are in `previous` run PREVIOUS_RELEASE."""
         for node in [self._add() for _ in range(count)]:
             node.bootstrap = self.peers_flag() if count > 1 else []
             node.runs_previous = node.number in previous
             if node.runs_previous:
-                self.report.note(f"{node.name} begins with the previous release")
+                self.report.note(f"{node.name} begins with release {PREVIOUS_RELEASE}")
             node.start()
 
     def join(self, through: Node) -> Node:
@@ -118,8 +116,7 @@ class Cluster:
     def groups(self, node: Node, timeout: float = 1, database: int = 0) -> list[dict[str, Any]]:
         """Returns a database's replica groups according to `node`. Empty if it does not respond."""
         view = node.get_json("/v1/cluster", timeout) or {}
-        # The previous release lists no groups, because it replicates each shard separately.
-        return [row for row in view.get("groups", view.get("shards", [])) if str(row["namespace"]) == str(database)]
+        return [row for row in view.get("groups", []) if str(row["namespace"]) == str(database)]
 
     def targets(self, rng: Random) -> list[Node]:
         """Returns the nodes in the order in which a fault should choose them.
@@ -137,10 +134,6 @@ class Cluster:
         preferred = {group["leader"]} if role == "leader" else set(group["members"]) - {group["leader"]}
         first = next((node for node in nodes if node.name in preferred), nodes[0])
         return sorted(nodes, key=lambda node: node is not first)
-
-    def key(self, tag: str, suffix: object) -> str:
-        """Returns a key that a transaction can use together with the other keys of `tag`."""
-        return f"{tag}:{suffix}" if self.combines_any_keys else f"{{{tag}}}{suffix}"
 
     @contextmanager
     def links_cut(self, links: list[tuple[Node, Node]]) -> Iterator[None]:

@@ -80,5 +80,5 @@ FAULTS = {
 
 # Without the setting `stress`, nodes do not exit at a step, and the scrub need not find a flipped bit in time.
 STRESS_FAULTS = [FAULTS[name] for name in ("flip", "crash-at-step", "crash-every-step")]
-# The faults that the previous release is designed to survive.
-PREVIOUS_FAULTS = [FAULTS[name] for name in ("kill", "stop", "pause", "partition")]
+# The faults of a seed with --previous. They keep the members and their data, whichever build a node restarts with.
+PREVIOUS_FAULTS = [FAULTS[name] for name in ("kill", "stop", "pause", "power-loss", "partition", "drain")]

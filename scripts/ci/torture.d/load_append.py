@@ -65,9 +65,9 @@ class AppendWorkload(Workload):
 
     def _logs(self, batch: int) -> list[Log]:
         tag, is_string = f"{self.name}{batch}", batch % 2 == 1
-        logs = [Log(self.cluster.key(tag, letter), is_string) for letter in "xyz"]
-        if self.spans_databases and self.cluster.combines_any_keys:
-            logs.append(Log(self.cluster.key(tag, "w"), is_string, SECOND_DATABASE))
+        logs = [Log(f"{tag}:{letter}", is_string) for letter in "xyz"]
+        if self.spans_databases:
+            logs.append(Log(f"{tag}:w", is_string, SECOND_DATABASE))
         return logs
 
     def _current_batch(self) -> int:
@@ -77,9 +77,9 @@ class AppendWorkload(Workload):
     def step(self, client: Client, index: int) -> None:
         logs, count = self._logs(self._current_batch()), client.rng.randint(1, 4)
         # Follower reads have the same guarantee, but take another path.
-        client.reads_at_followers = index == 0 and self.cluster.combines_any_keys
+        client.reads_at_followers = index == 0
         local = [log for log in logs if not log.database]
-        form = client.rng.choice(["multi", "multi", "script", "single", "mget"]) if self.cluster.combines_any_keys else "multi"
+        form = client.rng.choice(["multi", "multi", "script", "single", "mget"])
         if form == "script":
             operations = _draw(client, local, count)
             declared = [log.key for log, _ in operations[: client.rng.choice([0, 1, count, count])]]
@@ -96,7 +96,7 @@ class AppendWorkload(Workload):
     def _transact(self, client: Client, operations: list[Operation], commands: list[Command]) -> None:
         """Sends commands whose last reply has a result for each operation."""
         start = time.monotonic()
-        is_retried = client.rng.random() < 0.3 and self.cluster.combines_any_keys and any(value for _, value in operations)
+        is_retried = client.rng.random() < 0.3 and any(value for _, value in operations)
         replies = [client.write_once(*commands)] if is_retried else client.attempt(*commands)
         transaction = Transaction(client.unique(), start, time.monotonic(), _outcome(replies))
         results = replies[-1] if replies and transaction.outcome is Outcome.COMMITTED else []

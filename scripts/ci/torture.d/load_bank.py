@@ -27,13 +27,13 @@ class BankWorkload(Workload):
     spans_shards = True
 
     def prepare(self, client: Client) -> None:
-        self._accounts = [self.cluster.key("bank", number) for number in range(ACCOUNTS)]
+        self._accounts = [f"bank:{number}" for number in range(ACCOUNTS)]
         for account in self._accounts:
             client.write_once(["SET", account, OPENING_BALANCE])
 
     def step(self, client: Client, index: int) -> None:
         (payer, payee), amount = client.rng.sample(self._accounts, 2), client.rng.randint(1, 40)
-        match client.rng.randrange(6 if self.cluster.combines_any_keys else 3):
+        match client.rng.randrange(6):
             case 0:
                 client.attempt(["EVAL", TRANSFER, 2, payer, payee, amount])
             case 1:

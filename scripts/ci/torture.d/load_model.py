@@ -34,8 +34,8 @@ class ModelWorkload(Workload):
         if choice < 0.01 and model.items:
             self._discard(client, model)
         elif choice < 0.06 and model.items:
-            self._write(client, model, Expectation(["EVAL", REPLACE_WITH_COPY, 2, model.key, self.cluster.key(model.key, "copy")], 1))
-        elif choice < 0.1 and model.items and self.cluster.combines_any_keys:
+            self._write(client, model, Expectation(["EVAL", REPLACE_WITH_COPY, 2, model.key, f"{model.key}:copy"], 1))
+        elif choice < 0.1 and model.items:
             self._rename(client, model)
         elif choice < 0.6:
             self._write(client, model, model.write())

@@ -52,9 +52,7 @@ class PipelineWorkload(Workload):
         before, written, after = replies
         context = f"GET, SET {value}, GET of {register.key} at {client.node.name} returned {replies}"
         if before == value:
-            # A node of the previous release repeats the read after a write whose outcome it does not know.
-            if not (client.node.runs_previous and isinstance(written, Error) and not written.not_executed):
-                self.violation(f"the first GET shows the later SET: {context}")
+            self.violation(f"the first GET shows the later SET: {context}")
         elif not register.permits(before):
             self.violation(f"the first GET misses {register.acknowledged}: {context}")
         if not isinstance(written, Error):

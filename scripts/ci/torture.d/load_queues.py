@@ -34,7 +34,7 @@ class QueueWorkload(Workload):
         # A pop that finds nothing is not remembered, so a delayed attempt could take a later job. Therefore a
         # consumer first claims one of the acknowledged jobs.
         if client.rng.random() < 0.55 and self._unclaimed[queue].acquire(blocking=False):
-            if client.rng.random() < 0.25 and self.cluster.combines_any_keys:
+            if client.rng.random() < 0.25:
                 self._move(client, queue)
             else:
                 self._pop(client, queue)
@@ -53,8 +53,7 @@ class QueueWorkload(Workload):
             self._unclaimed[target].release()
 
     def _pop(self, client: Client, queue: str) -> None:
-        # The previous release may return nil to the retry of a blocking pop.
-        blocking = client.rng.random() < 0.5 and not self.cluster.program.previous
+        blocking = client.rng.random() < 0.5
         reply = client.write_once(["BRPOP", queue, 2] if blocking else ["RPOP", queue])
         if reply is None:
             self.violation(f"{client.node.name} found {queue} empty although it holds an acknowledged job")

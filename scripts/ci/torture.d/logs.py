@@ -6,9 +6,6 @@ from typing import Any
 
 from report import Report
 
-# The previous release logs this as an error when it merely has to retry a transfer.
-PREVIOUS_FALSE_ALARM = "no other node can give this one its data"
-
 
 class LogReader:
     def __init__(self, path: Path) -> None:
@@ -36,8 +33,6 @@ def check_logs(directory: Path, allowed_events: set[str], report: Report) -> Non
         reported = set()
         for entry in LogReader(path).new_entries():
             event = entry.get("event")
-            if PREVIOUS_FALSE_ALARM in entry.get("msg", ""):
-                continue
             if entry.get("level") == "error" and event not in allowed_events and event not in reported:
                 reported.add(event)
                 report.violation("log", f"{path.name} {entry.get('ts', '')} ERROR [{event}] {entry.get('msg')}")

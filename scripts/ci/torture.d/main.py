@@ -28,22 +28,19 @@ from load_pipelines import PipelineWorkload
 from load_queues import AbandonedWorkload, QueueWorkload
 from load_tracking import TrackingWorkload
 from load_users import UserWorkload
-from node import Program
+from node import PREVIOUS_RELEASE, Program
 from shim import build_library
 from trial import Interrupts, Settings, run_seed
 from workload import Workload
 
 T = TypeVar("T")
 
-# These workloads cannot be run with hash tags.
-CROSSING_WORKLOADS: list[type[Workload]] = [OrderWorkload, AtomicWorkload, MoveWorkload, ExpiryWorkload, PastWorkload, FeedWorkload]
 WORKLOAD_TYPES: list[type[Workload]] = [
     ModelWorkload, AppendWorkload, BankWorkload, QueueWorkload, AbandonedWorkload,
-    PipelineWorkload, TrackingWorkload, UserWorkload, EntityWorkload, *CROSSING_WORKLOADS,
+    PipelineWorkload, TrackingWorkload, UserWorkload, EntityWorkload,
+    OrderWorkload, AtomicWorkload, MoveWorkload, ExpiryWorkload, PastWorkload, FeedWorkload,
 ]
 WORKLOADS = {workload.name: workload for workload in WORKLOAD_TYPES}
-# The previous release neither puts back undelivered jobs nor catches up with changes to users before it serves.
-PREVIOUS_WORKLOADS = [workload for workload in WORKLOAD_TYPES if workload not in (AbandonedWorkload, UserWorkload, *CROSSING_WORKLOADS)]
 
 
 def _selection(table: dict[str, T]) -> Callable[[str], list[T]]:
@@ -71,20 +68,19 @@ def _parse_arguments() -> argparse.Namespace:
     ordinary = {name: fault for name, fault in FAULTS.items() if fault.kind is not Kind.FOUNDING}
     add("--first", type=_selection(ordinary), default=[], metavar="A,B", help="inject each of these faults before the random ones")
     add("--workloads", type=_selection(WORKLOADS), metavar="A,B", help="only these workloads, or none")
-    variant = parser.add_mutually_exclusive_group()
-    variant.add_argument(
+    add(
         "--layout", choices=[layout.value for layout in Layout],
         help="the replica groups: four, a new number every few seconds, one, as the planner decides, or 16 (default: depends on the seed)",
     )
-    variant.add_argument(
+    add(
         "--previous", metavar="PROGRAM",
-        help="restart nodes with this build of the previous release or the current one, and finalize the upgrade at the end",
+        help=f"restart nodes with this build of release {PREVIOUS_RELEASE} or with the program under test, and finalize the upgrade at the end",
     )
     add("--plain", action="store_true", help="run the nodes without --stress")
     add("--list", action="store_true", help="list the faults and workloads")
     arguments = parser.parse_args()
     if arguments.workloads is None:
-        arguments.workloads = WORKLOAD_TYPES if arguments.previous is None else PREVIOUS_WORKLOADS
+        arguments.workloads = WORKLOAD_TYPES
     if arguments.previous is not None:
         if not shutil.which(arguments.previous):
             parser.error(f"--previous: {arguments.previous!r} is not a program")

@@ -19,8 +19,9 @@ from cluster_net import HTTP, PEER, RESP, Net
 from cross_group import CRASH_VARIABLE
 from shim import create_control
 
-# The newest cluster version that the previous release can run.
-PREVIOUS_VERSION = 3
+# The release that scripts/ci/previous-release builds, and the newest cluster version that it can run.
+PREVIOUS_RELEASE = "0.3.0"
+PREVIOUS_VERSION = 4
 
 
 @dataclass(frozen=True)
@@ -28,7 +29,7 @@ class Program:
     path: str
     shim: Path
     stress: bool
-    # A build of the previous release, if the nodes are to run a mix of both.
+    # A build of PREVIOUS_RELEASE, if the nodes are to run a mix of both.
     previous: str | None
     # Whether the planner splits and merges groups within seconds, and under a light load.
     eager_planner: bool = False
@@ -82,13 +83,12 @@ class Node:
             )
 
     def _build(self) -> tuple[str, list[str]]:
-        """Returns the program to start, and the flags that only the current build has."""
+        """Returns the program to start, and its flags."""
         program = self._program
-        if program.previous and self.runs_previous:
-            return program.previous, []
+        path = program.previous if program.previous and self.runs_previous else program.path
         version = ["--initial-version", str(PREVIOUS_VERSION)] if program.previous else []
         planner = ["--eager-planner"] if program.eager_planner else []
-        return program.path, [*version, *planner, *(["--stress"] if program.stress else [])]
+        return path, [*version, *planner, *(["--stress"] if program.stress else [])]
 
     def exit_status(self) -> int | None:
         """Returns the status if the process has ended and `kill` has not been called since."""

@@ -80,19 +80,17 @@ def _exercise(cluster: Cluster, settings: Settings, schedule: Schedule, seed: in
             node.builds = Random(rng.random())
     report.spawn("supervisor", cluster.supervise)
     await_whole(cluster)
-    layout = _layout(settings, seed)
-    regrouper = _start_layout(cluster, settings, layout, seed) if layout else None
+    regrouper = _start_layout(cluster, settings, _layout(settings, seed), seed)
     workloads = [kind(cluster, seed) for kind in settings.workloads]
     for workload in workloads:
         workload.start()
     schedule.run(cluster, settings.seconds)
 
     report.note("the faults have ended")
-    if regrouper:
-        regrouper.finish()
-    else:
+    if settings.program.previous:
         schedule.allowed_events |= FAULTS["stop"].events
         finish_upgrade(cluster)
+    regrouper.finish()
     if cluster.expects_crossing:
         await_crossing(cluster)
     if FAULTS["backup"] in settings.faults + settings.first and (failure := take_backup(cluster, cluster.nodes[0])):
@@ -110,9 +108,7 @@ def _exercise(cluster: Cluster, settings: Settings, schedule: Schedule, seed: in
     report.halted.set()
 
 
-def _layout(settings: Settings, seed: int) -> Layout | None:
-    if settings.program.previous:
-        return None
+def _layout(settings: Settings, seed: int) -> Layout:
     # Any five consecutive seeds cover all layouts.
     return settings.layout or list(Layout)[seed % len(Layout)]
 

@@ -6,7 +6,7 @@ from health import await_whole
 
 
 def finish_upgrade(cluster: Cluster) -> None:
-    """Returns when the cluster is at the newest version and has merged its groups."""
+    """Returns when the cluster is at the newest version."""
     await_whole(cluster)
     for node in cluster.nodes:
         node.builds = None
@@ -23,7 +23,7 @@ def finish_upgrade(cluster: Cluster) -> None:
     cluster.report.note("finalize the upgrade")
     cluster.report.wait_until("finalizing is accepted", cluster.bound, refusal)
     await_newest_version(cluster)
-    await_whole(cluster, groups=1)
+    await_whole(cluster)
 
 
 def await_newest_version(cluster: Cluster) -> None:

@@ -19,21 +19,29 @@ from fault_damage import erase
 from fault_transient import killed, stopped
 from faults import UNREACHABLE
 from health import await_clean, await_released, await_whole
+from layout import Layout, Regrouper
 from load_append import AppendWorkload
 from load_bank import BankWorkload
+from load_entity import EntityWorkload
+from load_feed import FeedWorkload
 from load_model import ModelWorkload
+from load_past import PastWorkload
 from load_queues import QueueWorkload
 from logs import LogReader, check_logs
-from node import PREVIOUS_VERSION, Node, Program
+from node import PREVIOUS_RELEASE, PREVIOUS_VERSION, Node, Program
 from report import Report, brief
-from resp import Command, Connection, Error
+from resp import Command, Connection
 from shim import build_library
 from trial import Interrupts, await_threads
 from upgrade import await_newest_version
 
 SEED = 1
 BOUND_SECONDS = 120
-SPLIT_GROUPS = 4
+WORKLOADS = (ModelWorkload, QueueWorkload, BankWorkload, AppendWorkload, EntityWorkload, PastWorkload, FeedWorkload)
+# The numbers of groups of database 0: those of `Layout.FOUR`, while the builds are mixed, and after finalizing.
+FIRST_GROUPS, MIXED_GROUPS, LAST_GROUPS = 4, 2, 4
+# No workload uses this database.
+SPARE_DATABASE = 15
 # Without hash tags, these keys belong to many shards.
 SCATTERED = [f"scattered:{number}" for number in range(32)]
 APPEND_TO_ALL = "for _, key in ipairs(KEYS) do redis.call('APPEND', key, ARGV[1]) end return #KEYS"
@@ -51,9 +59,10 @@ class Scenario:
         cluster.found(3, previous={1, 2, 3})
         self.report.spawn("supervisor", cluster.supervise)
         await_whole(cluster)
+        Regrouper(cluster, Layout.FOUR, SEED).start()
         self.client = Client(cluster, "operator", Random(SEED))
         self._fixed = write_fixed(self.client)
-        workloads = [kind(cluster, SEED) for kind in (ModelWorkload, QueueWorkload, BankWorkload, AppendWorkload)]
+        workloads = [kind(cluster, SEED) for kind in WORKLOADS]
         for workload in workloads:
             workload.start()
 
@@ -62,7 +71,7 @@ class Scenario:
         self._go_back()
         self._go_forward_again()
         self._finalize()
-        self._split()
+        self._regroup(LAST_GROUPS, "after finalizing")
 
         for workload in workloads:
             workload.stopping.set()
@@ -86,17 +95,17 @@ class Scenario:
             self.report.fail("builds", f"the builds must differ by one version, but the nodes can run {versions}")
             self.report.sleep(0)
         self._pass("the builds differ in version")
+        self._check_features("with one upgraded node")
         self._switch(second, previous=False)
+        self._check_features("with two upgraded nodes")
         self._expect_finalize_refused(first, f"`{third.name}` runs a release")
         self._switch(third, previous=False)
 
     def _check_unfinalized(self) -> None:
-        node = self.cluster.nodes[0]
-        reply = _call(node, ["NAMESPACE", "SET", 0, "groups", 1])
-        self._expect("groups is refused before finalizing", _is_error(reply, "--finalize"), reply)
+        self._check_features("before finalizing")
         backup = self._back_up("backup-before")
         with self._restored(backup, previous=True) as restored:
-            self._expect_contents("the previous release restores a backup", restored, self._fixed, PREFIX)
+            self._expect_contents(f"release {PREVIOUS_RELEASE} restores a backup", restored, self._fixed, PREFIX)
 
     def _go_back(self) -> None:
         for node in self.cluster.nodes:
@@ -109,6 +118,8 @@ class Scenario:
         with killed(cluster, [first, second]):
             self.report.note(f"kill {first.name} and {second.name}, which run different builds")
         await_whole(cluster)
+        self._expect("the groups have survived so far", len(cluster.groups(first, 7)) == FIRST_GROUPS, cluster.groups(first))
+        self._regroup(MIXED_GROUPS, "with mixed builds")
         self._switch(second, previous=False)
         self._rebuild(third, previous=True)
         self._switch(third, previous=False)
@@ -125,27 +136,33 @@ class Scenario:
             self.report.wait_until(f"{first.name} misses {third.name}", cluster.bound, reachable, every=0.1)
             self._expect_finalize_refused(first, f"`{third.name}` cannot be reached")
         await_whole(cluster)
-        self._expect("each shard is a group before finalizing", len(cluster.groups(first, 7)) == 16, cluster.groups(first))
         status, output = self._operate(first, "cluster", "upgrade", "--finalize")
         self._expect("finalizing is accepted", status == 0, output)
         await_newest_version(cluster)
         # No new feature is in use yet, so only the recorded version can cause this refusal.
         with stopped(cluster, third):
-            self._expect_start_refused("the previous release refuses a finalized directory", third, "version")
-        await_whole(cluster, groups=1)
-        self._pass("the groups merge without a request")
+            self._expect_start_refused(f"release {PREVIOUS_RELEASE} refuses a finalized directory", third, "version")
+        await_whole(cluster, groups=MIXED_GROUPS)
+        self._pass("finalizing keeps the groups")
 
-        self.client.retry(["MSET", *(word for key in SCATTERED for word in (key, key))])
-        self.client.write_once(["EVAL", APPEND_TO_ALL, len(SCATTERED), *SCATTERED, "!"])
-        values = self.client.retry(["MGET", *SCATTERED])
-        self._expect("MSET and a script take any keys", values == [f"{key}!" for key in SCATTERED], values)
+    def _regroup(self, groups: int, when: str) -> None:
+        self.client.retry(["NAMESPACE", "SET", 0, "groups", groups])
+        await_whole(self.cluster, groups=groups)
+        self._check_features(f"in {groups} groups {when}")
 
-    def _split(self) -> None:
-        self.client.retry(["NAMESPACE", "SET", 0, "groups", SPLIT_GROUPS])
-        await_whole(self.cluster, groups=SPLIT_GROUPS)
-        reply = _call(self.cluster.nodes[0], ["MSET", *(word for key in SCATTERED for word in (key, "split"))])
-        values = self.client.retry(["MGET", *SCATTERED])
-        self._expect("MSET takes keys of several groups", reply == "OK" and values == ["split"] * len(SCATTERED), (reply, values))
+    def _check_features(self, when: str) -> None:
+        """Checks that every node offers what needs cluster version 4. The workloads also read the history."""
+        for node in self.cluster.nodes:
+            value = f"{node.name} {when}"
+            self.client.retry(["MSET", *(word for key in SCATTERED for word in (key, value))])
+            commands: list[Command] = [
+                ["EVAL", APPEND_TO_ALL, len(SCATTERED), *SCATTERED, "!"],
+                ["MGET", *SCATTERED],
+                ["NAMESPACE", "SET", SPARE_DATABASE, "eviction", "allkeys-lru", "pipelines", "unordered", "expiry", "active"],
+            ]
+            replies = [_call(node, command) for command in commands]
+            expected = [len(SCATTERED), [f"{value}!"] * len(SCATTERED), "OK"]
+            self._expect(f"{node.name} offers the features of version {PREVIOUS_VERSION} {when}", replies == expected, replies)
 
     def _check_finalized(self) -> None:
         cluster = self.cluster
@@ -157,17 +174,17 @@ class Scenario:
             self._expect_contents("a backup of several groups is restored", restored, contents)
         with cluster.outsider() as node:
             status, output = _run(self.previous, "restore", str(backup), "--data", str(node.data))
-            self._expect("the previous release refuses the backup", status == 1 and "version" in output, output)
+            self._expect(f"release {PREVIOUS_RELEASE} refuses the backup", status == 1 and "version" in output, output)
         self._expect_join_refused(first)
         with ExitStack() as stack:
             for node in cluster.nodes:
                 stack.enter_context(stopped(cluster, node))
             for node in cluster.nodes:
                 before = _data_files(node)
-                self._expect_start_refused(f"the previous release refuses the directory of {node.name}", node, "cannot open")
+                self._expect_start_refused(f"release {PREVIOUS_RELEASE} refuses the directory of {node.name}", node, "cannot open")
                 changed = before.items() - _data_files(node).items()
                 self._expect(f"the data files of {node.name} are unchanged", bool(before) and not changed, changed)
-        await_whole(cluster, groups=SPLIT_GROUPS)
+        await_whole(cluster, groups=LAST_GROUPS)
         await_clean(cluster)
         self._expect_contents("the refusals have changed no data", first, contents)
 
@@ -233,12 +250,12 @@ class Scenario:
                 status, body = node.request("GET", "/readyz")
                 return None if status == 503 and "refuses this node" in body and "version" in body else f"HTTP {status}: {body}"
 
-            self.report.wait_until("the previous release reports that it is refused", self.cluster.bound, obstacle, every=0.1)
+            self.report.wait_until(f"release {PREVIOUS_RELEASE} reports that it is refused", self.cluster.bound, obstacle, every=0.1)
             names = [row["name"] for row in self.cluster.view(member)["nodes"]]
-            self._expect("the previous release cannot join", member.name in names and node.name not in names, names)
+            self._expect(f"release {PREVIOUS_RELEASE} cannot join", member.name in names and node.name not in names, names)
 
     def _expect_start_refused(self, claim: str, node: Node, reason: str) -> None:
-        """Starts the previous release, which must exit with an error that contains `reason`."""
+        """Starts PREVIOUS_RELEASE, which must exit with an error that contains `reason`."""
         # The expected errors are kept out of the log that is checked at the end.
         usual_log, node.log = node.log, node.log.with_name(f"refused-{node.name}.log")
         node.log.write_bytes(b"")
@@ -252,7 +269,7 @@ class Scenario:
 
 
 def _build_name(previous: bool) -> str:
-    return "the previous release" if previous else "this release"
+    return f"release {PREVIOUS_RELEASE}" if previous else "the program under test"
 
 
 def _run(*words: str) -> tuple[int, str]:
@@ -263,10 +280,6 @@ def _run(*words: str) -> tuple[int, str]:
 def _call(node: Node, command: Command) -> Any:
     with closing(Connection(node.address)) as connection:
         return connection.pipeline(command)[0]
-
-
-def _is_error(reply: Any, part: str) -> bool:
-    return isinstance(reply, Error) and part in reply.text
 
 
 def _data_files(node: Node) -> dict[Path, str]:
