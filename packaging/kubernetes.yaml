@@ -83,7 +83,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: kvorum }
       containers:
         - name: kvorum
-          image: registry.example.com/kvorum:0.1.0
+          image: registry.example.com/kvorum:0.4.0
           args: [serve]
           env:
             - name: KVORUM_NAME

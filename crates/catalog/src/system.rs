@@ -28,10 +28,10 @@ const SHARD: &[u8] = b"shard/";
 const REPLICATED: &[u8] = b"grouped";
 /// The prefix for the persistent state of the replicas of available namespaces.
 const AVAILABLE: &[u8] = b"available/";
-/// The key of the tracked state of the machine's clocks. It has a prefix that earlier releases skip, so that
-/// they can still open the store.
+/// The key of the tracked state of the machine's clocks. It has a prefix that release 0.1.0 skips, so that
+/// it can still open the store.
 const CLOCK: &[u8] = b"available/.clock";
-/// The system tree's key for the Lua function libraries. Earlier releases skip keys with its prefix, so they
+/// The system tree's key for the Lua function libraries. Release 0.1.0 skips keys with its prefix, so it
 /// can still open the store.
 const FUNCTIONS: &[u8] = b"available/.functions";
 
@@ -401,7 +401,7 @@ fn recreated_databases(rows: &BTreeMap<u16, Row>) -> impl Iterator<Item = u16> {
     rows.iter().filter_map(|(id, row)| recreated_database_number(*id, row))
 }
 
-/// Returns the rows for a new store whose numbered databases have `shards` shards. Older releases assume that
+/// Returns the rows for a new store whose numbered databases have `shards` shards. Release 0.1.0 assumes that
 /// the built-in ids have the default shard count, so with any other count the databases get new ids.
 fn new_databases(shards: u16) -> BTreeMap<u16, Row> {
     if shards == namespace::SHARDS_DEFAULT {

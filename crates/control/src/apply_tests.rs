@@ -293,7 +293,7 @@ fn a_numbered_database_can_be_recreated_unless_it_may_hold_keys() {
     refused(map.apply(&Change::DropNamespace { id: 22 }), "there from the start");
 }
 
-// A node of the previous release drops the `protocol` field from what it passes on. Setting the field must
+// A node of release 0.1.0 drops the `protocol` field from what it passes on. Setting the field must
 // not increase the map's version, because it would not do so on that node.
 #[test]
 fn a_changed_protocol_version_is_recorded_but_reported_as_outdated() {

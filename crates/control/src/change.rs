@@ -71,7 +71,7 @@ pub enum Change {
     /// Applies a change to users whose pieces, `bytes` in total, have all arrived.
     WholeUsers { of: u64, bytes: usize },
     /// Makes every node record the cluster version `to` in its store, provided that the cluster has no nodes
-    /// other than `nodes`, which were found to support it. Earlier releases cannot read this entry.
+    /// other than `nodes`, which were found to support it. Release 0.2.0 cannot read this entry.
     Finalize { to: u16, nodes: Vec<StoreId> },
     /// Raises the cluster version to `to`, which every node has recorded.
     Finalized { to: u16 },

@@ -80,7 +80,7 @@ pub(crate) struct Heartbeat {
     /// The data still to be handed off, while the sender is being decommissioned.
     #[serde(default, rename = "keeping")]
     pub remaining: Option<Remaining>,
-    /// The sender's clock readings. Earlier releases do not send them.
+    /// The sender's clock readings. Release 0.1.0 does not send them.
     #[serde(default)]
     pub clock: Option<ClockReport>,
     pub reports: Vec<Report>,
@@ -104,7 +104,7 @@ pub(crate) struct Heartbeat {
     pub synced: u64,
     #[serde(default, skip_serializing_if = "ReplicaReport::is_empty")]
     pub replicas: ReplicaReport,
-    /// The cluster version that the sender has recorded in its store. Earlier releases omit it.
+    /// The cluster version that the sender has recorded in its store. Releases up to 0.2.0 omit it.
     #[serde(default)]
     pub stored_version: u16,
     /// A new measurement of the load. Unlike the other fields, the previous one stays valid if this is absent.

@@ -71,8 +71,8 @@ pub struct NodeInfo {
     /// The node's protocol version (see `protocol`); 0 for nodes of version 1, which do not announce it.
     #[serde(default)]
     pub protocol: u16,
-    /// The highest cluster version at which the node may found a cluster; 0 for earlier releases. It is not
-    /// kept in the map, because earlier releases would drop it.
+    /// The highest cluster version at which the node may found a cluster; 0 up to release 0.2.0. It is not
+    /// kept in the map, because release 0.2.0 would drop it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub founding_version: u16,
 }
@@ -80,7 +80,7 @@ pub struct NodeInfo {
 /// One run of a node's process on a store. Used to detect copied data directories: see `lives`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Life {
-    /// The random number that identifies the run; 0 if unknown, as for a node of an earlier release.
+    /// The random number that identifies the run; 0 if unknown, as for a node of release 0.1.0.
     pub number: u64,
     /// The id of the previous run of the node's process that was registered in the cluster map, as far as the
     /// current run knows.
@@ -297,14 +297,14 @@ pub struct Map {
     pub groups: BTreeMap<ShardId, GroupRow>,
     /// The voters of the control plane.
     pub voters: BTreeSet<StoreId>,
-    /// The function libraries. Nodes of earlier releases do not support them, and cannot apply changes to
+    /// The function libraries. Nodes of release 0.1.0 do not support them, and cannot apply changes to
     /// them.
     #[serde(default, skip_serializing_if = "Libraries::is_untouched")]
     pub functions: Libraries,
-    /// The users. Nodes of earlier releases do not support them, and cannot apply changes to them.
+    /// The users. Nodes of release 0.1.0 do not support them, and cannot apply changes to them.
     #[serde(default, skip_serializing_if = "Users::is_untouched")]
     pub users: Users,
-    /// The number of leader changes, by namespace id and reason. Nodes of earlier releases do not count them.
+    /// The number of leader changes, by namespace id and reason. Nodes of release 0.1.0 do not count them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "pairs")]
     pub leader_changes: BTreeMap<(u16, LeaderChange), u64>,
     /// The cluster version, or 0 for the oldest one. Read it with [`Map::cluster_version`].

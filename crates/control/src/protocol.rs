@@ -12,12 +12,13 @@ use std::collections::BTreeMap;
 
 /// The protocol version of this build.
 ///
-/// | version | what it adds |
-/// | --- | --- |
-/// | 1 | |
-/// | 2 | collections with an entry for each element, streams; recreated numbered databases |
-/// | 3 | a follower sends its epoch with forwarded reads, which confirms the leader without another round |
-/// | 4 | cluster versions; replica groups |
+/// | version | release | what it adds |
+/// | --- | --- | --- |
+/// | 1 | 0.1.0 | |
+/// | 2 | | collections with an entry for each element, streams; recreated numbered databases |
+/// | 3 | 0.2.0 | a follower sends its epoch with forwarded reads, which confirms the leader without another round |
+/// | 4 | 0.3.0 | cluster versions; replica groups |
+/// | 5 | 0.4.0 | the [features](kvorum_catalog::version::Feature) of cluster version 5, and their messages |
 ///
 /// From version 3 on, it is also the newest [cluster version](kvorum_catalog::version) that the build can
 /// run.

@@ -98,8 +98,8 @@ fn tell(dir: &Path, checked: &Checked) -> Result<(), String> {
     checked.misordered.iter().for_each(report_misordered);
     if checked.is_clean() && !checked.misordered.is_empty() {
         return Err(format!(
-            "the files in {} are intact, but an earlier build left tables in the wrong order. See \"Tables in \
-             the wrong order\" in docs/upgrading.md",
+            "the files in {} are intact, but release 0.2.0 or earlier left tables in the wrong order. \
+             See \"Tables in the wrong order\" in the changelog of release 0.3.0",
             dir.display()
         ));
     }

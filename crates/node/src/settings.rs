@@ -43,7 +43,7 @@ pub struct NodeSettings {
     /// cluster.
     pub database_shards: u16,
     /// The cluster version at which a new store or cluster begins. An earlier version than the newest keeps it
-    /// usable by the previous release until the upgrade is finalized.
+    /// usable by the release of that version until the upgrade is finalized.
     pub initial_version: u16,
     /// The number of table and blob files that the store keeps open. `None`: the engine's default.
     pub open_files_max: Option<usize>,

@@ -48,7 +48,7 @@ pub struct Checked {
     /// The total number of errors that indicate damage, including those beyond the first 100, which are not
     /// listed.
     pub damage_count: u64,
-    /// Trees whose tables an earlier build left in the wrong order. They are not counted as damage: the files
+    /// Trees whose tables a release up to 0.2.0 left in the wrong order. They are not counted as damage: the files
     /// are intact, and the store opens.
     pub misordered: Vec<Misordered>,
 }

@@ -1,4 +1,4 @@
-//! Finds the keys that read wrongly because an earlier build misplaced a table of level 0. The cause is
+//! Finds the keys that read wrongly because a release up to 0.2.0 misplaced a table of level 0. The cause is
 //! described in `version/legacy_order.rs`.
 
 use crate::error::Result;
@@ -25,7 +25,7 @@ pub struct Misordered {
     pub revived_entries: u64,
 }
 
-/// Finds the entries of a tree that a misplaced table hides. Each table that an earlier build may have
+/// Finds the entries of a tree that a misplaced table hides. Each table that 0.2.0 or earlier may have
 /// misplaced in level 0 is compared with the older tables whose versions it may hide.
 pub(super) fn check(record: &TreeRecord, files: &Arc<Files>) -> Result<Option<Misordered>> {
     let levels = Levels::of(record, files);

@@ -102,7 +102,7 @@ struct Saver<'a> {
     batch: Batch,
     salvaged: Salvaged,
     /// Whether the new store contains purge markers (range deletions that only compaction applies) or keys
-    /// that they cover, so that earlier releases must refuse to open it.
+    /// that they cover, so that release 0.1.0 must refuse to open it.
     has_purges: bool,
 }
 

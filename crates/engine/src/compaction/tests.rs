@@ -285,7 +285,7 @@ fn the_expiry_floor_can_be_lowered_and_does_not_survive_a_restart() {
     store.compact().unwrap();
     assert_eq!(rows(&tree).len(), 200, "the clock was set right");
     // Store the expiry floor (the time up to which compaction treats entries as expired) in the manifest, as
-    // earlier releases did.
+    // release 0.1.0 did.
     let floor = Change::Floor { tree: tree.id(), floor: FloorKind::Expiry, value: 5000 };
     store.shared.edit(vec![floor], || ()).unwrap();
     store.close().unwrap();

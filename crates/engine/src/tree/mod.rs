@@ -272,7 +272,7 @@ impl Tree {
     }
 
     /// Estimates the number of entries whose key begins with this byte, including old versions and
-    /// tombstones. For tables written by earlier releases, all entries are counted.
+    /// tombstones. For tables written by release 0.1.0, all entries are counted.
     pub fn entries_with(&self, first: u8) -> u64 {
         let sources = self.state.sources.load();
         let in_memory = sources

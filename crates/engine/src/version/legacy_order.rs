@@ -1,4 +1,4 @@
-//! Upgrades manifests of earlier builds, which ordered level 0 by each table's largest sequence number.
+//! Upgrades manifests of releases up to 0.2.0, which ordered level 0 by each table's largest sequence number.
 //!
 //! An entry's *late bit* means that an older table may have a higher version of its key, so that a lookup
 //! must not stop at the entry. Ingested tables share one sequence number. When such a build rewrote one of
@@ -9,7 +9,7 @@
 use super::state::{StoreState, TreeRecord};
 use crate::sst::{LateBits, Properties};
 
-/// Sorts the level 0 tables of a store from an earlier build by their largest sequence, as that build did.
+/// Sorts the level 0 tables of a store of 0.2.0 or earlier by their largest sequence, as that release did.
 /// Its manifest lists the tables in the order in which they were finished, which differs if a flush overtook
 /// a compaction.
 pub(crate) fn sort_legacy_level_0(state: &mut StoreState) {
@@ -25,7 +25,7 @@ pub(crate) fn may_hide_newer(table: &Properties, older: &Properties) -> bool {
     older.largest_version >= table.smallest_version && table.overlaps(older)
 }
 
-/// Makes lookups continue to older tables after a hit in any table that an earlier build may have misplaced
+/// Makes lookups continue to older tables after a hit in any table that 0.2.0 or earlier may have misplaced
 /// in level 0. This reads no table, so it also affects some that are in order; that costs their lookups a
 /// probe of the older tables.
 pub(crate) fn repair_legacy_order(state: &mut StoreState) {
@@ -34,7 +34,7 @@ pub(crate) fn repair_legacy_order(state: &mut StoreState) {
             tracing::warn!(
                 event = "table_order_repaired",
                 tree = record.name,
-                "an earlier build left the tables of this tree in the wrong order. Reads are correct from now \
+                "release 0.2.0 or earlier left the tables of this tree in the wrong order. Reads are correct from now \
                  on, but earlier ones may have returned old values: run `kvorum cluster verify`"
             );
         }

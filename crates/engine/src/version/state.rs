@@ -157,7 +157,7 @@ impl TreeRecord {
         self.floors[floor as usize - 1]
     }
 
-    /// Returns the value of a garbage collection limit (floor) after a restart. Earlier releases stored the
+    /// Returns the value of a garbage collection limit (floor) after a restart. Release 0.1.0 stored the
     /// limit for expired entries, but it is ignored, because it comes from a clock that may have been wrong.
     pub(crate) fn lasting_floor(&self, floor: FloorKind) -> u64 {
         if floor == FloorKind::Expiry { 0 } else { self.floor(floor) }

@@ -18,7 +18,7 @@ const MAGIC: &[u8; 8] = b"KVRMWAL\0";
 pub(crate) const FORMAT: u32 = 1;
 const HEADER_USED_BYTES: usize = 56;
 /// The end offset of the header's `reserved_bytes` field and its checksum, which follow the other fields. The
-/// field has a checksum of its own so that earlier builds, which wrote zeros there, still read the header.
+/// field has a checksum of its own so that releases up to 0.2.0, which wrote zeros there, still read the header.
 const RESERVED_END: usize = HEADER_USED_BYTES + 12;
 
 /// The header of a segment, which also describes the previous segment.

@@ -1,4 +1,4 @@
-//! The order of level 0 after an ingest, and stores in which an earlier build has broken it.
+//! The order of level 0 after an ingest, and stores in which release 0.2.0 has broken it.
 
 use crate::settings::{PURGE, server_settings};
 use kvorum_engine::fs::sim::SimFs;
@@ -122,7 +122,7 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-/// The fixture is a checkpoint that build ec7580b wrote after the steps of [`ingest_and_purge`], once for each
+/// The fixture is a checkpoint that release 0.2.0 wrote after the steps of [`ingest_and_purge`], once for each
 /// of the trees `overwritten`, `deleted` and `retracted`. The tree `healthy` has two flushed tables.
 #[test]
 fn a_store_that_an_earlier_build_misordered_is_reported_and_repaired() {

@@ -156,7 +156,7 @@ fn an_unknown_format_is_refused() {
     assert!(error.to_string().contains("has format 3, this program reads 1 and 2"), "{error}");
 }
 
-/// A store that has never had a purge marker can still be opened by an earlier release.
+/// A store that has never had a purge marker can still be opened by release 0.1.0.
 #[test]
 fn a_store_keeps_its_format_until_it_is_raised() {
     let dir = tempfile::tempdir().expect("a folder");

@@ -1,4 +1,4 @@
-//! Stores of format 2, as build ec7580b wrote them, open whole: a standalone node, its backup, and a cluster.
+//! Stores of format 2, as release 0.2.0 wrote them, open whole: a standalone node, its backup, and a cluster.
 //!
 //! Each got large collections with the elements 0 to 199 and a flush. Then, only in the log, it got the
 //! elements 200 to 249, two deletions of elements, two of whole sets, a function and a user. The nodes ran
@@ -19,7 +19,12 @@ fn fixture(name: &str) -> PathBuf {
 }
 
 fn unpack(name: &str, data: &Path) {
-    copy(&fixture(name), data);
+    unpack_from(&fixture(name), data);
+}
+
+/// Copies a store, restores the zeros at the end of its log files, and checks it.
+pub(crate) fn unpack_from(fixture: &Path, data: &Path) {
+    copy(fixture, data);
     for entry in std::fs::read_dir(data.join("wal")).expect("a log") {
         let path = entry.expect("an entry").path();
         if path.extension().is_some_and(|extension| extension == "wal") {

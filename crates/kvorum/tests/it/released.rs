@@ -1,4 +1,4 @@
-//! Data written by the first release must open in every later build: the directory of a standalone node, a
+//! Data written by release 0.1.0 must open in every later one: the directory of a standalone node, a
 //! backup of it, and the three directories of a cluster. They must contain exactly the original keys, with
 //! their values and versions.
 //!

@@ -1,10 +1,11 @@
 //! The cluster version: what waits for it, and how an operator raises it. `scripts/ci/upgrade` does the same
-//! with a real build of the previous release.
+//! with a real build of release 0.3.0.
 
 use crate::backup::{backup, restore, succeeded};
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply};
 use crate::repair::{get, kvorum, until};
+use kvorum_node::version::NEWEST;
 use serde_json::Value;
 
 fn version(node: &Node) -> u64 {
@@ -18,14 +19,34 @@ fn is_gated(node: &Node) -> bool {
 
 #[test]
 fn a_standalone_node_keeps_its_version_until_the_upgrade_is_finalized() {
+    for initial in [3, 4] {
+        let dir = tempfile::tempdir().expect("a directory");
+        Node::start(dir.path(), &["--initial-version", &initial.to_string()]).kill();
+        let node = Node::start(dir.path(), &[]);
+        assert_eq!((version(&node), is_gated(&node)), (initial, initial == 3));
+        let finalized = kvorum(&node, "cluster upgrade --finalize").expect("success");
+        assert!(finalized.contains(&format!("cluster version {NEWEST}")), "{finalized}");
+        node.kill();
+        let node = Node::start(dir.path(), &["--initial-version", "3"]);
+        assert!(version(&node) == u64::from(NEWEST) && !is_gated(&node));
+    }
+}
+
+/// The default of `--initial-version` is text, which does not follow the constant by itself.
+#[test]
+fn a_new_node_begins_at_the_newest_version() {
     let dir = tempfile::tempdir().expect("a directory");
-    Node::start(dir.path(), &["--initial-version", "3"]).kill();
-    let node = Node::start(dir.path(), &[]);
-    assert!(version(&node) == 3 && is_gated(&node));
-    assert!(kvorum(&node, "cluster upgrade --finalize").expect("success").contains("cluster version 4"));
-    node.kill();
-    let node = Node::start(dir.path(), &["--initial-version", "3"]);
-    assert!(version(&node) == 4 && !is_gated(&node));
+    assert_eq!(version(&Node::start(dir.path(), &[])), u64::from(NEWEST));
+}
+
+/// Release 0.3.0 must be able to restore the backups that are taken before the upgrade is finalized.
+#[test]
+fn a_backup_keeps_version_4() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [data, target, restored] = ["data", "backup", "restored"].map(|name| dir.path().join(name));
+    succeeded(&backup(&Node::start(&data, &["--initial-version", "4"]), &target, &[]));
+    succeeded(&restore(&target, &restored));
+    assert_eq!(version(&Node::start(&restored, &[])), 4);
 }
 
 #[test]
@@ -59,6 +80,6 @@ fn finalizing_needs_all_nodes_and_then_merges_the_shards_into_one_group() {
     succeeded(&backup(&nodes[2], &target, &[]));
     succeeded(&restore(&target, &data));
     let restored = Node::start(&data, &[]);
-    assert_eq!(version(&restored), 4);
+    assert_eq!(version(&restored), u64::from(NEWEST));
     assert_eq!(restored.connect().call(&["EXISTS", "a", "b", "d"]), Reply::Integer(3));
 }

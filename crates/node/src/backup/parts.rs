@@ -64,7 +64,7 @@ pub(crate) struct TreePart {
 
 impl Parts {
     pub(super) fn add_text(&self, text: &mut String) {
-        // Earlier releases refuse a backup with this line, and can restore one without it.
+        // Release 0.2.0 refuses a backup with this line, and can restore one without it.
         if self.version > kvorum_catalog::version::OLDEST {
             text.push_str(&format!("version {}\n", self.version));
         }

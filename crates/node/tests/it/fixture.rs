@@ -1,4 +1,4 @@
-//! A data directory written by the first release opens with all its data: tables, blob files, the write-ahead
+//! A data directory written by release 0.1.0 opens with all its data: tables, blob files, the write-ahead
 //! log, and both kinds of namespaces.
 //!
 //! To regenerate it after changing a format that is not yet released, run `cargo test -p kvorum-node --test
@@ -75,7 +75,7 @@ fn a_data_directory_of_the_first_release_opens() {
     assert_eq!(Client::new(&open(&settings, &world.clock)).text("GET d"), "6");
 }
 
-/// Regression: the first release trusted the highest time that a store had seen. Once a clock had been ahead,
+/// Regression: release 0.1.0 trusted the highest time that a store had seen. Once a clock had been ahead,
 /// expiry never worked correctly again in that data directory.
 #[test]
 fn a_future_time_stored_by_the_first_release_is_corrected_at_startup() {
