@@ -24,6 +24,7 @@ mod prompt_flags;
 mod prompt_state;
 mod proxy;
 mod ready;
+mod release_0_3;
 mod released;
 mod repair;
 mod rewind;
