@@ -179,7 +179,7 @@ impl Session {
                 return answer;
             }
         }
-        if Part::changed_by(words).is_some() {
+        if Part::changed_by(words).is_some() && error.kind() != ErrorKind::InvalidData {
             return Err(format!("the connection was lost: {name} had no effect"));
         }
         let request_id = self.state.request_id.take();
