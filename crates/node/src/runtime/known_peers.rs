@@ -3,8 +3,8 @@
 
 use crate::settings::{Bootstrap, ClusterSettings};
 use kvorum_catalog::Result;
-use kvorum_catalog::files::{failed, write_whole};
-use kvorum_engine::fs::Fs;
+use kvorum_catalog::files::failed;
+use kvorum_engine::fs::{Fs, replace_file};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -50,11 +50,5 @@ pub(crate) fn write(fs: &dyn Fs, dir: &Path, addresses: &[String]) -> Result<()>
 
 /// Replaces a file with a list of addresses. Blocks.
 pub(crate) fn write_to(fs: &dyn Fs, path: &Path, addresses: &[String]) -> Result<()> {
-    let dir = path.parent().unwrap_or(path);
-    // Renamed into place, so that a crash never leaves a store with other nodes without the file.
-    let unfinished = path.with_extension("tmp");
-    let _ = fs.remove(&unfinished);
-    write_whole(fs, &unfinished, (addresses.join("\n") + "\n").as_bytes())?;
-    fs.rename(&unfinished, path).map_err(|error| failed("rename", &unfinished, error))?;
-    fs.sync_dir(dir).map_err(|error| failed("sync", dir, error))
+    Ok(replace_file(fs, path, (addresses.join("\n") + "\n").as_bytes())?)
 }
