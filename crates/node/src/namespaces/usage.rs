@@ -4,13 +4,22 @@
 //! history has passed, so near the limit the live entries are counted instead.
 
 use super::Namespace;
-use kvorum_engine::{CountBudget, Tree};
+use crate::base::purged::PurgeFilter;
+use kvorum_catalog::Result;
+use kvorum_catalog::keys::KeyKind;
+use kvorum_engine::{CountBudget, Direction, ScanLimit, Tree, View, Visited};
+use kvorum_model::{Incarnation, TAG_STRING, incarnation_in};
+use std::collections::HashSet;
+use std::ops::{Bound, ControlFlow};
 use std::time::Duration;
 
 /// The work allowed for one count of a namespace's live data. For a larger namespace, the stored size counts
 /// towards `max-size` instead. The number of entries allows for several seconds of history under a high write
 /// rate.
 const COUNT_BUDGET: CountBudget = CountBudget { keys: 500_000, entries: 4_000_000 };
+
+/// The length of the id with which the key of each element of a large collection begins.
+const INCARNATION_BYTES: usize = size_of::<Incarnation>();
 
 /// How long to wait before counting a namespace's live data again after a count was given up.
 const COUNT_BACKOFF: Duration = Duration::from_secs(30);
@@ -108,8 +117,68 @@ impl UsageMeter {
 fn count_live_bytes(trees: &[&Tree]) -> Option<u64> {
     let mut budget = COUNT_BUDGET;
     let count = |tree: &&Tree| {
-        let live = tree.live_bytes(&mut budget);
+        let live = live_bytes(tree, &mut budget);
         live.inspect_err(|error| tracing::debug!("cannot measure {}: {error}", tree.name())).ok().flatten()
     };
     trees.iter().map(count).sum()
+}
+
+/// Like [`Tree::live_bytes`], without the elements of collections that were deleted, replaced or trimmed.
+fn live_bytes(tree: &Tree, budget: &mut CountBudget) -> Result<Option<u64>> {
+    if tree.entries_with(KeyKind::Element as u8) == 0 {
+        return Ok(tree.live_bytes(budget)?);
+    }
+    let (table_bytes, limit) = (tree.stats().table_bytes, *budget);
+    let Some(mut dead) = dead_elements(tree, limit)? else { return Ok(None) };
+    budget.keys += dead.count;
+    let Some(bytes) = tree.live_bytes(budget)? else { return Ok(None) };
+    // A compaction may have removed dead elements between the two scans.
+    if dead.count > 0 && tree.stats().table_bytes != table_bytes {
+        dead = dead_elements(tree, limit)?.unwrap_or_default();
+    }
+    Ok(Some(bytes.saturating_sub(dead.bytes)))
+}
+
+/// Elements that no key refers to. They have no tombstones, so the engine takes them for live entries.
+#[derive(Default)]
+struct DeadElements {
+    count: u64,
+    bytes: u64,
+}
+
+/// Returns `None` if `budget` does not suffice.
+fn dead_elements(tree: &Tree, budget: CountBudget) -> Result<Option<DeadElements>> {
+    let (view, limit) = (View::newest(), ScanLimit { entries: budget.entries, bytes: u64::MAX });
+    let (first, end) = ([KeyKind::User as u8], [KeyKind::Owner as u8]);
+    let mut purged = PurgeFilter::read(tree, &view)?;
+    let scan = tree.scan(
+        (Bound::Included(&first[..]), Bound::Excluded(&end[..])),
+        &view,
+        Direction::Forward,
+        limit,
+    )?;
+    let (mut in_use, mut dead, mut live_count) = (HashSet::new(), DeadElements::default(), 0);
+    // User keys precede elements, so all incarnations in use are known before the first element.
+    let visited = scan.visit_sizes(&mut |key, found, bytes| {
+        let is_dead = match key.strip_prefix(&[KeyKind::Element as u8]) {
+            Some(name) => {
+                let is_in_use =
+                    name.get(..INCARNATION_BYTES).is_some_and(|incarnation| in_use.contains(incarnation));
+                // The engine leaves out an element with an expiry time by itself, once that has passed.
+                found.expires_at.is_none() && (!is_in_use || purged.has(key, found.version))
+            }
+            None => {
+                let incarnation = (found.tag != TAG_STRING).then(|| incarnation_in(&found.value)).flatten();
+                in_use.extend(incarnation.map(|incarnation| incarnation.as_bytes().to_vec()));
+                false
+            }
+        };
+        if is_dead {
+            (dead.count, dead.bytes) = (dead.count + 1, dead.bytes + bytes);
+        } else if found.expires_at.is_none() {
+            live_count += 1;
+        }
+        if live_count > budget.keys { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    Ok((visited == Visited::End).then_some(dead))
 }

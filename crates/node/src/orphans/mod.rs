@@ -10,12 +10,11 @@
 
 mod entries;
 mod orphan;
-mod purged;
 #[cfg(test)]
 mod tests;
 mod write;
 
-pub(crate) use purged::PurgeFilter;
+pub(crate) use crate::base::purged::PurgeFilter;
 
 use crate::local_store::LocalStore;
 use crate::runtime::Cluster;
