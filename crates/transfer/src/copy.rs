@@ -1,10 +1,12 @@
 //! Copies a namespace from one running server to another.
 
-use crate::data::record::{Item, Namespace, Record, describe_key};
+use crate::data::record::{Item, Namespace, Record, describe_unsupported};
 use crate::error::{Error, Result, fail};
+use crate::remote::bookmark::{Bookmark, describe_loss};
 use crate::remote::connection::Endpoint;
+use crate::remote::load_large::discard;
 use crate::remote::loader::Loader;
-use crate::remote::scan::Scanner;
+use crate::remote::scan::{ScanOptions, Scanner};
 use crate::report::{Counts, Observer, Progress};
 
 /// Copies the keys of namespace `from` into the existing namespace `into`, and replaces keys of the same name.
@@ -19,8 +21,27 @@ pub fn copy_namespace(
     into: &str,
     observer: &dyn Observer,
 ) -> Result<Counts> {
-    let (mut scanner, mut loader) = (Scanner::open(source, Some(from), b"")?, Loader::connect(target)?);
-    loader.client.call(into, &[b"PING"])?;
+    let options = ScanOptions { only: Some(from), ..ScanOptions::default() };
+    let (mut scanner, mut loader) = (Scanner::open(source, &options)?, Loader::connect(target)?);
+    // A copy keeps no state, so the name is fixed: the next copy then deletes the key of one that was killed.
+    let mut bookmark = Bookmark::with_id(0);
+    (bookmark.expires, bookmark.may_be_evicted) = (true, true);
+    bookmark.place(&mut loader.client, into)?;
+    let result = copy_keys(&mut scanner, &mut loader, into, observer).and_then(|counts| {
+        if let Some(namespace) = bookmark.advance(&mut loader.client)? {
+            fail!("{}", describe_loss(&namespace));
+        }
+        bookmark.remove(&mut loader.client).map(|()| counts)
+    });
+    result.inspect_err(|_| discard(target, into, &bookmark.key()))
+}
+
+fn copy_keys(
+    scanner: &mut Scanner,
+    loader: &mut Loader,
+    into: &str,
+    observer: &dyn Observer,
+) -> Result<Counts> {
     let (into, mut counts, mut progress) =
         (Namespace::from(into), Counts::default(), Progress::new("copying", scanner.total));
     loop {
@@ -29,9 +50,13 @@ pub fn copy_namespace(
             progress.advance(item.bytes(), observer);
             match item {
                 Item::Record(record) => loader.put(Record { namespace: into.clone(), ..record })?,
-                Item::Unsupported { kind, key, .. } => {
-                    fail!("the {} has the unsupported {kind}", describe_key(from, &key))
+                Item::Unsupported { namespace, kind, key } => {
+                    fail!(
+                        "the {} has the unsupported {kind}",
+                        describe_unsupported(&namespace, key.as_deref())
+                    )
                 }
+                Item::Invalid(why) => fail!("{why}"),
                 _ => counts.expired += 1,
             }
             Ok(())

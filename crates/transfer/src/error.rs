@@ -11,6 +11,12 @@ pub enum Error {
     /// The server has refused this request, and may accept others.
     #[error("{0}")]
     Refused(String),
+    /// The namespace or server has reached its size limit.
+    #[error("{0}")]
+    Full(String),
+    /// Another node of a cluster serves the key.
+    #[error("{0}")]
+    Moved(String),
     /// The transfer cannot continue.
     #[error("{0}")]
     Failed(String),
@@ -24,14 +30,16 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 impl Error {
     /// Classifies the text of an error reply.
     pub(crate) fn of_reply(text: &[u8]) -> Error {
-        let text = printable(text);
+        let mut text = printable(text);
+        // A server repeats the arguments of a command that it does not know, and they may be a password.
+        text.truncate(text.find(", with args beginning with").unwrap_or(text.len()));
         match text.split(' ').next().unwrap_or_default() {
             "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "BUSY" | "LOADING" | "UNAVAILABLE" | "UNKNOWN" => {
                 Error::Transient(text)
             }
-            "OOM" | "MISCONF" | "NOAUTH" | "READONLY" | "MOVED" | "ASK" | "HISTORYGONE" => {
-                Error::Failed(text)
-            }
+            "OOM" => Error::Full(text),
+            "MOVED" | "ASK" => Error::Moved(text),
+            "MISCONF" | "NOAUTH" | "READONLY" | "HISTORYGONE" => Error::Failed(text),
             _ if text.starts_with("ERR disk full") => Error::Failed(text),
             _ => Error::Refused(text),
         }

@@ -1,18 +1,23 @@
 //! Exports the keys of a running server. The file gets its name only when it is complete.
 
 use crate::clock::Interval;
-use crate::data::record::{Item, Namespace, Record, describe_key};
+use crate::data::record::{Item, Namespace, Record, describe_unsupported};
 use crate::error::{Context as _, Result, fail};
 use crate::format::{Format, csv_export, jsonl_export, rdb, resp};
 use crate::moment::When;
 use crate::remote::connection::Endpoint;
-use crate::remote::scan::{ScanPosition, Scanner};
+use crate::remote::scan::{ScanOptions, ScanPosition, Scanner};
 use crate::report::{Counts, Observer, Progress};
-use crate::state::{SAVE_EVERY_SECONDS, StateFile, open_at, rename_durably, with_suffix};
+use crate::state::{SAVE_EVERY_SECONDS, StateFile, hash_all, open_at, rename_durably, with_suffix};
 use serde::{Deserialize, Serialize};
+use std::cell::RefCell;
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, IsTerminal as _, Seek as _, Write};
+use std::io::{self, BufReader, BufWriter, IsTerminal as _, Read as _, Seek as _, SeekFrom, Write};
 use std::path::{Path, PathBuf};
+use xxhash_rust::xxh3::Xxh3;
+
+/// The number of keys that are named in messages because they could not be read.
+const SHOWN_REJECTIONS_MAX: u64 = 100;
 
 /// The options of [`export`].
 #[derive(Debug, Clone, Default)]
@@ -31,6 +36,8 @@ pub struct ExportOptions {
     pub overwrite: bool,
     /// Whether to discard an interrupted export.
     pub restart: bool,
+    /// The highest average rate at which the server is read.
+    pub bytes_per_second: Option<u64>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -40,6 +47,35 @@ struct Checkpoint {
     bytes: u64,
     counts: Counts,
     rdb_version: u16,
+    /// The hash of the first `bytes` of the file. Release 0.3.0 did not save it.
+    #[serde(default)]
+    checksum: Option<u64>,
+}
+
+/// A file that adds all written bytes to a hash.
+struct HashedFile<'f> {
+    file: &'f File,
+    hasher: &'f RefCell<Xxh3>,
+}
+
+impl Write for HashedFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write(bytes).inspect(|length| self.hasher.borrow_mut().update(&bytes[..*length]))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+/// Returns the hash of up to `length` bytes of a file.
+fn hash_file(path: &Path, length: u64, format: Format) -> Result<Xxh3> {
+    let (mut file, mut hasher) = (File::open(path).context(path.display())?, Xxh3::new());
+    // The header of a snapshot changes when the file is completed.
+    let header: &[u8] = if format == Format::Rdb { rdb::HEADER } else { b"" };
+    file.seek(SeekFrom::Start(header.len() as u64))?;
+    hash_all(&mut hasher, BufReader::with_capacity(256 << 10, header.chain(file).take(length)))?;
+    Ok(hasher)
 }
 
 /// Writes the keys of `source` to a file, or continues an interrupted export.
@@ -55,7 +91,14 @@ pub fn export(source: &Endpoint, options: &ExportOptions, observer: &dyn Observe
     if is_for_redis && options.file.is_none() && io::stdout().is_terminal() {
         fail!("this format is binary: name a file, or redirect the output");
     }
-    let mut scanner = Scanner::open(source, options.from.as_deref(), &options.prefix)?;
+    let scan = ScanOptions {
+        only: options.from.as_deref(),
+        prefix: &options.prefix,
+        bytes_per_second: options.bytes_per_second,
+        ..ScanOptions::default()
+    };
+    let mut scanner = Scanner::open(source, &scan)?;
+    scanner.notes.iter().for_each(|note| observer.note(note));
     if let Some(when) = &options.at {
         scanner.read_as_of(options.from.as_deref(), when)?;
     }
@@ -116,17 +159,10 @@ impl Writer<'_> {
         if let Some(when) = &options.at {
             self.state.identity += &format!(" {when:?}");
         }
-        if let Some(state) = saved.load::<Checkpoint>()? {
-            if state.identity != self.state.identity {
-                fail!(
-                    "{} belongs to an export with another server or other options: pass --restart",
-                    partial.display()
-                );
-            }
-            self.observer.note(&format!("resuming after {} records", state.counts.read));
-            (scanner.position, self.progress.records) = (state.position.clone(), state.counts.read);
-            self.state = state;
-        }
+        let hasher = RefCell::new(match saved.load()? {
+            Some(state) => self.resume(scanner, state, &partial)?,
+            None => Xxh3::new(),
+        });
         let file = open_at(&partial, self.state.bytes)?;
         if self.format == Format::Rdb {
             self.recall_keys(scanner, &partial, options)?;
@@ -134,16 +170,40 @@ impl Writer<'_> {
         let mut save = |state: &mut Checkpoint| {
             file.sync_data()?;
             state.bytes = file.metadata()?.len();
+            state.checksum = Some(hasher.borrow().digest());
             saved.save(state)
         };
-        self.write_all(scanner, &file, &mut save)
+        self.write_all(scanner, HashedFile { file: &file, hasher: &hasher }, &mut save)
             .context("the export is incomplete, and the same command resumes it")?;
+        if hash_file(&partial, u64::MAX, self.format)?.digest() != hasher.borrow().digest() {
+            fail!("{} was changed during the export: pass --restart", partial.display());
+        }
         if self.format == Format::Rdb {
             rdb::finish(&File::options().read(true).write(true).open(&partial)?, self.state.rdb_version)?;
         }
         file.sync_all()?;
         rename_durably(&partial, path)?;
         saved.remove()
+    }
+
+    /// Continues the export that `state` describes, and returns the hash of what it has written.
+    fn resume(&mut self, scanner: &mut Scanner, state: Checkpoint, partial: &Path) -> Result<Xxh3> {
+        let name = partial.display();
+        if state.checksum.is_none() {
+            fail!("{name} was left by an earlier release, and cannot be checked: pass --restart");
+        }
+        if state.identity != self.state.identity {
+            fail!("{name} belongs to an export with another server or other options: pass --restart");
+        }
+        let hasher = hash_file(partial, state.bytes, self.format)?;
+        if state.checksum != Some(hasher.digest()) {
+            fail!("{name} was shortened or changed since the export was interrupted: pass --restart");
+        }
+        self.observer.note(&format!("resuming after {} records", state.counts.read));
+        scanner.resume(state.position.clone())?;
+        self.progress.records = state.counts.read;
+        self.state = state;
+        Ok(hasher)
     }
 
     /// Reads the keys of an interrupted run, so that none is written twice.
@@ -177,6 +237,11 @@ impl Writer<'_> {
             _ => {}
         }
         while scanner.next_page(&mut |item| self.write_item(&item, &mut to))? {
+            if self.format == Format::Rdb && scanner.may_repeat_keys() {
+                fail!(
+                    "slots have moved, so the snapshot could repeat keys: pass --restart, or export as resp or jsonl"
+                );
+            }
             if interval.is_due() {
                 to.flush()?;
                 self.state.position = scanner.position.clone();
@@ -197,7 +262,14 @@ impl Writer<'_> {
             }
             (Item::Library(code), Format::JsonLines) => jsonl_export::write_library(code, to)?,
             (Item::Unsupported { namespace, kind, key }, _) => {
-                fail!("the {} has the unsupported {kind}", describe_key(namespace, key))
+                fail!("the {} has the unsupported {kind}", describe_unsupported(namespace, key.as_deref()))
+            }
+            (Item::Invalid(description), _) => {
+                self.state.counts.rejected += 1;
+                if self.state.counts.rejected <= SHOWN_REJECTIONS_MAX {
+                    self.observer.note(&format!("rejected {description}"));
+                }
+                return Ok(());
             }
             (Item::Missing, _) => {
                 self.state.counts.expired += 1;

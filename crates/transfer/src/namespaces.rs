@@ -25,7 +25,7 @@ pub fn namespace_state(server: &Endpoint, name: &str) -> Result<NamespaceState> 
     if !listed.items().iter().any(|row| row.field("name").bytes() == name.as_bytes()) {
         return Ok(NamespaceState::Missing);
     }
-    Ok(if client.is_empty(name)? { NamespaceState::Empty } else { NamespaceState::HasKeys })
+    Ok(if client.has_data(name)? { NamespaceState::HasKeys } else { NamespaceState::Empty })
 }
 
 /// Creates a namespace with the given settings.

@@ -4,9 +4,10 @@ use crate::error::{Context as _, Result, fail};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fs::{self, File, TryLockError};
-use std::io::{BufReader, ErrorKind, Read as _, Write as _};
+use std::io::{BufRead, BufReader, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use xxhash_rust::xxh3::Xxh3;
 
 /// The interval at which the position of a transfer is saved.
 pub(crate) const SAVE_EVERY_SECONDS: u64 = 2;
@@ -90,5 +91,18 @@ pub(crate) fn remove_if_present(path: &Path) -> Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         result => result.context(path.display()),
+    }
+}
+
+/// Adds the rest of `input` to a hash, by which a later run recognizes a file.
+pub(crate) fn hash_all(hasher: &mut Xxh3, mut input: impl BufRead) -> Result<()> {
+    loop {
+        let bytes = input.fill_buf()?;
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        hasher.update(bytes);
+        let length = bytes.len();
+        input.consume(length);
     }
 }

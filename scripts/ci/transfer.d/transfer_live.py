@@ -108,3 +108,17 @@ def divergence(rig: Rig) -> None:
     until("the client writes", 60, lambda: source("GET", "busy"))
     print(rig.run("migrate", "--switch", "--pause", "120"), end="")
     assert_contents(target, contents(source))
+
+
+def emptied_target(rig: Rig) -> None:
+    """Regression test: a resumed migration did not notice that a namespace without the position key was emptied."""
+    source, target = rig.redis(), rig.target()
+    source.pipeline([("SET", "a", 1), ("COPY", "a", "a", "DB", 3)])
+    words = "migrate", f"redis://{source.address}"
+    await_target(rig, source, process := rig.start(*words))
+    kill(process)
+    target.pipeline([("SELECT", 3), ("FLUSHDB",)])
+    assert rig.start(*words).wait(60) == 1 and "namespace 3 of the target has lost keys" in rig.log()
+    await_target(rig, source, rig.start(*words, "--recopy"))
+    rig.run("migrate", "--switch", "--pause", "120")
+    assert_contents(target, contents(source))

@@ -20,8 +20,9 @@ from transfer_files import (
     round_trips,
     unsupported,
 )
-from transfer_live import divergence, migration
+from transfer_live import divergence, emptied_target, migration
 from transfer_rig import Client, Rig
+from transfer_sources import cluster_address, expiring_keys, full_cache, redis_cluster
 
 PEERS = ["redis-7", "redis-8", "valkey-9"]
 # Three nodes with one replica group, one node, and three nodes with four groups.
@@ -33,17 +34,19 @@ def start_nodes(machine: Machine, layout: str) -> list[Node]:
         node = machine.node("n1")
         node.start()
         return [node]
-    nodes: list[Node] = machine.three()
+    nodes: list[Node] = machine.three("--resp-cluster", "127.0.0.1:0")
     if layout == "groups":
         Client(nodes[0].resp)("NAMESPACE", "SET", 0, "groups", 4)
         until("the namespace is split", 180, lambda: len(nodes[0].status()["groups"]) >= 4)
     return nodes
 
 
-def tests_for(peer: str, options: argparse.Namespace) -> dict[str, Callable[[Rig], None]]:
+def tests_for(peer: str, layout: str, options: argparse.Namespace) -> dict[str, Callable[[Rig], None]]:
     tests: dict[str, Callable[[Rig], None]] = {test.__name__: test for test in (payloads, migration, kills)}
     if peer == "redis-8" or options.full or options.only:
-        tests |= {test.__name__: test for test in (round_trips, append_only, divergence)}
+        tests |= {test.__name__: test for test in (round_trips, append_only, divergence, emptied_target, expiring_keys, full_cache, redis_cluster)}
+    if layout == "groups":
+        tests["cluster_address"] = cluster_address
     if peer == "redis-8":
         tests["unsupported"] = unsupported
         if options.full:
@@ -78,7 +81,7 @@ def main() -> int:
     for peer, layout in itertools.product(options.peer or PEERS, options.layout or LAYOUTS) if is_product else zip(PEERS, LAYOUTS):
         with Machine() as machine:
             nodes = start_nodes(machine, layout)
-            for name, test in tests_for(peer, options).items():
+            for name, test in tests_for(peer, layout, options).items():
                 with ExitStack() as cleanup:
                     rig = Rig(peer, programs[peer], nodes, Path(tempfile.mkdtemp(dir=machine.dir)), options.full, cleanup)
                     results.append(passes(f"{name} ({peer}, {layout})", test, rig))

@@ -151,9 +151,9 @@ class Rig:
     def log(self) -> str:
         return "".join(path.read_text() for path in self.directory.glob("background.log"))
 
-    def run(self, *words: str, status: int | None = 0) -> str:
+    def run(self, *words: str, status: int | None = 0, server: str = "") -> str:
         with tempfile.NamedTemporaryFile("r", dir=self.directory) as output:
-            code = self.spawn([os.path.abspath(program()), *words, "--resp", self.nodes[0].resp], output.name).wait(1800)
+            code = self.spawn([os.path.abspath(program()), *words, "--resp", server or self.nodes[0].resp], output.name).wait(1800)
             text = output.read()
         assert status in (None, code), f"kvorum {' '.join(words)} exited with {code}: {text}"
         return text

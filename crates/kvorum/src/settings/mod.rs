@@ -13,7 +13,7 @@ mod service;
 mod table;
 
 pub(crate) use file::parse_toml;
-pub(crate) use parse::show_bytes;
+pub(crate) use parse::{bytes as parse_bytes, show_bytes};
 pub(crate) use table::TABLE;
 
 use crate::log::Format as LogFormat;

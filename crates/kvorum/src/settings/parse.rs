@@ -25,7 +25,7 @@ fn quantity(text: &str, factor: impl Fn(&str) -> Option<u64>) -> Option<u64> {
 
 /// Parses a size in bytes: `256MiB`, `1Gi`, `1.5 GB`, `512m`, `1048576`. Units with an `i` are powers of
 /// 1024, and the others are powers of 1000.
-pub(super) fn bytes(text: &str) -> Result<u64, String> {
+pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     let factor = |unit: &str| match unit.strip_suffix('b').unwrap_or(unit) {
         "" => Some(1),
         "k" => Some(1_000),

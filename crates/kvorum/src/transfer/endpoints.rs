@@ -17,7 +17,7 @@ const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 pub(crate) fn endpoint(settings: &Settings) -> Result<Endpoint, String> {
     let (scheme, address) = split(&settings.resp);
     let uses_tls = scheme.unwrap_or(settings.tls_required != Some(false) && is_secured(address, settings));
-    let tls = uses_tls.then(|| handshake(address, settings)).transpose()?;
+    let tls = uses_tls.then(|| handshake(settings)).transpose()?;
     Ok(Endpoint {
         address: address.to_owned(),
         user: settings.user.clone(),
@@ -37,8 +37,7 @@ pub(super) fn source(
     let mut own = settings.clone();
     (own.tls_authority, own.tls_certificate, own.tls_key) =
         (file("source-cacert"), file("source-cert"), file("source-key"));
-    let tls =
-        (url.is_secured || is_secured(&address, &own)).then(|| handshake(&address, &own)).transpose()?;
+    let tls = (url.is_secured || is_secured(&address, &own)).then(|| handshake(&own)).transpose()?;
     let password =
         file("source-password-file").map(|path| read_password(&path)).transpose()?.or(url.password);
     Ok((Endpoint { address, user: url.user, password, tls }, url.namespace))
@@ -54,8 +53,7 @@ fn read_password(path: &Path) -> Result<String, String> {
         .to_owned())
 }
 
-fn handshake(address: &str, settings: &Settings) -> Result<Handshake, String> {
-    let (tls, address) =
-        (Tls { config: ClientCertificates::of(settings)?.config()?, server_name: None }, address.to_owned());
-    Ok(Arc::new(move |socket| Ok(Box::new(tls.connect(&address, socket)?))))
+fn handshake(settings: &Settings) -> Result<Handshake, String> {
+    let tls = Tls { config: ClientCertificates::of(settings)?.config()?, server_name: None };
+    Ok(Arc::new(move |address, socket| Ok(Box::new(tls.connect(address, socket)?))))
 }

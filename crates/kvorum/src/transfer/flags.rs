@@ -1,6 +1,7 @@
 //! The flags of `kvorum import`, `export`, `migrate` and `rewind`.
 
 use super::times::parse_when;
+use crate::settings::parse_bytes;
 use clap::{Arg, ArgAction, Command, value_parser};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -19,6 +20,15 @@ fn path(arg: Arg) -> Arg {
 
 fn when(name: &'static str, help: &'static str) -> Arg {
     value(name, "TIME", help).value_parser(parse_when).allow_hyphen_values(true)
+}
+
+fn max_rate() -> Arg {
+    let parse = |text: &str| match parse_bytes(text) {
+        Ok(0) => Err("the rate must be greater than 0".to_owned()),
+        other => other.map_err(|expected| format!("expected {expected}")),
+    };
+    value("max-rate", "SIZE", "Read at most this much a second, such as 10MiB [default: no limit]")
+        .value_parser(parse)
 }
 
 /// Returns the subcommands. `flags_of` returns the flags of settings.
@@ -42,7 +52,7 @@ fn import() -> Command {
     Command::new("import")
         .about("Import a file or the keys of another server into a running node")
         .after_help(
-            "The same command resumes an interrupted import. The exit status is 2 if records were rejected.",
+            "The same command resumes an interrupted import. The exit status is 2 if records were rejected, or keys vanished from a server.",
         )
         .args([
             path(Arg::new("source").value_name("SOURCE").required(true).help(source)),
@@ -65,6 +75,7 @@ fn import() -> Command {
         .args(table_flags().map(|arg| arg.requires("key")))
         .arg(flag("yes", "Accept the detected header and separator without asking"))
         .next_help_heading("Source server")
+        .args([max_rate(), flag("single-node", "Read only the named node of a Redis Cluster")])
         .args(source_flags())
 }
 
@@ -119,6 +130,7 @@ fn export() -> Command {
             value("prefix", "PREFIX", "Export only the keys that start with this text")
                 .value_parser(value_parser!(OsString)),
             when("at", "Export the keys as they were at this time or cursor, or now; needs history"),
+            max_rate(),
             flag("overwrite", "Replace an existing file"),
             flag("restart", "Start from the beginning instead of resuming"),
         ])

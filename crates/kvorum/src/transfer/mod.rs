@@ -20,7 +20,7 @@ use kvorum_transfer::{
 };
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// The exit status when some records did not reach the target.
@@ -44,6 +44,10 @@ pub(crate) fn run(name: &str, matches: &ArgMatches, settings: &Settings) -> Resu
         .map_err(|error| error.to_string())
 }
 
+fn may_contain_login(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().contains(&b'@')
+}
+
 fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
     let text = |name| matches.get_one::<String>(name).cloned();
     let path = matches.get_one::<PathBuf>("source").cloned().unwrap_or_default();
@@ -51,6 +55,12 @@ fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
         Some("-") => (Source::Stdin, None),
         Some(url) if url.contains("://") => endpoints::source(url, matches, settings)
             .map(|(server, database)| (Source::Server(server), database))?,
+        // The error for a missing file would show the password of a mistyped URL.
+        _ if may_contain_login(&path) && !path.exists() => {
+            return Err(
+                "the source is neither a file nor a URL that starts with redis:// or rediss://".into()
+            );
+        }
         _ => (Source::Path(path), None),
     };
     let table = TableOptions {
@@ -74,6 +84,8 @@ fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
         verify: matches.get_flag("verify"),
         restart: matches.get_flag("restart"),
         work_dir: matches.get_one("work-dir").cloned(),
+        bytes_per_second: matches.get_one("max-rate").copied(),
+        single_node: matches.get_flag("single-node"),
     };
     let counts = kvorum_transfer::import(
         &source,
@@ -94,13 +106,17 @@ fn export(matches: &ArgMatches, settings: &Settings) -> Missed {
         at: matches.get_one("at").cloned(),
         overwrite: matches.get_flag("overwrite"),
         restart: matches.get_flag("restart"),
+        bytes_per_second: matches.get_one("max-rate").copied(),
     };
+    if options.file.as_deref().is_some_and(|path| path.to_string_lossy().contains("://")) {
+        return Err("an export is written to a file, not to a URL: name the server with --resp".into());
+    }
     let counts = kvorum_transfer::export(&endpoint(settings)?, &options, &Console::new(false))?;
     match options.file {
         Some(_) => print_line!("{counts}"),
         None => Console::new(false).note(&counts.to_string()),
     }
-    Ok(0)
+    Ok(counts.rejected)
 }
 
 fn migrate(matches: &ArgMatches, settings: &Settings) -> Missed {

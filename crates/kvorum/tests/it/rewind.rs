@@ -1,6 +1,8 @@
 //! `kvorum rewind` and `kvorum export --at` on one node. `scripts/ci/history` compares both with Redis, also in a
 //! cluster.
 
+mod max_size;
+
 use crate::process::{Client, Node, Reply, program, run};
 use crate::proxy::{Action, Proxy};
 use std::net::SocketAddr;

@@ -1,13 +1,22 @@
 //! Import, export and held expiry without a Redis. `scripts/ci/transfer` has the tests with real peers.
 
+mod live_source;
+mod resume;
+mod secrets;
+
 use crate::process::{Client, Node, Reply, encode, program, run};
+use crate::proxy::{Action, Proxy};
 use kvorum_transfer::{Endpoint, Error, Silent, copy_namespace};
 use std::fs;
+use std::net::SocketAddr;
 use tempfile::{TempDir, tempdir};
 
 struct Rig {
     node: Node,
     client: Client,
+    /// The address that subcommands get as `--resp`.
+    address: SocketAddr,
+    proxy: Option<Proxy>,
     directory: TempDir,
 }
 
@@ -15,7 +24,7 @@ impl Rig {
     fn new() -> Rig {
         let directory = tempdir().expect("a directory");
         let node = Node::start(&directory.path().join("data"), &[]);
-        Rig { client: node.connect(), node, directory }
+        Rig { client: node.connect(), address: node.resp, proxy: None, node, directory }
     }
 
     fn call(&mut self, command: &str) -> Reply {
@@ -30,18 +39,28 @@ impl Rig {
         fs::read(self.directory.path().join(name)).expect("a file")
     }
 
+    /// Sends later subcommands through a proxy. `rule` gets each command, and a connection to the node.
+    fn intercept(&mut self, mut rule: impl FnMut(&str, &mut Client) -> Action + Send + 'static) {
+        let mut client = self.node.connect();
+        let proxy = Proxy::start(self.node.resp, move |words| rule(&words.join(" "), &mut client));
+        self.address = proxy.address;
+        self.proxy = Some(proxy);
+    }
+
+    /// Runs a subcommand, checks its status and a part of its output, and returns all of that.
     #[track_caller]
-    fn expect(&self, command: &str, status: i32, text: &str) {
+    fn expect(&self, command: &str, status: i32, text: &str) -> String {
         let output = run(program()
             .current_dir(&self.directory)
             .args(command.split(' '))
-            .args(["--resp", &self.node.resp.to_string()]));
+            .args(["--resp", &self.address.to_string()]));
         let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
         assert!(
             output.status.code() == Some(status) && printed.contains(text),
             "{command}: {}: {printed}",
             output.status
         );
+        printed
     }
 
     /// Waits until every key that has at most 2 ms to live is overdue.

@@ -32,6 +32,11 @@ impl Batch {
         }
     }
 
+    pub(crate) fn append(&mut self, other: &Batch) {
+        self.starts.extend(other.starts.iter().map(|start| self.bytes.len() + start));
+        self.bytes.extend_from_slice(&other.bytes);
+    }
+
     fn push_header(&mut self, kind: u8, mut number: usize) {
         self.bytes.push(kind);
         let start = self.bytes.len();

@@ -6,5 +6,6 @@ pub(crate) mod payload;
 pub(crate) mod rebuild;
 pub(crate) mod recent;
 pub(crate) mod record;
+pub(crate) mod split;
 pub(crate) mod translate;
 pub(crate) mod value;

@@ -11,6 +11,8 @@ const GENERATION: usize = 900_000;
 pub(crate) struct RecentKeys {
     current: HashSet<u128>,
     previous: HashSet<u128>,
+    /// Whether some keys are no longer remembered.
+    pub(crate) has_forgotten: bool,
 }
 
 pub(crate) fn key_hash(namespace: &str, key: &[u8]) -> u128 {
@@ -18,9 +20,15 @@ pub(crate) fn key_hash(namespace: &str, key: &[u8]) -> u128 {
 }
 
 impl RecentKeys {
+    pub(crate) fn contains(&self, namespace: &str, key: &[u8]) -> bool {
+        let hash = key_hash(namespace, key);
+        self.current.contains(&hash) || self.previous.contains(&hash)
+    }
+
     /// Remembers a key, and returns whether it is new.
     pub(crate) fn insert(&mut self, namespace: &str, key: &[u8]) -> bool {
         if self.current.len() == GENERATION {
+            self.has_forgotten |= !self.previous.is_empty();
             std::mem::swap(&mut self.current, &mut self.previous);
             self.current.clear();
         }

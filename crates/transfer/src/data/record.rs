@@ -31,9 +31,10 @@ pub(crate) enum Item {
     Unsupported {
         namespace: Namespace,
         kind: String,
-        key: Vec<u8>,
+        /// `None` for a command whose arguments must not be shown.
+        key: Option<Vec<u8>>,
     },
-    /// An invalid line of a text file, described with its number and content.
+    /// The description of an invalid line of a text file, or of keys that could not be read from a server.
     Invalid(String),
     /// A key that a scan has listed, and that no longer exists.
     Missing,
@@ -51,6 +52,14 @@ impl Item {
 
 pub(crate) fn describe_key(namespace: &str, key: &[u8]) -> String {
     format!("key \"{}\" in namespace {}", printable(key), printable(namespace.as_bytes()))
+}
+
+/// Describes an [`Item::Unsupported`].
+pub(crate) fn describe_unsupported(namespace: &str, key: Option<&[u8]>) -> String {
+    match key {
+        Some(key) => describe_key(namespace, key),
+        None => format!("command in namespace {}", printable(namespace.as_bytes())),
+    }
 }
 
 pub(crate) fn stream_id_text(id: u128) -> String {

@@ -20,11 +20,39 @@ pub(crate) fn interpret(namespace: &mut Namespace, mut words: Words) -> Option<I
     }
     let namespace = namespace.clone();
     Some(match refusal.or_else(|| check(&words)) {
-        Some(kind) => {
-            Item::Unsupported { namespace, kind, key: words.into_iter().nth(1).unwrap_or_default() }
-        }
+        Some(kind) => Item::Unsupported { namespace, kind, key: shown_key(&words) },
         None => Item::Command(namespace, words),
     })
+}
+
+/// Returns whether a command is known to begin with a key. Only the arguments of such commands are ever shown,
+/// because those of `AUTH`, `CONFIG`, `MIGRATE` or a misspelled command can be passwords.
+fn begins_with_key(words: &Words) -> bool {
+    match lookup(&words[0]) {
+        Some(spec) => spec.first_key == 1,
+        // Modules name their commands like `JSON.SET`.
+        None => words[0].contains(&b'.') && words[0].iter().all(is_name_byte),
+    }
+}
+
+fn is_name_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"._-".contains(byte)
+}
+
+/// Returns a command's name. A whole line in quotes is one word, so anything after the name is left out.
+fn shown_name(words: &Words) -> String {
+    let length = words[0].iter().take_while(|byte| is_name_byte(byte)).count();
+    printable(&words[0][..length]) + if length < words[0].len() { "…" } else { "" }
+}
+
+/// Returns the key that a message about a command may name.
+pub(crate) fn shown_key(words: &Words) -> Option<Vec<u8>> {
+    words.get(1).filter(|_| begins_with_key(words)).cloned()
+}
+
+/// Returns a command as a message may show it.
+pub(crate) fn shown_command(words: &Words) -> String {
+    if begins_with_key(words) { printable(&words.join(&b' ')) } else { shown_name(words) + " …" }
 }
 
 /// Describes a command that cannot be replayed.
@@ -36,9 +64,9 @@ fn check(words: &Words) -> Option<String> {
     match resolve(Args::new(&slices)) {
         Ok(spec) if !matches!(spec.run, Run::Session(_)) || runs_outside_transactions(words) => None,
         Err(_) if lookup(slices[0]).is_some() => {
-            Some(format!("command {} with invalid arguments", printable(slices[0])))
+            Some(format!("command {} with invalid arguments", shown_name(words)))
         }
-        _ => Some(format!("command {}", printable(slices[0]))),
+        _ => Some(format!("command {}", shown_name(words))),
     }
 }
 
@@ -86,6 +114,11 @@ pub(crate) fn other_namespace(words: &Words) -> Option<Namespace> {
 /// Returns whether a command is sent by itself. Repeating such a command at once changes nothing.
 pub(crate) fn runs_outside_transactions(words: &Words) -> bool {
     matches!(words[0].as_slice(), b"FUNCTION" | b"SCRIPT") || other_namespace(words).is_some()
+}
+
+/// Returns whether a command can delete keys of its namespace that it does not name.
+pub(crate) fn may_flush(words: &Words) -> bool {
+    matches!(words[0].as_slice(), b"FLUSHDB" | b"EVAL" | b"EVALSHA" | b"FCALL")
 }
 
 /// Raises a command's absolute expiry time to `floor`, so that its key survives while expiry is held.

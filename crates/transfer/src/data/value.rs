@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 pub(crate) const STRING_BYTES_MAX: usize = 512 << 20;
 
 /// A piece ends with the element that reaches one of these limits. The server then writes it as a short command.
-const PIECE_BYTES: usize = 512 << 10;
+pub(crate) const PIECE_BYTES: usize = 512 << 10;
 const PIECE_ELEMENTS: usize = 2000;
 
 /// The first allocation, which suffices for most values.

@@ -97,7 +97,7 @@ fn read_header(input: &mut impl Read) -> Result<u16> {
             "the format {} is not supported: the newest are those of Redis 8.8 and Valkey 9",
             printable(&header)
         ),
-        _ => fail!("this is not an RDB file: it starts with \"{}\"", printable(&header)),
+        _ => fail!("this is not an RDB file: it does not start with REDIS or VALKEY"),
     }
 }
 
@@ -122,7 +122,9 @@ fn next_item(from: &mut Reader<'_>, version: u16, namespace: &mut Namespace) -> 
                 let (namespace, key) = (namespace.clone(), from.string()?.into_owned());
                 return Ok(Some(match read_value(from, kind, version)? {
                     Ok(value) => Item::Record(Record { namespace, key, expires_at, value }),
-                    Err(name) => Item::Unsupported { namespace, kind: format!("type {name}"), key },
+                    Err(name) => {
+                        Item::Unsupported { namespace, kind: format!("type {name}"), key: Some(key) }
+                    }
                 }));
             }
         }

@@ -7,6 +7,7 @@ use crate::format::csv::Layout;
 use crate::format::rows::TableOptions;
 use crate::format::{Format, jsonl, rdb, resp, text};
 use crate::report::Observer;
+use crate::state::hash_all;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Seek as _, Take};
@@ -86,11 +87,7 @@ impl Input {
     pub(crate) fn fingerprint(&self) -> Result<String> {
         let mut hasher = Xxh3::new();
         for file in &self.files {
-            let mut reader = file.reader()?;
-            while let length @ 1.. = reader.fill_buf()?.len() {
-                hasher.update(reader.buffer());
-                reader.consume(length);
-            }
+            hash_all(&mut hasher, file.reader()?)?;
         }
         Ok(format!("{:032x}", hasher.digest128()))
     }

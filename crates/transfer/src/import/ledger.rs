@@ -2,6 +2,8 @@
 
 use super::options::{ImportOptions, Source};
 use crate::error::{Context as _, Result, fail, printable};
+use crate::remote::bookmark::Bookmark;
+use crate::remote::own_keys::POSITION_PREFIX;
 use crate::remote::scan::ScanPosition;
 use crate::report::Counts;
 use crate::state::{StateFile, open_at, with_suffix};
@@ -25,11 +27,26 @@ pub(super) struct Checkpoint {
     pub(super) held: BTreeSet<String>,
     rejected_bytes: u64,
     pub(super) first_rejected: Option<String>,
+    /// Release 0.3.0 wrote no bookmark, so its states get one that is in no namespace.
+    #[serde(default)]
+    pub(super) bookmark: Bookmark,
+    /// Whether all records are written, and the import may have begun to delete its own keys.
+    #[serde(default)]
+    pub(super) is_complete: bool,
+}
+
+impl Checkpoint {
+    fn new(identity: String) -> Checkpoint {
+        let position_key = format!("{POSITION_PREFIX}{:016x}", fastrand::u64(..));
+        Checkpoint { identity, position_key, ..Checkpoint::default() }
+    }
 }
 
 pub(super) struct Ledger {
     pub(super) file: StateFile,
     pub(super) state: Checkpoint,
+    /// The state of an earlier run that is not continued, until its keys have been deleted from the target.
+    pub(super) discarded: Option<Checkpoint>,
     pub(super) rejected_path: PathBuf,
     rejected: Option<BufWriter<File>>,
 }
@@ -49,23 +66,28 @@ impl Ledger {
         }
         let file = StateFile::lock(with_suffix(&base, ".kvorum-import"))
             .context("cannot save the position (see --work-dir)")?;
-        if options.restart {
-            file.remove()?;
-        }
+        // `--restart` must also work if the file is damaged.
+        let (saved, discarded) = if options.restart {
+            (None, file.load().unwrap_or(None))
+        } else {
+            (file.load::<Checkpoint>()?, None)
+        };
         let identity = format!("{identity} {:?}", (&options.from, &options.into, &options.table));
-        let state = match file.load::<Checkpoint>()? {
+        let state = match saved {
             Some(state) if state.identity == identity => state,
             Some(_) => fail!(
                 "{} belongs to an interrupted import with another input, target or options: pass --restart to discard it",
                 file.path.display()
             ),
-            None => Checkpoint {
-                identity,
-                position_key: format!("kvorum-import:position:{:016x}", fastrand::u64(..)),
-                ..Checkpoint::default()
-            },
+            None => Checkpoint::new(identity),
         };
-        Ok(Ledger { file, state, rejected_path: with_suffix(&base, ".rejected"), rejected: None })
+        Ok(Ledger { file, state, discarded, rejected_path: with_suffix(&base, ".rejected"), rejected: None })
+    }
+
+    /// Discards the position, so that the import begins again.
+    pub(super) fn reset(&mut self) {
+        let state = Checkpoint::new(self.state.identity.clone());
+        self.discarded = Some(std::mem::replace(&mut self.state, state));
     }
 
     pub(super) fn list_rejected(&mut self, description: &str) -> Result<()> {

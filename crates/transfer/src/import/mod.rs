@@ -3,6 +3,7 @@
 pub(crate) mod input;
 mod ledger;
 pub(crate) mod options;
+mod resume;
 pub(crate) mod survey;
 mod writer;
 
@@ -14,7 +15,7 @@ use crate::remote::compare::Comparer;
 use crate::remote::connection::Endpoint;
 use crate::remote::fetch::Fetcher;
 use crate::remote::loader::Loader;
-use crate::remote::scan::Scanner;
+use crate::remote::scan::{ScanOptions, Scanner};
 use crate::report::{Counts, Observer, Progress, Silent};
 use crate::state::SAVE_EVERY_SECONDS;
 use input::Input;
@@ -51,12 +52,21 @@ struct Import<'i> {
 
 impl<'i> Import<'i> {
     fn read_files(&self, input: &Input, loader: Loader) -> Result<Counts> {
+        if self.options.bytes_per_second.is_some() || self.options.single_node {
+            fail!("--max-rate and --single-node apply only to a server");
+        }
+        let fingerprint = input.fingerprint()?;
         let survey = self.check(input, &loader).context("nothing was imported")?;
-        let mut writer = self.writer(&input.fingerprint()?, survey.namespaces.clone(), loader)?;
+        let mut writer = self.writer(&fingerprint, survey.namespaces.clone(), survey.has_commands, loader)?;
         if survey.has_commands && input.format == Format::Aof {
             writer.claim_namespaces().context("cannot replay an append-only file")?;
         }
-        let result = self.write_files(input, &survey, &mut writer);
+        let result = self.write_files(input, &survey, &mut writer).and_then(|()| {
+            if input.fingerprint()? != fingerprint {
+                fail!("the input has changed since it was checked");
+            }
+            writer.finish(survey.has_commands)
+        });
         let counts = self.conclude(&writer, result)?;
         if self.options.verify {
             self.verify(counts, true, &mut |sink| input.read(&Silent, sink))?;
@@ -90,6 +100,7 @@ impl<'i> Import<'i> {
 
     fn write_files(&self, input: &Input, survey: &Survey, writer: &mut Writer<'_>) -> Result<()> {
         let done = writer.ledger.state.counts.read;
+        writer.begin(survey.has_commands, self.observer)?;
         if survey.has_commands && done < survey.items {
             writer.begin_replay()?;
         }
@@ -105,7 +116,7 @@ impl<'i> Import<'i> {
         if progress.records != survey.items {
             fail!("the input has changed since it was checked");
         }
-        writer.finish(survey.has_commands)
+        Ok(())
     }
 
     fn read_server(&self, server: &Endpoint, loader: Loader) -> Result<Counts> {
@@ -117,10 +128,18 @@ impl<'i> Import<'i> {
         {
             fail!("the source is also the target: name the target with --resp");
         }
-        let open = || Scanner::open(server, self.options.from.as_deref(), b"");
+        let options = ScanOptions {
+            only: self.options.from.as_deref(),
+            bytes_per_second: self.options.bytes_per_second,
+            single_node: self.options.single_node,
+            reports_deletions: true,
+            ..ScanOptions::default()
+        };
+        let open = || Scanner::open(server, &options);
         let mut scanner = open()?;
-        let mut writer =
-            self.writer(&scanner.identity, scanner.position.namespaces.iter().cloned().collect(), loader)?;
+        scanner.notes.iter().for_each(|note| self.observer.note(note));
+        let namespaces = scanner.position.namespaces.iter().cloned().collect();
+        let mut writer = self.writer(&scanner.identity, namespaces, false, loader)?;
         let result = self.write_scan(&mut scanner, &mut writer);
         let counts = self.conclude(&writer, result)?;
         if self.options.verify {
@@ -134,8 +153,12 @@ impl<'i> Import<'i> {
     }
 
     fn write_scan(&self, scanner: &mut Scanner, writer: &mut Writer<'_>) -> Result<()> {
+        writer.begin(false, self.observer)?;
+        if writer.ledger.state.is_complete {
+            return writer.finish(false);
+        }
         if let Some(position) = &writer.ledger.state.scan {
-            scanner.position = position.clone();
+            scanner.resume(position.clone())?;
         }
         let mut progress = Progress {
             records: writer.ledger.state.counts.read,
@@ -146,11 +169,12 @@ impl<'i> Import<'i> {
             progress.advance(item.bytes(), self.observer);
             writer.write(item)
         })? {
-            writer.ledger.state.scan = Some(scanner.position.clone());
             if interval.is_due() {
+                writer.ledger.state.scan = Some(scanner.position.clone());
                 writer.checkpoint()?;
             }
         }
+        writer.ledger.state.scan = Some(scanner.position.clone());
         writer.finish(false)
     }
 
@@ -159,6 +183,7 @@ impl<'i> Import<'i> {
         &self,
         identity: &str,
         mut namespaces: BTreeSet<String>,
+        has_commands: bool,
         mut loader: Loader,
     ) -> Result<Writer<'i>> {
         if let Some(into) = &self.options.into {
@@ -176,13 +201,9 @@ impl<'i> Import<'i> {
                 .call(namespace, &[b"PING"])
                 .context("nothing was imported (see `kvorum namespace create` and --into)")?;
         }
-        let ledger = Ledger::open(self.source, &format!("{identity} {}", self.target.address), self.options)?;
-        if ledger.state.counts.read > 0 {
-            self.observer.note(&format!(
-                "resuming after {} records; --restart begins again",
-                ledger.state.counts.read
-            ));
-        }
+        let mut ledger =
+            Ledger::open(self.source, &format!("{identity} {}", self.target.address), self.options)?;
+        resume::confirm_position(&mut ledger, &mut loader.client, &namespaces, has_commands, self.observer)?;
         Ok(Writer::new(ledger, loader, namespaces, self.options))
     }
 

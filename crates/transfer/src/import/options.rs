@@ -35,6 +35,10 @@ pub struct ImportOptions {
     pub restart: bool,
     /// The directory for the position and the rejected records, if it is not that of the source.
     pub work_dir: Option<PathBuf>,
+    /// The highest average rate at which a server is read.
+    pub bytes_per_second: Option<u64>,
+    /// Whether to read only the named node of a cluster.
+    pub single_node: bool,
 }
 
 impl ImportOptions {

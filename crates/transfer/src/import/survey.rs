@@ -3,8 +3,8 @@
 use super::input::Input;
 use super::options::ImportOptions;
 use crate::data::recent::RecentKeys;
-use crate::data::record::{Item, describe_key};
-use crate::data::translate::other_namespace;
+use crate::data::record::{Item, describe_unsupported};
+use crate::data::translate::{other_namespace, shown_key};
 use crate::error::{Result, fail};
 use crate::format::Format;
 use crate::remote::loader::Loader;
@@ -25,22 +25,19 @@ pub(crate) struct Survey {
 
 /// Marks an item that exceeds a limit of the target as unsupported.
 pub(super) fn within_limits(item: Item, loader: &Loader) -> Item {
-    let (namespace, key, exceeded) = match &item {
-        Item::Record(record) => (
-            &record.namespace,
-            Some(&record.key),
-            loader.exceeded_limit(record.key.len(), record.value.longest_word()),
-        ),
-        Item::Command(namespace, words) => {
-            (namespace, words.get(1), loader.exceeded_limit(0, words.iter().map(Vec::len).max().unwrap_or(0)))
-        }
-        _ => return item,
+    let exceeded = match &item {
+        Item::Record(record) => loader.exceeded_limit(record.key.len(), record.value.longest_word()),
+        Item::Command(_, words) => loader.exceeded_limit(0, words.iter().map(Vec::len).max().unwrap_or(0)),
+        _ => None,
     };
-    match exceeded {
-        Some(kind) => {
-            Item::Unsupported { namespace: namespace.clone(), kind, key: key.cloned().unwrap_or_default() }
+    match (item, exceeded) {
+        (Item::Record(record), Some(kind)) => {
+            Item::Unsupported { namespace: record.namespace, kind, key: Some(record.key) }
         }
-        None => item,
+        (Item::Command(namespace, words), Some(kind)) => {
+            Item::Unsupported { namespace, kind, key: shown_key(&words) }
+        }
+        (item, _) => item,
     }
 }
 
@@ -77,7 +74,10 @@ impl Survey {
             Item::Unsupported { namespace, kind, key } => {
                 let fits = self.unsupported.len() < KINDS_MAX || self.unsupported.contains_key(&kind);
                 let kind = if fits { kind } else { "other kinds".to_owned() };
-                self.unsupported.entry(kind).or_insert_with(|| (0, describe_key(&namespace, &key))).0 += 1;
+                self.unsupported
+                    .entry(kind)
+                    .or_insert_with(|| (0, describe_unsupported(&namespace, key.as_deref())))
+                    .0 += 1;
                 Ok(())
             }
             _ => Ok(()),

@@ -3,12 +3,14 @@
 use super::ledger::Ledger;
 use super::options::ImportOptions;
 use super::survey::within_limits;
-use crate::data::record::{Item, Namespace, Record, Words, describe_key};
+use crate::data::record::{Item, Namespace, Record, Words, describe_unsupported};
 use crate::data::translate::{assignment_name, delay_expiry};
-use crate::error::Result;
+use crate::error::{Result, fail};
+use crate::remote::bookmark::describe_loss;
 use crate::remote::hold::{hold, release, require_empty};
 use crate::remote::loader::Loader;
 use crate::remote::replay::{Position, Replayer};
+use crate::report::Observer;
 use std::collections::BTreeSet;
 
 /// After this many assignments in a row, further ones are written without transactions, which is faster.
@@ -57,9 +59,27 @@ impl<'o> Writer<'o> {
         Ok(())
     }
 
+    /// Places the bookmark, which must precede the first write.
+    pub(super) fn begin(&mut self, has_commands: bool, observer: &dyn Observer) -> Result<()> {
+        let state = &mut self.ledger.state;
+        if state.is_complete {
+            return Ok(());
+        }
+        (state.bookmark.expires, state.bookmark.may_be_evicted) = (!has_commands, state.held.is_empty());
+        // A later run can delete the key only if it finds the name.
+        self.ledger.save()?;
+        for namespace in &self.namespaces {
+            if !self.ledger.state.bookmark.place(&mut self.loader.client, namespace)? {
+                observer.note(&format!(
+                    "warning: this user may not use the keys kvorum-import:* in namespace {namespace}, so the import cannot be resumed, and does not notice if the namespace is emptied"
+                ));
+            }
+        }
+        self.ledger.save()
+    }
+
     /// Prepares the target for commands.
     pub(super) fn begin_replay(&mut self) -> Result<()> {
-        self.ledger.save()?;
         let state = &self.ledger.state;
         for namespace in &state.held {
             self.loader.time_floor = hold(&mut self.loader.client, namespace)?;
@@ -68,6 +88,7 @@ impl<'o> Writer<'o> {
         let mut replayer =
             Replayer::open(&self.loader.client.endpoint, home, &state.position_key, state.committed)?;
         replayer.namespaces.clone_from(&self.namespaces);
+        replayer.bookmark.clone_from(&state.bookmark);
         self.replayer = Some(replayer);
         Ok(())
     }
@@ -92,9 +113,9 @@ impl<'o> Writer<'o> {
                 self.ledger.state.counts.skipped += 1;
             }
             Item::Unsupported { namespace, kind, key } => {
-                self.loader
-                    .outcome
-                    .add(Err(format!("unsupported {kind}")), || describe_key(&namespace, &key));
+                self.loader.outcome.add(Err(format!("unsupported {kind}")), || {
+                    describe_unsupported(&namespace, key.as_deref())
+                });
             }
             Item::Invalid(description) => self.loader.outcome.rejected.push(description),
             Item::Missing => self.ledger.state.counts.expired += 1,
@@ -131,7 +152,7 @@ impl<'o> Writer<'o> {
         delay_expiry(&mut words, self.loader.time_floor);
         match &mut self.replayer {
             Some(replayer) => replayer.push(words, Position { offset, namespace }),
-            None => crate::error::fail!("the input has changed since it was checked"),
+            None => fail!("the input has changed since it was checked"),
         }
     }
 
@@ -148,6 +169,9 @@ impl<'o> Writer<'o> {
 
     /// Completes all writes, and saves the position.
     pub(super) fn checkpoint(&mut self) -> Result<()> {
+        if self.ledger.state.is_complete {
+            return Ok(());
+        }
         self.loader.flush()?;
         self.is_loading = false;
         if let Some(replayer) = &mut self.replayer {
@@ -155,13 +179,23 @@ impl<'o> Writer<'o> {
             self.ledger.state.committed = replayer.committed.offset;
         }
         self.collect()?;
+        let bookmark = &mut self.ledger.state.bookmark;
+        if let Some(namespace) = bookmark.advance(&mut self.loader.client)? {
+            fail!("{}", describe_loss(&namespace));
+        }
+        if let Some(replayer) = &mut self.replayer {
+            replayer.bookmark.clone_from(bookmark);
+        }
         self.ledger.save()
     }
 
     /// Removes all traces of the import from the target. This can be repeated after a crash.
     pub(super) fn finish(&mut self, has_commands: bool) -> Result<()> {
         self.checkpoint()?;
+        self.ledger.state.is_complete = true;
+        self.ledger.save()?;
         let (client, state) = (&mut self.loader.client, &self.ledger.state);
+        state.bookmark.remove(client)?;
         if let Some(home) = self.namespaces.first().filter(|_| has_commands) {
             client.call(home, &[b"DEL", state.position_key.as_bytes()])?;
         }

@@ -21,7 +21,7 @@ pub(super) fn check(
         fail!("the source must be Redis 6.2 or later, which can pause writes: use `kvorum import`");
     }
     if info.get("cluster_enabled") == "1" {
-        fail!("Redis Cluster cannot be followed: stop its writes, and run `kvorum import` for each primary");
+        fail!("Redis Cluster cannot be followed: stop its writes, and run `kvorum import`");
     }
     if info.get("role") != "master" {
         fail!("the source is a replica: name its primary, because the switch pauses writes there");

@@ -1,11 +1,12 @@
 //! Applies the spooled replication stream to the target.
 
 use super::link::Link;
-use super::target::{POSITION_KEY, Target};
+use super::target::Target;
 use crate::clock::{self, Interval};
-use crate::data::record::{Item, Words, describe_key};
+use crate::data::record::{Item, Words, describe_unsupported};
 use crate::data::translate::{delay_expiry, interpret, other_namespace};
 use crate::error::Result;
+use crate::remote::own_keys::MIGRATION_POSITION_KEY;
 use crate::remote::replay::{Position, Replayer};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -30,10 +31,17 @@ pub(super) struct Follower<'f> {
 impl<'f> Follower<'f> {
     pub(super) fn open(target: &'f mut Target, link: &'f Link<'f>) -> Result<Follower<'f>> {
         let home = target.state.home.clone().unwrap_or_else(|| "0".to_owned());
-        target.claim(&home)?;
-        let mut replayer =
-            Replayer::open(&target.loader.client.endpoint, &home, POSITION_KEY, target.state.copy.committed)?;
+        for namespace in [&home].into_iter().chain(&target.state.claimed.clone()) {
+            target.claim(namespace)?;
+        }
+        let mut replayer = Replayer::open(
+            &target.loader.client.endpoint,
+            &home,
+            MIGRATION_POSITION_KEY,
+            target.state.copy.committed,
+        )?;
         replayer.namespaces.clone_from(&target.state.claimed);
+        replayer.bookmark.clone_from(&target.state.copy.bookmark);
         let mut position = replayer.committed.clone();
         position.offset = position.offset.max(target.state.copy.snapshot_offset);
         let (sample, report) = (Interval::of_seconds(1), Interval::of_seconds(10));
@@ -69,6 +77,7 @@ impl<'f> Follower<'f> {
                 for namespace in other_namespace(&words).into_iter().chain([namespace]) {
                     if self.target.claim(&namespace)? {
                         self.replayer.namespaces.insert(namespace.to_string());
+                        self.replayer.bookmark.clone_from(&self.target.state.copy.bookmark);
                     }
                 }
                 delay_expiry(&mut words, self.target.loader.time_floor);
@@ -77,7 +86,7 @@ impl<'f> Follower<'f> {
             }
             Some(Item::Unsupported { namespace, kind, key }) => self.target.diverge(format!(
                 "the source has executed the unsupported {kind} ({})",
-                describe_key(&namespace, &key)
+                describe_unsupported(&namespace, key.as_deref())
             )),
             _ => Ok(()),
         }
@@ -112,6 +121,13 @@ impl<'f> Follower<'f> {
         self.link
             .spool
             .trim(std::mem::replace(&mut self.target.state.copy.committed, self.replayer.committed.offset))?;
-        self.target.save()
+        self.confirm_and_save()
+    }
+
+    /// Stops the migration if the target has lost writes.
+    pub(super) fn confirm_and_save(&mut self) -> Result<()> {
+        self.target.confirm_and_save()?;
+        self.replayer.bookmark.clone_from(&self.target.state.copy.bookmark);
+        Ok(())
     }
 }

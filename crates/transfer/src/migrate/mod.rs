@@ -70,6 +70,7 @@ pub fn migrate(
         )?;
     } else {
         target.check_still_held()?;
+        target.confirm_position()?;
         // A supervisor repeats the command, and the source may have lost its data since the failure.
         if let Some(why) = target.state.copy.failure.clone().filter(|_| !options.recopy) {
             target.diverge(why)?;

@@ -4,10 +4,12 @@ use super::follower::Follower;
 use crate::clock;
 use crate::data::batch::Batch;
 use crate::data::record::{Item, Namespace};
+use crate::data::split::split_by_size;
 use crate::error::{Context as _, Error, Result};
 use crate::remote::client::Info;
 use crate::remote::compare::Comparer;
 use crate::remote::fetch::Fetcher;
+use crate::remote::sizes::{IN_FLIGHT_BYTES_MAX, estimate_sizes};
 use crate::reply::Reply;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
@@ -52,6 +54,7 @@ pub(super) fn switch(
     let mut source = Fetcher::connect(follower.link.source)?;
     // `INFO` gives the offset and the numbers of keys at one moment, so counting needs no pause.
     let info = catch_up(follower, &mut source, clock::now() + CATCH_UP_WITHIN)?;
+    follower.confirm_and_save().map_err(Failure::Fatal)?;
     let keys = compare_counts(follower, &info)?;
     let sample = draw_sample(&mut source, &info, keys)?;
     let comparer = Comparer::connect(&follower.target.loader.client.endpoint, source.has_exact_times)?;
@@ -115,10 +118,9 @@ fn compare_counts(follower: &mut Follower<'_>, info: &Info) -> Result<u64, Failu
     let (sizes, state) = (info.databases(), &follower.target.state);
     for namespace in sizes.keys().chain(&state.claimed).collect::<BTreeSet<_>>() {
         let found = follower.target.loader.client.call(namespace, &[b"DBSIZE"])?.number().unwrap_or(0);
-        let (found, expected) = (
-            found.saturating_sub((state.home.as_ref() == Some(namespace)).into()),
-            sizes.get(namespace).copied().unwrap_or(0),
-        );
+        let own_keys = u64::from(state.home.as_ref() == Some(namespace))
+            + u64::from(state.copy.bookmark.namespaces.contains(namespace));
+        let (found, expected) = (found.saturating_sub(own_keys), sizes.get(namespace).copied().unwrap_or(0));
         if found != expected {
             return decline(format!(
                 "database {namespace} has {expected} keys at the source, but {found} at the target"
@@ -137,17 +139,17 @@ fn draw_sample(source: &mut Fetcher, info: &Info, total: u64) -> Result<Sample> 
             let drawn = source.client.retry(&namespace, |connection| connection.pipeline(&draws))?;
             let keys: Vec<&[u8]> =
                 drawn.iter().map(Reply::bytes).filter(|key| seen.insert(key.to_vec())).collect();
-            let mut queries = Batch::default();
-            keys.iter().for_each(|key| queries.push(&[b"MEMORY", b"USAGE", key]));
-            let sizes = source.client.retry(&namespace, |connection| connection.pipeline(&queries))?;
-            let small = keys
-                .iter()
-                .zip(sizes)
-                .filter(|(_, size)| size.number().is_some_and(|bytes| bytes <= SAMPLE_VALUE_BYTES_MAX));
-            sample.push((namespace.as_str().into(), small.map(|(key, _)| key.to_vec()).collect()));
+            let sizes = estimate_sizes(&mut source.client, &namespace, &keys)?;
+            let small =
+                keys.into_iter().zip(sizes).filter(|(_, bytes)| (1..=SAMPLE_VALUE_BYTES_MAX).contains(bytes));
+            for page in split_by_size(small.collect(), |(_, bytes)| *bytes, IN_FLIGHT_BYTES_MAX) {
+                sample.push((
+                    namespace.as_str().into(),
+                    page.into_iter().map(|(key, _)| key.to_vec()).collect(),
+                ));
+            }
         }
     }
-    sample.retain(|(_, keys)| !keys.is_empty());
     // The time may not suffice for all pages, and no database should always be last.
     fastrand::shuffle(&mut sample);
     Ok(sample)
@@ -176,5 +178,7 @@ fn verify_paused(
     if follower.applied() != applied {
         return decline("the source has accepted writes during the pause");
     }
-    Ok(comparer.finish()?)
+    let compared = comparer.finish()?;
+    follower.confirm_and_save().map_err(Failure::Fatal)?;
+    Ok(compared)
 }

@@ -6,16 +6,17 @@ use crate::error::{Result, fail};
 use crate::import::input::Input;
 use crate::import::options::ImportOptions;
 use crate::import::survey::Survey;
+use crate::remote::bookmark::{Bookmark, describe_loss};
 use crate::remote::connection::Endpoint;
 use crate::remote::hold::{hold, release, require_empty};
 use crate::remote::loader::Loader;
+use crate::remote::own_keys::MIGRATION_POSITION_KEY;
+use crate::remote::replay::stored_offset;
 use crate::report::{Counts, Observer, Progress, Silent};
 use crate::state::{SAVE_EVERY_SECONDS, StateFile};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::Path;
-
-pub(super) const POSITION_KEY: &str = "kvorum-migrate:position";
 
 /// The progress since one snapshot of the source.
 #[derive(Default, Serialize, Deserialize)]
@@ -30,6 +31,9 @@ pub(super) struct CopyState {
     pub(super) committed: u64,
     /// The reason why the target no longer equals the source.
     pub(super) failure: Option<String>,
+    /// Release 0.3.0 wrote no bookmark, so its states get one that is in no namespace.
+    #[serde(default)]
+    pub(super) bookmark: Bookmark,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -73,19 +77,52 @@ impl Target {
         self.file.save(&self.state)
     }
 
-    /// Holds expiry in a namespace before its first write. Returns whether this process had not done so yet.
+    /// Holds expiry and places the bookmark in a namespace before its first write. Returns whether either was
+    /// still needed.
     pub(super) fn claim(&mut self, namespace: &str) -> Result<bool> {
-        if self.held.contains(namespace) {
+        if self.held.contains(namespace) && self.state.copy.bookmark.namespaces.contains(namespace) {
             return Ok(false);
         }
         if !self.state.claimed.contains(namespace) {
             require_empty(&mut self.loader.client, namespace)?;
             self.state.claimed.insert(namespace.to_owned());
             self.state.home.get_or_insert_with(|| namespace.to_owned());
-            self.save()?;
         }
+        self.save()?;
         self.loader.time_floor = hold(&mut self.loader.client, namespace)?;
-        Ok(self.held.insert(namespace.to_owned()))
+        self.held.insert(namespace.to_owned());
+        if !self.state.copy.bookmark.place(&mut self.loader.client, namespace)? {
+            fail!("the user must be allowed to use the keys kvorum-import:* in namespace {namespace}");
+        }
+        self.save().map(|()| true)
+    }
+
+    /// Records a failure if the target no longer has what earlier runs have written.
+    pub(super) fn confirm_position(&mut self) -> Result<()> {
+        let (copy, client) = (&mut self.state.copy, &mut self.loader.client);
+        if copy.failure.is_some() {
+            return Ok(());
+        }
+        let mut lost = copy.bookmark.find_loss(client)?;
+        if let Some(home) = self.state.home.as_ref().filter(|_| copy.committed > 0)
+            && stored_offset(client, home, MIGRATION_POSITION_KEY)? < copy.committed
+        {
+            lost = Some(home.clone());
+        }
+        copy.failure = lost.as_deref().map(describe_loss);
+        // Nothing confirms the part of a snapshot that release 0.3.0 has loaded, and it can be loaded again.
+        if !copy.is_loaded && copy.bookmark.namespaces.is_empty() {
+            copy.counts = Counts::default();
+        }
+        Ok(())
+    }
+
+    /// Saves the state if the target still has all writes, which must be complete.
+    pub(super) fn confirm_and_save(&mut self) -> Result<()> {
+        match self.state.copy.bookmark.advance(&mut self.loader.client)? {
+            Some(namespace) => self.diverge(describe_loss(&namespace)),
+            None => self.save(),
+        }
     }
 
     /// Fails if an operator has released a namespace that has keys. They may have expired or be in use, so the
@@ -157,18 +194,19 @@ impl Target {
         self.state.copy.counts.read = read;
         match self.loader.outcome.drain_into(&mut self.state.copy.counts).first() {
             Some(first) => self.diverge(format!("the target refused the {first}")),
-            None => self.save(),
+            None => self.confirm_and_save(),
         }
     }
 
     /// Makes the target ready for clients. This can be repeated after a crash.
     pub(super) fn release(&mut self) -> Result<()> {
         if let Some(home) = &self.state.home {
-            self.loader.client.call(home, &[b"DEL", POSITION_KEY.as_bytes()])?;
+            self.loader.client.call(home, &[b"DEL", MIGRATION_POSITION_KEY.as_bytes()])?;
         }
+        self.state.copy.bookmark.remove(&mut self.loader.client)?;
         self.state.claimed.iter().try_for_each(|namespace| release(&mut self.loader.client, namespace))?;
         // A later migration may use the same namespaces.
-        (self.state.home, self.state.claimed) = Default::default();
+        (self.state.home, self.state.claimed, self.state.copy.bookmark) = Default::default();
         self.save()
     }
 }

@@ -1,6 +1,7 @@
 //! A connection that is reopened after a failure, with the queries that several transfers need.
 
 use super::connection::{Connection, Endpoint, refusable};
+use super::own_keys::is_own_key;
 use crate::clock;
 use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Context as _, Error, Result, fail, printable};
@@ -27,6 +28,17 @@ impl Info {
         self.0.get(name).map_or("", String::as_str)
     }
 
+    /// Returns a numeric field, or 0 if it is absent.
+    pub(crate) fn number(&self, name: &str) -> u64 {
+        self.get(name).parse().unwrap_or(0)
+    }
+
+    fn parse(reply: &Reply) -> Info {
+        let text = reply.text();
+        let pairs = text.lines().filter_map(|line| line.split_once(':'));
+        Info(pairs.map(|(name, value)| (printable(name.as_bytes()), printable(value.as_bytes()))).collect())
+    }
+
     /// Returns the number of keys of each database that has any.
     pub(crate) fn databases(&self) -> BTreeMap<String, u64> {
         let parse = |(name, value): (&String, &String)| {
@@ -35,6 +47,13 @@ impl Info {
         };
         self.0.iter().filter_map(parse).collect()
     }
+}
+
+/// The size of a namespace that has a `max-size`, as the server last measured it.
+pub(crate) struct Usage {
+    pub(crate) bytes: u64,
+    pub(crate) bytes_max: u64,
+    pub(crate) evicts: bool,
 }
 
 impl Client {
@@ -95,11 +114,16 @@ impl Client {
     }
 
     pub(crate) fn info(&mut self, section: &str) -> Result<Info> {
-        let text = self.ask(&[b"INFO", section.as_bytes()])?.text();
-        let pairs = text.lines().filter_map(|line| line.split_once(':'));
-        Ok(Info(
-            pairs.map(|(name, value)| (printable(name.as_bytes()), printable(value.as_bytes()))).collect(),
-        ))
+        Ok(Info::parse(&self.ask(&[b"INFO", section.as_bytes()])?))
+    }
+
+    /// Returns the size and the limit of a Kvorum namespace, or `None` if it has no limit or does not reveal it.
+    pub(crate) fn usage(&mut self, namespace: &str) -> Result<Option<Usage>> {
+        let Ok(reply) = refusable(self.call(namespace, &[b"INFO", b"memory"]))? else { return Ok(None) };
+        let info = Info::parse(&reply);
+        let (bytes, bytes_max) = (info.number("maxmemory_used"), info.number("maxmemory"));
+        let evicts = info.get("maxmemory_policy") != "noeviction";
+        Ok((bytes_max > 0).then_some(Usage { bytes, bytes_max, evicts }))
     }
 
     /// Returns a setting, or an empty string if the server does not reveal it.
@@ -115,12 +139,22 @@ impl Client {
     }
 
     pub(crate) fn is_empty(&mut self, namespace: &str) -> Result<bool> {
+        self.has_key(namespace, |_| true).map(|has_key| !has_key)
+    }
+
+    /// Returns whether a namespace has keys other than those that transfers use for themselves.
+    pub(crate) fn has_data(&mut self, namespace: &str) -> Result<bool> {
+        self.has_key(namespace, |key| !is_own_key(key))
+    }
+
+    fn has_key(&mut self, namespace: &str, matches: fn(&[u8]) -> bool) -> Result<bool> {
         let mut cursor = "0".to_owned();
         loop {
             let page = self.call(namespace, &[b"SCAN", cursor.as_bytes()])?;
+            let has_key = page.at(1).items().iter().any(|key| matches(key.bytes()));
             cursor = page.at(0).text();
-            if cursor == "0" || !page.at(1).items().is_empty() {
-                return Ok(page.at(1).items().is_empty());
+            if cursor == "0" || has_key {
+                return Ok(has_key);
             }
         }
     }

@@ -22,8 +22,8 @@ pub trait Stream: Read + Write + Send {}
 
 impl<S: Read + Write + Send> Stream for S {}
 
-/// A function that performs the TLS handshake on a connected socket.
-pub type Handshake = Arc<dyn Fn(TcpStream) -> io::Result<Box<dyn Stream>> + Send + Sync>;
+/// A function that performs the TLS handshake on a socket that is connected to the given address.
+pub type Handshake = Arc<dyn Fn(&str, TcpStream) -> io::Result<Box<dyn Stream>> + Send + Sync>;
 
 /// The address of a server, with the means to log in.
 #[derive(Clone)]
@@ -53,7 +53,7 @@ impl Endpoint {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         let stream = match &self.tls {
-            Some(handshake) => handshake(socket.try_clone()?)?,
+            Some(handshake) => handshake(&self.address, socket.try_clone()?)?,
             None => Box::new(socket.try_clone()?),
         };
         socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
@@ -88,6 +88,9 @@ impl Connection {
         };
         match greeted {
             Err(Error::Refused(why) | Error::Failed(why)) => {
+                // A proxy may quote the command that it has refused.
+                let why =
+                    if password.is_empty() { why } else { why.replace(&printable(password), "(redacted)") };
                 fail!("cannot log in to {}: {why}", endpoint.address)
             }
             other => other.map(|_| connection),
@@ -193,9 +196,13 @@ impl Connection {
 
     /// Sends commands and returns their replies, or the first error.
     pub(crate) fn pipeline(&mut self, batch: &Batch) -> Result<Vec<Reply>> {
+        self.try_each(batch)?.into_iter().map(|reply| reply.map_err(Error::Refused)).collect()
+    }
+
+    /// Sends commands, and returns the reply or the refusal of each.
+    pub(crate) fn try_each(&mut self, batch: &Batch) -> Result<Vec<Result<Reply, String>>> {
         self.send(batch)?;
-        let replies: Result<Vec<_>> = (0..batch.len()).map(|_| refusable(self.read())).collect();
-        replies?.into_iter().map(|reply| reply.map_err(Error::Refused)).collect()
+        (0..batch.len()).map(|_| refusable(self.read())).collect()
     }
 }
 

@@ -33,19 +33,7 @@ impl Fetcher {
         keys: &[&[u8]],
         each: &mut dyn FnMut(usize, Item) -> Result<()>,
     ) -> Result<()> {
-        let (time_command, time_base): (&[u8], _) =
-            if self.has_exact_times { (b"PEXPIRETIME", 0) } else { (b"PTTL", self.client.time_ms()?) };
-        let item = |index: usize, value: Option<MaybeValue>, time: &Reply| {
-            let (namespace, key) = (namespace.clone(), keys[index].to_vec());
-            let expires_at = time.number().map(|time| time.saturating_add(time_base));
-            match value.filter(|_| *time != Reply::Integer(-2)) {
-                Some(Ok(value)) if !value.is_void() => {
-                    Item::Record(Record { namespace, key, expires_at, value })
-                }
-                Some(Err(name)) => Item::Unsupported { namespace, kind: format!("type {name}"), key },
-                _ => Item::Missing,
-            }
-        };
+        let (time_command, time_base) = self.time_command()?;
         let (mut next, mut large) = (0, Vec::new());
         self.client.retry(namespace, |connection| {
             let mut batch = Batch::default();
@@ -57,7 +45,7 @@ impl Fetcher {
             while next < keys.len() {
                 let (value, time) = (refusable(read_dump(connection))?, connection.read()?);
                 match value {
-                    Ok(value) => each(next, item(next, value, &time))?,
+                    Ok(value) => each(next, to_item(namespace, keys[next], value, &time, time_base))?,
                     Err(_) => large.push(next),
                 }
                 next += 1;
@@ -66,13 +54,47 @@ impl Fetcher {
         })?;
         for index in large {
             let key = keys[index];
-            let read = |connection: &mut Connection| {
-                Ok((fetch_large(connection, key)?, connection.call(&[time_command, key])?))
+            let item = match self.fetch_with(namespace, key, &mut |connection| fetch_large(connection, key)) {
+                Err(error @ Error::Moved(_)) => return Err(error),
+                other => other.context(describe_key(namespace, key))?,
             };
-            let (value, time) = self.client.retry(namespace, read).context(describe_key(namespace, key))?;
-            each(index, item(index, value, &time))?;
+            each(index, item)?;
         }
         Ok(())
+    }
+
+    /// Reads one key, whose value `read` returns.
+    pub(super) fn fetch_with(
+        &mut self,
+        namespace: &Namespace,
+        key: &[u8],
+        read: &mut dyn FnMut(&mut Connection) -> Result<Option<MaybeValue>>,
+    ) -> Result<Item> {
+        let value = self.client.retry(namespace, read)?;
+        let (time_command, time_base) = self.time_command()?;
+        let time = self.client.call(namespace, &[time_command, key])?;
+        Ok(to_item(namespace, key, value, &time, time_base))
+    }
+
+    /// Returns the command for the expiry time of a key, and the time from which its replies count.
+    fn time_command(&mut self) -> Result<(&'static [u8], u64)> {
+        Ok(if self.has_exact_times { (b"PEXPIRETIME", 0) } else { (b"PTTL", self.client.time_ms()?) })
+    }
+}
+
+fn to_item(
+    namespace: &Namespace,
+    key: &[u8],
+    value: Option<MaybeValue>,
+    time: &Reply,
+    time_base: u64,
+) -> Item {
+    let (namespace, key) = (namespace.clone(), key.to_vec());
+    let expires_at = time.number().map(|time| time.saturating_add(time_base));
+    match value.filter(|_| *time != Reply::Integer(-2)) {
+        Some(Ok(value)) if !value.is_void() => Item::Record(Record { namespace, key, expires_at, value }),
+        Some(Err(name)) => Item::Unsupported { namespace, kind: format!("type {name}"), key: Some(key) },
+        _ => Item::Missing,
     }
 }
 

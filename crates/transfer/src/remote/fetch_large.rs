@@ -1,22 +1,46 @@
 //! Reads a key without `DUMP`, from replies that are processed as they arrive.
 
 use super::connection::{Connection, refusable};
-use super::fetch_pages::read_pages;
+use super::fetch_pages::{read_pages, read_string};
 use crate::data::batch::Batch;
 use crate::data::payload::MaybeValue;
 use crate::data::record::{parse_stream_id, stream_id_text};
 use crate::data::value::{STRING_BYTES_MAX, Value};
-use crate::error::{Context as _, Result, fail, printable};
+use crate::error::{Context as _, Error, Result, fail, printable};
 use crate::reply::Reply;
 use kvorum_model::rdb::{DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, Element};
 use kvorum_model::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM};
 
+/// The approximate size of a key that is read in pages, and a callback that receives the size of each page.
+type Paging<'p> = (u64, &'p mut dyn FnMut(u64));
+
 /// Returns `None` if the key does not exist. All elements are from one moment: in the present, they come
 /// from one reply.
 pub(super) fn fetch_large(connection: &mut Connection, key: &[u8]) -> Result<Option<MaybeValue>> {
+    fetch(connection, key, None)
+}
+
+/// Like [`fetch_large`], in pages of bounded size. The caller must check that the key has not changed meanwhile.
+pub(super) fn fetch_in_pages(
+    connection: &mut Connection,
+    key: &[u8],
+    bytes: u64,
+    after_page: &mut dyn FnMut(u64),
+) -> Result<Option<MaybeValue>> {
+    fetch(connection, key, Some((bytes, after_page)))
+}
+
+fn fetch(
+    connection: &mut Connection,
+    key: &[u8],
+    mut paging: Option<Paging<'_>>,
+) -> Result<Option<MaybeValue>> {
     let (tag, command): (_, &[&[u8]]) = match connection.call(&[b"TYPE", key])?.bytes() {
         b"none" => return Ok(None),
         b"string" => {
+            if let Some((_, after_page)) = paging {
+                return Ok(Some(Ok(Value::string(&read_string(connection, key, after_page)?))));
+            }
             let reply = connection.call(&[b"GET", key])?;
             return Ok((reply != Reply::Nil).then(|| Ok(Value::string(reply.bytes()))));
         }
@@ -29,14 +53,22 @@ pub(super) fn fetch_large(connection: &mut Connection, key: &[u8]) -> Result<Opt
     };
     let width = if matches!(tag, TAG_HASH | TAG_SORTED_SET) { 2 } else { 1 };
     let (mut value, mut top_id) = (Value::new(tag), 0);
-    if connection.moment().is_some() {
-        let length = read_pages(connection, key, tag, &mut |items| {
-            let (count, mut items) = (items.len() as u64 / width, items.into_iter());
+    if connection.moment().is_some() || paging.is_some() {
+        let bytes = paging.as_ref().map_or(0, |(bytes, _)| *bytes);
+        let length = read_pages(connection, key, tag, bytes, &mut |items| {
+            let (count, mut items, before) = (items.len() as u64 / width, items.into_iter(), value.bytes());
             let mut next = || Ok(items.next().unwrap_or(Reply::Nil));
-            (0..count).try_for_each(|_| push_element(&mut value, &mut top_id, &mut next))
+            (0..count).try_for_each(|_| push_element(&mut value, &mut top_id, &mut next))?;
+            if let Some((_, after_page)) = &mut paging {
+                after_page(value.bytes() - before);
+            }
+            Ok(())
         })?;
         if length != value.count() {
-            fail!("the server has returned {} of {length} elements", value.count());
+            return Err(Error::Refused(format!(
+                "the server has returned {} of {length} elements",
+                value.count()
+            )));
         }
     } else {
         connection.send(&Batch::of(command))?;

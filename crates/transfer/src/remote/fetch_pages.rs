@@ -1,7 +1,9 @@
-//! Reads a collection of the past in pages, because the server builds each past reply in memory.
+//! Reads a value in pages. Redis builds every reply in memory, and so does Kvorum for the past.
 
 use super::connection::{Connection, refusable};
+use super::sizes::IN_FLIGHT_BYTES_MAX;
 use crate::data::record::{parse_stream_id, stream_id_text};
+use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Error, Result, fail};
 use crate::reply::Reply;
 use kvorum_model::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET};
@@ -14,11 +16,33 @@ struct Page {
     next: Option<String>,
 }
 
-/// Passes the items of each page to `each`, and returns the number of elements that the collection has.
+/// Reads a string, and passes the size of each page to `after_page`.
+pub(super) fn read_string(
+    connection: &mut Connection,
+    key: &[u8],
+    after_page: &mut dyn FnMut(u64),
+) -> Result<Vec<u8>> {
+    let mut string = Vec::new();
+    while string.len() <= STRING_BYTES_MAX {
+        let start = string.len() as u64;
+        let [first, last] = [start, start + IN_FLIGHT_BYTES_MAX - 1].map(|offset| offset.to_string());
+        let page = connection.call(&[b"GETRANGE", key, first.as_bytes(), last.as_bytes()])?;
+        string.extend_from_slice(page.bytes());
+        after_page(page.bytes().len() as u64);
+        if (page.bytes().len() as u64) < IN_FLIGHT_BYTES_MAX {
+            return Ok(string);
+        }
+    }
+    Err(Error::Refused(format!("the string has more than {STRING_BYTES_MAX} bytes")))
+}
+
+/// Passes the items of each page to `each`, and returns the number of elements that the collection had before.
+/// `bytes` is the approximate size of the collection, or 0 if it is unknown.
 pub(super) fn read_pages(
     connection: &mut Connection,
     key: &[u8],
     tag: u8,
+    bytes: u64,
     each: &mut dyn FnMut(Vec<Reply>) -> Result<()>,
 ) -> Result<u64> {
     let (length_command, page_command): (&[u8], &[u8]) = match tag {
@@ -28,22 +52,24 @@ pub(super) fn read_pages(
         TAG_HASH => (b"HLEN", b"HSCAN"),
         _ => (b"XLEN", b"XRANGE"),
     };
-    let (mut next, mut count) = (Some("0".to_owned()), PAGE_ELEMENTS_MAX);
-    while let Some(position) = &next {
+    let Some(length) = connection.call(&[length_command, key])?.number() else {
+        fail!("invalid reply to {}", length_command.escape_ascii())
+    };
+    let fitting = IN_FLIGHT_BYTES_MAX.saturating_mul(length).checked_div(bytes).unwrap_or(u64::MAX);
+    let (mut next, mut count, mut items) = (Some("0".to_owned()), fitting.clamp(1, PAGE_ELEMENTS_MAX), 0);
+    // An element has at most two items. A collection that yields more is growing, and may never end.
+    while let Some(position) = next.as_ref().filter(|_| items / 2 <= length) {
         match refusable(read_page(connection, page_command, key, position, count))? {
             Ok(page) => {
-                next = page.next;
+                (next, items) = (page.next, items + page.items.len() as u64);
                 each(page.items)?;
             }
             // Large elements can exceed the limit for a reply.
-            Err(_) if count > 1 => count /= 10,
+            Err(_) if count > 1 => count = count.div_ceil(10),
             Err(why) => return Err(Error::Refused(why)),
         }
     }
-    match connection.call(&[length_command, key])?.number() {
-        Some(length) => Ok(length),
-        None => fail!("invalid reply to {}", length_command.escape_ascii()),
-    }
+    Ok(length)
 }
 
 fn read_page(

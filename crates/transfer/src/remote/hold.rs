@@ -1,6 +1,7 @@
 //! Holds expiry in the target's namespaces while the history of a source is replayed.
 
 use super::client::Client;
+use super::own_keys::PROBE_PREFIX;
 use crate::clock;
 use crate::data::batch::Batch;
 use crate::error::{Context as _, Error, Result, fail};
@@ -25,7 +26,7 @@ pub(crate) fn hold(client: &mut Client, namespace: &str) -> Result<u64> {
         clock::pause(Duration::from_millis(1));
     }
     let (mut probes, time) = (Batch::default(), floor.to_string());
-    for key in (0..PROBES).map(|index| format!("kvorum-import:probe:{index}")) {
+    for key in (0..PROBES).map(|index| format!("{PROBE_PREFIX}{index}")) {
         probes.push(&[b"SET", key.as_bytes(), b"", b"PXAT", time.as_bytes()]);
         probes.push(&[b"DEL", key.as_bytes()]);
     }

@@ -1,24 +1,17 @@
 //! Builds a large collection under a temporary key, and publishes it atomically.
 
 use super::client::Client;
-use super::connection::Connection;
+use super::connection::{Connection, Endpoint};
+use super::own_keys::temporary_key;
 use crate::data::batch::Batch;
 use crate::data::rebuild::rebuild;
 use crate::data::record::Record;
 use crate::error::{Error, Result};
 use crate::reply::Reply;
-use kvorum_model::{TAG_LIST, slot};
-use xxhash_rust::xxh3::xxh3_64;
+use kvorum_model::TAG_LIST;
 
-/// Returns a key in the slot of `key`, so that `RENAME` copies nothing. The name is the same in every run, so a
-/// resumed run replaces what an interrupted one has left.
-pub(crate) fn temporary_key(program: &str, key: &[u8]) -> String {
-    let wanted = slot(key);
-    let tag = (0..u32::MAX)
-        .find(|tag| slot(tag.to_string().as_bytes()) == wanted)
-        .expect("every slot has a number");
-    format!("kvorum-{program}:{{{tag}}}:{:016x}", xxh3_64(key))
-}
+/// A temporary key expires this many seconds after its last piece, in case the process is killed.
+const LIFETIME_SECONDS: &[u8] = b"600";
 
 pub(super) fn load_large(client: &mut Client, record: &Record) -> Result<()> {
     let temporary = temporary_key("import", &record.key);
@@ -26,19 +19,39 @@ pub(super) fn load_large(client: &mut Client, record: &Record) -> Result<()> {
         build(connection, temporary.as_bytes(), record)?;
         publish(connection, temporary.as_bytes(), record)
     });
-    if matches!(result, Err(Error::Refused(_))) {
-        client.call(&record.namespace, &[b"DEL", temporary.as_bytes()])?;
-    }
-    result
+    result.inspect_err(|_| discard(&client.endpoint, &record.namespace, &temporary))
+}
+
+/// Tries once to delete a key after a failure. If the server is unavailable, the key expires instead.
+pub(crate) fn discard(endpoint: &Endpoint, namespace: &str, key: &str) {
+    let _ = Connection::open(endpoint).and_then(|mut connection| {
+        connection.select(namespace)?;
+        connection.call(&[b"DEL", key.as_bytes()])
+    });
+}
+
+fn disturbed() -> Error {
+    Error::Transient("a temporary key was changed by another connection".to_owned())
 }
 
 /// Writes the value to the temporary key. Appending cannot be repeated, so this starts with an empty key.
 pub(crate) fn build(connection: &mut Connection, temporary: &[u8], record: &Record) -> Result<()> {
-    rebuild(temporary, &record.value, &mut |batch| connection.pipeline(batch).map(drop))
+    let (renewal, mut exists) = ([b"EXPIRE", temporary, LIFETIME_SECONDS], false);
+    rebuild(temporary, &record.value, &mut |piece| {
+        let mut batch = Batch::of(&renewal);
+        batch.append(piece);
+        batch.push(&renewal);
+        let replies = connection.pipeline(&batch)?;
+        let [existed, exists_now] =
+            [replies.first(), replies.last()].map(|reply| reply == Some(&Reply::Integer(1)));
+        // If the key has expired or was evicted, the piece has begun a collection without the earlier ones.
+        if std::mem::replace(&mut exists, exists_now) && !existed { Err(disturbed()) } else { Ok(()) }
+    })
 }
 
 /// Appends the commands that replace a key with the temporary one, for use in a transaction.
 pub(crate) fn push_rename(batch: &mut Batch, temporary: &[u8], record: &Record) {
+    batch.push(&[b"PERSIST", temporary]);
     batch.push(&[b"RENAME", temporary, &record.key]);
     if let Some(at) = record.expires_at {
         batch.push(&[b"PEXPIREAT", &record.key, at.to_string().as_bytes()]);
@@ -52,17 +65,16 @@ pub(crate) fn have_all_fields_expired(error: &[u8], record: &Record) -> bool {
 
 fn publish(connection: &mut Connection, temporary: &[u8], record: &Record) -> Result<()> {
     let Record { key, value, .. } = record;
-    let disturbed = || Err(Error::Transient("a temporary key was changed by another connection".to_owned()));
     connection.call(&[b"WATCH", temporary])?;
     // A write of an earlier attempt, whose outcome was unknown, may have arrived late.
     if value.tag == TAG_LIST && connection.call(&[b"LLEN", temporary])?.number() != Some(value.count()) {
-        return disturbed();
+        return Err(disturbed());
     }
     let mut batch = Batch::of(&[b"MULTI"]);
     push_rename(&mut batch, temporary, record);
     batch.push(&[b"EXEC"]);
-    match connection.pipeline(&batch)?.last().map_or(&Reply::Nil, |replies| replies.at(0)) {
-        Reply::Nil => disturbed(),
+    match connection.pipeline(&batch)?.last().map_or(&Reply::Nil, |replies| replies.at(1)) {
+        Reply::Nil => Err(disturbed()),
         Reply::Error(text) if have_all_fields_expired(text, record) => {
             connection.call(&[b"DEL", key]).map(drop)
         }

@@ -1,6 +1,8 @@
 //! Reads from and writes to running servers.
 
+pub(crate) mod bookmark;
 pub(crate) mod client;
+pub(crate) mod cluster;
 pub(crate) mod compare;
 pub(crate) mod connection;
 pub(crate) mod fetch;
@@ -10,5 +12,9 @@ pub(crate) mod history;
 pub(crate) mod hold;
 pub(crate) mod load_large;
 pub(crate) mod loader;
+pub(crate) mod own_keys;
 pub(crate) mod replay;
 pub(crate) mod scan;
+pub(crate) mod sizes;
+mod source;
+mod throttle;

@@ -3,12 +3,13 @@
 //! Each batch is one transaction, which also watches and sets a key with the position in the source. After a
 //! lost reply or a crash, that key shows whether the batch was executed, and a late duplicate is aborted.
 
+use super::bookmark::Bookmark;
 use super::client::Client;
 use super::connection::{Connection, Endpoint, refusable};
 use super::loader::Outcome;
 use crate::data::batch::Batch;
 use crate::data::record::{Namespace, Words};
-use crate::data::translate::runs_outside_transactions;
+use crate::data::translate::{may_flush, runs_outside_transactions, shown_command};
 use crate::error::{Error, Result, fail, printable};
 use crate::reply::Reply;
 use std::collections::BTreeSet;
@@ -24,6 +25,20 @@ pub(crate) struct Position {
     pub(crate) namespace: Namespace,
 }
 
+impl Position {
+    fn of_reply(reply: &Reply) -> Option<Position> {
+        let text = reply.text();
+        let (offset, name) = text.split_once(' ')?;
+        Some(Position { offset: offset.parse().ok()?, namespace: name.into() })
+    }
+}
+
+/// Returns the offset that the position key stores, or 0 if it is missing.
+pub(crate) fn stored_offset(client: &mut Client, namespace: &str, key: &str) -> Result<u64> {
+    let reply = client.call(namespace, &[b"GET", key.as_bytes()])?;
+    Ok(Position::of_reply(&reply).map_or(0, |position| position.offset))
+}
+
 /// A command, with the position after it.
 struct Step {
     after: Position,
@@ -32,7 +47,7 @@ struct Step {
 
 impl Step {
     fn describe(&self) -> String {
-        format!("command \"{}\" in namespace {}", printable(&self.words.join(&b' ')), self.after.namespace)
+        format!("command \"{}\" in namespace {}", shown_command(&self.words), self.after.namespace)
     }
 }
 
@@ -46,10 +61,7 @@ impl Marker {
     fn watch(&self, connection: &mut Connection) -> Result<Option<Position>> {
         let mut batch = Batch::of(&[b"WATCH", self.key.as_bytes()]);
         batch.push(&[b"GET", self.key.as_bytes()]);
-        let text = connection.pipeline(&batch)?[1].text();
-        Ok(text.split_once(' ').and_then(|(offset, name)| {
-            Some(Position { offset: offset.parse().ok()?, namespace: name.into() })
-        }))
+        Ok(Position::of_reply(&connection.pipeline(&batch)?[1]))
     }
 
     /// Completes a transaction, which ends in the marker's namespace.
@@ -77,6 +89,8 @@ pub(crate) struct Replayer {
     pub(crate) committed: Position,
     /// The namespaces that `FLUSHALL` empties. The target's others do not belong to the source.
     pub(crate) namespaces: BTreeSet<String>,
+    /// The transfer's bookmark, which must survive the flushes of the source.
+    pub(crate) bookmark: Bookmark,
     pub(crate) outcome: Outcome,
     pending: Vec<Step>,
     words: usize,
@@ -98,8 +112,8 @@ impl Replayer {
             marker.close(&mut batch, &position);
             execute(connection, &batch).map(|_| position)
         })?;
-        let (namespaces, outcome, pending) = Default::default();
-        Ok(Replayer { client, marker, committed, namespaces, outcome, pending, words: 0, bytes: 0 })
+        let (namespaces, bookmark, outcome, pending) = Default::default();
+        Ok(Replayer { client, marker, committed, namespaces, bookmark, outcome, pending, words: 0, bytes: 0 })
     }
 
     /// Queues a command. Its result is in `outcome` after [`Replayer::flush`] at the latest.
@@ -184,8 +198,13 @@ impl Replayer {
                 selected = namespace.into();
             }
         };
+        let mut flushed = BTreeSet::new();
         for step in steps {
+            if may_flush(&step.words) {
+                flushed.insert(&*step.after.namespace);
+            }
             if step.words[0] == b"FLUSHALL" {
+                flushed.extend(self.namespaces.iter().map(String::as_str));
                 for namespace in &self.namespaces {
                     select(&mut batch, namespace);
                     batch.push(&[b"FLUSHDB"]);
@@ -195,6 +214,10 @@ impl Replayer {
                 batch.push_words(&step.words);
             }
             indices.push(batch.len().saturating_sub(2));
+        }
+        for namespace in flushed.into_iter().filter(|name| self.bookmark.namespaces.contains(*name)) {
+            select(&mut batch, namespace);
+            self.bookmark.push_set(&mut batch);
         }
         select(&mut batch, &self.marker.namespace);
         self.marker.close(&mut batch, after);

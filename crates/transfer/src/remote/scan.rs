@@ -1,21 +1,38 @@
 //! Reads all keys of a running server, in pages between which a transfer can be resumed.
 
-use super::client::Client;
+use super::client::{Client, Info};
+use super::cluster::{ClusterScan, node_at, node_id, owners};
 use super::connection::{Endpoint, refusable};
 use super::fetch::Fetcher;
 use super::history::{history_settings, resolve_all};
+use super::own_keys::is_own_key;
+use super::source::SourceReader;
 use crate::data::recent::RecentKeys;
 use crate::data::record::{Item, Namespace, Sink};
 use crate::data::value::STRING_BYTES_MAX;
-use crate::error::{Context as _, Result, fail};
+use crate::error::{Context as _, Error, Result, fail};
 use crate::moment::{Moment, When};
 use crate::reply::Reply;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ScanOptions<'o> {
+    /// The only namespace to read. Function libraries belong only to a scan of everything.
+    pub(crate) only: Option<&'o str>,
+    pub(crate) prefix: &'o [u8],
+    pub(crate) bytes_per_second: Option<u64>,
+    /// Whether to leave out the other nodes of a cluster.
+    pub(crate) single_node: bool,
+    /// Whether to report keys of a Kvorum that are deleted during the scan. Those of a Redis are always reported,
+    /// because the scan itself may have caused their eviction.
+    pub(crate) reports_deletions: bool,
+}
+
 /// The remaining work of a scan.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ScanPosition {
+    /// In a cluster, the namespaces that remain at the current node.
     pub(crate) namespaces: VecDeque<String>,
     /// The cursor in the first namespace.
     cursor: Option<String>,
@@ -23,11 +40,19 @@ pub(crate) struct ScanPosition {
     /// The moment of each namespace, if the past is read. A resumed scan keeps the moments of its first run.
     #[serde(default)]
     moments: BTreeMap<String, Moment>,
+    #[serde(default)]
+    cluster: Option<ClusterScan>,
+    /// The number of keys that a Redis had evicted when its scan began.
+    #[serde(default)]
+    evicted_keys: Option<u64>,
 }
 
 pub(crate) struct Scanner {
-    fetcher: Fetcher,
+    /// The server that the user has named. In a cluster, `reader` moves on to other nodes.
+    seed: Endpoint,
+    reader: SourceReader,
     pattern: Vec<u8>,
+    run_id: String,
     pub(crate) position: ScanPosition,
     /// `SCAN` can repeat a key, and Redis refuses a file that does.
     pub(crate) seen: RecentKeys,
@@ -35,56 +60,83 @@ pub(crate) struct Scanner {
     pub(crate) identity: String,
     /// An estimate of the number of keys.
     pub(crate) total: Option<u64>,
+    /// Messages about the server for the user.
+    pub(crate) notes: Vec<String>,
 }
 
 impl Scanner {
-    /// Prepares a scan of one namespace or of all. Function libraries belong only to a scan of everything.
-    pub(crate) fn open(endpoint: &Endpoint, only: Option<&str>, prefix: &[u8]) -> Result<Scanner> {
-        let mut fetcher = Fetcher::connect(endpoint)?;
-        let client = &mut fetcher.client;
+    /// Prepares a scan of one namespace or of all.
+    pub(crate) fn open(endpoint: &Endpoint, options: &ScanOptions<'_>) -> Result<Scanner> {
+        let (mut fetcher, mut notes) = (Fetcher::connect(endpoint)?, Vec::new());
+        let (client, ScanOptions { only, prefix, .. }) = (&mut fetcher.client, *options);
         let (info, listed) = (client.info("default")?, refusable(client.ask(&[b"NAMESPACE", b"LIST"]))?);
-        let is_kvorum = !listed.as_ref().is_err_and(|why| why.contains("unknown command"));
-        let sizes = info.databases();
-        let names = match only {
+        let is_redis = listed.as_ref().is_err_and(|why| why.contains("unknown command"));
+        let is_cluster = info.get("cluster_enabled") == "1" && !options.single_node;
+        let sizes = if is_cluster { cluster_sizes(client, &mut notes)? } else { info.databases() };
+        let mut names = match only {
             Some(name) => vec![name.to_owned()],
-            None if is_kvorum => listed
-                .context("cannot list the namespaces")?
-                .items()
-                .iter()
-                .map(|row| row.field("name").text())
-                .collect(),
-            None => sizes.keys().cloned().collect(),
+            None if is_redis => sizes.keys().cloned().collect(),
+            None => {
+                let listed = listed.context("cannot list the namespaces")?;
+                listed.items().iter().map(|row| row.field("name").text()).collect()
+            }
         };
+        if info.get("cluster_enabled") == "1" && !is_redis && only.is_none() {
+            keep_database_zero(&mut names, &sizes)?;
+        }
         let mut position =
             ScanPosition { needs_libraries: only.is_none() && prefix.is_empty(), ..ScanPosition::default() };
+        position.cluster = is_cluster.then(|| ClusterScan::new(names.clone()));
         for name in names {
-            if !client.is_empty(&name)? {
+            if is_cluster || client.has_data(&name)? {
                 position.namespaces.push_back(name);
             }
         }
-        let total = position
-            .namespaces
-            .iter()
-            .map(|name| sizes.get(name))
-            .sum::<Option<u64>>()
-            .filter(|_| prefix.is_empty());
-        let identity = format!("{} {}", endpoint.address, if is_kvorum { "" } else { info.get("run_id") });
-        let pattern = prefix_pattern(prefix);
-        Ok(Scanner { fetcher, pattern, position, seen: RecentKeys::default(), identity, total })
+        let total = position.namespaces.iter().map(|name| sizes.get(name)).sum::<Option<u64>>();
+        let id = if is_cluster { node_id(client)? } else { server_id(&info, is_redis).to_owned() };
+        Ok(Scanner {
+            seed: endpoint.clone(),
+            reader: SourceReader::new(
+                fetcher,
+                is_redis,
+                options.reports_deletions,
+                options.bytes_per_second,
+            )?,
+            pattern: prefix_pattern(prefix),
+            run_id: info.get("run_id").to_owned(),
+            position,
+            seen: RecentKeys::default(),
+            identity: format!("{} {id}", endpoint.address),
+            total: total.filter(|_| prefix.is_empty() && (is_redis || !is_cluster)),
+            notes,
+        })
     }
 
-    /// Makes a scan that has not begun read the past. `only` is the argument of [`Scanner::open`].
+    /// Continues at the position of an interrupted scan.
+    pub(crate) fn resume(&mut self, position: ScanPosition) -> Result<()> {
+        self.position = position;
+        let node = self.position.cluster.as_mut().and_then(|cluster| cluster.resume(&self.seed));
+        node.map_or(Ok(()), |node| self.reader.connect(&node))
+    }
+
+    /// Returns whether the scan may have passed on a key twice, because its slot has moved.
+    pub(crate) fn may_repeat_keys(&self) -> bool {
+        self.seen.has_forgotten && self.position.cluster.as_ref().is_some_and(|cluster| cluster.repeats_slots)
+    }
+
+    /// Makes a scan that has not begun read the past. `only` is that of the [`ScanOptions`].
     pub(crate) fn read_as_of(&mut self, only: Option<&str>, when: &When) -> Result<()> {
-        let client = &mut self.fetcher.client;
+        let client = &mut self.reader.fetcher.client;
         let names = match only {
             Some(name) => vec![name.to_owned()],
+            None if self.position.cluster.is_some() => self.position.namespaces.clone().into(),
             None => namespaces_with_history(client, &self.position.namespaces)?,
         };
         self.position.moments = names.iter().cloned().zip(resolve_all(client, &names, when)?).collect();
         self.position.namespaces.clear();
         for name in names {
             client.read_as_of(&name, &self.position.moments[&name]);
-            if !client.is_empty(&name)? {
+            if self.position.cluster.is_some() || client.has_data(&name)? {
                 self.position.namespaces.push_back(name);
             }
         }
@@ -97,36 +149,85 @@ impl Scanner {
         if std::mem::take(&mut self.position.needs_libraries) {
             return self.read_libraries(sink).map(|()| true);
         }
+        if let Some(cluster) = self.position.cluster.as_mut().filter(|cluster| !cluster.is_at_node()) {
+            let Some(node) = cluster.begin_node(&self.seed)? else { return Ok(false) };
+            self.position.namespaces = cluster.namespaces.clone().into();
+            (self.position.cursor, self.position.evicted_keys) = (None, None);
+            self.reader.connect(&node)?;
+        }
         let Some(namespace) = self.position.namespaces.front().map(|name| Namespace::from(name.as_str()))
         else {
             return Ok(false);
         };
+        let client = &mut self.reader.fetcher.client;
         if let Some(moment) = self.position.moments.get(&*namespace) {
-            self.fetcher.client.read_as_of(&namespace, moment);
+            client.read_as_of(&namespace, moment);
+        }
+        if self.reader.is_redis && self.position.evicted_keys.is_none() {
+            self.position.evicted_keys = Some(client.info("stats")?.number("evicted_keys"));
         }
         let cursor = self.position.cursor.as_deref().unwrap_or("0").as_bytes();
-        let page = self
-            .fetcher
-            .client
-            .call(&namespace, &[b"SCAN", cursor, b"MATCH", &self.pattern, b"COUNT", b"500"])?;
-        let keys: Vec<&[u8]> = page
-            .at(1)
-            .items()
-            .iter()
-            .map(Reply::bytes)
-            .filter(|key| self.seen.insert(&namespace, key))
-            .collect();
-        self.fetcher.fetch(&namespace, &keys, &mut |_, item| sink(item))?;
+        let page = client.call(&namespace, &[b"SCAN", cursor, b"MATCH", &self.pattern, b"COUNT", b"500"])?;
+        self.read_keys(&namespace, page.at(1).items(), sink)?;
         self.position.cursor = Some(page.at(0).text()).filter(|cursor| cursor != "0");
         if self.position.cursor.is_none() {
             self.position.namespaces.pop_front();
         }
+        let has_no_slots = self.position.cluster.as_ref().is_some_and(|cluster| !cluster.is_at_node());
+        if self.position.namespaces.is_empty() || has_no_slots {
+            self.end_server(sink)?;
+        }
         Ok(true)
+    }
+
+    fn read_keys(&mut self, namespace: &Namespace, listed: &[Reply], sink: Sink<'_>) -> Result<()> {
+        loop {
+            let (cluster, seen) = (&mut self.position.cluster, &mut self.seen);
+            let is_wanted = |key: &&[u8]| {
+                !is_own_key(key)
+                    && !seen.contains(namespace, key)
+                    && cluster.as_ref().is_none_or(|it| it.wants(key))
+            };
+            let keys: Vec<&[u8]> = listed.iter().map(Reply::bytes).filter(is_wanted).collect();
+            let result = self.reader.read(namespace, &keys, &mut |index, item| {
+                if !seen.insert(namespace, keys[index]) {
+                    return Ok(());
+                }
+                // The destination's errors must not be taken for those of the source, which are retried.
+                sink(item).map_err(|error| match error {
+                    Error::Transient(why) | Error::Moved(why) => Error::Failed(why),
+                    other => other,
+                })
+            });
+            match (result, cluster) {
+                (Err(Error::Moved(redirect)), Some(cluster)) => cluster.postpone(&self.seed, &redirect)?,
+                (result, _) => return result,
+            }
+        }
+    }
+
+    /// Checks that the scan of a server has not missed keys without noticing.
+    fn end_server(&mut self, sink: Sink<'_>) -> Result<()> {
+        if let Some(before) = self.position.evicted_keys {
+            let client = &mut self.reader.fetcher.client;
+            let (info, address) = (client.info("default")?, client.endpoint.address.clone());
+            if self.position.cluster.is_none() && info.get("run_id") != self.run_id {
+                fail!("{address} has restarted during the scan, so keys may be missing: pass --restart");
+            }
+            // `SCAN` does not list a key that is evicted before the scan reaches it.
+            let evicted = info.number("evicted_keys").saturating_sub(before);
+            if evicted > 0 && info.get("maxmemory_policy").starts_with("allkeys") {
+                sink(Item::Invalid(format!(
+                    "keys of unknown names: {address} evicted {evicted} keys during the scan, which may not have been read"
+                )))?;
+            }
+        }
+        self.position.cluster.as_mut().map_or(Ok(()), |cluster| cluster.end_node(&self.seed))
     }
 
     fn read_libraries(&mut self, sink: Sink<'_>) -> Result<()> {
         // Libraries have no history, and the scan's own client may read the past.
-        let mut client = Client::connect(&self.fetcher.client.endpoint)?;
+        let mut client = Client::connect(&self.seed)?;
         let payload = match refusable(client.ask(&[b"FUNCTION", b"DUMP"]))? {
             Err(why) if why.contains("unknown command") => return Ok(()),
             other => other.context("cannot read the function libraries (--from leaves them out)")?,
@@ -135,6 +236,47 @@ impl Scanner {
             .context("cannot decode the function libraries")?;
         libraries.into_iter().try_for_each(|code| sink(Item::Library(code.into())))
     }
+}
+
+/// Returns an id that differs for another server at the same address, and for a Redis that has restarted.
+fn server_id(info: &Info, is_redis: bool) -> &str {
+    match info.get("cluster_id") {
+        _ if is_redis => info.get("run_id"),
+        "" => info.get("store_id"),
+        id => id,
+    }
+}
+
+/// Returns the number of keys in each database of a cluster. There is at least one database.
+fn cluster_sizes(client: &mut Client, notes: &mut Vec<String>) -> Result<BTreeMap<String, u64>> {
+    let advice =
+        "cannot read all primaries of the cluster (`import --single-node` reads only the named node)";
+    let (owners, mut sizes) = (owners(client).context(advice)?, BTreeMap::new());
+    for address in owners.keys() {
+        let info =
+            Client::connect(&node_at(&client.endpoint, address)).and_then(|mut node| node.info("keyspace"));
+        for (database, keys) in info.context(advice)?.databases() {
+            *sizes.entry(database).or_default() += keys;
+        }
+    }
+    if sizes.is_empty() {
+        sizes.insert("0".to_owned(), 0);
+    }
+    notes.push(format!("the source is a cluster with {} primaries", owners.len()));
+    Ok(sizes)
+}
+
+/// Restricts a scan to database 0, which is all that Kvorum serves to Redis Cluster clients. Fails if another
+/// namespace may have keys.
+fn keep_database_zero(names: &mut Vec<String>, sizes: &BTreeMap<String, u64>) -> Result<()> {
+    let may_have_keys = |name: &&String| name.parse::<u64>().is_err() || sizes.contains_key(*name);
+    if let Some(name) = names.iter().filter(|name| *name != "0").find(may_have_keys) {
+        fail!(
+            "the address for Redis Cluster clients does not serve namespace {name}: name the node's `resp` address, or pass --from 0"
+        );
+    }
+    *names = vec!["0".to_owned()];
+    Ok(())
 }
 
 /// Returns the pattern that matches the keys with a prefix.

@@ -7,6 +7,7 @@ mod feed;
 mod past;
 mod restorer;
 mod retention;
+mod room;
 
 pub use restorer::KeyOutcome;
 
@@ -16,6 +17,7 @@ use crate::data::record::Namespace;
 use crate::error::{Context as _, Result, fail};
 use crate::moment::{Moment, When};
 use crate::remote::client::Client;
+use crate::remote::cluster::serves_only_some_slots;
 use crate::remote::connection::{Endpoint, refusable};
 use crate::remote::fetch::Fetcher;
 use crate::remote::history::{history_settings, resolve_all};
@@ -80,6 +82,11 @@ impl Rewind {
     /// Fails if the server is unavailable, or the period is invalid or outside the history of a namespace.
     pub fn prepare(server: &Endpoint, options: RewindOptions) -> Result<Rewind> {
         let mut client = Client::connect(server)?;
+        if serves_only_some_slots(&mut client)? {
+            fail!(
+                "the address for Redis Cluster clients serves only some of the keys: name the node's `resp` address"
+            );
+        }
         // A user who may not list the namespaces can still rewind one, but without lengthening its history.
         let settings = refusable(history_settings(&mut client))?;
         let namespaces: Vec<String> = match &options.namespace {
@@ -133,7 +140,7 @@ impl Rewind {
                     self.extend_history(observer)?;
                 }
                 let writer = (!self.options.dry_run).then_some(&mut self.client);
-                run.rewind(group, writer, &mut |key, outcome| report(name, key, outcome))
+                run.rewind(group, writer, observer, &mut |key, outcome| report(name, key, outcome))
             })?;
         }
         let end = resolve_all(&mut self.client, &self.namespaces, &When::Now)?;
@@ -176,8 +183,15 @@ struct NamespaceRun {
 }
 
 impl NamespaceRun {
-    /// Finds the selected keys, and passes them to `each` with their past states.
+    /// Finds the selected keys, and passes them to `each` with their past states. Keys that the restorer has put
+    /// off are passed again at the end.
     fn for_each_key(&mut self, selection: &KeySelection, each: EachGroup<'_>) -> Result<()> {
+        self.select(selection, each)?;
+        let Some(postponed) = self.restorer.postponed.take() else { return Ok(()) };
+        postponed.for_each(&mut |keys| self.read_all(keys, each))
+    }
+
+    fn select(&mut self, selection: &KeySelection, each: EachGroup<'_>) -> Result<()> {
         let prefix = match selection {
             KeySelection::Keys(keys) => return self.read(keys.iter().map(Vec::as_slice), each),
             KeySelection::Prefix(prefix) => prefix,
@@ -202,6 +216,10 @@ impl NamespaceRun {
 
     fn read<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, each: EachGroup<'_>) -> Result<()> {
         let keys: Vec<_> = keys.filter(|key| self.seen.insert(&self.namespace, key)).collect();
+        self.read_all(&keys, each)
+    }
+
+    fn read_all(&mut self, keys: &[&[u8]], each: EachGroup<'_>) -> Result<()> {
         keys.chunks(BATCH_KEYS).try_for_each(|keys| {
             read_groups(&mut self.past, &self.namespace, keys, &mut |group| each(&mut self.restorer, group))
         })

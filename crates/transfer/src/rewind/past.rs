@@ -1,8 +1,10 @@
 //! Reads keys as they were, in groups that each fit into one transaction.
 
-use crate::data::record::{Item, Namespace, Record, describe_key};
+use crate::data::record::{Item, Namespace, Record, describe_unsupported};
+use crate::data::split::split_by_size;
 use crate::error::{Result, fail};
 use crate::remote::fetch::Fetcher;
+use crate::remote::own_keys::is_temporary_key;
 
 /// The size of the values that are kept from one request. Further ones are read again later.
 const MEMORY_BYTES_MAX: u64 = 16 << 20;
@@ -29,7 +31,7 @@ pub(super) fn record_of(item: Item) -> Result<Option<Record>> {
         Item::Record(record) => Ok(Some(record)),
         Item::Missing => Ok(None),
         Item::Unsupported { namespace, kind, key } => {
-            fail!("the {} has the unsupported {kind}", describe_key(&namespace, &key))
+            fail!("the {} has the unsupported {kind}", describe_unsupported(&namespace, key.as_deref()))
         }
         Item::Library(_) | Item::Command(..) | Item::Invalid(_) => unreachable!("a fetcher reads only keys"),
     }
@@ -44,7 +46,8 @@ pub(super) fn read_groups(
 ) -> Result<()> {
     let (mut kept, mut postponed, mut memory_bytes) = (Vec::new(), Vec::new(), 0);
     fetcher.fetch(namespace, keys, &mut |index, item| {
-        let record = record_of(item)?;
+        // A collection that another transfer was building at that moment must not return.
+        let record = record_of(item)?.filter(|record| !is_temporary_key(&record.key));
         let bytes = record.as_ref().map_or(0, |record| record.value.memory_bytes());
         if memory_bytes < MEMORY_BYTES_MAX {
             memory_bytes += bytes;
@@ -60,20 +63,4 @@ pub(super) fn read_groups(
         read_groups(fetcher, namespace, &keys, each)?;
     }
     Ok(())
-}
-
-/// Splits items into parts that are smaller than `bytes_max`, or have one item.
-fn split_by_size<T>(items: Vec<T>, size: impl Fn(&T) -> u64, bytes_max: u64) -> Vec<Vec<T>> {
-    let (mut parts, mut bytes) = (Vec::<Vec<T>>::new(), 0);
-    for item in items {
-        bytes += size(&item);
-        match parts.last_mut().filter(|_| bytes < bytes_max) {
-            Some(part) => part.push(item),
-            None => {
-                bytes = size(&item);
-                parts.push(vec![item]);
-            }
-        }
-    }
-    parts
 }

@@ -6,6 +6,8 @@
 
 use super::feed::Feed;
 use super::past::{PastKey, record_of};
+use super::room::{Postponed, charged_bytes, would_fit};
+use crate::clock;
 use crate::data::batch::Batch;
 use crate::data::digest::exact_digest;
 use crate::data::rebuild::push_record;
@@ -16,11 +18,20 @@ use crate::remote::client::Client;
 use crate::remote::connection::{Connection, Endpoint};
 use crate::remote::fetch::Fetcher;
 use crate::remote::history::resolve;
-use crate::remote::load_large::{build, have_all_fields_expired, push_rename, temporary_key};
+use crate::remote::load_large::{build, discard, have_all_fields_expired, push_rename};
+use crate::remote::own_keys::temporary_key;
 use crate::reply::Reply;
+use crate::report::Observer;
+use std::time::Duration;
 
 /// The number of aborted transactions in a row that no write explains, after which the rewind pauses.
 const FRUITLESS_ATTEMPTS_MAX: u32 = 3;
+
+/// The number of attempts to write keys that were put off, while the namespace is full.
+const FULL_ATTEMPTS_MAX: u32 = 6;
+
+/// The server measures a full namespace once a second, and only then notices deletions.
+const MEASURED_WITHIN: Duration = Duration::from_millis(1200);
 
 /// The result of a rewind for one key, or in a dry run the result that it would have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +60,10 @@ struct Pending {
     /// Whether the past value has not expired yet.
     is_alive: bool,
     is_written_later: bool,
+    /// The approximate size of the present value, or 0 if there is none.
+    present_bytes: u64,
+    /// Whether this rewind has deleted the present value to make room.
+    is_cleared: bool,
     /// The outcome if a transaction whose reply was lost has committed.
     unconfirmed: Option<KeyOutcome>,
 }
@@ -83,6 +98,8 @@ pub(super) type Report<'r> = &'r mut dyn FnMut(&[u8], KeyOutcome);
 pub(super) struct Restorer {
     pub(super) feed: Feed,
     namespace: Namespace,
+    /// Collects the keys that find no room. Once it has been taken, the restorer makes room instead.
+    pub(super) postponed: Option<Postponed>,
     overwrites: bool,
     value_bytes_max: usize,
     /// Reads do not use the connection that writes, because reopening it would end its `WATCH`.
@@ -99,7 +116,16 @@ impl Restorer {
     ) -> Result<Restorer> {
         let (mut client, present) = (Client::connect(endpoint)?, Fetcher::connect(endpoint)?);
         let value_bytes_max = client.value_bytes_max()?;
-        Ok(Restorer { feed, namespace: namespace.into(), overwrites, value_bytes_max, client, present })
+        let postponed = Some(Postponed::new());
+        Ok(Restorer {
+            feed,
+            namespace: namespace.into(),
+            postponed,
+            overwrites,
+            value_bytes_max,
+            client,
+            present,
+        })
     }
 
     /// Rewinds a group of keys. Without a `writer`, it only reports what would happen.
@@ -107,34 +133,126 @@ impl Restorer {
         &mut self,
         group: Vec<PastKey>,
         writer: Option<&mut Client>,
+        observer: &dyn Observer,
         report: Report<'_>,
     ) -> Result<()> {
-        let start = |past| Pending { past, is_alive: false, is_written_later: false, unconfirmed: None };
+        let start = |past| Pending {
+            past,
+            is_alive: false,
+            is_written_later: false,
+            present_bytes: 0,
+            is_cleared: false,
+            unconfirmed: None,
+        };
         let mut pending: Vec<_> = group.into_iter().map(start).collect();
         let Some(writer) = writer else {
             self.keep_keys_to_write(&mut pending, report)?;
             pending.iter().for_each(|entry| report(&entry.past.key, entry.outcome_of_write()));
             return Ok(());
         };
+        let mut result = self.write(writer, &mut pending, report);
+        if matches!(result, Err(Error::Full(_))) && self.postponed.is_some() {
+            return self.postpone(writer, pending, report);
+        }
+        for attempt in 1..FULL_ATTEMPTS_MAX {
+            if !matches!(result, Err(Error::Full(_))) {
+                break;
+            }
+            clock::pause(MEASURED_WITHIN);
+            result = self
+                .make_room(writer, &mut pending, attempt > 1, observer, report)
+                .and_then(|()| self.write(writer, &mut pending, report));
+        }
+        match (result, pending.iter().find(|entry| entry.is_cleared)) {
+            (Err(error), Some(entry)) => fail!(
+                "{error}\nthe {} was deleted to make room; the history has both of its values, and restoring it needs --overwrite",
+                describe_key(&self.namespace, &entry.past.key)
+            ),
+            (Err(Error::Full(why)), None) => {
+                fail!(
+                    "{why}\nthe past values do not fit: raise max-size, and keep the history, which has their only copy"
+                )
+            }
+            (result, _) => result,
+        }
+    }
+
+    /// Performs the deletions of a group that has found no room, and puts off its other keys.
+    fn postpone(&mut self, writer: &mut Client, mut pending: Vec<Pending>, report: Report<'_>) -> Result<()> {
+        self.keep_keys_to_write(&mut pending, report)?;
+        let (writes, mut deletions): (Vec<_>, Vec<_>) = pending.into_iter().partition(|entry| entry.is_alive);
+        for entry in &writes {
+            if let (Some(postponed), Some(record)) = (&mut self.postponed, entry.record_to_write()) {
+                postponed.push(record, entry.present_bytes)?;
+            }
+        }
+        self.write(writer, &mut deletions, report)
+    }
+
+    /// Deletes the present values of keys whose past values fit only then. Unless `is_needed`, it first checks that
+    /// the namespace is still too full.
+    fn make_room(
+        &mut self,
+        writer: &mut Client,
+        pending: &mut Vec<Pending>,
+        is_needed: bool,
+        observer: &dyn Observer,
+        report: Report<'_>,
+    ) -> Result<()> {
+        let Some(usage) = self.client.usage(&self.namespace)? else { return Ok(()) };
+        let has_deleted = writer.retry(&self.namespace.clone(), |connection| {
+            self.watch_and_compare(connection, pending, report)?;
+            let freed_bytes = pending.iter().map(|entry| entry.present_bytes).sum();
+            let fits = |bytes| would_fit(&usage, bytes, pending.iter().filter_map(Pending::record_to_write));
+            if freed_bytes == 0 || !fits(freed_bytes) || fits(0) && !is_needed {
+                return connection.call(&[b"UNWATCH"]).map(|_| false);
+            }
+            let mut deletions = Batch::default();
+            for entry in pending.iter_mut().filter(|entry| entry.present_bytes > 0) {
+                observer.note(&format!(
+                    "deleting the {} first to make room for its past value; if this is interrupted, restoring it needs --overwrite",
+                    describe_key(&self.namespace, &entry.past.key)
+                ));
+                deletions.push(&[b"DEL", &entry.past.key]);
+                // The transaction may commit although its reply is lost.
+                entry.is_cleared = true;
+            }
+            let is_committed = commit(connection, &deletions, &[])?;
+            for entry in pending.iter_mut().filter(|entry| entry.present_bytes > 0) {
+                entry.is_cleared = is_committed;
+            }
+            Ok(is_committed)
+        })?;
+        if has_deleted {
+            clock::pause(MEASURED_WITHIN);
+        }
+        Ok(())
+    }
+
+    /// Writes the keys that differ. After an error, `pending` has those without an outcome.
+    fn write(&mut self, writer: &mut Client, pending: &mut Vec<Pending>, report: Report<'_>) -> Result<()> {
         let records = pending.iter().filter_map(|entry| entry.past.record.as_ref());
         let temporaries: Vec<_> = records.filter_map(|record| self.temporary_key(record)).collect();
-        writer.retry(&self.namespace.clone(), |connection| {
+        let result = writer.retry(&self.namespace.clone(), |connection| {
             let mut fruitless = 0;
             while !pending.is_empty() {
-                let watched = watched_keys(&pending).len();
-                self.attempt(connection, &mut pending, report)?;
+                let watched = watched_keys(pending).len();
+                self.attempt(connection, pending, report)?;
                 // The write that aborts one attempt is seen by the next, which then watches fewer keys.
-                fruitless = if watched_keys(&pending).len() < watched { 0 } else { fruitless + 1 };
+                fruitless = if watched_keys(pending).len() < watched { 0 } else { fruitless + 1 };
                 if fruitless == FRUITLESS_ATTEMPTS_MAX && !pending.is_empty() {
                     return Err(Error::Transient("other clients keep aborting the transaction".to_owned()));
                 }
             }
             // An earlier attempt or run may have left a part of a key that is no longer written.
             temporaries.iter().try_for_each(|key| connection.call(&[b"DEL", key.as_bytes()]).map(drop))
+        });
+        result.inspect_err(|_| {
+            temporaries.iter().for_each(|key| discard(&writer.endpoint, &self.namespace, key))
         })
     }
 
-    fn attempt(
+    fn watch_and_compare(
         &mut self,
         connection: &mut Connection,
         pending: &mut Vec<Pending>,
@@ -144,7 +262,16 @@ impl Restorer {
         if !watched.is_empty() {
             connection.call(&[&[b"WATCH".as_slice()], watched.as_slice()].concat())?;
         }
-        self.keep_keys_to_write(pending, report)?;
+        self.keep_keys_to_write(pending, report)
+    }
+
+    fn attempt(
+        &mut self,
+        connection: &mut Connection,
+        pending: &mut Vec<Pending>,
+        report: Report<'_>,
+    ) -> Result<()> {
+        self.watch_and_compare(connection, pending, report)?;
         if pending.is_empty() {
             return connection.call(&[b"UNWATCH"]).map(drop);
         }
@@ -167,14 +294,17 @@ impl Restorer {
         let existing: Vec<_> = (0..keys.len()).filter(|index| !changes[*index].has_removed_key).collect();
         let (states, time_ms) =
             self.read_present(&existing.iter().map(|index| keys[*index]).collect::<Vec<_>>())?;
-        let mut present = vec![None; keys.len()];
+        let mut present = vec![(None, 0); keys.len()];
         existing.into_iter().zip(states).for_each(|(index, state)| present[index] = state);
         let past = pending.iter().map(|entry| state_of(entry.past.record.as_ref(), time_ms));
         let past = past.collect::<Result<Vec<_>>>()?;
         for (index, mut entry) in std::mem::take(pending).into_iter().enumerate() {
             entry.is_alive = past[index].is_some();
-            entry.is_written_later |= changes[index].is_after_period;
-            if past[index] == present[index] {
+            let is_own_deletion = entry.is_cleared && changes[index].has_removed_key;
+            entry.is_written_later |= changes[index].is_after_period && !is_own_deletion;
+            let (state, present_bytes) = present[index];
+            entry.present_bytes = present_bytes;
+            if past[index] == state {
                 let has_expired = entry.past.record.is_some() && !entry.is_alive;
                 let outcome = if has_expired { KeyOutcome::Expired } else { KeyOutcome::Unchanged };
                 report(&entry.past.key, entry.unconfirmed.unwrap_or(outcome));
@@ -187,9 +317,9 @@ impl Restorer {
         Ok(())
     }
 
-    /// Returns the current states of keys, and the time at which their expiry was judged.
-    fn read_present(&mut self, keys: &[&[u8]]) -> Result<(Vec<State>, u64)> {
-        let mut states = vec![None; keys.len()];
+    /// Returns the current states and sizes of keys, and the time at which their expiry was judged.
+    fn read_present(&mut self, keys: &[&[u8]]) -> Result<(Vec<(State, u64)>, u64)> {
+        let mut states = vec![(None, 0); keys.len()];
         if keys.is_empty() {
             return Ok((states, self.client.time_ms()?));
         }
@@ -198,7 +328,8 @@ impl Restorer {
         let time_ms = self.client.time_ms()?.max(now.time_ms);
         self.present.client.read_as_of(&self.namespace, &now);
         self.present.fetch(&self.namespace, keys, &mut |index, item| {
-            states[index] = state_of(record_of(item)?.as_ref(), time_ms)?;
+            let record = record_of(item)?;
+            states[index] = (state_of(record.as_ref(), time_ms)?, record.as_ref().map_or(0, charged_bytes));
             Ok(())
         })?;
         Ok((states, time_ms))
@@ -237,7 +368,7 @@ impl Restorer {
         connection.call(&[b"WATCH", temporary])?;
         // A flush, another rewind, or a late write of an earlier attempt may have changed it before the `WATCH`.
         let (states, time_ms) = self.read_present(&[temporary])?;
-        if states[0].map(|(digest, _)| digest) != exact_digest(record, time_ms)? {
+        if states[0].0.map(|(digest, _)| digest) != exact_digest(record, time_ms)? {
             let key = describe_key(&self.namespace, &record.key);
             return Err(Error::Transient(format!(
                 "the temporary copy of the {key} differs from its past value"
