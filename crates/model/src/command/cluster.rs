@@ -74,11 +74,13 @@ const CLUSTER: &[CommandSpec] = &[
         .costs("O(N) where N is the number of bytes of the key.")
         .docs("3.0.0", "Returns the hash slot of a key."),
     session("cluster|countkeysinslot", 3, SessionCommand::ClusterCountKeysInSlot)
+        .uses_namespace(|_| true)
         .flags(Flags::STALE)
         .arguments(&[SLOT])
         .costs("O(N) where N is the number of keys in the slot's shard.")
         .docs("3.0.0", "Counts the keys of a slot that are on this node."),
     session("cluster|getkeysinslot", 4, SessionCommand::ClusterGetKeysInSlot)
+        .uses_namespace(|_| true)
         .flags(Flags::STALE)
         .arguments(&[SLOT, Argument::integer("count")])
         .tips(CHANGING)

@@ -23,6 +23,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs("O(N) where N is the number of changes returned.")
         .docs(OWN, "Returns the last changes of a key in a namespace with a history, newest first."),
     spec("asof", -1, SessionCommand::AsOf)
+        // A connection can always return to the present.
+        .uses_namespace(|args| !args.at(1).eq_ignore_ascii_case(b"NOW"))
         .arguments(&[Argument::one_of(
             "moment",
             &[Argument::string("time"), Argument::string("cursor").token("CURSOR"), Argument::word("now", "NOW")],
@@ -30,6 +32,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .optional()])
         .docs(OWN, "Makes the connection read a past state of its namespace, or returns the moment that it reads."),
     spec("changes", -2, SessionCommand::Changes)
+        .uses_namespace(|_| true)
         .arguments(&[
             Argument::one_of(
                 "start",

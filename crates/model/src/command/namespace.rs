@@ -28,6 +28,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs("Depends on subcommand.")
         .docs(OWN, "A container for commands about namespaces."),
     CommandSpec::new("consistency", -1, Group::Connection, Run::Session(SessionCommand::Consistency))
+        .uses_namespace(|_| true)
         .category(Categories::CONNECTION)
         .flags(ANY_TIME.with(Flags::NOSCRIPT).with(Flags::FAST))
         .arguments(&[

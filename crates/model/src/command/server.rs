@@ -90,6 +90,7 @@ const CONFIG: &[CommandSpec] = &[
         .differs("Never returns the password: `requirepass` is omitted while one is set.")
         .docs("2.0.0", "Returns the settings whose names match the patterns."),
     session("config|set", -4, SessionCommand::ConfigSet)
+        .uses_namespace(sets_namespace)
         .flags(ADMIN)
         .arguments(&[
             Argument::block("data", &[Argument::string("parameter"), Argument::string("value")]).multiple()
@@ -178,6 +179,12 @@ const COMMAND: &[CommandSpec] = &[
         .docs("7.0.0", "Extracts the keys and their access flags from a command."),
     about_table("command|help", 2, command_help).docs("5.0.0", "Lists the subcommands of COMMAND."),
 ];
+
+/// Returns whether `CONFIG SET` names a setting that belongs to a namespace.
+fn sets_namespace(args: Args<'_>) -> bool {
+    const NAMES: [&[u8]; 3] = [b"maxmemory", b"maxmemory-policy", b"notify-keyspace-events"];
+    args.from(2).iter().step_by(2).any(|name| NAMES.iter().any(|known| name.eq_ignore_ascii_case(known)))
+}
 
 fn config_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {
     Ok(help::of("config", CONFIG))

@@ -146,6 +146,9 @@ pub struct CommandSpec {
     /// Set if the options decide which permissions the command needs for its key. Replaces `key_flags` in
     /// access checks.
     pub key_access: Option<KeyAccessFn>,
+    /// Returns whether a command that the server executes, and that has no keys, reads or changes the selected
+    /// namespace with these arguments. See [`uses_selected_namespace`](CommandSpec::uses_selected_namespace).
+    pub(crate) uses_namespace: fn(Args<'_>) -> bool,
     /// Returns whether the command, with these arguments, may return or compare a key's version. Long-running
     /// scripts refuse such commands, because their speculative writes have no versions yet.
     pub uses_version: fn(Args<'_>) -> bool,
@@ -189,6 +192,7 @@ impl CommandSpec {
             event_order: EventOrder::AsChanged,
             blocking: None,
             key_access: None,
+            uses_namespace: |_| false,
             uses_version: |_| false,
             reports_version: false,
             reads_access_count: false,
@@ -317,6 +321,11 @@ impl CommandSpec {
         self
     }
 
+    pub(crate) const fn uses_namespace(mut self, uses: fn(Args<'_>) -> bool) -> CommandSpec {
+        self.uses_namespace = uses;
+        self
+    }
+
     pub(crate) const fn uses_version(mut self, uses: fn(Args<'_>) -> bool) -> CommandSpec {
         self.uses_version = uses;
         self
@@ -347,6 +356,19 @@ impl CommandSpec {
     /// read-only, because its effects are unknown before it runs.
     pub fn is_write(&self) -> bool {
         self.flags.has(Flags::WRITE) || self.runs_scripts() && !self.flags.has(Flags::READONLY)
+    }
+
+    /// Returns whether the command, with these arguments, reads or changes the keys, the history or the settings of
+    /// the selected namespace. The ACL rule `db=` must then allow that namespace.
+    pub fn uses_selected_namespace(&self, args: Args<'_>) -> bool {
+        match self.run {
+            Run::Data(_) | Run::Keyspace(_) => true,
+            // Commands such as `SSUBSCRIBE` declare their shard channels as keys, but use no namespace.
+            Run::Session(_) => {
+                self.takes_keys() && !self.flags.has(Flags::PUBSUB) || (self.uses_namespace)(args)
+            }
+            Run::Answer(_) | Run::Container => false,
+        }
     }
 
     /// Returns whether the command is `PUBLISH` or `SPUBLISH`.

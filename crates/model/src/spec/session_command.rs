@@ -109,6 +109,8 @@ pub enum SessionCommand {
     FunctionKill,
     Move,
     CopyToDatabase,
+    /// `SCAN` for a user who may access only some of the keys that it would examine.
+    ScanPermitted,
     AclDelUser,
     AclDryRun,
     AclGenPass,
