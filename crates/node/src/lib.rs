@@ -68,6 +68,7 @@ pub use functions::SentTo;
 pub use history::moment::PastMoment;
 pub use kvorum_catalog::eviction::Eviction;
 pub use kvorum_catalog::functions::{FunctionRow, Libraries, LibraryRow, RestorePolicy};
+pub use kvorum_catalog::keys::end_of_prefix;
 pub use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
 pub use kvorum_catalog::namespace::{Mode, NamespaceId, SHARDS_DEFAULT, SHARDS_MAX, STRONG_NAMESPACES};
 pub use kvorum_catalog::problem::{Problem, Severity};
@@ -88,6 +89,7 @@ pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic};
 pub use route::history::changes::ChangeOptions;
 pub use route::history::points::HistoryPoint;
 pub use route::long_read::LongRead;
+pub use route::scan_order::ScanOrder;
 pub use route::{Caller, Held, STALE_AGE_MAX_MS};
 pub use runtime::{
     ClusterStatus, DecisionCount, DecisionStatus, GroupStatus, LeavingStatus, NodeStatus, Nodes,

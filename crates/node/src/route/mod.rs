@@ -22,6 +22,7 @@ mod reroute;
 mod retry;
 mod router;
 mod scan;
+pub(crate) mod scan_order;
 mod scripts;
 mod single_member;
 mod split;

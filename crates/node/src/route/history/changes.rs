@@ -21,6 +21,11 @@ const GROUP_BYTES_MIN: usize = 16 << 10;
 /// How far the cursor of an idle namespace may lag. If it stayed at the last change, it would leave the history with it.
 const CURSOR_AGE_MS_MAX: u64 = 1_000;
 
+/// The number of reads after which a filtered page ends although it is not full, and the most changes that one of them
+/// asks for.
+const FILTERED_READS_MAX: u32 = 32;
+const FILTERED_COUNT_MAX: usize = 10_000;
+
 /// How many changes a client wants, and in which form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeOptions {
@@ -40,6 +45,11 @@ impl ChangeOptions {
     }
 }
 
+/// Returns whether the groups need not be asked. They have closed the stamp of a cursor when it was issued.
+fn is_caught_up(from: HistoryPoint, present: Position) -> bool {
+    from == HistoryPoint::Position(present)
+}
+
 impl Node {
     /// Returns the next changes after `from` whose keys begin with `prefix`. There may be none even though the page
     /// ends before the present.
@@ -50,26 +60,86 @@ impl Node {
         prefix: &Bytes,
         options: ChangeOptions,
     ) -> Result<FeedPage, ErrorReply> {
-        let shards = ShardRange::all_of(namespace);
-        let max_age_ms = if from == HistoryPoint::Now { 0 } else { CURSOR_AGE_MS_MAX };
-        let extent = self.extent(namespace, shards, Stamp::default(), max_age_ms).await?;
-        let (after, present) = (from.within(extent)?, Position::end_of(extent.clock));
-        // The groups have closed the stamp of a cursor when it was issued.
-        if after == present && matches!(from, HistoryPoint::Position(_)) {
+        let (after, present) = self.feed_range(namespace, from).await?;
+        if is_caught_up(from, present) {
             return Ok(FeedPage { changes: Vec::new(), end: after });
         }
+        let mut page = self.read_feed(namespace, (after, present), prefix, options).await?;
+        if self.complete(namespace, &mut page.changes, options).await? {
+            page.end = page.changes.last().map_or(after, |last| last.position);
+        }
+        Ok(page)
+    }
+
+    /// Like [`Node::changes`], but returns only the keys that pass `is_visible`. The page ends at one of its own changes
+    /// or between two commits, so that its end reveals neither the name nor the shard of a hidden key.
+    ///
+    /// A page also ends after many hidden changes that begin with `prefix`. A client that may not see them must
+    /// therefore not choose the prefix.
+    pub async fn visible_changes(
+        &self,
+        namespace: NamespaceId,
+        from: HistoryPoint,
+        (prefix, is_visible): (&Bytes, &(dyn Fn(&[u8]) -> bool + Sync)),
+        options: ChangeOptions,
+    ) -> Result<FeedPage, ErrorReply> {
+        let (after, present) = self.feed_range(namespace, from).await?;
+        let (mut changes, mut end, mut each) = (Vec::new(), after, options);
+        if is_caught_up(from, present) {
+            return Ok(FeedPage { changes, end });
+        }
+        let is_full = |changes: &[Change]| {
+            changes.len() >= options.count || changes.iter().map(Change::bytes).sum::<usize>() >= PAGE_BYTES
+        };
+        for reads in 1.. {
+            let page = self.read_feed(namespace, (end, present), prefix, each).await?;
+            let is_over = page.end == present || page.end <= end;
+            changes.extend(
+                page.changes.into_iter().filter(|change| change.key.as_deref().is_none_or(is_visible)),
+            );
+            end = page.end;
+            let is_long = reads >= FILTERED_READS_MAX && Position::end_of(end.completed()) > after;
+            if is_over || is_long || is_full(&changes) {
+                break;
+            }
+            each.count = (each.count * 2).min(FILTERED_COUNT_MAX);
+        }
+        let was_full = is_full(&changes);
+        let is_cut = self.complete(namespace, &mut changes, options).await? || was_full;
+        let last = changes.last().map_or(after, |last| last.position);
+        let end = if is_cut { last } else { last.max(Position::end_of(end.completed())) };
+        Ok(FeedPage { changes, end })
+    }
+
+    /// Returns the position of `from`, and that of the present.
+    async fn feed_range(
+        &self,
+        namespace: NamespaceId,
+        from: HistoryPoint,
+    ) -> Result<(Position, Position), ErrorReply> {
+        let max_age_ms = if from == HistoryPoint::Now { 0 } else { CURSOR_AGE_MS_MAX };
+        let extent =
+            self.extent(namespace, ShardRange::all_of(namespace), Stamp::default(), max_age_ms).await?;
+        Ok((from.within(extent)?, Position::end_of(extent.clock)))
+    }
+
+    /// Reads a page from each group, and merges them up to the position that all have reached.
+    async fn read_feed(
+        &self,
+        namespace: NamespaceId,
+        (after, present): (Position, Position),
+        prefix: &Bytes,
+        options: ChangeOptions,
+    ) -> Result<FeedPage, ErrorReply> {
         let work = |groups| HistoryWork::Feed { after, prefix: prefix.clone(), query: options.query(groups) };
         let (mut changes, mut end) = (Vec::new(), present);
-        for reply in self.ask_groups(namespace, (shards, extent.clock), work).await? {
+        for reply in self.ask_groups(namespace, (ShardRange::all_of(namespace), present.stamp), work).await? {
             let HistoryReply::Feed { page } = reply else { return Err(unexpected()) };
             changes.extend(page.changes);
             end = end.min(page.end);
         }
         changes.retain(|change| change.position <= end);
         changes.sort_unstable_by_key(|change| change.position);
-        if self.complete(namespace, &mut changes, options).await? {
-            end = changes.last().map_or(after, |last| last.position);
-        }
         Ok(FeedPage { changes, end })
     }
 
