@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the stream may be silent. The id that is then sent keeps the client's cursor within the history.
+/// How long the stream may be silent. The cursor that is then sent keeps the client within the history.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The pause before a page is requested again from groups that were unavailable.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -75,7 +75,10 @@ impl EventStream {
             self.unsent.push("\n\n");
         }
         if page.changes.is_empty() {
-            self.unsent.push(&format!("id: {}\n\n", cursor(page.end)));
+            // Some clients ignore an event without data. The type keeps it from the handlers of changes.
+            let cursor = cursor(page.end);
+            self.unsent
+                .push(&format!("id: {cursor}\nevent: cursor\ndata: {}\n\n", json!({ "cursor": cursor })));
         }
     }
 }

@@ -27,13 +27,15 @@ fn open_stream(api: &Api, query: &str, headers: &str) -> Client {
 }
 
 /// Returns the next value of a field of the stream's events.
-fn next(stream: &mut Client, name: &str) -> String {
+pub(crate) fn next(stream: &mut Client, name: &str) -> String {
     let mut lines = std::iter::repeat_with(|| stream.line()).take(1000);
     lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(": ")?.to_owned())).unwrap()
 }
 
-fn next_data(stream: &mut Client) -> Value {
-    serde_json::from_str(&next(stream, "data")).unwrap()
+/// Returns the next change, and skips the events that have only a cursor.
+pub(crate) fn next_data(stream: &mut Client) -> Value {
+    let events = std::iter::repeat_with(|| serde_json::from_str::<Value>(&next(stream, "data")).unwrap());
+    events.take(10).find(|data| data.get("event").is_some()).unwrap()
 }
 
 #[test]
@@ -92,5 +94,18 @@ fn a_stream_resumes_after_its_last_event_and_ends_with_an_error_instead_of_a_gap
     let mut resumed = open_stream(&api, "?prefix=k&cursor=0", &last_id);
     assert_eq!(next_data(&mut resumed)["key"], "k2");
     client.script(&[("NAMESPACE SET 0 history 0", "+OK|")]);
-    assert_eq!(next(&mut resumed, "event"), "error");
+    let mut kinds = std::iter::repeat_with(|| next(&mut resumed, "event")).take(10);
+    assert_eq!(kinds.find(|kind| kind != "cursor").unwrap(), "error");
+}
+
+// Regression: the cursor was sent as an id without data. Some clients ignore such an event, reconnect without
+// `Last-Event-ID`, and miss the changes in between.
+#[test]
+fn a_cursor_without_a_change_is_sent_in_a_typed_event_with_data() {
+    let (api, _client) = with_history();
+    let mut stream = open_stream(&api, "?prefix=k", "");
+    let id = next(&mut stream, "id");
+    assert_eq!(stream.line(), "event: cursor");
+    assert_eq!(stream.line(), format!("data: {}", json!({ "cursor": id })));
+    assert_eq!(stream.line(), "");
 }
