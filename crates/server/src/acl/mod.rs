@@ -11,6 +11,7 @@ mod commands;
 pub(crate) mod file;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzz;
+mod identity;
 mod key_access;
 mod log;
 pub(crate) mod logins;
@@ -24,16 +25,19 @@ mod table;
 pub(crate) mod tokens;
 pub(crate) mod trust;
 mod user;
+mod visibility;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use fuzz::rules as fuzz_rules;
+pub(crate) use identity::Identity;
 pub(crate) use log::{AclLog, ENTRIES_MAX, Event};
-pub(crate) use rights::{Denied, KeyVisibility, Namespace, Rights};
+pub(crate) use rights::{Denied, Namespace, Rights};
 pub(crate) use script::script_guard;
 pub(crate) use table::UserTable;
 pub(crate) use user::{
     DEFAULT, User, constant_time_eq, has_short_password, is_valid_user_name, merge_selectors,
 };
+pub(crate) use visibility::KeyVisibility;
 
 use crate::settings::ServerSettings;
 use kvorum_model::{CommandSpec, ErrorReply, Flags};

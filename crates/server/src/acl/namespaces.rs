@@ -1,8 +1,10 @@
-//! The effect of the rule `db=` on commands and messages that are not tied to the selected namespace.
+//! The effect of the rule `db=`, and of key patterns, on commands and messages that are not tied to the selected
+//! namespace.
 
+use super::key_access::READ;
 use super::rights::{CompiledSelector, Rights};
 use crate::base::key_event::KeyEvent;
-use kvorum_model::{Args, CommandSpec, Run, SessionCommand, find};
+use kvorum_model::{Args, CommandSpec, Run, SessionCommand, find, resolve};
 
 /// Whether a command reveals, replaces or stops code that the clients of all namespaces share.
 pub(super) fn affects_all_namespaces(spec: &CommandSpec, args: Args<'_>) -> bool {
@@ -46,6 +48,31 @@ impl Rights {
         let allows = |one: &CompiledSelector| {
             one.may_use_namespace(event.namespace) && one.may_use_channel(channel, false)
         };
-        self.is_all() || self.selectors.iter().any(allows)
+        self.is_all()
+            || self.selectors.iter().any(allows)
+                && (self.has_no_key_pattern() || self.may_be_notified(Some(event.namespace), event.key))
+    }
+
+    /// Returns whether the output of `command`, such as `monitor`, may show a command that ran in a namespace. A user
+    /// with key patterns sees it only if it has keys and may use no others than those that the user may read.
+    pub(crate) fn may_watch(&self, command: &str, namespace: &[u8], args: Args<'_>) -> bool {
+        let reads_all =
+            |one: &CompiledSelector| one.may_use_namespace(namespace) && one.may_access_all_keys(READ);
+        let has_readable_keys = |spec: &CommandSpec| {
+            let mut keys = spec.keys_of(args).peekable();
+            keys.peek().is_some()
+                && !spec.makes_keys(args)
+                && keys.all(|key| self.may_be_notified(Some(namespace), key))
+        };
+        self.may_observe(command, namespace)
+            && (self.has_no_key_pattern()
+                || self.selectors.iter().any(reads_all)
+                || resolve(args).is_ok_and(has_readable_keys))
+    }
+
+    /// Returns whether no rule mentions keys. Such a user exists only to observe, as a listener for expired keys or a
+    /// metrics exporter does, and would see nothing if the output were restricted to readable keys.
+    fn has_no_key_pattern(&self) -> bool {
+        self.selectors.iter().all(|one| one.keys.as_ref().is_some_and(Vec::is_empty))
     }
 }

@@ -2,6 +2,7 @@
 //! before each command.
 
 use super::commands::CommandSet;
+use super::identity::Identity;
 use super::key_access::{READ, WRITE, access};
 use super::namespaces::affects_all_namespaces;
 use super::patterns::Pattern;
@@ -11,7 +12,7 @@ use crate::acl::audit;
 use crate::base::key_event::KeyEvent;
 use bytes::Bytes;
 use kvorum_model::{
-    Args, CommandSpec, ErrorReply, Flags, Keyspace, Reply, Run, SessionCommand, cross_database_spec,
+    Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, cross_database_spec,
 };
 use kvorum_node::{NamespaceId, STRONG_NAMESPACES};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -57,14 +58,6 @@ impl Denied {
             Denied::Key(_, name) | Denied::Channel(_, name) => name.clone(),
         }
     }
-}
-
-/// The keys under a prefix that a user may see.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum KeyVisibility {
-    All,
-    /// The user may see at most the keys that start with one of these prefixes.
-    Some(Vec<Bytes>),
 }
 
 /// The namespaces that a selector allows.
@@ -116,7 +109,7 @@ pub(crate) struct Namespace<'n> {
 pub(super) struct CompiledSelector {
     pub(super) commands: CommandSet,
     /// The allowed key patterns with their access masks, or `None` for all keys.
-    keys: Option<Vec<(u8, Pattern)>>,
+    pub(super) keys: Option<Vec<(u8, Pattern)>>,
     /// The allowed channel patterns, or `None` for all channels.
     channels: Option<Vec<(Bytes, Pattern)>>,
     /// The allowed namespaces, or `None` for all namespaces.
@@ -128,7 +121,7 @@ pub(super) struct CompiledSelector {
 pub(crate) struct Rights {
     /// Whether the user may run every command on all keys, channels and namespaces.
     is_all: bool,
-    user: Bytes,
+    user: Identity,
     pub(super) selectors: Vec<CompiledSelector>,
     /// The user's name and rules, without passwords, as they are sent to the nodes that run the user's
     /// scripts.
@@ -141,19 +134,10 @@ fn access_to_all(spec: &CommandSpec) -> Option<u8> {
     match spec.run {
         Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll) => Some(WRITE),
         Run::Keyspace(Keyspace::RandomKey) => Some(READ),
-        Run::Session(SessionCommand::ClusterGetKeysInSlot) => Some(READ),
+        Run::Session(SessionCommand::ClusterGetKeysInSlot | SessionCommand::ClusterCountKeysInSlot) => {
+            Some(READ)
+        }
         _ => None,
-    }
-}
-
-/// Whether a command works on data, and so needs its namespace.
-fn needs_namespace(spec: &CommandSpec) -> bool {
-    match spec.run {
-        Run::Data(_) | Run::Keyspace(_) => true,
-        Run::Session(SessionCommand::ClusterGetKeysInSlot | SessionCommand::ClusterCountKeysInSlot) => true,
-        // Commands such as `SSUBSCRIBE` declare their shard channels as keys, but use no namespace.
-        Run::Session(_) => spec.takes_keys() && !spec.flags.has(Flags::PUBSUB),
-        Run::Answer(_) | Run::Container => false,
     }
 }
 
@@ -195,7 +179,7 @@ impl CompiledSelector {
         self.keys.as_ref().is_none_or(|keys| keys.iter().any(fits))
     }
 
-    fn may_access_all_keys(&self, access: u8) -> bool {
+    pub(super) fn may_access_all_keys(&self, access: u8) -> bool {
         let fits =
             |(allowed, pattern): &(u8, Pattern)| allowed & access == access && *pattern == Pattern::All;
         self.keys.as_ref().is_none_or(|keys| keys.iter().any(fits))
@@ -227,7 +211,7 @@ impl CompiledSelector {
             let fits = if is_for_all {
                 databases.numbers == all_numbered
             } else {
-                !needs_namespace(spec) || databases.has(&namespace)
+                !spec.uses_selected_namespace(args) || databases.has(&namespace)
             };
             let names_other = named_databases(spec, args).is_some_and(|name| !self.may_use_namespace(name));
             if !fits || names_other || affects_all_namespaces(spec, args) {
@@ -273,12 +257,18 @@ impl CompiledSelector {
 }
 
 impl Rights {
+    /// Compiles the rights of a user whose creation is not recorded.
     pub(crate) fn new(name: &[u8], user: &User) -> Rights {
+        Rights::of(Identity::named(name), user)
+    }
+
+    pub(super) fn of(identity: Identity, user: &User) -> Rights {
         let selectors = || std::iter::once(&user.root).chain(&user.others);
         let is_all = selectors().any(Selector::is_all);
-        let script_rules = (!is_all).then(|| [name, b" ", &user.rules_text()[..]].concat().into());
+        let script_rules =
+            (!is_all).then(|| [&identity.name[..], b" ", &user.rules_text()[..]].concat().into());
         let selectors = selectors().filter_map(CompiledSelector::of).collect();
-        Rights { is_all, user: Bytes::copy_from_slice(name), selectors, script_rules }
+        Rights { is_all, user: identity, selectors, script_rules }
     }
 
     /// Compiles the rights of a script's caller in `namespace`. `rules` is the result of
@@ -302,7 +292,7 @@ impl Rights {
             Some(compiled)
         };
         let selectors = selectors.filter_map(compiled).collect();
-        Rights { is_all: false, user: Bytes::copy_from_slice(name), selectors, script_rules: None }
+        Rights { is_all: false, user: Identity::named(name), selectors, script_rules: None }
     }
 
     /// Whether the user may do everything.
@@ -312,7 +302,17 @@ impl Rights {
 
     /// The name of the user.
     pub(crate) fn user(&self) -> &Bytes {
+        &self.user.name
+    }
+
+    /// The user, as opposed to earlier and later ones with the same name.
+    pub(crate) fn identity(&self) -> &Identity {
         &self.user
+    }
+
+    /// Returns whether both grant the same.
+    pub(crate) fn has_same_rules(&self, other: &Rights) -> bool {
+        self.script_rules == other.script_rules
     }
 
     /// Returns the rules that the user's scripts must obey, or `None` if they are unrestricted.
@@ -412,70 +412,11 @@ impl Rights {
         self.is_all || self.selectors.iter().any(may)
     }
 
-    /// Whether the user may see a key in the reply to this command.
-    fn may_see(&self, spec: &'static CommandSpec, namespace: Option<Namespace<'_>>, key: &[u8]) -> bool {
-        let may = |one: &CompiledSelector| {
-            one.may_access_key(key, 0)
-                && one.commands.has(spec, Args::new(&[]))
-                && one.databases.as_ref().zip(namespace.as_ref()).is_none_or(|(all, one)| all.has(one))
-        };
-        self.selectors.iter().any(may)
-    }
-
-    /// Returns which of the keys that start with `prefix` the user may see in the reply to this command.
-    pub(crate) fn visibility_under(
-        &self,
-        spec: &'static CommandSpec,
-        namespace: Namespace<'_>,
-        prefix: &[u8],
-    ) -> KeyVisibility {
-        let mut places = Vec::new();
-        for one in &self.selectors {
-            let is_here = one.databases.as_ref().is_none_or(|all| all.has(&namespace));
-            if !is_here || !one.commands.has(spec, Args::new(&[])) {
-                continue;
-            }
-            let Some(keys) = &one.keys else { return KeyVisibility::All };
-            for (_, pattern) in keys {
-                let start = pattern.start();
-                match pattern {
-                    Pattern::All | Pattern::Prefix(_) if prefix.starts_with(&start) => {
-                        return KeyVisibility::All;
-                    }
-                    _ if start.starts_with(prefix) => places.push(start),
-                    _ if prefix.starts_with(&start) => places.push(Bytes::copy_from_slice(prefix)),
-                    _ => {}
-                }
-            }
-        }
-        if self.is_all { KeyVisibility::All } else { KeyVisibility::Some(places) }
-    }
-
-    /// Removes keys that the user may not access from a reply to `SCAN` or `KEYS`, which list all keys.
-    pub(crate) fn filter(
-        &self,
-        spec: &'static CommandSpec,
-        namespace: Option<Namespace<'_>>,
-        reply: &mut Reply,
-    ) {
-        let Run::Keyspace(kind @ (Keyspace::Scan | Keyspace::Keys)) = spec.run else { return };
-        let Reply::Array(items) = reply else { return };
-        if self.is_all {
-            return;
-        }
-        let keys = match (kind, items.as_mut_slice()) {
-            (Keyspace::Scan, [_, Reply::Array(keys)]) => keys,
-            (Keyspace::Scan, _) => return,
-            _ => items,
-        };
-        keys.retain(|key| matches!(key, Reply::Bulk(key) if self.may_see(spec, namespace, key)));
-    }
-
     /// The error for a command, in the words of Redis 7.2.
     pub(crate) fn error(&self, spec: &CommandSpec, denied: &Denied) -> String {
         match denied {
             Denied::Command => {
-                let user = String::from_utf8_lossy(&self.user);
+                let user = String::from_utf8_lossy(self.user());
                 format!("User {user} has no permissions to run the '{}' command", spec.name)
             }
             Denied::Database => "No permissions to access a database".to_owned(),
@@ -491,6 +432,6 @@ impl Rights {
             Denied::Channel(_, name) => (name, &b"channel"[..]),
             _ => return self.error(spec, denied).into_bytes(),
         };
-        [&b"User "[..], &self.user, b" has no permissions to access the '", name, b"' ", kind].concat()
+        [&b"User "[..], self.user(), b" has no permissions to access the '", name, b"' ", kind].concat()
     }
 }

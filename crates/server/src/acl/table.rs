@@ -1,5 +1,6 @@
 //! An immutable snapshot of all users with their compiled rights.
 
+use super::identity::{Identity, stored_rules};
 use super::rights::Rights;
 use super::user::{DEFAULT, User, constant_time_eq};
 use crate::settings::ServerSettings;
@@ -31,7 +32,7 @@ impl UserTable {
     pub(crate) fn of(users: &Users) -> UserTable {
         let known = users.rows.iter().map(|(name, rules)| {
             let user = User::stored(&rules.0);
-            let rights = Arc::new(Rights::new(&name.0, &user));
+            let rights = Arc::new(Rights::of(Identity::stored(&name.0, &rules.0), &user));
             (name.0.clone(), CompiledUser { user, rights })
         });
         UserTable { version: users.version, users: known.collect() }
@@ -63,6 +64,17 @@ impl UserTable {
         }
     }
 
+    /// Returns the current rights of a user who has logged in earlier, or `None` if that user has been deleted, even if
+    /// another has the name now.
+    pub(crate) fn current_rights(&self, user: &Identity) -> Option<Arc<Rights>> {
+        self.rights(&user.name).filter(|rights| rights.identity().continues(user))
+    }
+
+    /// Returns the form in which the next version of the users stores these rules of a user.
+    pub(crate) fn stored_rules(&self, name: &[u8], rules: &[u8]) -> Vec<u8> {
+        stored_rules(rules, self.rights(name).map_or(self.version + 1, |rights| rights.identity().created))
+    }
+
     /// The rights of new connections.
     pub(crate) fn rights_of_default(&self) -> Arc<Rights> {
         self.rights(DEFAULT).unwrap_or_else(|| Arc::clone(&ALL))
@@ -76,9 +88,9 @@ impl UserTable {
         }
     }
 
-    /// Returns a user's password hashes, or `None` if the user cannot log in.
+    /// Returns a text that changes with a user's passwords and identity, or `None` if the user cannot log in.
     pub(crate) fn passwords(&self, settings: &ServerSettings, name: &[u8]) -> Option<String> {
-        self.user(settings, name)?.passwords()
+        Some(format!("{} {}", self.rights(name)?.identity().created, self.user(settings, name)?.passwords()?))
     }
 
     /// The names of all users.

@@ -26,7 +26,7 @@ impl EventFilter {
         if self.client.endpoint == Endpoint::RespCluster && !self.node.is_primary_of(slot(event.key)) {
             return false;
         }
-        let rights = self.acl.table().rights(&self.client.user());
+        let rights = self.client.rights(&self.acl.table());
         rights.is_some_and(|rights| rights.may_receive(&event, channel))
     }
 }

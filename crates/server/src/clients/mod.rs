@@ -1,4 +1,5 @@
-//! Open connections of the Redis protocol, for `CLIENT LIST` and the idle timeout.
+//! Open connections of the Redis protocol and running HTTP requests, for `CLIENT LIST`, `CLIENT KILL` and the idle
+//! timeout.
 
 pub(crate) mod blocked;
 pub(crate) mod event_filter;
@@ -9,7 +10,7 @@ pub(crate) mod renewal;
 pub(crate) mod staleness;
 pub(crate) mod tracking_table;
 
-use crate::acl::DEFAULT;
+use crate::acl::{DEFAULT, Identity, Rights, UserTable};
 use crate::base::endpoint::Endpoint;
 use crate::clients::mailbox::Mailbox;
 use crate::memory::{Account, Memory, Reservation};
@@ -27,7 +28,7 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-/// A connection of the Redis protocol.
+/// A connection of the Redis protocol, or an HTTP request.
 pub(crate) struct Client {
     pub(crate) id: u64,
     /// The listener that accepted the connection.
@@ -64,7 +65,7 @@ pub(crate) struct Client {
 #[derive(Debug, Clone)]
 pub(crate) struct ClientAttributes {
     pub(crate) name: Bytes,
-    pub(crate) user: Bytes,
+    pub(crate) user: Identity,
     pub(crate) library: Bytes,
     pub(crate) library_version: Bytes,
     pub(crate) namespace: NamespaceId,
@@ -142,7 +143,12 @@ impl Client {
 
     /// The name of the client's user.
     pub(crate) fn user(&self) -> Bytes {
-        self.facts.lock().user.clone()
+        self.facts.lock().user.name.clone()
+    }
+
+    /// Returns the rights of the client's user, or `None` if that user has been deleted.
+    pub(crate) fn rights(&self, users: &UserTable) -> Option<Arc<Rights>> {
+        users.current_rights(&self.facts.lock().user)
     }
 
     /// Returns the user names in the client's certificate, or `None` if the client presented no certificate
@@ -159,8 +165,8 @@ impl Client {
     }
 
     /// Sets the user that the connection is authenticated as.
-    pub(crate) fn set_user(&self, user: Bytes) {
-        self.facts.lock().user = user;
+    pub(crate) fn set_user(&self, user: &Identity) {
+        self.facts.lock().user = user.clone();
     }
 
     /// Records whether the client is logged in, or needs no password.
@@ -174,9 +180,11 @@ impl Client {
         *self.acl_disconnect.lock() = Some(false);
     }
 
-    /// Ends the postponement. Returns whether the connection must now close itself.
+    /// Returns whether the connection must now close itself. If not, the postponement ends.
     pub(crate) fn take_acl_disconnect(&self) -> bool {
-        self.acl_disconnect.lock().take() == Some(true)
+        let mut postponed = self.acl_disconnect.lock();
+        *postponed = postponed.filter(|is_due| *is_due);
+        postponed.is_some()
     }
 
     /// Closes the connection because of its user's permissions.
@@ -187,7 +195,7 @@ impl Client {
         }
     }
 
-    /// The flags of `CLIENT LIST`, in Redis' order.
+    /// The flags of `CLIENT LIST`, in Redis' order. `H` marks an HTTP request.
     pub(crate) fn flag_letters(&self, facts: &ClientAttributes) -> String {
         let tracks = facts.tracking.is_some();
         let flag_letters = [
@@ -199,6 +207,7 @@ impl Client {
             (facts.tracking.is_some_and(|(is_broadcast, _)| is_broadcast), 'B'),
             (self.account.is_spared(), 'e'),
             (facts.no_touch, 'T'),
+            (self.endpoint == Endpoint::Http, 'H'),
         ];
         let flag_letters: String =
             flag_letters.into_iter().filter(|(is_so, _)| *is_so).map(|(_, letter)| letter).collect();
@@ -246,7 +255,7 @@ impl Client {
             facts.namespace.number().map_or(-1, i32::from),
             u8::from(unsent > 0),
             facts.last_command,
-            String::from_utf8_lossy(&facts.user),
+            String::from_utf8_lossy(&facts.user.name),
             facts.protocol,
             String::from_utf8_lossy(&facts.library),
             String::from_utf8_lossy(&facts.library_version),
@@ -257,6 +266,15 @@ impl Client {
     }
 }
 
+/// Returns whether a running HTTP request may continue.
+pub(crate) type IsAllowed = Box<dyn Fn() -> bool + Send + Sync>;
+
+/// A running HTTP request.
+struct Request {
+    client: Arc<Client>,
+    is_allowed: IsAllowed,
+}
+
 /// All open connections.
 #[derive(Default)]
 pub(crate) struct Clients {
@@ -264,6 +282,8 @@ pub(crate) struct Clients {
     /// Connections of all protocols, HTTP included.
     connections: AtomicUsize,
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
+    /// There is at most one for each HTTP connection.
+    requests: Mutex<BTreeMap<u64, Arc<Request>>>,
 }
 
 impl Clients {
@@ -319,7 +339,7 @@ impl Clients {
             busy: AtomicBool::new(false),
             facts: Mutex::new(ClientAttributes {
                 name: Bytes::new(),
-                user: Bytes::from_static(DEFAULT),
+                user: Identity::named(DEFAULT),
                 library: Bytes::new(),
                 library_version: Bytes::new(),
                 namespace: NamespaceId::ZERO,
@@ -356,12 +376,40 @@ impl Clients {
         self.open.lock().remove(&client.id);
     }
 
-    /// The connection with this id.
+    /// Registers an HTTP request. Killing it closes its connection.
+    pub(crate) fn begin_request(&self, client: &Arc<Client>, is_allowed: IsAllowed) {
+        *client.task.lock() = client.account.task();
+        self.requests.lock().insert(client.id, Arc::new(Request { client: Arc::clone(client), is_allowed }));
+    }
+
+    /// Removes an HTTP request. Its connection may go on to serve another user.
+    pub(crate) fn end_request(&self, client: &Client) {
+        *client.task.lock() = None;
+        self.requests.lock().remove(&client.id);
+    }
+
+    /// Ends the HTTP requests whose user, token or permission no longer exists.
+    pub(crate) fn end_revoked_requests(&self) {
+        let requests: Vec<_> = self.requests.lock().values().cloned().collect();
+        for request in requests.iter().filter(|request| !(request.is_allowed)()) {
+            request.client.disconnect_for_acl();
+        }
+    }
+
+    /// The connection of the Redis protocol with this id.
     pub(crate) fn find(&self, id: u64) -> Option<Arc<Client>> {
         self.open.lock().get(&id).cloned()
     }
 
-    /// All open connections, the oldest first.
+    /// The connections of the Redis protocol and the running HTTP requests, the oldest first.
+    pub(crate) fn with_requests(&self) -> Vec<Arc<Client>> {
+        let mut all = self.list();
+        all.extend(self.requests.lock().values().map(|request| Arc::clone(&request.client)));
+        all.sort_by_key(|client| client.id);
+        all
+    }
+
+    /// The connections of the Redis protocol, the oldest first.
     pub(crate) fn list(&self) -> Vec<Arc<Client>> {
         self.open.lock().values().cloned().collect()
     }

@@ -57,7 +57,7 @@ impl Monitors {
         self.count.load(Relaxed) > 0
     }
 
-    /// Sends a command to the monitoring connections whose user may observe `database`.
+    /// Sends a command to the monitoring connections whose user may see it.
     pub(crate) fn show(&self, users: &UserTable, client: &Client, database: &str, args: Args<'_>) {
         let now = crate::base::time::since_epoch();
         let mut line =
@@ -72,8 +72,8 @@ impl Monitors {
         }
         let line: Arc<str> = line.into();
         for monitor in self.watching.lock().values() {
-            let rights = users.rights(&monitor.client.user());
-            if rights.is_some_and(|rights| rights.may_observe("monitor", database.as_bytes())) {
+            let rights = monitor.client.rights(users);
+            if rights.is_some_and(|rights| rights.may_watch("monitor", database.as_bytes(), args)) {
                 monitor.mailbox.put(Message::Line(Arc::clone(&line)));
             }
         }

@@ -31,7 +31,10 @@ pub(crate) async fn change<T>(
     for _ in 0..ATTEMPTS_MAX {
         reload_users(shared);
         let table = shared.acl.table();
-        let (rows, result) = make(&table)?;
+        let (mut rows, result) = make(&table)?;
+        for (name, rules) in &mut rows {
+            *rules = rules.as_ref().map(|rules| Text(table.stored_rules(&name.0, &rules.0).into()));
+        }
         if rows.is_empty() && !shared.node.is_clustered() {
             return Ok(result);
         }
@@ -48,7 +51,7 @@ pub(crate) async fn change<T>(
 }
 
 /// Compiles the users if there is a newer version. Closes the connections of deleted users and connections
-/// with a subscription that is no longer allowed.
+/// with a subscription or an HTTP request that is no longer allowed.
 pub(crate) fn reload_users(shared: &Shared) {
     let _reloading = shared.acl.reloading.lock();
     let (before, table) = {
@@ -63,8 +66,9 @@ pub(crate) fn reload_users(shared: &Shared) {
     warn_if_opened(&shared.settings(), &before, &table);
     shared.invalidate_sessions();
     let mut subscribers: HashMap<u64, (Arc<Client>, Arc<crate::acl::Rights>)> = HashMap::new();
-    for client in shared.clients.list() {
-        match table.rights(&client.user()) {
+    shared.clients.end_revoked_requests();
+    for client in shared.clients.with_requests() {
+        match client.rights(&table) {
             None => client.disconnect_for_acl(),
             Some(rights) if client.is_subscriber() && !rights.is_all() => {
                 subscribers.insert(client.id, (client, rights));

@@ -123,7 +123,7 @@ impl TrackingTable {
         while known.bytes > TRACKED_KEYS_BYTES_MAX
             && let Some(key) = known.readers.keys().next().cloned()
         {
-            self.invalidate_readers(&mut known, &key, None);
+            self.invalidate_readers(&mut known, &key, None, None);
         }
     }
 
@@ -158,7 +158,7 @@ impl TrackingTable {
             return;
         }
         let key = &publication.channel;
-        self.invalidate_readers(&mut known, key, by);
+        self.invalidate_readers(&mut known, key, publication.namespace(), by);
         for (id, tracker) in &known.clients {
             let begins = |prefixes: &Vec<Bytes>| prefixes.iter().any(|prefix| key.starts_with(prefix));
             if tracker.prefixes.as_ref().is_some_and(begins)
@@ -172,17 +172,29 @@ impl TrackingTable {
 
     /// Returns whether the user of a client that has not read a key may be notified of writes to it.
     fn may_be_notified(&self, tracker: &Tracker, written: &Publication) -> bool {
-        let rights = self.acl.table().rights(&tracker.client.user());
+        let rights = tracker.client.rights(&self.acl.table());
         rights.is_some_and(|rights| rights.may_be_notified(written.namespace(), &written.channel))
     }
 
-    fn invalidate_readers(&self, known: &mut TrackingState, key: &Bytes, by: Option<u64>) {
+    /// Invalidates the copies of a key. `namespace` is where it was written, if that is known.
+    fn invalidate_readers(
+        &self,
+        known: &mut TrackingState,
+        key: &Bytes,
+        namespace: Option<&[u8]>,
+        by: Option<u64>,
+    ) {
         let Some((key, readers)) = known.readers.remove_entry(key) else { return };
         known.bytes -= key.len() + KEY_OVERHEAD_BYTES + READER_BYTES * (readers.len() - 1);
+        let users = self.acl.table();
         for reader in readers {
             let tracker = known.clients.get(&reader.id).filter(|tracker| tracker.prefixes.is_none());
             let Some(tracker) = tracker else { continue };
-            if !tracker.no_loop || by != Some(reader.id) {
+            let rights = tracker.client.rights(&users);
+            if rights.zip(namespace).is_some_and(|(rights, namespace)| !rights.may_use_namespace(namespace)) {
+                // Keys are tracked by name alone, and the client has read this one in another namespace.
+                known.note(reader, &key);
+            } else if !tracker.no_loop || by != Some(reader.id) {
                 self.send_invalidation(tracker, Some(key.clone()));
             } else if reader.follows_write {
                 // The client may have read the key after this write, and `NOLOOP` lets it keep that copy.

@@ -1,11 +1,13 @@
 //! Follows the changes of a namespace for one user, over RESP or HTTP.
 
-use crate::acl::{Denied, Namespace, STALE_USERS};
+use crate::acl::trust::NO_USERS;
+use crate::acl::{Denied, Identity, KeyVisibility, Namespace, Rights, STALE_USERS};
 use crate::base::time;
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{Args, ErrorReply, resolve, type_name};
+use kvorum_model::{Args, CommandSpec, ErrorReply, resolve, type_name};
 use kvorum_node::{Change, ChangeKind, ChangeOptions, FeedPage, HistoryPoint, NamespaceId, Position};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The default and the maximum number of changes in a page of the feed.
@@ -19,7 +21,7 @@ const EMPTY_PAGE_EVERY: Duration = Duration::from_millis(10);
 /// A consumer's place in the feed, and what it wants to receive.
 pub(crate) struct Feed {
     pub(crate) namespace: NamespaceId,
-    pub(crate) user: Bytes,
+    pub(crate) user: Identity,
     pub(crate) from: HistoryPoint,
     pub(crate) prefix: Bytes,
     pub(crate) options: ChangeOptions,
@@ -57,29 +59,54 @@ impl Feed {
         Ok(page)
     }
 
+    /// Reads a page. The permissions are looked up for each, because a feed can outlast them.
     async fn read(&mut self, shared: &Shared) -> Result<FeedPage, ErrorReply> {
-        let mut page =
-            Box::pin(shared.node.changes(self.namespace, self.from, &self.prefix, self.options)).await?;
-        self.filter(shared, &mut page.changes)?;
-        self.from = HistoryPoint::Position(page.end);
-        Ok(page)
+        let mut rights = self.rights(shared).await?;
+        loop {
+            let page = Box::pin(self.read_as(shared, &rights)).await?;
+            // The page may have changes that were made after a permission was revoked.
+            let current = self.rights(shared).await?;
+            if current.has_same_rules(&rights) {
+                self.from = HistoryPoint::Position(page.end);
+                return Ok(page);
+            }
+            rights = current;
+        }
     }
 
-    /// Removes the changes that the user may not read. The permissions are looked up for each page, because a feed can
-    /// outlast them.
-    fn filter(&self, shared: &Shared, changes: &mut Vec<Change>) -> Result<(), ErrorReply> {
-        if shared.acl.is_stale(&self.user) {
+    async fn read_as(&self, shared: &Shared, rights: &Rights) -> Result<FeedPage, ErrorReply> {
+        let (id, spec, name) = (self.namespace, command()?.0, || shared.name_of(self.namespace));
+        let visibility = rights.visibility_under(spec, Namespace { id, name: &name }, &self.prefix);
+        let KeyVisibility::Some(starts) = visibility else {
+            return shared.node.changes(id, self.from, &self.prefix, self.options).await;
+        };
+        let is_visible = |key: &[u8]| {
+            key.starts_with(&self.prefix) && rights.may_read(spec, Namespace { id, name: &name }, key)
+        };
+        shared.node.visible_changes(id, self.from, (&starts.common(), &is_visible), self.options).await
+    }
+
+    /// Returns the user's current rights, or an error if they do not allow the feed.
+    async fn rights(&self, shared: &Shared) -> Result<Arc<Rights>, ErrorReply> {
+        if !shared.acl.trust.wait().await {
+            return Err(ErrorReply::new(NO_USERS));
+        }
+        if shared.acl.is_stale(&self.user.name) {
             return Err(ErrorReply::new(STALE_USERS));
         }
-        let rights = shared.acl.table().rights(&self.user);
+        let rights = shared.acl.table().current_rights(&self.user);
         let rights = rights.ok_or_else(|| ErrorReply::new("NOPERM the user has been deleted"))?;
-        let (args, name) = (Args::new(&[b"CHANGES", b"$"]), || shared.name_of(self.namespace));
-        let (spec, namespace) = (resolve(args)?, Namespace { id: self.namespace, name: &name });
+        let ((spec, args), name) = (command()?, || shared.name_of(self.namespace));
         let refused = |denied: Denied| ErrorReply::new(format!("NOPERM {}", rights.error(spec, &denied)));
-        rights.check(spec, args, namespace).map_err(refused)?;
-        changes.retain(|change| change.key.as_ref().is_none_or(|key| rights.may_read(spec, namespace, key)));
-        Ok(())
+        rights.check(spec, args, Namespace { id: self.namespace, name: &name }).map_err(refused)?;
+        Ok(rights)
     }
+}
+
+/// Returns the command whose permission the feed needs.
+fn command() -> Result<(&'static CommandSpec, Args<'static>), ErrorReply> {
+    let args = Args::new(&[b"CHANGES", b"$"]);
+    Ok((resolve(args)?, args))
 }
 
 /// Returns the name of a change's event, and that of the key's type after it.

@@ -6,5 +6,6 @@ pub(crate) mod eviction;
 pub(crate) mod expiry;
 pub(crate) mod feed;
 mod own;
+pub(crate) mod permitted_scan;
 pub(crate) mod request_ids;
 pub(crate) mod retryable_errors;

@@ -10,7 +10,7 @@ use super::{console, home};
 use crate::acl::tokens;
 use crate::acl::{Rights, UserTable};
 use crate::net::stream::Stream;
-use crate::settings::ServerSettings;
+use crate::settings::{ConsoleAccess, ServerSettings};
 use crate::shared::Shared;
 use hyper::header::{
     AUTHORIZATION, CONTENT_RANGE, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, WWW_AUTHENTICATE,
@@ -18,7 +18,8 @@ use hyper::header::{
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, StatusCode, Version};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::RawFd;
 use std::sync::Arc;
 
 /// The header in which a browser says whether a request comes from another site.
@@ -29,8 +30,21 @@ const FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 
 /// The login that a request's token represents, or `None` if the token is no longer valid. Requests with a
 /// token carry it as an extension.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct TokenLogin(pub(super) Option<tokens::Login>);
+
+impl TokenLogin {
+    /// Looks up the login for a token.
+    pub(super) fn of(shared: &Shared, token: &[u8]) -> TokenLogin {
+        let (settings, table) = (shared.settings(), shared.acl.table());
+        let passwords = |user: &[u8]| table.passwords(&settings, user);
+        let login = shared.tokens.find(token, crate::base::time::now(), passwords);
+        TokenLogin(login.filter(|_| settings.console != ConsoleAccess::Off).map(|login| tokens::Login {
+            reads_only: login.reads_only || settings.console == ConsoleAccess::Read,
+            ..login
+        }))
+    }
+}
 
 /// The authentication state of a connection. Each request carries it as an extension.
 #[derive(Clone, Default)]
@@ -38,6 +52,8 @@ pub(super) struct ConnectionAuth {
     /// Whether only health checks are served, because the client did not present the required certificate.
     is_uncertified: bool,
     pub(super) visitor: Arc<ClientIdentity>,
+    /// The descriptor and the local address, for `CLIENT LIST`. `None` on a connection that is reserved for probes.
+    pub(super) socket: Option<(RawFd, SocketAddr)>,
 }
 
 impl ConnectionAuth {
@@ -48,6 +64,7 @@ impl ConnectionAuth {
         ConnectionAuth {
             is_uncertified: needs_one && stream.certificate().is_none(),
             visitor: Arc::new(ClientIdentity::new(certificates.and_then(|known| known.user_names(stream)))),
+            socket: None,
         }
     }
 }

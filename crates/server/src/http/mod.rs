@@ -18,6 +18,7 @@ mod past;
 mod permit;
 pub(crate) mod probes;
 mod query;
+mod registration;
 mod request_times;
 mod routes;
 mod text;
@@ -33,7 +34,7 @@ use crate::net::write_timeout::WriteTimeout;
 use crate::shared::Shared;
 use answer::ShortResponse;
 pub(crate) use answering::register_peer_query_handler;
-use auth::ConnectionAuth;
+use auth::{ConnectionAuth, TokenLogin};
 use body::Body;
 use hyper::header::{
     AUTHORIZATION, CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
@@ -42,10 +43,12 @@ use hyper::header::{
 use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use registration::RegisteredBody;
 pub(crate) use request_times::RequestTimes;
-use routes::session;
 use routes::slow_log;
 use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::Duration;
 use trace::Traced;
@@ -64,22 +67,24 @@ const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(100);
 /// Limit for the headers of a request in bytes.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 
-/// Serves a connection until either side ends it.
+/// Serves a connection until either side ends it. `socket` is its descriptor and local address.
 pub(crate) async fn serve(
     stream: Stream,
     shared: Arc<Shared>,
     local: Arc<WorkerState>,
     account: Arc<Account>,
+    socket: (RawFd, SocketAddr),
 ) {
     let stopping = shared.shutdown.clone();
-    let access = ConnectionAuth::of(&stream, &shared);
+    let mut access = ConnectionAuth::of(&stream, &shared);
+    access.socket = Some(socket);
     let service = hyper::service::service_fn(|request: Request<hyper::body::Incoming>| {
         let (shared, local, account) = (Arc::clone(&shared), Arc::clone(&local), Arc::clone(&account));
         let access = access.clone();
         let answer = async move {
             let request = request.map(|body| Upload::new(body, &shared.memory, &account));
             let response = answer_and_record(&shared, access, &account, request).await;
-            response.map(|body| body.held(Reservation::new(&shared.memory, &account)))
+            RegisteredBody::of(response.map(|body| body.held(Reservation::new(&shared.memory, &account))))
         };
         async move {
             // This must end on the connection's own thread, which then sends the response before it can stop.
@@ -164,7 +169,7 @@ async fn answer(
         return in_its_form(refusal).into_response();
     }
     request.extensions_mut().insert(access);
-    if let Some(login) = session::of_token(shared, request.headers()) {
+    if let Some(login) = auth::token(request.headers()).map(|token| TokenLogin::of(shared, token)) {
         request.extensions_mut().insert(login);
     }
     // Read the change counter of the settings and users before the data itself, so that a cached login is

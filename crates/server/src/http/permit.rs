@@ -5,12 +5,12 @@ use super::answer::ShortResponse;
 use super::query::Query;
 use crate::acl::audit;
 use crate::acl::{Denied, Event, KeyVisibility, Namespace, Rights};
+use crate::clients::Client;
 use crate::shared::Shared;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
-use kvorum_model::{Args, CommandSpec, Flags, Reply, find, resolve};
+use kvorum_model::{Args, CommandSpec, Flags, find, resolve};
 use kvorum_node::NamespaceId;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The handler of a route.
@@ -56,17 +56,23 @@ pub(super) enum Handler {
 #[derive(Clone)]
 pub(super) struct Caller<'c> {
     pub(super) shared: &'c Shared,
+    /// The rights with which the request was admitted.
     pub(super) rights: Arc<Rights>,
-    pub(super) address: SocketAddr,
+    pub(super) client: &'c Arc<Client>,
     /// Whether the request was authenticated with a read-only session token.
     pub(super) reads_only: bool,
 }
 
 impl Caller<'_> {
+    /// Returns the rights that the user has now. They may have changed while the body was received.
+    pub(super) fn current_rights(&self) -> Arc<Rights> {
+        self.shared.acl.table().current_rights(self.rights.identity()).unwrap_or_default()
+    }
+
     /// Fails with 403 unless the user may run this command in the namespace. `words` need not be a complete
     /// command, because only the names in it are checked.
     pub(super) fn check(&self, namespace: NamespaceId, words: &[&[u8]]) -> Result<(), ShortResponse> {
-        if self.rights.is_all() {
+        if self.current_rights().is_all() {
             return Ok(());
         }
         let args = Args::new(words);
@@ -84,7 +90,7 @@ impl Caller<'_> {
     ) -> Result<(), ShortResponse> {
         let name = || self.shared.name_of(namespace);
         let here = Namespace { id: namespace, name: &name };
-        self.rights.check(spec, args, here).map_err(|denied| self.refuse(spec, &denied))
+        self.current_rights().check(spec, args, here).map_err(|denied| self.refuse(spec, &denied))
     }
 
     /// Refuses the request unless the user may run `command` on all keys of `namespace`, or of all namespaces
@@ -102,7 +108,7 @@ impl Caller<'_> {
     }
 
     fn refuse(&self, spec: &CommandSpec, denied: &Denied) -> ShortResponse {
-        let (user, client) = (self.rights.user().clone(), self.address.to_string());
+        let (user, client) = (self.rights.user().clone(), self.client.address().to_string());
         let event = denied.event(spec, &user).with("client", &client);
         self.shared.audit.add(event.with("protocol", "http"));
         let (reason, object) = (denied.reason(), denied.object(spec));
@@ -112,22 +118,12 @@ impl Caller<'_> {
         ShortResponse::text(StatusCode::FORBIDDEN, format!("NOPERM {}", self.rights.error(spec, denied)))
     }
 
-    /// Removes the keys that the user may not see from the reply to a command.
-    pub(super) fn filter(&self, namespace: NamespaceId, words: &[&[u8]], reply: &mut Reply) {
-        let name = || self.shared.name_of(namespace);
-        if let Some(spec) = find(words.first().copied().unwrap_or_default()).filter(|_| !self.rights.is_all())
-        {
-            self.rights.filter(spec, Some(Namespace { id: namespace, name: &name }), reply);
-        }
-    }
-
     /// Whether the user may see a key in a listing.
     pub(super) fn sees(&self, namespace: NamespaceId, key: &[u8]) -> bool {
-        let mut listed =
-            Reply::Array(vec![Reply::Nil, Reply::Array(vec![Reply::bulk(Bytes::copy_from_slice(key))])]);
-        self.filter(namespace, &[b"SCAN"], &mut listed);
-        let Reply::Array(parts) = listed else { return false };
-        matches!(parts.as_slice(), [_, Reply::Array(keys)] if !keys.is_empty())
+        let name = || self.shared.name_of(namespace);
+        find(b"scan").is_some_and(|spec| {
+            self.rights.may_see(spec, Some(Namespace { id: namespace, name: &name }), key)
+        })
     }
 
     /// Returns which of the keys that start with `prefix` the user may see in a listing.
@@ -178,7 +174,7 @@ impl Caller<'_> {
     /// Creates an audit event with the user and the address of the request.
     pub(super) fn event(&self, name: &'static str) -> audit::Event {
         let event = audit::Event::new(name).with("user", self.rights.user());
-        event.with("client", self.address.to_string()).with("protocol", "http")
+        event.with("client", self.client.address().to_string()).with("protocol", "http")
     }
 
     /// Rejects a request for a route that the user may not use. Routes with keys in the body check those keys
@@ -233,7 +229,9 @@ impl Caller<'_> {
                     _ => b"LIST",
                 };
                 self.check(zero, &[b"NAMESPACE", command, name(0)])?;
-                self.check_name(name(0))
+                // One selector must allow both the listing and the namespace.
+                let is_listed = command != b"LIST" || self.rights.may_observe("namespace|list", name(0));
+                if is_listed { self.check_name(name(0)) } else { Err(self.refuse_namespace()) }
             }
             Handler::Keys => self.check(self.named(name(0))?, &[b"SCAN", b"0"]),
             Handler::Key => on_key(self.named(name(0))?, name(1)),
@@ -276,12 +274,13 @@ impl Caller<'_> {
     }
 
     fn check_name(&self, name: &[u8]) -> Result<(), ShortResponse> {
-        if self.rights.may_use_namespace(name) {
-            return Ok(());
-        }
+        if self.rights.may_use_namespace(name) { Ok(()) } else { Err(self.refuse_namespace()) }
+    }
+
+    fn refuse_namespace(&self) -> ShortResponse {
         let select = find(b"select");
         let refused =
             || ShortResponse::text(StatusCode::FORBIDDEN, "NOPERM No permissions to access a database");
-        Err(select.map_or_else(refused, |spec| self.refuse(spec, &Denied::Database)))
+        select.map_or_else(refused, |spec| self.refuse(spec, &Denied::Database))
     }
 }

@@ -13,7 +13,6 @@ use hyper::StatusCode;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderMap};
 use serde_json::{Map, Value};
-use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,9 +126,9 @@ where
 }
 
 impl Upload {
-    /// The address of the client.
-    pub(super) fn peer(&self) -> SocketAddr {
-        self.account.peer()
+    /// The memory account of the connection.
+    pub(super) fn account(&self) -> &Arc<Account> {
+        &self.account
     }
 
     pub(crate) fn new(incoming: Incoming, memory: &Arc<Memory>, account: &Arc<Account>) -> Upload {

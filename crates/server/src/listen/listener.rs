@@ -238,6 +238,7 @@ async fn accept_all(
             _ = sweep.tick() => {
                 shared.rate.tick(crate::base::counters::read(&shared.counters.commands));
                 shared.wait_queues.sweep(&shared.node);
+                shared.clients.end_revoked_requests();
                 shared.clients.close_unauthenticated(LOGIN_WITHIN, time::now());
                 let seconds = shared.settings().timeout_seconds;
                 if seconds > 0 {

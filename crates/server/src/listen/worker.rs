@@ -173,7 +173,8 @@ fn take(
             let task = tasks.spawn(async move {
                 let _place = place;
                 let Some(stream) = tls::open(stream, peer, endpoint, denied, &shared).await else { return };
-                http::serve(stream, shared, Arc::clone(&thread.local), known).await;
+                http::serve(stream, shared, Arc::clone(&thread.local), known, (descriptor, local_address))
+                    .await;
             });
             account.set_task(task);
         }

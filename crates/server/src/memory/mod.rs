@@ -164,6 +164,11 @@ impl Account {
     pub(crate) fn set_task(&self, task: AbortHandle) {
         *self.task.lock() = Some(task);
     }
+
+    /// Returns the task that serves the connection.
+    pub(crate) fn task(&self) -> Option<AbortHandle> {
+        self.task.lock().clone()
+    }
 }
 
 impl Memory {

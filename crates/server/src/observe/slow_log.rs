@@ -164,11 +164,11 @@ impl SlowLog {
         newest.filter(|entry| entry.client_id == client_id).for_each(|entry| entry.waited.commit = took);
     }
 
-    /// `SLOWLOG GET [count]`: the entries of visible namespaces, newest first.
+    /// `SLOWLOG GET [count]`: the visible entries, newest first.
     pub(crate) fn get(
         &self,
         args: Args<'_>,
-        is_visible: impl Fn(NamespaceId) -> bool,
+        is_visible: impl Fn(&Entry) -> bool,
     ) -> Result<Reply, ErrorReply> {
         let count = match args.from(2) {
             [] => Some(LIMIT_DEFAULT),
@@ -180,7 +180,7 @@ impl SlowLog {
             count.ok_or_else(|| ErrorReply::new("ERR count should be greater than or equal to -1"))?;
         let count = usize::try_from(count).unwrap_or(ENTRIES_MAX);
         let kept = self.kept.lock();
-        let visible = kept.entries.iter().filter(|entry| is_visible(entry.namespace));
+        let visible = kept.entries.iter().filter(|entry| is_visible(entry));
         Ok(Reply::Array(visible.take(count).map(Entry::reply).collect()))
     }
 
@@ -190,13 +190,13 @@ impl SlowLog {
     }
 
     /// `SLOWLOG LEN`.
-    pub(crate) fn len(&self, is_visible: impl Fn(NamespaceId) -> bool) -> Reply {
-        Reply::count(self.kept.lock().entries.iter().filter(|entry| is_visible(entry.namespace)).count())
+    pub(crate) fn len(&self, is_visible: impl Fn(&Entry) -> bool) -> Reply {
+        Reply::count(self.kept.lock().entries.iter().filter(|entry| is_visible(entry)).count())
     }
 
     /// `SLOWLOG RESET`.
-    pub(crate) fn clear(&self, is_visible: impl Fn(NamespaceId) -> bool) -> Reply {
-        self.kept.lock().entries.retain(|entry| !is_visible(entry.namespace));
+    pub(crate) fn clear(&self, is_visible: impl Fn(&Entry) -> bool) -> Reply {
+        self.kept.lock().entries.retain(|entry| !is_visible(entry));
         Reply::Ok
     }
 }

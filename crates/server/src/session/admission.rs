@@ -9,6 +9,7 @@ use kvorum_model::{
     Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, cross_database_spec, resolve,
 };
 use kvorum_node::Request;
+use std::sync::OnceLock;
 use tokio::time::Instant;
 
 /// How a command is to be executed.
@@ -73,6 +74,9 @@ impl Session {
         }
         let spec = cross_database_spec(spec, args).unwrap_or(spec);
         match spec.run {
+            Run::Keyspace(Keyspace::Scan) if self.scans_hidden_keys(spec, args) => {
+                Admitted::Own(as_permitted_scan(spec), args)
+            }
             Run::Data(_) | Run::Keyspace(_) => {
                 Admitted::Request(Request { namespace: self.namespace, spec, args })
             }
@@ -103,10 +107,14 @@ impl Session {
             Run::Session(SessionCommand::Select) => self.find_namespace(args.at(1)).ok(),
             _ => None,
         };
+        // A transaction reads one page and filters it afterwards. The largest page rarely ends at a hidden key, and the
+        // client cannot choose at which.
+        let largest_page =
+            self.scans_hidden_keys(spec, args).then(|| [args.words(), &[b"COUNT", b"100000"]].concat());
         let limit = self.settings.query_buffer_bytes_max;
         let Some(queue) = &mut self.queue else { return Admitted::Own(spec, args) };
         queue.namespace = selected.or(queue.namespace);
-        match queue.push(spec, args, limit) {
+        match queue.push(spec, largest_page.as_deref().map_or(args, Args::new), limit) {
             Ok(()) => {
                 self.client.facts.lock().queued = Some(queue.len());
                 Admitted::Queued
@@ -156,6 +164,16 @@ impl Session {
             namespace.number().map_or_else(|| self.shared.name_of(namespace), |number| number.to_string());
         self.shared.monitors.show(&self.shared.acl.table(), &self.client, &database, args);
     }
+}
+
+/// Returns the specification of `SCAN` under which the session executes it.
+fn as_permitted_scan(scan: &CommandSpec) -> &'static CommandSpec {
+    static SPEC: OnceLock<CommandSpec> = OnceLock::new();
+    SPEC.get_or_init(|| {
+        let mut spec = *scan;
+        spec.run = Run::Session(SessionCommand::ScanPermitted);
+        spec
+    })
 }
 
 /// Whether a command is the beginning of an HTTP request. Attacks through a browser send one with

@@ -20,6 +20,7 @@ pub(crate) fn is_waiting(command: SessionCommand) -> bool {
             | C::ClusterGetKeysInSlot
             | C::Move
             | C::CopyToDatabase
+            | C::ScanPermitted
             | C::FunctionLoad
             | C::FunctionDelete
             | C::FunctionFlush

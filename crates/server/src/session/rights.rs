@@ -5,6 +5,7 @@ use crate::acl::audit;
 use crate::acl::trust::NO_USERS;
 use crate::acl::{DEFAULT, Denied, Event, Namespace, Rights};
 use crate::base::endpoint::Endpoint;
+use crate::observe::slow_log::Entry;
 use bytes::Bytes;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Reply, Run, resolve};
 use kvorum_node::{NamespaceId, Request};
@@ -102,10 +103,10 @@ impl Session {
         if !login.is_logged_in
             && let Some(rights) = certificate.and_then(|names| table.named(names))
         {
-            self.client.set_user(rights.user().clone());
+            self.client.set_user(rights.identity());
             (login.rights, login.is_logged_in) = (rights, true);
         }
-        match table.rights(login.rights.user()) {
+        match table.current_rights(login.rights.identity()) {
             Some(rights) => login.rights = rights,
             // The user was deleted: the connection is about to be closed.
             None => (login.is_logged_in, self.closing) = (false, true),
@@ -155,6 +156,28 @@ impl Session {
         move |namespace| allowed.as_ref().is_none_or(|allowed| allowed.contains(&namespace))
     }
 
+    /// Returns a predicate for the entries of the slow log that `command` may show, count or remove.
+    pub(super) fn slow_entries(&self, command: &'static str) -> impl Fn(&Entry) -> bool {
+        move |entry| {
+            let words: Vec<&[u8]> = entry.words.iter().map(Bytes::as_ref).collect();
+            let rights = &self.login.rights;
+            rights.is_all()
+                || rights.may_watch(
+                    command,
+                    self.shared.name_of(entry.namespace).as_bytes(),
+                    Args::new(&words),
+                )
+        }
+    }
+
+    /// Returns whether the command is a `SCAN` that may examine keys that the user may not see.
+    pub(super) fn scans_hidden_keys(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
+        let id = self.namespace_of_next_command();
+        let name = || self.shared.name_of(id);
+        !self.login.is_unrestricted
+            && self.login.rights.scans_hidden_keys(spec, args, Namespace { id, name: &name })
+    }
+
     /// Whether the user may do everything.
     pub(crate) fn is_unrestricted(&self) -> bool {
         self.login.is_unrestricted
@@ -162,7 +185,7 @@ impl Session {
 
     /// Authenticates the connection as the user with these permissions.
     pub(crate) fn take_rights(&mut self, rights: Arc<Rights>) {
-        self.client.set_user(rights.user().clone());
+        self.client.set_user(rights.identity());
         self.login.rights = rights;
         self.login.is_logged_in = true;
         self.reload_rights();

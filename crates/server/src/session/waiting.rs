@@ -2,17 +2,34 @@
 
 use super::Session;
 use super::commands::{cluster, function, move_copy, namespace, save};
+use crate::execute::permitted_scan::PermittedScan;
 use kvorum_model::{Args, Reply, SessionCommand};
 
 impl Session {
     /// Executes a command that waits for the disk or for other nodes.
     pub(crate) async fn wait_for(&mut self, command: SessionCommand, args: Args<'_>) -> Reply {
+        let reply = self.execute_waiting(command, args).await;
+        // The following commands of the same input get the permissions from after the wait.
+        self.settings();
+        reply
+    }
+
+    async fn scan_permitted(&self, args: Args<'_>) -> Reply {
+        let mut session = kvorum_node::Session::new();
+        (session.consistency, session.as_of) = (self.node.consistency, self.node.as_of);
+        session.own_shards = self.node.own_shards;
+        let scan = PermittedScan::new(&self.shared, session, self.client.account(), self.namespace);
+        Box::pin(scan.page(&self.login.rights, args)).await.unwrap_or_else(Reply::Error)
+    }
+
+    async fn execute_waiting(&mut self, command: SessionCommand, args: Args<'_>) -> Reply {
         match command {
             SessionCommand::ConfigSet => self.config_set_blocking(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::ClientTracking => self.track(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::ConfigRewrite => {
                 self.shared.rewrite_settings().await.unwrap_or_else(Reply::Error)
             }
+            SessionCommand::ScanPermitted => self.scan_permitted(args).await,
             SessionCommand::AsOf => self.as_of(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::History => self.history(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::Changes => {

@@ -18,10 +18,15 @@ fn now() -> Instant {
 
 /// Repeats a call until it has this reply, for `WITHIN` at most.
 pub(crate) fn call_until(client: &mut Client, words: &str, wanted: &str) {
+    call_until_fits(client, words, |reply| reply == wanted);
+}
+
+/// Repeats a call until its reply fits, for `WITHIN` at most.
+pub(crate) fn call_until_fits(client: &mut Client, words: &str, fits: impl Fn(&str) -> bool) {
     let begun = now();
     loop {
         let reply = client.call(words);
-        if reply == wanted {
+        if fits(&reply) {
             return;
         }
         assert!(begun.elapsed() < WITHIN, "{words}: {reply}");

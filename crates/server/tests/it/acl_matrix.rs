@@ -6,7 +6,7 @@ use crate::http::ask;
 use kvorum_model::{Args, CommandSpec, Flags, Run, table};
 use serde_json::Value;
 
-fn commands() -> impl Iterator<Item = &'static CommandSpec> {
+pub(crate) fn commands() -> impl Iterator<Item = &'static CommandSpec> {
     let all = table().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     all.filter(|spec| spec.subcommands.is_empty())
 }
@@ -259,7 +259,7 @@ fn no_route_exposes_keys_or_namespaces_that_a_user_may_not_use() {
 
 /// Returns the paths and methods in the server's OpenAPI document. A unit test checks that the document lists
 /// every route.
-fn routes(server: &TestServer) -> Vec<(String, String)> {
+pub(crate) fn routes(server: &TestServer) -> Vec<(String, String)> {
     let document: Value = serde_json::from_slice(&ask(server, "GET /v1/openapi.json", "", b"").2).unwrap();
     let paths = document["paths"].as_object().unwrap().iter();
     let methods = |(path, item): (&String, &Value)| {

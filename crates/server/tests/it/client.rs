@@ -113,6 +113,11 @@ impl Client {
         self.stream.get_mut().write_all(bytes).unwrap();
     }
 
+    /// The address under which the server knows this client.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.stream.get_ref().local_addr().unwrap()
+    }
+
     /// Closes the sending side.
     pub(crate) fn finish_sending(&mut self) {
         self.stream.get_mut().shutdown(std::net::Shutdown::Write).unwrap();
@@ -197,10 +202,15 @@ impl Client {
 
     /// Reads until the server closes the connection.
     pub(crate) fn rest(&mut self) -> String {
-        let mut text = String::new();
-        match self.stream.read_to_string(&mut text) {
+        String::from_utf8(self.rest_bytes()).unwrap()
+    }
+
+    /// Like [`Client::rest`], for any bytes.
+    pub(crate) fn rest_bytes(&mut self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        match self.stream.read_to_end(&mut bytes) {
             Err(error) if error.kind() != std::io::ErrorKind::ConnectionReset => panic!("{error}"),
-            _ => text,
+            _ => bytes,
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::pubsub_cluster::Cluster;
 const READ_ONLY: &str = "-READONLY the past cannot be changed: return to the present with ASOF NOW|";
 
 /// Returns the values of the field `name` in the maps of a RESP2 reply. A nil value is `-`.
-fn fields<'r>(reply: &'r str, name: &str) -> Vec<&'r str> {
+pub(crate) fn fields<'r>(reply: &'r str, name: &str) -> Vec<&'r str> {
     let parts: Vec<&str> = reply.split('|').collect();
     let value = |parts: &[&'r str]| if parts[1] == "$-1" { "-" } else { parts[2] };
     parts.windows(3).filter(|parts| parts[0] == name).map(value).collect()
@@ -23,7 +23,7 @@ pub(crate) fn present(client: &mut Client) -> String {
 }
 
 /// Returns the replies of the feed from `cursor` to the present.
-fn follow(client: &mut Client, cursor: &str, options: &str) -> String {
+pub(crate) fn follow(client: &mut Client, cursor: &str, options: &str) -> String {
     let (mut cursor, mut replies) = (cursor.to_owned(), String::new());
     loop {
         let reply = client.call(format!("CHANGES {cursor} {options}").trim_end());

@@ -3,8 +3,11 @@
 
 mod acl;
 mod acl_cluster;
+mod acl_isolation;
+mod acl_listings;
 mod acl_matrix;
 mod acl_namespaces;
+mod acl_requests;
 mod acl_visibility;
 mod across_groups;
 mod admin;

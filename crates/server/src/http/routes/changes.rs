@@ -82,7 +82,7 @@ pub(crate) async fn feed(
     let wait_ms = query.get("wait_ms").map_or(Some(0), parse_u64).filter(|wait_ms| *wait_ms <= WAIT_MS_MAX);
     let wait_ms = wait_ms.ok_or_else(|| bad(format!("wait_ms must be a number from 0 to {WAIT_MS_MAX}")))?;
     let prefix = Bytes::copy_from_slice(query.get("prefix").unwrap_or_default());
-    let mut feed = Feed { namespace, user: caller.rights.user().clone(), from, prefix, options };
+    let mut feed = Feed { namespace, user: caller.rights.identity().clone(), from, prefix, options };
     let accepts = |value: &HeaderValue| value.to_str().is_ok_and(|value| value.contains(EVENT_STREAM));
     let is_stream = headers.get_all(ACCEPT).iter().any(accepts);
     // A stream reads its first page at once too, so that an error can have a status.

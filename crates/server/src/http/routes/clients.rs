@@ -1,4 +1,4 @@
-//! `/v1/clients`: open connections of the Redis protocol.
+//! `/v1/clients`: open connections of the Redis protocol, and running HTTP requests.
 
 use crate::clients::Client;
 use crate::http::answer::ShortResponse;
@@ -33,7 +33,7 @@ pub(crate) async fn list(shared: &Shared, query: &Query) -> Result<Response<Body
 
 /// Returns this node's connections, oldest first, and their total number.
 pub(crate) fn own(shared: &Shared, limit: usize) -> Value {
-    let (all, now) = (shared.clients.list(), crate::base::time::now());
+    let (all, now) = (shared.clients.with_requests(), crate::base::time::now());
     let row = |client: &std::sync::Arc<Client>| {
         let facts = client.facts.lock().clone();
         let library = [text(&facts.library), text(&facts.library_version)].join(" ");
@@ -42,7 +42,7 @@ pub(crate) fn own(shared: &Shared, limit: usize) -> Value {
             "id": client.id,
             "address": client.address().to_string(),
             "name": text(&facts.name),
-            "user": text(&facts.user),
+            "user": text(&facts.user.name),
             "namespace": shared.name_of(facts.namespace),
             "library": library.trim(),
             "age_seconds": client.age(now).as_secs(),
@@ -81,7 +81,7 @@ pub(crate) async fn disconnect(
 
 /// Disconnects a client of this node. Returns whether the client existed.
 pub(crate) fn disconnect_here(shared: &Shared, id: u64) -> bool {
-    let client = shared.clients.find(id);
+    let client = shared.clients.with_requests().into_iter().find(|client| client.id == id);
     if let Some(client) = &client {
         client.kill();
     }

@@ -48,7 +48,7 @@ pub(crate) async fn commands(
         return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
     }
     let rights = Arc::clone(&caller.rights);
-    let mut session = Session::of_request(shared, reservation.account(), namespace, rights);
+    let mut session = Session::of_request(shared, Arc::clone(caller.client), namespace, rights);
     session.node.consistency = consistency;
     let condition = condition(query, &commands)?;
     session.node.as_of = past::moment(caller, namespace, query).await?;
@@ -105,7 +105,7 @@ fn permit(
     let all: Vec<Vec<&[u8]>> =
         commands.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
     caller.check_reading(all.iter().map(|words| Args::new(words)))?;
-    if caller.rights.is_all() {
+    if caller.current_rights().is_all() {
         return Ok(());
     }
     let mut namespace = namespace;
@@ -161,6 +161,11 @@ impl Running<'_> {
         // Consecutive data commands go to the node together, as in a pipeline.
         let mut pending: Vec<&[&[u8]]> = Vec::new();
         for words in &all {
+            // Reload the permissions, which may have changed during the preceding commands.
+            self.execution.session.settings();
+            if self.execution.session.closing {
+                break;
+            }
             let namespace = self.execution.session.namespace;
             match self.execution.session.admit(Args::new(words)) {
                 Admitted::Request(_) => pending.push(words),
@@ -173,13 +178,17 @@ impl Running<'_> {
                     self.add(reply);
                 }
             }
-            if self.execution.session.closing || self.bytes > self.shared.memory.client_bytes_max() {
+            if self.bytes > self.shared.memory.client_bytes_max() {
                 break;
             }
         }
         self.execute(self.execution.session.namespace, &mut pending).await?;
-        let left_out =
-            || Reply::Error(ErrorReply::new("ERR not executed: the preceding replies exceed the size limit"));
+        let text = if self.execution.session.closing {
+            "ERR not executed: the session has ended"
+        } else {
+            "ERR not executed: the preceding replies exceed the size limit"
+        };
+        let left_out = || Reply::Error(ErrorReply::new(text));
         self.replies.resize_with(all.len(), left_out);
         Ok(())
     }

@@ -15,14 +15,14 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use hyper::{Response, StatusCode};
 use kvorum_model::{Reply, type_name};
-use kvorum_node::{FolderEntry, FolderQuery, KeyMetadata, Mode, NamespaceId};
+use kvorum_node::{FolderEntry, FolderPage, FolderQuery, KeyMetadata, Mode, NamespaceId, end_of_prefix};
 use serde_json::{Map, Value, json};
 
 /// The default and maximum number of entries (keys and common prefixes) in one page of a listing.
 const LISTED: u64 = 100;
 const LISTED_MAX: u64 = 1000;
 
-/// The maximum number of keys examined under a prefix to find one that the user may see, when the permissions
+/// The number of keys that are read at once under a prefix to find one that the user may see, when the permissions
 /// alone do not decide it.
 const TRIED_KEYS: u32 = 1000;
 
@@ -55,25 +55,12 @@ pub(crate) async fn list(
         entries_max: number_within(query, "limit", (1, LISTED_MAX), LISTED)? as u32,
     };
     let job = Job::in_order(namespace, consistency(query)?);
-    let page = caller
-        .shared
-        .node
-        .folders(namespace, &wanted)
-        .await
-        .map_err(|error| error_response(&Reply::Error(error)))?;
+    let (entries, next) = visible_page(caller, namespace, wanted).await?;
     let (mut prefixes, mut keys) = (Vec::new(), Vec::new());
-    for entry in page.entries {
+    for entry in entries {
         match entry {
-            FolderEntry::Folder(name) => {
-                if visibility_under(caller, namespace, &name).await? {
-                    prefixes.push(value_of(&name));
-                }
-            }
-            FolderEntry::Key(key, facts) => {
-                if caller.sees(namespace, &key) {
-                    keys.push((key, facts));
-                }
-            }
+            FolderEntry::Folder(name) => prefixes.push(value_of(&name)),
+            FolderEntry::Key(key, facts) => keys.push((key, facts)),
         }
     }
     let keys = if with_details {
@@ -81,28 +68,77 @@ pub(crate) async fn list(
     } else {
         keys.iter().map(|(key, _)| json!({ "key": value_of(key) })).collect()
     };
-    let next = page.next.map(|next| URL_SAFE_NO_PAD.encode(next));
+    let next = next.map(|next| URL_SAFE_NO_PAD.encode(next));
     let response_body = json!({ "prefixes": prefixes, "keys": keys, "next": next });
     Ok(ShortResponse::json(StatusCode::OK, &response_body).into_response())
 }
 
-/// Returns whether the user may see any key under a common prefix ("folder"). Listing the prefix must not
-/// reveal that hidden keys exist.
-async fn visibility_under(
+async fn read(
+    caller: &Caller<'_>,
+    namespace: NamespaceId,
+    query: &FolderQuery,
+) -> Result<FolderPage, ShortResponse> {
+    caller.shared.node.folders(namespace, query).await.map_err(|error| error_response(&Reply::Error(error)))
+}
+
+/// Returns the entries of a page, and where the next one begins. That position is the name of a key, so a page from
+/// which entries are hidden is filled up, and ends at a visible one.
+async fn visible_page(
+    caller: &Caller<'_>,
+    namespace: NamespaceId,
+    wanted: FolderQuery,
+) -> Result<(Vec<FolderEntry>, Option<Bytes>), ShortResponse> {
+    let KeyVisibility::Some(starts) = caller.visibility_under(namespace, &wanted.prefix) else {
+        let page = read(caller, namespace, &wanted).await?;
+        return Ok((page.entries, page.next));
+    };
+    let (ranges, mut entries) = (starts.ranges(&wanted.prefix), Vec::new());
+    let mut query = FolderQuery { entries_max: wanted.entries_max.max(LISTED as u32), ..wanted.clone() };
+    while let Some(range) = ranges.iter().find(|range| query.from <= **range || query.from.starts_with(range))
+    {
+        query.from = query.from.max(range.clone());
+        let page = read(caller, namespace, &query).await?;
+        for entry in page.entries {
+            let (is_visible, end) = match &entry {
+                FolderEntry::Key(key, _) => (caller.sees(namespace, key), Some([key, &[0][..]].concat())),
+                FolderEntry::Folder(name) => {
+                    (has_visible_key(caller, namespace, name, &wanted.from).await?, end_of_prefix(name))
+                }
+            };
+            entries.extend(is_visible.then_some(entry));
+            if entries.len() >= wanted.entries_max as usize {
+                return Ok((entries, end.map(Bytes::from)));
+            }
+        }
+        let Some(next) = page.next else { break };
+        query.from = next;
+    }
+    Ok((entries, None))
+}
+
+/// Returns whether the user may see a key of a folder that is not before `from`. A cursor within the folder must not
+/// reveal whether hidden keys follow it.
+async fn has_visible_key(
     caller: &Caller<'_>,
     namespace: NamespaceId,
     folder: &[u8],
+    from: &Bytes,
 ) -> Result<bool, ShortResponse> {
-    let places = match caller.visibility_under(namespace, folder) {
-        KeyVisibility::All => return Ok(true),
-        KeyVisibility::Some(places) => places,
-    };
-    for prefix in places {
-        let query = FolderQuery { prefix, entries_max: TRIED_KEYS, ..FolderQuery::default() };
-        let page = caller.shared.node.folders(namespace, &query).await;
-        let page = page.map_err(|error| error_response(&Reply::Error(error)))?;
-        if page.entries.iter().any(|entry| caller.sees(namespace, entry.name())) {
-            return Ok(true);
+    let KeyVisibility::Some(starts) = caller.visibility_under(namespace, folder) else { return Ok(true) };
+    for prefix in starts.ranges(folder) {
+        let mut next = Some(from.clone());
+        while let Some(from) = next {
+            let query = FolderQuery {
+                prefix: prefix.clone(),
+                from,
+                entries_max: TRIED_KEYS,
+                ..FolderQuery::default()
+            };
+            let page = read(caller, namespace, &query).await?;
+            if page.entries.iter().any(|entry| caller.sees(namespace, entry.name())) {
+                return Ok(true);
+            }
+            next = page.next;
         }
     }
     Ok(false)

@@ -1,6 +1,8 @@
 //! `/v1/ns/{namespace}/keys`: values with versions as entity tags, conditions, listings.
 
 use super::writing::{Change, Write};
+use crate::acl::KeyVisibility;
+use crate::execute::permitted_scan::{PermittedScan, pattern_of_prefix};
 use crate::http::answer::ShortResponse;
 use crate::http::body::Body;
 use crate::http::conditions::{Conditions, conflict};
@@ -15,8 +17,8 @@ use crate::shared::Shared;
 use hyper::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
-use kvorum_model::{Reply, parse_u64};
-use kvorum_node::{Mode, NamespaceId, ReadMode};
+use kvorum_model::{Args, Reply, parse_u64};
+use kvorum_node::{Mode, NamespaceId, ReadMode, Session};
 use serde_json::{Map, Value, json};
 
 /// Remaining time to live in milliseconds, in requests and responses.
@@ -142,22 +144,22 @@ pub(crate) async fn list(
     };
     // Clients send an empty cursor for the first page.
     let cursor = query.get("cursor").filter(|cursor| !cursor.is_empty()).unwrap_or(b"0");
-    let mut pattern: Vec<u8> = Vec::new();
-    for byte in query.get("prefix").unwrap_or_default() {
-        if matches!(byte, b'*' | b'?' | b'[' | b']' | b'^' | b'-' | b'\\') {
-            pattern.push(b'\\');
-        }
-        pattern.push(*byte);
-    }
-    pattern.push(b'*');
+    let prefix = query.get("prefix").unwrap_or_default();
+    let pattern = pattern_of_prefix(prefix);
     let limit = limit.to_string();
     let words = [&b"SCAN"[..], cursor, b"MATCH", &pattern, b"COUNT", limit.as_bytes()];
     let job = Job {
         as_of: past::moment(caller, namespace, query).await?,
         ..Job::in_order(namespace, consistency(query)?)
     };
-    let mut reply = run_one(caller.shared, job, &words).await?;
-    caller.filter(namespace, &words, &mut reply);
+    let reply = if caller.visibility_under(namespace, prefix) == KeyVisibility::All {
+        run_one(caller.shared, job, &words).await?
+    } else {
+        let mut session = Session::new();
+        (session.consistency, session.as_of) = (job.consistency, job.as_of);
+        let scan = PermittedScan::new(caller.shared, session, caller.client.account(), namespace);
+        Box::pin(scan.page(&caller.rights, Args::new(&words))).await.unwrap_or_else(Reply::Error)
+    };
     let Reply::Array(parts) = &reply else { return Err(error_response(&reply)) };
     let [Reply::Bulk(next), Reply::Array(keys)] = parts.as_slice() else {
         return Err(error_response(&reply));

@@ -26,20 +26,22 @@ pub(super) mod strings;
 pub(super) mod writing;
 
 use super::answer::ShortResponse;
-use super::auth::AuthenticatedRequest;
-use super::auth::TokenLogin;
+use super::auth::{AuthenticatedRequest, ConnectionAuth, TokenLogin};
 use super::body::Body;
 use super::consistency::CONSISTENCY;
 use super::permit::{Caller, Handler};
 use super::query::{self, Query};
+use super::registration::{Registration, Target};
 use super::text::JSON;
 use super::upload::Upload;
 use super::{console, home};
+use crate::base::endpoint::Endpoint;
 use crate::shared::Shared;
 use health::{about, measures};
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// The description of the API.
@@ -127,8 +129,8 @@ static ROUTES: &[Route] = &[
     for_probes("/metrics", Handler::Metrics),
 ];
 
-/// Finds the handler of a request and checks its method, parameters and permissions. Also returns the names in its path.
-async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<(Handler, Vec<Vec<u8>>, Query), ShortResponse> {
+/// Finds the handler of a request and checks its method, parameters and permissions.
+fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortResponse> {
     let path = head.uri.path();
     let (route, names) = find(path).ok_or_else(|| no_such(path))?;
     route.takes(&head.method)?;
@@ -137,11 +139,12 @@ async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<(Handler, Vec<Vec<u8
         None => Query::default(),
     };
     caller.permit(route.to, &head.method, &names, &query)?;
-    let reads_data = path == "/get" || path.starts_with("/v0/") || path.starts_with("/v1/ns/");
-    if reads_data && head.method == Method::GET {
-        caller.shared.memory.admission().await;
-    }
-    Ok((route.to, names, query))
+    let name = names.first().filter(|_| path.starts_with("/v1/ns/"));
+    let namespace = name.and_then(|name| caller.shared.node.namespace(name));
+    let mut facts = caller.client.facts.lock();
+    (facts.user, facts.last_command) = (caller.rights.identity().clone(), route.path);
+    facts.namespace = namespace.unwrap_or(facts.namespace);
+    Ok(Target { handler: route.to, names, query })
 }
 
 /// Routes an authenticated request.
@@ -150,9 +153,6 @@ pub(super) async fn answer(
     admitted: AuthenticatedRequest<Upload>,
 ) -> Result<Response<Body>, ShortResponse> {
     let (mut head, body, rights) = admitted.into_parts();
-    let login = head.extensions.get::<TokenLogin>().and_then(|token| token.0.as_ref());
-    let reads_only = login.is_some_and(|login| login.reads_only);
-    let caller = Caller { shared, rights, address: body.peer(), reads_only };
     if head.method == Method::HEAD {
         // Handled like `GET`; hyper sends only the headers.
         head.method = Method::GET;
@@ -161,57 +161,82 @@ pub(super) async fn answer(
     if home::is_asked_for(&head) || console::has(path) {
         return console::answer(&shared.settings(), &head);
     }
-    let (handler, names, query) = admit(&caller, &head).await?;
+    let login = head.extensions.get::<TokenLogin>().and_then(|token| token.0.as_ref());
+    let reads_only = login.is_some_and(|login| login.reads_only);
+    let socket = head.extensions.get::<ConnectionAuth>().and_then(|connection| connection.socket);
+    let (descriptor, local_address) = socket.unwrap_or((-1, (Ipv4Addr::UNSPECIFIED, 0).into()));
+    let client = shared.clients.make(Arc::clone(body.account()), descriptor, local_address, Endpoint::Http);
+    let caller = Caller { shared, rights, client: &client, reads_only };
+    let target = Arc::new(admit(&caller, &head)?);
+    let registration = Registration::begin(shared, &caller, &head, &target)?;
+    let reads_data = path == "/get" || path.starts_with("/v0/") || path.starts_with("/v1/ns/");
+    if reads_data && head.method == Method::GET {
+        shared.memory.admission().await;
+    }
+    let mut response = handle(shared, &caller, &head, &target, body).await?;
+    if let Some(registration) = registration {
+        response.extensions_mut().insert(registration);
+    }
+    Ok(response)
+}
+
+async fn handle(
+    shared: &Arc<Shared>,
+    caller: &Caller<'_>,
+    head: &Parts,
+    Target { handler, names, query }: &Target,
+    body: Upload,
+) -> Result<Response<Body>, ShortResponse> {
     let name = |at: usize| names.get(at).map(Vec::as_slice).unwrap_or_default();
     let namespace = || namespaces::named(shared, name(0));
     match handler {
-        Handler::Entity => entity::one(shared, &head.method, &query, body).await,
-        Handler::Entities => entity::range(shared, &query).await,
-        Handler::Get => json::get(shared, &query, body.reservation()).await,
-        Handler::Set => json::set(&caller, &head.headers, body).await,
-        Handler::Delete => json::delete(shared, &head.headers, &query).await,
-        Handler::Namespaces => Ok(namespaces::list(&caller)),
-        Handler::Namespace => namespaces::one(&caller, name(0), &head, body).await,
-        Handler::Keys if folders::is_wanted(&query) => folders::list(&caller, namespace()?, &query).await,
-        Handler::Keys => keys::list(&caller, namespace()?, &query).await,
-        Handler::Key => keys::one(&caller, namespace()?, name(1), &head, &query, body).await,
+        Handler::Entity => entity::one(shared, &head.method, query, body).await,
+        Handler::Entities => entity::range(shared, query).await,
+        Handler::Get => json::get(shared, query, body.reservation()).await,
+        Handler::Set => json::set(caller, &head.headers, body).await,
+        Handler::Delete => json::delete(shared, &head.headers, query).await,
+        Handler::Namespaces => Ok(namespaces::list(caller)),
+        Handler::Namespace => namespaces::one(caller, name(0), head, body).await,
+        Handler::Keys if folders::is_wanted(query) => folders::list(caller, namespace()?, query).await,
+        Handler::Keys => keys::list(caller, namespace()?, query).await,
+        Handler::Key => keys::one(caller, namespace()?, name(1), head, query, body).await,
         Handler::KeyHistory => {
-            changes::of_key(shared, namespace()?, name(1), &query, body.reservation()).await
+            changes::of_key(shared, namespace()?, name(1), query, body.reservation()).await
         }
         Handler::Changes => {
-            changes::feed(shared, &caller, namespace()?, (&query, &head.headers), body.reservation()).await
+            changes::feed(shared, caller, namespace()?, (query, &head.headers), body.reservation()).await
         }
-        Handler::Batch => batch::batch(&caller, namespace()?, &query, &head.headers, body).await,
+        Handler::Batch => batch::batch(caller, namespace()?, query, &head.headers, body).await,
         Handler::Commands => {
-            commands::commands(shared, &caller, namespace()?, &query, &head.headers, body).await
+            commands::commands(shared, caller, namespace()?, query, &head.headers, body).await
         }
-        Handler::Status => status::answer(shared, &query).await,
-        Handler::History => history::answer(shared, &query).await,
-        Handler::SlowLog => slow_log::answer(&caller, &query).await,
-        Handler::Log => log::answer(shared, &query).await,
-        Handler::Clients => clients::list(shared, &query).await,
-        Handler::Client => clients::disconnect(shared, name(0), &query).await,
-        Handler::Session => session::answer(&caller, &head, body).await,
+        Handler::Status => status::answer(shared, query).await,
+        Handler::History => history::answer(shared, query).await,
+        Handler::SlowLog => slow_log::answer(caller, query).await,
+        Handler::Log => log::answer(shared, query).await,
+        Handler::Clients => clients::list(shared, query).await,
+        Handler::Client => clients::disconnect(shared, name(0), query).await,
+        Handler::Session => session::answer(caller, head, body).await,
         Handler::CommandList => Ok(command_list::answer(&head.headers)),
-        Handler::HotKeys => hot_keys::answer(&caller, &query).await,
+        Handler::HotKeys => hot_keys::answer(caller, query).await,
         Handler::Cluster => cluster::status(shared),
         Handler::Verify => cluster::verify(shared).await,
-        Handler::Remove => cluster::remove(&caller, name(0)).await,
-        Handler::RemoveLost => cluster::remove_lost(&caller, name(0)).await,
-        Handler::Drain => cluster::drain(&caller, name(0), &head.method).await,
+        Handler::Remove => cluster::remove(caller, name(0)).await,
+        Handler::RemoveLost => cluster::remove_lost(caller, name(0)).await,
+        Handler::Drain => cluster::drain(caller, name(0), &head.method).await,
         Handler::MayStop => cluster::may_stop(shared, name(0)),
-        Handler::Recover => cluster::recover(&caller, &query, &head.method).await,
-        Handler::Upgrade => cluster::upgrade(&caller, &head.method).await,
+        Handler::Recover => cluster::recover(caller, query, &head.method).await,
+        Handler::Upgrade => cluster::upgrade(caller, &head.method).await,
         Handler::Backup => {
             caller.audit_action("backup", "command", b"save");
-            backup::take(shared, &query, body).await
+            backup::take(shared, query, body).await
         }
         Handler::Document => Ok(openapi_document()),
         Handler::Metrics => {
             crate::status::info::count_keys(shared).await;
-            Ok(measures(shared, &head))
+            Ok(measures(shared, head))
         }
-        Handler::Health => Ok(about(shared, path, caller.may_see_readiness_reason())),
+        Handler::Health => Ok(about(shared, head.uri.path(), caller.may_see_readiness_reason())),
     }
 }
 

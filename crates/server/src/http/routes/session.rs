@@ -3,7 +3,6 @@
 
 use crate::acl::DEFAULT;
 use crate::acl::audit;
-use crate::acl::tokens::Login;
 use crate::http::answer::ShortResponse;
 use crate::http::auth::TokenLogin;
 use crate::http::body::Body;
@@ -11,23 +10,10 @@ use crate::http::permit::Caller;
 use crate::http::text::text;
 use crate::http::upload::{Numbers, Upload, collect_json};
 use crate::settings::ConsoleAccess;
-use crate::shared::Shared;
 use hyper::header::HeaderMap;
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
-
-/// Looks up the login for a request's token, if the request has one.
-pub(crate) fn of_token(shared: &Shared, headers: &HeaderMap) -> Option<TokenLogin> {
-    let token = crate::http::auth::token(headers)?;
-    let (settings, table) = (shared.settings(), shared.acl.table());
-    let passwords = |user: &[u8]| table.passwords(&settings, user);
-    let login = shared.tokens.find(token, crate::base::time::now(), passwords);
-    Some(TokenLogin(login.filter(|_| settings.console != ConsoleAccess::Off).map(|login| Login {
-        reads_only: login.reads_only || settings.console == ConsoleAccess::Read,
-        ..login
-    })))
-}
 
 /// `GET`, `POST`, `DELETE /v1/session`.
 pub(crate) async fn answer(
@@ -45,6 +31,7 @@ pub(crate) async fn answer(
                 ));
             };
             caller.shared.tokens.end(token);
+            caller.shared.clients.end_revoked_requests();
             Ok(ShortResponse::json(StatusCode::OK, &json!({ "ended": true })).into_response())
         }
         _ => Ok(describe_session(caller, head)),
@@ -127,8 +114,9 @@ async fn begin(
         let text = format!("cannot get random bytes from the system: {error}");
         ShortResponse::text(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
-    let event =
-        audit::Event::new("login").with("user", &login.user).with("client", caller.address.to_string());
+    let event = audit::Event::new("login")
+        .with("user", &login.user)
+        .with("client", caller.client.address().to_string());
     shared.audit.add(event.with("protocol", "http"));
     let response_body = json!({ "token": token, "access": word(reads_only), "user": text(&login.user), "expires": login.ends_ms });
     Ok(ShortResponse::json(StatusCode::CREATED, &response_body).into_response())

@@ -9,8 +9,11 @@ use crate::http::text::{text, value_of};
 use crate::http::trace::{Times, Traced};
 use crate::observe::slow_log::{ENTRIES_MAX, HttpRequest};
 use crate::shared::Shared;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use hyper::http::uri::PathAndQuery;
 use hyper::{Method, Response, StatusCode, Uri};
+use kvorum_model::Args;
 use kvorum_node::NamespaceId;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -23,7 +26,7 @@ const LIMIT_DEFAULT: u64 = 128;
 pub(crate) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Response<Body>, ShortResponse> {
     let limit = number_within(query, "limit", (1, ENTRIES_MAX as u64), LIMIT_DEFAULT)?;
     let (shared, limit) = (caller.shared, usize::try_from(limit).unwrap_or(ENTRIES_MAX));
-    let fetched = if caller.rights.may_observe_all("slowlog|get") { limit } else { ENTRIES_MAX };
+    let fetched = if caller.rights.is_all() { limit } else { ENTRIES_MAX };
     let (mut entries, mut silent) = (own(shared, fetched), Vec::new());
     if is_for_cluster(query)? {
         let others;
@@ -34,10 +37,19 @@ pub(crate) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Respons
         entries.sort_by_key(|entry| std::cmp::Reverse(entry["time"].as_u64()));
     }
     entries.retain(|entry| {
-        caller.rights.may_observe("slowlog|get", entry["namespace"].as_str().unwrap_or_default().as_bytes())
+        let words: Vec<Vec<u8>> = entry["command"].as_array().into_iter().flatten().map(bytes_of).collect();
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let namespace = entry["namespace"].as_str().unwrap_or_default();
+        caller.rights.may_watch("slowlog|get", namespace.as_bytes(), Args::new(&words))
     });
     entries.truncate(limit);
     Ok(ShortResponse::json(StatusCode::OK, &json!({ "entries": entries, "silent": silent })).into_response())
+}
+
+/// Decodes the result of [`value_of`].
+fn bytes_of(word: &Value) -> Vec<u8> {
+    let encoded = || STANDARD.decode(word["base64"].as_str().unwrap_or_default()).unwrap_or_default();
+    word.as_str().map_or_else(encoded, |text| text.as_bytes().to_vec())
 }
 
 /// A completed request.

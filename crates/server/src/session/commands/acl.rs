@@ -82,10 +82,7 @@ impl Session {
             let word = String::from_utf8_lossy(word);
             ErrorReply::new(format!("ERR Unmatched parenthesis in acl selector starting at '{word}'."))
         })?;
-        self.client.postpone_acl_disconnect();
-        let changed = self.set_rules(name, &rules).await;
-        self.closing |= self.client.take_acl_disconnect();
-        changed?;
+        self.set_rules(name, &rules).await?;
         if has_short_password(&rules) {
             let name = String::from_utf8_lossy(name);
             tracing::warn!(
@@ -96,7 +93,7 @@ impl Session {
     }
 
     /// Adds rules to those of a user.
-    pub(crate) async fn set_rules(&self, name: &[u8], rules: &[Vec<u8>]) -> Result<(), ErrorReply> {
+    pub(crate) async fn set_rules(&mut self, name: &[u8], rules: &[Vec<u8>]) -> Result<(), ErrorReply> {
         let settings = self.shared.settings();
         let change = |table: &UserTable| {
             let mut user: User = table.user(&settings, name).unwrap_or_default();
@@ -106,7 +103,10 @@ impl Session {
             })?;
             Ok(([(Text::of(name), Some(Text::of(&user.text())))].into(), ()))
         };
-        renewal::change(&self.shared, change).await?;
+        self.client.postpone_acl_disconnect();
+        let changed = renewal::change(&self.shared, change).await;
+        self.closing |= self.client.take_acl_disconnect();
+        changed?;
         self.shared.audit.add(self.event("user_changed").with("object", name));
         Ok(())
     }

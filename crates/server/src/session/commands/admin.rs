@@ -65,9 +65,9 @@ impl Session {
                 shared.node.reset_stats();
                 Reply::Ok
             }
-            C::SlowlogGet => return shared.slow_log.get(args, self.observable("slowlog|get")),
-            C::SlowlogLen => shared.slow_log.len(self.observable("slowlog|len")),
-            C::SlowlogReset => shared.slow_log.clear(self.observable("slowlog|reset")),
+            C::SlowlogGet => return shared.slow_log.get(args, self.slow_entries("slowlog|get")),
+            C::SlowlogLen => shared.slow_log.len(self.slow_entries("slowlog|len")),
+            C::SlowlogReset => shared.slow_log.clear(self.slow_entries("slowlog|reset")),
             C::LatencyLatest => shared.latency.latest(),
             C::LatencyHistory => shared.latency.history(args.at(2)),
             C::LatencyReset => shared.latency.reset(args),
@@ -135,7 +135,7 @@ impl Session {
     /// Closes the chosen connections. The session's own one closes after the reply.
     fn kill(&mut self, is_chosen: impl Fn(&Client) -> bool) -> usize {
         let mut killed = 0;
-        for client in self.shared.clients.list().iter().filter(|client| is_chosen(client)) {
+        for client in self.shared.clients.with_requests().iter().filter(|client| is_chosen(client)) {
             killed += 1;
             if client.id == self.client.id {
                 self.closing = true;

@@ -135,7 +135,7 @@ impl Session {
             _ => return Err(ErrorReply::syntax()),
         };
         let (now, namespaces) = (crate::base::time::now(), self.shared.node.namespaces().list());
-        let clients = self.shared.clients.list();
+        let clients = self.shared.clients.with_requests();
         let chosen = clients.iter().filter(|client| chosen(client));
         let lines = chosen.map(|client| client.line(now, &namespaces) + "\n");
         Ok(Reply::Verbatim(lines.collect()))

@@ -17,16 +17,40 @@ impl Session {
         // Omit `requirepass` unless the server needs no password, because tools store the settings that they
         // read.
         let is_open = self.settings.requirepass.is_none() && self.shared.acl.table().is_open(&self.settings);
-        let is_shown = |entry: &&Entry| entry.name != PASSWORD || is_open;
+        let is_shown = |entry: &&Entry| entry.name != EVENTS && (entry.name != PASSWORD || is_open);
         let of_node = configuration::TABLE.iter().filter(|entry| matches(entry.name)).filter(is_shown);
         let mut pairs: Vec<_> = of_node.map(|entry| (entry.name, (entry.get)(&self.shared))).collect();
-        for pair in
-            maxmemory::pairs(&self.shared, self.namespace).into_iter().filter(|(name, _)| matches(name))
-        {
+        for pair in self.settings_of_namespaces().into_iter().filter(|(name, _)| matches(name)) {
             let index = pairs.iter().take_while(|(name, _)| *name < pair.0).count();
             pairs.insert(index, pair);
         }
         Reply::Map(pairs.into_iter().map(|(name, value)| (Reply::text(name), Reply::bulk(value))).collect())
+    }
+
+    /// Returns the settings that belong to a namespace, if the user may use that namespace.
+    fn settings_of_namespaces(&self) -> Vec<(&'static str, String)> {
+        let may_see = |namespace: &str| self.login.rights.may_observe("config|get", namespace.as_bytes());
+        let mut pairs = Vec::new();
+        if may_see(&self.shared.name_of(self.namespace)) {
+            pairs.extend(maxmemory::pairs(&self.shared, self.namespace));
+        }
+        let of_events = self.shared.node.namespaces().get(self.namespace_of_events("config|get").as_bytes());
+        pairs.extend(
+            of_events
+                .filter(|info| may_see(&info.name))
+                .map(|info| (EVENTS, info.settings.events.to_string())),
+        );
+        pairs
+    }
+
+    /// Returns the namespace whose `events` the setting `notify-keyspace-events` stands for: database 0, whose events
+    /// all numbered databases share, or the selected namespace for a user who may not use database 0.
+    fn namespace_of_events(&self, command: &str) -> String {
+        if self.login.rights.may_observe(command, b"0") {
+            "0".to_owned()
+        } else {
+            self.shared.name_of(self.namespace)
+        }
     }
 
     /// Executes a `CONFIG SET` that includes settings whose change may block: TLS files must be read,
@@ -89,8 +113,9 @@ impl Session {
             self.set_rules(DEFAULT, &rules).await?;
         }
         if let Some(classes) = classes {
+            let namespace = self.namespace_of_events("config|set");
             let changed =
-                self.shared.node.namespaces().set("0", vec![NamespaceChange::Events(classes)]).await;
+                self.shared.node.namespaces().set(&namespace, vec![NamespaceChange::Events(classes)]).await;
             changed.map_err(|error| ErrorReply::new(error.resp()))?;
             self.shared.audit.add(self.event("config_changed").with("object", EVENTS));
         }
@@ -178,6 +203,10 @@ impl Session {
             }
             Ok(())
         })?;
+        // A new password revokes tokens, possibly that of this request.
+        self.client.postpone_acl_disconnect();
+        self.shared.clients.end_revoked_requests();
+        self.closing |= self.client.take_acl_disconnect();
         if had_password && self.shared.settings().requirepass.is_none() {
             tracing::warn!(
                 event = "password_off",

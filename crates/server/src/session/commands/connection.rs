@@ -125,7 +125,7 @@ impl Session {
         let mut facts = self.client.facts.lock();
         facts.name.clear();
         facts.trace.clear();
-        facts.user = self.login.rights.user().clone();
+        facts.user = self.login.rights.identity().clone();
         facts.namespace = NamespaceId::ZERO;
         facts.protocol = Protocol::default().number();
         facts.queued = None;

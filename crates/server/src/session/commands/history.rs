@@ -128,7 +128,7 @@ impl Session {
     /// `CHANGES <$ | 0 | cursor | SINCE time> [PREFIX prefix] [COUNT n] [BLOCK milliseconds] [WITHVALUES]`. `gone`
     /// resolves when the client has disconnected.
     pub(crate) async fn changes(
-        &self,
+        &mut self,
         args: Args<'_>,
         gone: impl Future<Output = ()>,
     ) -> Result<Reply, ErrorReply> {
@@ -154,10 +154,12 @@ impl Session {
             }
         };
         let (user, prefix) =
-            (self.login.rights.user().clone(), Bytes::copy_from_slice(prefix.unwrap_or_default()));
+            (self.login.rights.identity().clone(), Bytes::copy_from_slice(prefix.unwrap_or_default()));
         let mut feed = Feed { namespace, user, from, prefix, options };
-        let page = Box::pin(feed.next(&self.shared, give_up)).await?;
-        let cursor = node.cursors_of(namespace);
+        let page = Box::pin(feed.next(&self.shared, give_up)).await;
+        // The following commands of the same input get the permissions from after the wait.
+        self.settings();
+        let (page, cursor) = (page?, self.shared.node.cursors_of(namespace));
         Ok(Reply::Array(vec![Reply::bulk(cursor(page.end)), list(page.changes, cursor, options)]))
     }
 }

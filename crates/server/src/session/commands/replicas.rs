@@ -57,7 +57,7 @@ impl Session {
     /// Waits until the requested number of replicas have the connection's writes, the timeout expires, the
     /// server stops, or the client of a wait without a timeout has disconnected (`gone`).
     pub(crate) async fn wait_for_replicas(
-        &self,
+        &mut self,
         command: SessionCommand,
         args: Args<'_>,
         gone: impl Future<Output = ()>,
@@ -73,6 +73,8 @@ impl Session {
             () = gone, if is_endless => Held::default(),
             () = self.shared.shutdown.stopping() => node.held_now(&self.node).await,
         };
+        // The following commands of the same input get the permissions from after the wait.
+        self.settings();
         reply(command, held)
     }
 

@@ -1,0 +1,138 @@
+//! Registers a request as a client until its response has been sent. It then appears in `CLIENT LIST`, and ends with
+//! `CLIENT KILL` or when its user, token or permission is gone.
+
+use super::answer::ShortResponse;
+use super::auth::TokenLogin;
+use super::body::Body;
+use super::permit::{Caller, Handler};
+use super::query::Query;
+use crate::acl::Rights;
+use crate::clients::Client;
+use crate::shared::Shared;
+use bytes::Bytes;
+use hyper::body::{Frame, SizeHint};
+use hyper::http::request::Parts;
+use hyper::{Method, Response, StatusCode};
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+/// What a request asks for, as far as its head says.
+pub(super) struct Target {
+    pub(super) handler: Handler,
+    /// The variable segments of the path.
+    pub(super) names: Vec<Vec<u8>>,
+    pub(super) query: Query,
+}
+
+/// The grounds on which a request was admitted.
+struct Admission {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    rights: Arc<Rights>,
+    token: Option<(Vec<u8>, TokenLogin)>,
+    reads_only: bool,
+    method: Method,
+    target: Arc<Target>,
+}
+
+impl Admission {
+    fn holds(&self) -> bool {
+        let (shared, Target { handler, names, query }) = (&*self.shared, &*self.target);
+        let Some(rights) = shared.acl.table().current_rights(self.rights.identity()) else { return false };
+        if self.token.as_ref().is_some_and(|(token, login)| TokenLogin::of(shared, token) != *login) {
+            return false;
+        }
+        // The feed checks the permissions for each page, and can tell its client what is missing.
+        if rights.has_same_rules(&self.rights) || matches!(handler, Handler::Changes) {
+            return true;
+        }
+        let caller = Caller { shared, rights, client: &self.client, reads_only: self.reads_only };
+        !caller
+            .permit(*handler, &self.method, names, query)
+            .is_err_and(|refusal| refusal.status == StatusCode::FORBIDDEN)
+    }
+}
+
+/// A request's entry in the list of clients, which is removed on drop.
+pub(super) struct Registration {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+}
+
+impl Registration {
+    /// Registers a request that has been admitted. Returns `None` for probes, logins and the list of clients itself.
+    pub(super) fn begin(
+        shared: &Arc<Shared>,
+        caller: &Caller<'_>,
+        head: &Parts,
+        target: &Arc<Target>,
+    ) -> Result<Option<Arc<Registration>>, ShortResponse> {
+        if matches!(target.handler, Handler::Health | Handler::Metrics | Handler::Session | Handler::Clients)
+        {
+            return Ok(None);
+        }
+        let token = super::auth::token(&head.headers).map(<[u8]>::to_vec);
+        let admission = Arc::new(Admission {
+            shared: Arc::clone(shared),
+            client: Arc::clone(caller.client),
+            rights: Arc::clone(&caller.rights),
+            token: token.zip(head.extensions.get::<TokenLogin>().cloned()),
+            reads_only: caller.reads_only,
+            method: head.method.clone(),
+            target: Arc::clone(target),
+        });
+        let registered = Arc::clone(&admission);
+        shared.clients.begin_request(caller.client, Box::new(move || registered.holds()));
+        let registration = Registration { shared: Arc::clone(shared), client: Arc::clone(caller.client) };
+        // A revocation since the request was authenticated has not found it in the list.
+        if !admission.holds() {
+            return Err(ShortResponse::text(
+                StatusCode::FORBIDDEN,
+                "NOPERM the access has just been revoked",
+            ));
+        }
+        Ok(Some(Arc::new(registration)))
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.shared.clients.end_request(&self.client);
+    }
+}
+
+/// The body of a response, which keeps its request registered.
+pub(super) struct RegisteredBody {
+    body: Body,
+    _registration: Option<Arc<Registration>>,
+}
+
+impl RegisteredBody {
+    /// Moves the registration from the extensions of a response to its body, which outlives them.
+    pub(super) fn of(mut response: Response<Body>) -> Response<RegisteredBody> {
+        let registration = response.extensions_mut().remove();
+        response.map(|body| RegisteredBody { body, _registration: registration })
+    }
+}
+
+impl hyper::body::Body for RegisteredBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

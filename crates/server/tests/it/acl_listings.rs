@@ -1,0 +1,147 @@
+//! Listings and live output for a user who may access only some keys. Regression: they were filtered after a page had
+//! been cut, or not at all.
+
+use crate::acl_cluster::call_until;
+use crate::client::{Client, TestServer, start};
+use crate::history::{fields, follow};
+use crate::http::ask;
+use crate::pubsub_cluster::Cluster;
+use serde_json::Value;
+
+const USER: &str = "ACL SETUSER u on >p &* +@all ~a:* ~m:*:public ~z";
+
+fn log_in(server: &TestServer) -> Client {
+    let mut user = server.connect();
+    call_until(&mut user, "AUTH u p", "+OK|");
+    user
+}
+
+/// Writes permitted keys among hidden ones, and returns the permitted keys in the order of their writes.
+fn fill(admin: &mut Client) -> Vec<String> {
+    let mut permitted = Vec::new();
+    for number in 0..12 {
+        let own = [format!("a:{number}"), format!("m:{number}:public")];
+        for key in own.iter().chain(&[format!("m:{number}"), format!("b:{number}"), format!("z{number}")]) {
+            assert_eq!(admin.call(&format!("SET {key} 1")), "+OK|");
+        }
+        permitted.extend(own);
+    }
+    assert_eq!(admin.call("SET z 1"), "+OK|");
+    permitted.push("z".to_owned());
+    permitted
+}
+
+/// Returns the sorted keys of a whole scan whose calls alternate between `users`, and the number of calls.
+fn scan(users: &mut [Client], options: &str) -> (Vec<String>, usize) {
+    let (mut keys, mut cursor) = (Vec::new(), "0".to_owned());
+    for call in 1..100 {
+        let reply = users[call % users.len()].call(&format!("SCAN {cursor} {options}"));
+        assert!(reply.starts_with("*2|"), "{reply}");
+        let parts: Vec<&str> = reply.split('|').collect();
+        keys.extend(parts.iter().skip(5).step_by(2).map(|key| (*key).to_owned()));
+        parts[2].clone_into(&mut cursor);
+        if cursor == "0" {
+            keys.sort();
+            return (keys, call);
+        }
+    }
+    panic!("the scan does not end: {keys:?}");
+}
+
+fn listings_are_complete(servers: &[&TestServer], namespace: &str) {
+    let mut admin = servers[0].connect();
+    let mut users: Vec<Client> = servers.iter().map(|server| log_in(server)).collect();
+    for client in users.iter_mut().chain([&mut admin]) {
+        call_until(client, &format!("SELECT {namespace}"), "+OK|");
+    }
+    let mut permitted = fill(&mut admin);
+    if namespace == "0" {
+        for count in [1, 7, 100] {
+            assert_eq!(fields(&follow(&mut users[0], "0", &format!("COUNT {count}")), "key"), permitted);
+        }
+        users[0].script(&[("ASOF -0s", "+OK|")]);
+        admin.script(&[("SET a:later 1", "+OK|")]);
+        assert_eq!(scan(&mut users[..1], "COUNT 4").0.len(), permitted.len());
+        users[0].script(&[("ASOF NOW", "+OK|"), ("DEL a:later", ":1|")]);
+    }
+    permitted.sort();
+    // Only permitted keys count towards a page.
+    assert_eq!(scan(&mut users, "COUNT 4"), (permitted.clone(), 7));
+    assert_eq!(scan(&mut users, "COUNT 9 TYPE string").0, permitted);
+    assert!(scan(&mut users, "COUNT 9 TYPE hash").0.is_empty());
+    assert_eq!(scan(&mut users, "MATCH *:3*").0, ["a:3", "m:3:public"]);
+
+    for (query, wanted) in
+        [("delimiter=", permitted), ("delimiter=:", ["a:", "m:", "z"].map(str::to_owned).to_vec())]
+    {
+        let (mut names, mut next) = (Vec::new(), Some(String::new()));
+        while let Some(cursor) = next {
+            let line = format!("GET /v1/ns/{namespace}/keys?{query}&limit=2&cursor={cursor}");
+            // The credentials are `u:p` in base64.
+            let page: Value =
+                serde_json::from_slice(&ask(servers[0], &line, "Authorization: Basic dTpw\r\n", b"").2)
+                    .unwrap();
+            let keys = page["keys"].as_array().unwrap().iter().map(|row| &row["key"]);
+            names.extend(
+                page["prefixes"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .chain(keys)
+                    .map(|name| name.as_str().unwrap().to_owned()),
+            );
+            next = page["next"].as_str().map(str::to_owned);
+        }
+        assert_eq!(names, wanted);
+    }
+}
+
+#[test]
+fn pages_have_each_permitted_key_once() {
+    let (server, cluster) = (start(), Cluster::new());
+    cluster.regroup(2);
+    for servers in [&[&server][..], &[cluster.server(0), cluster.server(1)]] {
+        let steps = [USER, "NAMESPACE SET 0 history 1h", "NAMESPACE CREATE av mode available"];
+        servers[0].connect().script(&steps.map(|step| (step, "+OK|")));
+        listings_are_complete(servers, "0");
+        listings_are_complete(servers, "av");
+    }
+}
+
+#[test]
+fn notifications_monitor_and_the_slow_log_omit_hidden_keys() {
+    let server = start();
+    let mut admin = server.connect();
+    let observer = "ACL SETUSER observer on >p &* +psubscribe";
+    let steps = [USER, observer, "CONFIG SET notify-keyspace-events E$ slowlog-log-slower-than 0"];
+    admin.script(&steps.map(|step| (step, "+OK|")));
+    let (mut subscriber, mut monitor, mut observer) = (log_in(&server), log_in(&server), server.connect());
+    observer.call("AUTH observer p");
+    for client in [&mut subscriber, &mut observer] {
+        client.call("PSUBSCRIBE *");
+    }
+    monitor.call("MONITOR");
+    for command in ["SET secret 1", "MGET z secret", "KEYS secret*", "EVAL return(1) 1 z secret", "SET z 1"] {
+        admin.call(command);
+    }
+    assert!(subscriber.reply().ends_with("|z|"));
+    assert!(monitor.reply().ends_with(r#""SET" "z" "1"|"#));
+    assert!(
+        observer.reply().ends_with("|secret|"),
+        "a user without any key pattern is limited only by channels"
+    );
+    assert_eq!(log_in(&server).call("SLOWLOG LEN"), ":1|");
+}
+
+// Regression: keys are tracked by name alone, so a write in any namespace caused an invalidation.
+#[test]
+fn invalidations_do_not_reveal_writes_in_other_namespaces() {
+    let server = start();
+    let (mut admin, mut user) = (server.connect(), server.connect());
+    admin.script(&[("ACL SETUSER u on >p ~* +@all db=1", "+OK|")]);
+    for command in ["HELLO 3 AUTH u p", "SELECT 1", "CLIENT TRACKING ON", "MGET a b"] {
+        user.call(command);
+    }
+    admin.script(&["SET a 1", "SELECT 1", "SET b 1", "SET a 1"].map(|step| (step, "+OK|")));
+    assert_eq!([user.reply(), user.reply()], ["b", "a"].map(|key| format!(">2|$10|invalidate|*1|$1|{key}|")));
+}
