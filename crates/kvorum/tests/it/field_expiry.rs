@@ -46,3 +46,14 @@ fn info_counts_only_the_time_to_live_of_keys() {
     let info = String::from_utf8_lossy(&info);
     assert!(info.contains("keys=2,expires=1,avg_ttl=99"), "{info}");
 }
+
+/// Regression: the listing reported the expiry of the entry.
+#[test]
+fn a_listing_reports_the_time_to_live_of_keys() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let node = Node::start(folder.path(), &[]);
+    write_hashes(&mut node.connect());
+    let listing = crate::repair::get(&node, "/v1/ns/0/keys?delimiter=:&details=true");
+    let [both, fields] = [0, 1].map(|at| listing["keys"][at]["ttl_ms"].as_u64());
+    assert!(both > Some(10_000_000) && fields.is_none(), "{listing}");
+}

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{USER_KEYS_END, end_of_prefix, user_key};
 use kvorum_engine::{Direction, Found, Snapshot, Tree, View};
-use kvorum_model::{Reply, parse_u64};
+use kvorum_model::{Reply, key_expiry, parse_u64};
 use std::collections::BTreeMap;
 
 /// The maximum number of keys that a shard examines for one page. Folders may be full of expired keys.
@@ -174,7 +174,11 @@ pub(crate) fn behind(key: &[u8]) -> Bytes {
 
 impl KeyMetadata {
     fn of(found: &Found, tag: u8) -> KeyMetadata {
-        KeyMetadata { tag, expires_at: found.expires_at, version: found.version }
+        KeyMetadata {
+            tag,
+            expires_at: key_expiry(tag, &found.value, found.expires_at),
+            version: found.version,
+        }
     }
 }
 
