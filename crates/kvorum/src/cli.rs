@@ -73,7 +73,8 @@ impl RecoveryMode {
 
 /// Parses the command line and the environment. Exits with a message if they are invalid.
 pub(crate) fn parse() -> Command {
-    let matches = program().try_get_matches().unwrap_or_else(|error| with_redis_advice(error).exit());
+    let matches =
+        program().try_get_matches().unwrap_or_else(|error| with_redis_advice(without_login(error)).exit());
     match matches.subcommand() {
         Some(("config", matches)) => {
             if !matches.get_flag("print") {
@@ -146,6 +147,18 @@ fn with_redis_advice(error: clap::Error) -> clap::Error {
     };
     let Some(advice) = advice else { return error };
     program().error(ErrorKind::UnknownArgument, format!("unexpected argument '{argument}'; {advice}"))
+}
+
+/// Removes the user and the password from a misplaced URL that an error would repeat.
+fn without_login(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidSubcommand, ContextKind::InvalidValue] {
+        if let Some(ContextValue::String(argument)) = error.get(kind)
+            && let Some((_, address)) = argument.rsplit_once('@')
+        {
+            error.insert(kind, ContextValue::String(format!("(redacted)@{address}")));
+        }
+    }
+    error
 }
 
 fn cluster_command(matches: &ArgMatches) -> Command {

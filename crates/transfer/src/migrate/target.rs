@@ -135,7 +135,7 @@ impl Target {
                 && !self.loader.client.is_empty(&name)?
             {
                 fail!(
-                    "expiry is no longer held in namespace {name}: to migrate again, empty it and delete the work directory"
+                    "expiry is no longer held in namespace {name}: to migrate again, delete the work directory and empty the namespace, which discards what clients have written there"
                 );
             }
         }

@@ -45,6 +45,8 @@ fn passwords_in_urls_are_not_shown() {
         let printed = rig.expect(&command, 1, "");
         assert!(!printed.contains("hunter2"), "{printed}");
     }
+    let printed = rig.expect(&format!("import in.resp redis://:hunter2@{source}"), 2, "unexpected argument");
+    assert!(!printed.contains("hunter2"), "{printed}");
     for error in
         ["ERR unknown command 'AUTH', with args beginning with: 'hunt", "ERR cannot forward AUTH hunter2"]
     {
