@@ -126,7 +126,7 @@ class Consumer:
             if event.get("event") == "error":
                 return None if Error(json.loads(event["data"])["error"]).expected else event["data"]
             self.cursor = event.get("id", self.cursor)
-            if "data" in event:
+            if "data" in event and "event" not in event:
                 self.deliveries.append(Delivery(Change(**json.loads(event["data"])), with_values))
                 client.outcomes["streamed"] += 1
         return None

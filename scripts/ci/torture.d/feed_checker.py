@@ -30,8 +30,8 @@ class Write:
     marks: Data
     outcome: Outcome
     period: Period
-    # Whether the client may have sent it several times, with one request id.
-    is_retried: bool = False
+    # Whether the client may have sent it several times, with a request id that a flush may have deleted.
+    may_repeat: bool = False
 
 
 @dataclass(frozen=True)
@@ -63,8 +63,8 @@ def check_writes(feed: Sequence[Change], writes: Sequence[Write], flushes: Seque
         elif change.key.startswith(prefix):
             follows_flush = change.key not in recent
             recent.add(change.key)
-            # A flush deletes the request ids, so a write that is retried after it is executed again.
-            if follows_flush and seen[change.key] and (last := writes[seen[change.key][-1]]).is_retried:
+            # In release 0.3.0 a flush deletes the request ids, so a write that is retried after it is executed again.
+            if follows_flush and seen[change.key] and (last := writes[seen[change.key][-1]]).may_repeat:
                 if last.marks[change.key] == mark_of(change) and any(last.period.overlaps(flush) for flush in flushes):
                     continue
             if anomaly := _match(change, change.key, writes, by_key[change.key], seen[change.key]):
