@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 /// | 2 | | collections with an entry for each element, streams; recreated numbered databases |
 /// | 3 | 0.2.0 | a follower sends its epoch with forwarded reads, which confirms the leader without another round |
 /// | 4 | 0.3.0 | cluster versions; replica groups |
-/// | 5 | 0.4.0 | the [features](kvorum_catalog::version::Feature) of cluster version 5, and their messages |
+/// | 5 | 0.4.0 | reports about available namespaces; claims on founders; zones in the map |
 ///
 /// From version 3 on, it is also the newest [cluster version](kvorum_catalog::version) that the build can
 /// run.

@@ -28,7 +28,7 @@ const fn flush(name: &'static str, run: Keyspace) -> CommandSpec {
         .category(Categories::KEYSPACE.with(Categories::DANGEROUS))
         .arguments(FLUSH_TYPE)
         .tips(ALL_SUCCEED)
-        .differs("Takes constant time, so `ASYNC` and `SYNC` are equivalent.")
+        .differs("Its duration does not depend on the number of keys, so `ASYNC` and `SYNC` are equivalent.")
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[

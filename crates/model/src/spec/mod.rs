@@ -364,7 +364,9 @@ impl CommandSpec {
         match self.run {
             Run::Data(_) | Run::Keyspace(_) => true,
             // Commands such as `SSUBSCRIBE` declare their shard channels as keys, but use no namespace.
-            Run::Session(_) => self.takes_keys() && !self.flags.has(Flags::PUBSUB) || (self.uses_namespace)(args),
+            Run::Session(_) => {
+                self.takes_keys() && !self.flags.has(Flags::PUBSUB) || (self.uses_namespace)(args)
+            }
             Run::Answer(_) | Run::Container => false,
         }
     }

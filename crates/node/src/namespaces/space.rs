@@ -77,14 +77,13 @@ fn explain(usage: Usage, bytes_max: u64) -> String {
     format!("{measured}{rest}")
 }
 
-/// Describes what to do about the full namespace `name`.
-fn advise(name: &str, settings: &NamespaceSettings) -> String {
+/// Describes what to do about a full namespace.
+fn advise(settings: &NamespaceSettings) -> String {
     let history = settings.pairs().into_iter().find(|(setting, _)| *setting == "history");
     match history.filter(|_| settings.history_ms > 0) {
         Some((_, history)) => format!(
-            "deleted data can count until the history of {history} has passed: raise the limit with `NAMESPACE \
-             SET {name} max-size SIZE`, or delete keys and wait. A shorter history frees the space sooner, but \
-             permanently discards the earlier values that a rewind would need"
+            "deleted data can count until the history of {history} has passed. A shorter history would \
+             permanently discard the earlier values that a rewind needs; instead wait, delete keys, or raise the limit"
         ),
         None => "delete keys, or raise the limit".to_owned(),
     }
@@ -130,7 +129,7 @@ impl Namespace {
             true => "eviction has fallen behind, and ",
         };
         let (name, limit) = (self.name(), size_text(bytes_max));
-        let (reason, advice) = (explain(*self.space.usage.lock(), bytes_max), advise(&name, &settings));
+        let (reason, advice) = (explain(*self.space.usage.lock(), bytes_max), advise(&settings));
         Err(Error::NamespaceFull(format!(
             "the namespace {name} has reached its max-size of {limit}: {obstacle}{reason}; {advice}"
         )))

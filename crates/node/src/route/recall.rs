@@ -81,7 +81,7 @@ impl Router<'_> {
         shards: ShardRange,
         id: &[u8],
     ) -> Result<Vec<Bytes>, ErrorReply> {
-        // Before that version groups never change, and nodes of the previous release refuse the request.
+        // Before that version groups never change, and nodes of release 0.2.0 refuse the request.
         let can_change = Feature::ReplicaGroups.is_in(self.cluster.control.map().cluster_version());
         if !can_change || namespace.mode() != Mode::Strong {
             return Ok(Vec::new());

@@ -24,8 +24,8 @@ use std::net::Ipv4Addr;
 pub(super) struct Job<'j> {
     pub(super) namespace: NamespaceId,
     pub(super) consistency: Consistency,
-    /// Whether the commands form a transaction.
-    pub(super) atomic: bool,
+    /// Set if the commands form a transaction.
+    pub(super) transaction: Option<TransactionMode>,
     /// The idempotency key of the request.
     pub(super) request_id: Option<&'j [u8]>,
     /// The ACL rules that the request's Lua scripts must obey; `None` if they are unrestricted.
@@ -42,7 +42,7 @@ impl Job<'_> {
         Job {
             namespace,
             consistency,
-            atomic: false,
+            transaction: None,
             request_id: None,
             rules: None,
             expected: &[],
@@ -52,14 +52,7 @@ impl Job<'_> {
 
     /// Commands that are executed as a transaction, which writes nothing if one of its writes fails.
     pub(super) fn atomically(namespace: NamespaceId, consistency: Consistency) -> Job<'static> {
-        Job { atomic: true, ..Job::in_order(namespace, consistency) }
-    }
-
-    fn transaction_mode(&self) -> TransactionMode {
-        // The claim of an idempotency key, whose id no header can contain, must not fail if database 0 is full: the
-        // request may be a delete, or concern another namespace.
-        let is_claim = self.request_id.is_some_and(|id| id.starts_with(b"\0"));
-        if is_claim { TransactionMode::Multi } else { TransactionMode::AllOrNothing }
+        Job { transaction: Some(TransactionMode::AllOrNothing), ..Job::in_order(namespace, consistency) }
     }
 }
 
@@ -71,6 +64,17 @@ pub(super) fn request_id(headers: &HeaderMap) -> Result<Option<&[u8]>, ShortResp
         return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
     }
     Ok(Some(id))
+}
+
+/// Refuses a request that has an idempotency key, on a route that would execute it again.
+pub(super) fn refuse_request_id(headers: &HeaderMap, advice: &str) -> Result<(), ShortResponse> {
+    if !headers.contains_key("idempotency-key") {
+        return Ok(());
+    }
+    Err(ShortResponse::text(
+        StatusCode::BAD_REQUEST,
+        format!("this route cannot honour Idempotency-Key: {advice}"),
+    ))
 }
 
 /// Runs one command and waits until its reply may be sent.
@@ -95,7 +99,7 @@ pub(super) async fn run(
     let mut session = Session::new();
     session.consistency = job.consistency;
     session.request_id = job.request_id.map(Bytes::copy_from_slice);
-    session.transaction_mode = job.transaction_mode();
+    session.transaction_mode = job.transaction.unwrap_or(TransactionMode::AllOrNothing);
     session.rules = job.rules.cloned();
     session.as_of = job.as_of;
     // Charge the replies to a new memory account, because the connection's account may still include an
@@ -132,7 +136,7 @@ async fn execute(
     job: Job<'_>,
     requests: &[Request<'_>],
 ) -> Result<Option<Vec<Reply>>, ShortResponse> {
-    if !job.atomic {
+    if job.transaction.is_none() {
         let (replies, commit) = shared.node.run(execution, requests).await.map_err(read_failed)?;
         settle(commit).await?;
         shared.expected.learn(requests, replies.iter().map(Reply::value_bytes).sum());
@@ -145,7 +149,7 @@ async fn execute(
     let done = shared.node.run_transaction(execution, requests, &watched).await.map_err(read_failed)?;
     settle(done.commit).await?;
     match done.outcome {
-        TransactionOutcome::Done(replies) if job.transaction_mode() == TransactionMode::AllOrNothing => {
+        TransactionOutcome::Done(replies) if job.transaction == Some(TransactionMode::AllOrNothing) => {
             check_writes(requests, &replies).map(|()| Some(replies))
         }
         TransactionOutcome::Done(replies) => Ok(Some(replies)),

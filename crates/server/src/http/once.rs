@@ -7,7 +7,7 @@
 use super::answer::ShortResponse;
 use super::execute::{Job, run};
 use crate::shared::Shared;
-use kvorum_node::{Consistency, Mode, NamespaceId};
+use kvorum_node::{Consistency, Mode, NamespaceId, TransactionMode};
 use xxhash_rust::xxh3::Xxh3;
 
 /// The prefix for the idempotency key of the internal transaction that reserves a client's `Idempotency-Key`.
@@ -47,7 +47,9 @@ pub(super) async fn claim(
     let claimed = [CLAIMED, id].concat();
     let job = Job {
         request_id: Some(&claimed),
-        ..Job::atomically(shared.node.current(NamespaceId::ZERO), Consistency::default())
+        // The claim must not fail if database 0 is full: the request may be a delete, or concern another namespace.
+        transaction: Some(TransactionMode::Multi),
+        ..Job::in_order(shared.node.current(NamespaceId::ZERO), Consistency::default())
     };
     run(shared, job, &[&[b"SET", &claimed, &print], &[b"DEL", &claimed]]).await.map(drop)
 }

@@ -221,18 +221,7 @@ impl Caller<'_> {
             Handler::Entities => self.check_all(Some(NamespaceId::ENTITY), "get"),
             Handler::Get | Handler::Delete => on_key(zero, parameter("key")),
             Handler::Namespaces => self.check(zero, &[b"NAMESPACE", b"LIST"]),
-            Handler::Namespace => {
-                let command: &[u8] = match *method {
-                    Method::DELETE => b"DROP",
-                    Method::PUT if self.shared.node.namespace(name(0)).is_some() => b"SET",
-                    Method::PUT => b"CREATE",
-                    _ => b"LIST",
-                };
-                self.check(zero, &[b"NAMESPACE", command, name(0)])?;
-                // One selector must allow both the listing and the namespace.
-                let is_listed = command != b"LIST" || self.rights.may_observe("namespace|list", name(0));
-                if is_listed { self.check_name(name(0)) } else { Err(self.refuse_namespace()) }
-            }
+            Handler::Namespace => self.permit_namespace(method, name(0)),
             Handler::Keys => self.check(self.named(name(0))?, &[b"SCAN", b"0"]),
             Handler::Key => on_key(self.named(name(0))?, name(1)),
             Handler::KeyHistory => self.check(self.named(name(0))?, &[b"HISTORY", name(1)]),
@@ -264,6 +253,20 @@ impl Caller<'_> {
                 Ok(())
             }
         }
+    }
+
+    /// Checks a request that reads, changes, creates or drops the namespace `name`.
+    fn permit_namespace(&self, method: &Method, name: &[u8]) -> Result<(), ShortResponse> {
+        let command: &[u8] = match *method {
+            Method::DELETE => b"DROP",
+            Method::PUT if self.shared.node.namespace(name).is_some() => b"SET",
+            Method::PUT => b"CREATE",
+            _ => b"LIST",
+        };
+        self.check(NamespaceId::ZERO, &[b"NAMESPACE", command, name])?;
+        // One selector must allow both the listing and the namespace.
+        let is_listed = command != b"LIST" || self.rights.may_observe("namespace|list", name);
+        if is_listed { self.check_name(name) } else { Err(self.refuse_namespace()) }
     }
 
     /// Looks up a namespace by name. A name that the user may not use is denied whether or not it exists, so

@@ -13,7 +13,6 @@ use crate::net::local::WorkerState;
 use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
-use crate::status::info;
 use kvorum_model::{Args, Audience, BlockingCall, CommandSpec, ErrorReply, Reply, Run, SessionCommand};
 use kvorum_node::{Commit, Request, Waited};
 use std::io;
@@ -167,7 +166,8 @@ impl Pipeline {
                 Admitted::Request(request) => pending.push(request),
                 other => {
                     self.execute(&mut pending, wire).await?;
-                    let other = self.refusal_of(&other).map_or(other, Admitted::Refused);
+                    let refusal = self.session.refusal_of(&other, self.refusal.as_ref());
+                    let other = refusal.map_or(other, Admitted::Refused);
                     self.step(other, wire).await?;
                     self.session.client.watched.store(self.session.watched.len(), Relaxed);
                 }
@@ -315,9 +315,12 @@ impl Pipeline {
     async fn step(&mut self, admitted: Admitted<'_>, wire: &mut ClientSocket) -> io::Result<()> {
         let begun = time::now();
         let own = if let Admitted::Own(spec, args) = &admitted { Some((*spec, *args)) } else { None };
-        if let Some((spec, args)) = own {
-            info::prepare(&self.session.shared, spec, args).await;
-        }
+        let admitted = match own {
+            Some((spec, args)) => {
+                self.session.prepare(spec, args).await.map_or_else(Admitted::Refused, |()| admitted)
+            }
+            None => admitted,
+        };
         if own.is_some_and(|(spec, _)| spec.is_publish()) && wire.is_memory_scarce() {
             // Make a publisher wait while memory is scarce, because unread messages of subscribers may be
             // what is using it.

@@ -3,9 +3,25 @@
 use super::Session;
 use super::commands::{cluster, function, move_copy, namespace, save};
 use crate::execute::permitted_scan::PermittedScan;
-use kvorum_model::{Args, Reply, SessionCommand};
+use crate::status::info;
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand};
 
 impl Session {
+    /// Fetches what a command needs that is otherwise executed without waiting.
+    pub(crate) async fn prepare(&mut self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
+        let node = &self.shared.node;
+        let needs_namespaces = match spec.run {
+            Run::Session(SessionCommand::Select) => node.namespace(args.at(1)).is_none(),
+            Run::Session(SessionCommand::NamespaceList) => true,
+            _ => false,
+        };
+        if needs_namespaces {
+            Box::pin(node.namespaces().refresh()).await.map_err(|error| ErrorReply::new(error.resp()))?;
+        }
+        info::prepare(&self.shared, spec, args).await;
+        Ok(())
+    }
+
     /// Executes a command that waits for the disk or for other nodes.
     pub(crate) async fn wait_for(&mut self, command: SessionCommand, args: Args<'_>) -> Reply {
         let reply = self.execute_waiting(command, args).await;

@@ -47,7 +47,8 @@ fn begin(server: &TestServer, login: &str, (line, headers, body): (&str, &str, &
 fn all_end(server: &TestServer, login: &str, end: impl FnOnce()) {
     let requests = ENDLESS.map(|request| begin(server, login, request));
     end();
-    for mut request in requests {
+    // The stream comes last, because its cursors would keep the read from timing out.
+    for mut request in requests.into_iter().rev() {
         let rest = request.rest();
         assert!(!rest.contains("408 Request Timeout"), "{rest}");
     }

@@ -53,6 +53,22 @@ fn check_prefix(cluster: &Cluster, (lost, witness): (&str, &str), commands: &str
     client.script(&[(&format!("EXISTS {witness}"), ":0|"), (&format!("INCR {witness}"), ":1|")]);
 }
 
+/// Like [`check_prefix`], with the commands in one HTTP request.
+fn check_prefix_over_http(cluster: &Cluster, (lost, witness): (&str, &str), commands: &str) {
+    let text = commands.replace('#', lost).replace('%', witness);
+    let body: Vec<Vec<&str>> = text.split(", ").map(|line| line.split(' ').collect()).collect();
+    let (headers, body) = ("Content-Type: application/json\r\n", serde_json::to_vec(&body).unwrap());
+    let (status, _, response) =
+        crate::http::ask(cluster.server(0), "POST /v1/ns/lone/commands", headers, &body);
+    let response: serde_json::Value = serde_json::from_slice(&response).unwrap();
+    let last = response["replies"].as_array().and_then(|replies| replies.last()?["error"].as_str());
+    assert!(
+        last.is_some_and(|error| error.contains("was interrupted")),
+        "{commands:.80}: {status}, {last:?}"
+    );
+    cluster.connect(0).script(&[("SELECT lone", "+OK|"), (&format!("EXISTS {witness}"), ":0|")]);
+}
+
 /// Regression test: each step of a pipeline was executed whatever had become of the previous one.
 #[test]
 fn nothing_takes_effect_after_an_interrupted_write() {
@@ -80,15 +96,15 @@ fn nothing_takes_effect_after_an_interrupted_write() {
             let (cluster, lost, witness) = (&cluster, &lost, format!("{{{alive}}}{at}"));
             scope.spawn(move || check_prefix(cluster, (lost, &witness), commands));
         }
+        for (at, commands) in
+            cases.into_iter().enumerate().filter(|(_, commands)| !commands.contains("WATCH"))
+        {
+            let (cluster, lost, witness) = (&cluster, &lost, format!("{{{alive}}}http{at}"));
+            scope.spawn(move || check_prefix_over_http(cluster, (lost, &witness), commands));
+        }
     });
     let mut client = cluster.connect(0);
-    let body = format!(r#"[["HSET", "{lost}", "f", "1"], ["SET", "{alive}", "1"]]"#);
-    let headers = "Content-Type: application/json\r\n";
-    assert_eq!(
-        crate::http::ask(cluster.server(0), "POST /v1/ns/lone/commands", headers, body.as_bytes()).0,
-        200
-    );
-    client.script(&[("SELECT lone", "+OK|"), (&format!("EXISTS {alive}"), ":0|")]);
+    client.script(&[("SELECT lone", "+OK|")]);
     // Errors of the commands themselves end nothing, even with the same codes.
     let own =
         [format!("EVAL return(redis.error_reply('UNKNOWN\\32user')) 1 {alive}"), format!("INCR {alive}")];

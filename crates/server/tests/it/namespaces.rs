@@ -229,17 +229,16 @@ fn a_namespace_that_its_history_keeps_full_says_so_and_warns_against_shortening_
         let replies = (0..2000).map(|field| client.call(&format!("HSET hash {field} {value}")));
         replies.into_iter().find(|reply| reply != ":1|").unwrap()
     };
-    let advice = "the history of 1h has passed: raise the limit with `NAMESPACE SET users max-size SIZE`";
+    let advice = "the history of 1h has passed. A shorter history would permanently discard";
     let refusal = fill(&mut client);
     assert!(is_full(&refusal) && refusal.contains(advice), "{refusal}");
-    assert!(refusal.contains("permanently discards") && !refusal.contains("history 0"), "{refusal}");
+    assert!(!refusal.contains("history 0"), "{refusal}");
     // The keys of a namespace that is small enough to be counted stop counting with the flush.
     assert_eq!(client.call("FLUSHDB"), "+OK|");
     while client.call("SET new 1").contains(advice) {}
-    // The elements of a deleted collection count until they are compacted.
+    // So do the elements of a deleted collection.
     assert!(fill(&mut client).contains(advice));
     assert_eq!(client.call("DEL hash"), ":1|");
-    assert_eq!(client.call("NAMESPACE SET users history 0"), "+OK|");
     while is_full(&client.call("SET new 2")) {}
     assert_eq!(client.call("GET new"), "$1|2|");
 }

@@ -141,3 +141,20 @@ fn a_write_that_cannot_be_remembered_refuses_and_consumes_its_request_id() {
     of_cluster.script(&[("CLIENT REQUESTID id", "+OK|")]);
     assert!(of_cluster.call("FLUSHDB").starts_with("-ERR request ids"));
 }
+
+/// Regression test: these requests ignored their id, so a retry deleted what others had written since.
+#[test]
+fn a_request_id_is_refused_where_a_retry_would_delete_again() {
+    let server = start();
+    let mut client = server.connect();
+    client.script(&[("SET kept 1", "+OK|"), ("CLIENT REQUESTID id", "+OK|")]);
+    assert!(client.call("NAMESPACE DROP 0").starts_with("-ERR request ids do not cover NAMESPACE DROP"));
+    for request in ["DELETE /v1/ns/0", "DELETE /v0/entity?id=a", "PUT /v0/entity?id=a"] {
+        assert_eq!(crate::http::ask(&server, request, "Idempotency-Key: id\r\n", b"").0, 400, "{request}");
+    }
+    let body = br#"[["CLIENT", "REQUESTID", "id"], ["FUNCTION", "FLUSH"]]"#;
+    let response =
+        crate::http::ask(&server, "POST /v1/ns/0/commands", "Content-Type: application/json\r\n", body).2;
+    assert!(String::from_utf8_lossy(&response).contains("ERR request ids do not cover FUNCTION FLUSH"));
+    client.script(&[("EXISTS kept", ":1|")]);
+}

@@ -94,7 +94,9 @@ impl Node {
         for reads in 1.. {
             let page = self.read_feed(namespace, (end, present), prefix, each).await?;
             let is_over = page.end == present || page.end <= end;
-            changes.extend(page.changes.into_iter().filter(|change| change.key.as_deref().is_none_or(is_visible)));
+            changes.extend(
+                page.changes.into_iter().filter(|change| change.key.as_deref().is_none_or(is_visible)),
+            );
             end = page.end;
             let is_long = reads >= FILTERED_READS_MAX && Position::end_of(end.completed()) > after;
             if is_over || is_long || is_full(&changes) {
@@ -110,9 +112,14 @@ impl Node {
     }
 
     /// Returns the position of `from`, and that of the present.
-    async fn feed_range(&self, namespace: NamespaceId, from: HistoryPoint) -> Result<(Position, Position), ErrorReply> {
+    async fn feed_range(
+        &self,
+        namespace: NamespaceId,
+        from: HistoryPoint,
+    ) -> Result<(Position, Position), ErrorReply> {
         let max_age_ms = if from == HistoryPoint::Now { 0 } else { CURSOR_AGE_MS_MAX };
-        let extent = self.extent(namespace, ShardRange::all_of(namespace), Stamp::default(), max_age_ms).await?;
+        let extent =
+            self.extent(namespace, ShardRange::all_of(namespace), Stamp::default(), max_age_ms).await?;
         Ok((from.within(extent)?, Position::end_of(extent.clock)))
     }
 

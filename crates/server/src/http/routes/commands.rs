@@ -6,7 +6,7 @@ use crate::execute::caller::{Execution, publish_messages};
 use crate::http::answer::ShortResponse;
 use crate::http::body::Body;
 use crate::http::consistency::consistency;
-use crate::http::execute::{Job, read_failed, run, settle};
+use crate::http::execute::{Job, read_failed, refuse_request_id, run, settle};
 use crate::http::past;
 use crate::http::permit::Caller;
 use crate::http::query::Query;
@@ -16,7 +16,6 @@ use crate::http::upload::{Numbers, Upload, collect_json};
 use crate::memory::Reservation;
 use crate::session::{self, Admitted, Session};
 use crate::shared::Shared;
-use crate::status::info;
 use base64::Engine as _;
 use hyper::header::HeaderMap;
 use hyper::{Response, StatusCode};
@@ -43,10 +42,7 @@ pub(crate) async fn commands(
     let commands = parse(&parsed).map_err(|what| ShortResponse::text(StatusCode::BAD_REQUEST, what))?;
     permit(caller, namespace, &commands)?;
     refuse_open_transaction(&commands)?;
-    if headers.contains_key("idempotency-key") {
-        let text = "this route cannot honour Idempotency-Key: put CLIENT REQUESTID before each write; no command was executed";
-        return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
-    }
+    refuse_request_id(headers, "put CLIENT REQUESTID before each write; no command was executed")?;
     let rights = Arc::clone(&caller.rights);
     let mut session = Session::of_request(shared, Arc::clone(caller.client), namespace, rights);
     session.node.consistency = consistency;
@@ -57,7 +53,8 @@ pub(crate) async fn commands(
         session.watched.expect(namespace, key, version);
     }
     let execution = Execution::new(shared, session, reservation.account());
-    let mut running = Running { shared, execution, reservation, replies: Vec::new(), bytes: 0 };
+    let mut running =
+        Running { shared, execution, reservation, replies: Vec::new(), bytes: 0, interruption: None };
     let ran = running.run(&commands).await;
     trace::waited(running.execution.waited());
     ran?;
@@ -152,6 +149,8 @@ struct Running<'s> {
     reservation: Reservation,
     replies: Vec<Reply>,
     bytes: u64,
+    /// The error for the remaining commands, after a write that the cluster could not complete.
+    interruption: Option<ErrorReply>,
 }
 
 impl Running<'_> {
@@ -170,10 +169,9 @@ impl Running<'_> {
             match self.execution.session.admit(Args::new(words)) {
                 Admitted::Request(_) => pending.push(words),
                 admitted => {
-                    // Convert `admitted` to an owned value first, because it borrows the session that the
-                    // next call needs.
-                    let step = Step::of(admitted);
                     self.execute(namespace, &mut pending).await?;
+                    let refusal = self.execution.session.refusal_of(&admitted, self.interruption.as_ref());
+                    let step = Step::of(refusal.map_or(admitted, Admitted::Refused));
                     let reply = self.step(step, Args::new(words)).await?;
                     self.add(reply);
                 }
@@ -205,6 +203,10 @@ impl Running<'_> {
             let writes =
                 pending.iter().any(|words| resolve(Args::new(words)).is_ok_and(|spec| spec.is_write()));
             let id = self.execution.session.node.request_id.take_if(|_| writes);
+            if let Some(refusal) = self.interruption.clone() {
+                pending.drain(..).for_each(|_| self.add(Reply::Error(refusal.clone())));
+                return Ok(());
+            }
             let job = Job::in_order(namespace, self.execution.session.node.consistency);
             let job = Job {
                 rules: rules.as_ref(),
@@ -216,8 +218,12 @@ impl Running<'_> {
             for (words, reply) in pending.iter().zip(replies.iter_mut().flatten()) {
                 let args = Args::new(words);
                 if let Ok(spec) = resolve(args) {
-                    let request = Request { namespace, spec, args };
-                    self.execution.session.filter(&[request], std::slice::from_mut(reply));
+                    let (session, request) = (&self.execution.session, [Request { namespace, spec, args }]);
+                    let reply = std::slice::from_mut(reply);
+                    session.filter(&request, reply);
+                    if self.interruption.is_none() {
+                        self.interruption = self.shared.node.interruption(&session.node, &request, reply);
+                    }
                 }
             }
             replies.into_iter().flatten().for_each(|reply| self.add(reply));
@@ -239,7 +245,9 @@ impl Running<'_> {
             Step::Exec => return self.exec().await,
             Step::Own(spec) => spec,
         };
-        info::prepare(self.shared, spec, args).await;
+        if let Err(error) = self.execution.session.prepare(spec, args).await {
+            return Ok(Reply::Error(error));
+        }
         Ok(match spec.run {
             Run::Session(command) if session::needs_connection(command) => {
                 let name = spec.name.to_ascii_uppercase().replace('|', " ");
@@ -248,7 +256,11 @@ impl Running<'_> {
             Run::Session(command)
                 if session::is_waiting(command) || session::is_blocking_config_set(command, args) =>
             {
-                self.execution.session.wait_for(command, args).await
+                let reply = self.execution.session.wait_for(command, args).await;
+                if session::writes_keys(spec.run) {
+                    self.interruption = self.execution.session.interruption_by(&reply);
+                }
+                reply
             }
             _ => self
                 .execution
@@ -265,6 +277,7 @@ impl Running<'_> {
             Err(error) => return Ok(Reply::Error(error)),
         };
         let executed = session::run_queue(&mut self.execution, &queue).await.map_err(read_failed)?;
+        self.interruption = self.execution.session.interruption_by(&executed.reply);
         let settled = settle(executed.commit).await;
         if let Some(invalidation) = executed.invalidation {
             self.shared.publish(invalidation, None);

@@ -18,7 +18,7 @@ use hyper::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 use kvorum_model::{Args, Reply, parse_u64};
-use kvorum_node::{Mode, NamespaceId, ReadMode, Session};
+use kvorum_node::{Mode, NamespaceId, ReadMode, Session, TransactionMode};
 use serde_json::{Map, Value, json};
 
 /// Remaining time to live in milliseconds, in requests and responses.
@@ -86,9 +86,10 @@ async fn get(
     // If the shard's leader serves the read, fetch the value and its time to live in one transaction, so that
     // they are consistent.
     let leader = job.consistency.read.is_none_or(|read| read == ReadMode::Leader);
-    let atomic = job.namespace.mode() == Mode::Strong && leader;
+    let transaction =
+        (job.namespace.mode() == Mode::Strong && leader).then_some(TransactionMode::AllOrNothing);
     let commands: [&[&[u8]]; 2] = [&[b"GETV", key], &[b"PTTL", key]];
-    let replies = run(shared, Job { atomic, ..job }, &commands).await?.unwrap_or_default();
+    let replies = run(shared, Job { transaction, ..job }, &commands).await?.unwrap_or_default();
     let [Reply::Array(parts), time_left] = replies.as_slice() else {
         let error = replies.iter().find(|reply| reply.is_error()).unwrap_or(&Reply::Nil);
         return Err(error_response_for_key(shared, job, key, error).await);

@@ -29,6 +29,7 @@ use super::answer::ShortResponse;
 use super::auth::{AuthenticatedRequest, ConnectionAuth, TokenLogin};
 use super::body::Body;
 use super::consistency::CONSISTENCY;
+use super::execute::refuse_request_id;
 use super::permit::{Caller, Handler};
 use super::query::{self, Query};
 use super::registration::{Registration, Target};
@@ -130,7 +131,7 @@ static ROUTES: &[Route] = &[
 ];
 
 /// Finds the handler of a request and checks its method, parameters and permissions.
-fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortResponse> {
+async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortResponse> {
     let path = head.uri.path();
     let (route, names) = find(path).ok_or_else(|| no_such(path))?;
     route.takes(&head.method)?;
@@ -138,9 +139,20 @@ fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortResponse> {
         Some(known) => Query::of(&head.uri, known)?,
         None => Query::default(),
     };
+    let (node, name) = (&caller.shared.node, names.first().filter(|_| path.starts_with("/v1/ns/")));
+    let is_listing =
+        matches!(route.to, Handler::Namespaces | Handler::Namespace) && head.method == Method::GET;
+    if is_listing || name.is_some_and(|name| node.namespace(name).is_none()) {
+        Box::pin(node.namespaces().refresh()).await.map_err(|error| ShortResponse::of(&error))?;
+    }
     caller.permit(route.to, &head.method, &names, &query)?;
-    let name = names.first().filter(|_| path.starts_with("/v1/ns/"));
-    let namespace = name.and_then(|name| caller.shared.node.namespace(name));
+    if matches!(
+        (route.to, &head.method),
+        (Handler::Entity, &Method::PUT) | (Handler::Entity | Handler::Namespace, &Method::DELETE)
+    ) {
+        refuse_request_id(&head.headers, "nothing was changed")?;
+    }
+    let namespace = name.and_then(|name| node.namespace(name));
     let mut facts = caller.client.facts.lock();
     (facts.user, facts.last_command) = (caller.rights.identity().clone(), route.path);
     facts.namespace = namespace.unwrap_or(facts.namespace);
@@ -167,7 +179,7 @@ pub(super) async fn answer(
     let (descriptor, local_address) = socket.unwrap_or((-1, (Ipv4Addr::UNSPECIFIED, 0).into()));
     let client = shared.clients.make(Arc::clone(body.account()), descriptor, local_address, Endpoint::Http);
     let caller = Caller { shared, rights, client: &client, reads_only };
-    let target = Arc::new(admit(&caller, &head)?);
+    let target = Arc::new(admit(&caller, &head).await?);
     let registration = Registration::begin(shared, &caller, &head, &target)?;
     let reads_data = path == "/get" || path.starts_with("/v0/") || path.starts_with("/v1/ns/");
     if reads_data && head.method == Method::GET {

@@ -174,7 +174,7 @@ impl World {
         let (mut admin, user) = (server.connect(), server.connect());
         let own = if tenant.has_all_keys() { "1" } else { "0" };
         let mut steps = vec![
-            "CONFIG SET appendfsync no".to_owned(),
+            "CONFIG SET appendfsync no slowlog-log-slower-than -1".to_owned(),
             format!("ACL SETUSER u on >p &* +@all {}", tenant.rules),
             format!("NAMESPACE SET {own} history 1h"),
             format!("SELECT {own}"),
