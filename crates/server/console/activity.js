@@ -128,7 +128,7 @@ function Clients() {
     send("DELETE", `v1/clients/${row.id}${row.node === null ? "" : `?node=${encodeURIComponent(row.node)}`}`).then(refresh, tell);
   };
   return html`<${Trouble} of=${error ?? trouble} /><${Missing} of=${data?.silent} />
-    ${data && html`<p class="dim">${count(data.total)} connections of the Redis protocol${data.total > data.clients.length && `, ${data.clients.length} shown`}</p>
+    ${data && html`<p class="dim">${count(data.total)} clients${data.total > data.clients.length && `, ${data.clients.length} shown`}</p>
       <${Table} name="Clients" columns=${clients(isUnlocked ? disconnect : null)} rows=${data.clients} id=${(/** @type {Client} */ row) => `${row.node} ${row.id}`} empty="No client is connected." />`}`;
 }
 

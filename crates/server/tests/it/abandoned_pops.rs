@@ -10,7 +10,7 @@ const LOCK_ALL: &[u8] = b"#!lua name=locks
         redis.call('GET', 'a') redis.call('GET', 'b') while true do end
     end)";
 
-/// Each command with the way to add a job to its queue `%`, and to count the jobs that nobody has taken.
+/// Each command with the way to add a job to its queue `%`, and to count the jobs that no client has taken.
 const CONSUMERS: [[&str; 3]; 6] = [
     ["BRPOP % 0", "LPUSH % job", "LLEN %"],
     ["BLMPOP 0 1 % LEFT", "LPUSH % job", "LLEN %"],

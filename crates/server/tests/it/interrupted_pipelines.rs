@@ -91,13 +91,14 @@ fn nothing_takes_effect_after_an_interrupted_write() {
         "FLUSHDB, LPUSH % job",
         &many_reads,
     ];
+    let needs_connection = |commands: &str| commands.contains("WATCH") || commands == many_reads;
     std::thread::scope(|scope| {
         for (at, commands) in cases.into_iter().enumerate() {
             let (cluster, lost, witness) = (&cluster, &lost, format!("{{{alive}}}{at}"));
             scope.spawn(move || check_prefix(cluster, (lost, &witness), commands));
         }
         for (at, commands) in
-            cases.into_iter().enumerate().filter(|(_, commands)| !commands.contains("WATCH"))
+            cases.into_iter().enumerate().filter(|(_, commands)| !needs_connection(commands))
         {
             let (cluster, lost, witness) = (&cluster, &lost, format!("{{{alive}}}http{at}"));
             scope.spawn(move || check_prefix_over_http(cluster, (lost, &witness), commands));
