@@ -246,8 +246,8 @@ impl Detector {
     /// received no heartbeats, and must not count the other nodes as dead because of that. Call this before
     /// any query of the detector.
     pub(crate) fn check_clock(&mut self, map: &Map, now: u64) {
-        let stood = now.saturating_sub(self.looked);
-        if self.looked > 0 && stood > STALL_MICROS {
+        if self.has_stalled(now) {
+            let stood = now.saturating_sub(self.looked);
             let unheard = self.nodes.values_mut().filter(|heard| heard.last <= self.looked);
             unheard.for_each(|heard| heard.last += stood);
             self.awaited.values_mut().for_each(|at| *at += stood);
@@ -265,6 +265,11 @@ impl Detector {
             .into_iter()
             .map(|link| (link, self.silent_links.get(&link).copied().unwrap_or(now)))
             .collect();
+    }
+
+    /// Returns whether this node was paused, and [`Detector::check_clock`] has not allowed for that yet.
+    pub(crate) fn has_stalled(&self, now: u64) -> bool {
+        self.looked > 0 && now.saturating_sub(self.looked) > STALL_MICROS
     }
 
     fn find_silent_links(&self, map: &Map, now: u64) -> BTreeSet<(StoreId, StoreId)> {

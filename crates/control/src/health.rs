@@ -52,6 +52,16 @@ impl Control {
         safety::has_majority(&self.map(), &self.view())
     }
 
+    /// Whether so many voters are known to be silent that no majority is left. Unlike the opposite of
+    /// [`Control::reaches_majority`], this is false just after this node has started or was paused.
+    pub fn has_lost_majority(&self) -> bool {
+        let (map, now) = (self.map(), self.0.now());
+        let detector = self.0.detector.lock();
+        let view = detector.view(now);
+        let may_run = map.voters.iter().filter(|voter| view.is_running(**voter) || !view.is_dead(**voter));
+        !detector.has_stalled(now) && may_run.count() <= map.voters.len() / 2
+    }
+
     /// Whether this node reaches a majority, and no node that it hears has announced a newer map.
     pub fn has_current_map(&self) -> bool {
         let (map, now) = (self.map(), self.0.now());

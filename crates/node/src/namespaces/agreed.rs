@@ -22,12 +22,9 @@ impl Namespaces {
     /// # Errors
     /// [`Error::TryAgain`] if the control plane does not reply although a majority is running.
     pub async fn refresh(&self) -> Result<()> {
-        let with_majority =
-            || self.node.inner.cluster.get().filter(|cluster| cluster.control.reaches_majority());
-        let Some(cluster) = with_majority() else { return Ok(()) };
-        match cluster.current_namespaces().await {
-            Err(error) if with_majority().is_some() => Err(error),
-            _ => Ok(()),
+        match self.node.inner.cluster.get() {
+            Some(cluster) => cluster.unless_cut_off(cluster.current_namespaces()).await,
+            None => Ok(()),
         }
     }
 

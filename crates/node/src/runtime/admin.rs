@@ -144,9 +144,7 @@ impl Nodes {
     /// may have another state. Without a majority nothing can change, and the caller's checks explain that.
     async fn current_cluster(&self) -> Result<&Arc<Cluster>> {
         let cluster = self.cluster()?;
-        if cluster.control.reaches_majority() {
-            cluster.current_map().await?;
-        }
+        cluster.unless_cut_off(cluster.current_map()).await?;
         Ok(cluster)
     }
 

@@ -12,6 +12,8 @@ use std::time::Duration;
 const APPLIED_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 
+const MAJORITY_CHECK_EVERY: Duration = Duration::from_millis(100);
+
 impl Cluster {
     /// Returns a map with every change that any node has acknowledged before this call.
     ///
@@ -23,6 +25,24 @@ impl Cluster {
             return Ok(self.control.map());
         }
         self.control.current_map().await.map_err(|error| Error::TryAgain(error.to_string()))
+    }
+
+    /// Waits for `refresh`, which brings the map up to date, unless this node has lost the majority. It then keeps
+    /// the map that it has.
+    ///
+    /// # Errors
+    /// Those of `refresh`, while a majority may be running.
+    pub(crate) async fn unless_cut_off(&self, refresh: impl Future<Output = Result<Arc<Map>>>) -> Result<()> {
+        let cut_off = async {
+            while !self.control.has_lost_majority() {
+                tokio::time::sleep(MAJORITY_CHECK_EVERY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = cut_off => Ok(()),
+            refreshed = refresh => refreshed.map(drop),
+        }
     }
 
     /// Like [`Cluster::current_map`], and also waits until this node uses the namespaces of that map.
