@@ -28,7 +28,7 @@ use crate::change::Change;
 use crate::discovery::{DiscoveryStep, cluster_of, founders, judge};
 use crate::log_tree::FOUNDING;
 use crate::map::{ClusterId, Map, NodeInfo, NodeState};
-use crate::message::{BootstrapState, Introduction, JoinReply, Question, decode, encode};
+use crate::message::{BootstrapState, Claim, Introduction, JoinReply, Question, decode, encode};
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
@@ -132,12 +132,7 @@ impl Inner {
             match bootstrap {
                 Bootstrap::Alone => {
                     if let Some(claim) = self.claims.before_founding().await {
-                        let (caller, name) = (&claim.caller, &claim.name);
-                        tracing::warn!(
-                            event = "cluster_rejoined",
-                            "the data directory is empty, but {caller:?} expects `{name}` of its cluster at this address: this node joins that cluster instead of founding one"
-                        );
-                        return self.join(&claim.addresses).await;
+                        return self.follow_claim(&claim).await;
                     }
                     self.begin([(self.me.0, self.info.clone())].into()).await;
                     std::future::pending::<()>().await;
@@ -154,6 +149,25 @@ impl Inner {
         if self.map().is_founded() {
             self.trouble.send_replace(None);
         }
+    }
+
+    /// Joins the cluster that has claimed this empty node, unless the former store is needed.
+    async fn follow_claim(&self, claim: &Claim) {
+        let (caller, name) = (&claim.caller, &claim.name);
+        let why = format!(
+            "the data directory is empty, but {caller:?} expects `{name}` of its cluster at this address"
+        );
+        if let Some(namespace) = claim.only_copy_of.as_ref().filter(|_| !self.replaces) {
+            self.wait_for(&format!(
+                "{why}, with the only copy of some keys of {namespace:?}: restart this node with its original directory. If that is lost, add --replace"
+            ));
+            return std::future::pending().await;
+        }
+        tracing::warn!(
+            event = "cluster_rejoined",
+            "{why}: this node joins that cluster instead of founding one"
+        );
+        self.join(&claim.addresses).await;
     }
 
     /// Initializes the Raft log, unless it is initialized already.

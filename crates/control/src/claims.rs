@@ -5,26 +5,23 @@
 //! authenticated like any other, and is the only one that reaches a node of a different cluster.
 //!
 //! ```text
-//! the node is empty, and has not founded a cluster yet ──► it joins the caller's cluster
+//! the node is empty, and has not founded a cluster yet ──► it joins the caller's cluster, unless that loses keys
 //! it is alone in its cluster, or the caller has a majority ──► it is displaced, and serves nothing any more
 //! otherwise ──► it only reports the claim, so that a forgotten node cannot stop a working cluster
 //! ```
 
 use super::{Control, Inner};
-use crate::map::{ClusterId, Map};
-use crate::message::{Question, encode};
-use serde::{Deserialize, Serialize};
+use crate::map::Map;
+use crate::message::{Claim, Question, encode};
+use crate::received_claims::ReceivedClaims;
+use kvorum_sync::StoreId;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// The interval at which one of the nodes without a session is claimed.
 const CLAIM_EVERY: Duration = Duration::from_millis(250);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long an empty node waits for a claim before it founds a cluster by itself.
-const FOUNDING_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a node without a majority runs before it claims others. Its stored map may list a node that has been
 /// removed since, and a newer map arrives within this time if any is in reach.
@@ -36,58 +33,6 @@ const CLAIM_LIFE_MICROS: u64 = 30_000_000;
 /// How long after its start with an empty store a displaced node still rejoins by itself. After that, its data may
 /// be what the operator wants to keep.
 const REJOIN_WITHIN_MICROS: u64 = 600_000_000;
-
-/// A cluster's statement that one of its nodes belongs at an address.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
-    /// The caller's cluster.
-    pub cluster: ClusterId,
-    /// The name of the calling node.
-    pub caller: String,
-    /// The name of the node that the caller expects.
-    pub name: String,
-    /// The peer address of the node that the caller expects.
-    pub peer: String,
-    /// The peer addresses of the other nodes of the caller's cluster.
-    pub addresses: Vec<String>,
-    /// Whether the caller reaches a majority of its cluster's voters.
-    pub has_majority: bool,
-}
-
-/// The claims that this node has received.
-pub(super) struct Claims {
-    /// The last claim, and the time of its arrival.
-    last: watch::Sender<Option<(Claim, u64)>>,
-    /// Stays set until the process ends, because a claim also ceases when the network fails.
-    is_displaced: AtomicBool,
-    started: u64,
-    started_empty: bool,
-}
-
-impl Claims {
-    pub(super) fn new(started: u64, started_empty: bool) -> Claims {
-        Claims {
-            last: watch::Sender::new(None),
-            is_displaced: AtomicBool::new(false),
-            started,
-            started_empty,
-        }
-    }
-
-    pub(super) fn is_displaced(&self) -> bool {
-        self.is_displaced.load(SeqCst)
-    }
-
-    /// Returns the claim that an empty node receives before it founds a cluster, if any.
-    pub(super) async fn before_founding(&self) -> Option<Claim> {
-        if !self.started_empty {
-            return None;
-        }
-        let mut claims = self.last.subscribe();
-        let last = tokio::time::timeout(FOUNDING_DELAY, claims.wait_for(Option::is_some)).await.ok()?.ok()?;
-        last.clone().map(|(claim, _)| claim)
-    }
-}
 
 impl Control {
     /// Returns whether this node must serve nothing, because another cluster has a node at its name and address.
@@ -103,11 +48,12 @@ impl Control {
     }
 
     /// Returns the claim of the cluster that this node should join with a new store: that which has displaced it,
-    /// if the node has just founded its own cluster from nothing.
+    /// if the node has just founded its own cluster from nothing, and that cluster can do without the former store.
     pub fn cluster_to_rejoin(&self) -> Option<Claim> {
-        let Claims { started, started_empty, .. } = self.0.claims;
+        let ReceivedClaims { started, started_empty, .. } = self.0.claims;
         let is_new = started_empty && self.0.now().saturating_sub(started) < REJOIN_WITHIN_MICROS;
-        self.claim().filter(|_| is_new && self.is_displaced() && self.map().nodes.len() == 1)
+        let claim = self.claim().filter(|claim| claim.only_copy_of.is_none() || self.0.replaces);
+        claim.filter(|_| is_new && self.is_displaced() && self.map().nodes.len() == 1)
     }
 
     /// Claims the nodes without a session in turn, until the node shuts down.
@@ -120,7 +66,9 @@ impl Control {
             let mut absent = map.addresses();
             absent.retain(|(store, _)| *store != inner.me && !inner.links.is_up(*store));
             let chosen = absent.get((round % absent.len().max(1) as u64) as usize);
-            let Some(row) = chosen.and_then(|(store, _)| map.nodes.get(store)) else { continue };
+            let Some((store, row)) = chosen.and_then(|(store, _)| map.nodes.get_key_value(store)) else {
+                continue;
+            };
             let has_majority = self.reaches_majority();
             let has_waited = inner.now().saturating_sub(inner.claims.started) >= STORED_MAP_MICROS;
             let trusts_map = if has_majority { self.has_current_map() } else { has_waited };
@@ -130,13 +78,26 @@ impl Control {
             let (name, peer) = (row.info.name.clone(), row.info.peer.clone());
             let addresses = other_addresses(&map, &peer);
             let caller = inner.info.name.clone();
-            let claim = Claim { cluster: map.cluster, caller, name, peer, addresses, has_majority };
+            let only_copy_of = only_copy_on(&map, *store);
+            let claim =
+                Claim { cluster: map.cluster, caller, name, peer, addresses, has_majority, only_copy_of };
             if let Ok(body) = encode(&Question::Claim(claim)) {
                 // Usually nothing listens there, or the node is only restarting.
                 drop(inner.links.ask_any_cluster(&row.info.peer, body, REPLY_TIMEOUT).await);
             }
         }
     }
+}
+
+/// Returns a namespace of which some keys are stored only by `store`.
+fn only_copy_on(map: &Map, store: StoreId) -> Option<String> {
+    let strong = map.groups.iter().filter(|(_, row)| row.acting().as_slice() == [store]);
+    let available = map.available_namespaces().filter(|id| map.wanted(*id) == 1);
+    strong
+        .map(|(first, _)| first.namespace)
+        .chain(available)
+        .next()
+        .map(|id| map.namespace_name(id).to_string())
 }
 
 fn other_addresses(map: &Map, peer: &str) -> Vec<String> {

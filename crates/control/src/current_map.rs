@@ -9,7 +9,7 @@ use crate::message::{Call, decode, encode};
 use crate::newer_map::publish;
 use kvorum_sync::StoreId;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 /// The protocol version that introduced [`Call::CurrentMap`].
@@ -19,15 +19,6 @@ const CURRENT_MAP_SINCE: u16 = 5;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// Lets concurrent reads of the map share one confirmation, so that clients cannot flood the control plane.
-#[derive(Default)]
-pub(super) struct MapReads {
-    /// The number of confirmations that have begun.
-    begun: AtomicU64,
-    /// The number of the last one that succeeded. The lock is held while one runs.
-    confirmed: tokio::sync::Mutex<u64>,
-}
 
 impl Control {
     /// Returns a map with every change that was acknowledged, by any node, before this call.

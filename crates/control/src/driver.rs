@@ -1,13 +1,11 @@
 //! Starts the control plane and runs its background tasks: heartbeats, planning rounds, and updates of the
 //! transport's peers. The decisions are made in other modules.
 
-use super::{Control, ControlParts, Inner, eviction, micros_of};
+use super::{Control, ControlParts, Inner, MapReads, eviction, micros_of};
 use crate::admission::{Admission, RolledBack, Verdict};
 use crate::bootstrap::{Bootstrap, BootstrapProgress, JoinRecord};
 use crate::change::Change;
-use crate::claims::Claims;
 use crate::clocks::LocalClock;
-use crate::current_map::MapReads;
 use crate::detector::{Detector, HEARTBEAT_EVERY_MICROS};
 use crate::heartbeat::{Heartbeat, Reports};
 use crate::lives::Lives;
@@ -20,6 +18,7 @@ use crate::pace::next_beat;
 use crate::planner::{Planner, PlannerConfig};
 use crate::protocol::PROTOCOL;
 use crate::raft::{self, Raft};
+use crate::received_claims::ReceivedClaims;
 use crate::state_machine::StateMachine;
 use crate::voters::DepartedNodes;
 use kvorum_sync::StoreId;
@@ -136,7 +135,7 @@ impl Control {
         };
         peers.sort_unstable();
         let arrival = BootstrapProgress { begun, peers, known: BTreeMap::new(), joined };
-        let claims = Claims::new(micros_of(&*parts.clock), parts.is_empty);
+        let claims = ReceivedClaims::new(micros_of(&*parts.clock), parts.is_empty);
         let inner = Arc::new(Inner {
             me: parts.me,
             boot: parts.boot,

@@ -49,6 +49,7 @@ mod planner;
 mod propose;
 mod protocol;
 mod raft;
+mod received_claims;
 mod recover;
 mod regroup;
 #[cfg(test)]
@@ -78,7 +79,6 @@ mod welcome;
 pub use available::{AvailableReport, Fetching, most_replicas_on};
 pub use bootstrap::Bootstrap;
 pub use change::{Applied, Change};
-pub use claims::Claim;
 pub use clocks::ClockComparison;
 pub use decisions::{Action, Decision, Decisions, Reason};
 pub use decommission::{Leaving, Remaining};
@@ -88,6 +88,7 @@ pub use heartbeat::Report;
 pub use load_report::{LoadReport, ShardValue};
 pub use log_tree::has_cluster_state;
 pub use map::{ClusterId, GroupRow, LeaderChange, Map, NamespaceRow, NodeInfo, NodeRow, NodeState, Origin};
+pub use message::Claim;
 pub use network::{LinkError, Links, Pending};
 pub use propose::ControlError;
 pub use protocol::PROTOCOL;
@@ -189,8 +190,8 @@ struct Inner {
     store: Store,
     log: log_store::LogStore,
     diverged: AtomicBool,
-    claims: claims::Claims,
-    map_reads: current_map::MapReads,
+    claims: received_claims::ReceivedClaims,
+    map_reads: MapReads,
     /// The last node that announced a newer cluster map than this node had, and the version of that map.
     ahead: watch::Sender<Option<(StoreId, u64)>>,
     log_tree: Arc<log_tree::LogTree>,
@@ -489,6 +490,15 @@ impl Control {
             tracing::debug!(%error, "could not record the clean shutdown");
         }
     }
+}
+
+/// Lets concurrent reads of the map share one confirmation, so that clients cannot flood the control plane.
+#[derive(Default)]
+struct MapReads {
+    /// The number of confirmations that have begun.
+    begun: AtomicU64,
+    /// The number of the last one that succeeded. The lock is held while one runs.
+    confirmed: tokio::sync::Mutex<u64>,
 }
 
 fn micros_of(clock: &dyn Clock) -> u64 {

@@ -7,7 +7,6 @@
 //! ```
 
 use crate::change::{Answers, Proposal};
-use crate::claims::Claim;
 use crate::map::{ClusterId, NodeInfo};
 use crate::network::Links;
 use crate::raft::Types;
@@ -61,6 +60,25 @@ pub(crate) enum ProposeReply {
     NotLeader(Option<StoreId>),
     /// The proposal may be in the log, and may or may not be applied later.
     Unknown(String),
+}
+
+/// A cluster's statement that one of its nodes belongs at an address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// The caller's cluster.
+    pub cluster: ClusterId,
+    /// The name of the calling node.
+    pub caller: String,
+    /// The name of the node that the caller expects.
+    pub name: String,
+    /// The peer address of the node that the caller expects.
+    pub peer: String,
+    /// The peer addresses of the other nodes of the caller's cluster.
+    pub addresses: Vec<String>,
+    /// Whether the caller reaches a majority of its cluster's voters.
+    pub has_majority: bool,
+    /// A namespace of which the expected node's store has the only copy of some keys. Replacing the store loses them.
+    pub only_copy_of: Option<String>,
 }
 
 /// A request to a node that may not know the sender.

@@ -41,6 +41,40 @@ fn a_founder_with_an_empty_disk_joins_the_cluster_that_expects_it() {
     assert_eq!(read_at(&wait_for_rejoin(&others[0]), "old"), Reply::bulk("1"));
 }
 
+/// Regression test: the empty node replaced its former store, which could then not return with its keys.
+#[test]
+fn a_founder_without_its_volume_does_not_replace_a_store_that_has_the_only_copy() {
+    let cluster = Cluster::new(3);
+    let mut nodes = vec![cluster.start_with(0, &[]), cluster.join(1, 0), cluster.join(2, 0)];
+    wait_healthy(&nodes);
+    until("three replicas and voters", || kvorum(&nodes[0], "cluster may-stop n0").is_ok());
+    let mut client = nodes[1].connect();
+    let create = ["NAMESPACE", "CREATE", "single", "mode", "available", "replication", "1"];
+    assert_eq!([client.call(&create), client.call(&["SELECT", "single"])], [Reply::ok(), Reply::ok()]);
+    let keys: Vec<String> = (0..50).map(|key| key.to_string()).collect();
+    keys.iter().for_each(|key| until("it is written", || client.call(&["SET", key, "1"]) == Reply::ok()));
+    nodes.remove(0).kill();
+    std::fs::rename(cluster.data(0), cluster.data(99)).expect("its data");
+
+    let empty = cluster.start_with(0, &[]);
+    // On a busy machine, the node may found a cluster before the first claim arrives.
+    until("it refuses to serve", || {
+        let readiness = String::from_utf8_lossy(&empty.http("GET /readyz", b"").body).into_owned();
+        readiness.contains("the only copy") || problem(&empty, "second_cluster").is_some()
+    });
+    empty.kill();
+    std::fs::remove_dir_all(cluster.data(0)).expect("its data");
+    std::fs::rename(cluster.data(99), cluster.data(0)).expect("its data");
+    let original = cluster.start_with(0, &[]);
+    keys.iter().for_each(|key| until("it is read", || client.call(&["GET", key]) == Reply::bulk("1")));
+
+    original.kill();
+    std::fs::remove_dir_all(cluster.data(0)).expect("its data");
+    let former = get(&nodes[0], "/v1/cluster")["nodes"][0]["id"].clone();
+    let _replacement = cluster.start_with(0, &["--replace"]);
+    until("it is replaced", || get(&nodes[0], "/v1/cluster")["nodes"][0]["id"] != former);
+}
+
 #[test]
 fn a_founder_that_is_claimed_later_sets_its_writes_aside_and_rejoins() {
     let (cluster, others) = without_founder();
@@ -78,6 +112,7 @@ fn a_claimed_node_with_data_of_its_own_serves_nothing_and_keeps_that_data() {
         assert!(matches!(reply, Ok(Reply::Error(_)) | Err(_)), "{command:?}: {reply:?}");
     }
     assert!(claimed.http("PUT /v0/entity?id=new", b"1").status >= 500);
+    assert!(claimed.http("GET /v0/entities?start=a", b"").status >= 500);
     assert!(matches!(crate::sentinel::primary_of(&claimed, "mymaster"), Reply::Error(_)));
 
     others.into_iter().chain([claimed]).for_each(Node::kill);

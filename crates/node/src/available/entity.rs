@@ -92,6 +92,9 @@ impl Entity {
     /// Returns a snapshot of this node's entries from `start` (inclusive) to `end` (exclusive; `None` for no
     /// bound), in key order.
     pub async fn range(&self, start: &[u8], end: Option<&[u8]>) -> Result<Range> {
+        if self.node.inner.cluster.get().is_some_and(|cluster| cluster.control.is_displaced()) {
+            return Err(Error::TryAgain("another cluster has a node at this address".to_owned()));
+        }
         let (node, start) = (self.node.clone(), user_key(start));
         let end = end.map_or_else(|| USER_KEYS_END.to_vec(), user_key);
         let sources = blocking(move || Sources::open(&node, &start, &end)).await?;
