@@ -89,12 +89,27 @@ impl Map {
         copies - self.most_replicas_on(copies, is_missing) > copies / 2
     }
 
+    /// Returns whether every write that was acknowledged with the default quorum has a copy without those nodes.
+    fn has_copy_without(&self, namespace: u16, is_missing: impl Fn(StoreId) -> bool) -> bool {
+        let copies = self.wanted(namespace);
+        self.most_replicas_on(copies, is_missing) <= copies / 2
+    }
+
     fn most_replicas_on(&self, copies: usize, is_selected: impl Fn(StoreId) -> bool) -> usize {
         let nodes = self.eligible().map(|(store, row)| {
             (Some(row.info.zone.as_str()).filter(|zone| !zone.is_empty()), is_selected(store))
         });
         most_replicas_on(nodes, copies)
     }
+}
+
+/// What has to remain of each slot.
+#[derive(Clone, Copy)]
+pub(crate) enum Need {
+    /// The default quorum, so that the slot is still served.
+    Quorum,
+    /// One copy of each write that was acknowledged with the default quorum.
+    Copy,
 }
 
 /// The reports of all nodes, judged by one map.
@@ -138,16 +153,19 @@ impl<'a> AvailableReplicas<'a> {
         !self.view.is_alive(source) && report.is_some_and(|report| report.sources.iter().eq([&source]))
     }
 
-    /// Returns the namespaces in which some slot would have no quorum of running, complete replicas without
-    /// `store`.
-    pub(crate) fn depending_on(&self, store: StoreId) -> Vec<u16> {
+    /// Returns the namespaces in which some slot would have too few running, complete replicas without `store`.
+    pub(crate) fn depending_on(&self, store: StoreId, need: Need) -> Vec<u16> {
         let is_missing = |other: StoreId, id: u16| {
             // A store that cannot be opened is replaced only with this permission. A node that waited for its
             // entries, and counted as an obstacle, would therefore wait for ever.
             let lacks_entries = self.is_incomplete(other, id) && !self.waits_only_for_stopped(other, store);
             other == store || !self.is_serving(other) || lacks_entries || self.is_damaged(other, id)
         };
-        self.in_use().filter(|id| !self.map.has_quorum_without(*id, |other| is_missing(other, *id))).collect()
+        let has_enough = |id: u16| match need {
+            Need::Quorum => self.map.has_quorum_without(id, |other| is_missing(other, id)),
+            Need::Copy => self.map.has_copy_without(id, |other| is_missing(other, id)),
+        };
+        self.in_use().filter(|id| !has_enough(*id)).collect()
     }
 
     /// Returns the namespaces in which some slot has no quorum, because its nodes are dead or refuse writes.
@@ -183,7 +201,7 @@ impl<'a> AvailableReplicas<'a> {
             })
         };
         report.incomplete.iter().all(is_unused)
-            || report.sources.iter().all(|other| self.view.is_dead(*other))
+            || report.sources.iter().all(|other| self.view.is_dead(*other) && !self.view.is_running(*other))
     }
 
     /// Describes what may be lost if `store` is removed without handing off its entries.
@@ -191,9 +209,9 @@ impl<'a> AvailableReplicas<'a> {
         let is_missing = |other: StoreId| {
             other == store || !self.view.is_alive(other) || self.is_incomplete(other, namespace)
         };
-        let (name, copies) = (self.map.namespace_name(namespace), self.map.wanted(namespace));
+        let name = self.map.namespace_name(namespace);
         let is_used = self.in_use().any(|id| id == namespace);
-        if !is_used || self.map.most_replicas_on(copies, is_missing) <= copies / 2 {
+        if !is_used || self.map.has_copy_without(namespace, is_missing) {
             return format!(
                 "possibly lost: writes to `{name}` that only `{}` had stored",
                 name_of(self.map, store)

@@ -4,7 +4,7 @@ use super::*;
 use crate::change::Change;
 use crate::decommission::check_forced_removal;
 use crate::map::{ClusterId, NamespaceRow, NodeInfo};
-use crate::safety::{has_caught_up, obstacles_to_stopping, zones_at_risk};
+use crate::safety::{has_caught_up, obstacles_to_replacing, obstacles_to_stopping, zones_at_risk};
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_catalog::version::NEWEST;
 
@@ -91,6 +91,38 @@ fn a_node_that_lacks_entries_is_not_ready_and_keeps_the_others_from_stopping() {
         case.replicas().fetching(),
         [Fetching { store: StoreId(1), namespaces: vec![CARTS], sources }]
     );
+}
+
+/// Regression test: the damaged store waited for a quorum that two replicas never have without it.
+#[test]
+fn a_damaged_store_is_replaced_if_each_write_has_another_copy() {
+    for (replication, may_replace) in [(1, false), (2, true), (3, true)] {
+        let mut case = Case::new(&[""; 3], NEWEST, Some(replication));
+        case.kill(3);
+        let obstacles = |case: &Case| obstacles_to_replacing(&case.map, &case.view, StoreId(3));
+        assert_eq!(obstacles(&case).is_empty(), may_replace, "replication {replication}");
+        case.set_fetching(1, &[2]);
+        assert!(!obstacles(&case).is_empty(), "replication {replication}");
+    }
+}
+
+/// Regression test: each node was counted by itself, although the two that remain could not reach each other.
+#[test]
+fn a_broken_link_between_the_others_keeps_a_node_from_stopping() {
+    let mut case = Case::without_zones(3);
+    case.view.broken_links.insert((StoreId(1), StoreId(3)));
+    assert!(!case.may_stop(2) && case.may_stop(1) && case.may_stop(3));
+}
+
+/// Regression test: a source behind a broken link counted as dead, and the node as ready.
+#[test]
+fn a_node_waits_for_a_source_that_only_others_hear() {
+    let mut case = Case::without_zones(3);
+    case.set_fetching(1, &[3]);
+    case.kill(3);
+    assert!(case.has_caught_up(1));
+    case.view.hears.insert(StoreId(2), [StoreId(1), StoreId(3)].into());
+    assert!(!case.has_caught_up(1));
 }
 
 #[test]

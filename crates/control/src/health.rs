@@ -88,21 +88,26 @@ impl Control {
         self.0.had_map
     }
 
-    /// Like [`Control::obstacles_to_stopping`], but gives its permission only by a current map.
-    pub async fn confirmed_obstacles_to_stopping(&self, store: StoreId) -> Vec<String> {
-        let obstacles = self.obstacles_to_stopping(store);
-        if !obstacles.is_empty() {
-            return obstacles;
-        }
-        match self.current_map().await {
-            Ok(_) => self.obstacles_to_stopping(store),
-            Err(error) => vec![error.to_string()],
-        }
+    /// The reasons why a node may not stop now; none if it may.
+    pub async fn obstacles_to_stopping(&self, store: StoreId) -> Vec<String> {
+        self.confirmed(|| safety::obstacles_to_stopping(&self.map(), &self.view(), store)).await
     }
 
-    /// The reasons why a node may not stop now, according to this node's map; none if it may.
-    pub fn obstacles_to_stopping(&self, store: StoreId) -> Vec<String> {
-        safety::obstacles_to_stopping(&self.map(), &self.view(), store)
+    /// The reasons why a damaged store may not be replaced now, according to this node's map; none if it may.
+    pub fn obstacles_to_replacing(&self, store: StoreId) -> Vec<String> {
+        safety::obstacles_to_replacing(&self.map(), &self.view(), store)
+    }
+
+    /// Returns the `obstacles`, and that there are none only by a current map.
+    pub(crate) async fn confirmed(&self, obstacles: impl Fn() -> Vec<String>) -> Vec<String> {
+        let found = obstacles();
+        if !found.is_empty() {
+            return found;
+        }
+        match self.current_map().await {
+            Ok(_) => obstacles(),
+            Err(error) => vec![error.to_string()],
+        }
     }
 
     /// The number of replicas that this node still has to receive; `None` if it has caught up.

@@ -412,7 +412,7 @@ impl Control {
             Question::MayReplace { name } => {
                 let store = self.map().named(&name).filter(|store| *store != self.0.me);
                 match store {
-                    Some(store) => encode(&self.confirmed_obstacles_to_stopping(store).await),
+                    Some(store) => encode(&self.confirmed(|| self.obstacles_to_replacing(store)).await),
                     None => encode(&[format!("the cluster has no other node `{name}`")]),
                 }
             }

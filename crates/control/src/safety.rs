@@ -1,7 +1,7 @@
 //! Whether the cluster can do without a node, and whether a node holds its replicas. These are
 //! functions of the map and of the heartbeats.
 
-use crate::available::AvailableReplicas;
+use crate::available::{AvailableReplicas, Need};
 use crate::decommission::{name_of, names};
 use crate::detector::View;
 use crate::map::{GroupRow, Map, NodeState, ShardId};
@@ -11,6 +11,29 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The reasons why a node may not stop now. If there are none, the control plane, every group and every
 /// slot of the available namespaces keep a majority of running, up-to-date replicas without it.
 pub(crate) fn obstacles_to_stopping(map: &Map, view: &View, store: StoreId) -> Vec<String> {
+    let mut found = obstacles(map, view, store, Need::Quorum);
+    // Two nodes that do not hear each other cannot both count towards a majority.
+    let is_needed = |other: StoreId| {
+        let mut view = view.clone();
+        view.alive.remove(&other);
+        other != store && !obstacles(map, &view, store, Need::Quorum).is_empty()
+    };
+    if found.is_empty() {
+        let links = view.broken_links.iter().filter(|(one, other)| is_needed(*one) && is_needed(*other));
+        found.extend(links.map(|(one, other)| {
+            format!("the link between {} and {} is broken", name_of(map, *one), name_of(map, *other))
+        }));
+    }
+    found
+}
+
+/// The reasons why a damaged store may not be given up now. Waiting does not make it serve again, so of an available
+/// namespace only a copy of each write has to remain.
+pub(crate) fn obstacles_to_replacing(map: &Map, view: &View, store: StoreId) -> Vec<String> {
+    obstacles(map, view, store, Need::Copy)
+}
+
+fn obstacles(map: &Map, view: &View, store: StoreId, need: Need) -> Vec<String> {
     let name = name_of(map, store);
     let runs = |other: StoreId| {
         other != store
@@ -40,7 +63,7 @@ pub(crate) fn obstacles_to_stopping(map: &Map, view: &View, store: StoreId) -> V
             "{shards} of the namespace `{namespace}` would have no majority of up-to-date replicas without {name}"
         ));
     }
-    for namespace in AvailableReplicas::of(map, view).depending_on(store) {
+    for namespace in AvailableReplicas::of(map, view).depending_on(store, need) {
         let namespace = map.namespace_name(namespace);
         obstacles.push(format!(
             "the available namespace `{namespace}` would have no quorum of complete replicas without {name}"

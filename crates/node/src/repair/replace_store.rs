@@ -105,7 +105,7 @@ pub(crate) fn request_if_needed(local: &LocalStore, cluster: &Cluster) -> Result
     };
     let is_own = |name: &str| [SYSTEM_TREE, CONTROL_TREE, HINTS_TREE].contains(&name) || is_available(name);
     let Some((_, error)) = damage.iter().find(|(tree, _)| is_own(tree)) else { return Ok(false) };
-    if !cluster.control.obstacles_to_stopping(cluster.me).is_empty() {
+    if !cluster.control.obstacles_to_replacing(cluster.me).is_empty() {
         return Ok(false);
     }
     write_whole(&*local.fs, &local.settings.data_dir.join(REQUEST), format!("{error}\n").as_bytes())?;

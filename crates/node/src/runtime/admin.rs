@@ -110,7 +110,7 @@ impl Nodes {
     pub async fn may_stop(&self, name: &str) -> Result<()> {
         let control = &self.cluster()?.control;
         let store = store_named(&control.map(), name)?;
-        let mut obstacles = control.confirmed_obstacles_to_stopping(store).await;
+        let mut obstacles = control.obstacles_to_stopping(store).await;
         if control.map().named(name) != Some(store) {
             obstacles.push("it has just been replaced".to_owned());
         }
