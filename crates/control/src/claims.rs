@@ -93,11 +93,7 @@ impl Control {
 fn only_copy_on(map: &Map, store: StoreId) -> Option<String> {
     let strong = map.groups.iter().filter(|(_, row)| row.acting().as_slice() == [store]);
     let available = map.available_namespaces().filter(|id| map.wanted(*id) == 1);
-    strong
-        .map(|(first, _)| first.namespace)
-        .chain(available)
-        .next()
-        .map(|id| map.namespace_name(id).to_string())
+    strong.map(|(first, _)| first.namespace).chain(available).next().map(|id| map.namespace_name(id))
 }
 
 fn other_addresses(map: &Map, peer: &str) -> Vec<String> {

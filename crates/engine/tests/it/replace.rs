@@ -1,4 +1,5 @@
 //! Replacing a file on a disk that fails or loses power.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
 use kvorum_engine::fs::{Fs, replace_file};

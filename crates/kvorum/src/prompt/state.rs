@@ -97,7 +97,7 @@ impl State {
             Some(Part::Namespace) => self.target.namespace = Some(word(words, 1)).filter(|name| name != "0"),
             Some(Part::Past) if is(words, 1, "NOW") => self.past = None,
             Some(Part::Past) => {
-                self.past = Some(Past { namespace: self.namespace().to_owned(), moment: None })
+                self.past = Some(Past { namespace: self.namespace().to_owned(), moment: None });
             }
             Some(Part::Consistency) => self.note_consistency(words),
             Some(Part::RequestId) => self.request_id = words.get(2).cloned(),

@@ -59,7 +59,7 @@ fn a_founder_without_its_volume_does_not_replace_a_store_that_has_the_only_copy(
     let empty = cluster.start_with(0, &[]);
     // On a busy machine, the node may found a cluster before the first claim arrives.
     until("it refuses to serve", || {
-        let readiness = String::from_utf8_lossy(&empty.http("GET /readyz", b"").body).into_owned();
+        let readiness = String::from_utf8_lossy(&empty.http("GET /readyz", b"").raw).into_owned();
         readiness.contains("the only copy") || problem(&empty, "second_cluster").is_some()
     });
     empty.kill();

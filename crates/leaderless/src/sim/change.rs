@@ -17,7 +17,7 @@ pub(super) enum Change {
     Left(usize),
     /// A node that joins or is already a member gets one of the zones.
     JoinZone,
-    ChangeZone,
+    Rezone,
     /// A node is switched off, or paused, for longer than the grace period.
     Sleep,
     /// The node wakes up after simulated time has leapt forward the given number of times.
@@ -71,7 +71,7 @@ impl World {
     pub(super) fn zoned(seed: u64) -> World {
         let mut world = World::new(seed, 4, false);
         world.changes = vec![Change::JoinZone, Change::JoinZone, Change::Wipe, Change::Leave];
-        world.changes.extend([Change::ChangeZone; 4]);
+        world.changes.extend([Change::Rezone; 4]);
         for _ in 0..world.changes.len() {
             let (one, other) = (world.dice.index(world.changes.len()), world.dice.index(world.changes.len()));
             world.changes.swap(one, other);
@@ -101,13 +101,11 @@ impl World {
             }
             Change::JoinZone => {
                 self.changes.pop();
-                let zone = ZONES[self.dice.index(ZONES.len())];
-                self.join_in(zone);
+                self.join_some_zone();
             }
-            Change::ChangeZone if self.dice.below(4) == 0 => {
+            Change::Rezone if self.dice.below(4) == 0 => {
                 self.changes.pop();
-                self.nodes[at].zone = ZONES[self.dice.index(ZONES.len())];
-                self.enact(None);
+                self.rezone(at);
             }
             Change::Wipe if !self.nodes[at].is_gone && self.is_complete() => {
                 self.changes.pop();
@@ -139,11 +137,7 @@ impl World {
             }
             Change::Part if self.is_complete() => {
                 self.changes.pop();
-                let leaps = 4 + self.dice.below(10);
-                self.changes.push(Change::Reunite(leaps));
-                // Isolate at most half of the nodes.
-                let count = 1 + self.dice.index((keepers / 2).max(1));
-                (0..count).for_each(|more| _ = self.apart.insert((at + more) % self.nodes.len()));
+                self.part(at, keepers);
             }
             Change::Reunite(leaps) => {
                 self.changes.pop();
@@ -156,12 +150,7 @@ impl World {
             Change::Jump if !self.nodes[at].is_gone => {
                 self.changes.pop();
                 self.changes.push(Change::SetRight(at));
-                self.nodes[at].skew_ms = match self.dice.below(4) {
-                    1 if self.jumps_back => -2 * GRACE_MS as i64,
-                    0 | 1 => 2 * GRACE_MS as i64,
-                    2 => CLOCK_AHEAD_MS_MAX as i64 + 5000,
-                    _ => -(CLOCK_AHEAD_MS_MAX as i64),
-                };
+                self.jump(at);
             }
             Change::SetRight(at) if self.dice.below(8) == 0 => {
                 self.changes.pop();
@@ -169,6 +158,34 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    fn join_some_zone(&mut self) {
+        let zone = ZONES[self.dice.index(ZONES.len())];
+        self.join_in(zone);
+    }
+
+    fn rezone(&mut self, at: usize) {
+        self.nodes[at].zone = ZONES[self.dice.index(ZONES.len())];
+        self.enact(None);
+    }
+
+    fn jump(&mut self, at: usize) {
+        self.nodes[at].skew_ms = match self.dice.below(4) {
+            1 if self.jumps_back => -2 * GRACE_MS as i64,
+            0 | 1 => 2 * GRACE_MS as i64,
+            2 => CLOCK_AHEAD_MS_MAX as i64 + 5000,
+            _ => -(CLOCK_AHEAD_MS_MAX as i64),
+        };
+    }
+
+    /// Partitions some nodes, beginning with the one at `at`, from the rest of the `keepers`.
+    fn part(&mut self, at: usize, keepers: usize) {
+        let leaps = 4 + self.dice.below(10);
+        self.changes.push(Change::Reunite(leaps));
+        // Isolate at most half of the nodes.
+        let count = 1 + self.dice.index((keepers / 2).max(1));
+        (0..count).for_each(|more| _ = self.apart.insert((at + more) % self.nodes.len()));
     }
 
     /// Returns whether every replica has all entries that it should store, so that the cluster can survive

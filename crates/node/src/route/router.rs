@@ -200,10 +200,9 @@ impl Router<'_> {
         let mut outcomes = vec![CommandOutcome::Again; part.pieces.len()];
         let mut left: Vec<usize> = (0..part.pieces.len()).collect();
         let is_write = |at: &usize| part.pieces.get(*at).is_some_and(|piece| piece.spec.is_write());
-        let id_at = options.id.map(|(at, _)| at);
+        let (id_at, mut hint, mut wrote) = (options.id.map(|(at, _)| at), None, 0);
         let has_id = |at: &usize| id_at.is_some() && part.pieces.get(*at).map(|piece| piece.at) == id_at;
         let mut attempt = Attempt::new(millis(), TIMEOUT_MS, retry_safety(part, id_at));
-        let (mut hint, mut wrote) = (None, 0);
         while !left.is_empty() {
             if first.is_none() && self.must_reroute(part, namespace, &left) {
                 let rest = (namespace, &left[..], attempt.may_be_done());

@@ -24,6 +24,7 @@ fn send(client: &mut Client, line: &str) {
     client.send(&encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
 }
 
+#[expect(clippy::disallowed_methods, reason = "a deadline for waits on real nodes")]
 fn until(client: &mut Client, line: &str, is_done: impl Fn(&str) -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while let reply = client.call(line)

@@ -248,7 +248,7 @@ impl Restorer {
             temporaries.iter().try_for_each(|key| connection.call(&[b"DEL", key.as_bytes()]).map(drop))
         });
         result.inspect_err(|_| {
-            temporaries.iter().for_each(|key| discard(&writer.endpoint, &self.namespace, key))
+            temporaries.iter().for_each(|key| discard(&writer.endpoint, &self.namespace, key));
         })
     }
 

@@ -80,7 +80,7 @@ impl Node {
         &self,
         namespace: NamespaceId,
         from: HistoryPoint,
-        (prefix, is_visible): (&Bytes, &(dyn Fn(&[u8]) -> bool + Sync)),
+        (prefix, is_visible): (&Bytes, &(impl Fn(&[u8]) -> bool + Sync)),
         options: ChangeOptions,
     ) -> Result<FeedPage, ErrorReply> {
         let (after, present) = self.feed_range(namespace, from).await?;
