@@ -2,21 +2,22 @@
 
 import hashlib
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from random import Random
 from typing import Any
 
 from client import Client
 from cluster import Cluster
-from cluster_net import HTTP
+from cluster_net import HTTP, RESP
 from dataset import PREFIX, Contents, difference, read_contents, write_fixed
 from fault_damage import erase
-from fault_transient import killed, stopped
+from fault_transient import killed, paused, stopped
 from faults import UNREACHABLE
 from health import await_clean, await_released, await_whole
 from layout import Layout, Regrouper
@@ -96,6 +97,7 @@ class Scenario:
             self.report.sleep(0)
         self._pass("the builds differ in version")
         self._check_features("with one upgraded node")
+        self._check_abandoned_pops(first, [second, third])
         self._switch(second, previous=False)
         self._check_features("with two upgraded nodes")
         self._expect_finalize_refused(first, f"`{third.name}` runs a release")
@@ -163,6 +165,32 @@ class Scenario:
             replies = [_call(node, command) for command in commands]
             expected = [len(SCATTERED), [f"{value}!"] * len(SCATTERED), "OK"]
             self._expect(f"{node.name} offers the features of version {PREVIOUS_VERSION} {when}", replies == expected, replies)
+
+    def _check_abandoned_pops(self, gateway: Node, leaders: list[Node]) -> None:
+        """Regression test: an earlier release ignored the cancellation of a pop, and its job was not pushed back."""
+        queues = [f"abandoned:{number}" for number in range(16)]
+        for queue in queues:
+            self.client.write_once(["RPUSH", queue, "job"])
+        with paused(self.cluster, leaders), ExitStack() as stack:
+            consumers = {queue: stack.enter_context(socket.create_connection((gateway.address, RESP))) for queue in queues}
+            for queue, consumer in consumers.items():
+                consumer.sendall(f"BRPOP {queue} 0\r\n".encode())
+            # A node takes an earlier disconnection for a client that still reads.
+            self.report.sleep(0.4)
+            for queue, consumer in consumers.items():
+                with suppress(BlockingIOError):
+                    if b"job" in consumer.recv(1024, socket.MSG_DONTWAIT):
+                        queues.remove(queue)
+                consumer.close()
+            self.report.sleep(0.1)
+
+        def missing() -> str | None:
+            empty = [queue for queue in queues if _call(gateway, ["LLEN", queue]) != 1]
+            return f"the jobs of {empty} are missing" if empty else None
+
+        self.report.wait_until("abandoned pops are undone", self.cluster.bound, missing)
+        self._pass("abandoned pops are undone with mixed builds")
+        await_whole(self.cluster)
 
     def _check_finalized(self) -> None:
         cluster = self.cluster

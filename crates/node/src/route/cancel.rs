@@ -24,19 +24,26 @@ pub enum Cancellation {
     Cancelled,
     /// The request was executed. Repeating it under its idempotency key returns its reply.
     TooLate,
+    /// Nothing was done, because some node runs release 0.3.0. The request may have run, or may still run.
+    Unsupported,
 }
+
+/// The protocol version from which a leader records cancellations.
+const CANCELLATION_SINCE: u16 = 5;
 
 impl Node {
     /// Cancels the command or transaction that was sent under the idempotency key `id`. After an error it is safe
     /// to call this again.
-    ///
-    /// A leader that runs release 0.3.0 only reports whether the request has been executed so far.
     pub fn cancel<'f>(
         &'f self,
         requests: &'f [Request<'f>],
         id: &'f [u8],
     ) -> Boxed<'f, Result<Cancellation, ErrorReply>> {
         Box::pin(async move {
+            let control = self.inner.cluster.get().map(|cluster| &cluster.control);
+            if control.is_some_and(|control| control.needs_update(CANCELLATION_SINCE).is_some()) {
+                return Ok(Cancellation::Unsupported);
+            }
             // The record belongs to the shard of the first key, or else to that of the empty key.
             let first =
                 |request: &Request<'f>| Some((request.namespace, request.spec.keys_of(request.args).next()?));
@@ -112,7 +119,7 @@ impl Router<'_> {
             return;
         }
         let recorded = match self.node.cancel(requests, id).await {
-            Ok(Cancellation::Cancelled) => return,
+            Ok(Cancellation::Cancelled | Cancellation::Unsupported) => return,
             Ok(Cancellation::TooLate) => {
                 let options = ReadOptions { id: Some((0, id)), ..options };
                 self.requests(requests, options, &mut Session::new(), None).await.pop()
@@ -138,7 +145,7 @@ impl Router<'_> {
             return outcome;
         }
         match self.node.cancel(requests, id).await {
-            Ok(Cancellation::Cancelled) => return outcome,
+            Ok(Cancellation::Cancelled | Cancellation::Unsupported) => return outcome,
             Ok(Cancellation::TooLate) => session.request_id = Some(Bytes::copy_from_slice(id)),
             Err(_) => return TransactionOutcome::Error(unknown_transaction()),
         }

@@ -1,8 +1,8 @@
 //! Cancels a blocking command in a cluster whose reply no client will get, or restores the elements that it removed.
 //!
 //! A pop that was sent to a shard's leader may run after its client has gone. It has a request id, however, under
-//! which it can be cancelled. If it is too late for that, repeating the pop returns the original reply, which lists
-//! exactly what to push back.
+//! which it can be cancelled. If that is too late or impossible, repeating the pop returns the original reply, which
+//! lists exactly what to push back.
 
 use crate::base::time;
 use crate::blocking::put_back::undo_command;
