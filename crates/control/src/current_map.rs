@@ -62,7 +62,7 @@ impl Control {
 impl Inner {
     /// Makes one attempt to bring this node's map up to date. With the number of a `round`, another node may relay
     /// the call.
-    async fn confirm_map(&self, round: Option<usize>) -> Result<(), String> {
+    pub(super) async fn confirm_map(&self, round: Option<usize>) -> Result<(), String> {
         let timeout = self.time_limit(ATTEMPT_TIMEOUT);
         if !self.map().is_founded() {
             return Err("this node has no cluster yet".to_owned());

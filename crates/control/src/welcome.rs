@@ -6,6 +6,7 @@ use crate::change::Change;
 use crate::detector::DEAD_AFTER_MICROS;
 use crate::map::{ClusterId, NodeInfo, NodeRow, NodeState};
 use crate::message::JoinReply;
+use crate::safety::has_majority;
 use kvorum_sync::StoreId;
 
 /// A joining node at a different address takes over an existing node's name only after that node has been
@@ -74,6 +75,14 @@ impl Inner {
                 row.info.name, info.peer
             ));
         }
+        // Without a majority the replacement would stay in the log. If the former store returned, for example because
+        // its volume is mounted again, its own vote would then remove it.
+        if namesake.is_some() && !self.confirms_majority().await {
+            return JoinReply::Later(format!(
+                "this node replaces `{}` once a majority of the voters runs without it",
+                info.name
+            ));
+        }
         let change = Change::Join { store, info, replaces: namesake };
         match self.propose(vec![change]).await {
             Ok(answers) => match answers.0.into_iter().next() {
@@ -84,6 +93,12 @@ impl Inner {
             Err(ControlError::Refused(why)) => JoinReply::Refused(why),
             Err(ControlError::Unknown(why)) => JoinReply::Later(why),
         }
+    }
+
+    async fn confirms_majority(&self) -> bool {
+        // A leader of release 0.3.0 confirms nothing, so the heartbeats have to agree too.
+        let view = self.detector.lock().view(self.now());
+        has_majority(&self.map(), &view) && self.confirm_map(Some(1)).await.is_ok()
     }
 }
 

@@ -75,6 +75,33 @@ fn a_founder_without_its_volume_does_not_replace_a_store_that_has_the_only_copy(
     until("it is replaced", || get(&nodes[0], "/v1/cluster")["nodes"][0]["id"] != former);
 }
 
+/// Regression test: the replacement was logged without a majority, and the vote of the original store committed it.
+#[test]
+fn a_store_returns_after_a_start_without_its_volume_that_no_majority_has_seen() {
+    let cluster = Cluster::new(3);
+    let mut nodes = vec![cluster.start_with(0, &[]), cluster.join(1, 0), cluster.join(2, 0)];
+    assert_eq!(call_with_retry(&mut nodes[0].connect(), &["SET", "old", "1"]), Reply::ok());
+    wait_healthy(&nodes);
+    until("three replicas and voters", || kvorum(&nodes[0], "cluster may-stop n0").is_ok());
+    // Only the leader of the control plane can append to its log.
+    let leader =
+        (0..3).find(|at| get(&nodes[0], "/v1/cluster")["control"] == format!("n{at}")).expect("a leader");
+    let (survivor, unmounted) = (nodes.remove(leader), (leader + 1) % 3);
+    nodes.into_iter().for_each(Node::kill);
+    std::fs::rename(cluster.data(unmounted), cluster.data(99)).expect("its data");
+    let empty = cluster.join(unmounted, leader);
+    until("its request has been handled", || {
+        let readiness = String::from_utf8_lossy(&empty.http("GET /readyz", b"").raw).into_owned();
+        readiness.contains("is not ready") && !readiness.contains("has noticed")
+    });
+    empty.kill();
+    std::fs::remove_dir_all(cluster.data(unmounted)).expect("its data");
+    std::fs::rename(cluster.data(99), cluster.data(unmounted)).expect("its data");
+    let original = cluster.join(unmounted, leader);
+    until("a change is committed", || kvorum(&survivor, "namespace create later").is_ok());
+    assert_eq!(call_with_retry(&mut original.connect(), &["GET", "old"]), Reply::bulk("1"));
+}
+
 #[test]
 fn a_founder_that_is_claimed_later_sets_its_writes_aside_and_rejoins() {
     let (cluster, others) = without_founder();
