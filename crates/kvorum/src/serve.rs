@@ -36,6 +36,7 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     let mut bound = Server::bind(&server).map_err(|error| explain_bind(&error))?;
     bound.live_settings().log_with(log::set_level);
     let mut node = node_settings(settings);
+    node.configuration_files.extend(sources.file.clone());
     node.cluster = cluster::cluster(settings, &bound)?;
     if let Some(cluster) = &node.cluster {
         log::name_node(&cluster.name);
@@ -145,6 +146,18 @@ pub(crate) fn resolve(address: &str) -> Result<SocketAddr, String> {
 fn node_settings(settings: &Settings) -> NodeSettings {
     let mut node = NodeSettings::new(&settings.data);
     node.wal_dir.clone_from(&settings.wal_dir);
+    let files = [
+        &settings.requirepass_file,
+        &settings.users_file,
+        &settings.tls_certificate,
+        &settings.tls_key,
+        &settings.tls_authority,
+        &settings.cluster_secret_file,
+        &settings.cluster_tls_certificate,
+        &settings.cluster_tls_key,
+        &settings.cluster_tls_authority,
+    ];
+    node.configuration_files = files.into_iter().flatten().cloned().collect();
     node.memory_bytes = settings.memory_bytes();
     node.max_value_bytes = settings.max_value_bytes;
     node.max_script_time_ms = settings.max_script_time_ms as u64;

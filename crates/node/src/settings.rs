@@ -18,6 +18,9 @@ pub struct NodeSettings {
     pub data_dir: PathBuf,
     /// The directory of the write-ahead log, if it is not in the data directory.
     pub wal_dir: Option<PathBuf>,
+    /// Files that the next start needs, such as certificates. If they are in the data directory, they stay in place
+    /// when the store is set aside.
+    pub configuration_files: Vec<PathBuf>,
     /// Memory for write buffers, caches and filters, in bytes.
     pub memory_bytes: u64,
     /// Largest value, in bytes; `None` for the engine's default (an eighth of `memory_bytes`, at most 512 MiB).
@@ -74,6 +77,7 @@ impl NodeSettings {
         NodeSettings {
             data_dir: data_dir.into(),
             wal_dir: None,
+            configuration_files: Vec::new(),
             memory_bytes: 256 << 20,
             max_value_bytes: None,
             max_script_time_ms: 3_000,

@@ -106,11 +106,14 @@ fn a_store_returns_after_a_start_without_its_volume_that_no_majority_has_seen() 
 fn a_founder_that_is_claimed_later_sets_its_writes_aside_and_rejoins() {
     let (cluster, others) = without_founder();
     signal_all(&others, "STOP");
-    let founder = cluster.start_with(0, &[]);
+    let config = cluster.data(0).join("kvorum.toml");
+    std::fs::create_dir_all(cluster.data(0)).and_then(|()| std::fs::write(&config, "")).expect("a file");
+    let founder = cluster.start_with(0, &["--config", config.to_str().expect("a path")]);
     assert_eq!(call_with_retry(&mut founder.connect(), &["SET", "meanwhile", "1"]), Reply::ok());
     signal_all(&others, "CONT");
     let rejoined = wait_for_rejoin(&others[0]);
     assert_eq!([read_at(&rejoined, "old"), read_at(&rejoined, "meanwhile")], [Reply::bulk("1"), Reply::Nil]);
+    assert!(config.exists(), "the next start needs its settings");
 
     let (aside, saved) = (cluster.data(0).join("second-cluster"), cluster.data(99));
     let mut salvage = crate::process::program();

@@ -6,7 +6,7 @@ use crate::settings::NodeSettings;
 use kvorum_catalog::Result;
 use kvorum_catalog::files::{failed, list};
 use kvorum_engine::fs::Fs;
-use std::path::Path;
+use std::path::{Path, PathBuf, absolute};
 
 /// A subdirectory that keeps the last store that was set aside for some reason.
 pub(super) struct Destination {
@@ -49,13 +49,19 @@ impl StoreDirectory<'_> {
         let _lock = self.fs.lock(&lock).map_err(|error| failed("lock", &lock, error))?;
         self.begin_move(dir, to)?;
         if let Some(wal_dir) = self.settings.wal_dir.as_deref().filter(|wal_dir| !wal_dir.starts_with(dir)) {
-            let has_log = list(self.fs, wal_dir)?.iter().any(|entry| !STAYING.contains(&entry.name.as_str()));
+            let has_log = list(self.fs, wal_dir)?.iter().any(|entry| !self.stays(wal_dir, &entry.name));
             if has_log || self.exists(&wal_dir.join(to.moving))? {
                 self.begin_move(wal_dir, to)?;
                 self.finish_move(wal_dir, to)?;
             }
         }
         self.finish_move(dir, to)
+    }
+
+    /// Returns whether an entry of a directory is not a part of the store.
+    fn stays(&self, dir: &Path, name: &str) -> bool {
+        let is_within = |file: &PathBuf| matches!((absolute(file), absolute(dir.join(name))), (Ok(file), Ok(entry)) if file.starts_with(&entry));
+        STAYING.contains(&name) || self.settings.configuration_files.iter().any(is_within)
     }
 
     fn begin_move(&self, dir: &Path, to: &Destination) -> Result<()> {
@@ -66,7 +72,7 @@ impl StoreDirectory<'_> {
 
     fn finish_move(&self, dir: &Path, to: &Destination) -> Result<()> {
         let (moving, kept) = (dir.join(to.moving), dir.join(to.kept));
-        for entry in list(self.fs, dir)?.iter().filter(|entry| !STAYING.contains(&entry.name.as_str())) {
+        for entry in list(self.fs, dir)?.iter().filter(|entry| !self.stays(dir, &entry.name)) {
             let from = dir.join(&entry.name);
             self.fs.rename(&from, &moving.join(&entry.name)).map_err(|error| failed("move", &from, error))?;
         }
