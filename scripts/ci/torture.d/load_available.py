@@ -1,5 +1,7 @@
 """The workload for an available namespace that is too large to be copied in an instant."""
 
+from contextlib import closing
+
 from client import Client
 from cluster import Backup, Cluster
 from node import Node
@@ -25,9 +27,12 @@ class AvailableWorkload(Workload):
 
     def prepare(self, client: Client) -> None:
         def missing() -> str | None:
-            node = client.any_node()
-            status, body = node.request("PUT", f"/v1/ns/{NAMESPACE}", '{"mode": "available"}')
-            return None if status in (200, 201) else f"HTTP {status}: {body}"
+            try:
+                with closing(Connection(client.any_node().address)) as connection:
+                    replies = connection.pipeline(["NAMESPACE", "CREATE", NAMESPACE, "mode", "available"], ["SELECT", NAMESPACE])
+            except OSError as error:
+                return repr(error)
+            return None if replies[-1] == "OK" else repr(replies)
 
         self.report.wait_until("the available namespace exists", self.cluster.bound, missing)
         for start in range(0, RESTING_KEYS, PIPELINE):
