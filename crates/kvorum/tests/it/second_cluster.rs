@@ -98,7 +98,10 @@ fn a_store_returns_after_a_start_without_its_volume_that_no_majority_has_seen() 
     std::fs::remove_dir_all(cluster.data(unmounted)).expect("its data");
     std::fs::rename(cluster.data(99), cluster.data(unmounted)).expect("its data");
     let original = cluster.join(unmounted, leader);
-    until("a change is committed", || kvorum(&survivor, "namespace create later").is_ok());
+    until("a change is committed", || {
+        assert_eq!(original.http("GET /healthz", b"").status, 200);
+        kvorum(&survivor, "namespace set 0 read=leader").is_ok()
+    });
     assert_eq!(call_with_retry(&mut original.connect(), &["GET", "old"]), Reply::bulk("1"));
 }
 
