@@ -365,6 +365,8 @@ fn foreign_nodes_are_refused_and_both_sides_say_why() {
     let flags: Vec<&str> = own.into_iter().chain(cluster.flags.iter().map(String::as_str)).collect();
     let (inside, mut log) = Node::start_that_logs(&cluster.data(0), &flags);
     assert!(!inside.lines.iter().any(|line| line.starts_with("WARNING")), "{:?}", inside.lines);
+    // An empty node founds its cluster only after it has waited for a call from an existing one.
+    assert_eq!(call_with_retry(&mut inside.connect(), &["SET", "k", "before"]), Reply::ok());
     let foreign: [(&[String], &[&str], &[&str]); 3] = [
         (&theirs, &["TLS failed: invalid peer certificate"], &["TLS failed: received fatal alert"]),
         (&half, &["TLS failed: received fatal alert"], &["TLS failed: invalid peer certificate"]),
