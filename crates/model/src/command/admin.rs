@@ -66,7 +66,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     container(
         "hotkeys",
         HOT_KEYS,
-        "0.1.0",
+        super::SINCE_0_2,
         "A container for commands about the most frequently accessed keys.",
     ),
     container("memory", MEMORY, "4.0.0", "A container for commands about memory."),
@@ -118,11 +118,11 @@ const HOT_KEYS: &[CommandSpec] = &[
              node reports the commands that it executes, mostly those of the groups that it leads; \
              `/v1/hotkeys?scope=cluster` queries all nodes.",
         )
-        .docs("0.1.0", "Returns the most frequently accessed keys."),
+        .docs(super::SINCE_0_2, "Returns the most frequently accessed keys."),
     session("hotkeys|reset", 2, SessionCommand::HotKeysReset)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs("0.1.0", "Resets the access counts of keys."),
-    help("hotkeys|help", hot_keys_help).docs("0.1.0", "Lists the subcommands of HOTKEYS."),
+        .docs(super::SINCE_0_2, "Resets the access counts of keys."),
+    help("hotkeys|help", hot_keys_help).docs(super::SINCE_0_2, "Lists the subcommands of HOTKEYS."),
 ];
 
 const MEMORY: &[CommandSpec] = &[

@@ -55,7 +55,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(Flags::WRITE.with(Flags::FAST))
         .arguments(&[KEY, VALUE])
         .available(Available::No)
-        .docs(super::OWN, "Deletes a key if it has the given value, as in Valkey."),
+        .docs(super::SINCE_0_2, "Deletes a key if it has the given value, as in Valkey."),
 ];
 
 /// How a value is compared.

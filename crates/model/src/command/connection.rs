@@ -115,7 +115,7 @@ const CLIENT: &[CommandSpec] = &[
         .flags(QUIET)
         .arguments(&[Argument::string("request-id")])
         .docs(
-            super::OWN,
+            super::SINCE_0_1,
             "Sets the idempotency key of the next writing command or transaction, which is executed only \
              once even if it is repeated with this key.",
         ),
@@ -123,7 +123,7 @@ const CLIENT: &[CommandSpec] = &[
         .flags(QUIET)
         .arguments(&[Argument::string("trace-id")])
         .docs(
-            super::OWN,
+            super::SINCE_0_2,
             "Sets the trace id that the slow log records for the following commands. An empty id clears it.",
         ),
     session("client|info", 2, SessionCommand::ClientInfo)

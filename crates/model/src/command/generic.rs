@@ -46,7 +46,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .available(Available::No)
         .events(reap_events)
         .docs(
-            super::OWN,
+            super::SINCE_0_2,
             "Deletes those of the keys, and their hash fields, that have expired. Publishes `expired` and \
              `hexpired`.",
         ),

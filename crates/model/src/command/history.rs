@@ -1,6 +1,6 @@
 //! `HISTORY`, `ASOF` and `CHANGES`, which read the history of a namespace. The server executes them.
 
-use super::OWN;
+use super::SINCE_0_3;
 use super::access::RO_ACCESS;
 use crate::spec::argument::{Argument, KEY};
 use crate::spec::flags::{Flags, Group};
@@ -21,7 +21,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key(RO_ACCESS)
         .arguments(&[KEY, COUNT, Argument::string("cursor").token("BEFORE").optional(), WITH_VALUES])
         .costs("O(N) where N is the number of changes returned.")
-        .docs(OWN, "Returns the last changes of a key in a namespace with a history, newest first."),
+        .docs(SINCE_0_3, "Returns the last changes of a key in a namespace with a history, newest first."),
     spec("asof", -1, SessionCommand::AsOf)
         // A connection can always return to the present.
         .uses_namespace(|args| !args.at(1).eq_ignore_ascii_case(b"NOW"))
@@ -30,7 +30,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             &[Argument::string("time"), Argument::string("cursor").token("CURSOR"), Argument::word("now", "NOW")],
         )
         .optional()])
-        .docs(OWN, "Makes the connection read a past state of its namespace, or returns the moment that it reads."),
+        .docs(SINCE_0_3, "Makes the connection read a past state of its namespace, or returns the moment that it reads."),
     spec("changes", -2, SessionCommand::Changes)
         .uses_namespace(|_| true)
         .arguments(&[
@@ -49,5 +49,5 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             WITH_VALUES,
         ])
         .costs("O(N) where N is the number of changes examined.")
-        .docs(OWN, "Returns the next committed changes of a namespace with a history, and a cursor to continue from."),
+        .docs(SINCE_0_3, "Returns the next committed changes of a namespace with a history, and a cursor to continue from."),
 ];

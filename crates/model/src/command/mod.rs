@@ -46,8 +46,10 @@ pub(crate) mod string;
 mod timeout;
 pub(crate) mod transaction;
 
-/// The Kvorum version that introduced the commands that Redis does not have.
-const OWN: &str = "0.1.0";
+/// The releases of Kvorum that introduced the commands that Redis does not have.
+const SINCE_0_1: &str = "0.1.0";
+const SINCE_0_2: &str = "0.2.0";
+const SINCE_0_3: &str = "0.3.0";
 
 /// The access flags of keys, as named in key specifications.
 mod access {

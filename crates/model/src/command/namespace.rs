@@ -1,7 +1,7 @@
 //! `NAMESPACE`, which manages namespaces, and `CONSISTENCY`, which sets a connection's read mode and
 //! durability.
 
-use super::{OWN, help};
+use super::{SINCE_0_1, help};
 use crate::args::Args;
 use crate::error::ErrorReply;
 use crate::reply::Reply;
@@ -26,7 +26,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     CommandSpec::new("namespace", -2, Group::Server, Run::Container)
         .subcommands(NAMESPACE)
         .costs("Depends on subcommand.")
-        .docs(OWN, "A container for commands about namespaces."),
+        .docs(SINCE_0_1, "A container for commands about namespaces."),
     CommandSpec::new("consistency", -1, Group::Connection, Run::Session(SessionCommand::Consistency))
         .uses_namespace(|_| true)
         .category(Categories::CONNECTION)
@@ -58,7 +58,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             .optional(),
         ])
         .docs(
-            OWN,
+            SINCE_0_1,
             "Sets the connection's read mode and write durability, and returns the settings in effect.",
         ),
 ];
@@ -67,12 +67,12 @@ const NAMESPACE: &[CommandSpec] = &[
     session("namespace|list", 2, SessionCommand::NamespaceList)
         .flags(ANY_TIME)
         .costs("O(N) where N is the number of namespaces.")
-        .docs(OWN, "Lists the namespaces with their settings."),
+        .docs(SINCE_0_1, "Lists the namespaces with their settings."),
     session("namespace|create", -3, SessionCommand::NamespaceCreate)
         .flags(CHANGE)
         .arguments(&[NAME, SETTINGS.optional()])
         .docs(
-            OWN,
+            SINCE_0_1,
             "Creates a namespace, or recreates a numbered database that was never used. Settings: mode, \
              shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, \
              expiry, max-size, eviction.",
@@ -81,7 +81,7 @@ const NAMESPACE: &[CommandSpec] = &[
         .flags(CHANGE)
         .arguments(&[NAME, SETTINGS])
         .docs(
-            OWN,
+            SINCE_0_1,
             "Atomically changes settings of a namespace. The mode and the number of shards cannot be \
              changed.",
         ),
@@ -90,10 +90,10 @@ const NAMESPACE: &[CommandSpec] = &[
         .category(Categories::DANGEROUS)
         .arguments(&[NAME])
         .costs("O(1) per shard, regardless of the number of keys.")
-        .docs(OWN, "Deletes a namespace and all its data. A numbered database is emptied and remains."),
+        .docs(SINCE_0_1, "Deletes a namespace and all its data. A numbered database is emptied and remains."),
     CommandSpec::new("namespace|help", 2, Group::Server, Run::Answer(namespace_help))
         .flags(ANY_TIME)
-        .docs(OWN, "Lists the subcommands of NAMESPACE."),
+        .docs(SINCE_0_1, "Lists the subcommands of NAMESPACE."),
 ];
 
 fn namespace_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {

@@ -1,6 +1,6 @@
 //! `NODE`: drains nodes temporarily, or removes them from a cluster permanently.
 
-use super::{OWN, help};
+use super::{SINCE_0_2, help};
 use crate::args::Args;
 use crate::error::ErrorReply;
 use crate::reply::Reply;
@@ -18,23 +18,23 @@ const fn session(name: &'static str, run: SessionCommand) -> CommandSpec {
 pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("node", -2, Group::Cluster, Run::Container)
     .subcommands(NODE)
     .costs("Depends on subcommand.")
-    .docs(OWN, "A container for commands about the nodes of a cluster.")];
+    .docs(SINCE_0_2, "A container for commands about the nodes of a cluster.")];
 
 const NODE: &[CommandSpec] = &[
     session("node|drain", SessionCommand::NodeDrain)
         .arguments(&[NAME, Argument::word("end", "END").optional()])
-        .docs(OWN, "Moves all leaders off a node. With END, allows the node to lead again."),
+        .docs(SINCE_0_2, "Moves all leaders off a node. With END, allows the node to lead again."),
     session("node|remove", SessionCommand::NodeRemove)
         .category(Categories::DANGEROUS)
         .arguments(&[NAME, Argument::word("force", "FORCE").optional()])
         .docs(
-            OWN,
+            SINCE_0_2,
             "Removes a node permanently and returns its state. Moves its data away first, or with FORCE \
              treats the data as lost.",
         ),
     CommandSpec::new("node|help", 2, Group::Cluster, Run::Answer(explain))
         .flags(Flags::LOADING.with(Flags::STALE))
-        .docs(OWN, "Lists the subcommands of NODE."),
+        .docs(SINCE_0_2, "Lists the subcommands of NODE."),
 ];
 
 fn explain(_args: Args<'_>) -> Result<Reply, ErrorReply> {

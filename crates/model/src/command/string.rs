@@ -59,12 +59,12 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .reports_version()
         .permitted_as("get")
         .docs(
-            super::OWN,
+            super::SINCE_0_1,
             "Returns the value, version and label of a key. The label is `stable`, `old` or `new` while a \
              write is in flight, or `stale:` and the age in milliseconds for a stale read.",
         ),
     spec("conflicts", 2, conflicts).key(RO_ACCESS).flags(READ).arguments(&[KEY]).docs(
-        super::OWN,
+        super::SINCE_0_1,
         "Returns the concurrent writes that lost against a key's value, newest first and with their \
              versions, in an available namespace that keeps conflicts.",
     ),
@@ -93,7 +93,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .reports_version()
         .permitted_as("set")
         .docs(
-            super::OWN,
+            super::SINCE_0_1,
             "Like SET, but returns the new version; with GET, the previous value and the new version.",
         ),
     spec("setnx", 3, setnx)
