@@ -20,6 +20,7 @@ SPARE_NODES = 2
 # and two share a database with history.
 SECOND_DATABASE, FLUSHED_DATABASE, HISTORY_DATABASE = 1, 2, 3
 DATABASES = [0, SECOND_DATABASE, FLUSHED_DATABASE, HISTORY_DATABASE]
+RESTING_KEYS = 20_000
 
 
 @dataclass(frozen=True)
@@ -40,6 +41,8 @@ class Cluster:
         self.flipped: dict[Path, bytes] = {}
         # Whether the workloads and the layout are certain to cause transactions across groups.
         self.expects_crossing = False
+        # The number of keys that the workload `available` writes before the faults.
+        self.resting_keys = RESTING_KEYS
         # The time from which no group is affected by a wrong clock.
         self.clocks_right_from = 0.0
         # The seconds that each workload thread adds to its pause between two steps.

@@ -9,8 +9,6 @@ from resp import Command, Connection, Error
 from workload import Workload
 
 NAMESPACE = "available"
-# These keys are written before the faults and read only after them, so that no read repairs what a node has missed.
-RESTING_KEYS = 20_000
 PIPELINE = 250
 
 
@@ -21,7 +19,8 @@ class AvailableWorkload(Workload):
     pause = (0.05, 0.15)
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
-        self._resting = [f"resting:{number}" for number in range(RESTING_KEYS)]
+        # These keys are written before the faults and read only after them, so that no read repairs what a node has missed.
+        self._resting = [f"resting:{number}" for number in range(cluster.resting_keys)]
         self._added: list[str] = []
         super().__init__(cluster, seed)
 
@@ -35,7 +34,7 @@ class AvailableWorkload(Workload):
             return None if replies[-1] == "OK" else repr(replies)
 
         self.report.wait_until("the available namespace exists", self.cluster.bound, missing)
-        for start in range(0, RESTING_KEYS, PIPELINE):
+        for start in range(0, len(self._resting), PIPELINE):
             self._retry(client, [["SET", key, key] for key in self._resting[start : start + PIPELINE]])
 
     def step(self, client: Client, index: int) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
 
+from cluster import RESTING_KEYS
 from faults import FAULTS, PREVIOUS_FAULTS, STRESS_FAULTS, Kind
 from feed_selftest import run_feed_selftest
 from history_selftest import run_selftest
@@ -77,6 +78,7 @@ def _parse_arguments() -> argparse.Namespace:
         "--previous", metavar="PROGRAM",
         help=f"restart nodes with this build of release {PREVIOUS_RELEASE} or with the program under test, and finalize the upgrade at the end",
     )
+    add("--resting-keys", type=int, default=RESTING_KEYS, metavar="COUNT", help=f"the size of the available namespace (default: {RESTING_KEYS})")
     add("--plain", action="store_true", help="run the nodes without --stress")
     add("--list", action="store_true", help="list the faults and workloads")
     arguments = parser.parse_args()
@@ -124,7 +126,7 @@ def main() -> int:
         layout = Layout(arguments.layout) if arguments.layout else None
         settings = Settings(
             program, arguments.nodes, arguments.seconds, arguments.bound, arguments.faults, arguments.first,
-            arguments.workloads, layout,
+            arguments.workloads, layout, arguments.resting_keys,
         )
         for seed in itertools.takewhile(lambda _: not interrupts.received, _seeds(arguments)):
             if not run_seed(settings, seed, interrupts):

@@ -33,6 +33,7 @@ class Settings:
     workloads: list[type[Workload]]
     # If None, each seed chooses its own.
     layout: Layout | None
+    resting_keys: int
 
 
 class Interrupts:
@@ -81,6 +82,7 @@ def _exercise(cluster: Cluster, settings: Settings, schedule: Schedule, seed: in
     report.spawn("supervisor", cluster.supervise)
     await_whole(cluster)
     regrouper = _start_layout(cluster, settings, _layout(settings, seed), seed)
+    cluster.resting_keys = settings.resting_keys
     workloads = [kind(cluster, seed) for kind in settings.workloads]
     for workload in workloads:
         workload.start()
