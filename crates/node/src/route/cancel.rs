@@ -111,7 +111,8 @@ impl Router<'_> {
     pub(super) async fn confirm_command(
         &self,
         request: &Request<'_>,
-        (id, options): (&[u8], ReadOptions<'_>),
+        id: &[u8],
+        options: ReadOptions<'_>,
         reply: &mut Reply,
     ) {
         let requests = std::slice::from_ref(request);
@@ -137,7 +138,8 @@ impl Router<'_> {
     pub(super) async fn confirm_transaction(
         &self,
         session: &mut Session,
-        (requests, watched): (&[Request<'_>], &Watched),
+        requests: &[Request<'_>],
+        watched: &Watched,
         id: &[u8],
         outcome: TransactionOutcome,
     ) -> TransactionOutcome {

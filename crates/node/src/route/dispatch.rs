@@ -217,7 +217,7 @@ impl Node {
         if let Some((at, id)) = first_write.zip(losses.end(id.as_deref()))
             && let Some((request, reply)) = requests.get(at).zip(replies.get_mut(at))
         {
-            let confirm: Boxed<'_, ()> = Box::pin(router.confirm_command(request, (id, options), reply));
+            let confirm: Boxed<'_, ()> = Box::pin(router.confirm_command(request, id, options, reply));
             confirm.await;
         }
         session.age_ms = age_ms.into_inner();

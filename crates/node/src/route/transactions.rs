@@ -76,7 +76,7 @@ impl Node {
         let outcome = router.route_transaction(session, requests, watched).await;
         let has_writes = requests.iter().any(|request| request.spec.is_write());
         match losses.end(id.as_deref()).filter(|_| has_writes) {
-            Some(id) => Box::pin(router.confirm_transaction(session, (requests, watched), id, outcome)).await,
+            Some(id) => Box::pin(router.confirm_transaction(session, requests, watched, id, outcome)).await,
             None => outcome,
         }
     }
@@ -214,8 +214,10 @@ impl Router<'_> {
         Box::pin(async move {
             if self.layout().can_cross_groups() {
                 let id = session.request_id.take();
-                let options = (id.as_deref(), session.transaction_mode);
-                return self.transact_across(requests, watched, options, &mut session.written).await;
+                let mode = session.transaction_mode;
+                return self
+                    .transact_across(requests, watched, id.as_deref(), mode, &mut session.written)
+                    .await;
             }
             let shards = shards_of(self.node.inner.namespaces.databases(), requests, watched);
             let served = self.execute_as_sole_replica(session, requests, watched, &shards).await;

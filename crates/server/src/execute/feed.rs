@@ -83,7 +83,7 @@ impl Feed {
         let is_visible = |key: &[u8]| {
             key.starts_with(&self.prefix) && rights.may_read(spec, Namespace { id, name: &name }, key)
         };
-        shared.node.visible_changes(id, self.from, (&starts.common(), &is_visible), self.options).await
+        shared.node.visible_changes(id, self.from, &starts.common(), &is_visible, self.options).await
     }
 
     /// Returns the user's current rights, or an error if they do not allow the feed.

@@ -22,7 +22,8 @@ impl Rig {
     fn interrupt(
         &mut self,
         command: &str,
-        (start, state): (&'static str, &str),
+        start: &'static str,
+        state: &str,
         first: impl FnOnce(&mut Client) + Send + 'static,
     ) {
         let (path, mut first) = (self.directory.path().join(state), Some(first));
@@ -52,7 +53,7 @@ impl Rig {
 
     fn interrupt_import(&mut self, flags: &str, first: impl FnOnce(&mut Client) + Send + 'static) {
         self.write_keys();
-        self.interrupt(&format!("import in.jsonl{flags}"), ("SET k1", "in.jsonl.kvorum-import"), first);
+        self.interrupt(&format!("import in.jsonl{flags}"), "SET k1", "in.jsonl.kvorum-import", first);
     }
 
     /// Removes the fields that release 0.3.0 did not write from a state file.
@@ -193,7 +194,7 @@ fn targets_that_cannot_keep_a_position_still_accept_an_import() {
 fn an_export_does_not_continue_a_file_that_was_changed() {
     let mut rig = Rig::new();
     rig.call("EVAL for\tn=1,1600\tdo\tredis.call('SET',n,'old')end 0");
-    rig.interrupt("export out.resp", ("DUMP", "out.resp.kvorum-export"), |_| {});
+    rig.interrupt("export out.resp", "DUMP", "out.resp.kvorum-export", |_| {});
     let (partial, state) = (rig.read("out.resp.partial"), rig.read("out.resp.kvorum-export"));
     let replaced = String::from_utf8_lossy(&partial).replace("old", "new");
     for changed in [replaced.as_bytes(), &partial[..100]] {

@@ -36,7 +36,8 @@ impl Router<'_> {
         &self,
         requests: &[Request<'_>],
         watched: &Watched,
-        (id, mode): (Option<&[u8]>, TransactionMode),
+        id: Option<&[u8]>,
+        mode: TransactionMode,
         written: &mut Written,
     ) -> TransactionOutcome {
         let mut task =

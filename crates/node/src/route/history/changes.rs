@@ -64,7 +64,7 @@ impl Node {
         if is_caught_up(from, present) {
             return Ok(FeedPage { changes: Vec::new(), end: after });
         }
-        let mut page = self.read_feed(namespace, (after, present), prefix, options).await?;
+        let mut page = self.read_feed(namespace, after, present, prefix, options).await?;
         if self.complete(namespace, &mut page.changes, options).await? {
             page.end = page.changes.last().map_or(after, |last| last.position);
         }
@@ -80,7 +80,8 @@ impl Node {
         &self,
         namespace: NamespaceId,
         from: HistoryPoint,
-        (prefix, is_visible): (&Bytes, &(impl Fn(&[u8]) -> bool + Sync)),
+        prefix: &Bytes,
+        is_visible: &(impl Fn(&[u8]) -> bool + Sync),
         options: ChangeOptions,
     ) -> Result<FeedPage, ErrorReply> {
         let (after, present) = self.feed_range(namespace, from).await?;
@@ -92,7 +93,7 @@ impl Node {
             changes.len() >= options.count || changes.iter().map(Change::bytes).sum::<usize>() >= PAGE_BYTES
         };
         for reads in 1.. {
-            let page = self.read_feed(namespace, (end, present), prefix, each).await?;
+            let page = self.read_feed(namespace, end, present, prefix, each).await?;
             let is_over = page.end == present || page.end <= end;
             changes.extend(
                 page.changes.into_iter().filter(|change| change.key.as_deref().is_none_or(is_visible)),
@@ -127,7 +128,8 @@ impl Node {
     async fn read_feed(
         &self,
         namespace: NamespaceId,
-        (after, present): (Position, Position),
+        after: Position,
+        present: Position,
         prefix: &Bytes,
         options: ChangeOptions,
     ) -> Result<FeedPage, ErrorReply> {

@@ -168,7 +168,7 @@ impl<'n> LeaderExecutor<'n> {
         let _cancelling = cancelled.map(|key| self.node.inner.batcher.cancellations.begin(key));
         let mut prefetched = Prefetched::default();
         let (transacted, in_flight) = loop {
-            match self.try_transaction(list, watched, (key.as_deref(), mode), &prefetched) {
+            match self.try_transaction(list, watched, key.as_deref(), mode, &prefetched) {
                 Err(not) => return not.answer(1),
                 Ok(Ok(done)) => break done,
                 Ok(Err(_)) if prefetched.fetched.scans >= list.len() + SCANS_MAX => {
@@ -460,7 +460,8 @@ impl<'n> LeaderExecutor<'n> {
         &self,
         list: &[Command<'_>],
         watched: &[(&[u8], Watch)],
-        (key, mode): (Option<&[u8]>, TransactionMode),
+        key: Option<&[u8]>,
+        mode: TransactionMode,
         prefetched: &Prefetched,
     ) -> Result<Result<(TransactionResult, InFlight), CacheMiss>, NotExecuted> {
         self.at_leader(|replica, pending_reads, turn, out| {
