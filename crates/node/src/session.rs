@@ -37,7 +37,7 @@ pub struct Session {
     pub request_id: Option<Bytes>,
     /// The mode of the session's transactions.
     pub transaction_mode: TransactionMode,
-    /// The rules that the scripts of this connection obey; `None`: its user has all rights.
+    /// The rules that the scripts and scans of this connection obey; `None`: its user has all rights.
     pub rules: Option<Bytes>,
     /// An upper bound on the staleness of the last reads, in milliseconds. Zero unless they were stale reads.
     pub age_ms: u64,

@@ -4,6 +4,7 @@
 use super::serve::copies;
 use crate::base::consistency::{Consistency, Quorum};
 use crate::execute::keyspace::SCAN_COUNT_MAX;
+use crate::execute::keyspace::visible_keys::VisibleKeys;
 use crate::execute::keyspace::walk::SCAN_BYTES_MAX;
 use crate::node::Node;
 use crate::session::Request;
@@ -12,9 +13,7 @@ use kvorum_catalog::keys::end_of_prefix;
 use kvorum_leaderless::{
     KEYS_MAX, KeyRange, LeaderlessService, MergedRange, ReplicaRequest, ReplicaResponse, RequestContext,
 };
-use kvorum_model::{
-    Args, ErrorReply, Keyspace, Reply, ScanOptions, TAG_STRING, literal_prefix, pattern_matches,
-};
+use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, TAG_STRING, literal_prefix, pattern_matches};
 use std::sync::Arc;
 
 /// The minimum number of keys requested from each node at a time.
@@ -49,7 +48,7 @@ pub(crate) async fn keyspace(
         Err(error) => return error.reply(),
     };
     let done = match kind {
-        Keyspace::Scan => keys.scan(request.args).await,
+        Keyspace::Scan => keys.scan(request).await,
         Keyspace::Keys => keys.all(request.args.at(1)).await,
         Keyspace::DbSize => keys.count().await,
         Keyspace::RandomKey => keys.random().await,
@@ -71,12 +70,15 @@ impl Keys<'_> {
         MergedRange::begin(&self.node.host(), self.service, self.copies, range)
     }
 
-    async fn scan(&self, args: Args<'_>) -> Done {
-        let options = ScanOptions::parse(args)?;
+    async fn scan(&self, request: &Request<'_>) -> Done {
+        let options = ScanOptions::parse(request.args)?;
         let (from, is_first) = match options.cursor {
             0 => (Bytes::new(), true),
             mark => (self.service.key_of_cursor(self.namespace, mark).await?, false),
         };
+        if !is_first && !VisibleKeys::of(&self.node.inner.scripts.guards, request)?.contains(&from) {
+            return Err(ErrorReply::new("ERR invalid cursor"));
+        }
         let count = options.count.min(SCAN_COUNT_MAX) as usize;
         let prefix = options.pattern.map(literal_prefix).unwrap_or_default();
         let most = count.clamp(PAGE_KEYS_MIN.into(), KEYS_MAX.into()) as u16;

@@ -16,6 +16,7 @@ pub(crate) mod leader;
 mod lock_contacts;
 pub(crate) mod long;
 mod overlay;
+mod restricted;
 mod script;
 mod seeds;
 mod site;
@@ -34,8 +35,8 @@ pub(crate) use idempotency::{
     IdempotencyRecord, REUSED_ID, idempotency_record_key, recorded_reply, with_record_namespace,
 };
 pub(crate) use keyspace::scan::{KEEPS_CHANGING, SCANS_MAX};
+pub(crate) use restricted::RestrictedRequests;
 pub(crate) use script::code::{CodeRegistry, find_script};
-pub(crate) use script::guard::RestrictedRequests;
 pub use script::guard::ScriptGuard;
 pub(crate) use script::long_scripts::LongScripts;
 pub use script::long_scripts::RunningCode;

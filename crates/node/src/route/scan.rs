@@ -5,6 +5,7 @@ use super::router::{Router, ShardResponse};
 use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use crate::cache::cursor::{Cursor, ScanPosition};
 use crate::execute::keyspace::SCAN_COUNT_MAX;
+use crate::execute::keyspace::visible_keys::VisibleKeys;
 use crate::execute::keyspace::walk::{KEY_OVERHEAD_BYTES, too_many_keys};
 use crate::session::{Request, Written};
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::random_key::weighted_start;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::{ShardId, ShardRange};
-use kvorum_model::{Args, ErrorReply, Keyspace, Reply, ScanOptions, check_flush};
+use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, check_flush};
 use std::collections::VecDeque;
 
 /// The maximum number of shards that one `SCAN` call reads.
@@ -34,7 +35,7 @@ impl Router<'_> {
             return replies.pop().unwrap_or_else(|| Reply::Error(super::split::unknown(request.spec)));
         }
         let done = match kind {
-            Keyspace::Scan => self.scan(namespace, args).await,
+            Keyspace::Scan => self.scan(request).await,
             Keyspace::Keys => self.keys(namespace, args.at(1)).await,
             Keyspace::DbSize => self.count(namespace).await,
             Keyspace::RandomKey => self.random_key(namespace).await,
@@ -255,9 +256,14 @@ impl Router<'_> {
     }
 
     /// `SCAN`: page by page through the shards.
-    async fn scan(&self, namespace: NamespaceId, args: Args<'_>) -> Outcome {
-        let options = ScanOptions::parse(args)?;
+    async fn scan(&self, request: &Request<'_>) -> Outcome {
+        let (namespace, options) = (request.namespace, ScanOptions::parse(request.args)?);
         let mut index = self.index(namespace, Cursor::of(options.cursor)?).await?;
+        if let Some(key) = &index.after
+            && !VisibleKeys::of(&self.node.inner.scripts.guards, request)?.contains(key)
+        {
+            index.after = None;
+        }
         let count = options.count.min(SCAN_COUNT_MAX);
         let mut keys: Vec<Reply> = Vec::new();
         for _ in 0..SCAN_SHARDS_MAX {

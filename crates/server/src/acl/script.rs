@@ -44,18 +44,16 @@ impl ScriptGuard for Guard {
             let text = self.rights.error(command, &denied);
             return Err(ErrorReply::new(format!("NOPERM ACL failure in script: {text}")));
         }
-        if self.rights.probes_hidden_keys(command, words, here()) {
-            return Err(ErrorReply::new(
-                "NOPERM ACL failure in script: the pattern of SCAN must begin like one of the user's key patterns",
-            ));
-        }
         self.rights.check_computed_keys(command, words, here())
     }
 
     fn allows(&self, command: &'static CommandSpec, words: Args<'_>) -> bool {
         self.rights.check(command, words, here()).is_ok()
-            && !self.rights.probes_hidden_keys(command, words, here())
             && self.rights.check_computed_keys(command, words, here()).is_ok()
+    }
+
+    fn may_see(&self, command: &'static CommandSpec, key: &[u8]) -> bool {
+        self.rights.may_see(command, None, key)
     }
 
     fn filter(&self, command: &'static CommandSpec, mut reply: Reply) -> Reply {

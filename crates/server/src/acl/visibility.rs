@@ -106,23 +106,6 @@ impl Rights {
             .is_some_and(|prefix| self.visibility_under(spec, namespace, &prefix) != KeyVisibility::All)
     }
 
-    /// Returns whether the command is a `SCAN` that may examine hidden keys, under a prefix that is not one of the
-    /// user's own. Its cursor would show whether a hidden key has that prefix.
-    pub(super) fn probes_hidden_keys(
-        &self,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-        namespace: Namespace<'_>,
-    ) -> bool {
-        let Some(prefix) = scanned_prefix(spec, args).filter(|prefix| !prefix.is_empty()) else {
-            return false;
-        };
-        match self.visibility_under(spec, namespace, &prefix) {
-            KeyVisibility::All => false,
-            KeyVisibility::Some(starts) => !starts.0.iter().any(|start| start.starts_with(&prefix)),
-        }
-    }
-
     /// Removes keys that the user may not access from a reply to `SCAN` or `KEYS`, which list all keys.
     pub(crate) fn filter(
         &self,

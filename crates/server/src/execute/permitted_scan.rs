@@ -29,6 +29,9 @@ struct Range {
     pattern: Vec<u8>,
     /// `None` at the end of the range.
     cursor: Option<Bytes>,
+    /// The user's rules, until the first call has checked the client's cursor against them. Later cursors may be those
+    /// of hidden keys.
+    rules: Option<Bytes>,
     /// The last key that was returned, hidden or not.
     reached: Option<Place>,
     /// The `COUNT` of the next call.
@@ -93,6 +96,7 @@ impl<'s> PermittedScan<'s> {
         let range = |prefix: &Bytes| Range {
             pattern: pattern_of_prefix(prefix),
             cursor: cursor.clone(),
+            rules: rights.script_rules().cloned(),
             reached: None,
             count,
         };
@@ -126,6 +130,7 @@ impl<'s> PermittedScan<'s> {
     async fn advance(&mut self, range: &mut Range, order: ScanOrder) -> Result<Vec<Place>, ErrorReply> {
         let (cursor, count) = (range.cursor.take().unwrap_or_default(), range.count.to_string());
         let words = [&b"SCAN"[..], &cursor, b"MATCH", &range.pattern, b"COUNT", count.as_bytes()];
+        self.execution.session.rules = range.rules.take();
         let replies = self.run(&[words]).await?;
         let unexpected = || ErrorReply::new("ERR unexpected reply to SCAN");
         let [Reply::Array(parts)] = replies.as_slice() else { return Err(unexpected()) };

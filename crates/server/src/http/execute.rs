@@ -28,7 +28,7 @@ pub(super) struct Job<'j> {
     pub(super) transaction: Option<TransactionMode>,
     /// The idempotency key of the request.
     pub(super) request_id: Option<&'j [u8]>,
-    /// The ACL rules that the request's Lua scripts must obey; `None` if they are unrestricted.
+    /// The ACL rules that the request's scripts and scans must obey; `None` if they are unrestricted.
     pub(super) rules: Option<&'j Bytes>,
     /// Versions that keys must have; only for transactions.
     pub(super) expected: &'j [(&'j [u8], u64)],

@@ -107,14 +107,10 @@ impl Session {
             Run::Session(SessionCommand::Select) => self.find_namespace(args.at(1)).ok(),
             _ => None,
         };
-        // A transaction reads one page and filters it afterwards. The largest page rarely ends at a hidden key, and the
-        // client cannot choose at which.
-        let largest_page =
-            self.scans_hidden_keys(spec, args).then(|| [args.words(), &[b"COUNT", b"100000"]].concat());
         let limit = self.settings.query_buffer_bytes_max;
         let Some(queue) = &mut self.queue else { return Admitted::Own(spec, args) };
         queue.namespace = selected.or(queue.namespace);
-        match queue.push(spec, largest_page.as_deref().map_or(args, Args::new), limit) {
+        match queue.push(spec, args, limit) {
             Ok(()) => {
                 self.client.facts.lock().queued = Some(queue.len());
                 Admitted::Queued

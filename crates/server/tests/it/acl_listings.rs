@@ -145,3 +145,85 @@ fn invalidations_do_not_reveal_writes_in_other_namespaces() {
     admin.script(&["SET a 1", "SELECT 1", "SET b 1", "SET a 1"].map(|step| (step, "+OK|")));
     assert_eq!([user.reply(), user.reply()], ["b", "a"].map(|key| format!(">2|$10|invalidate|*1|$1|{key}|")));
 }
+
+/// Returns the reply to a `SCAN` that is sent by itself, in a transaction and in a script.
+fn scan_in_every_way(user: &mut Client, arguments: &str) -> [String; 3] {
+    let plain = user.call(&format!("SCAN {arguments}"));
+    user.script(&[("MULTI", "+OK|"), (&format!("SCAN {arguments}"), "+QUEUED|")]);
+    let in_transaction = user.call("EXEC").replacen("*1|", "", 1);
+    let in_script = user.call(&format!("EVAL return(redis.call('scan',unpack(ARGV))) 0 {arguments}"));
+    [plain, in_transaction, in_script]
+}
+
+/// Regression: transactions and scripts cut a page before they removed the hidden keys, so its cursor was the digest
+/// of a hidden key.
+#[test]
+fn pages_in_transactions_and_scripts_do_not_depend_on_hidden_keys() {
+    let (server, cluster) = (start(), Cluster::new());
+    cluster.regroup(2);
+    for server in [&server, cluster.server(1)] {
+        let mut admin = server.connect();
+        admin.script(&[(USER, "+OK|")]);
+        let mut user = log_in(server);
+        let mut all_pages = || {
+            let mut pages = Vec::new();
+            for options in ["COUNT 4", "MATCH m:* COUNT 5", "MATCH b:1* COUNT 1"] {
+                let mut cursor = None;
+                while cursor.as_deref() != Some("0") {
+                    let page =
+                        scan_in_every_way(&mut user, &format!("{} {options}", cursor.unwrap_or("0".into())));
+                    assert!(page.iter().all(|reply| reply.starts_with("*2|")), "{page:?}");
+                    cursor = page[2].split('|').nth(2).map(str::to_owned);
+                    pages.push(page);
+                }
+            }
+            pages
+        };
+        let permitted = fill(&mut admin);
+        let among_hidden_keys = all_pages();
+        admin.script(&[("FLUSHDB", "+OK|")]);
+        for key in permitted {
+            admin.script(&[(&format!("SET {key} 1"), "+OK|")]);
+        }
+        assert_eq!(among_hidden_keys, all_pages());
+        user.script(&[("SELECT 7", "+OK|")]);
+        assert_eq!(scan_in_every_way(&mut user, "0"), ["*2|$1|0|*0|"; 3], "a database that was never used");
+    }
+}
+
+/// Regression: a cursor is a digest of a key, which a client can compute. The scan continued after that key only if
+/// it existed, so the reply confirmed a guessed name.
+#[test]
+fn the_cursor_of_a_hidden_key_is_treated_like_that_of_an_absent_key() {
+    let (server, cluster) = (start(), Cluster::new());
+    cluster.regroup(2);
+    for server in [&server, cluster.server(1)] {
+        let mut admin = server.connect();
+        admin.script(&[(USER, "+OK|"), ("NAMESPACE CREATE av mode available", "+OK|")]);
+        let mut user = log_in(server);
+        for namespace in ["0", "av"] {
+            for client in [&mut admin, &mut user] {
+                call_until(client, &format!("SELECT {namespace}"), "+OK|");
+            }
+            for key in ["a:{t}", "b:{t}:1", "b:{t}:2", "m:{t}:public"] {
+                admin.script(&[(&format!("SET {key} 1"), "+OK|")]);
+            }
+            let hidden: u64 =
+                admin.call("SCAN 0 MATCH b:* COUNT 1").split('|').nth(2).unwrap().parse().unwrap();
+            assert_ne!(hidden, 0);
+            for (options, query) in [("", ""), ("MATCH a:*", "&prefix=a:")] {
+                let mut replies_to = |cursor: u64| {
+                    let line = format!("GET /v1/ns/{namespace}/keys?cursor={cursor}{query}");
+                    let listing = ask(server, &line, "Authorization: Basic dTpw\r\n", b"").2;
+                    let arguments = format!("{cursor} COUNT 100 {options}");
+                    let pages = match namespace {
+                        "0" => scan_in_every_way(&mut user, arguments.trim_end()).to_vec(),
+                        _ => vec![user.call(format!("SCAN {arguments}").trim_end())],
+                    };
+                    (String::from_utf8(listing).unwrap(), pages)
+                };
+                assert_eq!(replies_to(hidden), replies_to(hidden ^ 1), "{namespace} {options}");
+            }
+        }
+    }
+}

@@ -3,11 +3,13 @@
 
 pub(crate) mod folders;
 pub(super) mod scan;
+pub(crate) mod visible_keys;
 pub(crate) mod walk;
 
-use crate::cache::cursor::{Cursor, Cursors, ScanPosition};
-use crate::execute::KeyspaceSnapshot;
+use crate::cache::cursor::{Cursor, ScanPosition};
+use crate::execute::keyspace::visible_keys::VisibleKeys;
 use crate::execute::keyspace::walk::{Page, PastTrees, Walk};
+use crate::execute::{ExecutionServices, KeyspaceSnapshot};
 use crate::local_store::LocalStore;
 use crate::session::Request;
 use bytes::Bytes;
@@ -18,7 +20,6 @@ use kvorum_catalog::{Result, ShardId};
 use kvorum_engine::{Snapshot, Tree};
 use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, pattern_matches};
 use kvorum_sync::OpId;
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
 /// The maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
@@ -31,6 +32,7 @@ pub(crate) struct KeyspaceCommand {
     kind: Kind,
     /// Keys to exclude because the enclosing transaction has changed them.
     pub(crate) hidden: BTreeSet<Vec<u8>>,
+    visible: VisibleKeys,
     now_ms: u64,
     /// On a leader: the op id of the shard's next log entry.
     pub(crate) next: Option<OpId>,
@@ -90,7 +92,7 @@ impl Answer {
 impl KeyspaceCommand {
     /// Parses a request. Expiry is checked against `now_ms`.
     pub(crate) fn parse(
-        cursors: &Mutex<Cursors>,
+        services: &ExecutionServices<'_>,
         kind: Keyspace,
         request: &Request<'_>,
         now_ms: u64,
@@ -98,11 +100,20 @@ impl KeyspaceCommand {
         let (namespace, args) = (request.namespace, request.args);
         let kind = match kind {
             Keyspace::Keys => Kind::Keys { pattern: args.at(1).to_vec() },
-            Keyspace::RandomKey => Kind::RandomKey { seed: cursors.lock().draw() },
+            Keyspace::RandomKey => Kind::RandomKey { seed: services.cursors.lock().draw() },
             Keyspace::Scan => scan(ScanOptions::parse(args)?)?,
             _ => Kind::DbSize,
         };
-        Ok(KeyspaceCommand { namespace, kind, hidden: BTreeSet::new(), now_ms, next: None, group: None })
+        let visible = VisibleKeys::of(&services.code.guards, request)?;
+        Ok(KeyspaceCommand {
+            namespace,
+            kind,
+            hidden: BTreeSet::new(),
+            visible,
+            now_ms,
+            next: None,
+            group: None,
+        })
     }
 
     /// Adds a key written by the transaction if it belongs in the result. The scan of the trees excluded it,
@@ -163,7 +174,9 @@ impl KeyspaceCommand {
     /// A walk over the keys of a snapshot.
     pub(crate) fn walk<'w>(&'w self, local: &LocalStore, snapshot: &'w Snapshot) -> Walk<'w> {
         let expiry_ms = local.namespaces.expiry_time(self.namespace.id(), self.now_ms);
-        Walk::new(snapshot, self.namespace.mode(), expiry_ms, &self.hidden)
+        let mut walk = Walk::new(snapshot, self.namespace.mode(), expiry_ms, &self.hidden);
+        walk.visible = self.visible.clone();
+        walk
     }
 
     /// Executes the command on a new snapshot. Blocks.
@@ -239,7 +252,7 @@ fn place(
     {
         after = cursor.search(tree, &walk.view(tree))?;
     }
-    Ok(ScanPosition { shard: cursor.shard, after })
+    Ok(ScanPosition { shard: cursor.shard, after: after.filter(|key| walk.visible.contains(key)) })
 }
 
 /// Returns up to `max` keys of a hash slot from this node's tree. Blocks.

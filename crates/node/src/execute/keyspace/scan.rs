@@ -35,7 +35,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             _ => {}
         }
         let view = &self.view;
-        let mut reading = KeyspaceCommand::parse(view.services.cursors, kind, request, view.now_ms)?;
+        let mut reading = KeyspaceCommand::parse(&view.services, kind, request, view.now_ms)?;
         reading.next = next;
         // Outside a transaction, execution resumes with the blocked request, so its index is then 0.
         let at = if is_apart { 0 } else { view.index };

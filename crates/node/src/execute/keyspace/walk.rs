@@ -1,6 +1,7 @@
 //! Iterates over the keys of a snapshot for `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`, in one shard or in all
 //! shards of a namespace. All functions block.
 
+use super::visible_keys::VisibleKeys;
 use bytes::Bytes;
 use kvorum_catalog::keys::{keys_estimate, range_in};
 use kvorum_catalog::namespace::Mode;
@@ -41,6 +42,8 @@ pub(crate) struct Walk<'w> {
     snapshot: &'w Snapshot,
     /// If set, the past is read instead of the snapshot, and only its trees may be passed.
     pub(crate) past: Option<&'w PastTrees<'w>>,
+    /// The keys that count towards a page.
+    pub(crate) visible: VisibleKeys,
     mode: Mode,
     /// The time against which expiry is checked, in Unix milliseconds.
     now_ms: u64,
@@ -65,7 +68,7 @@ impl<'w> Walk<'w> {
         now_ms: u64,
         hidden: &'w BTreeSet<Vec<u8>>,
     ) -> Walk<'w> {
-        Walk { snapshot, past: None, mode, now_ms, hidden, expired: None }
+        Walk { snapshot, past: None, visible: VisibleKeys::default(), mode, now_ms, hidden, expired: None }
     }
 
     /// Returns the view in which `tree` is read.
@@ -171,6 +174,9 @@ impl<'w> Walk<'w> {
         for entry in range_in(tree, &prefix, after, &self.view(tree))? {
             let (key, found) = entry?;
             let key = key.slice(1..);
+            if !self.visible.contains(&key) {
+                continue;
+            }
             page.looked_at += 1;
             page.bytes += key.len();
             if self.exists(&key, &found) && options.wants(&key, self.tag(&found)) {

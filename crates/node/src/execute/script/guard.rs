@@ -2,10 +2,9 @@
 //! The server interprets the rules.
 
 use crate::namespaces::Table;
-use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, with_caller_rules};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -20,6 +19,9 @@ pub trait ScriptGuard: Send + Sync {
 
     /// Whether the caller may run a command.
     fn allows(&self, command: &'static CommandSpec, words: Args<'_>) -> bool;
+
+    /// Whether the caller may see a key in the reply to `SCAN` or `KEYS`.
+    fn may_see(&self, command: &'static CommandSpec, key: &[u8]) -> bool;
 
     /// Removes the keys from a reply that the caller may not see.
     fn filter(&self, command: &'static CommandSpec, reply: Reply) -> Reply;
@@ -71,32 +73,5 @@ impl Guards {
         }
         made.push_back((Bytes::copy_from_slice(rules), namespace.id(), Arc::clone(&guard)));
         Ok(Some(guard))
-    }
-}
-
-/// The script requests of a restricted user, rewritten to carry the user's rules.
-pub(crate) struct RestrictedRequests<'r>(Vec<(usize, &'static CommandSpec, Vec<&'r [u8]>)>);
-
-impl<'r> RestrictedRequests<'r> {
-    /// Adds the ACL `rules` to each request that runs a script. Returns `None` if there are no rules or no
-    /// such requests.
-    pub(crate) fn of(rules: Option<&'r Bytes>, requests: &[Request<'r>]) -> Option<RestrictedRequests<'r>> {
-        let rules = rules?;
-        let bound = |(at, request): (usize, &Request<'r>)| {
-            with_caller_rules(rules, request.spec, request.args).map(|(spec, words)| (at, spec, words))
-        };
-        let bound: Vec<_> = requests.iter().enumerate().filter_map(bound).collect();
-        (!bound.is_empty()).then_some(RestrictedRequests(bound))
-    }
-
-    /// Returns `requests` with the rewritten ones substituted.
-    pub(crate) fn requests<'b>(&'b self, requests: &[Request<'b>]) -> Vec<Request<'b>> {
-        let mut all = requests.to_vec();
-        for (at, spec, words) in &self.0 {
-            if let Some(request) = all.get_mut(*at) {
-                *request = Request { spec, args: Args::new(words), ..*request };
-            }
-        }
-        all
     }
 }

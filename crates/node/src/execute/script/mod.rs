@@ -9,6 +9,7 @@ pub(super) mod script_keys;
 pub(super) mod speculation;
 
 use super::command::CommandEnv;
+use super::keyspace::visible_keys::scan_with_rules;
 use super::long::call::{Call as CommandCall, LongHost};
 use super::seeds::seed_of;
 use super::site::KeyspaceSnapshot;
@@ -164,7 +165,9 @@ pub(super) struct Running<'s, 'e, 'r> {
     begun: Moment,
     /// The CPU time that the thread had used when the script began.
     begun_cpu_micros: u64,
-    /// The permissions of the script's commands, or `None` if unrestricted.
+    /// The rules of the script's caller, or `None` if unrestricted.
+    rules: Option<&'s [u8]>,
+    /// The permissions that `rules` give.
     guard: Option<Arc<dyn ScriptGuard>>,
     /// The reason why one of the script's commands has ended it.
     ended: Option<Ended>,
@@ -190,6 +193,7 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
             message_bytes: 0,
             begun: now(),
             begun_cpu_micros: thread_cpu_micros(),
+            rules: None,
             guard: None,
             ended: None,
         }
@@ -200,8 +204,9 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
         mut self,
         interpreter: &mut Interpreter,
         code: &Code,
-        call: &ScriptCall<'_>,
+        call: &ScriptCall<'s>,
     ) -> Result<Reply, Ended> {
+        self.rules = call.rules;
         let guards = &self.env.code.guards;
         self.guard = guards.of(call.rules, self.env.namespace).map_err(Ended::Interrupted)?;
         let call = Call {
@@ -311,7 +316,8 @@ impl Host for Running<'_, '_, '_> {
             Run::Data(run) => run,
             Run::Answer(answer) => return answer(words).map_err(Stop::Error),
             Run::Keyspace(kind) => {
-                let reply = self.keyspace(kind, command, words)?;
+                let scan = self.rules.and_then(|rules| scan_with_rules(rules, command, words));
+                let reply = self.keyspace(kind, command, scan.as_deref().map_or(words, Args::new))?;
                 return Ok(match &self.guard {
                     Some(guard) => guard.filter(command, reply),
                     None => reply,

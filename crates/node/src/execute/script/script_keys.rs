@@ -72,7 +72,7 @@ impl LongScript {
         effects: &Effects<'_>,
     ) -> Result<Reply, Stop> {
         let request = Request { namespace: self.namespace, spec, args };
-        let parse = || KeyspaceCommand::parse(&local.cursors, kind, &request, self.now_ms);
+        let parse = || KeyspaceCommand::parse(&local.services(), kind, &request, self.now_ms);
         let (own, mut reading) = (parse()?, parse()?);
         reading.next = self.next;
         let is_hidden = |effect: &&Effect<'_>| !own.is_page() || matches!(effect, Effect::Delete { .. });

@@ -151,6 +151,7 @@ pub(crate) async fn list(
     let words = [&b"SCAN"[..], cursor, b"MATCH", &pattern, b"COUNT", limit.as_bytes()];
     let job = Job {
         as_of: past::moment(caller, namespace, query).await?,
+        rules: caller.rights.script_rules(),
         ..Job::in_order(namespace, consistency(query)?)
     };
     let reply = if caller.visibility_under(namespace, prefix) == KeyVisibility::All {
