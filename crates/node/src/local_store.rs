@@ -117,7 +117,7 @@ impl LocalStore {
             cursors: Mutex::new(Cursors::new(parts.seed as u64 ^ epoch)),
             scripts: CodeRegistry::new(SCRIPTS_BYTES_MAX, Functions::new(found.functions)),
             users: UserCache::new(found.users),
-            long_scripts: LongScripts::default(),
+            long_scripts: LongScripts::new(settings.max_script_time_ms),
             long_commands: LongCommands::default(),
             other_nodes: OtherNodes::default(),
             pubsub: Arc::new(PubSub::new(epoch)),
@@ -193,6 +193,7 @@ impl LocalStore {
             has_long_commands: Feature::LongCommands.is_in(self.version()),
             can_cross_groups: Feature::CrossGroupTransactions.is_in(self.version()),
             holds: &self.long_commands.holds,
+            long_scripts: &self.long_scripts,
         }
     }
 

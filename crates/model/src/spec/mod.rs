@@ -149,8 +149,8 @@ pub struct CommandSpec {
     /// Returns whether a command that the server executes, and that has no keys, reads or changes the selected
     /// namespace with these arguments. See [`uses_selected_namespace`](CommandSpec::uses_selected_namespace).
     pub(crate) uses_namespace: fn(Args<'_>) -> bool,
-    /// Returns whether the command, with these arguments, may return or compare a key's version. Long-running
-    /// scripts refuse such commands, because their speculative writes have no versions yet.
+    /// Returns whether the command, with these arguments, may return or compare a key's version. A long-running
+    /// script with such a command runs under the latches, because speculative writes have no versions yet.
     pub uses_version: fn(Args<'_>) -> bool,
     /// Whether the reply is the version of the first key, or an array with that version in second place.
     pub reports_version: bool,

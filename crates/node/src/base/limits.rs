@@ -44,8 +44,8 @@ pub(crate) const REPLIES_BYTES: u64 = 1 << 20;
 /// batch.
 pub(crate) const ATOMIC_KEYS_MAX: usize = 10_000;
 
-/// The maximum number of keys that a long-running script may read, and also that it may write. Each is looked
-/// up again under the shard latches, which takes about a microsecond.
+/// The maximum number of keys of a long-running script that are compared one by one under the latches, which takes
+/// about a microsecond each. A script that reads more is repeated after any write.
 pub(crate) const LONG_SCRIPT_KEYS_MAX: usize = 100_000;
 
 /// The maximum total size of the scripts cached for `EVALSHA`.

@@ -101,7 +101,7 @@ impl Search {
             scope.may_evict(has_expiry)
                 && local.namespaces.last_uses.idle_ms(namespace.id.id(), key, now_ms) >= idle_ms_min
                 // The command would wait for the long command that holds the key, and so would all writers.
-                && (holds.is_empty() || !holds.blocks(None, namespace.id, key))
+                && !holds.names(namespace.id, key)
         };
         let mut picker = Picker { is_victim: &is_victim, keys: Vec::new(), key_bytes: 0, wanted_bytes };
         while !self.is_exhausted() {

@@ -125,6 +125,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
         let (view, effects) = (&self.view, &mut self.effects);
         let ExecutionServices { pubsub, namespaces, limits, .. } = view.services;
+        view.check_hold_on_all(request.spec)?;
         view.check_space(request.spec)?;
         let (namespace, now_ms, long) = (view.namespace, view.now_ms, view.long_host());
         let env = CommandEnv { namespace, now_ms, pubsub, namespaces, limits, long };

@@ -34,7 +34,6 @@ pub use idempotency::OWN_KEYS;
 pub(crate) use idempotency::{
     IdempotencyRecord, REUSED_ID, idempotency_record_key, recorded_reply, with_record_namespace,
 };
-pub(crate) use keyspace::scan::{KEEPS_CHANGING, SCANS_MAX};
 pub(crate) use restricted::RestrictedRequests;
 pub(crate) use script::code::{CodeRegistry, find_script};
 pub use script::guard::ScriptGuard;

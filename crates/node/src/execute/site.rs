@@ -4,6 +4,7 @@
 use super::lock_contacts::LockContacts;
 use super::long::holds::KeyHolds;
 use super::script::code::CodeRegistry;
+use super::script::long_scripts::LongScripts;
 use crate::base::limits::Limits;
 use crate::cache::candidates::Candidates;
 use crate::cache::cursor::Cursors;
@@ -52,13 +53,14 @@ pub(crate) struct ExecutionServices<'n> {
     /// Whether the cluster version allows transactions across replica groups.
     pub(crate) can_cross_groups: bool,
     pub(crate) holds: &'n Arc<KeyHolds>,
+    pub(crate) long_scripts: &'n LongScripts,
 }
 
 /// The state of a namespace at the moment when a command read all of its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyspaceSnapshot {
-    /// The snapshot's sequence. No later write was seen.
-    pub(crate) as_of: Sequence,
+    /// The [write count](Site::write_count) before the keys were read, if it was known.
+    pub(crate) write_count: Option<u64>,
     /// The write-ahead log sequence that must be durable before the reply is sent.
     pub(crate) depends_on: Sequence,
     /// The latest expiry time among the keys that were skipped as expired.
@@ -127,7 +129,7 @@ pub(crate) trait Site {
     /// Returns whether a script can be run again with access to all shards.
     fn can_hold_all(&self) -> bool;
 
-    /// Returns whether no key of the namespace has changed since `seen` was taken. The shards of the
-    /// namespace must be latched.
-    fn is_current(&self, namespace: NamespaceId, seen: &KeyspaceSnapshot) -> bool;
+    /// Returns a number that rises with each write to the namespace, or on a leader to its group. It is `None` unless
+    /// all of these shards are latched. A leader's numbers can be compared only within one epoch.
+    fn write_count(&self, namespace: NamespaceId) -> Option<u64>;
 }

@@ -6,8 +6,7 @@ use super::collections::tree_elements::WantedElements;
 use super::disk::cache_miss::Needs;
 use super::overlay::{Overlay, OverlayLookup};
 use super::script::script_keys::multi_shard_error;
-use super::script::speculation::{LongScript, check_speculation};
-use super::script::{self, ScriptEnv, SpeculationHooks};
+use super::script::{self, ScriptEnv};
 use super::seeds::Seeds;
 use super::site::{ExecutionServices, Isolation, KeyspaceSnapshot, Read, Site};
 use crate::base::watched::Presence;
@@ -25,7 +24,6 @@ use kvorum_model::{
     WriteLimits, expired_since,
 };
 use std::cell::{Cell, RefCell};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The view of the command under evaluation.
@@ -148,7 +146,14 @@ impl<S: Site> BufferView<'_, '_, S> {
     fn present<E: Entry>(&self, key: &[u8]) -> Result<Option<(E, Meta)>, Stop> {
         let Some(found) = self.newest::<E>(key)? else { return Ok(None) };
         let FoundVersion { version, kind, expires_at, tag, .. } = found.version();
-        if kind == FoundKind::Tombstone || self.has_expired(key, version, expires_at) {
+        if kind == FoundKind::Tombstone {
+            return Ok(None);
+        }
+        if self.has_expired(key, version, expires_at) {
+            // A long script under the latches began before the expiry, and may still extend the time to live.
+            if !self.services.holds.is_empty() && self.namespace.mode() == Mode::Strong {
+                self.check_latched(key)?;
+            }
             return Ok(None);
         }
         // In an available namespace the stored tag holds the replica count, not the type, and all values are
@@ -284,27 +289,18 @@ impl<S: Site> BufferView<'_, '_, S> {
         Err(key.map_or_else(multi_shard_error, script::elsewhere))
     }
 
-    /// Returns whether the keyspace is unchanged since a script read it, and if so records that the reply
-    /// depends on all keys.
-    fn holds(&self, seen: &KeyspaceSnapshot) -> Result<bool, Stop> {
-        self.reaches(None)?;
-        let is_current = self.site.is_current(self.namespace, seen);
-        if is_current {
+    /// Returns whether nothing was written since `seen`, and if so records that the reply depends on all keys.
+    pub(super) fn is_unchanged_since(&self, seen: &KeyspaceSnapshot) -> Result<bool, Stop> {
+        match self.site.led_group() {
+            Some(_) => self.site.lock_contacts().into_iter().for_each(|contacts| contacts.use_key(None)),
+            None => self.reaches(None)?,
+        }
+        let is_unchanged =
+            seen.write_count.is_some() && seen.write_count == self.site.write_count(self.namespace);
+        if is_unchanged {
             self.site.depend_on(Read::AllKeys(seen));
         }
-        Ok(is_current)
-    }
-
-    /// Requests that a long script be executed speculatively: without latches, with its reads validated
-    /// afterwards. Returns an error instead if that cannot succeed.
-    fn postpone_script(&self, script: LongScript) -> Stop {
-        // A speculative script reads directly from the trees, so it would miss the earlier writes of its
-        // transaction, which are not stored there yet.
-        let is_apart = self.isolation == Isolation::Each || self.overlay.is_empty();
-        match check_speculation(&script, is_apart, self.fetched.speculations) {
-            Ok(()) => self.lacks(Needs::Script(Arc::new(script))),
-            Err(stop) => stop,
-        }
+        Ok(is_unchanged)
     }
 }
 
@@ -452,19 +448,11 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     fn run_script(
         &self,
         script: &ScriptCall<'_>,
-        now_ms: u64,
+        _now_ms: u64,
         effects: &mut Effects<'_>,
     ) -> Result<Reply, Stop> {
-        let latched = SpeculationHooks {
-            namespace: self.namespace,
-            shards: self.site.led_group().map(|(shards, _)| shards),
-            next: self.site.led_group().map(|(_, next)| next),
-            speculated: self.fetched.speculated.as_deref(),
-            holds: &|seen| self.holds(seen),
-            postpone: &|script| self.postpone_script(script),
-        };
-        let sample =
-            self.services.traffic.sample_script(self.namespace, latched.shards.is_some(), script.keys);
+        let is_replicated = self.site.led_group().is_some();
+        let sample = self.services.traffic.sample_script(self.namespace, is_replicated, script.keys);
         let env = ScriptEnv {
             view: self,
             reaches: &|key| self.reaches(Some(key)).inspect(|()| sample.add(key)),
@@ -476,8 +464,8 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             namespaces: self.services.namespaces,
             all_keys: None,
             long: self.long_host(),
-            latched: Some(latched),
+            blocks: Cell::new(false),
         };
-        script::run(&env, script, now_ms, effects).inspect(|_| sample.finish())
+        self.attempt_script(&env, script, effects).inspect(|_| sample.finish())
     }
 }

@@ -15,6 +15,8 @@ use std::time::Duration;
 #[derive(Default)]
 pub(crate) struct PendingReads {
     keys: HashMap<Box<[u8]>, KeyReaders>,
+    /// The number of writes of any key, for commands that have read all keys.
+    write_count: u64,
 }
 
 struct KeyReaders {
@@ -90,8 +92,14 @@ impl PendingReads {
         !self.keys.is_empty() && self.keys.contains_key(key)
     }
 
+    /// Returns a number that rises with each write of any key.
+    pub(crate) fn write_count(&self) -> u64 {
+        self.write_count
+    }
+
     /// Notes that a key is written.
     pub(crate) fn written(&mut self, key: &[u8]) {
+        self.write_count += 1;
         if !self.keys.is_empty()
             && let Some(entry) = self.keys.get_mut(key)
         {
@@ -101,6 +109,7 @@ impl PendingReads {
 
     /// Records that the shard was cleared, which invalidates all of its disk reads in progress.
     pub(crate) fn all_written(&mut self) {
+        self.write_count += 1;
         for entry in self.keys.values_mut() {
             entry.writes += 1;
         }

@@ -219,8 +219,6 @@ fn a_script_may_read_all_keys() {
         ("DEL key", ":1|"),
         ("SET new 1", "+OK|"),
     ]);
-    // In a transaction, a script that reads the whole keyspace cannot follow writes that have not been
-    // applied yet, so it is queued first here.
     client.script(&[("MULTI", "+OK|")]);
     assert_eq!(eval(&mut client, "return redis.call('DBSIZE')", &["0"]), "+QUEUED|");
     client.script(&[("SET more 1", "+QUEUED|"), ("EXEC", "*2|:1|+OK|")]);
@@ -237,15 +235,12 @@ fn a_script_that_reads_all_keys_sees_a_consistent_snapshot() {
     one.script(&[("SET count 0", "+OK|")]);
     let words: [&[u8]; 3] = [b"EVAL", add.as_bytes(), b"0"];
     let adds = encode(&words).repeat(20);
-    let mut counted = 0;
     for _ in 0..20 {
         one.send(&adds);
         let found = call(&mut two, &["EVAL", count, "0"]);
-        assert!(found == ":0|" || found.starts_with("-BUSY "), "{found}");
-        counted += usize::from(found == ":0|");
+        assert_eq!(found, ":0|");
         (0..20).for_each(|_| assert_eq!(one.reply(), "+OK|"));
     }
-    assert!(counted > 0);
 }
 
 #[test]

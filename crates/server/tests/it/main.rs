@@ -37,6 +37,7 @@ mod info;
 mod interrupted_pipelines;
 mod limits;
 mod long_replies;
+mod long_scripts;
 mod metrics;
 mod namespaces;
 mod notifications;

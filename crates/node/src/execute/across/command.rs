@@ -6,9 +6,10 @@ use super::view::GroupsView;
 use crate::base::request::Request;
 use crate::execute::command::CommandEnv;
 use crate::execute::long::call::{Call, LongHost};
-use crate::execute::script::{self, ScriptEnv, speculation};
+use crate::execute::script::{self, ScriptEnv};
 use crate::execute::staged_view::StagedView;
 use kvorum_model::{Args, DataFn, Effects, ErrorReply, Pace, Reply, ScriptCall, Stop, View, evaluate_at};
+use std::cell::Cell;
 
 /// The state on which a command is evaluated.
 pub(super) struct CommandState<'c> {
@@ -66,19 +67,19 @@ impl CommandState<'_> {
             namespaces: &groups.local.namespaces,
             all_keys: Some(&all_keys),
             long: Some(self),
-            latched: None,
+            blocks: Cell::new(false),
         };
         let code = env.code.find(call.name)?;
-        if let Ok(reply) = script::run_briefly(&env, (&code, call), groups.now_ms, effects)? {
+        if let Some(reply) = script::run_briefly(&env, &code, call, groups.now_ms, effects)? {
             sample.finish();
             return Ok(reply);
         }
         self.check_may_take_long()?;
-        effects.clear();
         // The script that has the turn may be waiting for this memory.
         self.stored.memory.drop_elements();
         let _turn = groups.local.long_scripts.turn.lock();
-        speculation::run_long(groups.local, &env, (&code, call), (groups.now_ms, None), effects)
+        script::run_to_end(&groups.local.services(), &env, &code, call, groups.now_ms, effects)?
+            .ok_or(Stop::WouldRead)
     }
 
     /// Refuses to show a script the version of a write of its batch, which is not assigned until the batch commits.

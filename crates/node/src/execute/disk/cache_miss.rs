@@ -62,7 +62,7 @@ pub(crate) enum Needs {
     Script(Arc<LongScript>),
     /// The evaluation of a long command.
     Long(Box<LongCall>),
-    /// The end of another request's long command, which holds one of the keys.
+    /// The end of the earlier requests that hold one of the keys.
     Turn(Box<TurnWait>),
     /// The end of the transactions across groups that have locked these keys.
     Unlock(Scope),

@@ -83,10 +83,8 @@ pub struct Fetched {
     pub(crate) seed: Option<u64>,
     /// Whether the request needs all shards of its namespace.
     pub(crate) all_shards: bool,
-    /// The outcome of a long script that was executed speculatively, without latches. `speculations` counts
-    /// these executions.
-    pub(crate) speculated: Option<Box<SpeculationResult>>,
-    pub(crate) speculations: usize,
+    /// The last speculative run of each of the request's long scripts.
+    pub(crate) speculated: Vec<SpeculationResult>,
     pub(crate) long: LongState,
     /// How long the request has waited for capacity in the write buffers.
     pub(crate) waited: Duration,
@@ -150,8 +148,7 @@ impl Fetched {
             scans: 0,
             seed: None,
             all_shards: false,
-            speculated: None,
-            speculations: 0,
+            speculated: Vec::new(),
             long: LongState::NONE,
             waited: Duration::ZERO,
             awaited_space: Duration::ZERO,
@@ -168,7 +165,7 @@ impl Fetched {
             || !self.scanned.is_empty();
         let has_more = self.latched
             || self.all_shards
-            || self.speculated.is_some()
+            || !self.speculated.is_empty()
             || !self.long.is_empty()
             || self.seed.is_some()
             || !self.waited.is_zero()

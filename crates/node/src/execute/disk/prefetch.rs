@@ -63,7 +63,7 @@ pub(crate) enum Work {
     Script(Arc<LongScript>),
     /// Evaluates a long command without latches.
     Long(Box<LongJob>),
-    /// Waits until no long command of an earlier request holds these keys.
+    /// Waits until no earlier request holds these keys.
     Turn(Box<TurnWait>),
     /// Waits for the locks on these keys. The leader of their group does that instead of running a prefetch.
     Unlock(Scope),
@@ -91,6 +91,8 @@ impl Prefetch {
                 had.long.turn = Some(wait.turn);
                 had.long.add_hold(wait.hold.take());
             }
+            // Eviction would wait for such a hold.
+            Work::Space(_) => had.long.holds.retain(|hold| !hold.is_on_all_keys()),
             _ => {}
         }
         Prefetch { local: Arc::clone(local), job: Box::new((work, had)) }
@@ -106,6 +108,8 @@ impl Prefetch {
                 offload::begin().await;
                 job.permit = Box::pin(Arc::clone(&long_commands.running).acquire_owned()).await.ok();
             }
+            // Its last attempt runs under the latches, on the thread of the request.
+            Work::Script(_) => offload::begin().await,
             Work::Turn(wait) => Box::pin(long_commands.holds.wait(wait)).await,
             Work::Space(namespace) => {
                 let (begun, left) = (Instant::now(), SPACE_WAIT_MAX.saturating_sub(fetched.awaited_space));
@@ -189,8 +193,8 @@ impl Prefetch {
                 Ok(())
             }
             Work::Script(script) => {
-                fetched.speculations += 1;
-                fetched.speculated = Some(Box::new(script.speculate(&local)));
+                fetched.speculated.retain(|earlier| earlier.script.seed != script.seed);
+                fetched.speculated.push(script.speculate(&local));
                 Ok(())
             }
             Work::Long(job) => {

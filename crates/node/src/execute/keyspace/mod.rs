@@ -36,6 +36,8 @@ pub(crate) struct KeyspaceCommand {
     now_ms: u64,
     /// On a leader: the op id of the shard's next log entry.
     pub(crate) next: Option<OpId>,
+    /// See [`KeyspaceSnapshot::write_count`].
+    pub(crate) write_count: Option<u64>,
     /// Set if the command reads only one group, for a transaction across groups.
     pub(crate) group: Option<ShardRange>,
 }
@@ -112,6 +114,7 @@ impl KeyspaceCommand {
             visible,
             now_ms,
             next: None,
+            write_count: None,
             group: None,
         })
     }
@@ -207,7 +210,12 @@ impl KeyspaceCommand {
             }
             _ => 0,
         };
-        let seen = KeyspaceSnapshot { as_of, depends_on: noted.max(as_of), expired, next: self.next };
+        let seen = KeyspaceSnapshot {
+            write_count: self.write_count,
+            depends_on: noted.max(as_of),
+            expired,
+            next: self.next,
+        };
         Ok(KeyspaceResult { answer, seen, now_ms: self.now_ms, hidden: self.hidden })
     }
 

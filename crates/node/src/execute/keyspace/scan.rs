@@ -1,5 +1,6 @@
 //! Keyspace commands in pipelines and transactions. The keys are read without latches on a thread that may
-//! block. In a transaction the result is valid only if nothing has been written since.
+//! block. In a transaction the result is valid only if nothing has been written since. Otherwise the keys
+//! are read again while all writers wait.
 
 use crate::execute::disk::cache_miss::Needs;
 use crate::execute::evaluation::{CommitSite, Evaluation};
@@ -11,12 +12,9 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{Effect, ErrorReply, Keyspace, Reply, Stop, check_flush, expired_since};
 use std::collections::BTreeSet;
 
-/// The maximum number of times that a keyspace command is rescanned because of concurrent writes.
-pub(crate) const SCANS_MAX: usize = 8;
-
-/// The error of a keyspace command that has used up its rescans.
-pub(crate) const KEEPS_CHANGING: &str =
-    "BUSY the keys change faster than they can be read inside MULTI: run the command outside it";
+/// The maximum number of rescans for one transaction, in addition to one for each of its keyspace commands. Writers
+/// wait from the first one on, so only a transaction that writes other keys in each evaluation reaches it.
+const RESCANS_MAX: usize = 16;
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Returns the reply to a keyspace command, or records in the view what must be read first.
@@ -37,6 +35,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         let view = &self.view;
         let mut reading = KeyspaceCommand::parse(&view.services, kind, request, view.now_ms)?;
         reading.next = next;
+        reading.write_count = view.site.write_count(request.namespace);
         // Outside a transaction, execution resumes with the blocked request, so its index is then 0.
         let at = if is_apart { 0 } else { view.index };
         let read = |reading| Err(view.lacks(Needs::Keyspace(at, Box::new(reading))));
@@ -53,14 +52,15 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         if !view.overlay.is_cleared(request.namespace) {
             reading.hidden = self.hidden(request.namespace, reading.is_page());
             let Some(scanned) = scanned else { return read(reading) };
-            if scanned.hidden != reading.hidden || !view.site.is_current(request.namespace, &scanned.seen) {
-                // Give up after `SCANS_MAX` rescans, except on a shard's leader, which refuses the whole
-                // transaction instead.
-                let is_enough = next.is_none() && view.fetched.scans >= SCANS_MAX;
-                return if is_enough { Err(ErrorReply::new(KEEPS_CHANGING).into()) } else { read(reading) };
+            if scanned.hidden != reading.hidden || !view.is_unchanged_since(&scanned.seen)? {
+                if view.fetched.scans >= 2 * view.fetched.scanned.len() + RESCANS_MAX {
+                    let text = "ERR the transaction writes other keys each time it is evaluated: run the command outside MULTI";
+                    return Err(ErrorReply::new(text).into());
+                }
+                view.hold(view.all_keys())?;
+                return read(reading);
             }
             answer = scanned.answer.clone();
-            view.site.depend_on(Read::AllKeys(&scanned.seen));
         }
         let expiry_ms = view.services.namespaces.expiry_time(request.namespace.id(), view.now_ms);
         for change in view.overlay.changes().iter().filter(|change| change.namespace == request.namespace) {

@@ -12,7 +12,7 @@ use crate::execute::idempotency::IdempotencyRecord;
 use crate::execute::keyspace::scan::single_shard_error;
 use crate::execute::lock_contacts::LockContacts;
 use crate::execute::overlay::{Change, Overlay};
-use crate::execute::site::{KeyspaceSnapshot, Read, Site};
+use crate::execute::site::{Read, Site};
 use crate::execute::view::BufferView;
 use crate::namespaces::pending_reads::PendingReads;
 use crate::session::Request;
@@ -297,8 +297,8 @@ impl Site for LeaderSite<'_, '_> {
         self.context.services.can_cross_groups
     }
 
-    fn is_current(&self, _namespace: NamespaceId, seen: &KeyspaceSnapshot) -> bool {
-        seen.next == Some(self.context.next)
+    fn write_count(&self, _namespace: NamespaceId) -> Option<u64> {
+        Some(self.context.pending_reads.write_count())
     }
 }
 

@@ -94,6 +94,7 @@ struct World {
     candidates: Candidates,
     expired: ExpiredKeys,
     holds: Arc<crate::execute::long::holds::KeyHolds>,
+    long_scripts: crate::execute::LongScripts,
 }
 
 impl World {
@@ -117,6 +118,7 @@ impl World {
             fetched: Fetched::default(),
             full: None,
             holds: Arc::default(),
+            long_scripts: crate::execute::LongScripts::new(5_000),
             seeds: Seeds::default(),
             cursors: Mutex::new(Cursors::new(1)),
             limits: Limits {
@@ -177,6 +179,7 @@ impl World {
                 can_cross_groups: true,
                 has_long_commands: false,
                 holds: &self.holds,
+                long_scripts: &self.long_scripts,
             },
             full: self.full.as_ref(),
             locks: None,

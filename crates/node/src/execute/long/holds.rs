@@ -1,9 +1,11 @@
-//! Makes the writers of a key wait while a long command depends on it.
+//! Makes the writers of a key wait while a long command, a long script or a scan of all keys depends on it.
 //!
 //! A request gets a *turn*, an increasing number, when it first holds or waits. It waits only for holds with
 //! an earlier turn, so requests can neither deadlock nor starve.
 
+use kvorum_catalog::ShardRange;
 use kvorum_catalog::boot_time::now;
+use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -19,7 +21,49 @@ const IDLE_MICROS_MAX: u64 = 2_000_000;
 /// How often a waiting request checks whether a hold has lapsed.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// The keys that long commands hold. Their number is bounded by that of the requests in progress.
+/// Keys of one namespace.
+#[derive(Debug)]
+pub(crate) enum KeySet {
+    Named(NamespaceId, HashSet<Vec<u8>>),
+    /// All keys of these shards, including those that do not exist yet.
+    All(ShardRange),
+}
+
+impl KeySet {
+    pub(crate) fn named<'k>(namespace: NamespaceId, keys: impl Iterator<Item = &'k [u8]>) -> KeySet {
+        KeySet::Named(namespace, keys.map(<[u8]>::to_vec).collect())
+    }
+
+    fn contains(&self, namespace: NamespaceId, key: &[u8]) -> bool {
+        match self {
+            KeySet::Named(own, keys) => *own == namespace && keys.contains(key),
+            KeySet::All(shards) => shards.contains(shard_of(namespace, key)),
+        }
+    }
+
+    fn overlaps(&self, other: &KeySet) -> bool {
+        match (self, other) {
+            (KeySet::All(own), KeySet::All(shards)) => own.overlaps(*shards),
+            (KeySet::Named(namespace, keys), other) | (other, KeySet::Named(namespace, keys)) => {
+                keys.iter().any(|key| other.contains(*namespace, key))
+            }
+        }
+    }
+
+    /// Returns whether a hold on these keys makes one on `other` unnecessary. A hold on all keys does not replace
+    /// one on named keys, because only a name protects the staged elements of a long command.
+    fn covers(&self, other: &KeySet) -> bool {
+        match (self, other) {
+            (KeySet::All(own), KeySet::All(shards)) => own.covers(*shards),
+            (KeySet::Named(own, all), KeySet::Named(namespace, keys)) => {
+                own == namespace && keys.is_subset(all)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// The keys that requests hold. Their number is bounded by that of the requests in progress.
 #[derive(Debug, Default)]
 pub(crate) struct KeyHolds {
     all: Mutex<Vec<Arc<HeldKeys>>>,
@@ -32,8 +76,7 @@ pub(crate) struct KeyHolds {
 #[derive(Debug)]
 struct HeldKeys {
     turn: u64,
-    namespace: NamespaceId,
-    keys: HashSet<Vec<u8>>,
+    keys: Arc<KeySet>,
     /// The moment, in microseconds, from which the hold is ignored.
     lapses_at: AtomicU64,
 }
@@ -49,9 +92,8 @@ pub(crate) struct Hold {
 #[derive(Debug)]
 pub(crate) struct TurnWait {
     pub(crate) turn: u64,
-    pub(crate) namespace: NamespaceId,
-    pub(crate) keys: Vec<Vec<u8>>,
-    /// The request's own hold on the keys, if it is a long command.
+    pub(crate) keys: Arc<KeySet>,
+    /// The request's own new hold on the keys, if it needs one.
     pub(crate) hold: Option<Hold>,
 }
 
@@ -64,53 +106,66 @@ impl KeyHolds {
         self.next_turn.fetch_add(1, Relaxed)
     }
 
-    pub(crate) fn hold(self: &Arc<Self>, turn: u64, namespace: NamespaceId, keys: &[Vec<u8>]) -> Hold {
+    pub(crate) fn hold(self: &Arc<Self>, turn: u64, keys: &Arc<KeySet>) -> Hold {
         let lapses_at = AtomicU64::new(now().0 + IDLE_MICROS_MAX);
-        let held = Arc::new(HeldKeys { turn, namespace, keys: keys.iter().cloned().collect(), lapses_at });
+        let held = Arc::new(HeldKeys { turn, keys: Arc::clone(keys), lapses_at });
         self.all.lock().push(Arc::clone(&held));
         self.count.fetch_add(1, Relaxed);
         Hold { holds: Arc::clone(self), held }
     }
 
-    /// Returns whether a request must wait before it writes `key`. A request without a turn comes last.
-    pub(crate) fn blocks(&self, turn: Option<u64>, namespace: NamespaceId, key: &[u8]) -> bool {
-        let is_earlier = |held: &HeldKeys| turn.is_none_or(|turn| held.turn < turn);
-        let all = self.all.lock();
-        all.iter().any(|held| {
-            is_earlier(held) && held.has(namespace, key) && now().0 < held.lapses_at.load(Relaxed)
-        })
-    }
-
-    /// Returns whether a running long command holds a key of the namespace that `is_wanted` accepts.
-    pub(crate) fn blocks_any(&self, namespace: NamespaceId, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+    /// Returns whether `is_wanted` accepts an active hold before `turn`. A request without a turn comes last.
+    fn any_before(&self, turn: Option<u64>, is_wanted: impl Fn(&KeySet) -> bool) -> bool {
         let blocks = |held: &Arc<HeldKeys>| {
-            held.namespace == namespace
+            turn.is_none_or(|turn| held.turn < turn)
+                && is_wanted(&held.keys)
                 && now().0 < held.lapses_at.load(Relaxed)
-                && held.keys.iter().any(|key| is_wanted(key))
         };
         !self.is_empty() && self.all.lock().iter().any(blocks)
     }
 
+    /// Returns whether a request must wait before it writes `key`.
+    pub(crate) fn blocks(&self, turn: Option<u64>, namespace: NamespaceId, key: &[u8]) -> bool {
+        self.any_before(turn, |held| held.contains(namespace, key))
+    }
+
+    /// Returns whether a request must wait before it writes some of `keys`.
+    pub(crate) fn blocks_set(&self, turn: u64, keys: &KeySet) -> bool {
+        self.any_before(Some(turn), |held| keys.overlaps(held))
+    }
+
+    /// Returns whether a request must wait before it writes any key at all in `shards`.
+    pub(crate) fn blocks_shards(&self, turn: Option<u64>, shards: ShardRange) -> bool {
+        self.any_before(turn, |held| matches!(held, KeySet::All(held) if held.overlaps(shards)))
+    }
+
+    /// Returns whether an active hold names `key`.
+    pub(crate) fn names(&self, namespace: NamespaceId, key: &[u8]) -> bool {
+        self.any_before(None, |held| matches!(held, KeySet::Named(..)) && held.contains(namespace, key))
+    }
+
+    /// Returns whether an active hold names a key of the namespace that `is_wanted` accepts.
+    pub(crate) fn names_any(&self, namespace: NamespaceId, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+        self.any_before(None, |held| {
+            matches!(held, KeySet::Named(of, keys) if *of == namespace && keys.iter().any(|key| is_wanted(key)))
+        })
+    }
+
     /// Returns whether a long command may still publish a collection under `key`. Lapsed holds count too.
     pub(crate) fn may_publish(&self, namespace: u16, key: &[u8]) -> bool {
-        self.all.lock().iter().any(|held| held.namespace.id() == namespace && held.keys.contains(key))
+        let names = |held: &Arc<HeldKeys>| matches!(&*held.keys, KeySet::Named(of, keys) if of.id() == namespace && keys.contains(key));
+        self.all.lock().iter().any(names)
     }
 
     /// Resolves when no earlier turn holds any of the keys.
     pub(crate) async fn wait(&self, wait: &TurnWait) {
         loop {
             let released = self.released.notified();
-            if !wait.keys.iter().any(|key| self.blocks(Some(wait.turn), wait.namespace, key)) {
+            if !self.blocks_set(wait.turn, &wait.keys) {
                 return;
             }
             _ = tokio::time::timeout(CHECK_EVERY, released).await;
         }
-    }
-}
-
-impl HeldKeys {
-    fn has(&self, namespace: NamespaceId, key: &[u8]) -> bool {
-        self.namespace == namespace && self.keys.contains(key)
     }
 }
 
@@ -119,8 +174,16 @@ impl Hold {
         self.held.turn
     }
 
-    pub(crate) fn covers(&self, namespace: NamespaceId, keys: &[Vec<u8>]) -> bool {
-        keys.iter().all(|key| self.held.has(namespace, key))
+    pub(crate) fn keys(&self) -> Arc<KeySet> {
+        Arc::clone(&self.held.keys)
+    }
+
+    pub(crate) fn covers(&self, keys: &KeySet) -> bool {
+        self.held.keys.covers(keys)
+    }
+
+    pub(crate) fn is_on_all_keys(&self) -> bool {
+        matches!(*self.held.keys, KeySet::All(..))
     }
 
     /// Records whether the request is working or waiting for its turn. Otherwise the hold lapses soon.
@@ -141,11 +204,15 @@ impl Drop for Hold {
 mod tests {
     use super::*;
 
+    fn named() -> Arc<KeySet> {
+        Arc::new(KeySet::named(NamespaceId::ZERO, std::iter::once(&b"key"[..])))
+    }
+
     #[test]
     fn only_active_holds_of_earlier_turns_block_a_writer() {
         let holds = Arc::new(KeyHolds::default());
         let [earlier, own, later] = [(); 3].map(|()| holds.next_turn());
-        let hold = holds.hold(own, NamespaceId::ZERO, &[b"key".to_vec()]);
+        let hold = holds.hold(own, &named());
         hold.set_busy(true);
         let blocks = |turn| holds.blocks(turn, NamespaceId::ZERO, b"key");
         assert_eq!([Some(earlier), Some(own), Some(later), None].map(blocks), [false, false, true, true]);
@@ -157,5 +224,17 @@ mod tests {
         assert!(!blocks(None) && holds.may_publish(NamespaceId::ZERO.id(), b"key"));
         drop(hold);
         assert!(holds.is_empty() && !holds.may_publish(NamespaceId::ZERO.id(), b"key"));
+    }
+
+    #[test]
+    fn a_hold_on_all_keys_blocks_its_namespace_but_does_not_replace_a_named_one() {
+        let holds = Arc::new(KeyHolds::default());
+        let [own, later] = [(); 2].map(|()| holds.next_turn());
+        let shards = ShardRange::all_of(NamespaceId::ZERO);
+        let hold = holds.hold(own, &Arc::new(KeySet::All(shards)));
+        hold.set_busy(true);
+        assert!(holds.blocks_set(later, &named()) && holds.blocks_shards(Some(later), shards));
+        assert!(!holds.blocks_set(own, &named()) && !holds.blocks(None, NamespaceId::ENTITY, b"key"));
+        assert!(!hold.covers(&named()) && !holds.may_publish(NamespaceId::ZERO.id(), b"key"));
     }
 }

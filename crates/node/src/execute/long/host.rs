@@ -1,7 +1,7 @@
 //! The steps of a long command that run under the latches: recording its input, and accepting its result.
 
 use super::call::{Call, Input, KeyState, LongCall, LongHost, LongResult, Words};
-use super::holds::TurnWait;
+use super::holds::KeySet;
 use crate::execute::disk::cache_miss::Needs;
 use crate::execute::overlay::OverlayLookup;
 use crate::execute::site::{Isolation, Site};
@@ -64,19 +64,11 @@ impl<S: Site> LongHost for BufferView<'_, '_, S> {
         if is_write && !self.services.supports_elements {
             return Err(self.lacks(Needs::Format));
         }
-        let (holds, namespace) = (self.services.holds, self.namespace);
-        let keys: Vec<Vec<u8>> = input.keys.iter().map(|state| state.key.clone()).collect();
-        let mut hold = None;
+        let namespace = self.namespace;
+        let keys = || KeySet::named(namespace, input.keys.iter().map(|state| state.key.as_slice()));
         // A read makes writers wait only after they have spoiled its first attempt.
-        if is_write || replaces.is_some() || state.outdated > 0 {
-            let turn = state.turn.unwrap_or_else(|| holds.next_turn());
-            if !state.holds.iter().any(|hold| hold.covers(namespace, &keys)) {
-                hold = Some(holds.hold(turn, namespace, &keys));
-            }
-            if keys.iter().any(|key| holds.blocks(Some(turn), namespace, key)) {
-                return Err(self.lacks(Needs::Turn(Box::new(TurnWait { turn, namespace, keys, hold }))));
-            }
-        }
+        let must_hold = is_write || replaces.is_some() || state.outdated > 0;
+        let hold = if must_hold { self.take_hold(keys())? } else { None };
         let Call { run, spec, args, view, .. } = *call;
         let (words, now_ms, seed, is_script) = (Words::of(args), self.now_ms, view.seed(), view.is_script());
         let call = LongCall { run, spec, namespace, words, input, now_ms, seed, is_script, hold, replaces };
@@ -93,17 +85,6 @@ impl<S: Site> BufferView<'_, '_, S> {
     pub(crate) fn long_host(&self) -> Option<&dyn LongHost> {
         let can_stage = self.site.led_group().is_some() || self.site.can_hold_all();
         (self.services.has_long_commands && can_stage).then_some(self)
-    }
-
-    /// Stops the evaluation if a long command of another request holds a key that `effects` change.
-    pub(crate) fn check_holds(&self, effects: &Effects<'_>) -> Result<(), Stop> {
-        let (holds, namespace, turn) = (self.services.holds, self.namespace, self.fetched.long.turn);
-        let keys = || effects.as_slice().iter().map(Effect::key);
-        if holds.is_empty() || !keys().any(|key| holds.blocks(turn, namespace, key)) {
-            return Ok(());
-        }
-        let (turn, keys) = (turn.unwrap_or_else(|| holds.next_turn()), keys().map(<[u8]>::to_vec).collect());
-        Err(self.lacks(Needs::Turn(Box::new(TurnWait { turn, namespace, keys, hold: None }))))
     }
 
     /// Returns the request's results for the same command that no earlier command has accepted.

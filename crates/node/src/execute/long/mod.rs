@@ -17,6 +17,7 @@ pub(crate) mod host;
 pub(crate) mod job;
 pub(crate) mod memory;
 pub(crate) mod pieces;
+mod turns;
 
 use holds::KeyHolds;
 use parking_lot::Mutex;

@@ -2,9 +2,11 @@
 //! each other's changes, which together form the script's effects. A script that needs the disk is restarted
 //! once the data has been read.
 
+mod attempts;
 pub(super) mod code;
 pub(super) mod guard;
 pub(super) mod long_scripts;
+mod recording_view;
 pub(super) mod script_keys;
 pub(super) mod speculation;
 
@@ -12,24 +14,23 @@ use super::command::CommandEnv;
 use super::keyspace::visible_keys::scan_with_rules;
 use super::long::call::{Call as CommandCall, LongHost};
 use super::seeds::seed_of;
-use super::site::KeyspaceSnapshot;
+use super::site::ExecutionServices;
 use super::staged_view::StagedView;
 use crate::base::limits::{Limits, effect_bytes};
 use crate::namespaces::Table;
 use crate::pubsub::PubSub;
 use code::{Code, CodeRegistry, INTERPRETER};
 use guard::ScriptGuard;
-use kvorum_catalog::ShardRange;
 use kvorum_catalog::boot_time::{now, thread_cpu_micros};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
     Args, Cause, CommandSpec, Effects, ErrorReply, Publication, Reply, Run, ScriptCall, SessionCommand, Stop,
     View,
 };
-use kvorum_script::{Call, Ended, Host, Interpreter, LogLevel};
-use kvorum_sync::{Moment, OpId};
+use kvorum_script::{Call, Ended, Host, Interpreter, Limits as LuaLimits, LogLevel};
+use kvorum_sync::Moment;
+use long_scripts::RunningCode;
 use script_keys::ReadAll;
-use speculation::{LongScript, SpeculationResult};
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,88 +65,85 @@ pub(crate) struct ScriptEnv<'s> {
     pub(super) all_keys: Option<ReadAll<'s>>,
     /// Set if the script's commands can be executed as long commands.
     pub(super) long: Option<&'s dyn LongHost>,
-    /// The hooks for speculative execution. Set only when running under latches.
-    pub(super) latched: Option<SpeculationHooks<'s>>,
-}
-
-/// The hooks for starting a speculative execution and validating its result.
-pub(crate) struct SpeculationHooks<'s> {
-    pub(super) namespace: NamespaceId,
-    /// Set if the script is confined to the shards of this replica group.
-    pub(super) shards: Option<ShardRange>,
-    /// The outcome of an earlier speculative execution.
-    pub(super) speculated: Option<&'s SpeculationResult>,
-    /// The op id of the shard's next log entry, if the shard is replicated.
-    pub(super) next: Option<OpId>,
-    /// Checks whether the keyspace is unchanged since the script read all keys. If so, records that the
-    /// script's reply depends on that state.
-    pub(super) holds: &'s dyn Fn(&KeyspaceSnapshot) -> Result<bool, Stop>,
-    /// Requests the speculative execution of a script.
-    pub(super) postpone: &'s dyn Fn(LongScript) -> Stop,
+    /// Set once the script calls a command that cannot run under the latches.
+    pub(super) blocks: Cell<bool>,
 }
 
 /// The resource limits of a script.
 pub(super) struct ScriptBudget<'b> {
     pub(super) instructions_max: u64,
     pub(super) cpu_time_max: Duration,
-    /// The limit for the elapsed time, if a router is waiting for the reply.
-    pub(super) elapsed_max: Option<Duration>,
     /// Whether a client has sent `SCRIPT KILL`.
     pub(super) is_killed: &'b dyn Fn() -> bool,
-    /// Set once the script needs to read all keys.
-    pub(super) wants_all_keys: Cell<bool>,
 }
 
-/// Runs a script while the latches of its shards are held, and adds its changes to `effects`.
-pub(super) fn run(
+impl ScriptEnv<'_> {
+    /// Returns whether the script was stopped because it must run without the latches.
+    fn must_leave_latches(&self) -> bool {
+        self.blocks.get() && self.all_keys.is_none()
+    }
+}
+
+/// Runs a script within the budget for scripts that others are waiting for. Returns `None` if it must run again as
+/// a long script.
+pub(super) fn run_briefly(
     env: &ScriptEnv<'_>,
+    code: &Code,
     call: &ScriptCall<'_>,
     now_ms: u64,
     effects: &mut Effects<'_>,
-) -> Result<Reply, Stop> {
-    let seed = env.view.seed();
-    let speculated = env.latched.as_ref().and_then(|latched| latched.speculated);
-    if let Some(speculated) = speculated.filter(|speculated| speculated.is_of(seed))
-        && let Some(reply) = speculated.validate(env, effects)?
-    {
-        return Ok(reply);
-    }
-    let code = env.code.find(call.name)?;
-    run_briefly(env, (&code, call), now_ms, effects)?.map_err(|Unfinished { reads_all }| match &env.latched {
-        Some(latched) => (latched.postpone)(LongScript::new(latched, code, call, (now_ms, seed), reads_all)),
-        None => ErrorReply::new("ERR the script takes too long").into(),
-    })
-}
-
-/// A script that must run again as a long script.
-pub(super) struct Unfinished {
-    /// Whether the script runs a command over all keys.
-    reads_all: bool,
-}
-
-/// Runs a script within the budget for scripts that others are waiting for.
-pub(super) fn run_briefly(
-    env: &ScriptEnv<'_>,
-    (code, call): (&Code, &ScriptCall<'_>),
-    now_ms: u64,
-    effects: &mut Effects<'_>,
-) -> Result<Result<Reply, Unfinished>, Stop> {
+) -> Result<Option<Reply>, Stop> {
     let bounds = ScriptBudget {
         instructions_max: LATCHED_INSTRUCTIONS_MAX,
         cpu_time_max: LATCHED_CPU_TIME_MAX,
-        elapsed_max: None,
         is_killed: &|| false,
-        wants_all_keys: Cell::new(false),
     };
     let running = Running::new(env, effects, (now_ms, env.view.seed()), &bounds);
     match INTERPRETER.with_borrow_mut(|interpreter| running.execute(interpreter, code, call)) {
-        Ok(reply) => Ok(Ok(reply)),
-        Err(Ended::WouldRead) if !bounds.wants_all_keys.get() => Err(Stop::WouldRead),
+        Ok(reply) => Ok(Some(reply)),
+        Err(Ended::WouldRead) if !env.must_leave_latches() => Err(Stop::WouldRead),
         Err(Ended::Interrupted(error)) => Err(error.into()),
         Err(Ended::OverBudget | Ended::WouldRead) => {
-            Ok(Err(Unfinished { reads_all: bounds.wants_all_keys.get() }))
+            effects.clear();
+            Ok(None)
         }
     }
+}
+
+/// Runs a script with the limits for long scripts. Returns `None` if it must run again without the latches.
+pub(super) fn run_to_end(
+    services: &ExecutionServices<'_>,
+    env: &ScriptEnv<'_>,
+    code: &Code,
+    call: &ScriptCall<'_>,
+    now_ms: u64,
+    effects: &mut Effects<'_>,
+) -> Result<Option<Reply>, Stop> {
+    let limit_ms = services.long_scripts.time_max_ms;
+    let shown = services.long_scripts.begin(RunningCode::of(code, call));
+    let bounds = ScriptBudget {
+        instructions_max: u64::MAX,
+        cpu_time_max: Duration::from_millis(limit_ms),
+        is_killed: &|| shown.is_killed(),
+    };
+    let running = Running::new(env, effects, (now_ms, env.view.seed()), &bounds);
+    match running.execute(&mut Interpreter::new(lua_limits(&env.limits)), code, call) {
+        Ok(reply) => Ok(Some(reply)),
+        Err(Ended::WouldRead) if env.must_leave_latches() => Ok(None),
+        Err(Ended::WouldRead) => Err(Stop::WouldRead),
+        Err(Ended::Interrupted(error)) => Err(error.into()),
+        Err(Ended::OverBudget) => Err(Stop::Error(ErrorReply::new(format!(
+            "ERR script aborted without changes: it is over the limit of {limit_ms} ms of CPU time (max_script_time)"
+        )))),
+    }
+}
+
+/// Returns the limits for the interpreter of a long-running script. It may use as much memory as a reply, because
+/// it is dropped with the script.
+fn lua_limits(limits: &Limits) -> LuaLimits {
+    let usual = LuaLimits::default();
+    let reply_bytes_max = usize::try_from(limits.reply_bytes_max).unwrap_or(usize::MAX);
+    LuaLimits { memory_bytes_max: usual.memory_bytes_max.max(reply_bytes_max), ..usual }
 }
 
 /// A running script.
@@ -234,6 +232,12 @@ impl Running<'_, '_, '_> {
         Stop::WouldRead
     }
 
+    /// Notes that the script's next command may block, and stops the script if it holds latches.
+    fn may_block(&self) -> Result<(), Stop> {
+        self.env.blocks.set(true);
+        if self.env.must_leave_latches() { Err(Stop::WouldRead) } else { Ok(()) }
+    }
+
     /// Adds the effects of a command to those of the script. Ends the script if the total exceeds the batch
     /// limit.
     fn take(&mut self, effects: Effects<'_>) -> Result<(), Stop> {
@@ -260,12 +264,14 @@ impl Running<'_, '_, '_> {
 impl Running<'_, '_, '_> {
     /// Executes a command about the connection or the server. Returns `None` if scripts may not call it.
     fn session_command(&mut self, command: SessionCommand, words: Args<'_>) -> Result<Option<Reply>, Stop> {
+        // `INFO` takes latches and reads the disk.
+        if matches!(command, SessionCommand::Info) {
+            self.may_block()?;
+        }
         match command {
             SessionCommand::Time => Ok(Some(time(self.now_ms))),
             SessionCommand::Publish | SessionCommand::SPublish => self.publish(command, words).map(Some),
             SessionCommand::Select => self.select(words.at(1)).map(Some),
-            // `INFO` takes latches and reads the disk, so the script must run again without latches.
-            SessionCommand::Info if self.env.latched.is_some() => Err(self.end(Ended::OverBudget)),
             _ => Ok(self
                 .env
                 .code
@@ -328,10 +334,6 @@ impl Host for Running<'_, '_, '_> {
             }
             Run::Container => return Err(not_allowed(command)),
         };
-        if self.env.latched.is_none() && self.env.long.is_none() && (command.uses_version)(words) {
-            let name = command.name.to_ascii_uppercase();
-            return Err(ErrorReply::new(format!("ERR {name} is not allowed in long-running scripts")).into());
-        }
         for key in command.keys_of(words) {
             (self.env.reaches)(key)?;
         }
@@ -360,12 +362,8 @@ impl Host for Running<'_, '_, '_> {
         }
         let elapsed = Duration::from_micros(now().micros_since(self.begun));
         // The elapsed time is an upper bound for the CPU time, and cheaper to read.
-        if elapsed > self.bounds.cpu_time_max && self.cpu_time() > self.bounds.cpu_time_max {
-            return Some(Ended::OverBudget);
-        }
-        let ms = self.bounds.elapsed_max.filter(|limit| elapsed > *limit)?.as_millis();
-        let text = format!("ERR script aborted without changes: in a cluster it must end within {ms} ms");
-        Some(Ended::Interrupted(ErrorReply::new(text)))
+        let is_over = elapsed > self.bounds.cpu_time_max && self.cpu_time() > self.bounds.cpu_time_max;
+        is_over.then_some(Ended::OverBudget)
     }
 
     fn has_more_memory(&self) -> bool {

@@ -42,17 +42,9 @@ impl Running<'_, '_, '_> {
             }
             _ => {}
         }
-        if let Some(read) = self.env.all_keys {
-            return read(kind, command, words, self.effects);
-        }
-        let latched = self.env.latched.as_ref();
-        if latched.is_some_and(|latched| {
-            latched.shards.is_some_and(|shards| shards.count < latched.namespace.shards())
-        }) {
-            (self.env.reaches_all)()?;
-        }
-        self.bounds.wants_all_keys.set(true);
-        Err(Stop::WouldRead)
+        (self.env.reaches_all)()?;
+        self.may_block()?;
+        self.env.all_keys.ok_or(Stop::WouldRead)?(kind, command, words, self.effects)
     }
 }
 
@@ -63,18 +55,24 @@ pub(crate) fn multi_shard_error() -> Stop {
 }
 
 impl LongScript {
-    /// Runs a keyspace command on the current state, and records that state in `seen`.
-    pub(crate) fn read_all(
+    /// Runs a keyspace command on the current state, and adds what its reply depends on to `seen`.
+    pub(super) fn read_all(
         &self,
         local: &LocalStore,
-        seen: &Cell<Option<KeyspaceSnapshot>>,
+        seen: &Cell<KeyspaceSnapshot>,
         (kind, spec, args): (Keyspace, &'static CommandSpec, Args<'_>),
         effects: &Effects<'_>,
     ) -> Result<Reply, Stop> {
         let request = Request { namespace: self.namespace, spec, args };
         let parse = || KeyspaceCommand::parse(&local.services(), kind, &request, self.now_ms);
         let (own, mut reading) = (parse()?, parse()?);
-        reading.next = self.next;
+        reading.next = seen.get().next;
+        let with_earlier = (!self.earlier.is_empty()).then(|| {
+            let mut all = self.earlier.clone();
+            all.extend(effects.clone().into_owned());
+            all
+        });
+        let effects = with_earlier.as_ref().unwrap_or(effects);
         let is_hidden = |effect: &&Effect<'_>| !own.is_page() || matches!(effect, Effect::Delete { .. });
         let changes = effects.as_slice();
         if effects.clears_all() {
@@ -82,16 +80,11 @@ impl LongScript {
         }
         reading.hidden = changes.iter().filter(is_hidden).map(|effect| effect.key().to_vec()).collect();
         let scanned = reading.run(local).map_err(|error| error.error_reply())?;
-        let KeyspaceSnapshot { as_of, depends_on, expired, next } = scanned.seen;
-        seen.set(Some(match seen.get() {
-            None => scanned.seen,
-            Some(before) => KeyspaceSnapshot {
-                as_of: before.as_of.min(as_of),
-                depends_on: before.depends_on.max(depends_on),
-                expired: before.expired.max(expired),
-                next,
-            },
-        }));
+        seen.update(|before| KeyspaceSnapshot {
+            depends_on: before.depends_on.max(scanned.seen.depends_on),
+            expired: before.expired.max(scanned.seen.expired),
+            ..before
+        });
         Ok(with_changes(&own, scanned.answer, changes))
     }
 }

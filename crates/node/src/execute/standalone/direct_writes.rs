@@ -64,10 +64,11 @@ pub(crate) fn write(
     // write.
     let now_ms = local.time.now();
     let is_told = local.pubsub.notices(namespace, true).is_some();
-    // Leave the writes to the general path if there is more to do than storing them: publishing
+    // Leave the writes to the general path if there is more to do than storing them: waiting for holds, publishing
     // notifications, recording the history, persisting the current time (once a second), or starting a new epoch because a shard's
     // serial numbers for writes have run out, which takes years.
     if is_told
+        || !local.long_commands.holds.is_empty()
         || local.time.is_stale(now_ms)
         || latches.writers().any(|writer| writer.is_exhausted() || writer.window.is_some())
     {

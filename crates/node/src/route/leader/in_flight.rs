@@ -77,7 +77,8 @@ impl LeaderExecutor<'_> {
         turn: BatchContext<'_>,
         out: &mut Outbox,
     ) -> InFlight {
-        let now = turn.now;
+        // The evaluation may have taken seconds, if it ran a long script.
+        let now = turn.now.max(crate::runtime::now());
         let mut wait = self.cluster.completions.begin();
         let asked = items.len();
         if dependencies.on_time && items.is_empty() {

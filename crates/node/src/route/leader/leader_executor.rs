@@ -11,7 +11,7 @@ use crate::execute::disk::fetched::Fetched;
 use crate::execute::disk::pending_read::PendingRead;
 use crate::execute::disk::prefetch::Work;
 use crate::execute::leader::{self, Command, EvalContext, Evaluated, Item, Leader, ReadDependencies};
-use crate::execute::{KEEPS_CHANGING, Needs, SCANS_MAX, TransactionResult, idempotency_record_key};
+use crate::execute::{Needs, TransactionResult, idempotency_record_key};
 use crate::namespaces::pending_reads::PendingReads;
 use crate::namespaces::shard::Writer;
 use crate::node::Node;
@@ -171,9 +171,6 @@ impl<'n> LeaderExecutor<'n> {
             match self.try_transaction(list, watched, key.as_deref(), mode, &prefetched) {
                 Err(not) => return not.answer(1),
                 Ok(Ok(done)) => break done,
-                Ok(Err(_)) if prefetched.fetched.scans >= list.len() + SCANS_MAX => {
-                    return ForwardReply::Refused(KEEPS_CHANGING.to_owned());
-                }
                 Ok(Err(cache_miss)) => match self.unblock(cache_miss, prefetched, false).await {
                     Ok(more) => prefetched = more,
                     Err(outcome) => return ForwardReply::one(0, outcome),

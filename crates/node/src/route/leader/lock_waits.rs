@@ -107,10 +107,13 @@ impl LeaderExecutor<'_> {
     /// Takes a lock for a batch.
     pub(super) async fn lock(&self, request: &LockRequest) -> Result<CommitReply, NotExecuted> {
         let LockRequest { shards, scope, may_wait, .. } = request;
-        // A write of its keys would make a long command start again. A lock on all keys rarely leads to one.
+        // A write of its keys would make a long command or script start again. A lock on all keys rarely leads to one.
         let holds = &self.node.inner.long_commands.holds;
-        let is_held =
-            || *scope != Scope::All && holds.blocks_any(self.namespace, |key| scope.contains(user_lock(key)));
+        let is_held = || {
+            holds.blocks_shards(None, *shards)
+                || *scope != Scope::All
+                    && holds.names_any(self.namespace, |key| scope.contains(user_lock(key)))
+        };
         if is_held() && !(*may_wait && self.await_locks(|_| !is_held()).await?) {
             return Ok(CommitReply::Occupied);
         }

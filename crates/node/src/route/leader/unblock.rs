@@ -28,7 +28,9 @@ impl LeaderExecutor<'_> {
     ) -> Result<Prefetched, CommandOutcome> {
         match &miss.1 {
             Work::AllShards => Err(CommandOutcome::OtherGroups),
-            Work::Long(_) | Work::Turn(_) if !self.may_take_long() => Err(CommandOutcome::NeedsTime),
+            Work::Long(_) | Work::Script(_) | Work::Turn(_) if !self.may_take_long() => {
+                Err(CommandOutcome::NeedsTime)
+            }
             Work::Unlock(keys) => {
                 if advanced {
                     (prefetched.fetched, prefetched.reservations) = Default::default();
@@ -79,7 +81,7 @@ impl LeaderExecutor<'_> {
         prefetch.wait_for_turn().await;
         let reading = tokio::task::spawn_blocking(move || prefetch.run());
         let mut fetched = reading.await.map_err(|error| Error::Storage(error.to_string()).reply())?;
-        if !fetched.long.results.is_empty() {
+        if !fetched.long.results.is_empty() || !fetched.speculated.is_empty() {
             Box::pin(self.await_capacity()).await;
         }
         match fetched.error.take() {

@@ -1,7 +1,7 @@
 //! How commands read the node's own trees, and how the dependencies of their replies are tracked.
 
 use super::{LocalSite, stamp};
-use crate::execute::site::{KeyspaceSnapshot, Read, Site};
+use crate::execute::site::{Read, Site};
 use crate::namespaces::pending_reads::PendingReads;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
@@ -83,8 +83,8 @@ impl Site for LocalSite<'_> {
         self.replicated.is_none()
     }
 
-    fn is_current(&self, namespace: NamespaceId, seen: &KeyspaceSnapshot) -> bool {
-        let mut writers = ShardId::all_of(namespace).filter_map(|shard| self.latches.get(shard));
-        writers.all(|writer| writer.sequence() <= seen.as_of)
+    fn write_count(&self, namespace: NamespaceId) -> Option<u64> {
+        let count = |shard| Some(self.latches.get(shard)?.pending_reads.write_count());
+        ShardId::all_of(namespace).map(count).sum()
     }
 }
