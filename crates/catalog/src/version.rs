@@ -31,6 +31,9 @@ pub enum Feature {
     History,
     /// The zones of nodes in the cluster map, which then determine the replicas of available namespaces.
     ZonedPlacement,
+    /// Calls between nodes that run exactly once, and `MULTI` blocks as commands of such a call. Every node that may
+    /// become a leader must know them.
+    Calls,
 }
 
 impl Feature {
@@ -45,6 +48,7 @@ impl Feature {
             Feature::Eviction => (4, "the setting eviction"),
             Feature::History => (4, "reading the history"),
             Feature::ZonedPlacement => (5, "spreading available namespaces over zones"),
+            Feature::Calls => (5, "running a forwarded write exactly once"),
         }
     }
 

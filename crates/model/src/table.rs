@@ -160,8 +160,8 @@ pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, ErrorReply> {
 /// Like [`resolve`], for commands forwarded by other nodes: also accepts the commands that are internal to
 /// the cluster.
 pub fn resolve_forwarded(args: Args<'_>) -> Result<&'static CommandSpec, ErrorReply> {
-    resolve(args)
-        .or_else(|error| command::script::bound(args).or_else(|| command::evict::find(args)).ok_or(error))
+    let internal = [command::block::find, command::script::bound, command::evict::find];
+    resolve(args).or_else(|error| internal.iter().find_map(|find| find(args)).ok_or(error))
 }
 
 /// Looks up a command or subcommand by its full name (`config|get`), ignoring case.

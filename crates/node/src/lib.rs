@@ -91,7 +91,7 @@ pub use route::history::changes::ChangeOptions;
 pub use route::history::points::HistoryPoint;
 pub use route::long_read::LongRead;
 pub use route::scan_order::ScanOrder;
-pub use route::{Caller, Cancellation, Held, STALE_AGE_MAX_MS};
+pub use route::{Caller, Cancellation, Held, STALE_AGE_MAX_MS, transaction_replies};
 pub use runtime::{
     ClusterStatus, DecisionCount, DecisionStatus, FetchingStatus, GroupStatus, LeavingStatus, NodeStatus,
     Nodes, PlannerStatus, Removal, ReplicaStatus, ShardStatus, TransferStatus,

@@ -8,6 +8,7 @@ mod cluster;
 mod command_names;
 mod doors;
 mod eviction;
+mod exactly_once;
 mod field_expiry;
 mod folder;
 mod format_2;

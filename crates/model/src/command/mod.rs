@@ -6,6 +6,8 @@ mod answer;
 pub(crate) mod bit;
 pub(crate) mod bitfield;
 pub(crate) mod bitop;
+pub(crate) mod block;
+pub(crate) mod block_parser;
 pub(crate) mod cluster;
 pub(crate) mod compare;
 pub(crate) mod connection;

@@ -382,6 +382,11 @@ impl CommandSpec {
         matches!((self.group, self.run), (Group::Scripting, Run::Data(_)))
     }
 
+    /// Returns whether this is the internal command for a whole `MULTI` block.
+    pub fn is_block(&self) -> bool {
+        matches!((self.group, self.run), (Group::Transactions, Run::Data(_)))
+    }
+
     /// All access categories, those that follow from the flags included.
     pub fn all_categories(&self) -> Categories {
         let mut all = self.categories;

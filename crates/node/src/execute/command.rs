@@ -1,11 +1,15 @@
 //! The steps that every data command goes through, whether a client or a script has called it.
 
 use super::long::call::{Call, LongHost};
-use crate::base::limits::{Limits, check_size, effects_bytes};
+use super::seeds::seed_of;
+use super::staged_view::StagedView;
+use crate::base::limits::{Limits, check_size, check_totals, effects_bytes};
 use crate::namespaces::Table;
 use crate::pubsub::PubSub;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::{Effect, Effects, Flags, Group, Pace, Reply, Stop};
+use kvorum_model::{
+    Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, Stop, View, commands_of_block,
+};
 
 /// The state of the node that a data command depends on, apart from the data.
 pub(super) struct CommandEnv<'e> {
@@ -24,6 +28,9 @@ impl CommandEnv<'_> {
     #[inline]
     pub(super) fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
         let Call { spec, args, view, .. } = *call;
+        if spec.is_block() {
+            return self.evaluate_block(call, effects);
+        }
         if (spec.uses_version)(args) {
             view.expose_versions();
         }
@@ -46,6 +53,34 @@ impl CommandEnv<'_> {
         }
         check_size(self.limits, effects)?;
         Ok(reply)
+    }
+
+    /// Evaluates the commands of a `MULTI` block in order. Each sees the effects of those before it.
+    #[inline(never)]
+    fn evaluate_block<'r>(&self, block: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
+        let no_scripts =
+            |_: &dyn View, _: &ScriptCall<'_>, _: &mut Effects<'_>| Err(ErrorReply::syntax().into());
+        let (mut replies, mut reply_bytes, mut own) = (Vec::new(), 0, Effects::new());
+        effects.clear();
+        for (at, (spec, run, args)) in commands_of_block(block.args)?.into_iter().enumerate() {
+            let seed = seed_of(block.view.seed(), at);
+            let view = StagedView { below: block.view, effects, seed, scripts: Some(&no_scripts) };
+            let reply = match self
+                .evaluate(&Call { run, spec, args, view: &view, script_effects: Some(effects) }, &mut own)
+            {
+                Ok(reply) => {
+                    effects.extend(std::mem::take(&mut own));
+                    reply
+                }
+                Err(Stop::Error(error)) => Reply::Error(error),
+                Err(stop) => return Err(stop),
+            };
+            reply_bytes += reply.value_bytes();
+            check_totals(self.limits, effects_bytes(effects), reply_bytes)
+                .map_err(|error| error.error_reply())?;
+            replies.push(reply);
+        }
+        Ok(Reply::Array(replies))
     }
 
     #[inline]

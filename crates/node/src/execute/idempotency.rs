@@ -24,7 +24,11 @@ pub(crate) const IDEMPOTENCY_MS: u64 = 600_000;
 
 /// The retention of records whose idempotency keys the server generates, in milliseconds. It is shorter
 /// because the server retries for only a few seconds and generates an idempotency key for every pop.
-pub(super) const OWN_MS: u64 = 60_000;
+pub(crate) const OWN_MS: u64 = 60_000;
+
+/// The age up to which such a record is certain to exist, in milliseconds. A flush drops older ones, because the server
+/// retries for five seconds, and there can be thousands of these records for each second.
+pub(crate) const OWN_AGE_MS_MAX: u64 = 15_000;
 
 /// The retention of the record that cancels a request, in milliseconds. The request may be waiting on a leader with
 /// the timeout of a long command, which is an hour.

@@ -5,7 +5,7 @@
 //! are brought into the block cache beforehand.
 
 use super::disk::fetched::Fetched;
-use super::idempotency::{IdempotencyRecord, OWN_MS, is_own};
+use super::idempotency::{IdempotencyRecord, OWN_AGE_MS_MAX, OWN_MS, is_own};
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use kvorum_catalog::ShardId;
@@ -16,10 +16,6 @@ use kvorum_model::{WRITE_OVERHEAD_BYTES, expired_since};
 
 /// The maximum size of the records that one batch or log item keeps, including the overhead of each write.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
-
-/// The age up to which a record is kept whose idempotency key the server has generated, in milliseconds. The server
-/// retries for five seconds, and there can be thousands of these records for each second.
-const OWN_AGE_MS_MAX: u64 = 15_000;
 
 /// Returns whether a tree may have idempotency records.
 pub(crate) fn has_records(tree: &Tree) -> bool {

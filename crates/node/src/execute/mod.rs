@@ -32,7 +32,8 @@ pub(crate) use collections::window_scan::WindowScan;
 pub(crate) use disk::cache_miss::{Needs, Source};
 pub use idempotency::OWN_KEYS;
 pub(crate) use idempotency::{
-    IdempotencyRecord, REUSED_ID, idempotency_record_key, recorded_reply, with_record_namespace,
+    IdempotencyRecord, OWN_AGE_MS_MAX, OWN_MS, REUSED_ID, idempotency_record_key, recorded_reply,
+    with_record_namespace,
 };
 pub(crate) use restricted::RestrictedRequests;
 pub(crate) use script::code::{CodeRegistry, find_script};

@@ -4,7 +4,7 @@ use super::abort_rule::AbortRule;
 use super::disk::cache_miss::{Capacity, Needs};
 use super::evaluation::{CommitSite, Evaluation};
 use super::idempotency::{CANCELLED_MS, IdempotencyRecord};
-use crate::base::limits::Limits;
+use crate::base::limits::check_totals;
 use crate::base::request::TransactionMode;
 use crate::base::watched::{Presence, Watch};
 use crate::session::Request;
@@ -170,20 +170,6 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         self.view.take_needs(None);
         Needs::Keys { keys, with_values: false }
     }
-}
-
-/// Checks the sizes of a transaction's writes and replies so far.
-pub(super) fn check_totals(limits: &Limits, written_bytes: u64, reply_bytes: u64) -> Result<(), Error> {
-    let Limits { batch_bytes_max, reply_bytes_max, .. } = *limits;
-    if written_bytes > batch_bytes_max {
-        let text =
-            format!("the transaction is over the limit of {batch_bytes_max} bytes (an eighth of memory)");
-        return Err(Error::TooLarge(text));
-    }
-    if reply_bytes > reply_bytes_max {
-        return Err(Error::TooLarge(without_code(&ErrorReply::long_reply(reply_bytes_max))));
-    }
-    Ok(())
 }
 
 /// Returns an error's message without its code.

@@ -1,9 +1,10 @@
 //! The first attempt at a pipeline that was split by group: the commands for all groups that one node leads
 //! are sent to it in a single request.
 
+use super::calls::Call;
 use super::leader::batcher;
 use super::retry::{RetryReason, TIMEOUT_MS};
-use super::router::{ANSWER_WITHIN, ReadOptions, Router};
+use super::router::{ANSWER_WITHIN, ReadOptions, Router, set};
 use super::split::ShardPart;
 use super::wire::forward_batch::{self, ForwardBatch};
 use super::wire::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
@@ -36,15 +37,8 @@ impl Router<'_> {
     ) -> Vec<Option<Result<ForwardReply, RetryReason>>> {
         let Some(nodes) = self.by_leader(parts, options) else { return Vec::new() };
         let mut all: Vec<Option<Result<ForwardReply, RetryReason>>> = parts.iter().map(|_| None).collect();
-        let mut place = |(_, places): &LeaderParts, answers: Result<Vec<ForwardReply>, RetryReason>| {
-            let mut answers = answers.map(Vec::into_iter);
-            for index in places {
-                let Some(slot) = all.get_mut(*index) else { continue };
-                *slot = Some(match &mut answers {
-                    Ok(answers) => answers.next().ok_or(RetryReason::Lost),
-                    Err(retry_reason) => Err(*retry_reason),
-                });
-            }
+        let mut place = |(_, places): &LeaderParts, answers: Vec<Result<ForwardReply, RetryReason>>| {
+            places.iter().zip(answers).for_each(|(index, answer)| set(&mut all, *index, Some(answer)));
         };
         if let [only] = nodes.as_slice() {
             place(only, self.ask_leader(only, parts).await);
@@ -57,22 +51,39 @@ impl Router<'_> {
         all
     }
 
+    /// Returns the outcome for each of the groups that one node leads.
     async fn ask_leader(
         &self,
         (to, places): &LeaderParts,
         parts: &[ShardPart<'_>],
-    ) -> Result<Vec<ForwardReply>, RetryReason> {
+    ) -> Vec<Result<ForwardReply, RetryReason>> {
         let of_node = || places.iter().filter_map(|index| parts.get(*index));
-        if *to == self.cluster.me {
-            let asked = forward_batch::for_own_node(TIMEOUT_MS as u32, &of_node());
+        let (map, begun) = (self.cluster.control.map(), now());
+        let begin = |part: &ShardPart<'_>| {
+            let writes = part.pieces.iter().any(|piece| piece.spec.is_write());
+            writes
+                .then(|| self.node.begin_call(&map, part.shard, part.pieces.len(), None, TIMEOUT_MS * 1000))?
+        };
+        let open: SmallVec<[_; 2]> = of_node().map(begin).collect();
+        let calls: SmallVec<[_; 2]> = open.iter().map(|open| open.as_ref().map(|open| open.call)).collect();
+        let answers = if *to == self.cluster.me {
+            let asked = forward_batch::for_own_node(TIMEOUT_MS as u32, &of_node(), &calls);
             execute_here(self.node, *to, asked, self.waits).await
         } else {
-            let body = self.encode_for(*to, of_node());
-            let (first, begun) = (of_node().next().ok_or(RetryReason::NotSent)?, now());
+            let Some(first) = of_node().next() else { return Vec::new() };
+            let body = self.encode_for(*to, of_node(), &calls);
             let replies = call_leader(self.cluster, (*to, first.shard), body, places.len()).await;
             self.waits.forwarded(begun);
             replies
+        };
+        let (mut all, mut closing) = (each_part(answers, places.len()), Vec::<Boxed<'_, ()>>::new());
+        for (open, tried) in open.into_iter().zip(&mut all) {
+            if let Some(open) = open.and_then(|open| self.node.end_if_known(open, tried)) {
+                closing.push(Box::pin(async move { *tried = self.close(open, tried.clone()).await }));
+            }
         }
+        join(closing).await;
+        all
     }
 
     /// Encodes the commands of these groups as one request. For reads it includes the epoch that this node's
@@ -81,16 +92,20 @@ impl Router<'_> {
         &self,
         to: StoreId,
         parts: impl Iterator<Item = &'p ShardPart<'r>> + Clone,
+        calls: &[Option<Call>],
     ) -> Bytes {
         let map = self.cluster.control.map();
-        let knows_epochs =
-            map.nodes.get(&to).is_some_and(|row| row.info.protocol_version() >= forward_batch::EPOCHS_SINCE);
+        let knows_epochs = calls.iter().any(Option::is_some)
+            || map
+                .nodes
+                .get(&to)
+                .is_some_and(|row| row.info.protocol_version() >= forward_batch::EPOCHS_SINCE);
         let epoch_of = |part: &ShardPart<'_>| {
             let reads = part.pieces.iter().any(|piece| !piece.spec.is_write());
             if reads { confirmed_epoch(self.cluster, part.shard) } else { Epoch::ZERO }
         };
         let epoch_of: &dyn Fn(&ShardPart<'_>) -> Epoch = &epoch_of;
-        forward_batch::encode(TIMEOUT_MS as u32, parts, knows_epochs.then_some(epoch_of))
+        forward_batch::encode(TIMEOUT_MS as u32, parts, knows_epochs.then_some(epoch_of), calls)
     }
 
     fn by_leader(
@@ -120,6 +135,19 @@ impl Router<'_> {
         }
         Some(nodes)
     }
+}
+
+/// Returns the outcome for each of the `count` parts of a batch.
+pub(super) fn each_part(
+    answers: Result<Vec<ForwardReply>, RetryReason>,
+    count: usize,
+) -> Vec<Result<ForwardReply, RetryReason>> {
+    let (mut all, missing) = match answers {
+        Ok(replies) => (replies.into_iter().map(Ok).collect(), RetryReason::Lost),
+        Err(reason) => (Vec::new(), reason),
+    };
+    all.resize(count, Err(missing));
+    all
 }
 
 /// Returns the epoch that this node's replica of a group follows, or zero.

@@ -2,6 +2,7 @@
 //! retries while there is no leader.
 
 mod across;
+mod calls;
 mod cancel;
 mod crash_points;
 mod databases;
@@ -42,6 +43,7 @@ pub(crate) use leader::inbound::answer;
 pub(crate) use leader::waiting::Batcher;
 pub(crate) use long_reads::RemoteRead;
 pub(crate) use partial_replies::PartialReplies;
+pub use transactions::transaction_replies;
 pub use wait::Held;
 #[cfg(test)]
 pub(crate) use wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest};

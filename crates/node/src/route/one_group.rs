@@ -1,23 +1,23 @@
 //! The short route for a pipeline in a namespace that is one replica group. Nothing needs to be split or merged,
 //! and the first attempt nearly always succeeds. Otherwise the router continues from its outcome.
 
-use super::fan_out::{call_leader, confirmed_epoch, execute_here};
+use super::fan_out::{call_leader, confirmed_epoch, each_part, execute_here};
 use super::layout::Layout;
 use super::retry::{RetryReason, TIMEOUT_MS};
-use super::router::FirstAttempt;
-use super::wire::forward_batch;
+use super::router::{FirstAttempt, Router};
+use super::wire::forward_batch::{self, EncodedList};
 use super::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::base::limits::ATOMIC_KEYS_MAX;
 use crate::namespaces::standalone::ReplicationMode;
 use crate::node::Node;
 use crate::runtime::{Cluster, now};
 use crate::session::{Request, Session};
-use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::words::ReadMode;
 use kvorum_model::{Reply, Run};
 use kvorum_sync::{Epoch, StoreId};
+use std::sync::Arc;
 
 /// The maximum size of a pipeline on this route, which copies forwarded commands once more.
 const BYTES_MAX: usize = 128 << 10;
@@ -73,14 +73,18 @@ impl Node {
     /// Sends the requests once. Returns their replies if all have one, and otherwise the outcome of this attempt.
     pub(super) async fn try_short_route(
         &self,
-        cluster: &Cluster,
+        cluster: &Arc<Cluster>,
         ShortRoute { layout, shard, leader, writes }: ShortRoute,
         session: &mut Session,
         requests: &[Request<'_>],
     ) -> Result<Vec<Reply>, FirstAttempt> {
         let commands = || requests.iter().map(|request| (request.spec, request.args));
-        let tried = if leader == cluster.me {
-            let batch = forward_batch::for_own_group(TIMEOUT_MS as u32, shard, commands(), None);
+        let open = writes
+            .then(|| self.begin_call(&layout.0, shard, requests.len(), None, TIMEOUT_MS * 1000))
+            .flatten();
+        let own_call = open.as_ref().map(|open| open.call);
+        let mut tried = if leader == cluster.me {
+            let batch = forward_batch::for_own_group(TIMEOUT_MS as u32, shard, commands(), None, own_call);
             execute_here(self, leader, batch, &session.waits)
                 .await
                 .and_then(|mut all| all.pop().ok_or(RetryReason::Lost))
@@ -89,13 +93,24 @@ impl Node {
             // A call is answered as a whole, so only commands that take little time share one.
             let is_quick = commands().all(|(spec, _)| spec.reads_string || spec.writes_string.is_some());
             let tried = if is_quick && session.expects_short_replies && encoded.len() <= SHARED_BYTES_MAX {
-                self.inner.batcher.calls.join(self, (leader, shard, writes), encoded, call).await.ok()
+                self.inner
+                    .batcher
+                    .calls
+                    .join(self, (leader, shard, writes), (own_call, encoded), call)
+                    .await
+                    .ok()
             } else {
-                call(self.clone(), (leader, shard, writes), vec![encoded]).await.pop()
+                call(self.clone(), (leader, shard, writes), vec![(own_call, encoded)]).await.pop()
             };
             session.waits.forwarded(begun);
             tried.unwrap_or(Err(RetryReason::Lost))
         };
+        if let Some(open) = open.and_then(|open| self.end_if_known(open, &mut tried)) {
+            let (lost_answer, waits) = (&*session.lost_answer, &*session.waits);
+            tried = Router { node: self, cluster, own_shards: false, lost_answer, waits }
+                .close(open, tried)
+                .await;
+        }
         let is_reply = |outcome: &CommandOutcome| matches!(outcome, CommandOutcome::Reply(_));
         match tried {
             Ok(ForwardReply::CommandOutcome { all, last })
@@ -116,13 +131,10 @@ impl Node {
 async fn call(
     node: Node,
     (leader, shard, writes): (StoreId, ShardId, bool),
-    lists: Vec<Bytes>,
+    lists: Vec<EncodedList>,
 ) -> Vec<Result<ForwardReply, RetryReason>> {
     let Some(cluster) = node.inner.cluster.get() else { return Vec::new() };
     let (epoch, count) = (if writes { Epoch::ZERO } else { confirmed_epoch(cluster, shard) }, lists.len());
-    let body = forward_batch::encode_lists(TIMEOUT_MS as u32, (shard, epoch), lists);
-    match call_leader(cluster, (leader, shard), body, count).await {
-        Ok(replies) => replies.into_iter().map(Ok).collect(),
-        Err(reason) => vec![Err(reason); count],
-    }
+    let body = forward_batch::encode_lists(TIMEOUT_MS as u32, shard, epoch, lists);
+    each_part(call_leader(cluster, (leader, shard), body, count).await, count)
 }

@@ -1,6 +1,7 @@
 //! Routes the commands of a buffer: splits them by group, sends each part to the group's leader, retries
 //! where that is safe, and returns the replies in order.
 
+use super::calls::Call;
 use super::fan_out::is_whole;
 use super::layout::Layout;
 use super::leader::batcher::execute_list;
@@ -278,7 +279,8 @@ impl Router<'_> {
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
         let (node, cluster, waits) = (self.node, self.cluster, Some(self.waits));
-        let here = LeaderExecutor { node, cluster, shard, namespace, until, waits, confirmation: None };
+        let here =
+            LeaderExecutor { node, cluster, shard, namespace, until, waits, confirmation: None, call: None };
         // A follower cannot know in advance which keys a script reads.
         let only_reads = list.iter().all(|(spec, _)| !spec.is_write() && !spec.runs_scripts());
         if only_reads
@@ -290,11 +292,36 @@ impl Router<'_> {
             return Ok(answer);
         }
         let to = self.leader(shard, hint).await?;
-        if to == self.cluster.me {
-            return Ok(execute_list(&here, list, id).await);
-        }
-        let commands = list.iter().map(|(_, args)| args.words().to_vec()).collect();
-        self.forward(to, shard, Work::Commands(commands), id, until).await
+        let writes = list.iter().any(|(spec, _)| spec.is_write());
+        let open = writes.then(|| self.begin_call(shard, list.len(), id, until)).flatten();
+        let call = open.as_ref().map(|open| &open.call);
+        let tried = if to == self.cluster.me {
+            Ok(execute_list(&LeaderExecutor { call, ..here }, list, id).await)
+        } else {
+            let commands = list.iter().map(|(_, args)| args.words().to_vec()).collect();
+            self.forward_call(to, shard, Work::Commands(commands), id, call, until).await
+        };
+        self.end_call(open, tried).await
+    }
+
+    /// Makes one attempt at any request. It is a call if it `writes`.
+    async fn try_work(
+        &self,
+        here: LeaderExecutor<'_>,
+        work: &Work<Bytes>,
+        id: Option<&[u8]>,
+        writes: bool,
+        hint: Option<StoreId>,
+    ) -> Result<ForwardReply, RetryReason> {
+        let to = self.leader(here.shard, hint).await?;
+        let open = writes.then(|| self.begin_call(here.shard, 1, id, here.until)).flatten();
+        let call = open.as_ref().map(|open| &open.call);
+        let tried = if to == self.cluster.me {
+            Ok(execute(&LeaderExecutor { call, ..here }, work, id).await)
+        } else {
+            self.forward_call(to, here.shard, work.clone(), id, call, here.until).await
+        };
+        self.end_call(open, tried).await
     }
 
     /// Sends a request to the leader of a group, retrying until it has a result.
@@ -326,17 +353,19 @@ impl Router<'_> {
                 return ShardResponse::SeveralGroups { may_be_done: attempt.may_be_done() };
             }
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));
-            let tried = async {
-                let to = self.leader(shard, hint.take()).await?;
-                if to == self.cluster.me {
-                    let (node, cluster, waits) = (self.node, self.cluster, Some(self.waits));
-                    let here =
-                        LeaderExecutor { node, cluster, shard, namespace, until, waits, confirmation: None };
-                    return Ok(execute(&here, work, id).await);
-                }
-                self.forward(to, shard, work.clone(), id, until).await
+            let (node, cluster, waits) = (self.node, self.cluster, Some(self.waits));
+            let here = LeaderExecutor {
+                node,
+                cluster,
+                shard,
+                namespace,
+                until,
+                waits,
+                confirmation: None,
+                call: None,
             };
-            let retry_reason = match tried.await {
+            let tried = self.try_work(here, work, id, kind != RetrySafety::Read, hint.take()).await;
+            let retry_reason = match tried {
                 Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
                 Ok(ForwardReply::Refused(text)) => return ShardResponse::Refused(ErrorReply::new(text)),
                 Ok(ForwardReply::CommandOutcome { last, all }) => match all.into_iter().next() {
@@ -380,6 +409,18 @@ impl Router<'_> {
         id: Option<&[u8]>,
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
+        self.forward_call(to, shard, work, id, None, until).await
+    }
+
+    async fn forward_call<B: AsRef<[u8]>>(
+        &self,
+        to: StoreId,
+        shard: ShardId,
+        work: Work<B>,
+        id: Option<&[u8]>,
+        call: Option<&Call>,
+        until: Moment,
+    ) -> Result<ForwardReply, RetryReason> {
         let left = until.micros_since(now());
         let is_long = is_long_timeout(left)
             && matches!(work, Work::Commands(_) | Work::Transaction { .. } | Work::Commit(_));
@@ -388,7 +429,7 @@ impl Router<'_> {
             offload::begin().await;
         }
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        let body = encode_request(shard, timeout_ms, id, &work);
+        let body = encode_request(shard, timeout_ms, id, call, &work);
         if body.len() > FRAME_BYTES_MAX {
             let text = format!(
                 "request of {} bytes is over the limit of {FRAME_BYTES_MAX} for a message between nodes",

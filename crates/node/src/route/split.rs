@@ -367,6 +367,9 @@ pub(crate) fn unknown_transaction() -> ErrorReply {
 
 /// The error of a command whose outcome is unknown.
 pub(crate) fn unknown(spec: &CommandSpec) -> ErrorReply {
+    if spec.is_block() {
+        return unknown_transaction();
+    }
     ErrorReply::new(format!(
         "UNKNOWN the outcome of {} is not known: it may have been executed, or may still be",
         spec.name

@@ -21,7 +21,7 @@ use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::Boxed;
-use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
+use kvorum_model::{Args, ErrorReply, Keyspace, Reply, Run, as_block, can_be_block};
 use std::sync::Arc;
 
 impl Node {
@@ -35,6 +35,13 @@ impl Node {
         let Some(cluster) = self.inner.cluster.get() else {
             return TransactionOutcome::Error(ErrorReply::new("ERR this node is not part of a cluster"));
         };
+        if let Some(namespace) = self.namespace_of_block(session, requests).filter(|_| watched.is_empty()) {
+            let (spec, words) = as_block(&requests.iter().map(|request| (request.spec, request.args)));
+            let block = [Request { namespace, spec, args: Args::new(&words) }];
+            let serving: Boxed<'_, _> = Box::pin(self.serve(session, &block));
+            let reply = serving.await.pop().unwrap_or(Reply::Nil);
+            return outcome_of(reply, requests.len());
+        }
         self.count_for_leader(session, requests, Some(watched));
         let resolved_scripts = self.resolve_scripts(requests);
         let words = resolved_scripts.as_ref().map(|resolved_scripts| resolved_scripts.words(requests));
@@ -49,6 +56,20 @@ impl Node {
         let serving: Boxed<'_, _> =
             Box::pin(self.serve_transaction_clustered(cluster, session, requests, watched));
         serving.await
+    }
+
+    /// Returns the namespace of a transaction that can be sent as one command, which shares a log item with others.
+    fn namespace_of_block(&self, session: &Session, requests: &[Request<'_>]) -> Option<NamespaceId> {
+        let namespace = requests.first()?.namespace;
+        // A retry under a request id must have the same form as its first attempt, even across an upgrade.
+        let is_possible = session.request_id.is_none()
+            && session.transaction_mode == TransactionMode::Multi
+            && namespace.mode() == Mode::Strong
+            && self.forwards_in_calls()
+            && requests.iter().all(|request| request.namespace == namespace)
+            && requests.iter().any(|request| request.spec.is_write())
+            && can_be_block(requests.iter().map(|request| (request.spec, request.args)));
+        is_possible.then_some(namespace)
     }
 
     async fn serve_transaction_clustered(
@@ -184,7 +205,7 @@ impl Router<'_> {
             ShardResponse::ForwardReply(ForwardReply::CommandOutcome { all, last }) => {
                 session.written.note(shards.first, last);
                 match all.into_iter().next() {
-                    Some(CommandOutcome::Reply(reply)) => transacted(reply, requests.len()),
+                    Some(CommandOutcome::Reply(reply)) => outcome_of(reply, requests.len()),
                     _ => TransactionOutcome::Error(unknown_transaction()),
                 }
             }
@@ -284,9 +305,16 @@ fn serve_without_keys(requests: &[Request<'_>]) -> TransactionOutcome {
     TransactionOutcome::Done(requests.iter().map(without_key).collect())
 }
 
-/// Unpacks the leader's reply to a transaction into a reply per command. Its pub/sub messages are attached to
-/// the last one.
-pub(super) fn transacted(mut reply: Reply, commands: usize) -> TransactionOutcome {
+fn outcome_of(reply: Reply, commands: usize) -> TransactionOutcome {
+    transaction_replies(reply, commands).map_or_else(TransactionOutcome::Error, TransactionOutcome::Done)
+}
+
+/// Unpacks the leader's reply to a transaction into a reply per command. Pub/sub messages that belong to the whole
+/// reply, as release 0.3.0 sends them, are attached to the last one.
+///
+/// # Errors
+/// Fails with the error of the whole transaction.
+pub fn transaction_replies(mut reply: Reply, commands: usize) -> Result<Vec<Reply>, ErrorReply> {
     let mut messages = Vec::new();
     if matches!(reply, Reply::Publishing(_)) {
         reply.take_messages(&mut messages);
@@ -295,9 +323,9 @@ pub(super) fn transacted(mut reply: Reply, commands: usize) -> TransactionOutcom
         Reply::Array(mut replies) if replies.len() == commands => {
             let last = replies.pop().map(|last| last.publishing(messages));
             replies.extend(last);
-            TransactionOutcome::Done(replies)
+            Ok(replies)
         }
-        Reply::Error(error) => TransactionOutcome::Error(error),
-        _ => TransactionOutcome::Error(unknown_transaction()),
+        Reply::Error(error) => Err(error),
+        _ => Err(unknown_transaction()),
     }
 }

@@ -144,7 +144,7 @@ fn a_long_script_does_not_revive_what_has_expired_while_it_ran() {
             other.text(setup);
             other.text("HPEXPIRE k 100 FIELDS 1 a");
             let reply = interleave(&node, &["EVAL", &format!("{start} {persist}"), "1", "k"], || {
-                world.clock.add(200)
+                world.clock.add(200);
             });
             assert_eq!(reply, Reply::Integer(after), "{start} {persist}");
             assert_eq!(other.pipeline(&support::parse(before)), [Reply::Integer(0)]);

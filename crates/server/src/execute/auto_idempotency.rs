@@ -1,4 +1,5 @@
-//! Automatic idempotency keys for writes that another node executes.
+//! Automatic idempotency keys for writes that another node executes, until an upgrade from release 0.3.0 is finalized.
+//! From then on the node makes each forwarded write run exactly once by itself.
 //!
 //! If a leader dies before it replies, the forwarding node cannot know whether the write was executed, and
 //! reports an unknown outcome. A popped element would then be lost, and so would a job that a queue library
@@ -11,6 +12,7 @@
 
 use crate::base::time;
 use crate::execute::request_ids::RequestIds;
+use crate::shared::Shared;
 use kvorum_model::{Flags, Run};
 use kvorum_node::{Mode, Request, Session};
 
@@ -23,11 +25,25 @@ fn is_taking(request: &Request<'_>) -> bool {
     spec.is_write() && (spec.runs_scripts() || spec.flags.has(Flags::TAKES))
 }
 
+impl Shared {
+    /// Calls [`RequestIds::assign`] if the cluster still needs it.
+    pub(crate) fn assign_request_id(&self, session: &mut Session, requests: &[Request<'_>]) -> usize {
+        if self.node.has_calls() { requests.len() } else { self.request_ids.assign(session, requests) }
+    }
+
+    /// Calls [`RequestIds::assign_to_transaction`] if the cluster still needs it.
+    pub(crate) fn assign_transaction_id(&self, session: &mut Session, requests: &[Request<'_>]) {
+        if !self.node.has_calls() {
+            self.request_ids.assign_to_transaction(session, requests);
+        }
+    }
+}
+
 impl RequestIds {
     /// Gives `session` an idempotency key if `requests` need one, and returns how many of the requests to
     /// forward together. An idempotency key covers one write, so a pipeline of pops or scripts is forwarded
     /// in several batches.
-    pub(crate) fn assign(&self, session: &mut Session, requests: &[Request<'_>]) -> usize {
+    fn assign(&self, session: &mut Session, requests: &[Request<'_>]) -> usize {
         let writes = |at: &usize| requests.get(*at).is_some_and(|request| request.spec.is_write());
         let Some(taking) = requests.iter().position(is_taking) else {
             if let [write] = requests
@@ -50,7 +66,7 @@ impl RequestIds {
     }
 
     /// Gives `session` an idempotency key if the transaction made of `requests` contains a write.
-    pub(crate) fn assign_to_transaction(&self, session: &mut Session, requests: &[Request<'_>]) {
+    fn assign_to_transaction(&self, session: &mut Session, requests: &[Request<'_>]) {
         if requests.iter().any(|request| request.spec.is_write() && matches!(request.spec.run, Run::Data(_)))
         {
             self.assign_if_unset(session);

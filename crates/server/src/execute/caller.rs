@@ -56,12 +56,12 @@ impl<S: AsMut<Session> + Send> Caller for Execution<'_, S> {
 
     async fn forward(&mut self, node: &Node, requests: &[Request<'_>]) -> io::Result<Vec<Reply>> {
         let session = self.session.as_mut();
-        let together = self.shared.request_ids.assign(session, requests);
+        let together = self.shared.assign_request_id(session, requests);
         Ok(node.serve(session, requests.get(..together).unwrap_or(requests)).await)
     }
 
     fn before_forwarding_transaction(&mut self, requests: &[Request<'_>]) {
-        self.shared.request_ids.assign_to_transaction(self.session.as_mut(), requests);
+        self.shared.assign_transaction_id(self.session.as_mut(), requests);
     }
 }
 

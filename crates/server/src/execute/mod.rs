@@ -9,3 +9,4 @@ mod own;
 pub(crate) mod permitted_scan;
 pub(crate) mod request_ids;
 pub(crate) mod retryable_errors;
+pub(crate) mod scripts_of_nodes;

@@ -1,6 +1,7 @@
 //! Handles the queries that the servers of other nodes send to this one.
 
 use super::routes::{clients, history, log, slow_log, status};
+use crate::execute::scripts_of_nodes;
 use crate::shared::Shared;
 use serde_json::Value;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
         Some("slowlog") => Ok(slow_log::own(shared, limit).into()),
         Some("log") => Ok(log::own(shared, limit)),
         Some("clients") => Ok(clients::own(shared, limit)),
+        Some("script") => scripts_of_nodes::answer(shared, question),
         Some("disconnect") => Ok(clients::disconnect_here(shared, number("id")).into()),
         _ => Err("the node runs an earlier release, which does not support this query".to_owned()),
     }

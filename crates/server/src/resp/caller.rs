@@ -70,7 +70,7 @@ impl Caller for ConnectionCaller<'_> {
 
     fn before_forwarding_transaction(&mut self, requests: &[Request<'_>]) {
         let session = &mut self.pipeline.session;
-        session.shared.request_ids.assign_to_transaction(&mut session.node, requests);
+        session.shared.assign_transaction_id(&mut session.node, requests);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The Redis protocol: bytes to commands, replies to bytes, and the connection between them.
 
 mod blocking;
+mod blocks;
 mod caller;
 mod connection;
 mod inline;

@@ -82,12 +82,13 @@ impl Batch {
 
     /// Returns, for each command, the index after its last argument in [`spans`](Batch::spans), the list of
     /// all commands' arguments.
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn ends(&self) -> &[usize] {
         &self.ends
     }
 
     /// Splits `words`, the arguments of all parsed commands in order, into one argument list per command.
-    pub(crate) fn commands<'w>(&self, words: &'w [&'w [u8]]) -> impl Iterator<Item = Args<'w>> {
+    pub(crate) fn commands<'w>(&self, words: &'w [&'w [u8]]) -> impl Iterator<Item = Args<'w>> + Clone {
         let starts = std::iter::once(&0).chain(&self.ends);
         starts.zip(&self.ends).map(|(start, end)| Args::new(words.get(*start..*end).unwrap_or_default()))
     }

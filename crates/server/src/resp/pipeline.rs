@@ -1,6 +1,7 @@
 //! Executes the commands of an input buffer in order, with one wait and one write for all of them.
 
 use super::blocking::PendingWait;
+use super::blocks::{self, Blocks};
 use super::output::Output;
 use super::parser::Batch;
 use super::wire::{ClientSocket, MemoryUse};
@@ -135,12 +136,16 @@ impl Pipeline {
             let commands: Vec<Args<'_>> = batch.commands(&words).collect();
             Box::pin(self.session.wait_for_users(&commands)).await;
         }
-        let mut start = 0;
         let is_observed = self.session.shared.is_observed();
-        for end in batch.ends() {
-            debug_assert!((start..=words.len()).contains(end), "the command is within the batch");
-            let args = Args::new(words.get(start..*end).unwrap_or_default());
-            start = *end;
+        let mut commands = batch.commands(&words).peekable();
+        while let Some(args) = commands.next() {
+            if args.len() == 1
+                && let count @ 2.. =
+                    self.defer_block(std::iter::once(args).chain(commands.clone()), &mut pending)
+            {
+                commands.nth(count - 2);
+                continue;
+            }
             if is_observed {
                 self.observe(args, &mut pending, wire).await?;
             }
@@ -160,10 +165,15 @@ impl Pipeline {
                 }
                 Admitted::Request(request) if BlockingCall::waits(request.spec, request.args) => {
                     self.execute(&mut pending, wire).await?;
-                    let may_defer = start == words.len() && !is_quiet;
+                    let may_defer = commands.peek().is_none() && !is_quiet;
                     self.pop_or_wait(request, may_defer, wire).await?;
                 }
                 Admitted::Request(request) => pending.push(request),
+                Admitted::Own(spec, args)
+                    if !pending.is_empty() && self.defers_publish(spec) && !wire.is_memory_scarce() =>
+                {
+                    pending.push(Request { namespace: self.session.namespace, spec, args });
+                }
                 other => {
                     self.execute(&mut pending, wire).await?;
                     let refusal = self.session.refusal_of(&other, self.refusal.as_ref());
@@ -185,10 +195,15 @@ impl Pipeline {
             }
         }
         self.execute(&mut pending, wire).await?;
-        counters::add(&self.session.shared.counters.commands, batch.len());
-        counters::add(&self.output.local().commands, batch.len());
-        self.session.client.add_commands(batch.len());
+        self.count_received(batch.len());
         Ok(())
+    }
+
+    /// Adds to the totals of the node, the worker and the client.
+    fn count_received(&self, commands: usize) {
+        counters::add(&self.session.shared.counters.commands, commands);
+        counters::add(&self.output.local().commands, commands);
+        self.session.client.add_commands(commands);
     }
 
     /// Executes the data commands in `pending`, adds their replies to the output, and empties `pending`.
@@ -209,8 +224,12 @@ impl Pipeline {
         self.session.note_reads(pending, self.output.is_publishing());
         let has_client_request_id = self.session.node.request_id.is_some();
         let (mut done, mut is_split) = (0, false);
+        let has_deferred = self.session.shared.node.is_clustered() && blocks::has_deferred(pending);
         while done < pending.len() {
-            let end = (done + self.chunk).min(pending.len());
+            let mut end = (done + self.chunk).min(pending.len());
+            if has_deferred {
+                end = done + blocks::whole_blocks(pending.get(done..).unwrap_or_default(), end - done);
+            }
             let first = done;
             let (mut bytes, mut is_halfway) = (0, false);
             while done < end {
@@ -265,19 +284,27 @@ impl Pipeline {
         is_split: &mut bool,
         wire: &mut ClientSocket,
     ) -> io::Result<(usize, usize)> {
-        let sure = self.session.shared.request_ids.assign(&mut self.session.node, requests);
+        let sure = self.session.shared.assign_request_id(&mut self.session.node, requests);
         *is_split |= sure < requests.len();
         let requests = requests.get(..sure).unwrap_or(requests);
+        let blocks = blocks::has_deferred(requests).then(|| Blocks::of(requests));
+        let replaced = blocks.as_ref().map(|blocks| blocks.forwarded(requests));
+        let forwarded = replaced.as_deref().unwrap_or(requests);
         let (shared, begun) = (&self.session.shared, time::now());
         self.session.node.expects_short_replies = shared.expected.of(requests) == 0;
-        self.replies = shared.node.serve(&mut self.session.node, requests).await;
+        self.replies = shared.node.serve(&mut self.session.node, forwarded).await;
         self.invalidate_after_lost_reply();
-        let refused = self.take_refused(requests);
-        let served = self.replies.len();
-        retryable_errors::mask_retryable_errors(requests, &mut self.replies, *is_split);
-        self.refusal = self.shared().node.interruption(&self.session.node, requests, &self.replies);
-        let waited = self.session.node.waited();
+        let refused = self.take_refused(forwarded);
+        retryable_errors::mask_retryable_errors(forwarded, &mut self.replies, *is_split);
+        self.refusal = self.shared().node.interruption(&self.session.node, forwarded, &self.replies);
+        if blocks.is_some() {
+            self.spread_replies(requests, forwarded);
+        }
+        let (served, waited) = (self.replies.len(), self.session.node.waited());
         self.count(requests, begun, waited, has_client_request_id);
+        if blocks.is_some() {
+            blocks::gather_replies(requests, &mut self.replies);
+        }
         let bytes = self.append(requests, None);
         let (Some(refusal), Some(request)) = (refused, requests.get(served)) else {
             return Ok((served, bytes));

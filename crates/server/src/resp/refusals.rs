@@ -1,6 +1,7 @@
 //! Refuses the rest of a pipeline after a write that the cluster could not complete, so that what takes effect is a
 //! prefix of it. The connection decides where the pipeline ends.
 
+use super::blocks::gather_replies;
 use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
 use kvorum_model::Reply;
@@ -22,10 +23,12 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<usize> {
         let Some(refusal) = self.refusal.clone().map(Reply::Error) else { return Ok(0) };
-        for request in requests {
-            self.session.node.request_id.take_if(|_| request.spec.is_write());
-            self.session.shared.command_stats.failed(&refusal);
-            self.add(refusal.clone());
+        self.session.node.request_id.take_if(|_| requests.iter().any(|request| request.spec.is_write()));
+        let mut replies = vec![refusal; requests.len()];
+        gather_replies(requests, &mut replies);
+        for reply in replies {
+            self.session.shared.command_stats.failed(&reply);
+            self.add(reply);
         }
         self.send_if_long(wire).await?;
         Ok(requests.len())

@@ -79,6 +79,17 @@ impl Session {
         self.queue.as_ref().and_then(|queue| queue.namespace).unwrap_or(self.namespace)
     }
 
+    /// Returns whether nothing about the connection changes how its next commands are executed or answered.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.queue.is_none()
+            && self.watched.is_empty()
+            && self.tracking.is_none()
+            && !self.has_subscriptions()
+            && self.replies == Replies::On
+            && self.node.request_id.is_none()
+            && self.node.as_of.is_none()
+    }
+
     pub(super) fn has_subscriptions(&self) -> bool {
         self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty())
     }

@@ -2,7 +2,7 @@
 
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{ErrorReply, Flags, Publication, Reply, parse_i64};
+use kvorum_model::{CommandSpec, ErrorReply, Flags, Publication, Reply, Run, SessionCommand, parse_i64};
 use kvorum_node::Request;
 use std::sync::Arc;
 
@@ -148,8 +148,11 @@ pub(crate) fn invalidations(
     replies: &[Reply],
     has_client_request_id: bool,
 ) -> Vec<Publication> {
+    // The `EXEC` of a forwarded block has the error of the whole block.
+    let may_write =
+        |spec: &CommandSpec| spec.is_write() || matches!(spec.run, Run::Session(SessionCommand::Exec));
     let mut invalidations = Vec::new();
-    for (request, reply) in requests.iter().zip(replies).filter(|(request, _)| request.spec.is_write()) {
+    for (request, reply) in requests.iter().zip(replies).filter(|(request, _)| may_write(request.spec)) {
         let is_unknown = reply.error().is_some_and(|error| matches!(error.code(), "UNKNOWN" | "UNAVAILABLE"));
         let is_flush = request.spec.flags.has(Flags::FLUSHES) && !reply.is_error();
         if is_unknown || is_flush {

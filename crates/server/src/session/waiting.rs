@@ -3,11 +3,12 @@
 use super::Session;
 use super::commands::{cluster, function, move_copy, namespace, save};
 use crate::execute::permitted_scan::PermittedScan;
+use crate::execute::scripts_of_nodes;
 use crate::status::info;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand};
 
 impl Session {
-    /// Fetches what a command needs that is otherwise executed without waiting.
+    /// Does what a command needs from other nodes or the disk, if it is otherwise executed without waiting.
     pub(crate) async fn prepare(&mut self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
         let node = &self.shared.node;
         let needs_namespaces = match spec.run {
@@ -19,6 +20,7 @@ impl Session {
             Box::pin(node.namespaces().refresh()).await.map_err(|error| ErrorReply::new(error.resp()))?;
         }
         info::prepare(&self.shared, spec, args).await;
+        scripts_of_nodes::repeat(&self.shared, spec, args).await;
         Ok(())
     }
 

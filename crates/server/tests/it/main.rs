@@ -42,6 +42,7 @@ mod metrics;
 mod namespaces;
 mod notifications;
 mod openapi;
+mod pipelines_cluster;
 mod pubsub;
 mod pubsub_cluster;
 mod replica_groups;

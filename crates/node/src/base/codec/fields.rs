@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, Scope};
 use kvorum_history::Stamp;
-use kvorum_sync::OpId;
+use kvorum_sync::{Epoch, OpId};
 
 /// A value with a binary encoding of at least one byte.
 pub(crate) trait Field: Sized {
@@ -79,6 +79,8 @@ primitive!(u32, |word, to| to.put_u32_le(*word), Reader::word);
 primitive!(u64, |number, to| to.put_u64_le(*number), Reader::number);
 primitive!(Bytes, |bytes, to| put_bytes(bytes, to), Reader::bytes);
 primitive!(OpId, |op, to| to.put_u64_le(op.version()), |from| from.number().map(OpId::from_version));
+primitive!(Epoch, |epoch, to| to.put_u32_le(epoch.get()), |from| Epoch::new(from.word()?)
+    .ok_or(DecodeError("an epoch")));
 primitive!(Stamp, |stamp, to| to.put_u64_le(stamp.0), |from| from.number().map(Stamp));
 fields!(struct ShardId { namespace, index });
 fields!(struct ShardRange { first, count });

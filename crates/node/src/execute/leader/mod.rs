@@ -14,14 +14,13 @@ mod site;
 mod tests;
 
 use super::disk::cache_miss::Needs;
-use super::evaluation::{CommitSite, Evaluation};
+use super::evaluation::Evaluation;
 use super::idempotency::IdempotencyRecord;
 use super::overlay::Overlay;
 use super::seeds::Seeds;
 use super::site::{ExecutionServices, Isolation};
 use super::transaction::TransactionResult;
 use super::view::BufferView;
-use crate::base::codec::reply_bytes;
 use crate::base::commit_records::RecordKey;
 use crate::base::request::TransactionMode;
 use crate::base::watched::Watch;
@@ -256,48 +255,6 @@ pub(crate) fn transaction<'r>(
     let transacted = evaluation.transaction(&requests, &watched, mode);
     let (item, dependencies) = evaluation.view.site.into_item();
     (transacted, item, dependencies)
-}
-
-/// Like [`transaction`], for consecutive transactions that share a log entry. `lengths` has the number of commands
-/// of each, and the key of its idempotency record. Returns `None` if one of them is a retry, needs something first,
-/// or reaches a limit.
-pub(crate) fn transactions<'r>(
-    context: &EvalContext<'_>,
-    list: &[Command<'r>],
-    lengths: &[(usize, Option<&[u8]>)],
-) -> Option<(Vec<Reply>, Option<Item<'r>>, ReadDependencies)> {
-    let requests: Vec<_> = list.iter().map(|command| context.request(*command)).collect();
-    let mut evaluation = context.evaluation(Isolation::All, None);
-    let (mut all, mut records, mut record_keys) =
-        (Vec::with_capacity(lengths.len()), Vec::new(), BTreeSet::new());
-    let (mut start, mut bytes) = (0, 0);
-    let bytes_max = context.services.limits.batch_bytes_max.min(ITEM_BYTES_MAX as u64);
-    for &(length, record_key) in lengths {
-        let own = requests.get(start..start + length)?;
-        evaluation.idempotency_key = record_key.map(|key| (0, key));
-        if record_key.is_some_and(|key| !record_keys.insert(key))
-            || evaluation.remembered(own, &[]).ok()?.is_some()
-        {
-            return None;
-        }
-        let (mut replies, mut has_written) = (Vec::with_capacity(length), false);
-        for (at, request) in (start..).zip(own) {
-            replies.push(evaluation.step(request, at, false).ok()?);
-            has_written |= !evaluation.effects.is_empty();
-            bytes += replies.last().map_or(0, reply_bytes);
-            if bytes + evaluation.view.overlay.batch_bytes() > bytes_max {
-                return None;
-            }
-        }
-        let reply = Reply::Array(replies);
-        records.extend(evaluation.record(own, &[], &reply).filter(|_| has_written));
-        all.push(reply);
-        start += length;
-    }
-    LeaderSite::store(&mut evaluation, None).ok()?;
-    records.into_iter().for_each(|(shard, record)| evaluation.view.site.remember(shard, record));
-    let (item, dependencies) = evaluation.view.site.into_item();
-    Some((all, item, dependencies))
 }
 
 /// Evaluates `WATCH`. Returns the current state of each key and the uncommitted log entries that those states

@@ -15,7 +15,7 @@ pub(crate) struct Call<'c, 'r> {
     pub(crate) spec: &'static CommandSpec,
     pub(crate) args: Args<'r>,
     pub(crate) view: &'c dyn View,
-    /// The effects of the earlier commands of the script that has called the command.
+    /// The effects of the earlier commands of the script or block that the command is part of.
     pub(crate) script_effects: Option<&'c Effects<'c>>,
 }
 

@@ -78,7 +78,9 @@ fn ask(
             .and_then(|known| LeaderExecutor::shared(node, known.id, shard, TIMEOUT_MS));
         return here.ok_or(QueryError::Interrupted)?.query_blocking(grant, &query).map_err(|not| match not {
             NotExecuted::Refused(text) => QueryError::Failed(ErrorReply::new(text)),
-            NotExecuted::NotLeader(_) | NotExecuted::Capacity => QueryError::Interrupted,
+            NotExecuted::NotLeader(_) | NotExecuted::Capacity | NotExecuted::LaterEpoch(_) => {
+                QueryError::Interrupted
+            }
         });
     }
     let (answer, answered) = oneshot::channel();

@@ -8,9 +8,9 @@ use crate::route::layout::{Layout, shards_used};
 use crate::route::retry::RetrySafety;
 use crate::route::router::{Router, ShardResponse};
 use crate::route::split::{ShardPart, SplitRequests, is_divisible};
-use crate::route::transactions::transacted;
+use crate::route::transactions::transaction_replies;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
-use crate::session::{Request, TransactionOutcome};
+use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::NamespaceId;
@@ -81,7 +81,7 @@ impl Router<'_> {
         if let ForwardReply::CommandOutcome { mut all, .. } =
             self.ask_part(namespace, part, Work::Transaction { watched, commands }).await?
             && let CommandOutcome::Reply(reply) = all.pop()?
-            && let TransactionOutcome::Done(replies) = transacted(reply, part.pieces.len())
+            && let Ok(replies) = transaction_replies(reply, part.pieces.len())
         {
             return Some(replies);
         }

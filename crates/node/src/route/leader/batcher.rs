@@ -3,7 +3,8 @@
 //! that reads do not wait for concurrent writes.
 
 use super::leader_executor::LeaderExecutor;
-use super::pipeline::{BatchProgress, BatchResult, Rounds, add_record_key};
+use super::marks::{Mark, add_marks};
+use super::pipeline::{BatchProgress, BatchResult, Rounds};
 use super::waiting::{BatchReplies, QueuedBatch};
 use crate::base::gatherer::stripe;
 use crate::execute::idempotency_record_key;
@@ -17,7 +18,7 @@ use crate::runtime::now;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::Boxed;
-use kvorum_sync::{Confirmation, Moment, StoreId};
+use kvorum_sync::{Confirmation, Epoch, Moment, StoreId};
 use kvorum_transport::gather;
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
@@ -50,6 +51,7 @@ pub(crate) async fn execute_list(
         here.shard,
         list.iter().copied(),
         Some(idempotency_record_key(id)),
+        here.call.copied(),
     );
     let reply = execute(here.node, here.cluster.me, asks).await.and_then(|mut replies| {
         replies.executed_at.into_iter().for_each(|at| here.note_commit(at, replies.read_micros));
@@ -106,7 +108,16 @@ async fn execute_all(node: Node, at: usize) {
         for batch in batches {
             let CommandBatch { shard, namespace, until, confirmation, .. } = batch;
             begin(
-                LeaderExecutor { node: &node, cluster, shard, namespace, until, waits: None, confirmation },
+                LeaderExecutor {
+                    node: &node,
+                    cluster,
+                    shard,
+                    namespace,
+                    until,
+                    waits: None,
+                    confirmation,
+                    call: None,
+                },
                 batch,
                 &mut running,
                 &mut replies,
@@ -159,7 +170,7 @@ fn begin<'w>(
     replies: &mut [Replies],
 ) {
     while !batch.parts.is_empty() {
-        let mut begun = match here.begin(&batch.commands, &batch.record_keys, &|at| batch.end_of(at)) {
+        let mut begun = match here.begin(&batch.commands, &batch.marks, &|at| batch.end_of(at)) {
             Ok(begun) => begun,
             Err(not) => {
                 return deliver_replies(batch.split_reply(not.answer(batch.commands.len())), 0, replies);
@@ -198,7 +209,7 @@ async fn finish<'w>(
     batch: CommandBatch<'w>,
     begun: BatchProgress,
 ) -> (PartReplies, u64) {
-    let (answer, read_micros) = match here.finish(&batch.commands, &batch.record_keys, begun).await {
+    let (answer, read_micros) = match here.finish(&batch.commands, &batch.marks, begun).await {
         Ok(BatchResult { last, all, read_micros }) => {
             (ForwardReply::CommandOutcome { last, all }, read_micros)
         }
@@ -218,7 +229,7 @@ async fn resume_blocked<'w>(
 ) -> (PartReplies, u64) {
     debug_assert!(first <= stuck.commands.len(), "the blocked command is within its batch");
     let list = stuck.commands.get(first..).unwrap_or_default();
-    let done = here.finish(list, stuck.record_keys.get(first..).unwrap_or_default(), begun).await;
+    let done = here.finish(list, stuck.marks.get(first..).unwrap_or_default(), begun).await;
     let (mut last, mut all) = told.await.unwrap_or_default();
     let mut read = 0;
     // If the earlier outcomes never arrived, they are unknown.
@@ -244,8 +255,9 @@ struct CommandBatch<'w> {
     confirmation: Option<Confirmation>,
     until: Moment,
     commands: Vec<Command<'w>>,
-    /// The [`RecordKeys`](super::leader_executor::RecordKeys) of the commands.
-    record_keys: Vec<Option<&'w [u8]>>,
+    marks: Vec<Mark<'w>>,
+    /// The epoch of the calls. A call for an earlier epoch is refused together with its whole batch.
+    call_epoch: Option<Epoch>,
     parts: Vec<BatchPart>,
 }
 
@@ -322,7 +334,7 @@ impl<'w> CommandBatch<'w> {
 
     /// Splits off the commands from index `from` on into a new batch.
     fn split_off(&mut self, from: usize) -> CommandBatch<'w> {
-        let CommandBatch { shard, namespace, writes, confirmation, until, .. } = *self;
+        let CommandBatch { shard, namespace, writes, confirmation, until, call_epoch, .. } = *self;
         let mut start = 0;
         let kept = self.parts.iter().take_while(|part| {
             start += part.commands;
@@ -330,8 +342,8 @@ impl<'w> CommandBatch<'w> {
         });
         let kept = kept.count();
         let (commands, parts) = (self.commands.split_off(from), self.parts.split_off(kept));
-        let record_keys = self.record_keys.split_off(from.min(self.record_keys.len()));
-        CommandBatch { shard, namespace, writes, confirmation, until, commands, record_keys, parts }
+        let marks = self.marks.split_off(from.min(self.marks.len()));
+        CommandBatch { shard, namespace, writes, confirmation, until, commands, marks, call_epoch, parts }
     }
 
     /// Splits the reply for the whole batch into a reply per connection.
@@ -376,13 +388,17 @@ fn batches_of<'w>(
             let writes = commands.iter().any(|(spec, _)| spec.is_write());
             let part_of = BatchPart { asks: at, part: number, commands: commands.len() };
             let confirmation = part.epoch.map(|epoch| Confirmation { by: *from, epoch });
+            let call_epoch = part.call.map(|call| call.epoch);
             let goes = |batch: &CommandBatch<'_>| {
                 let is_alike = writes || batch.confirmation == confirmation;
-                batch.shard == part.shard && batch.writes == writes && is_alike
+                batch.shard == part.shard
+                    && batch.writes == writes
+                    && batch.call_epoch == call_epoch
+                    && is_alike
             };
             let index = batches.iter().position(goes).unwrap_or_else(|| {
                 let (shard, until) = (part.shard, *until);
-                let (commands, record_keys, parts) = Default::default();
+                let (commands, marks, parts) = Default::default();
                 batches.push(CommandBatch {
                     shard,
                     namespace,
@@ -390,7 +406,8 @@ fn batches_of<'w>(
                     confirmation,
                     until,
                     commands,
-                    record_keys,
+                    marks,
+                    call_epoch,
                     parts,
                 });
                 batches.len() - 1
@@ -399,7 +416,7 @@ fn batches_of<'w>(
             batch.until = batch.until.min(*until);
             batch.confirmation = batch.confirmation.filter(|word| Some(*word) == confirmation);
             let start = batch.commands.len();
-            add_record_key(&mut batch.record_keys, (start, &commands), part.record_key.as_deref());
+            add_marks(&mut batch.marks, start, &commands, part.record_key.as_deref(), part.call.as_ref());
             batch.commands.extend_from_slice(&commands);
             batch.parts.push(part_of);
         }

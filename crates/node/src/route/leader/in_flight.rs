@@ -102,6 +102,7 @@ impl LeaderExecutor<'_> {
             reads.extend(ops.last().copied().or(after).filter(|before| !item.reads.contains(before)));
             keep_decisions(replica, item);
             let encoded = item.encoded.take().filter(|_| shards.count == self.namespace.shards());
+            let encoded = encoded.map(|writes| with_records(writes, item, shards));
             let draft = Draft {
                 token: Some(token),
                 wall_ms: wall_ms.max(item.time_ms),
@@ -192,20 +193,13 @@ impl LeaderExecutor<'_> {
         for (key, change) in item.elements.iter() {
             add_element(writes.in_shard(offset_of(change.owner.as_slice())), (key, change));
         }
-        for (shard, IdempotencyRecord { key, value, expires_at }) in &item.records {
-            writes.in_shard(offset(*shard)).put(
-                key,
-                value,
-                Attributes { expires_at: Some(*expires_at), tag: 0 },
-            );
-        }
         for (shard, key, content) in &item.commit_records {
             match content {
                 Some(content) => writes.in_shard(offset(*shard)).put(key, content, Attributes::default()),
                 None => writes.in_shard(offset(*shard)).delete(key, Attributes::default()),
             }
         }
-        writes
+        with_records(writes, item, shards)
     }
 
     /// Waits until the outcome is known, or no caller waits for it any more.
@@ -323,6 +317,15 @@ fn ask_for_reads(
         out.done.push((token, Done::Again));
     }
     true
+}
+
+/// Adds the idempotency records of an item to its writes.
+fn with_records(mut writes: WriteSet, item: &Item<'_>, shards: ShardRange) -> WriteSet {
+    for (shard, IdempotencyRecord { key, value, expires_at }) in &item.records {
+        let attributes = Attributes { expires_at: Some(*expires_at), tag: 0 };
+        writes.in_shard(shards.offset(*shard).unwrap_or(u16::MAX)).put(key, value, attributes);
+    }
+    writes
 }
 
 /// Makes an item write the decision records of the shards that it clears again. Other groups may still need them.

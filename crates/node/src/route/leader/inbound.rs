@@ -83,10 +83,13 @@ fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
         ForwardReply::CommandOutcome { all, .. } => all.as_mut_slice(),
         _ => &mut [],
     });
-    let publishing = outcome.filter_map(|outcome| match outcome {
-        CommandOutcome::Reply(reply) if reply.is_publishing() => Some(reply),
-        _ => None,
+    let replies = outcome.flat_map(|outcome| match outcome {
+        // The messages of a transaction stay with its commands, so that a queued `PUBLISH` keeps its place among them.
+        CommandOutcome::Reply(Reply::Array(replies)) => replies.as_mut_slice(),
+        CommandOutcome::Reply(reply) => std::slice::from_mut(reply),
+        _ => &mut [],
     });
+    let publishing = replies.filter(|reply| reply.is_publishing());
     let is_understood = node.pubsub().is_understood_by(from);
     for reply in publishing {
         let mut messages = Vec::new();
@@ -126,8 +129,16 @@ async fn answered(node: &Node, ask: &ForwardRequest, commands: Option<BorrowedCo
         Err(answer) => return answer,
     };
     let until = now().after_micros(u64::from(ask.timeout_ms).saturating_mul(1000));
-    let here =
-        LeaderExecutor { node, cluster, shard: ask.shard, namespace, until, waits: None, confirmation: None };
+    let here = LeaderExecutor {
+        node,
+        cluster,
+        shard: ask.shard,
+        namespace,
+        until,
+        waits: None,
+        confirmation: None,
+        call: ask.call.as_ref(),
+    };
     match commands {
         Some(commands) => execute_words(&here, &commands, ask.request_id.as_deref()).await,
         None => execute(&here, &ask.work, ask.request_id.as_deref()).await,

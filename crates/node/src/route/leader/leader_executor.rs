@@ -2,6 +2,7 @@
 //! batch, and awaited after the latch is released.
 
 use super::in_flight::InFlight;
+use super::marks::Mark;
 use super::prefetched::{CacheMiss, Prefetched};
 use super::shard_scan::pending;
 use crate::base::request::TransactionMode;
@@ -15,6 +16,8 @@ use crate::execute::{Needs, TransactionResult, idempotency_record_key};
 use crate::namespaces::pending_reads::PendingReads;
 use crate::namespaces::shard::Writer;
 use crate::node::Node;
+use crate::route::calls::Call;
+use crate::route::calls::record::CallRecorder;
 use crate::route::layout::shards_used;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
@@ -26,7 +29,7 @@ use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::Scope;
 use kvorum_model::Reply;
 use kvorum_replica::{Done, Outbox, ReplicaRole, ShardReplica};
-use kvorum_sync::{Confirmation, Holders, Moment, OpId, StoreId};
+use kvorum_sync::{Confirmation, Epoch, Holders, Moment, OpId, StoreId};
 use std::future::poll_fn;
 use std::sync::Arc;
 
@@ -43,6 +46,8 @@ pub(crate) struct LeaderExecutor<'n> {
     pub(crate) waits: Option<&'n Waits>,
     /// A follower's confirmation of the leader's epoch, for reads.
     pub(crate) confirmation: Option<Confirmation>,
+    /// The call that the request is, unless it shares the executor with others.
+    pub(crate) call: Option<&'n Call>,
 }
 
 /// The context for one access to the leader's replica while its latch is held.
@@ -61,6 +66,8 @@ pub(crate) enum NotExecuted {
     NotLeader(Option<StoreId>),
     /// The leader or its store cannot accept more work at the moment.
     Capacity,
+    /// The request is a call for an earlier epoch than this one.
+    LaterEpoch(Epoch),
     /// The request is refused for good, with this error.
     Refused(String),
 }
@@ -72,14 +79,11 @@ impl NotExecuted {
             NotExecuted::Capacity => {
                 ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again; commands] }
             }
+            NotExecuted::LaterEpoch(epoch) => ForwardReply::LaterEpoch(epoch),
             NotExecuted::Refused(text) => ForwardReply::Refused(text),
         }
     }
 }
-
-/// For each command of a list, the key of its idempotency record if it has one. Commands beyond the end of the
-/// slice have none.
-pub(crate) type RecordKeys<'k> = [Option<&'k [u8]>];
 
 /// The result of evaluating commands under one acquisition of the replica group's latch.
 pub(crate) struct Round {
@@ -129,7 +133,16 @@ impl<'n> LeaderExecutor<'n> {
     ) -> Option<Self> {
         let (cluster, until) =
             (node.inner.cluster.get()?, now().after_micros(timeout_ms.saturating_mul(1000)));
-        Some(LeaderExecutor { node, cluster, shard, namespace, until, waits: None, confirmation: None })
+        Some(LeaderExecutor {
+            node,
+            cluster,
+            shard,
+            namespace,
+            until,
+            waits: None,
+            confirmation: None,
+            call: None,
+        })
     }
 
     /// Polls `work` inside this thread's outbound batching, as the batcher does. The thread then syncs the
@@ -242,8 +255,10 @@ impl<'n> LeaderExecutor<'n> {
                     "TRYAGAIN the namespace has changed: nothing was flushed".to_owned(),
                 ));
             }
-            let item = Item::clear(shards);
-            Ok(self.submit(replica, pending_reads, vec![item], ReadDependencies::default(), None, turn, out))
+            self.admit_calls(replica, &[Mark::of_whole(self.call)])?;
+            let mut items = vec![Item::clear(shards)];
+            self.record_whole(replica, Reply::Ok, &mut items);
+            Ok(self.submit(replica, pending_reads, items, ReadDependencies::default(), None, turn, out))
         });
         match tried.await {
             Err(reply) => reply,
@@ -409,28 +424,32 @@ impl<'n> LeaderExecutor<'n> {
     pub(crate) fn round(
         &self,
         rest: &[Command<'_>],
-        record_keys: &RecordKeys<'_>,
+        marks: &[Mark<'_>],
         (after, replied_bytes): (Option<OpId>, u64),
+        recorder: &mut CallRecorder,
         prefetched: &Prefetched,
         end_of: &dyn Fn(usize) -> usize,
     ) -> Result<Round, NotExecuted> {
         let may_write = rest.iter().any(|(spec, _)| spec.is_write());
-        let blind = record_keys.is_empty().then(|| self.blind_writes(rest)).flatten();
+        let blind =
+            marks.iter().all(|mark| mark.record_key.is_none()).then(|| self.blind_writes(rest)).flatten();
         self.at_leader_to(may_write, |replica, pending_reads, turn, out| {
             self.check_keys(replica, rest, std::iter::empty())?;
+            self.admit_calls(replica, marks)?;
             if may_write {
                 replica.capacity().map_err(|_| NotExecuted::Capacity)?;
             }
             let context =
                 EvalContext { replied_bytes, ..self.context(replica, pending_reads, prefetched, turn)? };
             let epoch = context.next.epoch();
-            let record_keys = record_keys.iter().copied().chain(std::iter::repeat(None));
+            let record_keys = marks.iter().map(|mark| mark.record_key).chain(std::iter::repeat(None));
             let evaluate = || leader::commands(&context, rest.iter().copied().zip(record_keys));
-            let evaluated_batch = blind.and_then(|blind| blind.accept(&context)).unwrap_or_else(evaluate);
+            let mut evaluated_batch = blind.and_then(|blind| blind.accept(&context)).unwrap_or_else(evaluate);
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Capacity);
             }
             let (done, reply_bytes) = (evaluated_batch.done, evaluated_batch.reply_bytes);
+            self.record_calls(replica, recorder, rest, marks, &done, &mut evaluated_batch.items);
             let is_answer_full = matches!(evaluated_batch.stopped, Some(Needs::ResponseFull));
             let in_flight = self.submit(
                 replica,
@@ -463,12 +482,14 @@ impl<'n> LeaderExecutor<'n> {
     ) -> Result<Result<(TransactionResult, InFlight), CacheMiss>, NotExecuted> {
         self.at_leader(|replica, pending_reads, turn, out| {
             self.check_keys(replica, list, watched.iter().map(|(key, _)| *key))?;
+            self.admit_calls(replica, &[Mark::of_whole(self.call)])?;
             if list.iter().any(|(spec, _)| spec.is_write()) {
                 replica.capacity().map_err(|_| NotExecuted::Capacity)?;
             }
             let context = self.context(replica, pending_reads, prefetched, turn)?;
             let epoch = context.next.epoch();
-            let (transacted, item, dependencies) = leader::transaction(&context, list, watched, key, mode);
+            let (mut transacted, item, dependencies) =
+                leader::transaction(&context, list, watched, key, mode);
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Capacity);
             }
@@ -477,7 +498,13 @@ impl<'n> LeaderExecutor<'n> {
                 let blocked = list.get(at..).unwrap_or_default();
                 return Ok(Err((epoch, self.work(replica, pending_reads, needs, blocked))));
             }
-            let items = item.into_iter().collect();
+            let mut items: Vec<_> = item.into_iter().collect();
+            if let TransactionResult::Done(replies) = &mut transacted
+                && let Reply::Array(same) =
+                    self.record_whole(replica, Reply::Array(std::mem::take(replies)), &mut items)
+            {
+                *replies = same;
+            }
             Ok(Ok((transacted, self.submit(replica, pending_reads, items, dependencies, None, turn, out))))
         })
     }

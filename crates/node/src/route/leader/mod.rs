@@ -1,6 +1,7 @@
 //! The side of a forwarded request that holds a replica: it executes the request and replies.
 
 pub(super) mod batcher;
+mod calls;
 mod cancellations;
 pub(super) mod follower_reads;
 mod history;
@@ -10,6 +11,7 @@ mod kept_records;
 pub(super) mod leader_executor;
 mod lock_waits;
 pub(super) mod locked_reads;
+mod marks;
 pub(super) mod pages;
 mod participant;
 mod pieces;
@@ -17,7 +19,6 @@ pub(super) mod pipeline;
 mod prefetched;
 mod read_inquiry;
 pub(super) mod shard_scan;
-mod shared_transactions;
 mod string_reads;
 mod unblock;
 pub(super) mod waiting;

@@ -55,8 +55,16 @@ impl PieceWriter for ReplicatedWriter {
         self.await_commits(UNCOMMITTED_MAX - 1)?;
         let ReplicatedWriter { node, cluster, namespace, .. } = &*self;
         let (namespace, until) = (*namespace, now());
-        let leader =
-            LeaderExecutor { node, cluster, shard, namespace, until, waits: None, confirmation: None };
+        let leader = LeaderExecutor {
+            node,
+            cluster,
+            shard,
+            namespace,
+            until,
+            waits: None,
+            confirmation: None,
+            call: None,
+        };
         let mut wait = cluster.completions.begin();
         let proposed = leader.at_leader(|replica, _, turn, out| {
             if let Some(full) = turn.full {

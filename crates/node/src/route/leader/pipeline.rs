@@ -2,10 +2,12 @@
 //! otherwise after it has been read from disk.
 
 use super::in_flight::InFlight;
-use super::leader_executor::{LeaderExecutor, NotExecuted, RecordKeys};
+use super::leader_executor::{LeaderExecutor, NotExecuted};
+use super::marks::{Mark, add_marks};
 use super::prefetched::{CacheMiss, Prefetched};
 use crate::execute::idempotency_record_key;
 use crate::execute::leader::{Command, Evaluated};
+use crate::route::calls::record::CallRecorder;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use kvorum_sync::OpId;
@@ -26,6 +28,7 @@ pub(crate) struct BatchProgress {
     /// The work that the next command needs, and whether the data prefetched earlier was for other commands.
     cache_miss: Option<(CacheMiss, bool)>,
     prefetched: Prefetched,
+    recorder: CallRecorder,
 }
 
 /// The result of a completed pipeline.
@@ -50,29 +53,16 @@ impl BatchProgress {
     }
 }
 
-/// Appends the entries for `list` to `record_keys`, in which `list` begins at index `start`. An idempotency key
-/// applies to the first write.
-pub(super) fn add_record_key<'k>(
-    record_keys: &mut Vec<Option<&'k [u8]>>,
-    (start, list): (usize, &[Command<'_>]),
-    key: Option<&'k [u8]>,
-) {
-    if let Some(write) = key.and_then(|_| list.iter().position(|(spec, _)| spec.is_write())) {
-        record_keys.resize(start + write, None);
-        record_keys.push(key);
-    }
-}
-
 impl LeaderExecutor<'_> {
     /// Executes commands individually. `id` is the idempotency key of the first write.
     pub(crate) async fn commands(&self, list: &[Command<'_>], id: Option<&[u8]>) -> ForwardReply {
         let key = id.map(idempotency_record_key);
-        let mut record_keys = Vec::new();
-        add_record_key(&mut record_keys, (0, list), key.as_deref());
+        let mut marks = Vec::new();
+        add_marks(&mut marks, 0, list, key.as_deref(), self.call);
         let done = self.with_outbound_batching(async {
-            let begun = self.begin(list, &record_keys, &|_| list.len())?;
+            let begun = self.begin(list, &marks, &|_| list.len())?;
             let executed_at = now();
-            let finished = self.finish(list, &record_keys, begun).await?;
+            let finished = self.finish(list, &marks, begun).await?;
             self.note_commit(executed_at, finished.read_micros);
             Ok::<_, NotExecuted>(finished)
         });
@@ -89,11 +79,11 @@ impl LeaderExecutor<'_> {
     pub(crate) fn begin(
         &self,
         list: &[Command<'_>],
-        record_keys: &RecordKeys<'_>,
+        marks: &[Mark<'_>],
         end_of: &dyn Fn(usize) -> usize,
     ) -> Result<BatchProgress, NotExecuted> {
         let mut begun = BatchProgress::default();
-        self.advance(list, record_keys, end_of, &mut begun)?;
+        self.advance(list, marks, end_of, &mut begun)?;
         Ok(begun)
     }
 
@@ -103,7 +93,7 @@ impl LeaderExecutor<'_> {
     pub(crate) async fn finish(
         &self,
         list: &[Command<'_>],
-        record_keys: &RecordKeys<'_>,
+        marks: &[Mark<'_>],
         mut begun: BatchProgress,
     ) -> Result<BatchResult, NotExecuted> {
         let begun_at = begun.waits_at().map(|_| now());
@@ -117,11 +107,11 @@ impl LeaderExecutor<'_> {
                     break;
                 }
             }
-            let record_key = record_keys.get(begun.done).copied().flatten();
+            let record_key = marks.get(begun.done).and_then(|mark| mark.record_key);
             if record_key.is_some_and(|key| self.node.inner.batcher.cancellations.contains(key)) {
                 break;
             }
-            self.advance(list, record_keys, &|_| list.len(), &mut begun)?;
+            self.advance(list, marks, &|_| list.len(), &mut begun)?;
         }
         let read_micros = begun_at.map_or(0, |begun_at| now().micros_since(begun_at));
         // Release the keys of long commands before waiting for the commits.
@@ -148,16 +138,17 @@ impl LeaderExecutor<'_> {
     fn advance(
         &self,
         list: &[Command<'_>],
-        record_keys: &RecordKeys<'_>,
+        marks: &[Mark<'_>],
         end_of: &dyn Fn(usize) -> usize,
         begun: &mut BatchProgress,
     ) -> Result<(), NotExecuted> {
         while let Some(rest) = list.get(begun.done..).filter(|rest| !rest.is_empty()) {
             let from = begun.done;
-            let record_keys = record_keys.get(from..).unwrap_or_default();
+            let marks = marks.get(from..).unwrap_or_default();
             let end_of = |at: usize| end_of(from + at) - from;
             let before = (begun.after, begun.reply_bytes);
-            let round = match self.round(rest, record_keys, before, &begun.prefetched, &end_of) {
+            let round = match self.round(rest, marks, before, &mut begun.recorder, &begun.prefetched, &end_of)
+            {
                 Err(_) if from > 0 => return Ok(()),
                 round => round?,
             };

@@ -3,10 +3,11 @@
 use super::cancellations::Cancellations;
 use crate::base::gatherer::{Gatherer, STRIPES};
 use crate::execute::leader::Ops;
+use crate::route::calls::closed::ClosedCalls;
+use crate::route::calls::slots::CallSlots;
 use crate::route::retry::RetryReason;
-use crate::route::wire::forward_batch::ForwardBatch;
+use crate::route::wire::forward_batch::{EncodedList, ForwardBatch};
 use crate::route::wire::forward_codec::ForwardReply;
-use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_replica::Group;
@@ -24,8 +25,9 @@ pub(crate) struct Batcher {
     /// The confirmations of string reads at a leader, with the uncommitted entries that each has read.
     pub(crate) read_rounds: Gatherer<(NamespaceId, ShardId, (Epoch, u64)), Ops, ()>,
     /// The encoded string commands for a leader. The flag separates writes from reads.
-    pub(crate) calls: Gatherer<(StoreId, ShardId, bool), Bytes, Result<ForwardReply, RetryReason>>,
-    pub(crate) transactions: Gatherer<(NamespaceId, ShardId), QueuedTransaction, Option<ForwardReply>>,
+    pub(crate) calls: Gatherer<(StoreId, ShardId, bool), EncodedList, Result<ForwardReply, RetryReason>>,
+    pub(crate) slots: CallSlots,
+    pub(super) closed: ClosedCalls,
     pub(super) cancellations: Cancellations,
 }
 
@@ -36,12 +38,6 @@ pub(crate) struct Stripe {
     pub(crate) waiting: Vec<QueuedBatch>,
     /// The task that executes the queue once this thread has processed all ready input.
     pub(crate) executor: Option<JoinHandle<()>>,
-}
-
-/// A transaction that waits to share a log entry with others.
-pub(crate) struct QueuedTransaction {
-    pub(crate) commands: Vec<Vec<Bytes>>,
-    pub(crate) record_key: Option<Vec<u8>>,
 }
 
 /// The leader's report on the writes of some keys after a follower's applied index.
@@ -85,7 +81,8 @@ impl Default for Batcher {
             inquiries: Gatherer::default(),
             read_rounds: Gatherer::default(),
             calls: Gatherer::default(),
-            transactions: Gatherer::default(),
+            slots: CallSlots::default(),
+            closed: ClosedCalls::default(),
             cancellations: Cancellations::default(),
         }
     }

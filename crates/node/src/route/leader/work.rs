@@ -4,7 +4,6 @@ use super::batcher::execute_list;
 use super::leader_executor::LeaderExecutor;
 use super::pages::next_page;
 use super::shard_scan::ShardScan;
-use crate::base::request::TransactionMode;
 use crate::base::watched::decode_watches;
 use crate::cache::cursor::Cursor;
 use crate::route::wire::forward_batch::resolved;
@@ -40,17 +39,12 @@ pub(crate) async fn execute(
                 Ok(list) => list,
                 Err(error) => return bad(error),
             };
-            if watched.is_empty()
-                && mode == TransactionMode::Multi
-                && let Some(reply) = here.share_transaction(commands, &list, id).await
-            {
-                return reply;
-            }
             here.transaction(&list, &decode_watches(watched), id, mode).await
         }
         Work::Versions(keys) => here.watch(&keys.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await,
         Work::Commit(request) => Box::pin(here.take_part(request)).await,
         Work::History(request) => Box::pin(here.history(request)).await,
+        Work::CloseCall(call) => Box::pin(here.close_call(*call)).await,
         Work::Clear => here.clear(here.shard.into()).await,
         Work::ClearShards(count) => here.clear(from_here(*count)).await,
         Work::CountShards(count) => here.scan_shards(from_here(*count), ShardScan::Count).await,

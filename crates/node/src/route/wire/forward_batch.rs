@@ -2,8 +2,9 @@
 //! those of several connections for one group.
 //!
 //! ```text
-//! batch   := version 2 or 4 (1) · timeout in ms (4) · parts to the end
-//! part    := namespace (2) · shard index (2) · in version 4: epoch (4) · commands, as in a request
+//! batch   := version 2, 4 or 7 (1) · timeout in ms (4) · parts to the end
+//! part    := namespace (2) · shard index (2) · from version 4: epoch (4) · in version 7: call (flag, 28)
+//!            · commands, as in a request
 //! replies := one reply per part, in order, to the end
 //! ```
 //!
@@ -11,8 +12,9 @@
 //! With this confirmation from a follower, the leader needs no quorum round for the reads.
 
 use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
-use crate::base::codec::{DecodeError, Reader, put_bytes, put_count};
+use crate::base::codec::{DecodeError, Field, Reader, put_bytes, put_count};
 use crate::execute::leader::Command;
+use crate::route::calls::Call;
 use crate::route::split::ShardPart;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
@@ -28,12 +30,15 @@ const WITHOUT_EPOCHS: u8 = 2;
 /// The format version of a forwarded batch that includes the leader epoch for each replica group.
 const WITH_EPOCHS: u8 = 4;
 
+/// The format version of a forwarded batch whose parts can also be calls.
+const WITH_CALLS: u8 = 7;
+
 /// The first peer protocol version that supports leader epochs in forwarded batches.
 pub(crate) const EPOCHS_SINCE: u16 = 3;
 
 /// Returns whether a body is a batch of commands for several groups.
 pub(crate) fn is_batch(body: &[u8]) -> bool {
-    matches!(body.first(), Some(&(WITHOUT_EPOCHS | WITH_EPOCHS)))
+    matches!(body.first(), Some(&(WITHOUT_EPOCHS | WITH_EPOCHS | WITH_CALLS)))
 }
 
 /// The command names and arguments of a forwarded batch. Here and in [`ForwardBatch`], one short command
@@ -42,6 +47,9 @@ pub(crate) type Words<'b> = SmallVec<[&'b [u8]; 3]>;
 
 /// The approximate overhead per command, in bytes.
 const COMMAND_BYTES: usize = 28;
+
+/// An upper bound for the overhead per part, in bytes.
+const PART_BYTES: usize = 48;
 
 /// A batch of commands for some groups of one node. It keeps the body that it was decoded from.
 #[derive(Debug)]
@@ -67,6 +75,7 @@ pub(crate) struct BatchPart {
     pub(crate) epoch: Option<Epoch>,
     /// The key of the first write's idempotency record. Only a batch that was built on this node has one.
     pub(crate) record_key: Option<Vec<u8>>,
+    pub(crate) call: Option<Call>,
     commands: Range<usize>,
 }
 
@@ -75,12 +84,13 @@ pub(crate) struct BatchPart {
 pub(crate) fn for_own_node<'p, 'r: 'p>(
     timeout_ms: u32,
     parts: &(impl Iterator<Item = &'p ShardPart<'r>> + Clone),
+    calls: &[Option<Call>],
 ) -> ForwardBatch {
     let mut first = 0;
-    let asked = parts.clone().map(|part| {
+    let asked = parts.clone().zip(calls).map(|(part, call)| {
         let commands = first..first + part.pieces.len();
         first = commands.end;
-        BatchPart { shard: part.shard, epoch: None, record_key: None, commands }
+        BatchPart { shard: part.shard, epoch: None, record_key: None, call: *call, commands }
     });
     let commands = parts.clone().flat_map(|part| &part.pieces).map(|piece| (piece.spec, piece.args()));
     copy_commands(timeout_ms, asked.collect(), commands)
@@ -93,8 +103,9 @@ pub(crate) fn for_own_group<'c>(
     shard: ShardId,
     commands: impl ExactSizeIterator<Item = Command<'c>> + Clone,
     record_key: Option<Vec<u8>>,
+    call: Option<Call>,
 ) -> ForwardBatch {
-    let part = BatchPart { shard, epoch: None, record_key, commands: 0..commands.len() };
+    let part = BatchPart { shard, epoch: None, record_key, call, commands: 0..commands.len() };
     copy_commands(timeout_ms, SmallVec::from_buf([part]), commands)
 }
 
@@ -120,23 +131,39 @@ fn copy_commands<'c>(
 }
 
 /// Encodes a batch of per-group command lists. `epoch_of` returns the epoch that this node confirms for a
-/// group, and is `None` if the recipient does not support epochs.
+/// group, and is `None` if the recipient does not support epochs. `calls` has an entry for each part.
 pub(crate) fn encode<'p, 'r: 'p>(
     timeout_ms: u32,
     parts: impl Iterator<Item = &'p ShardPart<'r>> + Clone,
     epoch_of: Option<&dyn Fn(&ShardPart<'_>) -> Epoch>,
+    calls: &[Option<Call>],
 ) -> Bytes {
     let bytes: usize =
         parts.clone().flat_map(|part| &part.pieces).map(|piece| command_bytes(piece.args())).sum();
-    let mut to = BytesMut::with_capacity(bytes + COMMAND_BYTES);
-    to.put_u8(if epoch_of.is_some() { WITH_EPOCHS } else { WITHOUT_EPOCHS });
+    let mut to = BytesMut::with_capacity(bytes + calls.len() * PART_BYTES);
+    let version = match epoch_of {
+        Some(_) if calls.iter().any(Option::is_some) => WITH_CALLS,
+        Some(_) => WITH_EPOCHS,
+        None => WITHOUT_EPOCHS,
+    };
+    debug_assert!(
+        version == WITH_CALLS || calls.iter().all(Option::is_none),
+        "a node that knows calls knows epochs"
+    );
+    to.put_u8(version);
     to.put_u32_le(timeout_ms);
-    for part in parts {
+    for (part, call) in parts.zip(calls) {
         put_group(part.shard, epoch_of.map(|epoch_of| epoch_of(part)), &mut to);
+        if version == WITH_CALLS {
+            call.put(&mut to);
+        }
         put_commands(part.pieces.iter().map(|piece| (piece.spec, piece.args())), &mut to);
     }
     to.freeze()
 }
+
+/// The commands of one connection, and their call.
+pub(crate) type EncodedList = (Option<Call>, Bytes);
 
 /// Encodes the commands of one connection, for [`encode_lists`].
 pub(crate) fn encode_commands<'c>(commands: impl ExactSizeIterator<Item = Command<'c>> + Clone) -> Bytes {
@@ -146,12 +173,16 @@ pub(crate) fn encode_commands<'c>(commands: impl ExactSizeIterator<Item = Comman
 }
 
 /// Encodes a batch for one group, with a part for each connection.
-pub(crate) fn encode_lists(timeout_ms: u32, (shard, epoch): (ShardId, Epoch), lists: Vec<Bytes>) -> Bytes {
-    let mut to = BytesMut::with_capacity(lists.iter().map(|list| list.len() + COMMAND_BYTES).sum());
-    to.put_u8(WITH_EPOCHS);
+pub(crate) fn encode_lists(timeout_ms: u32, shard: ShardId, epoch: Epoch, lists: Vec<EncodedList>) -> Bytes {
+    let mut to = BytesMut::with_capacity(lists.iter().map(|(_, list)| list.len() + PART_BYTES).sum());
+    let has_calls = lists.iter().any(|(call, _)| call.is_some());
+    to.put_u8(if has_calls { WITH_CALLS } else { WITH_EPOCHS });
     to.put_u32_le(timeout_ms);
-    for list in lists {
+    for (call, list) in lists {
         put_group(shard, Some(epoch), &mut to);
+        if has_calls {
+            call.put(&mut to);
+        }
         to.put_slice(&list);
     }
     to.freeze()
@@ -178,17 +209,18 @@ fn put_commands<'c>(commands: impl ExactSizeIterator<Item = Command<'c>>, to: &m
 /// Decodes a batch.
 pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
     let mut from = Reader::new(body.clone());
-    let has_epochs = match from.byte()? {
-        WITHOUT_EPOCHS => false,
-        WITH_EPOCHS => true,
-        _ => return Err(DecodeError("version 2 or 4 of forwarded commands")),
+    let (has_epochs, has_calls) = match from.byte()? {
+        WITHOUT_EPOCHS => (false, false),
+        WITH_EPOCHS => (true, false),
+        WITH_CALLS => (true, true),
+        _ => return Err(DecodeError("version 2, 4 or 7 of forwarded commands")),
     };
     let timeout_ms = from.word()?;
     let (mut parts, mut ends, mut words) = (SmallVec::new(), SmallVec::new(), SmallVec::new());
     while !from.is_done() {
         let shard = ShardId { namespace: from.short()?, index: from.short()? };
-        let epoch =
-            if has_epochs { Epoch::new(from.word()?).ok_or(DecodeError("an epoch"))? } else { Epoch::ZERO };
+        let epoch = if has_epochs { Field::get(&mut from)? } else { Epoch::ZERO };
+        let call = if has_calls { Field::get(&mut from)? } else { None };
         let count = from.count(4)?;
         let first = ends.len();
         if count > COMMANDS_MAX {
@@ -204,7 +236,7 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
             ends.push(words.len());
         }
         let epoch = Some(epoch).filter(|epoch| *epoch != Epoch::ZERO);
-        parts.push(BatchPart { shard, epoch, record_key: None, commands: first..ends.len() });
+        parts.push(BatchPart { shard, epoch, record_key: None, call, commands: first..ends.len() });
     }
     Ok(ForwardBatch { body, timeout_ms, parts, ends, words, specs: SmallVec::new() })
 }
@@ -330,7 +362,9 @@ mod tests {
                 (part.shard, part.pieces.iter().map(|piece| words(piece.at)).collect())
             })
             .collect();
-        let own = for_own_node(77, &parts.iter());
+        let call = |slot| (slot != 1).then_some(Call { session: 9, slot, number: 3, epoch: Epoch::ZERO });
+        let calls: Vec<_> = (0..parts.len() as u64).map(call).collect();
+        let own = for_own_node(77, &parts.iter(), &calls);
         assert_eq!((own.timeout_ms, shown(&own)), (77, expected.clone()));
         let words = own.words();
         for (part, asked) in parts.iter().zip(&own.parts) {
@@ -341,15 +375,17 @@ mod tests {
             });
         }
         let epoch_of = |part: &ShardPart<'_>| Epoch::new(u32::from(part.shard.index % 3)).unwrap();
-        for has_epochs in [false, true] {
+        for (has_epochs, has_calls) in [(false, false), (true, false), (true, true)] {
+            let calls: Vec<_> = calls.iter().map(|call| call.filter(|_| has_calls)).collect();
             let epochs = parts
                 .iter()
                 .map(|part| Some(epoch_of(part)).filter(|epoch| has_epochs && *epoch != Epoch::ZERO));
             let epochs: Vec<_> = epochs.collect();
-            let body = encode(77, parts.iter(), if has_epochs { Some(&epoch_of) } else { None });
+            let body = encode(77, parts.iter(), if has_epochs { Some(&epoch_of) } else { None }, &calls);
             let asks = decode(body.clone()).unwrap();
             assert_eq!((asks.timeout_ms, shown(&asks)), (77, expected.clone()));
             assert_eq!(asks.parts.iter().map(|part| part.epoch).collect::<Vec<_>>(), epochs);
+            assert_eq!(asks.parts.iter().map(|part| part.call).collect::<Vec<_>>(), calls);
             for cut in 0..body.len() {
                 if let Ok(asks) = decode(body.slice(..cut)) {
                     let found = shown(&asks);
@@ -373,8 +409,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_panic(mut bytes in proptest::collection::vec(0..9_u8, 0..120), has_epochs: bool) {
-            bytes.insert(0, if has_epochs { WITH_EPOCHS } else { WITHOUT_EPOCHS });
+        fn any_bytes_are_read_without_panic(mut bytes in proptest::collection::vec(0..9_u8, 0..120), version in 0..3_usize) {
+            bytes.insert(0, [WITHOUT_EPOCHS, WITH_EPOCHS, WITH_CALLS][version]);
             if let Ok(asks) = decode(bytes.clone().into()) {
                 _ = shown(&asks);
             }

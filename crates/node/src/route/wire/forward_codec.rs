@@ -1,8 +1,9 @@
 //! The encoding of the client requests that nodes forward on the `Forward` channel, and of their replies.
 //!
 //! ```text
-//! request   := version (1) · namespace (2) · shard index (2) · timeout in ms (4)
-//!              · request id (flag, bytes) · kind (1) · body
+//! request   := version 1 or 6 (1) · namespace (2) · shard index (2) · timeout in ms (4)
+//!              · request id (flag, bytes) · in version 6: call · kind (1) · body
+//! call      := session (8) · slot (8) · number (8) · epoch (4)
 //! commands  := count (4) · commands; a command is a count (4) of words, a word its length (4) and bytes
 //! reply     := kind (1) · body
 //! ```
@@ -14,13 +15,17 @@ use crate::base::codec::Field;
 use crate::base::codec::{DecodeError, Reader, Result, put_bytes, put_count, put_maybe, reply, reply_bytes};
 use crate::execute::keyspace::folders::FolderQuery;
 use crate::history::messages::{HistoryReply, HistoryRequest};
+use crate::route::calls::Call;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_model::Reply;
-use kvorum_sync::{Holders, StoreId};
+use kvorum_sync::{Epoch, Holders, StoreId};
 
 /// The format version of single-group forwarded requests.
 const VERSION: u8 = 1;
+
+/// The format version of such a request that is a call.
+const VERSION_OF_CALL: u8 = 6;
 
 /// The maximum number of commands per request. More are sent in several requests.
 pub(crate) const COMMANDS_MAX: usize = 65_536;
@@ -33,6 +38,7 @@ pub(crate) struct ForwardRequest {
     pub(crate) timeout_ms: u32,
     /// The idempotency key of the transaction, or of the first command that writes.
     pub(crate) request_id: Option<Bytes>,
+    pub(crate) call: Option<Call>,
     pub(crate) work: Work<Bytes>,
 }
 
@@ -83,6 +89,8 @@ pub(crate) enum Work<B> {
     Commit(Box<CommitRequest>),
     /// A request for `HISTORY`, `ASOF` or `CHANGES`, or to start or stop a group's history.
     History(Box<HistoryRequest>),
+    /// Keep the rest of this call from running, and return what it has executed.
+    CloseCall(Call),
 }
 
 /// The outcome of a command.
@@ -129,6 +137,13 @@ pub(crate) enum ForwardReply {
     Refused(String),
     Commit(Box<CommitReply>),
     History(Box<HistoryReply>),
+    /// A call was not executed, because the leader has reached this epoch.
+    LaterEpoch(Epoch),
+    /// The outcomes of a closed call up to its last write, and at least the highest op id that it has written.
+    Recorded {
+        last: u64,
+        all: Vec<CommandOutcome>,
+    },
 }
 
 const COMMANDS: u8 = 1;
@@ -151,20 +166,23 @@ const KEYS_OF_SHARDS: u8 = 17;
 const RECORDS_OF_SHARDS: u8 = 18;
 const COMMIT: u8 = 19;
 const HISTORY: u8 = 20;
+const CLOSE_CALL: u8 = 21;
 
 /// Encodes a request.
 pub(crate) fn encode_request<B: AsRef<[u8]>>(
     shard: ShardId,
     timeout_ms: u32,
     request_id: Option<&[u8]>,
+    call: Option<&Call>,
     work: &Work<B>,
 ) -> Bytes {
     let mut to = BytesMut::new();
-    to.put_u8(VERSION);
+    to.put_u8(if call.is_some() { VERSION_OF_CALL } else { VERSION });
     to.put_u16_le(shard.namespace);
     to.put_u16_le(shard.index);
     to.put_u32_le(timeout_ms);
     put_maybe(request_id, &mut to, put_bytes);
+    call.into_iter().for_each(|call| call.put(&mut to));
     work.put(&mut to);
     to.freeze()
 }
@@ -223,6 +241,7 @@ impl<B: AsRef<[u8]>> Work<B> {
             }
             Work::Commit(request) => put_field(COMMIT, &**request, to),
             Work::History(request) => put_field(HISTORY, &**request, to),
+            Work::CloseCall(call) => put_field(CLOSE_CALL, call, to),
             Work::RandomKey => to.put_u8(RANDOM_KEY),
             Work::Scan(words) => {
                 to.put_u8(SCAN);
@@ -309,12 +328,15 @@ pub(crate) fn decode_commands(body: &Bytes) -> Result<Option<(ForwardRequest, Bo
 
 /// Reads a request up to its work, which is left empty.
 fn get_head(from: &mut Reader) -> Result<ForwardRequest> {
-    if from.byte()? != VERSION {
-        return Err(DecodeError("version 1 of forwarded commands"));
-    }
+    let is_call = match from.byte()? {
+        VERSION => false,
+        VERSION_OF_CALL => true,
+        _ => return Err(DecodeError("version 1 or 6 of forwarded commands")),
+    };
     let shard = ShardId { namespace: from.short()?, index: from.short()? };
     let (timeout_ms, request_id) = (from.word()?, from.maybe(Reader::bytes)?);
-    Ok(ForwardRequest { shard, timeout_ms, request_id, work: Work::Commands(Vec::new()) })
+    let call = is_call.then(|| Call::get(from)).transpose()?;
+    Ok(ForwardRequest { shard, timeout_ms, request_id, call, work: Work::Commands(Vec::new()) })
 }
 
 fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
@@ -347,6 +369,7 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
         RECORDS_OF_SHARDS => Work::RecordsOfShards(from.short()?, from.bytes()?),
         COMMIT => Work::Commit(Box::new(Field::get(from)?)),
         HISTORY => Work::History(Box::new(Field::get(from)?)),
+        CLOSE_CALL => Work::CloseCall(Field::get(from)?),
         RANDOM_KEY => Work::RandomKey,
         SCAN => Work::Scan(get_words(from)?),
         BEHIND => Work::ResolveCursor(from.number()?),
@@ -378,6 +401,8 @@ const REFUSED: u8 = 7;
 const HELD_IS: u8 = 8;
 const COMMIT_REPLY: u8 = 9;
 const HISTORY_REPLY: u8 = 10;
+const LATER_EPOCH: u8 = 11;
+const RECORDED: u8 = 12;
 
 const OUTCOME_REPLY: u8 = 0;
 const OUTCOME_AGAIN: u8 = 1;
@@ -410,11 +435,14 @@ impl ForwardReply {
     pub(crate) fn put(&self, to: &mut BytesMut) {
         match self {
             ForwardReply::CommandOutcome { last, all } => {
-                to.put_u8(OUTCOMES);
-                to.put_u64_le(*last);
-                put_count(all.len(), to);
-                all.iter().for_each(|outcome| outcome.put(to));
+                put_field(OUTCOMES, last, to);
+                all.put(to);
             }
+            ForwardReply::Recorded { last, all } => {
+                put_field(RECORDED, last, to);
+                all.put(to);
+            }
+            ForwardReply::LaterEpoch(epoch) => put_field(LATER_EPOCH, epoch, to),
             ForwardReply::Commit(reply) => put_field(COMMIT_REPLY, &**reply, to),
             ForwardReply::History(reply) => put_field(HISTORY_REPLY, &**reply, to),
             ForwardReply::Changed => to.put_u8(CHANGED),
@@ -449,14 +477,9 @@ impl ForwardReply {
 
     pub(crate) fn get(from: &mut Reader) -> Result<ForwardReply> {
         Ok(match from.byte()? {
-            OUTCOMES => {
-                let last = from.number()?;
-                let count = from.count(1)?;
-                ForwardReply::CommandOutcome {
-                    last,
-                    all: (0..count).map(|_| CommandOutcome::get(from)).collect::<Result<_>>()?,
-                }
-            }
+            OUTCOMES => ForwardReply::CommandOutcome { last: from.number()?, all: Field::get(from)? },
+            RECORDED => ForwardReply::Recorded { last: from.number()?, all: Field::get(from)? },
+            LATER_EPOCH => ForwardReply::LaterEpoch(Field::get(from)?),
             COMMIT_REPLY => ForwardReply::Commit(Box::new(Field::get(from)?)),
             HISTORY_REPLY => ForwardReply::History(Box::new(Field::get(from)?)),
             CHANGED => ForwardReply::Changed,
@@ -474,7 +497,7 @@ impl ForwardReply {
     }
 }
 
-impl CommandOutcome {
+impl Field for CommandOutcome {
     fn put(&self, to: &mut BytesMut) {
         match self {
             CommandOutcome::Reply(reply) => {

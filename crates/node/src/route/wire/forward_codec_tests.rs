@@ -29,6 +29,7 @@ fn work() -> impl Strategy<Value = Work<Bytes>> {
             .prop_map(|(watched, commands)| Work::Transaction { watched, commands }),
         words().prop_map(Work::Versions),
         Just(Work::Clear),
+        call().prop_map(Work::CloseCall),
         (maybe(), any::<u32>(), maybe(), maybe()).prop_map(|(after, looked_at_max, pattern, type_name)| {
             Work::Page { after, looked_at_max, pattern, type_name }
         }),
@@ -139,6 +140,9 @@ fn answer() -> impl Strategy<Value = ForwardReply> {
     prop_oneof![
         (any::<u64>(), proptest::collection::vec(outcome(), 0..5))
             .prop_map(|(last, all)| ForwardReply::CommandOutcome { last, all }),
+        (any::<u64>(), proptest::collection::vec(outcome(), 0..5))
+            .prop_map(|(last, all)| ForwardReply::Recorded { last, all }),
+        call().prop_map(|call| ForwardReply::LaterEpoch(call.epoch)),
         Just(ForwardReply::Changed),
         (any::<u64>(), proptest::option::of(bytes())).prop_map(|(number, value)| granted(number, value)),
         (any::<u64>(), proptest::option::of(bytes())).prop_map(|(stamp, key)| feed_reply(Stamp(stamp), key)),
@@ -217,7 +221,7 @@ fn sample_replies() -> Vec<(&'static str, ForwardReply)> {
 pub(crate) fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
     let ask = |(name, work): (&str, Work<Bytes>)| {
         let (shard, request_id) = (ShardId { namespace: 7, index: 3 }, Some("request".into()));
-        let bytes = encode(&ForwardRequest { shard, timeout_ms: 1000, request_id, work });
+        let bytes = encode(&ForwardRequest { shard, timeout_ms: 1000, request_id, call: None, work });
         ("forward_ask", name.to_owned(), bytes.to_vec())
     };
     let answer =
@@ -225,16 +229,26 @@ pub(crate) fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
     sample_requests().into_iter().map(ask).chain(sample_replies().into_iter().map(answer)).collect()
 }
 
+fn call() -> impl Strategy<Value = Call> {
+    any::<(u64, u64, u64, u16)>().prop_map(|(session, slot, number, epoch)| Call {
+        session,
+        slot,
+        number,
+        epoch: Epoch::new(epoch.into()).unwrap(),
+    })
+}
+
 fn encode(ask: &ForwardRequest) -> Bytes {
-    encode_request(ask.shard, ask.timeout_ms, ask.request_id.as_deref(), &ask.work)
+    encode_request(ask.shard, ask.timeout_ms, ask.request_id.as_deref(), ask.call.as_ref(), &ask.work)
 }
 
 proptest! {
     #[test]
     fn requests_round_trip_and_truncated_ones_are_rejected(
         namespace: u16, index: u16, timeout_ms: u32, request_id in proptest::option::of(bytes()), work in work(),
+        call in proptest::option::of(call()),
     ) {
-        let ask = ForwardRequest { shard: ShardId { namespace, index }, timeout_ms, request_id, work };
+        let ask = ForwardRequest { shard: ShardId { namespace, index }, timeout_ms, request_id, call, work };
         let encoded = encode(&ask);
         let borrowed = decode_commands(&encoded).unwrap().map(|(head, commands)| {
             let owned = |words: Vec<&[u8]>| words.into_iter().map(Bytes::copy_from_slice).collect();

@@ -1,5 +1,6 @@
 //! `SCRIPT …`: the scripts that this node knows.
 
+use crate::execute::scripts_of_nodes::is_valid_flush;
 use crate::session::Session;
 use kvorum_model::{Args, ErrorReply, Reply};
 
@@ -14,11 +15,8 @@ impl Session {
     }
 
     pub(crate) fn forget_scripts(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
-        let is_mode = |word: &[u8]| word.eq_ignore_ascii_case(b"ASYNC") || word.eq_ignore_ascii_case(b"SYNC");
-        match args.from(2) {
-            [] => {}
-            [mode] if is_mode(mode) => {}
-            _ => return Err(ErrorReply::new("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
+        if !is_valid_flush(args) {
+            return Err(ErrorReply::new("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
         }
         self.shared.node.forget_scripts();
         Ok(Reply::Ok)

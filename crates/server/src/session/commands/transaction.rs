@@ -1,6 +1,7 @@
 //! `MULTI`, `EXEC`, `DISCARD`.
 
 use crate::execute::caller::Execution;
+use crate::execute::scripts_of_nodes;
 use crate::session::queue::Queued;
 use crate::session::{Queue, Session, waits_for_replicas};
 use bytes::Bytes;
@@ -32,6 +33,11 @@ where
     let held =
         if queue.asks_for_replicas() { shared.node.held_now(&session.node).await } else { Held::default() };
     let Transaction { outcome, commit } = shared.node.run_transaction(caller, &requests, &watched).await?;
+    if matches!(outcome, TransactionOutcome::Done(_)) {
+        for (command, words) in queue.commands.iter().zip(&words).filter(|(one, _)| one.denied.is_none()) {
+            scripts_of_nodes::repeat(&shared, command.spec, Args::new(words)).await;
+        }
+    }
     let session = caller.as_mut();
     let reply = match outcome {
         TransactionOutcome::Done(replies) => session.merge_replies(queue, &words, replies, held),

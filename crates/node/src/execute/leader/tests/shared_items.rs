@@ -27,24 +27,17 @@ fn a_version_that_a_client_or_script_has_seen_is_not_reused() {
 }
 
 #[test]
-fn transactions_share_an_item_with_a_record_for_each_unless_one_is_a_retry() {
+fn blocks_share_an_item_and_their_commands_see_each_other() {
     let world = World::new();
-    let text = lines("INCR n · INCR n · SETNX n 0 · INCR n");
-    let keys = [b"a", b"b", b"c"].map(|id| idempotency_record_key(id));
-    let [a, b, c] = keys.each_ref().map(|key| Some(&key[..]));
-    let (all, item, _) = transactions(&world.context(), &text.list(), &[(2, a), (1, b), (1, c)]).unwrap();
-    let numbers = |numbers: &[i64]| Reply::Array(numbers.iter().copied().map(Reply::Integer).collect());
-    assert_eq!(all, [numbers(&[1, 2]), numbers(&[0]), numbers(&[3])]);
-    assert!(transactions(&world.context(), &text.list(), &[(2, a), (2, a)]).is_none());
-    let (item, mut batch) = (item.unwrap(), Batch::new());
-    assert_eq!((item.effects.len(), item.records.len()), (1, 2));
-    for (_, record) in &item.records {
-        batch.put(&world.tree, &record.key, op_at(99).version(), &record.value, Attributes::default());
-    }
-    world.store.write(&batch, Durability::Written).unwrap().wait().unwrap();
-    assert!(transactions(&world.context(), &text.list(), &[(3, None), (1, c)]).is_none());
-    let (retried, item, _) = transaction(&world.context(), &text.list()[3..], &[], c, TransactionMode::Multi);
-    assert_eq!((replies(retried), item.is_none()), (vec![Reply::Integer(3)], true));
+    let text = lines("INCR n · LPUSH n x · INCR n · SETNX n 0 · INCR n");
+    let list = text.list();
+    let blocks = [&list[..3], &list[3..]].map(|commands| kvorum_model::as_block(&commands.iter().copied()));
+    let blocks = blocks.iter().map(|(spec, words)| (*spec, Args::new(words)));
+    let batch = commands(&world.context(), blocks, None);
+    assert_eq!((items(&batch), batch.items[0].effects.len()), (vec![Some(0); 2], 1));
+    let Reply::Array(first) = &batch.done[0].reply else { panic!("{batch:?}") };
+    assert!(matches!(first[..], [Reply::Integer(1), Reply::Error(_), Reply::Integer(2)]), "{first:?}");
+    assert_eq!(batch.done[1].reply, Reply::Array(vec![Reply::Integer(0), Reply::Integer(3)]));
 }
 
 #[test]

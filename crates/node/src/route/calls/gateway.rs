@@ -1,0 +1,152 @@
+//! Begins calls on the gateway node, and finds out what they have executed if their outcome is lost.
+
+use super::Call;
+use crate::execute::{OWN_AGE_MS_MAX, OWN_KEYS};
+use crate::namespaces::standalone::ReplicationMode;
+use crate::node::Node;
+use crate::route::retry::{RetryReason, RetrySafety, TIMEOUT_MS, is_long_timeout};
+use crate::route::router::{Router, ShardResponse};
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
+use crate::runtime::now;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::tasks::Boxed;
+use kvorum_catalog::version::Feature;
+use kvorum_control::Map;
+use kvorum_sync::{Epoch, Moment};
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The least time for closing a call, even if it has used up its own.
+const CLOSE_MS_MIN: u64 = 1_000;
+
+/// The outcome of one attempt.
+type Tried = Result<ForwardReply, RetryReason>;
+
+/// A call that has been sent, or is about to be. Dropping it gives the call up.
+pub(crate) struct OpenCall {
+    pub(crate) call: Call,
+    shard: ShardId,
+    commands: usize,
+    begun: Moment,
+    timeout_micros: u64,
+}
+
+impl Node {
+    /// Returns whether a write that loses its reply is resolved without an idempotency key.
+    pub fn has_calls(&self) -> bool {
+        self.inner
+            .cluster
+            .get()
+            .is_some_and(|cluster| Feature::Calls.is_in(cluster.control.map().cluster_version()))
+    }
+
+    /// Returns whether all commands in strong namespaces are forwarded to leaders, which know calls and blocks. This
+    /// never changes back.
+    pub fn forwards_in_calls(&self) -> bool {
+        let mode = self.inner.cluster.get().map(|cluster| cluster.standalone.replication_mode());
+        mode == Some(ReplicationMode::Replicated) && self.has_calls()
+    }
+
+    /// Begins a call for commands of which some write, unless the cluster version is too old. `id` is their
+    /// idempotency key.
+    pub(in crate::route) fn begin_call(
+        &self,
+        map: &Map,
+        shard: ShardId,
+        commands: usize,
+        id: Option<&[u8]>,
+        timeout_micros: u64,
+    ) -> Option<OpenCall> {
+        // A blocking command is repeated and cancelled under an idempotency key that the server has generated.
+        if !Feature::Calls.is_in(map.cluster_version()) || id.is_some_and(|id| id.starts_with(OWN_KEYS)) {
+            return None;
+        }
+        let nominated = map.group_of(shard).and_then(|(_, row)| row.manager());
+        let call = self.inner.batcher.slots.begin(shard, nominated.map_or(Epoch::ZERO, |(epoch, _)| epoch));
+        Some(OpenCall { call, shard, commands, begun: now(), timeout_micros })
+    }
+
+    /// Ends a call whose outcome is known. Otherwise returns it, and [`Router::end_call`] must close it.
+    pub(in crate::route) fn end_if_known(&self, open: OpenCall, tried: &mut Tried) -> Option<OpenCall> {
+        match tried {
+            Err(RetryReason::Lost) => return Some(open),
+            Ok(ForwardReply::CommandOutcome { all, .. }) if all.contains(&CommandOutcome::Unknown) => {
+                return Some(open);
+            }
+            Ok(ForwardReply::LaterEpoch(epoch)) => {
+                self.inner.batcher.slots.note_epoch(open.shard, *epoch);
+                *tried = Err(RetryReason::Again);
+            }
+            _ => {}
+        }
+        self.inner.batcher.slots.finish(open.call);
+        None
+    }
+}
+
+impl Router<'_> {
+    /// Like [`Node::begin_call`], for an attempt that may last `until`.
+    pub(in crate::route) fn begin_call(
+        &self,
+        shard: ShardId,
+        commands: usize,
+        id: Option<&[u8]>,
+        until: Moment,
+    ) -> Option<OpenCall> {
+        self.node.begin_call(&self.cluster.control.map(), shard, commands, id, until.micros_since(now()))
+    }
+
+    /// Ends a call, and replaces the unknown parts of its outcome with what has happened. They remain unknown only if
+    /// the group cannot be reached.
+    pub(in crate::route) async fn end_call(&self, open: Option<OpenCall>, mut tried: Tried) -> Tried {
+        match open.and_then(|open| self.node.end_if_known(open, &mut tried)) {
+            Some(open) => self.close(open, tried).await,
+            None => tried,
+        }
+    }
+
+    /// Closes a call that [`Node::end_if_known`] has returned.
+    pub(in crate::route) fn close(&self, open: OpenCall, tried: Tried) -> Boxed<'_, Tried> {
+        Box::pin(async move {
+            self.lost_answer.store(true, Relaxed);
+            let Some((recorded_last, recorded)) = self.recorded(&open).await else { return tried };
+            self.node.inner.batcher.slots.finish(open.call);
+            let (last, mut all) = match tried {
+                Ok(ForwardReply::CommandOutcome { last, all }) => (last, all),
+                _ => (0, vec![CommandOutcome::Unknown; open.commands]),
+            };
+            let mut recorded = recorded.into_iter();
+            for outcome in &mut all {
+                match (recorded.next(), &outcome) {
+                    (
+                        Some(reply @ CommandOutcome::Reply(_)),
+                        CommandOutcome::Unknown | CommandOutcome::Again,
+                    ) => {
+                        *outcome = reply;
+                    }
+                    (_, CommandOutcome::Unknown) => *outcome = CommandOutcome::Again,
+                    _ => {}
+                }
+            }
+            Ok(ForwardReply::CommandOutcome { last: last.max(recorded_last), all })
+        })
+    }
+
+    /// Closes a call. Returns the highest version that it has written, and the outcomes of its leading commands.
+    async fn recorded(&self, open: &OpenCall) -> Option<(u64, Vec<CommandOutcome>)> {
+        let namespace = self.node.inner.namespaces.get(open.shard.namespace)?.id;
+        let elapsed_ms = || now().micros_since(open.begun) / 1000;
+        let spent_ms = if is_long_timeout(open.timeout_micros) { 0 } else { elapsed_ms() };
+        let timeout_ms = TIMEOUT_MS.saturating_sub(spent_ms).max(CLOSE_MS_MIN);
+        let work = Work::CloseCall(open.call);
+        let asked =
+            self.ask_within(timeout_ms, open.shard.into(), namespace, RetrySafety::Read, &work, None).await;
+        // A node that was paused may ask after the records have expired. Their absence then proves nothing.
+        let is_in_time = elapsed_ms() < open.timeout_micros / 1000 + OWN_AGE_MS_MAX;
+        match asked {
+            ShardResponse::ForwardReply(ForwardReply::Recorded { last, all }) if is_in_time => {
+                Some((last, all))
+            }
+            _ => None,
+        }
+    }
+}

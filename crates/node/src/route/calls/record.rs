@@ -1,0 +1,149 @@
+//! The records in which a leader stores the replies of a call, together with its writes.
+//!
+//! ```text
+//! key     := the key of an idempotency record for: "kvorum:call" · session (8) · slot (8) · index of the first command (4)
+//! value   := number of the call (8) · one entry for each command, to the end
+//! entry   := 0: no effect, reply not stored · 1: executed, reply not stored · 2 and a reply
+//! ```
+//!
+//! The records of one call follow each other without gaps, and each ends with a write of its item. The items of a call
+//! depend on each other, so those that are committed are the first ones.
+
+use super::Call;
+use crate::base::codec::{DecodeError, Reader, reply, reply_bytes};
+use crate::base::limits::ITEM_BYTES_MAX;
+use crate::execute::leader::{Evaluated, Item};
+use crate::execute::{IdempotencyRecord, OWN_KEYS};
+use crate::route::wire::forward_codec::CommandOutcome;
+use bytes::{BufMut, Bytes, BytesMut};
+use kvorum_catalog::ShardId;
+use kvorum_catalog::keys::KeyKind;
+use kvorum_model::{ErrorReply, Reply};
+
+/// The size of a record up to which it also stores the replies to reads. Larger ones would be replicated only for the
+/// rare case that they are lost, and a read that cannot be repeated fails without harm.
+const READ_BYTES_MAX: u64 = 4 << 10;
+
+const NO_EFFECT: u8 = 0;
+const EXECUTED: u8 = 1;
+const REPLY: u8 = 2;
+
+const REPLY_LOST: &str =
+    "UNKNOWN the command was executed, but its reply was too large to be kept and was lost";
+
+/// The place of a command in a call.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CallPosition<'c> {
+    pub(crate) call: &'c Call,
+    pub(crate) index: u32,
+}
+
+/// Where and for how long records are stored.
+#[derive(Clone, Copy)]
+pub(crate) struct RecordSettings {
+    pub(crate) shard: ShardId,
+    pub(crate) expires_at: u64,
+    /// The size limit for the writes of one item.
+    pub(crate) batch_bytes_max: u64,
+}
+
+/// Builds the records of consecutive commands. Between two rounds it keeps the replies that no item has stored yet.
+#[derive(Default)]
+pub(crate) struct CallRecorder {
+    /// The index of the first command in `value`.
+    first: u32,
+    value: BytesMut,
+}
+
+impl CallRecorder {
+    /// Adds records to the items of the commands that are `done`. `position` returns the place of a command in its
+    /// call, if it has one, also for the commands that are not done yet.
+    pub(crate) fn record<'c>(
+        &mut self,
+        settings: RecordSettings,
+        is_read: impl Fn(usize) -> bool,
+        position: impl Fn(usize) -> Option<CallPosition<'c>>,
+        done: &[Evaluated],
+        items: &mut [Item<'_>],
+    ) {
+        let continues = |at: &usize| position(*at).is_some_and(|position| position.index > 0);
+        // The index of the current call's next write in this round, or else of the command after the call or the round.
+        let mut next_write = 0;
+        let find_write = |from: usize| {
+            let is_without_write =
+                |at: &usize| continues(at) && done.get(*at).is_some_and(|one| one.item.is_none());
+            from + (from..).take_while(is_without_write).count()
+        };
+        for (at, evaluated) in done.iter().enumerate() {
+            let Some(CallPosition { call, index }) = position(at) else { continue };
+            if index == 0 {
+                self.first = 0;
+                self.value.clear();
+            }
+            if next_write <= at {
+                next_write = find_write(at + 1);
+            }
+            let is_last = !continues(&next_write);
+            if evaluated.item.is_none() && is_last {
+                continue;
+            }
+            let item = evaluated.item.and_then(|item| items.get_mut(item));
+            // With a history, an item stores each key three times.
+            let used = item.as_ref().map_or(0, |item| 3 * item.bytes as u64);
+            let room = settings.batch_bytes_max.min(ITEM_BYTES_MAX).saturating_sub(used);
+            self.add(call, evaluated, if is_read(at) { READ_BYTES_MAX } else { room.max(READ_BYTES_MAX) });
+            let next_item = done.get(next_write).filter(|_| !is_last).and_then(|next| next.item);
+            if let Some(item) = item.filter(|_| next_item != evaluated.item) {
+                let (key, value) = (record_key(call, self.first), self.value.to_vec());
+                item.bytes += key.len() + value.len();
+                item.records.push((
+                    settings.shard,
+                    IdempotencyRecord { key, value, expires_at: settings.expires_at },
+                ));
+                self.first = index + 1;
+                self.value.clear();
+            }
+        }
+    }
+
+    /// Adds an entry, with the reply unless that would make the record larger than `bytes_max`.
+    fn add(&mut self, call: &Call, evaluated: &Evaluated, bytes_max: u64) {
+        if self.value.is_empty() {
+            self.value.put_u64_le(call.number);
+        }
+        if self.value.len() as u64 + reply_bytes(&evaluated.reply) <= bytes_max {
+            self.value.put_u8(REPLY);
+            reply::put(&evaluated.reply, &mut self.value);
+        } else {
+            self.value.put_u8(if evaluated.item.is_some() { EXECUTED } else { NO_EFFECT });
+        }
+    }
+}
+
+fn record_key(call: &Call, first: u32) -> Vec<u8> {
+    let [session, slot] = [call.session, call.slot].map(u64::to_le_bytes);
+    [&[KeyKind::Request as u8], OWN_KEYS, b"call", &session, &slot, &first.to_le_bytes()].concat()
+}
+
+/// Returns the outcomes of the leading commands of a call, up to its last write. `get` returns the value of a key.
+pub(crate) fn recorded_outcomes<E: From<DecodeError>>(
+    call: &Call,
+    mut get: impl FnMut(&[u8]) -> Result<Option<Bytes>, E>,
+) -> Result<Vec<CommandOutcome>, E> {
+    let mut outcomes = Vec::new();
+    while let Some(value) = get(&record_key(call, outcomes.len() as u32))? {
+        let mut from = Reader::new(value);
+        if from.number()? != call.number || from.is_done() {
+            break;
+        }
+        while !from.is_done() {
+            outcomes.push(match from.byte()? {
+                NO_EFFECT => CommandOutcome::Again,
+                EXECUTED => CommandOutcome::Reply(Reply::Error(ErrorReply::new(REPLY_LOST))),
+                REPLY => CommandOutcome::Reply(reply::get(&mut from)?),
+                _ => return Err(DecodeError("an entry of a call").into()),
+            });
+        }
+    }
+    Ok(outcomes)
+}

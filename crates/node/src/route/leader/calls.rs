@@ -1,0 +1,122 @@
+//! The leader's part of [calls](crate::route::calls): it admits, records and closes them.
+
+use super::leader_executor::{LeaderExecutor, NotExecuted};
+use super::marks::Mark;
+use super::shard_scan::pending;
+use crate::base::codec::DecodeError;
+use crate::execute::OWN_MS;
+use crate::execute::leader::{Command, Evaluated, Item, ReadDependencies};
+use crate::route::calls::Call;
+use crate::route::calls::closed::CallRefusal;
+use crate::route::calls::record::{CallRecorder, RecordSettings, recorded_outcomes};
+use crate::route::wire::forward_codec::ForwardReply;
+use crate::runtime::now;
+use kvorum_engine::{Found, Snapshot, Tree, View};
+use kvorum_model::Reply;
+use kvorum_replica::ShardReplica;
+
+/// Why the records of a call cannot be read.
+struct Unreadable(String);
+
+impl From<DecodeError> for Unreadable {
+    fn from(expected: DecodeError) -> Unreadable {
+        Unreadable(format!("ERR storage: the record of a call lacks {}", expected.0))
+    }
+}
+
+impl LeaderExecutor<'_> {
+    /// Checks that this leader may execute the calls of all `marks`.
+    pub(super) fn admit_calls(&self, replica: &ShardReplica, marks: &[Mark<'_>]) -> Result<(), NotExecuted> {
+        let epoch = replica.next_op().ok_or(NotExecuted::Capacity)?.epoch();
+        let positions = marks.iter().enumerate().filter_map(|(at, mark)| Some((at, mark.position?)));
+        for (_, position) in positions.filter(|(at, position)| *at == 0 || position.index == 0) {
+            match self.node.inner.batcher.closed.check(self.shard, epoch, position.call) {
+                Ok(()) => {}
+                Err(CallRefusal::LaterEpoch) => return Err(NotExecuted::LaterEpoch(epoch)),
+                // The calls that share a batch with the closed one are sent again.
+                Err(CallRefusal::Closed) => return Err(NotExecuted::Capacity),
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the replies to the commands that are `done` to the items of their calls.
+    pub(super) fn record_calls(
+        &self,
+        replica: &ShardReplica,
+        recorder: &mut CallRecorder,
+        commands: &[Command<'_>],
+        marks: &[Mark<'_>],
+        done: &[Evaluated],
+        items: &mut [Item<'_>],
+    ) {
+        if marks.is_empty() {
+            return;
+        }
+        let inner = &*self.node.inner;
+        let left_ms = self.until.micros_since(now()) / 1000;
+        let settings = RecordSettings {
+            shard: self.shard,
+            expires_at: replica.time_ms(inner.time.now()).saturating_add(left_ms + OWN_MS),
+            batch_bytes_max: inner.limits.batch_bytes_max,
+        };
+        let is_read = |at: usize| commands.get(at).is_some_and(|(spec, _)| !spec.is_write());
+        recorder.record(settings, is_read, |at| marks.get(at)?.position, done, items);
+    }
+
+    /// Like [`LeaderExecutor::record_calls`], for a request with one reply and at most one item. Returns the reply.
+    pub(super) fn record_whole(&self, replica: &ShardReplica, reply: Reply, items: &mut [Item<'_>]) -> Reply {
+        let (done, marks) =
+            ([Evaluated { reply, item: items.first().map(|_| 0) }], [Mark::of_whole(self.call)]);
+        self.record_calls(replica, &mut CallRecorder::default(), &[], &marks, &done, items);
+        let [Evaluated { reply, .. }] = done;
+        reply
+    }
+
+    /// Keeps the rest of a call from running, and returns what it has executed.
+    pub(super) async fn close_call(&self, call: Call) -> ForwardReply {
+        let closed = self.at_leader_to(false, |replica, pending_reads, turn, out| {
+            let epoch = replica.next_op().ok_or(NotExecuted::Capacity)?.epoch();
+            let tree = replica.tree(self.shard).cloned().ok_or(NotExecuted::Capacity)?;
+            if !self.node.inner.batcher.closed.close(replica.group().shards, self.shard, epoch, &call) {
+                return Err(NotExecuted::Capacity);
+            }
+            let ops = pending(replica)?;
+            let dependencies = ReadDependencies { wanted: true, ops, ..ReadDependencies::default() };
+            let snapshot = self.node.inner.store.snapshot();
+            Ok((
+                tree,
+                snapshot,
+                self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
+            ))
+        });
+        let (tree, snapshot, in_flight) = match closed {
+            Ok(closed) => closed,
+            Err(not) => return not.answer(1),
+        };
+        if !self.settle(in_flight).await.are_reads_confirmed() {
+            return NotExecuted::Capacity.answer(1);
+        }
+        match tokio::task::spawn_blocking(move || read_records(&tree, &snapshot, &call)).await {
+            Ok(Ok(recorded)) => recorded,
+            // Another replica may be about to take over from a damaged one.
+            Ok(Err(_)) if self.is_damaged() => NotExecuted::Capacity.answer(1),
+            Ok(Err(Unreadable(text))) => ForwardReply::Refused(text),
+            Err(error) => ForwardReply::Refused(format!("ERR storage: {error}")),
+        }
+    }
+}
+
+/// Reads the records of a call. Their expiry is ignored, so that a wrong clock cannot hide them. Blocks.
+fn read_records(tree: &Tree, snapshot: &Snapshot, call: &Call) -> Result<ForwardReply, Unreadable> {
+    let (view, mut last) = (View::newest().of(snapshot), 0);
+    let all = recorded_outcomes(call, |key| {
+        let found =
+            tree.get(key, &view).map_err(|error| Unreadable(kvorum_catalog::Error::from(error).resp()))?;
+        let found = found.filter(Found::is_value);
+        // A record of an earlier call may raise this, which only makes `WAIT` cover more.
+        last = found.as_ref().map_or(last, |found| found.version.max(last));
+        Ok::<_, Unreadable>(found.map(|found| found.value))
+    })?;
+    Ok(ForwardReply::Recorded { last, all })
+}

@@ -1,0 +1,40 @@
+//! What a leader must store with each command of a list, so that a retry does not execute it again.
+
+use crate::execute::leader::Command;
+use crate::route::calls::Call;
+use crate::route::calls::record::CallPosition;
+
+/// The marks of one command. In a list of them, commands beyond its end have none.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Mark<'k> {
+    /// The key of the command's idempotency record.
+    pub(crate) record_key: Option<&'k [u8]>,
+    pub(crate) position: Option<CallPosition<'k>>,
+}
+
+impl<'k> Mark<'k> {
+    /// Returns the mark of a request that is all of its call.
+    pub(super) fn of_whole(call: Option<&'k Call>) -> Mark<'k> {
+        Mark { record_key: None, position: call.map(|call| CallPosition { call, index: 0 }) }
+    }
+}
+
+/// Appends the marks of `list` to `marks`, in which `list` begins at index `start`. The key of an idempotency record
+/// applies to the first write.
+pub(super) fn add_marks<'k>(
+    marks: &mut Vec<Mark<'k>>,
+    start: usize,
+    list: &[Command<'_>],
+    record_key: Option<&'k [u8]>,
+    call: Option<&'k Call>,
+) {
+    if record_key.is_none() && call.is_none() {
+        return;
+    }
+    let first_write = list.iter().position(|(spec, _)| spec.is_write());
+    marks.resize(start, Mark::default());
+    marks.extend((0..list.len()).map(|at| Mark {
+        record_key: record_key.filter(|_| first_write == Some(at)),
+        position: call.map(|call| CallPosition { call, index: at as u32 }),
+    }));
+}

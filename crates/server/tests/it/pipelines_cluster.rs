@@ -1,0 +1,92 @@
+//! A pipeline on a cluster costs one commit whatever its commands, and gets the replies of a single node.
+
+use crate::client::{Client, encode, start};
+use crate::pubsub_cluster::Cluster;
+
+/// Sends the commands, which are separated by commas, in one write.
+fn pipeline(client: &mut Client, commands: &str) -> Vec<String> {
+    let lines: Vec<_> = commands.split(',').map(str::trim).collect();
+    let request = |line: &&str| encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+    client.send(&lines.iter().flat_map(request).collect::<Vec<_>>());
+    lines.iter().map(|_| client.reply()).collect()
+}
+
+/// Regression test: each script, pop and `MULTI` block of a pipeline, and each `PUBLISH`, began a commit of its own.
+#[test]
+fn scripts_pops_blocks_and_messages_share_one_commit() {
+    let cluster = Cluster::new();
+    for at in 0..3 {
+        let mut client = cluster.connect(at);
+        client.script(&[("SET first 0", "+OK|")]);
+        let between = "RPUSH l 1 2, RPOP l, PUBLISH news -, EVAL return(redis.call(unpack(ARGV))) 0 incr n, LPOP l, MULTI, INCR n, \
+            EXPIRE n 100, EXEC, MULTI, INCR n, PUBLISH news -, EXEC";
+        let replies =
+            pipeline(&mut client, &format!("SET first 1, {between}, {between}, {between}, SET last 1"));
+        assert!(replies.iter().all(|reply| !reply.contains('-')), "{replies:?}");
+        // The version of a value is the position of its log entry.
+        assert_eq!(client.call("GETV first"), client.call("GETV last"), "through node {at}");
+    }
+}
+
+#[test]
+fn pipelined_blocks_get_the_replies_and_events_of_a_single_node() {
+    let many = "MULTI, INCR c, EXEC, PUBLISH news many, ".repeat(40);
+    let pipelines = [
+        "SET a 1, MULTI, INCR a, LPUSH a x, GET a, EXEC, PUBLISH news 1, MULTI, DEL a, MSET b 1 z 2, EXEC, GET b",
+        "MULTI, GET b, EXEC, MULTI, EXEC, MULTI, INCR b, NOSUCH, EXEC, MULTI, INCR b, GET, EXEC, GET b",
+        "MULTI, INCR b, DISCARD, MULTI, INCR b, MULTI, EXEC, MULTI, INCR b, PUBLISH news 2, DBSIZE, EXEC",
+        "WATCH b, INCR b, MULTI, INCR b, EXEC, MULTI, BLPOP l 0, RPUSH l 1, BLPOP l 0, RENAME b y, EXEC",
+        "MULTI, SELECT 1, SET b 1, EXEC, MULTI, COPY b b DB 0, EXEC, MULTI, INCR b, EXEC, SELECT 0, MULTI, INCR y",
+        "EXEC, PUBLISH news, SET a 1, PUBLISH news 3, PUBLISH news 4",
+        "MULTI, PUBLISH news 5, INCR a, PUBLISH news 6, DEL a, PUBLISH news 7, EXEC, MULTI, PUBLISH news 8, EXEC",
+        &format!("{many}PUBLISH news end"),
+    ];
+    let transcript = |mut client: Client, mut subscriber: Client| {
+        client.script(&[("CONFIG SET notify-keyspace-events EA", "+OK|")]);
+        pipeline(&mut subscriber, "PSUBSCRIBE *");
+        let mut all: Vec<_> = pipelines.iter().map(|commands| pipeline(&mut client, commands)).collect();
+        all.push(
+            std::iter::repeat_with(|| subscriber.reply())
+                .take_while(|event| !event.ends_with("|end|"))
+                .collect(),
+        );
+        all
+    };
+    let server = start();
+    let expected = transcript(server.connect(), server.connect());
+    for groups in [1, 4] {
+        let cluster = Cluster::new();
+        cluster.regroup(groups);
+        for at in 0..3 {
+            cluster.connect(at).script(&[("FLUSHALL", "+OK|")]);
+            assert_eq!(
+                transcript(cluster.connect(at), cluster.connect(at)),
+                expected,
+                "{groups} groups, node {at}"
+            );
+        }
+    }
+}
+
+/// Regression test: each node had a cache of its own, although a load balancer sends commands to any node.
+#[test]
+fn scripts_are_loaded_and_flushed_on_all_nodes() {
+    let cluster = Cluster::new();
+    let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
+    clients[0].script(&[("SET a 1", "+OK|")]);
+    for (at, before, after) in [(0, "", ""), (1, "", ""), (2, "MULTI, ", ", EXEC")] {
+        let loaded =
+            pipeline(&mut clients[at], &format!("{before}SCRIPT LOAD return(7){after}")).pop().unwrap();
+        let digest = loaded.split('|').nth_back(1).unwrap();
+        for client in &mut clients {
+            client.script(&[
+                (&format!("SCRIPT EXISTS {digest}"), "*1|:1|"),
+                (&format!("EVALSHA {digest} 0"), ":7|"),
+            ]);
+        }
+        pipeline(&mut clients[at], &format!("{before}SCRIPT FLUSH{after}"));
+        for client in &mut clients {
+            assert!(client.call(&format!("EVALSHA {digest} 0")).starts_with("-NOSCRIPT"));
+        }
+    }
+}
