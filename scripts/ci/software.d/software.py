@@ -141,6 +141,7 @@ def checks(python: str, modules: str) -> dict[str, Callable[[list[str]], None]]:
         "arq": program(arq_python(modules), os.path.join(PROGRAMS, "arq_jobs.py")),
         "Bull": in_node("bull_jobs.mjs"),
         "BullMQ": in_node("bullmq_jobs.mjs"),
+        "BullMQ with a backlog": in_node("bullmq_backlog.mjs"),
         "Sidekiq": program("ruby", os.path.join(PROGRAMS, "sidekiq_jobs.rb")),
         "asynq's scripts": in_python("asynq_scripts.py"),
         "redis-benchmark, all tests": benchmark,

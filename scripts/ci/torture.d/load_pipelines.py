@@ -1,5 +1,6 @@
-"""The workload that mixes reads and writes in one pipeline."""
+"""The workloads that send several writes in one pipeline."""
 
+import itertools
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -8,6 +9,8 @@ from resp import Command, Error
 from workload import Workload
 
 KEYS_PER_THREAD = 3
+# The number of increments in a pipeline.
+DEPTH = 30
 
 
 @dataclass
@@ -67,3 +70,58 @@ class PipelineWorkload(Workload):
             for register in registers:
                 if not register.permits(reply := client.retry(["GET", register.key])):
                     self.violation(f"{register.key} ends as {reply} instead of {register.acknowledged}")
+
+
+@dataclass
+class Tally:
+    key: str
+    value: int = 0
+    # The number of increments with an unknown outcome that have not been seen yet.
+    uncertain: int = 0
+
+    def observe(self, value: int) -> bool:
+        """Takes the value that the key had before a command, and returns whether it is possible."""
+        unexplained = value - self.value
+        is_possible = 0 <= unexplained <= self.uncertain
+        self.value, self.uncertain = value, max(0, self.uncertain - unexplained)
+        return is_possible
+
+
+class IncrementWorkload(Workload):
+    """Deep pipelines increment a key by commands, scripts and MULTI blocks. None runs twice, out of order, or although it was refused."""
+
+    name = "increments"
+    thread_count = 2
+    pause = (0.005, 0.02)
+
+    def prepare(self, client: Client) -> None:
+        self._tallies = [Tally(f"increments:{index}") for index in range(self.thread_count)]
+
+    def step(self, client: Client, index: int) -> None:
+        tally = self._tallies[index]
+        ways: list[list[Command]] = [
+            [["INCR", tally.key]],
+            [["EVAL", "return redis.call('INCR', KEYS[1])", 1, tally.key]],
+            [["MULTI"], ["INCR", tally.key], ["EXEC"]],
+        ]
+        chosen = client.rng.choices(ways, k=DEPTH)
+        replies = client.attempt(*itertools.chain.from_iterable(chosen))
+        if replies is None:
+            tally.uncertain += DEPTH
+            self.report.sleep(0.02)
+            return
+        for end in itertools.accumulate(map(len, chosen)):
+            reply = replies[end - 1]
+            if isinstance(reply, Error):
+                tally.uncertain += not reply.not_executed
+                continue
+            before = (tally.value, tally.uncertain)
+            if not tally.observe((reply[0] if isinstance(reply, list) else reply) - 1):
+                self.violation(f"{tally.key} was {before[0]} with {before[1]} uncertain increments, but {client.node.name} returned {replies}")
+            tally.value += 1
+
+    def check(self, client: Client) -> None:
+        for tally in self._tallies:
+            before = tally.value
+            if not tally.observe(int(client.retry(["GET", tally.key]) or 0)):
+                self.violation(f"{tally.key} ends as {tally.value} after {before} acknowledged increments")

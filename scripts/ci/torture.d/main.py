@@ -26,7 +26,7 @@ from load_feed import FeedWorkload
 from load_model import ModelWorkload
 from load_moves import MoveWorkload
 from load_past import PastWorkload
-from load_pipelines import PipelineWorkload
+from load_pipelines import IncrementWorkload, PipelineWorkload
 from load_queues import AbandonedWorkload, QueueWorkload
 from load_tracking import TrackingWorkload
 from load_users import UserWorkload
@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 WORKLOAD_TYPES: list[type[Workload]] = [
     ModelWorkload, AppendWorkload, BankWorkload, QueueWorkload, AbandonedWorkload,
-    PipelineWorkload, TrackingWorkload, UserWorkload, EntityWorkload, AvailableWorkload,
+    PipelineWorkload, IncrementWorkload, TrackingWorkload, UserWorkload, EntityWorkload, AvailableWorkload,
     OrderWorkload, AtomicWorkload, MoveWorkload, ExpiryWorkload, PastWorkload, FeedWorkload,
 ]
 WORKLOADS = {workload.name: workload for workload in WORKLOAD_TYPES}
