@@ -49,6 +49,7 @@ struct LastHeartbeat {
     knows_max_size: bool,
     zone: String,
     sentinel: String,
+    resp_replica: String,
     synced: u64,
     replicas: ReplicaReport,
     available: Option<AvailableReport>,
@@ -227,6 +228,7 @@ impl Detector {
             knows_max_size: heartbeat.knows_max_size,
             zone: heartbeat.zone,
             sentinel: heartbeat.sentinel,
+            resp_replica: heartbeat.resp_replica,
             synced: heartbeat.synced,
             replicas: heartbeat.replicas,
             available: heartbeat.available,
@@ -291,6 +293,11 @@ impl Detector {
     /// Returns the address of a node's Sentinel listener from its last heartbeat, if it has one.
     pub(crate) fn sentinel(&self, store: StoreId) -> Option<&str> {
         self.nodes.get(&store).map(|node| node.sentinel.as_str()).filter(|address| !address.is_empty())
+    }
+
+    /// Like [`sentinel`](Self::sentinel), for the listener that reports the role of a replica.
+    pub(crate) fn resp_replica(&self, store: StoreId) -> Option<&str> {
+        self.nodes.get(&store).map(|node| node.resp_replica.as_str()).filter(|address| !address.is_empty())
     }
 
     /// Returns the version of the map whose namespaces a node used at its last heartbeat; 0 if it has sent none.

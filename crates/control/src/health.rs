@@ -83,6 +83,11 @@ impl Control {
         self.0.detector.lock().sentinel(store).map(str::to_owned)
     }
 
+    /// Returns the address at which another node reports the role of a replica, if it has announced one.
+    pub fn resp_replica_address(&self, store: StoreId) -> Option<String> {
+        self.0.detector.lock().resp_replica(store).map(str::to_owned)
+    }
+
     /// Whether this node was already a member of its cluster when it started.
     pub fn was_member_at_start(&self) -> bool {
         self.0.had_map

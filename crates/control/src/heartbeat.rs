@@ -104,6 +104,9 @@ pub(crate) struct Heartbeat {
     /// `host:port` of the sender's Sentinel listener; empty if it has none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub sentinel: String,
+    /// `host:port` of the sender's listener that reports the role of a replica; empty if it has none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub resp_replica: String,
     /// The last durable write-ahead log sequence of the sender's store. If the store later opens with a lower
     /// one, it was rolled back.
     #[serde(default)]
@@ -341,6 +344,7 @@ mod tests {
             applied_version: Some(3),
             zone: "a".to_owned(),
             sentinel: "a:26379".to_owned(),
+            resp_replica: "a:6380".to_owned(),
             synced: 7,
             replicas: ReplicaReport { lagging: [StoreId(3)].into(), ..ReplicaReport::default() },
             boot: 1,

@@ -149,6 +149,8 @@ pub struct ControlParts {
     pub users: Users,
     /// `host:port` of this node's Sentinel listener; empty if it has none.
     pub sentinel: String,
+    /// `host:port` of this node's listener that reports the role of a replica; empty if it has none.
+    pub resp_replica: String,
     /// The store's last durable write-ahead log sequence when it was opened, before this process wrote
     /// anything.
     pub synced_at_open: u64,
@@ -186,6 +188,7 @@ struct Inner {
     /// Whether the clocks of a majority of all nodes have been compared since this node started.
     knows_clocks: AtomicBool,
     sentinel: String,
+    resp_replica: String,
     planner_config: planner::PlannerConfig,
     store: Store,
     log: log_store::LogStore,

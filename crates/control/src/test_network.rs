@@ -289,6 +289,7 @@ impl Machine {
             users: Users::default(),
             is_empty: self.boots == 1,
             sentinel: String::new(),
+            resp_replica: String::new(),
             synced_at_open,
             stress: false,
             eager_planner: false,

@@ -40,14 +40,14 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
         None => advertised_address(settings, host, peer, "--peer")?,
     });
     cluster.resp = advertised_address(settings, host, bound.resp_address(), "--resp")?;
-    let http = bound.http_address().map(|http| advertised_address(settings, host, http, "--http"));
-    cluster.http = http.transpose()?.unwrap_or_default();
-    let door =
-        bound.resp_cluster_address().map(|door| advertised_address(settings, host, door, "--resp-cluster"));
-    cluster.resp_cluster = door.transpose()?.unwrap_or_default();
-    let sentinel =
-        bound.sentinel_address().map(|sentinel| advertised_address(settings, host, sentinel, "--sentinel"));
-    cluster.sentinel = sentinel.transpose()?.unwrap_or_default();
+    let optional = |listener: Option<SocketAddr>, flag: &str| {
+        listener
+            .map_or_else(|| Ok(String::new()), |listener| advertised_address(settings, host, listener, flag))
+    };
+    cluster.http = optional(bound.http_address(), "--http")?;
+    cluster.resp_cluster = optional(bound.resp_cluster_address(), "--resp-cluster")?;
+    cluster.resp_replica = optional(bound.resp_replica_address(), "--resp-replica")?;
+    cluster.sentinel = optional(bound.sentinel_address(), "--sentinel")?;
     cluster.bootstrap = match &settings.join {
         Some(address) => Bootstrap::Join(address.clone()),
         None if settings.peers.is_empty() => Bootstrap::Alone,
@@ -84,9 +84,10 @@ fn own_entry(settings: &Settings) -> Result<Option<&(String, String)>, String> {
 fn advertised_address(
     settings: &Settings,
     host: Option<&str>,
-    bound: SocketAddr,
+    mut bound: SocketAddr,
     flag: &str,
 ) -> Result<String, String> {
+    bound.set_port(settings.advertise_ports.get(&bound.port()).copied().unwrap_or(bound.port()));
     let wildcard = bound.ip().is_unspecified();
     match host {
         Some(host) if wildcard || settings.advertise.is_some() => {

@@ -110,6 +110,8 @@ fn server_settings(settings: &Settings) -> Result<ServerSettings, String> {
     server.allocator = allocator::NAME;
     server.resp = resolve(&settings.resp)?;
     server.resp_cluster = settings.resp_cluster.as_deref().map(resolve).transpose()?;
+    server.resp_replica = settings.resp_replica.as_deref().map(resolve).transpose()?;
+    server.advertise_ports.clone_from(&settings.advertise_ports);
     server.sentinel = settings.sentinel.as_deref().map(resolve).transpose()?;
     server.sentinel_name.clone_from(&settings.sentinel_name);
     server.sentinel_auth = settings.sentinel_auth;

@@ -113,6 +113,10 @@ fn client_addresses(bound: &Bound, has_tls: bool, console: ConsoleAccess) -> Vec
         let next = format!("try: redis-cli {tls}-c -h {} -p {}", cluster.ip(), cluster.port());
         client_addresses.push((format!("resp-cluster {cluster}"), next));
     }
+    if let Some(replica) = bound.resp_replica_address() {
+        let next = format!("try: redis-cli {tls}-h {} -p {} ROLE", replica.ip(), replica.port());
+        client_addresses.push((format!("resp-replica {replica}"), next));
+    }
     if let Some(sentinel) = bound.sentinel_address() {
         let next =
             format!("try: redis-cli {tls}-h {} -p {} SENTINEL MASTERS", sentinel.ip(), sentinel.port());

@@ -119,6 +119,8 @@ pub struct ClusterSettings {
     pub resp_cluster: String,
     /// `host:port` of the Sentinel listener, as clients reach it; empty if there is none.
     pub sentinel: String,
+    /// `host:port` of the listener that reports the role of a replica; empty if there is none.
+    pub resp_replica: String,
     /// The `host:port` at which clients reach the HTTP listener. Empty if there is none.
     pub http: String,
     /// How the node finds its cluster if its store does not belong to one yet.
@@ -164,6 +166,7 @@ impl ClusterSettings {
             resp: String::new(),
             resp_cluster: String::new(),
             sentinel: String::new(),
+            resp_replica: String::new(),
             http: String::new(),
             bootstrap: Bootstrap::Alone,
             replaces: false,

@@ -2,6 +2,7 @@
 
 use crate::acl::audit::AuditTarget;
 use crate::observe::log_level::LogLevel;
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -41,6 +42,8 @@ pub struct ServerSettings {
     /// Address of the Redis protocol for cluster clients, which find the node of a key by
     /// themselves; `None`: no such listener.
     pub resp_cluster: Option<SocketAddr>,
+    /// Address of the Redis protocol at which the node reports the role of a replica; `None`: no such listener.
+    pub resp_replica: Option<SocketAddr>,
     /// Address of the Sentinel protocol; `None`: no such listener.
     pub sentinel: Option<SocketAddr>,
     /// An additional master name under which Sentinel clients find the namespace `0`.
@@ -49,6 +52,8 @@ pub struct ServerSettings {
     pub sentinel_auth: bool,
     /// The host under which clients reach this node; `None`: the address of the listener.
     pub advertise: Option<String>,
+    /// The port at which clients reach each listening port, where the two differ.
+    pub advertise_ports: BTreeMap<u16, u16>,
     /// Address of HTTP; `None`: no HTTP.
     pub http: Option<SocketAddr>,
     /// Worker threads.
@@ -132,10 +137,12 @@ impl Default for ServerSettings {
         ServerSettings {
             resp: (Ipv4Addr::LOCALHOST, 6379).into(),
             resp_cluster: None,
+            resp_replica: None,
             sentinel: None,
             sentinel_name: "mymaster".to_owned(),
             sentinel_auth: true,
             advertise: None,
+            advertise_ports: BTreeMap::new(),
             http: Some((Ipv4Addr::LOCALHOST, 8379).into()),
             threads: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
             threads_follow_load: false,
@@ -170,6 +177,12 @@ impl Default for ServerSettings {
 }
 
 impl ServerSettings {
+    /// Returns the host and the port at which clients reach a listener.
+    pub(crate) fn advertised(&self, listener: SocketAddr) -> (String, u16) {
+        let host = self.advertise.clone().unwrap_or_else(|| listener.ip().to_string());
+        (host, self.advertise_ports.get(&listener.port()).copied().unwrap_or(listener.port()))
+    }
+
     /// Returns whether a command with duration `took` is recorded for `SLOWLOG` or `LATENCY`.
     pub(crate) fn records_as_slow(&self, took: Duration) -> bool {
         let is_slow = |micros: u64| took >= Duration::from_micros(micros);

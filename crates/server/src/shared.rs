@@ -327,9 +327,11 @@ impl Shared {
     pub(crate) fn cluster_address(&self) -> String {
         let settings = self.settings();
         let Some(address) = settings.resp_cluster else { return String::new() };
-        match &settings.advertise {
-            Some(host) => format!("{host}:{}", address.port()),
-            None => address.to_string(),
+        let (host, port) = settings.advertised(address);
+        if settings.advertise.is_some() {
+            format!("{host}:{port}")
+        } else {
+            SocketAddr::new(address.ip(), port).to_string()
         }
     }
 

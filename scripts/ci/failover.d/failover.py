@@ -169,14 +169,18 @@ class Cluster:
         """Clients ask the sentinels in this order. It is hardest for them if the first one fails with the primary."""
         return [sentinel_port(node) for node in sorted(self.nodes, key=lambda node: node is not first)]
 
-    def writers(self, names: tuple[str, ...]) -> tuple[Node, list[Client]]:
-        """Starts clients, and returns the primary once they all write to it."""
-        primary = self.primary()
+    def start_writers(self, names: tuple[str, ...], sentinels: list[int]) -> list[Client]:
         clients = []
         for name in names:
             program = (sys.executable, HERE / "writer.py") if name == "redis-py" else ("node", MODULES / "writer.mjs")
-            clients.append(Client(name, self.spawn(name, *program, name, "mymaster", *self.sentinel_ports(primary))))
+            clients.append(Client(name, self.spawn(name, *program, name, "mymaster", *sentinels)))
         wait_working(clients)
+        return clients
+
+    def writers(self, names: tuple[str, ...]) -> tuple[Node, list[Client]]:
+        """Starts clients, and returns the primary once they all write to it."""
+        primary = self.primary()
+        clients = self.start_writers(names, self.sentinel_ports(primary))
         assert set(names) <= client_names(primary), "not all clients are connected to the primary"
         for client in clients:
             client.errors.clear()
@@ -236,8 +240,9 @@ def check_celery(producer: Client, worker: Client, node: Node) -> set[int]:
 
 def replies(cluster: Cluster) -> None:
     """The replies have the field names and types of Redis Sentinel."""
-    master, *sentinels = free_ports(3)
-    cluster.spawn("redis", "redis-server", "--bind", "127.0.0.1", "--port", master, "--save", "", "--logfile", "redis.log")
+    master, replica, *sentinels = free_ports(4)
+    cluster.spawn("redis", "redis-server", "--bind", "127.0.0.1", "--port", master, "--save", "", "--logfile", "redis.log", "--repl-diskless-sync-delay", 0)
+    cluster.spawn("replica", "redis-server", "--bind", "127.0.0.1", "--port", replica, "--logfile", "replica.log", "--replicaof", "127.0.0.1", master)
     for port in sentinels:
         settings = cluster.dir / f"sentinel-{port}.conf"
         settings.write_text(f"bind 127.0.0.1\nport {port}\nlogfile sentinel-{port}.log\nsentinel monitor mymaster 127.0.0.1 {master} 2\n")
@@ -251,6 +256,7 @@ def replies(cluster: Cluster) -> None:
         return False
 
     until("the sentinels know each other", DEADLINE, lambda: knows_others(theirs, 1) and knows_others(ours, 2))
+    until("Redis Sentinel knows the replica", DEADLINE, lambda: any(item.text == "ok" for one in ask(theirs, 2, "SENTINEL REPLICAS mymaster").items for item in one.items))
     commands = ["ROLE", "SENTINEL MASTERS", "SENTINEL REPLICAS mymaster"]
     commands += [f"SENTINEL {word} {service}" for word in ("MASTER", "SENTINELS", "GET-MASTER-ADDR-BY-NAME") for service in ("mymaster", "unknown")]
     differences = []
@@ -267,6 +273,30 @@ def kill(cluster: Cluster) -> None:
     old, clients = cluster.writers(CLIENTS)
     old.kill()
     check_writers(clients, cluster.primary(other_than=old))
+
+
+def replica(cluster: Cluster) -> None:
+    """The node of a client that has asked for a replica is killed."""
+    cluster.start(*SENTINEL, "--resp-replica", "127.0.0.1:0")
+    primary, name = cluster.primary(), "ioredis-replica"
+    (client,) = cluster.start_writers((name,), cluster.sentinel_ports(primary))
+    (victim,) = (node for node in cluster.nodes if name in client_names(node))
+    victim.kill()
+    check_writers([client], cluster.primary(other_than=victim))
+
+
+def cut_off(cluster: Cluster) -> None:
+    """The first sentinel has no majority, so clients must ask the next one."""
+    cluster.start(*SENTINEL)
+    alone, *others = cluster.nodes
+    for node in others:
+        node.kill()
+    until("the sentinel has no majority", DEADLINE, lambda: ask(sentinel_port(alone), 2, "SENTINEL CKQUORUM mymaster").kind == "-")
+    standalone = cluster.machine.node("standalone", *SENTINEL)
+    standalone.start()
+    clients = cluster.start_writers(CLIENTS, [sentinel_port(alone), sentinel_port(standalone)])
+    check_writers(clients, standalone)
+    assert_no_errors(clients)
 
 
 def drain(cluster: Cluster) -> None:
@@ -358,7 +388,7 @@ def haproxy(cluster: Cluster) -> None:
 
 
 SCENARIOS: dict[str, Callable[[Cluster], None]] = {
-    scenario.__name__: scenario for scenario in (replies, kill, drain, freeze, join, celery_kill, celery_drain, haproxy)
+    scenario.__name__: scenario for scenario in (replies, kill, replica, cut_off, drain, freeze, join, celery_kill, celery_drain, haproxy)
 }
 
 

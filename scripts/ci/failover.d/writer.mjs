@@ -35,6 +35,7 @@ async function nodeRedis() {
 const clients = {
   ioredis: () => ioredis({}),
   "ioredis-detector": () => ioredis({ failoverDetector: true, sentinelCommandTimeout: 1000 }),
+  "ioredis-replica": () => ioredis({ role: "slave" }),
   "node-redis": nodeRedis,
 };
 

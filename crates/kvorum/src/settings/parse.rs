@@ -4,6 +4,7 @@ use crate::address::split;
 use kvorum_node::certificates::NameField;
 use kvorum_node::{Durability, STRONG_NAMESPACES};
 use kvorum_server::AuditTarget;
+use std::collections::BTreeMap;
 use std::net::ToSocketAddrs as _;
 use std::path::PathBuf;
 
@@ -117,6 +118,19 @@ pub(super) fn show_name_field(field: Option<NameField>) -> String {
         Some(NameField::Uri) => "uri",
         Some(NameField::Dns) => "dns",
     })
+}
+
+/// Parses pairs of a listening port and the port at which others reach it.
+pub(super) fn port_pairs(text: &str) -> Result<BTreeMap<u16, u16>, String> {
+    let port = |text: &str| text.trim().parse().ok().filter(|port| *port != 0);
+    let pair = |pair: &str| pair.split_once('=').and_then(|(from, to)| Some((port(from)?, port(to)?)));
+    let pairs: Option<_> = text.split(',').filter(|pair| !pair.trim().is_empty()).map(pair).collect();
+    pairs.ok_or_else(|| String::from("a list of ports such as 6379=16379,26379=36379"))
+}
+
+/// Formats what [`port_pairs`] has parsed.
+pub(super) fn show_port_pairs(pairs: &BTreeMap<u16, u16>) -> String {
+    pairs.iter().map(|(from, to)| format!("{from}={to}")).collect::<Vec<_>>().join(",")
 }
 
 /// Parses the Sentinel service name of database 0.

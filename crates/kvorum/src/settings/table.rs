@@ -4,8 +4,8 @@ use super::bounds::{CLIENTS_MAX, CLOCK_SKEW_MS_MAX, THREADS_MAX, TIMEOUT_SECONDS
 use super::machine_memory::MEMORY_BYTES_MIN;
 use super::parse::{
     address, audit_target, bytes_from, count, durability, duration, host, name_field, node_name, optional,
-    path, peers, required, sentinel_name, show_bytes, show_durability, show_name_field, show_required,
-    show_yes_no, shown, yes_no,
+    path, peers, port_pairs, required, sentinel_name, show_bytes, show_durability, show_name_field,
+    show_port_pairs, show_required, show_yes_no, shown, yes_no,
 };
 use super::secrets::cluster_secret;
 use super::{Setting, backup};
@@ -66,6 +66,16 @@ pub(crate) const TABLE: &[Setting] = &[
         quoted: true,
     },
     Setting {
+        name: "resp_replica",
+        value: "ADDR",
+        default: "",
+        help: "Listen address at which the node reports the role of a replica, and otherwise behaves as at `resp`. Sentinels list it in place of\n\
+               `resp`, for clients that check the role of a replica. If unset, this listener is disabled.",
+        set: |settings, text| optional(text, address).map(|address| settings.resp_replica = address),
+        get: |settings| settings.resp_replica.clone().unwrap_or_default(),
+        quoted: true,
+    },
+    Setting {
         name: "sentinel",
         value: "ADDR",
         default: "",
@@ -101,6 +111,15 @@ pub(crate) const TABLE: &[Setting] = &[
         help: "Host name or IP address at which clients and other nodes reach this node. If unset, the listen addresses are used.",
         set: |settings, text| optional(text, host).map(|host| settings.advertise = host),
         get: |settings| settings.advertise.clone().unwrap_or_default(),
+        quoted: true,
+    },
+    Setting {
+        name: "advertise_ports",
+        value: "PORT=PORT,…",
+        default: "",
+        help: "Ports at which others reach the listening ports, if a NAT or a container runtime translates them: `6379=16379,26379=36379`.",
+        set: |settings, text| port_pairs(text).map(|pairs| settings.advertise_ports = pairs),
+        get: |settings| show_port_pairs(&settings.advertise_ports),
         quoted: true,
     },
     Setting {

@@ -146,7 +146,7 @@ fn a_claimed_node_with_data_of_its_own_serves_nothing_and_keeps_that_data() {
     }
     assert!(claimed.http("PUT /v0/entity?id=new", b"1").status >= 500);
     assert!(claimed.http("GET /v0/entities?start=a", b"").status >= 500);
-    assert!(matches!(crate::sentinel::primary_of(&claimed, "mymaster"), Reply::Error(_)));
+    assert!(crate::sentinel::closes_when_asked(&claimed));
 
     others.into_iter().chain([claimed]).for_each(Node::kill);
     let kept = cluster.start_with(0, &[]);

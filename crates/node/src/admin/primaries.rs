@@ -33,6 +33,8 @@ pub struct SentinelNode {
     pub resp: Option<String>,
     /// `host:port` of another node's Sentinel listener, if it has announced one.
     pub sentinel: Option<String>,
+    /// `host:port` of the node's listener that reports the role of a replica, if it has one.
+    pub resp_replica: Option<String>,
     /// Whether the node's heartbeats arrive.
     pub is_running: bool,
     /// Whether the node is this one, or is connected to it. When a process dies, this is known first.
@@ -62,6 +64,7 @@ impl Node {
                     id,
                     resp: None,
                     sentinel: None,
+                    resp_replica: None,
                     is_running: true,
                     is_connected: true,
                 }],
@@ -82,11 +85,13 @@ impl Node {
             let node = stores.iter().position(|known| *known == store).unwrap_or_default();
             Primary { namespace: info.name, node, epoch }
         };
+        let mut nodes: Vec<_> =
+            stores.iter().map(|store| describe(cluster, &map, *store, running.contains(store))).collect();
+        if let (Some(own), Some(settings)) = (nodes.first_mut(), &self.settings().cluster) {
+            own.resp_replica = Some(settings.resp_replica.clone()).filter(|address| !address.is_empty());
+        }
         Primaries {
-            nodes: stores
-                .iter()
-                .map(|store| describe(cluster, &map, *store, running.contains(store)))
-                .collect(),
+            nodes,
             primaries: namespaces.map(primary).collect(),
             is_current: map.nodes.contains_key(&cluster.me)
                 && self.reaches_majority()
@@ -108,6 +113,7 @@ fn describe(cluster: &Cluster, map: &Map, store: StoreId, is_running: bool) -> S
         id: node_id(store),
         resp: map.nodes.get(&store).map(|row| row.info.resp.clone()),
         sentinel: cluster.control.sentinel_address(store).filter(|_| store != cluster.me),
+        resp_replica: cluster.control.resp_replica_address(store),
         is_running,
         is_connected: store == cluster.me || cluster.transport.is_up(store),
     }

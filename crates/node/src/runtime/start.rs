@@ -339,6 +339,7 @@ fn control_parts(
         bootstrap,
         is_empty,
         sentinel: settings.sentinel.clone(),
+        resp_replica: settings.resp_replica.clone(),
         synced_at_open,
         stress: local.settings.stress,
         eager_planner: local.settings.eager_planner,

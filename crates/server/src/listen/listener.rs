@@ -44,7 +44,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(20);
 pub struct BindError {
     /// The requested address.
     pub address: SocketAddr,
-    /// The setting with this address: `resp`, `resp_cluster`, `sentinel` or `http`.
+    /// The setting with this address: `resp`, `resp_cluster`, `resp_replica`, `sentinel` or `http`.
     pub setting: &'static str,
     /// The system's error.
     pub source: io::Error,
@@ -71,15 +71,17 @@ impl Server {
         };
         let (resp_address, resp) = listen(settings.resp, "resp")?;
         let cluster = settings.resp_cluster.map(|address| listen(address, "resp_cluster")).transpose()?;
+        let replica = settings.resp_replica.map(|address| listen(address, "resp_replica")).transpose()?;
         let sentinel = settings.sentinel.map(|address| listen(address, "sentinel")).transpose()?;
         let http = settings.http.map(|address| listen(address, "http")).transpose()?;
         let mut settings = settings.clone();
         settings.resp = resp_address;
         settings.http = http.as_ref().map(|(address, _)| *address);
         settings.resp_cluster = cluster.as_ref().map(|(address, _)| *address);
+        settings.resp_replica = replica.as_ref().map(|(address, _)| *address);
         settings.sentinel = sentinel.as_ref().map(|(address, _)| *address);
         let of = |bound: Option<(SocketAddr, TcpListener)>| bound.map(|(_, listener)| listener);
-        let listeners = [Some(resp), of(cluster), of(sentinel), of(http)];
+        let listeners = [Some(resp), of(cluster), of(replica), of(sentinel), of(http)];
         Ok(Bound {
             settings: LiveSettings::new(settings),
             listeners,
@@ -96,8 +98,9 @@ impl Server {
 /// A server that listens but does not serve yet: connections wait in the backlog.
 pub struct Bound {
     settings: LiveSettings,
-    /// The listeners for the Redis protocol, for Redis Cluster clients, for Sentinel clients, and for HTTP.
-    listeners: [Option<TcpListener>; 4],
+    /// The listeners for the Redis protocol, for Redis Cluster clients, for clients of replicas, for Sentinel
+    /// clients, and for HTTP.
+    listeners: [Option<TcpListener>; 5],
     shutdown: ShutdownHandle,
     tidy: Option<fn()>,
     reopen: AuditReopen,
@@ -115,6 +118,11 @@ impl Bound {
     /// The address for cluster clients, with the actual port.
     pub fn resp_cluster_address(&self) -> Option<SocketAddr> {
         self.settings.now().resp_cluster
+    }
+
+    /// The address for clients that expect a replica, with the actual port.
+    pub fn resp_replica_address(&self) -> Option<SocketAddr> {
+        self.settings.now().resp_replica
     }
 
     /// The address for Sentinel clients, with the actual port.
@@ -212,12 +220,12 @@ impl Bound {
 /// Accepts connections until the server stops. Dropping `threads` ends the worker threads.
 async fn accept_all(
     shared: &Arc<Shared>,
-    listeners: [Option<TcpListener>; 4],
+    listeners: [Option<TcpListener>; 5],
     threads: Vec<mpsc::Sender<Arrival>>,
 ) -> io::Result<()> {
-    let [resp, cluster, sentinel, http] =
+    let [resp, cluster, replica, sentinel, http] =
         listeners.map(|listener| listener.map(tokio::net::TcpListener::from_std).transpose());
-    let (resp, cluster, sentinel, http) = (resp?, cluster?, sentinel?, http?);
+    let (resp, cluster, replica, sentinel, http) = (resp?, cluster?, replica?, sentinel?, http?);
     let mut sweep = tokio::time::interval(SWEEP_EVERY);
     let mut next = 0;
     let probes = Arc::new(Semaphore::new(http::probes::CONNECTIONS_MAX));
@@ -233,6 +241,7 @@ async fn accept_all(
         let (accepted, endpoint) = tokio::select! {
             accepted = accept_some(resp.as_ref()) => (accepted, Endpoint::Resp),
             accepted = accept_some(cluster.as_ref()) => (accepted, Endpoint::RespCluster),
+            accepted = accept_some(replica.as_ref()) => (accepted, Endpoint::RespReplica),
             accepted = accept_some(sentinel.as_ref()) => (accepted, Endpoint::Sentinel),
             accepted = accept_some(http.as_ref()) => (accepted, Endpoint::Http),
             _ = sweep.tick() => {

@@ -149,7 +149,7 @@ fn take(
     let account = shared.memory.account(peer);
     let reservation = Reservation::new(&shared.memory, &account);
     match endpoint {
-        Endpoint::Resp | Endpoint::RespCluster | Endpoint::Sentinel => {
+        Endpoint::Resp | Endpoint::RespReplica | Endpoint::RespCluster | Endpoint::Sentinel => {
             let client = shared.clients.open(Arc::clone(&account), descriptor, local_address, endpoint);
             let known = Arc::clone(&client);
             let task = tasks.spawn(async move {

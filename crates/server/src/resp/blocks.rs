@@ -5,7 +5,6 @@
 //! forwarded, each block becomes [one command](kvorum_model::as_block), and `PUBLISH` stays on this node.
 
 use super::pipeline::Pipeline;
-use crate::base::endpoint::Endpoint;
 use crate::session::publish;
 use kvorum_model::{
     Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, as_block, can_be_block, cross_database_spec,
@@ -90,7 +89,7 @@ impl Pipeline {
     fn may_defer(&self) -> bool {
         let session = &self.session;
         session.shared.node.forwards_in_calls()
-            && session.client.endpoint == Endpoint::Resp
+            && session.client.endpoint.is_plain_resp()
             && session.namespace.mode() == Mode::Strong
             && session.is_plain()
             && self.refusal.is_none()

@@ -1,6 +1,6 @@
 //! `SENTINEL …`, and the replies to `ROLE` and `INFO` on the Sentinel listener.
 
-use super::services::{Address, Service};
+use super::services::{Address, Service, is_usable};
 use crate::status::info::REDIS_VERSION;
 use kvorum_model::{Args, ErrorReply, Reply};
 use kvorum_node::{Primaries, SentinelNode};
@@ -10,6 +10,9 @@ use std::fmt::Write as _;
 /// value.
 const DOWN_AFTER_MS: &str = "1000";
 
+/// The code of the error of a node that does not know the current primaries.
+pub(super) const NO_QUORUM: &str = "NOQUORUM";
+
 const HELP: [&str; 8] = [
     "SENTINEL <subcommand> [<arg> ...]. Subcommands are:",
     "CKQUORUM <name>: check that a failover is possible.",
@@ -17,7 +20,7 @@ const HELP: [&str; 8] = [
     "MASTER <name>: describe the primary.",
     "MASTERS: describe the primaries of all namespaces.",
     "MYID: return the id of this node.",
-    "REPLICAS <name>: return an empty list, because every node accepts writes.",
+    "REPLICAS <name>: describe the nodes other than the primary.",
     "SENTINELS <name>: describe the other nodes that have a Sentinel listener.",
 ];
 
@@ -52,10 +55,9 @@ impl Directory {
         match subcommand.as_str() {
             "help" => Ok(Reply::Array(HELP.map(|line| Reply::Simple(line.into())).into())),
             "myid" => Ok(Reply::bulk(self.own_id())),
-            // An error makes the client ask the next sentinel.
-            _ if !self.state.is_current => Err(ErrorReply::new(
-                "NOQUORUM this node cannot reach a majority of its cluster: ask another sentinel",
-            )),
+            _ if !self.state.is_current => {
+                Err(ErrorReply::new(format!("{NO_QUORUM} this node cannot reach a majority of its cluster")))
+            }
             "masters" => Ok(Reply::Array(self.services.iter().map(|service| self.master(service)).collect())),
             subcommand => self.about_service(subcommand, args.at(2)),
         }
@@ -71,13 +73,16 @@ impl Directory {
             }
             ("master", Some(service)) => self.master(service),
             ("sentinels", _) => Reply::Array(self.other_sentinels().map(sentinel).collect()),
-            ("ckquorum", _) => {
+            ("replicas" | "slaves", Some(service)) => {
+                let replica = |(node, address)| replica(service, node, &address);
+                Reply::Array(service.replicas(&self.state).map(replica).collect())
+            }
+            _ => {
                 let usable = self.state.nodes.iter().filter(|node| node.is_running).count();
                 let text =
                     format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
                 Reply::Simple(text.into())
             }
-            _ => Reply::Array(Vec::new()),
         })
     }
 
@@ -96,13 +101,13 @@ impl Directory {
         );
         let (status, sentinels) =
             (if self.state.is_current { "ok" } else { "odown" }, self.other_sentinels().count() + 1);
-        for (number, Service { name, address: Address { host, port }, .. }) in
-            self.services.iter().enumerate()
-        {
+        for (number, service) in self.services.iter().enumerate() {
+            let Service { name, address: Address { host, port }, .. } = service;
+            let replicas = service.replicas(&self.state).count();
             // Writing to a `String` cannot fail.
             let _ = write!(
                 text,
-                "master{number}:name={name},status={status},address={host}:{port},slaves=0,sentinels={sentinels}\r\n"
+                "master{number}:name={name},status={status},address={host}:{port},slaves={replicas},sentinels={sentinels}\r\n"
             );
         }
         Reply::Verbatim(text)
@@ -118,13 +123,14 @@ impl Directory {
 
     fn master(&self, service: &Service) -> Reply {
         let (epoch, others) = (service.epoch.to_string(), self.other_sentinels().count().to_string());
+        let replicas = service.replicas(&self.state).count().to_string();
         let quorum = (self.state.nodes.len() / 2 + 1).to_string();
         let details = [
             ("info-refresh", "0"),
             ("role-reported", "master"),
             ("role-reported-time", "0"),
             ("config-epoch", &epoch),
-            ("num-slaves", "0"),
+            ("num-slaves", &replicas),
             ("num-other-sentinels", &others),
             ("quorum", &quorum),
             ("failover-timeout", "5000"),
@@ -134,13 +140,30 @@ impl Directory {
     }
 }
 
+fn replica(service: &Service, node: &SentinelNode, address: &Address) -> Reply {
+    let (flags, link) = if is_usable(node) { ("slave", "ok") } else { ("s_down,slave,disconnected", "err") };
+    let details = [
+        ("info-refresh", "0"),
+        ("role-reported", "slave"),
+        ("role-reported-time", "0"),
+        ("master-link-down-time", "0"),
+        ("master-link-status", link),
+        ("master-host", &service.address.host),
+        ("master-port", &service.address.port),
+        ("slave-priority", "100"),
+        ("slave-repl-offset", "0"),
+        ("replica-announced", "1"),
+    ];
+    instance(&format!("{}:{}", address.host, address.port), address, &node.id, flags, &details)
+}
+
 fn sentinel((node, address): (&SentinelNode, Address)) -> Reply {
     let flags = if node.is_running { "sentinel" } else { "s_down,sentinel" };
     let details = [("last-hello-message", "0"), ("voted-leader", "?"), ("voted-leader-epoch", "0")];
     instance(&node.id, &address, &node.id, flags, &details)
 }
 
-/// Describes a primary or a sentinel. The timers of Redis' own monitoring are always zero; some clients
+/// Describes a primary, a replica or a sentinel. The timers of Redis' own monitoring are always zero; some clients
 /// require the fields.
 fn instance(name: &str, address: &Address, id: &str, flags: &str, details: &[(&'static str, &str)]) -> Reply {
     let common = [

@@ -1,6 +1,6 @@
 //! A connection to the Sentinel listener.
 
-use super::commands::Directory;
+use super::commands::{Directory, NO_QUORUM};
 use super::events::Event;
 use super::services;
 use super::subscriptions::{Push, Subscriptions};
@@ -126,6 +126,12 @@ impl Connection {
         if let Err(error) = self.dispatch(args).await {
             if error.code() == "WRONGPASS" {
                 tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
+            }
+            // Many clients fail at an error reply, but all ask the next sentinel if the connection breaks.
+            let asks_for_quorum = args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"ckquorum"));
+            if matches!(error.code(), NO_QUORUM | "LOADING") && !asks_for_quorum {
+                self.session.closing = true;
+                return Ok(());
             }
             self.reply(&Reply::Error(error));
         }

@@ -1,11 +1,11 @@
 //! Watches the primaries, and notifies Sentinel clients when they should reconnect.
 
-use super::services::{self, Address, Service};
+use super::services::{self, Address, Service, is_usable};
 use crate::base::endpoint::Endpoint;
 use crate::base::time;
 use crate::shared::Shared;
-use kvorum_node::{Mode, Primaries};
-use std::collections::BTreeMap;
+use kvorum_node::{Mode, Primaries, SentinelNode};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,43 +38,74 @@ impl Default for Events {
     }
 }
 
-/// The primaries as they were last announced, by the name of their service.
+/// The primaries and replicas as they were last announced.
 #[derive(Default)]
 struct Announced {
+    /// The primary of each service, by the name of the service.
     primaries: BTreeMap<String, Service>,
-    /// The previous primary of each service, while it is reported as down.
-    down: BTreeMap<String, Service>,
+    /// The previous primaries that are reported as down, by the name of the service and the id of the node.
+    down: BTreeMap<(String, String), Service>,
+    /// The ids of the nodes that were usable.
+    usable: BTreeSet<String>,
 }
 
 impl Announced {
     /// Records the current primary of each Sentinel master name, and returns the events, such as
-    /// `+switch-master`, that announce the changes.
-    fn update(&mut self, services: Vec<Service>, state: &Primaries) -> Vec<Event> {
+    /// `+switch-master`, that announce the changes. `stood_in_for` are the namespaces for which this node may have
+    /// named itself since the last announcement.
+    fn update(
+        &mut self,
+        services: Vec<Service>,
+        state: &Primaries,
+        stood_in_for: &BTreeSet<String>,
+    ) -> Vec<Event> {
         let (mut events, before) = (Vec::new(), std::mem::take(&mut self.primaries));
         for service in services {
-            if let Some(old) = before.get(&service.name).filter(|old| old.address != service.address) {
+            let announced = before.get(&service.name).cloned();
+            let stand_in = stood_in_for.contains(&service.namespace).then(|| with_own_node(&service, state));
+            for old in
+                announced.into_iter().chain(stand_in.flatten()).filter(|old| old.address != service.address)
+            {
                 let Address { host, port } = &service.address;
                 let text = format!("{} {} {} {host} {port}", old.name, old.address.host, old.address.port);
                 // Some clients react only to `+sdown`, so it is sent even if the old primary still runs.
-                events.push(about("+sdown", old));
+                events.push(about("+sdown", &old));
                 events.push(Event { channel: "+switch-master", namespace: old.namespace.clone(), text });
-                self.down.insert(old.name.clone(), old.clone());
+                self.down.insert((old.name.clone(), old.primary.id.clone()), old);
             }
+            let has_changed = |node: &SentinelNode| is_usable(node) != self.usable.contains(&node.id);
+            let changed = service.replicas(state).filter(|(node, _)| has_changed(node));
+            events.extend(changed.map(|(node, address)| about_replica(&service, node, &address)));
             self.primaries.insert(service.name.clone(), service);
         }
-        self.down.retain(|name, old| {
-            let node = state.nodes.iter().find(|node| node.id == old.primary.id);
-            let is_back = node.is_some_and(|node| node.is_running && node.is_connected);
+        self.usable = state.nodes.iter().filter(|node| is_usable(node)).map(|node| node.id.clone()).collect();
+        self.down.retain(|(name, id), old| {
+            let is_back = self.usable.contains(id);
             events.extend(is_back.then(|| about("-sdown", old)));
-            node.is_some() && !is_back && self.primaries.contains_key(name)
+            !is_back && state.nodes.iter().any(|node| node.id == *id) && self.primaries.contains_key(name)
         });
         events
     }
 }
 
+/// Returns `service` with this node as its primary.
+fn with_own_node(service: &Service, state: &Primaries) -> Option<Service> {
+    let own = state.nodes.first()?;
+    Some(Service { primary: own.clone(), address: Address::parse(own.resp.as_ref()?), ..service.clone() })
+}
+
 fn about(channel: &'static str, service: &Service) -> Event {
     let text = format!("master {} {} {}", service.name, service.address.host, service.address.port);
     Event { channel, namespace: service.namespace.clone(), text }
+}
+
+fn about_replica(service: &Service, node: &SentinelNode, Address { host, port }: &Address) -> Event {
+    let (name, primary) = (&service.name, &service.address);
+    Event {
+        channel: if is_usable(node) { "-sdown" } else { "+sdown" },
+        namespace: service.namespace.clone(),
+        text: format!("slave {host}:{port} {host} {port} @ {name} {} {}", primary.host, primary.port),
+    }
 }
 
 /// Runs until the server ends. Returns at once if there is no Sentinel listener or no cluster.
@@ -89,7 +120,8 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         if state.is_current {
             current_at = Some(time::now());
             let services = services::list(&state, &shared.settings(), Ipv4Addr::LOCALHOST.into());
-            let events = announced.update(services, &state);
+            let events =
+                announced.update(services, &state, &shared.sentinel_failover.end_standing_in(&state));
             if !events.is_empty() {
                 // Sending fails only if no client is connected.
                 let _ = shared.sentinel_events.0.send(events.into());
@@ -106,7 +138,9 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 fn disconnect_clients(shared: &Shared) {
     let mut clients = shared.clients.list();
     clients.retain(|client| {
-        client.endpoint == Endpoint::Resp && client.facts.lock().namespace.mode() == Mode::Strong
+        let is_strong = || client.facts.lock().namespace.mode() == Mode::Strong;
+        // A subscriber of this sentinel would miss the changes that the other nodes make.
+        client.endpoint == Endpoint::Sentinel || client.endpoint.is_plain_resp() && is_strong()
     });
     clients.iter().for_each(|client| client.kill());
     tracing::warn!(

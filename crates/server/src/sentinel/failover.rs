@@ -7,6 +7,7 @@
 use crate::base::time;
 use kvorum_node::{Node, Primaries, SentinelNode};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -16,16 +17,20 @@ const SUCCESSOR_WITHIN: Duration = Duration::from_millis(800);
 
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
-/// The time since which some primary has been disconnected from this node, if one is.
 #[derive(Default)]
-pub(crate) struct Failover(Mutex<Option<Instant>>);
+pub(crate) struct Failover {
+    /// The time since which some primary has been disconnected from this node, if one is.
+    lost_since: Mutex<Option<Instant>>,
+    /// The namespaces for which this node has named itself in place of the primary, and has not revoked that.
+    stood_in_for: Mutex<BTreeSet<String>>,
+}
 
 impl Failover {
     /// Records whether a primary is disconnected, and returns whether it is still worth waiting for a new
     /// one.
     pub(super) fn observe(&self, state: &Primaries) -> bool {
         let is_lost = state.primaries.iter().any(|primary| !is_connected(&state.nodes, primary.node));
-        let mut since = self.0.lock();
+        let mut since = self.lost_since.lock();
         *since = (is_lost && state.is_current).then(|| since.unwrap_or_else(time::now));
         since.is_some_and(|since| since.elapsed() < SUCCESSOR_WITHIN)
     }
@@ -42,8 +47,19 @@ impl Failover {
         {
             // The list of nodes begins with this one.
             primary.node = 0;
+            self.stood_in_for.lock().insert(primary.namespace.clone());
         }
         state
+    }
+
+    /// Returns the namespaces for which this node has stood in, and whose primaries it reaches again.
+    pub(super) fn end_standing_in(&self, state: &Primaries) -> BTreeSet<String> {
+        let is_lost = |namespace: &String| {
+            let mut primaries = state.primaries.iter();
+            primaries
+                .any(|primary| primary.namespace == *namespace && !is_connected(&state.nodes, primary.node))
+        };
+        self.stood_in_for.lock().extract_if(.., |namespace| !is_lost(namespace)).collect()
     }
 }
 

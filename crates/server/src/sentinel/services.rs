@@ -3,7 +3,7 @@
 
 use crate::settings::ServerSettings;
 use kvorum_node::{Primaries, SentinelNode};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// A host and a port, which Sentinel's replies list separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +30,24 @@ pub(super) struct Service {
     pub(super) epoch: u64,
 }
 
+impl Service {
+    /// Returns the nodes other than the primary, with the addresses for clients that want a replica.
+    pub(super) fn replicas<'s>(
+        &'s self,
+        state: &'s Primaries,
+    ) -> impl Iterator<Item = (&'s SentinelNode, Address)> {
+        let others = state.nodes.iter().filter(|node| node.id != self.primary.id);
+        others.filter_map(|node| {
+            Some((node, Address::parse(node.resp_replica.as_ref().or(node.resp.as_ref())?)))
+        })
+    }
+}
+
+/// Returns whether clients can be sent to a node.
+pub(super) fn is_usable(node: &SentinelNode) -> bool {
+    node.is_running && node.is_connected
+}
+
 /// Lists the master names that Sentinel clients can ask for, each with its primary. `reached_at` is the
 /// address to which the client has connected. It stands in for the host of a standalone node that listens on
 /// all addresses.
@@ -37,8 +55,8 @@ pub(super) fn list(state: &Primaries, settings: &ServerSettings, reached_at: IpA
     let own_address = || {
         let ip =
             if settings.resp.ip().is_unspecified() { reached_at.to_canonical() } else { settings.resp.ip() };
-        let host = settings.advertise.clone().unwrap_or_else(|| ip.to_string());
-        Address::parse(&format!("{host}:{}", settings.resp.port()))
+        let (host, port) = settings.advertised(SocketAddr::new(ip, settings.resp.port()));
+        Address::parse(&format!("{host}:{port}"))
     };
     let all = state.primaries.iter().filter_map(|primary| {
         let node = state.nodes.get(primary.node)?;

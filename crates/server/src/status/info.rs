@@ -225,7 +225,15 @@ fn stats(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
 
 fn replication(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let offset = about.figures.engine.iter().find(|(name, _)| *name == "visible_sequence");
-    write!(out, "role:master\r\nconnected_slaves:0\r\nmaster_failover_state:no-failover\r\n")?;
+    if about.endpoint == Endpoint::RespReplica {
+        let settings = about.shared.settings();
+        let (host, port) = settings.advertised(settings.resp);
+        write!(out, "role:slave\r\nmaster_host:{host}\r\nmaster_port:{port}\r\nmaster_link_status:up\r\n")?;
+        write!(out, "master_sync_in_progress:0\r\nslave_read_only:0\r\n")?;
+    } else {
+        write!(out, "role:master\r\n")?;
+    }
+    write!(out, "connected_slaves:0\r\nmaster_failover_state:no-failover\r\n")?;
     // Redis' replication id has 40 digits, a store's id 32.
     write!(out, "master_replid:{:0<40}\r\nmaster_replid2:{:0<40}\r\n", about.figures.store_id, "")?;
     write!(out, "master_repl_offset:{}\r\nsecond_repl_offset:-1\r\n", offset.map_or(0, |(_, at)| *at))

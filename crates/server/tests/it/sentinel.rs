@@ -45,6 +45,15 @@ fn a_standalone_node_is_the_primary_of_every_namespace() {
 }
 
 #[test]
+fn a_sentinel_names_the_advertised_host_and_port() {
+    let (_server, mut client) = start(|settings| {
+        settings.advertise = Some("db.example".to_owned());
+        settings.advertise_ports = (1..=u16::MAX).map(|port| (port, 16379)).collect();
+    });
+    assert_eq!(client.call("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"), "*2|$10|db.example|$5|16379|");
+}
+
+#[test]
 fn the_sentinel_listener_gives_no_access_to_data_or_to_the_messages_of_users() {
     let (server, mut client) = start(|_| {});
     for command in ["SET key 1", "GET key", "PUBLISH news 1", "CONFIG GET *", "CLIENT LIST", "SHUTDOWN"] {

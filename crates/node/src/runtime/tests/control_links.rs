@@ -102,6 +102,7 @@ impl Node {
         let control = Control::start(ControlParts {
             is_empty: empty,
             sentinel: String::new(),
+            resp_replica: String::new(),
             synced_at_open: store.synced(),
             stress: false,
             eager_planner: false,

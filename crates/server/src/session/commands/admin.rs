@@ -1,9 +1,11 @@
 //! Administrative commands.
 
 use crate::acl::UserTable;
+use crate::base::endpoint::Endpoint;
 use crate::clients::Client;
 use crate::session::Session;
 use crate::session::replies::Replies;
+use crate::settings::ServerSettings;
 use crate::status::hot_keys;
 use crate::status::report;
 use bytes::Bytes;
@@ -17,6 +19,17 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 /// Longest `CLIENT PAUSE`: a day.
 const PAUSE_MS_MAX: i64 = 86_400_000;
+
+/// Returns the reply to `ROLE`. The listener for replica clients names the node's ordinary listener as its primary.
+fn role(endpoint: Endpoint, settings: &ServerSettings, offset: i64) -> Reply {
+    let offset = Reply::Integer(offset);
+    if endpoint != Endpoint::RespReplica {
+        return Reply::Array(vec![Reply::text("master"), offset, Reply::Array(Vec::new())]);
+    }
+    let (host, port) = settings.advertised(settings.resp);
+    let (host, port) = (Reply::bulk(host), Reply::Integer(port.into()));
+    Reply::Array(vec![Reply::text("slave"), host, port, Reply::text("connected"), offset])
+}
 
 impl Session {
     /// Executes an administrative command.
@@ -56,7 +69,7 @@ impl Session {
                 let offset =
                     shared.node.stats().engine.into_iter().find(|(name, _)| *name == "visible_sequence");
                 let offset = offset.map_or(0, |(_, at)| i64::try_from(at).unwrap_or(i64::MAX));
-                Reply::Array(vec![Reply::text("master"), Reply::Integer(offset), Reply::Array(Vec::new())])
+                role(self.client.endpoint, &shared.settings(), offset)
             }
             C::ConfigResetStat => {
                 shared.counters.reset();

@@ -103,13 +103,14 @@ impl Session {
     }
 
     fn greeting(&self) -> Reply {
+        let role = if self.client.endpoint == Endpoint::RespReplica { "replica" } else { "master" };
         Reply::Map(vec![
             (Reply::text("server"), Reply::text("redis")),
             (Reply::text("version"), Reply::text(REDIS_VERSION)),
             (Reply::text("proto"), Reply::Integer(i64::from(self.protocol.number()))),
             (Reply::text("id"), Reply::Integer(i64::try_from(self.client.id).unwrap_or(i64::MAX))),
             (Reply::text("mode"), Reply::text(self.client.endpoint.redis_mode())),
-            (Reply::text("role"), Reply::text("master")),
+            (Reply::text("role"), Reply::text(role)),
             (Reply::text("modules"), Reply::Array(Vec::new())),
             (Reply::text("kvorum_version"), Reply::text(env!("CARGO_PKG_VERSION"))),
         ])
