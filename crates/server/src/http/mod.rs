@@ -92,8 +92,8 @@ pub(crate) async fn serve(
             Ok::<_, Infallible>(kvorum_node::offload::allow(answer).await)
         }
     });
-    let connection =
-        protocol().serve_connection(TokioIo::new(WriteTimeout::new(stream, WRITES_WITHIN)), service);
+    let stream = WriteTimeout::new(stream, WRITES_WITHIN).reporting_to(Arc::clone(&account));
+    let connection = protocol().serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,

@@ -1,9 +1,10 @@
 //! Memory that connections use: unexecuted input, unsent replies, HTTP bodies.
 //!
 //! A connection that waits for its next command uses none, so ordinary clients cost nothing here.
-//! At the limit connections wait for each other; if no memory is released for a while, the largest
-//! user is disconnected.
+//! At the limit connections wait for each other, and clients that do not release their memory are
+//! [disconnected](eviction).
 
+mod eviction;
 pub(crate) mod expected;
 pub(crate) mod reading;
 
@@ -19,7 +20,7 @@ use std::sync::atomic::{
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// The memory limit for all client connections together, in sixteenths of the node's memory budget.
 pub(crate) const MEMORY_SIXTEENTHS: u64 = 3;
@@ -28,12 +29,8 @@ pub(crate) const MEMORY_SIXTEENTHS: u64 = 3;
 /// shared limit.
 const SOLE_USER_DIVISOR: u64 = 16;
 
-/// How long connections wait for memory before the largest user is disconnected.
+/// How long a client may stall, and how long memory may remain unreleased, before a shortage disconnects a client.
 pub(crate) const EVICTION_DELAY: Duration = Duration::from_secs(1);
-
-/// The maximum time for which a shortage of memory disconnects no client while a reply is being read from the
-/// disk. Such a read releases its memory by itself, unless the disk is very slow.
-const SPARED_FOR: Duration = Duration::from_secs(10);
 
 /// The minimum size of a reservation that counts towards the memory limit. Most requests and replies are
 /// smaller.
@@ -53,6 +50,8 @@ pub(crate) struct Memory {
     held_bytes: AtomicU64,
     /// Connections that wait for memory.
     waiting: AtomicUsize,
+    /// The bytes that these connections wait for.
+    wanted_bytes: AtomicU64,
     relieved: Notify,
     /// Lets waiting connections continue in the order of their arrival.
     queue: tokio::sync::Mutex<()>,
@@ -60,6 +59,8 @@ pub(crate) struct Memory {
     /// The memory accounts, by id, of the connections that have reserved memory since they were opened.
     accounts: Mutex<BTreeMap<u64, Arc<Account>>>,
     closed_at: Mutex<Option<Instant>>,
+    /// The time of the last search for stalled clients.
+    searched_at: Mutex<Option<Instant>>,
     /// The time since which disconnecting a client to free memory has been deferred, because a reply was
     /// being fetched.
     spared_since: Mutex<Option<Instant>>,
@@ -96,6 +97,8 @@ pub(crate) struct Account {
     pending_reply_bytes: AtomicUsize,
     /// Whether the connection waits for memory.
     waits: AtomicBool,
+    /// The time of the client's last progress, while the server waits for it to read or to send.
+    stalled_since: Mutex<Option<Instant>>,
     task: Mutex<Option<AbortHandle>>,
     /// Whether other connections are closed before this one (`CLIENT NO-EVICT`).
     is_spared: AtomicBool,
@@ -160,6 +163,11 @@ impl Account {
         self.is_spared.store(is_spared, Relaxed);
     }
 
+    /// Records that the server waits for the client, which has made no progress `since` then, or that it does not.
+    pub(crate) fn set_stalled(&self, since: Option<Instant>) {
+        *self.stalled_since.lock() = since;
+    }
+
     /// Stores the task that serves the connection, so that it can be aborted.
     pub(crate) fn set_task(&self, task: AbortHandle) {
         *self.task.lock() = Some(task);
@@ -189,11 +197,13 @@ impl Memory {
             counters,
             held_bytes: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
+            wanted_bytes: AtomicU64::new(0),
             relieved: Notify::new(),
             queue: tokio::sync::Mutex::new(()),
             next_id: AtomicU64::new(0),
             accounts: Mutex::default(),
             closed_at: Mutex::default(),
+            searched_at: Mutex::default(),
             spared_since: Mutex::default(),
             report_usage: Box::new(report_usage),
             lent_steps: AtomicU64::new(0),
@@ -302,6 +312,7 @@ impl Memory {
             pending_reply_bytes: AtomicUsize::new(0),
             traffic: Default::default(),
             waits: AtomicBool::new(false),
+            stalled_since: Mutex::default(),
             task: Mutex::default(),
             is_spared: AtomicBool::new(false),
             is_listed: AtomicBool::new(false),
@@ -314,7 +325,7 @@ impl Memory {
         if bytes < COUNTED_BYTES_MIN as u64 || self.has_room(bytes) {
             return;
         }
-        let _waiting = WaitGuard::new(self, None);
+        let _waiting = WaitGuard::new(self, None, bytes);
         let _first = self.queue.lock().await;
         self.until(|| self.has_room(bytes)).await;
     }
@@ -328,7 +339,7 @@ impl Memory {
             self.has_room(bytes) || releasable <= self.bytes_max / SOLE_USER_DIVISOR
         };
         if bytes >= COUNTED_BYTES_MIN as u64 && !has_room() {
-            let _waiting = WaitGuard::new(self, None);
+            let _waiting = WaitGuard::new(self, None, bytes);
             let _first = self.queue.lock().await;
             self.until(has_room).await;
         }
@@ -344,7 +355,7 @@ impl Memory {
             others == 0 || others + bytes <= self.bytes_max
         };
         if !has_room() {
-            let _waiting = WaitGuard::new(self, Some(account));
+            let _waiting = WaitGuard::new(self, Some(account), bytes);
             let _first = self.queue.lock().await;
             self.until(has_room).await;
         }
@@ -353,7 +364,7 @@ impl Memory {
 
     /// Waits until the limit shared by all connections lets the connection of `account` use more memory.
     pub(crate) async fn until_released(&self, account: &Account) {
-        let _waiting = WaitGuard::new(self, None);
+        let _waiting = WaitGuard::new(self, None, 0);
         while self.is_full_for(account) {
             let relieved = self.relieved.notified();
             if self.is_full_for(account) {
@@ -363,10 +374,11 @@ impl Memory {
     }
 
     /// Admission control for a connection that uses no memory yet: waits while the limit is
-    /// reached.
+    /// reached. It does not queue behind large requests, which may have to wait much longer.
     pub(crate) async fn admission(&self) {
         if self.is_full() {
-            self.room(COUNTED_BYTES_MIN as u64).await;
+            let _waiting = WaitGuard::new(self, None, COUNTED_BYTES_MIN as u64);
+            self.until(|| !self.is_full()).await;
         }
     }
 
@@ -374,56 +386,9 @@ impl Memory {
     /// so that it can finish and release its memory.
     pub(crate) async fn wait_below_limit(&self, account: &Account) {
         if self.held_bytes() > self.bytes_max {
-            let _waiting = WaitGuard::new(self, Some(account));
+            let _waiting = WaitGuard::new(self, Some(account), 0);
             self.until(|| self.held_bytes() <= self.bytes_max || self.holds_most(account)).await;
         }
-    }
-
-    async fn until(&self, is_relieved: impl Fn() -> bool) {
-        while !is_relieved() {
-            let relieved = self.relieved.notified();
-            if !is_relieved() && timeout(EVICTION_DELAY, relieved).await.is_err() {
-                self.evict_largest();
-            }
-        }
-    }
-
-    /// Disconnects the client with the largest memory use, at most one in [`EVICTION_DELAY`], since
-    /// its memory is released a moment later.
-    pub(crate) fn evict_largest(&self) {
-        let now = crate::base::time::now();
-        let mut closed_at = self.closed_at.lock();
-        if closed_at.is_some_and(|at| now.duration_since(at) < EVICTION_DELAY) {
-            return;
-        }
-        let accounts = self.accounts.lock();
-        if accounts.values().any(|account| account.is_gathering()) {
-            let since = *self.spared_since.lock().get_or_insert(now);
-            if now.duration_since(since) < SPARED_FOR {
-                return;
-            }
-        }
-        let is_open = |account: &&Arc<Account>| {
-            account.own_bytes() > 0 && !account.is_spared() && account.task.lock().is_some()
-        };
-        let open = accounts.values().filter(is_open);
-        let most = open.max_by_key(|account| account.own_bytes());
-        let Some((account, task)) = most.and_then(|account| Some((account, account.task.lock().take()?)))
-        else {
-            return;
-        };
-        *closed_at = Some(now);
-        *self.spared_since.lock() = None;
-        counters::add(&self.counters.closed_over_limit, 1);
-        tracing::warn!(
-            event = "client_closed",
-            "closed the connection of {}: it was the largest user of client memory, with {} of {} bytes; the limit is {}",
-            account.peer,
-            account.held_bytes.load(Relaxed),
-            self.held_bytes(),
-            self.bytes_max
-        );
-        task.abort();
     }
 }
 
@@ -431,21 +396,25 @@ impl Memory {
 struct WaitGuard<'m> {
     memory: &'m Memory,
     account: Option<&'m Account>,
+    bytes: u64,
 }
 
 impl<'m> WaitGuard<'m> {
-    fn new(memory: &'m Memory, account: Option<&'m Account>) -> WaitGuard<'m> {
+    fn new(memory: &'m Memory, account: Option<&'m Account>, bytes: u64) -> WaitGuard<'m> {
+        let bytes = bytes.min(memory.bytes_max);
+        memory.wanted_bytes.fetch_add(bytes, Relaxed);
         memory.waiting.fetch_add(1, SeqCst);
         if let Some(account) = account {
             account.waits.store(true, Relaxed);
         }
-        WaitGuard { memory, account }
+        WaitGuard { memory, account, bytes }
     }
 }
 
 impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.memory.waiting.fetch_sub(1, SeqCst);
+        self.memory.wanted_bytes.fetch_sub(self.bytes, Relaxed);
         if let Some(account) = self.account {
             account.waits.store(false, Relaxed);
         }

@@ -1,5 +1,6 @@
 //! Tests of the memory limit of connections.
 
+use super::eviction::{SEARCH_EVERY, SPARED_FOR};
 use super::*;
 use std::net::Ipv4Addr;
 
@@ -39,7 +40,7 @@ async fn no_connection_is_closed_while_a_reply_is_read() {
     // A connection that waits for memory is not fetching its reply, so it does not defer disconnections.
     let (_other, next) = reservation(&memory, 60 << 10);
     next.set_task(tokio::spawn(std::future::pending::<()>()).abort_handle());
-    let waiting = WaitGuard::new(&memory, Some(&asker));
+    let waiting = WaitGuard::new(&memory, Some(&asker), 0);
     memory.evict_largest();
     assert!(next.task.lock().is_none());
     drop(waiting);
@@ -104,4 +105,46 @@ async fn the_largest_user_is_closed_if_no_memory_is_released() {
     memory.room(10 << 10).await;
     assert!(stalled.await.unwrap_err().is_cancelled());
     assert_eq!((memory.held_bytes(), closed(&memory)), (40 << 10, 1));
+}
+
+/// Starts clients that hold 5 KiB each until they are disconnected, and that have stalled now.
+fn stalled_clients(memory: &Arc<Memory>, count: usize) {
+    for _ in 0..count {
+        let (held, account) = reservation(memory, 5 << 10);
+        let task = tokio::spawn(async move {
+            let _held = held;
+            std::future::pending::<()>().await;
+        });
+        account.set_task(task.abort_handle());
+        account.set_stalled(Some(Instant::now()));
+    }
+}
+
+/// Regression: one client was disconnected per second, so a request waited for as many seconds as there were stalled
+/// clients.
+#[tokio::test(start_paused = true)]
+async fn as_many_stalled_clients_as_necessary_are_closed_at_once() {
+    let memory = account();
+    let (_reading, reader) = reservation(&memory, 20 << 10);
+    reader.set_task(tokio::spawn(std::future::pending::<()>()).abort_handle());
+    stalled_clients(&memory, 16);
+    let begun = Instant::now();
+    memory.room(60 << 10).await;
+    assert!(begun.elapsed() <= EVICTION_DELAY + SEARCH_EVERY, "{:?} on the paused clock", begun.elapsed());
+    assert_eq!(closed(&memory), 12);
+    assert!(reader.task().is_some(), "the largest user has not stalled");
+}
+
+/// Regression: small commands queued behind a request that waited for much memory.
+#[tokio::test(start_paused = true)]
+async fn a_small_command_does_not_wait_behind_a_large_request() {
+    let memory = account();
+    let (mut held, _) = reservation(&memory, 100 << 10);
+    let small = async { tokio::join!(memory.admission(), async { held.set(90 << 10) }) };
+    tokio::select! {
+        biased;
+        () = memory.room(60 << 10) => panic!("there is no room"),
+        () = tokio::time::sleep(EVICTION_DELAY) => panic!("the small command waits"),
+        _ = small => {}
+    }
 }

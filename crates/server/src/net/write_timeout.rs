@@ -1,9 +1,11 @@
 //! Timeouts for clients: while they read a response, and, after an error, while they still send the
 //! request.
 
+use crate::memory::Account;
 use std::future::Future;
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -25,11 +27,18 @@ pub(crate) struct WriteTimeout<S> {
     /// Set once the sending side is closed and input is being discarded: the timer for a pause in that input,
     /// and the deadline for discarding.
     closing: Option<(Pin<Box<Sleep>>, Instant)>,
+    /// The account that shows whether a write is blocked.
+    account: Option<Arc<Account>>,
 }
 
 impl<S> WriteTimeout<S> {
     pub(crate) fn new(stream: S, within: Duration) -> WriteTimeout<S> {
-        WriteTimeout { stream, within, waiting: None, closing: None }
+        WriteTimeout { stream, within, waiting: None, closing: None, account: None }
+    }
+
+    /// Marks the client of `account` as stalled while a write is blocked.
+    pub(crate) fn reporting_to(self, account: Arc<Account>) -> WriteTimeout<S> {
+        WriteTimeout { account: Some(account), ..self }
     }
 
     fn check_timeout<T>(
@@ -37,6 +46,9 @@ impl<S> WriteTimeout<S> {
         context: &mut Context<'_>,
         done: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
+        if let Some(account) = self.account.as_ref().filter(|_| done.is_pending() != self.waiting.is_some()) {
+            account.set_stalled(done.is_pending().then(crate::base::time::now));
+        }
         if done.is_ready() {
             self.waiting = None;
             return done;

@@ -16,7 +16,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead as _, AsyncWriteExt as _, Interest, ReadBuf};
+use tokio::io::{AsyncRead as _, AsyncWriteExt as _, Interest, ReadBuf, Ready};
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// The number of unsent reply bytes up to which further commands are executed without waiting for the client,
@@ -48,6 +48,10 @@ pub(crate) struct ClientSocket {
     unsent: Pieces<Bytes>,
     /// Time of the last progress in either direction.
     moved_at: Instant,
+    /// Whether the account says that the server waits for the rest of the client's input.
+    awaits_input: bool,
+    /// The time from which a client that does not read is given `STALLED_AFTER`, if that is later than `moved_at`.
+    excused_at: Option<Instant>,
     ahead: Pieces<BytesMut>,
     /// The bytes of input consumed since unsent replies began to queue up for this client.
     taken_bytes: usize,
@@ -104,6 +108,22 @@ impl<B: Buf> Pieces<B> {
     }
 }
 
+/// Marks a client as stalled until it is dropped.
+struct Stalled<'a>(&'a Account);
+
+impl<'a> Stalled<'a> {
+    fn since(account: &'a Account, since: Instant) -> Stalled<'a> {
+        account.set_stalled(Some(since));
+        Stalled(account)
+    }
+}
+
+impl Drop for Stalled<'_> {
+    fn drop(&mut self) {
+        self.0.set_stalled(None);
+    }
+}
+
 impl ClientSocket {
     pub(crate) fn new(stream: Stream, reservation: Reservation) -> ClientSocket {
         ClientSocket {
@@ -112,6 +132,8 @@ impl ClientSocket {
             held: [0; 5],
             unsent: Pieces::new(),
             moved_at: crate::base::time::now(),
+            awaits_input: false,
+            excused_at: None,
             ahead: Pieces::new(),
             taken_bytes: 0,
             ended: false,
@@ -195,7 +217,7 @@ impl ClientSocket {
     /// Sends replies as the client reads. Returns only on an error.
     async fn send_all(&mut self) -> io::Error {
         while self.unsent.bytes > 0 {
-            if let Err(error) = self.stream.ready(Interest::WRITABLE).await {
+            if let Err(error) = self.ready(Interest::WRITABLE).await {
                 return error;
             }
             if let Err(error) = self.send_on() {
@@ -308,7 +330,7 @@ impl ClientSocket {
     /// A subscriber that does not read is not disconnected here, because its messages have a limit
     /// of their own.
     pub(super) async fn wait_for_subscriber(&mut self, within: Duration) -> io::Result<()> {
-        self.moved_at = crate::base::time::now();
+        self.excused_at = Some(crate::base::time::now());
         match timeout(within, self.until_more()).await {
             Ok(done) => done,
             Err(_) => {
@@ -363,13 +385,13 @@ impl ClientSocket {
             false => Interest::READABLE | Interest::WRITABLE,
         };
         let timeout = if is_full && !self.ended { FULL_FOR } else { STALLED_AFTER };
-        let mut until = self.moved_at + timeout;
+        let mut until = self.idle_since() + timeout;
         if is_pressed {
             until = until.min(crate::base::time::now() + EVICTION_DELAY);
         }
         let ready = tokio::select! {
             biased;
-            ready = timeout_at(until, self.stream.ready(interest)) => ready,
+            ready = timeout_at(until, self.ready(interest)) => ready,
             // Resume receiving as soon as memory is released: the client may not read until its input has
             // been received.
             () = self.memory().until_released(self.reservation.account()), if is_pressed => return Ok(()),
@@ -386,9 +408,19 @@ impl ClientSocket {
         Ok(())
     }
 
+    fn idle_since(&self) -> Instant {
+        self.excused_at.map_or(self.moved_at, |at| at.max(self.moved_at))
+    }
+
+    /// Waits until the socket is ready, and counts as stalled meanwhile.
+    async fn ready(&self, interest: Interest) -> io::Result<Ready> {
+        let _stalled = Stalled::since(self.reservation.account(), self.moved_at);
+        self.stream.ready(interest).await
+    }
+
     /// Fails if there was no progress for `timeout`.
     fn check_stalled(&self, timeout: Duration) -> io::Result<()> {
-        if self.moved_at.elapsed() < timeout {
+        if self.idle_since().elapsed() < timeout {
             self.memory().evict_largest();
             return Ok(());
         }
@@ -452,7 +484,12 @@ impl ClientSocket {
         room: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.ahead.bytes == 0 {
-            ready!(Pin::new(&mut self.stream).poll_read(context, room))?;
+            let read = Pin::new(&mut self.stream).poll_read(context, room);
+            let awaits_input = read.is_pending() && self.held_bytes() > 0;
+            if std::mem::replace(&mut self.awaits_input, awaits_input) != awaits_input {
+                self.reservation.account().set_stalled(awaits_input.then(crate::base::time::now));
+            }
+            ready!(read)?;
             self.taken_bytes += room.filled().len();
             self.count_received(room.filled().len());
             return Poll::Ready(Ok(()));

@@ -1,0 +1,104 @@
+//! Disconnects clients when others wait for their memory.
+//!
+//! Stalled clients go first, as many at once as the waiting connections need, so that the wait does not grow with their
+//! number. If none has stalled and no memory is released either, the largest user goes.
+
+use super::{Account, EVICTION_DELAY, Memory};
+use crate::base::{counters, time};
+use std::cmp::Reverse;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The maximum time for which a shortage of memory disconnects no client while a reply is being read from the
+/// disk. Such a read releases its memory by itself, unless the disk is very slow.
+pub(super) const SPARED_FOR: Duration = Duration::from_secs(10);
+
+/// The interval between two searches for stalled clients, while connections wait for memory.
+pub(super) const SEARCH_EVERY: Duration = Duration::from_millis(100);
+
+impl Memory {
+    /// Waits for a condition that depends on free memory.
+    pub(super) async fn until(&self, is_relieved: impl Fn() -> bool) {
+        let mut released_at = time::now();
+        while !is_relieved() {
+            let relieved = self.relieved.notified();
+            if is_relieved() {
+                return;
+            }
+            self.evict_stalled();
+            if released_at.elapsed() >= EVICTION_DELAY {
+                self.evict_largest();
+            }
+            if timeout(SEARCH_EVERY, relieved).await.is_ok() {
+                released_at = time::now();
+            }
+        }
+    }
+
+    /// Disconnects stalled clients, the largest first, until their memory suffices for all waiting connections.
+    fn evict_stalled(&self) {
+        let now = time::now();
+        let mut searched_at = self.searched_at.lock();
+        if searched_at.is_some_and(|at| now.duration_since(at) < SEARCH_EVERY) {
+            return;
+        }
+        *searched_at = Some(now);
+        let accounts = self.accounts.lock();
+        let has_stalled = |account: &&Account| {
+            let since = *account.stalled_since.lock();
+            !account.is_spared() && since.is_some_and(|since| now.duration_since(since) >= EVICTION_DELAY)
+        };
+        let stalled = accounts.values().map(|account| &**account).filter(has_stalled);
+        let mut stalled: Vec<_> = stalled.map(|account| (account.own_bytes(), account)).collect();
+        stalled.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        let mut missing =
+            (self.held_bytes() + self.wanted_bytes.load(Relaxed)).saturating_sub(self.bytes_max);
+        for (bytes, account) in stalled {
+            if missing == 0 || bytes == 0 {
+                break;
+            }
+            // A client that is already being disconnected will release its memory too.
+            missing = missing.saturating_sub(bytes);
+            self.disconnect(account, "it has stalled while others wait for client memory");
+        }
+    }
+
+    /// Disconnects the client with the largest memory use, at most one in [`EVICTION_DELAY`], since
+    /// its memory is released a moment later.
+    pub(crate) fn evict_largest(&self) {
+        let (accounts, now) = (self.accounts.lock(), time::now());
+        if self.closed_at.lock().is_some_and(|at| now.duration_since(at) < EVICTION_DELAY) {
+            return;
+        }
+        if accounts.values().any(|account| account.is_gathering()) {
+            let since = *self.spared_since.lock().get_or_insert(now);
+            if now.duration_since(since) < SPARED_FOR {
+                return;
+            }
+        }
+        let is_open = |account: &&Account| {
+            account.own_bytes() > 0 && !account.is_spared() && account.task.lock().is_some()
+        };
+        let open = accounts.values().map(|account| &**account).filter(is_open);
+        if let Some(largest) = open.max_by_key(|account| account.own_bytes()) {
+            self.disconnect(largest, "it was the largest user of client memory");
+        }
+    }
+
+    fn disconnect(&self, account: &Account, why: &str) {
+        let Some(task) = account.task.lock().take() else { return };
+        *self.closed_at.lock() = Some(time::now());
+        *self.spared_since.lock() = None;
+        counters::add(&self.counters.closed_over_limit, 1);
+        tracing::warn!(
+            event = "client_closed",
+            "closed the connection of {}: {why}, with {} of {} bytes; the limit is {}",
+            account.peer,
+            account.held_bytes.load(Relaxed),
+            self.held_bytes(),
+            self.bytes_max
+        );
+        task.abort();
+    }
+}
