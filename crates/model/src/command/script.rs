@@ -77,7 +77,6 @@ const SCRIPT: &[CommandSpec] = &[
         .arguments(&[Argument::string("script")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .costs("O(N) with N being the length in bytes of the script body.")
-        .differs("Each node of a cluster caches the scripts that its own clients have sent.")
         .docs("2.6.0", "Adds a script to the cache and returns its SHA-1 digest."),
     sub("script|exists", -3, SessionCommand::ScriptExists)
         .arguments(&[Argument::string("sha1").multiple()])

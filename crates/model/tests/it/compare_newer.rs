@@ -10,7 +10,8 @@ use proptest::strategy::{Strategy, ValueTree};
 const COMMANDS: &[&str] = &[
     r"XADD x 1-\* f v",
     r"XADD x 1-\* f v",
-    r"XADD x MAXLEN [0-9] 1-\* f v",
+    r"XADD x MAXLEN [0-9]( KEEPREF| DELREF| ACKED)? 1-\* f v",
+    "XTRIM x (MAXLEN [0-9]|MINID 1-[0-9])( KEEPREF| DELREF| ACKED)",
     "XGROUP CREATE x [gh] [0$] MKSTREAM",
     "XGROUP SETID x [gh] 1-[0-9]",
     "XREADGROUP GROUP [gh] [ab] COUNT [1-3] STREAMS x >",

@@ -6,7 +6,7 @@ use super::{Session, is_waiting};
 use crate::acl::check_debug;
 use crate::base::endpoint::Endpoint;
 use kvorum_model::{
-    Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, cross_database_spec, resolve,
+    Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, cross_database_spec, lookup, resolve,
 };
 use kvorum_node::Request;
 use std::sync::OnceLock;
@@ -40,6 +40,13 @@ impl Session {
             Err(_) if is_http(args.name()) => {
                 self.closing = true;
                 return Admitted::Hostile;
+            }
+            Err(error)
+                if lookup(args.name())
+                    .is_some_and(|spec| matches!(spec.run, Run::Session(SessionCommand::Exec))) =>
+            {
+                let error = self.abort_transaction(&error);
+                return self.reject(args, error);
             }
             Err(error) => return self.reject(args, error),
         };

@@ -69,7 +69,7 @@ impl Session {
             C::ClientInfo => Ok(self.client_info()),
             C::Time => Ok(connection::time()),
             C::BgSave => self.background_save(args),
-            C::LastSave => Ok(self.last_save()),
+            C::LastSave => Ok(super::commands::save::last_save(&self.shared.node)),
             C::Shutdown => return self.stop_server(args).map(|()| None),
             C::Multi => self.multi(),
             C::Discard => self.discard(),

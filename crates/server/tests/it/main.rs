@@ -52,6 +52,7 @@ mod sentinel;
 mod session;
 mod shutdown;
 mod slow_log;
+mod stream_trimming;
 mod streams;
 mod tracking;
 mod transaction;

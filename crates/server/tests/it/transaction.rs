@@ -70,3 +70,23 @@ fn a_change_to_a_watched_key_aborts_the_transaction() {
     two.script(&[("SET k 4", "+OK|")]);
     one.script(&[("UNWATCH", "+OK|"), ("MULTI", "+OK|"), ("GET k", "+QUEUED|"), ("EXEC", "*1|$1|4|")]);
 }
+
+#[test]
+fn a_malformed_exec_discards_the_transaction() {
+    let aborted =
+        "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command|";
+    let server = start();
+    server.connect().script(&[
+        ("MULTI", "+OK|"),
+        ("SET a 1", "+QUEUED|"),
+        ("EXEC x", aborted),
+        ("GET a", "$-1|"),
+    ]);
+}
+
+#[test]
+fn scripts_can_call_lastsave() {
+    let server = start();
+    let mut client = server.connect();
+    assert_eq!(client.call("EVAL return(redis.call('lastsave')) 0"), client.call("LASTSAVE"));
+}

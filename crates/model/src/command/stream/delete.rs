@@ -4,25 +4,12 @@ use super::change::ids;
 use super::entries::Stream;
 use super::group::Group;
 use super::id::StreamId;
+use super::references::{Policy, read_by_all};
 use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::number::at_least;
 use crate::reply::Reply;
-
-/// The treatment of an entry that consumer groups still refer to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Policy {
-    /// Delete the entry, and leave it in the groups' lists of pending entries.
-    KeepRef,
-    /// Delete the entry, also from the groups' lists of pending entries.
-    DelRef,
-    /// Delete the entry only if every group has read and acknowledged it.
-    Acked,
-}
-
-const POLICIES: [(&str, Policy); 3] =
-    [("KEEPREF", Policy::KeepRef), ("DELREF", Policy::DelRef), ("ACKED", Policy::Acked)];
 
 /// The result for one id, with its number in the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,9 +23,8 @@ enum Outcome {
 fn options<'r>(mut words: &'r [&'r [u8]]) -> Result<(Policy, &'r [&'r [u8]]), ErrorReply> {
     let (mut policy, mut ids) = (None, None);
     while let [word, rest @ ..] = words {
-        let named = POLICIES.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
-        match (named, rest) {
-            (Some((_, named)), _) if policy.is_none() => (policy, words) = (Some(*named), rest),
+        match (Policy::named(word), rest) {
+            (Some(named), _) if policy.is_none() => (policy, words) = (Some(named), rest),
             (None, [count, rest @ ..]) if word.eq_ignore_ascii_case(b"IDS") => {
                 let count = at_least(1, count, "ERR Number of IDs must be a positive integer")?;
                 let too_few = "ERR The `numids` parameter must match the number of arguments";
@@ -107,7 +93,7 @@ struct Deletion<'r> {
 impl<'r> Deletion<'r> {
     fn new(context: &Context<'_, 'r>, stream: Stream<'r>, policy: Policy) -> Result<Deletion<'r>, Stop> {
         let groups = if policy == Policy::KeepRef { Vec::new() } else { stream.groups(context)? };
-        let read_by_all = groups.iter().map(|group| group.last_id).min().unwrap_or(StreamId::MAX);
+        let read_by_all = read_by_all(&groups);
         Ok(Deletion { stream, policy, groups, read_by_all, lowest_deleted: None })
     }
 

@@ -15,6 +15,7 @@ mod range;
 mod read;
 mod read_options;
 mod record;
+mod references;
 mod state;
 mod trim;
 
@@ -70,12 +71,14 @@ const TRIM: &[Argument] = &[
         .optional(),
     Argument::string("threshold"),
     Argument::integer("count").token("LIMIT").since("6.2.0").optional(),
+    POLICY.since("8.2.0"),
 ];
 
 const STREAMS: Argument = Argument::block("streams", &[KEYS, ID.multiple()]).token("STREAMS");
 const BLOCK: Argument = Argument::integer("milliseconds").token("BLOCK").optional();
 
-const NODES: &str = "`~` trims in multiples of 96 entries, regardless of their size.";
+const NODES: &str =
+    "`~` trims in multiples of 96 entries, regardless of their size, unless `DELREF` or `ACKED` is given.";
 const IN_SCRIPTS: &str = "`BLOCK` is allowed in scripts, where it does not block.";
 const SEEN: &str = "The seen time of a consumer that receives no entries is updated only every 10 seconds. \
      `BLOCK` is allowed in scripts, where it does not block.";

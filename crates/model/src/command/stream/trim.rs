@@ -2,6 +2,7 @@
 
 use super::entries::{EntrySelection, Stream};
 use super::id::{NewId, StreamId};
+use super::references::Policy;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::number::integer;
@@ -34,6 +35,7 @@ pub(super) struct Trim {
     is_approximate: bool,
     /// How many entries are removed at most; 0: without limit.
     limit: u64,
+    policy: Policy,
 }
 
 /// The options of `XADD` or `XTRIM`.
@@ -50,7 +52,7 @@ pub(super) fn options<'w>(
     mut words: &'w [&'w [u8]],
     is_add: bool,
 ) -> Result<(Options, &'w [&'w [u8]]), ErrorReply> {
-    let (mut options, mut limit) = (Options::default(), None);
+    let (mut options, mut limit, mut policy) = (Options::default(), None, None);
     while let Some((word, behind)) = words.split_first() {
         words = behind;
         let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
@@ -64,6 +66,8 @@ pub(super) fn options<'w>(
         } else if let Some((number, behind)) = behind.split_first().filter(|_| is("LIMIT")) {
             limit = Some(at_least_zero(number, "ERR The LIMIT argument must be >= 0.")?);
             words = behind;
+        } else if let Some(named) = Policy::named(word).filter(|_| policy.is_none()) {
+            policy = Some(named);
         } else if is_add && is("NOMKSTREAM") {
             options.only_present = true;
         } else if is_add {
@@ -74,6 +78,9 @@ pub(super) fn options<'w>(
         }
     }
     check_limit(&mut options, limit, is_add)?;
+    if let (Some(trim), Some(policy)) = (&mut options.trim, policy) {
+        trim.policy = policy;
+    }
     Ok((options, words))
 }
 
@@ -90,7 +97,10 @@ fn threshold<'w>(words: &'w [&'w [u8]], is_length: bool) -> Result<(Trim, &'w [&
     } else {
         TrimStrategy::From(StreamId::parse(word, 0)?)
     };
-    Ok((Trim { kept, is_approximate, limit: if is_approximate { LIMIT } else { 0 } }, behind))
+    Ok((
+        Trim { kept, is_approximate, limit: if is_approximate { LIMIT } else { 0 }, policy: Policy::KeepRef },
+        behind,
+    ))
 }
 
 fn at_least_zero(word: &[u8], error: &'static str) -> Result<u64, ErrorReply> {
@@ -125,11 +135,27 @@ impl Trim {
             TrimStrategy::Last(kept) => length.saturating_sub(kept),
             TrimStrategy::From(first) => self.count_below(context, stream, first)?,
         };
-        let removed = if self.is_approximate { self.whole_nodes(excess, length) } else { excess };
-        if removed > 0 {
-            stream.remove_first(context, removed)?;
+        let removed = match self.policy {
+            Policy::KeepRef if self.is_approximate => self.whole_nodes(excess, length),
+            _ => self.limited(excess),
+        };
+        match self.policy {
+            _ if removed == 0 => {}
+            Policy::KeepRef => stream.remove_first(context, removed)?,
+            Policy::DelRef => stream.remove_first_with_references(context, removed)?,
+            Policy::Acked => {
+                let last = match self.kept {
+                    TrimStrategy::Last(_) => StreamId::MAX,
+                    TrimStrategy::From(first) => first.previous().unwrap_or(StreamId::ZERO),
+                };
+                return stream.remove_acknowledged(context, last, removed);
+            }
         }
         Ok(removed)
+    }
+
+    fn limited(self, excess: u64) -> u64 {
+        if self.limit == 0 { excess } else { excess.min(self.limit) }
     }
 
     fn count_below<'r>(
@@ -156,7 +182,7 @@ impl Trim {
     /// Returns how many of the first `excess` entries are removed if, as in Redis, only whole listpack nodes
     /// may be removed.
     fn whole_nodes(self, excess: u64, length: u64) -> u64 {
-        let allowed = if self.limit == 0 { excess } else { excess.min(self.limit) };
+        let allowed = self.limited(excess);
         if allowed == length { length } else { allowed - allowed % REMOVED_AT_ONCE }
     }
 }
@@ -180,7 +206,12 @@ mod tests {
     /// whereas Redis retains fewer than half as many.
     #[test]
     fn an_approximate_length_leaves_no_more_than_nodes_of_4_kib_do() {
-        let trim = Trim { kept: TrimStrategy::Last(20), is_approximate: true, limit: LIMIT };
+        let trim = Trim {
+            kept: TrimStrategy::Last(20),
+            is_approximate: true,
+            limit: LIMIT,
+            policy: Policy::KeepRef,
+        };
         let length = (1..=319).fold(0, |length: u64, _| {
             let length = length + 1;
             length - trim.whole_nodes(length.saturating_sub(20), length)
@@ -230,7 +261,8 @@ mod tests {
     #[test]
     fn approximate_trimming_removes_whole_nodes() {
         let nodes = |limit, excess, length| {
-            Trim { kept: TrimStrategy::Last(0), is_approximate: true, limit }.whole_nodes(excess, length)
+            Trim { kept: TrimStrategy::Last(0), is_approximate: true, limit, policy: Policy::KeepRef }
+                .whole_nodes(excess, length)
         };
         assert_eq!(
             [nodes(0, 95, 150), nodes(0, 96, 150), nodes(0, 149, 150), nodes(0, 150, 150)],

@@ -18,6 +18,7 @@ pub(crate) fn execute_for_script(
     use SessionCommand as C;
     Some(match command {
         C::Info => Reply::Verbatim(info::text_blocking(shared, namespace, args)),
+        C::LastSave => super::save::last_save(&shared.node),
         C::PubSubChannels
         | C::PubSubShardChannels
         | C::PubSubNumSub

@@ -17,12 +17,11 @@ impl Session {
         begun(self.shared.node.save_in_background())?;
         Ok(Reply::Simple("Background saving started".into()))
     }
+}
 
-    /// `LASTSAVE`.
-    pub(crate) fn last_save(&self) -> Reply {
-        let seconds = self.shared.node.stats().saves.last_ms / 1000;
-        Reply::Integer(i64::try_from(seconds).unwrap_or(i64::MAX))
-    }
+/// `LASTSAVE`.
+pub(crate) fn last_save(node: &Node) -> Reply {
+    Reply::Integer(i64::try_from(node.stats().saves.last_ms / 1000).unwrap_or(i64::MAX))
 }
 
 /// `SAVE`: waits for the checkpoint on a thread that may block.

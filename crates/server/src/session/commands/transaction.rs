@@ -81,6 +81,14 @@ impl Session {
         Ok(Reply::Ok)
     }
 
+    /// Ends the transaction, if there is one, because its `EXEC` is malformed. Returns the error for that `EXEC`.
+    pub(crate) fn abort_transaction(&mut self, error: &ErrorReply) -> ErrorReply {
+        self.leave_multi();
+        self.watched.clear();
+        let reason = error.text().trim_start_matches("ERR ");
+        ErrorReply::new(format!("EXECABORT Transaction discarded because of: {reason}"))
+    }
+
     fn leave_multi(&mut self) -> Option<Queue> {
         self.client.facts.lock().queued = None;
         self.queue.take()
