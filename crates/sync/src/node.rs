@@ -304,13 +304,7 @@ impl Replica {
             }
             Message::Pong { epoch, round } if epoch == ours => leader.pong(core, now, position, round, out),
             Message::AskRead(ask) if ask.epoch == ours => {
-                leader.read(
-                    core,
-                    now,
-                    ReadOrigin::Follower(from, ask),
-                    crate::short_list::ShortList::empty(),
-                    out,
-                );
+                leader.read_for_follower(core, now, from, ask, out);
             }
             Message::AskCommitIndex { epoch, sent } if epoch == ours => {
                 leader.read(

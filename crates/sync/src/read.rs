@@ -162,6 +162,23 @@ impl Leader {
         self.reads.by_round.push_back(position);
     }
 
+    /// Handles a follower's question about the keys that it wants to read. A follower asks only while it follows the
+    /// epoch, and after the read has arrived, so the question is also its [`Confirmation`].
+    pub(crate) fn read_for_follower(
+        &mut self,
+        core: &mut Core,
+        now: Moment,
+        from: StoreId,
+        ask: Box<AskRead>,
+        out: &mut Effects,
+    ) {
+        if self.is_confirmed(core, Confirmation { by: from, epoch: ask.epoch }, &[]) {
+            self.answer(core, from, &ask, out);
+        } else {
+            self.read(core, now, ReadOrigin::Follower(from, ask), ShortList::empty(), out);
+        }
+    }
+
     /// Returns whether a reply that was just computed may be sent immediately: the confirming follower and
     /// this replica form a majority, and every item in `depends_on` is committed.
     pub(crate) fn is_confirmed(&self, core: &Core, confirmation: Confirmation, depends_on: &[OpId]) -> bool {
