@@ -141,6 +141,7 @@ impl Shared {
             });
         })?;
         drop(voiding);
+        tree.unlogged_changes.fetch_add(1, std::sync::atomic::Ordering::Release);
         self.signals.compaction_wanted();
         Ok(())
     }

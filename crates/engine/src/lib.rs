@@ -192,7 +192,7 @@ pub use options::{
 pub use snapshot::Snapshot;
 pub use stats::{LevelStats, StoreStats};
 pub use store::{Checkpoint, Room, Store, Verified};
-pub use tree::{Delta, DeltaEntry, Exported, Tree, TreeStats};
+pub use tree::{Baseline, Delta, DeltaEntry, Exported, Tree, TreeStats};
 pub use types::{Durability, KEY_BYTES_MAX, Kind, Sequence, TreeId, Version};
 pub use view::{Cached, Direction, Found, FoundKind, FoundVersion, View};
 pub use wal::Commit;

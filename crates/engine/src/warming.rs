@@ -16,7 +16,7 @@ use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Scanned, Visibility
 use crate::mutations::{Mutation, is_mutated};
 use crate::sst::{Access, Head, Reading};
 use crate::store::Shared;
-use crate::tree::{Sources, TreeState};
+use crate::tree::{Sources, TreeState, Wanted};
 use crate::types::{Kind, Sequence, Space, Version};
 use crate::view::Found;
 use bytes::Bytes;
@@ -212,7 +212,7 @@ impl<'s> Walk<'s> {
         let view = Visibility { at: Version::MAX, upto, hidden: Vec::new() };
         let parts = ScanParts {
             merge: Merge::new(
-                sources.cursors_above(Space::Data, &bounds, false, None, Reading::Bulk)?,
+                sources.cursors_of(Space::Data, &bounds, false, Wanted::All, Reading::Bulk)?,
                 Space::Data,
                 false,
             ),

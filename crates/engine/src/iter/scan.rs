@@ -4,7 +4,7 @@ use super::visible::{Bounds, Cleared, Visibility};
 use super::{Cursor, Merge};
 use crate::error::{Error, Result};
 use crate::sst::{Access, BlobPointer, Head, Reading};
-use crate::tree::Sources;
+use crate::tree::{Sources, Wanted};
 use crate::types::{Kind, Space, Version};
 use crate::view::{Found, FoundKind};
 use bytes::Bytes;
@@ -426,7 +426,8 @@ impl Scan {
     fn seek_next_key(&mut self) -> Result<()> {
         let low = Bound::Included([&self.ahead.key[..], &[0]].concat().into());
         let bounds = Bounds { low, high: self.parts.high.clone() };
-        let cursors = self.parts.pin.cursors_above(Space::Data, &bounds, false, None, self.parts.reading)?;
+        let cursors =
+            self.parts.pin.cursors_of(Space::Data, &bounds, false, Wanted::All, self.parts.reading)?;
         self.parts.merge = Merge::new(cursors, Space::Data, false);
         (self.ahead.hidden, self.taken) = (0, false);
         Ok(())

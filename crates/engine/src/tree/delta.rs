@@ -1,6 +1,6 @@
 //! The changes between two versions of a tree, which bring a replica from the first version to the second.
 
-use super::{Sources, Tree};
+use super::{Sources, Tree, Wanted};
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cleared, Cursor, Merge, Visibility};
 use crate::sst::{Access, Head, Reading};
@@ -65,7 +65,8 @@ impl Tree {
         let context = marks.filter(|mark| mark.cleared.version > since && mark.stands(&view));
         let mut clears: Vec<Version> = context.map(|mark| mark.cleared.version).collect();
         clears.dedup();
-        let cursors = pin.cursors_above(Space::Data, &Bounds::all(), false, Some(since), Reading::Cache)?;
+        let cursors =
+            pin.cursors_of(Space::Data, &Bounds::all(), false, Wanted::VersionsAbove(since), Reading::Cache)?;
         let merge = Merge::new(cursors, Space::Data, false);
         Ok(Delta { merge, view, since, cleared, clears, decided: None, failed: false, pin })
     }

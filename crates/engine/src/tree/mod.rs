@@ -1,5 +1,6 @@
 //! A tree: one map `(key, version) → entry` of a store.
 
+mod changed_keys;
 mod delta;
 mod ingest;
 mod landmarks;
@@ -10,10 +11,11 @@ mod origin;
 mod scan;
 mod state;
 
+pub use changed_keys::Baseline;
 pub use delta::{Delta, DeltaEntry};
 pub use ingest::Exported;
 pub(crate) use ingest::{create_empty_directory, link};
-pub(crate) use state::{Sources, TreeState, clear_payload};
+pub(crate) use state::{Sources, TreeState, Wanted, clear_payload};
 
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cursor, Merge, Range, ScanLimit};

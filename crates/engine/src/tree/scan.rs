@@ -1,6 +1,6 @@
 //! Incremental range scans, in a blocking and a memory-only variant.
 
-use super::Tree;
+use super::{Tree, Wanted};
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Visibility};
 use crate::sst::{Access, Reading};
@@ -83,7 +83,8 @@ impl Tree {
         let view = Visibility { at: view.at, upto, hidden: view.hidden.to_vec() };
         let cleared = pin.clears.as_ref().and_then(|clears| clears.seen(&view));
         let reading = if access == Access::Cached { Reading::Memory } else { Reading::Cache };
-        let (cursors, would_read) = match pin.cursors_above(Space::Data, bounds, backward, None, reading) {
+        let (cursors, would_read) = match pin.cursors_of(Space::Data, bounds, backward, Wanted::All, reading)
+        {
             Err(Error::WouldRead) => (Vec::new(), true),
             cursors => (cursors?, false),
         };

@@ -40,6 +40,16 @@ pub(crate) struct TreeState {
     /// The generation in which the tree's row cache entries are valid.
     pub(crate) era: Generation,
     pub(crate) misses: Misses,
+    /// Counts the events that can change what an existing snapshot sees: ingestions, and lowerings of the expiry floor.
+    pub(crate) unlogged_changes: AtomicU64,
+}
+
+/// The entries that a reader needs, so that sources without any can be skipped.
+#[derive(Clone, Copy)]
+pub(crate) enum Wanted {
+    All,
+    VersionsAbove(Version),
+    SequencesAbove(Sequence),
 }
 
 /// The memtables and files of a tree at one point in time. It is never modified, only replaced.
@@ -73,30 +83,37 @@ impl Sources {
         bounds: &Bounds,
         backward: bool,
     ) -> Result<Vec<Box<dyn Cursor>>> {
-        self.cursors_above(space, bounds, backward, None, Reading::Cache)
+        self.cursors_of(space, bounds, backward, Wanted::All, Reading::Cache)
     }
 
-    /// Like [`Sources::cursors`], but skips tables that have no version above `since`.
-    pub(crate) fn cursors_above(
+    /// Like [`Sources::cursors`], but skips sources that have no `wanted` entry.
+    pub(crate) fn cursors_of(
         &self,
         space: Space,
         bounds: &Bounds,
         backward: bool,
-        since: Option<Version>,
+        wanted: Wanted,
         reading: Reading,
     ) -> Result<Vec<Box<dyn Cursor>>> {
         let access = if reading == Reading::Memory { Access::Cached } else { Access::Wait };
-        let above =
-            |table: &&Arc<TableFile>| since.is_none_or(|since| table.meta.properties.largest_version > since);
+        let has_wanted = |table: &&Arc<TableFile>| match wanted {
+            Wanted::All => true,
+            Wanted::VersionsAbove(version) => table.meta.properties.largest_version > version,
+            Wanted::SequencesAbove(sequence) => table.meta.properties.largest_sequence > sequence,
+        };
         let mut cursors: Vec<Box<dyn Cursor>> = Vec::new();
         for memtable in self.memtables() {
+            if matches!(wanted, Wanted::SequencesAbove(sequence) if memtable.summary().last_sequence <= sequence)
+            {
+                continue;
+            }
             let memtable = Arc::clone(memtable);
             cursors.push(Box::new(MemoryCursor::new(memtable, space, bounds, backward, access)?));
         }
         for (level, tables) in self.levels.iter().enumerate() {
-            let tables = match since {
-                None => Arc::clone(tables),
-                Some(_) => Arc::new(tables.iter().filter(above).cloned().collect()),
+            let tables = match wanted {
+                Wanted::All => Arc::clone(tables),
+                _ => Arc::new(tables.iter().filter(has_wanted).cloned().collect()),
             };
             if level > 0 && space == Space::Data {
                 if !tables.is_empty() {
@@ -106,10 +123,10 @@ impl Sources {
             }
             for table in tables.iter() {
                 let properties = &table.meta.properties;
-                let wanted = properties.entries_of(space) > 0
+                let is_needed = properties.entries_of(space) > 0
                     && (space != Space::Data
                         || bounds.overlaps(&properties.smallest_key, &properties.largest_key));
-                if wanted {
+                if is_needed {
                     cursors.push(Box::new(TableCursor::new(table, space, bounds, backward, reading)?));
                 }
             }
@@ -146,6 +163,7 @@ impl TreeState {
             dropped: AtomicBool::new(false),
             era: Generation::default(),
             misses: Misses::default(),
+            unlogged_changes: AtomicU64::new(0),
         })
     }
 
@@ -171,7 +189,9 @@ impl TreeState {
     /// Sets the expiry floor: entries that expired by this time may become tombstones. It is the only garbage
     /// collection limit that may be lowered.
     pub(crate) fn set_expiry_floor(&self, time: u64) {
-        self.floors[FloorKind::Expiry as usize - 1].store(time, Release);
+        if self.floors[FloorKind::Expiry as usize - 1].swap(time, Release) > time {
+            self.unlogged_changes.fetch_add(1, Release);
+        }
     }
 
     /// Returns the active memtable, if there is one yet.
