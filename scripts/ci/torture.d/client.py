@@ -62,6 +62,7 @@ class Client:
         self.cluster.report.sleep(0)
         node = self.node = node or self.any_node()
         self._last_commands = commands
+        single_failure = self.cluster.single_failure
         try:
             replies = self._connect(node).pipeline(*commands)
         except OSError:
@@ -70,7 +71,10 @@ class Client:
             return None
         errors = errors_in(replies)
         for error in errors:
-            if not (error.expected or (tolerates and tolerates(error))):
+            is_avoidable = error.code == "UNKNOWN" and single_failure and single_failure is self.cluster.single_failure
+            if is_avoidable:
+                self.cluster.report.violation("unknown", f"{node.name} has a majority, but returned {error.text!r} to {brief(commands)}")
+            elif not (error.expected or (tolerates and tolerates(error))):
                 self.cluster.report.violation("reply", f"{node.name} returned {error.text!r} to {brief(commands)}")
         if errors:
             self.outcomes["refused" if all(error.not_executed for error in errors) else "unknown"] += 1

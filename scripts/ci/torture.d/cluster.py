@@ -50,6 +50,8 @@ class Cluster:
         self.backups: list[Backup] = []
         # The time at which a thread began to wait for a whole cluster, while it waits.
         self.awaited_since: float | None = None
+        # An object for the period in which a single node fails in a whole cluster, and None at other times.
+        self.single_failure: object | None = None
         self._cuts: Counter[tuple[int, int]] = Counter()
         self._lock = threading.Lock()
         secret = directory / "secret"

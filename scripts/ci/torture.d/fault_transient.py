@@ -13,6 +13,8 @@ from node import Node
 
 # The time that the nodes get to notice that a clock is right again.
 CLOCK_RECOVERY_SECONDS = 5
+# Longer than a request waits for a leader, so that every request in flight at the kill has been answered.
+SINGLE_KILL_SECONDS = 7
 
 
 def names(nodes: list[Node]) -> str:
@@ -103,6 +105,19 @@ def kill(cluster: Cluster, rng: Random) -> None:
     nodes = victims(cluster, rng)
     with killed(cluster, nodes):
         hold(cluster, rng, f"kill {names(nodes)}")
+
+
+def single_kill(cluster: Cluster, rng: Random) -> None:
+    """Kills one leader of a whole cluster. The other nodes must know the outcome of every write."""
+    leaders = {group["leader"] for group in cluster.groups(cluster.nodes[0])}
+    node = rng.choice([node for node in cluster.nodes if node.name in leaders] or cluster.nodes)
+    cluster.single_failure = object()
+    # Only the requests that begin from now on are judged, and they must be in flight at the kill.
+    cluster.report.sleep(0.5)
+    with killed(cluster, [node]):
+        cluster.report.note(f"single-kill: {node.name} is down")
+        cluster.report.sleep(SINGLE_KILL_SECONDS)
+        cluster.single_failure = None
 
 
 def stop(cluster: Cluster, rng: Random) -> None:

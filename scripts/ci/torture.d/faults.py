@@ -64,6 +64,7 @@ FAULTS = {
         Fault(transient.drain, Kind.TRANSIENT, NONE),
         Fault(backup, Kind.TRANSIENT, NONE),
         Fault(crash.crash_at_step, Kind.TRANSIENT, UNREACHABLE),
+        Fault(transient.single_kill, Kind.EXCLUSIVE, UNREACHABLE),
         Fault(crash.crash_every_step, Kind.EXCLUSIVE, UNREACHABLE),
         Fault(membership.join, Kind.STRUCTURAL, REMOVAL),
         Fault(membership.remove, Kind.STRUCTURAL, REMOVAL),
