@@ -15,8 +15,11 @@ pub enum Mode {
 /// The number of built-in strong namespaces, which always exist: the databases of `SELECT 0` to `SELECT 15`.
 pub const STRONG_NAMESPACES: u16 = 16;
 
+/// The maximum number of numbered databases. Those beyond the built-in ones exist once they have been created.
+pub const DATABASES_MAX: u16 = 256;
+
 /// The placeholder for the `SELECT` number of a namespace that has only a name.
-const NO_NUMBER: u8 = u8::MAX;
+const NO_NUMBER: u16 = u16::MAX;
 
 /// The id of the built-in available namespace.
 const ENTITY: u16 = STRONG_NAMESPACES;
@@ -38,7 +41,7 @@ pub struct NamespaceId {
     shards: u16,
     mode: Mode,
     /// The number for `SELECT`, or [`NO_NUMBER`].
-    number: u8,
+    number: u16,
 }
 
 impl NamespaceId {
@@ -50,7 +53,7 @@ impl NamespaceId {
 
     /// Creates a handle. Intended for the namespace table, which validates the number of shards.
     pub const fn new(id: u16, mode: Mode, shards: u16) -> NamespaceId {
-        let number = if id < STRONG_NAMESPACES { id as u8 } else { NO_NUMBER };
+        let number = if id < STRONG_NAMESPACES { id } else { NO_NUMBER };
         NamespaceId { id, shards, mode, number }
     }
 
@@ -65,7 +68,7 @@ impl NamespaceId {
 
     /// Creates the handle of database `number`, whose current id is `id`.
     pub const fn database(number: u16, id: u16, shards: u16) -> NamespaceId {
-        NamespaceId { id, shards, mode: Mode::Strong, number: number as u8 }
+        NamespaceId { id, shards, mode: Mode::Strong, number }
     }
 
     /// Returns the initial namespace of `SELECT number`, or `None` beyond [`STRONG_NAMESPACES`].
@@ -95,11 +98,11 @@ impl NamespaceId {
 
     /// Returns the number for `SELECT`, or `None` for a namespace that has only a name.
     pub fn number(self) -> Option<u16> {
-        (self.number != NO_NUMBER).then_some(u16::from(self.number))
+        (self.number != NO_NUMBER).then_some(self.number)
     }
 
-    /// Returns whether the namespace is built in or is a recreated numbered database. A namespace with such a
-    /// name always exists.
+    /// Returns whether the namespace is built in or is a numbered database. Such a namespace cannot be
+    /// removed.
     pub fn is_built_in(self) -> bool {
         self.id < BUILT_IN || self.number != NO_NUMBER
     }
@@ -107,7 +110,7 @@ impl NamespaceId {
 
 /// Returns the `SELECT` number that `name` denotes, or `None` if it is not the name of a numbered database.
 pub fn database_number(name: &str) -> Option<u16> {
-    let number = name.parse::<u16>().ok().filter(|number| *number < STRONG_NAMESPACES)?;
+    let number = name.parse::<u16>().ok().filter(|number| *number < DATABASES_MAX)?;
     // `05` and `+5` are not database names.
     (number.to_string() == name).then_some(number)
 }
@@ -152,7 +155,7 @@ mod tests {
             NamespaceId::numbered(5).unwrap()
         );
         assert_eq!(NamespaceId::named(40, "jobs", Mode::Strong, 1), NamespaceId::new(40, Mode::Strong, 1));
-        let others = ["16", "05", "+5", "", "5a", "-1"];
+        let others = ["256", "05", "+5", "", "5a", "-1"];
         assert!(others.iter().all(|name| database_number(name).is_none()));
     }
 }

@@ -34,6 +34,12 @@ pub enum Feature {
     /// Calls between nodes that run exactly once, and `MULTI` blocks as commands of such a call. Every node that may
     /// become a leader must know them.
     Calls,
+    /// Forwarded reads that carry a follower's confirmation, scan several shards, or get the timeout of a long command.
+    GroupReads,
+    /// Cursors of `SCAN` with at most 14 digits.
+    ShortCursors,
+    /// Numbered databases beyond 15.
+    MoreDatabases,
 }
 
 impl Feature {
@@ -49,6 +55,9 @@ impl Feature {
             Feature::History => (4, "reading the history"),
             Feature::ZonedPlacement => (5, "spreading available namespaces over zones"),
             Feature::Calls => (5, "running a forwarded write exactly once"),
+            Feature::GroupReads => (5, "reading a replica group in one round trip"),
+            Feature::ShortCursors => (5, "a short cursor"),
+            Feature::MoreDatabases => (5, "a database beyond 15"),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::map::{
 };
 use crate::placement;
 use kvorum_catalog::eviction::Eviction;
-use kvorum_catalog::namespace::{BUILT_IN, Mode, database_number};
+use kvorum_catalog::namespace::{BUILT_IN, Mode, STRONG_NAMESPACES, database_number};
 use kvorum_catalog::settings::{NAMESPACES_MAX, TOTAL_SHARDS_MAX, check_name};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, REPLICATION_MAX};
 use kvorum_catalog::version::{self, Feature};
@@ -243,7 +243,13 @@ impl Map {
     }
 
     fn create_namespace(&mut self, name: &str, settings: &NamespaceSettings) -> Answer {
-        check_name(name)?;
+        if database_number(name).is_some_and(|number| number >= STRONG_NAMESPACES)
+            && settings.mode == Mode::Strong
+        {
+            Feature::MoreDatabases.check(self.cluster_version())?;
+        } else {
+            check_name(name)?;
+        }
         if self.namespace(name).is_some() {
             return refuse(format!("there is a namespace `{name}` already"));
         }

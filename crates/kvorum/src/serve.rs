@@ -34,6 +34,10 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     let certificates = certificates::for_clients(settings)?;
     let schedule = Schedule::of(&settings.backup)?;
     let mut bound = Server::bind(&server).map_err(|error| explain_bind(&error))?;
+    if let Some(path) = &settings.unix_socket {
+        let listening = bound.listen_on_unix_socket(path, settings.unix_socket_permissions);
+        listening.map_err(|error| format!("cannot listen on {}: {error}", path.display()))?;
+    }
     bound.live_settings().log_with(log::set_level);
     let mut node = node_settings(settings);
     node.configuration_files.extend(sources.file.clone());
@@ -114,6 +118,7 @@ fn server_settings(settings: &Settings) -> Result<ServerSettings, String> {
     server.advertise_ports.clone_from(&settings.advertise_ports);
     server.sentinel = settings.sentinel.as_deref().map(resolve).transpose()?;
     server.sentinel_name.clone_from(&settings.sentinel_name);
+    server.databases = settings.databases as u16;
     server.sentinel_auth = settings.sentinel_auth;
     server.advertise.clone_from(&settings.advertise);
     server.http = settings.http.as_deref().map(resolve).transpose()?;

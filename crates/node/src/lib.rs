@@ -71,7 +71,9 @@ pub use kvorum_catalog::files::replace_settings_file;
 pub use kvorum_catalog::functions::{FunctionRow, Libraries, LibraryRow, RestorePolicy};
 pub use kvorum_catalog::keys::end_of_prefix;
 pub use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
-pub use kvorum_catalog::namespace::{Mode, NamespaceId, SHARDS_DEFAULT, SHARDS_MAX, STRONG_NAMESPACES};
+pub use kvorum_catalog::namespace::{
+    DATABASES_MAX, Mode, NamespaceId, SHARDS_DEFAULT, SHARDS_MAX, STRONG_NAMESPACES,
+};
 pub use kvorum_catalog::problem::{Problem, Severity};
 pub use kvorum_catalog::settings::{Conflicts, NamespaceChange, NamespaceSettings, REPLICATION_MAX};
 pub use kvorum_catalog::settings::{MAX_SIZE_MIN_BYTES, NAMESPACES_MAX};

@@ -9,6 +9,7 @@ use crate::base::node_parts::NodeParts;
 use crate::base::other_nodes::OtherNodes;
 use crate::cache::candidates::Candidates;
 use crate::cache::cursor::Cursors;
+use crate::cache::key_counts::KeyCounts;
 use crate::cache::ranks::Ranks;
 use crate::counters::hot_keys::AccessSampler;
 use crate::counters::timings::Timings;
@@ -54,6 +55,7 @@ pub(crate) struct LocalStore {
     /// Held while a namespace is created, changed or dropped, and while its trees are created.
     pub(crate) changing_namespaces: Mutex<()>,
     pub(crate) cursors: Mutex<Cursors>,
+    pub(crate) key_counts: KeyCounts,
     pub(crate) scripts: CodeRegistry,
     pub(crate) users: UserCache,
     pub(crate) long_scripts: LongScripts,
@@ -114,7 +116,8 @@ impl LocalStore {
             clock,
             namespaces: Arc::new(Table::open(&store, &found.namespaces, epoch)?),
             changing_namespaces: Mutex::new(()),
-            cursors: Mutex::new(Cursors::new(parts.seed as u64 ^ epoch)),
+            cursors: Mutex::new(Cursors::new(parts.seed as u64 ^ epoch, found.version)),
+            key_counts: KeyCounts::new(settings.memory_bytes / 128),
             scripts: CodeRegistry::new(SCRIPTS_BYTES_MAX, Functions::new(found.functions)),
             users: UserCache::new(found.users),
             long_scripts: LongScripts::new(settings.max_script_time_ms),
@@ -163,6 +166,7 @@ impl LocalStore {
             self.system.put_version(&mut batch, version);
             self.write_with_retry(&batch, Durability::Synced)?.wait()?;
             self.version.fetch_max(version, Relaxed);
+            self.cursors.lock().raise_version(version);
         }
         Ok(())
     }

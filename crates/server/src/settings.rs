@@ -56,6 +56,8 @@ pub struct ServerSettings {
     pub advertise_ports: BTreeMap<u16, u16>,
     /// Address of HTTP; `None`: no HTTP.
     pub http: Option<SocketAddr>,
+    /// The number of numbered databases that the server creates if they do not exist.
+    pub databases: u16,
     /// Worker threads.
     pub threads: usize,
     /// Whether Redis protocol connections are concentrated on as few worker threads as the load requires.
@@ -145,6 +147,7 @@ impl Default for ServerSettings {
             advertise_ports: BTreeMap::new(),
             http: Some((Ipv4Addr::LOCALHOST, 8379).into()),
             threads: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+            databases: kvorum_node::STRONG_NAMESPACES,
             threads_follow_load: false,
             requirepass: None,
             users_file: None,

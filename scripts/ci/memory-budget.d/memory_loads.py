@@ -6,6 +6,7 @@ is its label in the report.
 
 import contextlib
 import json
+import resource
 import socket
 import time
 from collections.abc import Callable, Iterator
@@ -253,6 +254,17 @@ def stalled_uploads(ports: Ports) -> None:
         ping(ports)
 
 
+def idle_connections(ports: Ports) -> None:
+    """9,000 connections stay open after one command"""
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    with contextlib.ExitStack() as stack:
+        for _ in range(9_000):
+            client, replies = stack.enter_context(connected(ports.resp))
+            client.sendall(command(b"EXISTS", b"absent"))
+            expect(replies, b":0")
+
+
 # The order matters: some loads read what earlier ones have written.
 ON_ONE: list[Load] = [
     unread_values,
@@ -266,8 +278,9 @@ ON_ONE: list[Load] = [
     long_batch,
     batch,
     nested,
+    idle_connections,
     stalled_uploads,
 ]
 # The loads go to a follower, which forwards them. The lists come first, while that node has no estimate of the
 # value sizes.
-ON_THREE: list[Load] = [unread_lists, unread_values, pipeline, small_pipeline, some_values, stalled_uploads]
+ON_THREE: list[Load] = [unread_lists, unread_values, pipeline, small_pipeline, some_values, idle_connections, stalled_uploads]

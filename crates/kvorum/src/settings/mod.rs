@@ -4,6 +4,7 @@
 
 pub(crate) mod backup;
 mod bounds;
+mod cluster;
 mod file;
 mod machine_memory;
 mod parse;
@@ -40,6 +41,8 @@ pub(crate) struct Settings {
     pub(crate) data: PathBuf,
     pub(crate) wal_dir: Option<PathBuf>,
     pub(crate) resp: String,
+    pub(crate) unix_socket: Option<PathBuf>,
+    pub(crate) unix_socket_permissions: u32,
     pub(crate) resp_cluster: Option<String>,
     pub(crate) resp_replica: Option<String>,
     pub(crate) sentinel: Option<String>,
@@ -80,6 +83,7 @@ pub(crate) struct Settings {
     pub(crate) http_hosts: Vec<String>,
     pub(crate) console: ConsoleAccess,
     pub(crate) entity_namespace: String,
+    pub(crate) databases: usize,
     pub(crate) database_shards: usize,
     pub(crate) initial_version: usize,
     pub(crate) name: Option<String>,
@@ -192,6 +196,8 @@ impl Settings {
             data: PathBuf::new(),
             wal_dir: None,
             resp: String::new(),
+            unix_socket: None,
+            unix_socket_permissions: 0,
             resp_cluster: None,
             resp_replica: None,
             sentinel: None,
@@ -229,6 +235,7 @@ impl Settings {
             http_hosts: Vec::new(),
             console: ConsoleAccess::default(),
             entity_namespace: String::new(),
+            databases: 0,
             database_shards: 0,
             initial_version: 0,
             name: None,

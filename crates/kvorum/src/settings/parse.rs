@@ -133,6 +133,12 @@ pub(super) fn show_port_pairs(pairs: &BTreeMap<u16, u16>) -> String {
     pairs.iter().map(|(from, to)| format!("{from}={to}")).collect::<Vec<_>>().join(",")
 }
 
+/// Parses the permissions of a file.
+pub(super) fn permissions(text: &str) -> Result<u32, String> {
+    let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
+    mode.ok_or_else(|| "permissions in octal, such as 770".to_owned())
+}
+
 /// Parses the Sentinel service name of database 0.
 pub(super) fn sentinel_name(text: &str) -> Result<String, String> {
     if (1..STRONG_NAMESPACES).any(|database| database.to_string() == text) {

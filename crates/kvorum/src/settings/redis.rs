@@ -10,6 +10,7 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("bind", "resp"),
     ("cluster-announce-ip", "advertise"),
     ("cluster-enabled", "peers"),
+    ("databases", "databases"),
     ("dir", "data"),
     ("io-threads", "threads"),
     ("loglevel", "log"),
@@ -28,6 +29,8 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("tls-cert-file", "tls_certificate"),
     ("tls-key-file", "tls_key"),
     ("tls-port", "resp"),
+    ("unixsocket", "unix_socket"),
+    ("unixsocketperm", "unix_socket_permissions"),
 ];
 
 /// Directives whose value cannot be carried over, each with an explanation.
@@ -49,7 +52,6 @@ const NOTES: &[(&str, &str)] = &[
     ("requirepass", "copy the password to `requirepass`, in quotes, or use `requirepass_file`"),
     ("save", "data is always stored on disk; `kvorum backup` takes snapshots"),
     ("slaveof", "`join` adds a node to a Kvorum cluster"),
-    ("unixsocket", "Kvorum listens only on TCP"),
     ("user", "move these lines to the file named by `users_file`"),
 ];
 
@@ -118,6 +120,7 @@ fn value(name: &str, argument: &str, directives: &Directives<'_>) -> String {
         ("durability", "always") => "synced".into(),
         ("durability", _) => "written".into(),
         ("log", "nothing") => "error".into(),
+        ("databases", count) if count.parse().is_ok_and(|count: u16| count < 16) => "16".into(),
         ("memory", "0") => "auto".into(),
         // In Redis, kb, mb and gb are powers of 1024.
         ("memory" | "max_value", size) => size.replace("kb", "KiB").replace("mb", "MiB").replace("gb", "GiB"),

@@ -1,17 +1,16 @@
 //! The single definition of every setting.
 
-use super::bounds::{CLIENTS_MAX, CLOCK_SKEW_MS_MAX, THREADS_MAX, TIMEOUT_SECONDS_MAX};
+use super::bounds::{CLIENTS_MAX, THREADS_MAX, TIMEOUT_SECONDS_MAX};
 use super::machine_memory::MEMORY_BYTES_MIN;
 use super::parse::{
-    address, audit_target, bytes_from, count, durability, duration, host, name_field, node_name, optional,
-    path, peers, port_pairs, required, sentinel_name, show_bytes, show_durability, show_name_field,
+    address, audit_target, bytes_from, count, durability, duration, host, name_field, optional, path,
+    permissions, port_pairs, required, sentinel_name, show_bytes, show_durability, show_name_field,
     show_port_pairs, show_required, show_yes_no, shown, yes_no,
 };
-use super::secrets::cluster_secret;
-use super::{Setting, backup};
+use super::{Setting, backup, cluster};
 use crate::log::Format as LogFormat;
-use kvorum_node::SHARDS_MAX;
 use kvorum_node::version::{NEWEST, OLDEST};
+use kvorum_node::{DATABASES_MAX, SHARDS_MAX, STRONG_NAMESPACES};
 use kvorum_server::{AuditTarget, ConsoleAccess, LogLevel};
 
 /// All settings, in the order in which they are shown.
@@ -41,6 +40,24 @@ pub(crate) const TABLE: &[Setting] = &[
         help: "Listen address for the Redis protocol. Port 0 selects any free port, which is printed at startup.",
         set: |settings, text| address(text).map(|address| settings.resp = address),
         get: |settings| settings.resp.clone(),
+        quoted: true,
+    },
+    Setting {
+        name: "unix_socket",
+        value: "FILE",
+        default: "",
+        help: "Unix socket on which the node also serves the Redis protocol, without TLS. If unset, this listener is disabled.",
+        set: |settings, text| optional(text, path).map(|path| settings.unix_socket = path),
+        get: |settings| shown(settings.unix_socket.as_ref()),
+        quoted: true,
+    },
+    Setting {
+        name: "unix_socket_permissions",
+        value: "MODE",
+        default: "700",
+        help: "Permissions of `unix_socket` in octal. Clients need write permission.",
+        set: |settings, text| permissions(text).map(|mode| settings.unix_socket_permissions = mode),
+        get: |settings| format!("{:o}", settings.unix_socket_permissions),
         quoted: true,
     },
     Setting {
@@ -438,6 +455,19 @@ pub(crate) const TABLE: &[Setting] = &[
         quoted: true,
     },
     Setting {
+        name: "databases",
+        value: "N",
+        default: "16",
+        help: "Number of numbered databases, from 16 to 256. The node creates the missing ones, in a cluster for all nodes. A lower value\n\
+               removes none.",
+        set: |settings, text| {
+            count(text, STRONG_NAMESPACES.into(), DATABASES_MAX.into())
+                .map(|count| settings.databases = count)
+        },
+        get: |settings| settings.databases.to_string(),
+        quoted: false,
+    },
+    Setting {
         name: "database_shards",
         value: "N",
         default: "16",
@@ -460,127 +490,18 @@ pub(crate) const TABLE: &[Setting] = &[
         get: |settings| settings.initial_version.to_string(),
         quoted: false,
     },
-    Setting {
-        name: "name",
-        value: "NAME",
-        default: "",
-        help: "Name of this node in its cluster. If unset, the name listed for its address in `peers`, or else the host name and peer port. A\n\
-               new, empty node with the name and peer address of a lost node replaces that node; see also `replace`.",
-        set: |settings, text| optional(text, node_name).map(|name| settings.name = name),
-        get: |settings| settings.name.clone().unwrap_or_default(),
-        quoted: true,
-    },
-    Setting {
-        name: "zone",
-        value: "NAME",
-        default: "",
-        help: "Failure domain of this node, such as a rack or an availability zone. Replicas and voters are spread over the zones.",
-        set: |settings, text| optional(text, node_name).map(|zone| settings.zone = zone),
-        get: |settings| settings.zone.clone().unwrap_or_default(),
-        quoted: true,
-    },
-    Setting {
-        name: "peer",
-        value: "ADDR",
-        default: "",
-        help: "Listen address for the other nodes of a cluster; setting it enables cluster mode. If unset, the address listed for `name` in\n\
-               `peers`, or 127.0.0.1:7379 with `join`. Without any of these settings the node is standalone.",
-        set: |settings, text| optional(text, address).map(|address| settings.peer = address),
-        get: |settings| settings.peer.clone().unwrap_or_default(),
-        quoted: true,
-    },
-    Setting {
-        name: "peers",
-        value: "NAME=ADDR,…",
-        default: "",
-        help: "All nodes of a new cluster, including this one; start each node with the same list. After bootstrap the cluster tracks its own\n\
-               members, and these addresses are used only to find unreachable nodes.",
-        set: |settings, text| peers(text).map(|peers| settings.peers = peers),
-        get: |settings| {
-            let each = settings.peers.iter().map(|(name, address)| format!("{name}={address}"));
-            each.collect::<Vec<_>>().join(",")
-        },
-        quoted: true,
-    },
-    Setting {
-        name: "join",
-        value: "ADDR",
-        default: "",
-        help: "Join a running cluster through the peer address of any of its nodes. This node must be empty.",
-        set: |settings, text| optional(text, address).map(|address| settings.join = address),
-        get: |settings| settings.join.clone().unwrap_or_default(),
-        quoted: true,
-    },
-    Setting {
-        name: "replace",
-        value: "yes|no",
-        default: "no",
-        help: "Replace a permanently lost node right away, instead of after it has been unreachable for ten minutes. An empty node started with\n\
-               `join` replaces the node of the same name at another address. A node with a copied data directory replaces the node that it was\n\
-               copied from.",
-        set: |settings, text| yes_no(text).map(|flag| settings.replace = flag),
-        get: |settings| show_yes_no(settings.replace),
-        quoted: true,
-    },
-    Setting {
-        name: "cluster_secret_file",
-        value: "FILE",
-        default: "",
-        help: "File with the secret shared by all nodes of the cluster, at least 16 bytes long. Without a secret, any client that can reach the peer port\n\
-               can read and change all data.",
-        set: |settings, text| optional(text, path).map(|path| settings.cluster_secret_file = path),
-        get: |settings| shown(settings.cluster_secret_file.as_ref()),
-        quoted: true,
-    },
-    Setting {
-        name: "cluster_secret",
-        value: "SECRET",
-        default: "",
-        help: "Secret of the cluster, as an alternative to `cluster_secret_file` for containers that get their settings from the environment.",
-        set: |settings, text| optional(text, cluster_secret).map(|secret| settings.cluster_secret = secret),
-        get: |settings| settings.cluster_secret.clone().unwrap_or_default(),
-        quoted: true,
-    },
-    Setting {
-        name: "cluster_tls_certificate",
-        value: "FILE",
-        default: "",
-        help: "Certificate of this node for mutual TLS between nodes (PEM), including any intermediate certificates. It must be valid for the\n\
-               host in the peer address. Set it together with `cluster_tls_key` and `cluster_tls_authority`, or set none of them.",
-        set: |settings, text| optional(text, path).map(|path| settings.cluster_tls_certificate = path),
-        get: |settings| shown(settings.cluster_tls_certificate.as_ref()),
-        quoted: true,
-    },
-    Setting {
-        name: "cluster_tls_key",
-        value: "FILE",
-        default: "",
-        help: "Private key of `cluster_tls_certificate` (PEM).",
-        set: |settings, text| optional(text, path).map(|path| settings.cluster_tls_key = path),
-        get: |settings| shown(settings.cluster_tls_key.as_ref()),
-        quoted: true,
-    },
-    Setting {
-        name: "cluster_tls_authority",
-        value: "FILE",
-        default: "",
-        help: "CA certificate that signed the certificates of all nodes (PEM).",
-        set: |settings, text| optional(text, path).map(|path| settings.cluster_tls_authority = path),
-        get: |settings| shown(settings.cluster_tls_authority.as_ref()),
-        quoted: true,
-    },
-    Setting {
-        name: "max_clock_skew",
-        value: "MILLISECONDS",
-        default: "500",
-        help: "Maximum difference between the clocks of the nodes of a cluster, in addition to the round-trip time. A node whose clock differs\n\
-               from the majority by more leads no shards until its clock is corrected. Use the same value on all nodes.",
-        set: |settings, text| {
-            duration(text, "ms", 10, CLOCK_SKEW_MS_MAX).map(|ms| settings.max_clock_skew_ms = ms)
-        },
-        get: |settings| settings.max_clock_skew_ms.to_string(),
-        quoted: false,
-    },
+    cluster::NAME,
+    cluster::ZONE,
+    cluster::PEER,
+    cluster::PEERS,
+    cluster::JOIN,
+    cluster::REPLACE,
+    cluster::SECRET_FILE,
+    cluster::SECRET,
+    cluster::TLS_CERTIFICATE,
+    cluster::TLS_KEY,
+    cluster::TLS_AUTHORITY,
+    cluster::MAX_CLOCK_SKEW,
     backup::TO,
     backup::EVERY,
     backup::KEEP,

@@ -51,6 +51,14 @@ fn count(mut client: Client, name: &str, rounds: &AtomicUsize, is_over: &AtomicB
     }
 }
 
+/// Sends single writes until `is_over`. Those of several connections share a call.
+fn set(mut client: Client, name: &str, is_over: &AtomicBool) {
+    for number in (0_u64..).take_while(|_| !is_over.load(SeqCst)) {
+        assert_eq!(client.call(&["SET", name, &number.to_string()]), Reply::ok());
+        assert_eq!(client.call(&["GET", name]), Reply::bulk(&number.to_string()));
+    }
+}
+
 /// Regression test: only one write of a forwarded pipeline had a request id, and only up to a certain rate. The others
 /// got `UNKNOWN` when the leader died.
 #[test]
@@ -75,6 +83,10 @@ fn deep_pipelines_run_exactly_once_while_leaders_are_killed() {
                 scope.spawn(move || count(client, &format!("{kill}:{at}"), rounds, is_over))
             };
             let clients: Vec<_> = (0..6).map(spawn).collect();
+            for at in 0..6 {
+                let (client, is_over) = (nodes[at % 2].connect(), &is_over);
+                scope.spawn(move || set(client, &format!("single:{at}"), is_over));
+            }
             let wait_for_rounds = || {
                 let wanted = rounds.load(SeqCst) + 20;
                 until("the clients go on", || {

@@ -38,5 +38,6 @@ mod start;
 mod tidy;
 mod tls;
 mod transfer;
+mod unix_socket;
 mod upgrade;
 mod users;

@@ -35,7 +35,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     session("select", 2, SessionCommand::Select)
         .flags(ANY_TIME.with(Flags::FAST))
         .arguments(&[Argument::integer("index")])
-        .differs("Accepts 0 to 15, or the name of a namespace.")
+        .differs("Accepts a number below the setting `databases`, or the name of a namespace.")
         .docs("1.0.0", "Selects the connection's namespace."),
     session("auth", -2, SessionCommand::Auth)
         .flags(BEFORE_AUTH)

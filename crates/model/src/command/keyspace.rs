@@ -64,12 +64,12 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(Flags::READONLY.with(Flags::FAST))
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .costs("O(N) where N is the number of keys in the namespace.")
-        .differs("Counts exactly, and is therefore O(N). `INFO` reports an estimate for large namespaces.")
+        .differs("Counts exactly. It reads all keys the first time, and after that only those that were written since the last call, if that was within 90 seconds. During this time the space of deleted data is not freed. `INFO` reports an estimate for large namespaces.")
         .docs("1.0.0", "Counts the keys of the namespace."),
     flush("flushdb", Keyspace::FlushDb)
         .available(Available::No)
         .docs("1.0.0", "Removes all keys of the selected namespace."),
-    flush("flushall", Keyspace::FlushAll).docs("1.0.0", "Removes all keys of the namespaces 0 to 15."),
+    flush("flushall", Keyspace::FlushAll).docs("1.0.0", "Removes all keys of all numbered databases."),
 ];
 
 /// The number of keys that one `SCAN` call examines if `COUNT` is not given.

@@ -97,6 +97,10 @@ impl Inner {
         let now = self.time.now();
         self.release_abandoned_backup();
         self.open_reads.forget(self.clock.monotonic());
+        self.key_counts.forget_unused();
+        if matches!(self.store.admission(), Err(kvorum_engine::Error::DiskFull { .. })) {
+            self.key_counts.forget_all();
+        }
         if self.hybrid.wants_raise(now) {
             self.raise_stamp_bound()?;
         }

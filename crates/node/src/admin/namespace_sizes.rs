@@ -18,6 +18,7 @@ impl Inner {
                 && !namespace.eviction.is_on()
                 && namespace.measure(self.share_of(namespace), bytes_max, self.clock.monotonic())
             {
+                self.key_counts.forget_all();
                 self.flush(namespace)?;
             }
         }

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 pub(crate) const STRIPES: usize = 64;
 
 /// The maximum number of requests that share an operation. The callers limit the size of each.
-const MEMBERS_MAX: usize = 128;
+pub(crate) const MEMBERS_MAX: usize = 128;
 
 /// The requests of one operation. The list is empty once the operation has begun.
 type Members<I, O> = Mutex<Vec<(I, oneshot::Sender<O>)>>;

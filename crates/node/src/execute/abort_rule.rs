@@ -31,7 +31,7 @@ impl<'n> AbortRule<'n> {
         reply.error().filter(|_| self.is_on && request.spec.is_write()).cloned().map_or(Ok(()), Err)
     }
 
-    /// Takes the effects of a command that has succeeded.
+    /// Takes the effects of a command, which has none if it has failed.
     pub(super) fn note(&mut self, request: &Request<'_>, effects: &Effects<'_>) {
         if self.is_on && request.spec.flags.has(Flags::DENYOOM) && !effects.is_empty() {
             *self.charged.entry(request.namespace).or_default() += effects_bytes(effects);

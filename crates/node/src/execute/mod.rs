@@ -24,6 +24,7 @@ mod snapshot_view;
 mod staged_view;
 pub(crate) mod standalone;
 mod transaction;
+mod transaction_steps;
 mod view;
 
 pub(crate) use collections::rank_scan::RankScan;

@@ -4,7 +4,8 @@ use super::abort_rule::AbortRule;
 use super::disk::cache_miss::{Capacity, Needs};
 use super::evaluation::{CommitSite, Evaluation};
 use super::idempotency::{CANCELLED_MS, IdempotencyRecord};
-use crate::base::limits::check_totals;
+use super::site::ExecutionServices;
+use super::transaction_steps::{Conclusion, TransactionSteps, run_transaction};
 use crate::base::request::TransactionMode;
 use crate::base::watched::{Presence, Watch};
 use crate::session::Request;
@@ -43,78 +44,20 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             // The request to cancel may be part of a batch across groups that is still being evaluated.
             self.view.site.lock_contacts().inspect(|contacts| contacts.note_write());
         }
-        match self.remembered(requests, watched) {
-            Ok(None) => {}
-            Ok(Some(Reply::Array(replies))) => return self.store(None, TransactionResult::Done(replies)),
-            Ok(Some(_)) => {
-                let text = "the request id was used for another command";
-                return TransactionResult::Refused(Error::Invalid(text.into()));
-            }
-            Err(Stop::Error(error)) => {
-                return TransactionResult::Refused(Error::Invalid(without_code(&error)));
-            }
-            Err(Stop::WouldRead | Stop::TooLong) => {
-                return TransactionResult::Blocked(requests.len(), self.view.take_needs(None));
-            }
-        }
-        for (namespace, key, watch) in watched {
-            match self.presence(*namespace, key) {
-                Ok(now) if watch.holds(now) => {}
-                // A watched key may count as changed because it has expired. Go through `store`, which
-                // persists the time that such an expiry relied on.
-                Ok(_) => return self.store(None, TransactionResult::Changed),
-                Err(Stop::Error(error)) => {
-                    return TransactionResult::Refused(Error::Storage(without_code(&error)));
-                }
-                Err(Stop::WouldRead | Stop::TooLong) => {
-                    let keys = watched.iter().map(|(namespace, key, _)| (*namespace, key.to_vec())).collect();
-                    return TransactionResult::Blocked(requests.len(), self.needs_versions(keys));
-                }
-            }
-        }
-        self.execute_all(requests, watched, mode)
-    }
-
-    /// Executes the requests of a transaction whose conditions hold, and stores their changes.
-    fn execute_all(
-        &mut self,
-        requests: &[Request<'r>],
-        watched: &[WatchedKey<'_>],
-        mode: TransactionMode,
-    ) -> TransactionResult {
-        let mut rule = AbortRule::new(mode, requests, self.view.services.namespaces);
-        let mut replies = Vec::with_capacity(requests.len());
-        let mut bytes = 0;
-        for (at, request) in requests.iter().enumerate() {
-            let reply = match self.step(request, at, false) {
-                Ok(reply) => reply,
-                Err(needs) => return TransactionResult::Blocked(at, needs),
-            };
-            if let Err(error) = rule.check(request, &reply) {
-                self.view.overlay.reset();
-                return self.store(None, TransactionResult::Aborted(error));
-            }
-            rule.note(request, &self.effects);
-            bytes += reply.value_bytes();
-            replies.push(reply);
-            if let Err(error) =
-                check_totals(self.view.services.limits, self.view.overlay.content_bytes(), bytes)
-            {
-                return TransactionResult::Refused(error);
-            }
-        }
-        let is_cancel = mode == TransactionMode::Cancel;
-        let is_remembered = self.idempotency_key.is_some() && (is_cancel || !self.view.overlay.is_empty());
-        let reply = is_remembered.then(|| Reply::Array(replies.clone()));
-        let mut record = reply.and_then(|reply| self.record(requests, watched, &reply));
-        if let Some((_, record)) = record.as_mut().filter(|_| is_cancel) {
-            record.expires_at = self.view.now_ms.saturating_add(CANCELLED_MS);
-        }
-        let result = self.store(record, TransactionResult::Done(replies));
-        if matches!(result, TransactionResult::Done(_)) {
-            rule.commit();
-        }
-        result
+        let ExecutionServices { namespaces, limits, .. } = self.view.services;
+        let rule = AbortRule::new(mode, requests, namespaces);
+        let mut steps = Steps { evaluation: self, requests, watched, mode };
+        let outcome = match run_transaction(&mut steps, requests, watched, limits, rule) {
+            Ok(Conclusion::Executed(replies)) => return TransactionResult::Done(replies),
+            Ok(Conclusion::Refused(error)) => return TransactionResult::Refused(error),
+            Err(stopped) => return stopped,
+            Ok(Conclusion::Recalled(replies)) => TransactionResult::Done(replies),
+            Ok(Conclusion::Changed) => TransactionResult::Changed,
+            Ok(Conclusion::Aborted(error)) => TransactionResult::Aborted(error),
+        };
+        // These outcomes write nothing, but may rely on an expiry, whose time `store` persists.
+        self.view.overlay.reset();
+        self.store(None, outcome)
     }
 
     /// Stores the changes and returns `outcome`, or the reason why they could not be stored.
@@ -169,6 +112,71 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         // Discard the missing key that the view has recorded, because `keys` includes it.
         self.view.take_needs(None);
         Needs::Keys { keys, with_values: false }
+    }
+}
+
+/// A transaction on a standalone node or on the leader of a group.
+struct Steps<'s, 'f, 'r, S> {
+    evaluation: &'s mut Evaluation<'f, 'r, S>,
+    requests: &'s [Request<'r>],
+    watched: &'s [WatchedKey<'s>],
+    mode: TransactionMode,
+}
+
+impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
+    type Stop = TransactionResult;
+
+    fn recall(&mut self) -> Result<Option<Reply>, TransactionResult> {
+        self.evaluation.remembered(self.requests, self.watched).map_err(|stop| match stop {
+            Stop::Error(error) => TransactionResult::Refused(Error::Invalid(without_code(&error))),
+            Stop::WouldRead | Stop::TooLong => {
+                TransactionResult::Blocked(self.requests.len(), self.evaluation.view.take_needs(None))
+            }
+        })
+    }
+
+    fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, TransactionResult> {
+        self.evaluation.presence(namespace, key).map_err(|stop| match stop {
+            Stop::Error(error) => TransactionResult::Refused(Error::Storage(without_code(&error))),
+            Stop::WouldRead | Stop::TooLong => {
+                let keys =
+                    self.watched.iter().map(|(namespace, key, _)| (*namespace, key.to_vec())).collect();
+                TransactionResult::Blocked(self.requests.len(), self.evaluation.needs_versions(keys))
+            }
+        })
+    }
+
+    fn execute(
+        &mut self,
+        at: usize,
+        request: &Request<'r>,
+        rule: &mut AbortRule<'_>,
+    ) -> Result<Reply, TransactionResult> {
+        let reply = self
+            .evaluation
+            .step(request, at, false)
+            .map_err(|needs| TransactionResult::Blocked(at, needs))?;
+        rule.note(request, &self.evaluation.effects);
+        Ok(reply)
+    }
+
+    fn written_bytes(&mut self) -> u64 {
+        self.evaluation.view.overlay.content_bytes()
+    }
+
+    fn keep(&mut self, replies: &[Reply]) -> Result<(), TransactionResult> {
+        let (evaluation, is_cancel) = (&mut *self.evaluation, self.mode == TransactionMode::Cancel);
+        let is_remembered =
+            evaluation.idempotency_key.is_some() && (is_cancel || !evaluation.view.overlay.is_empty());
+        let reply = is_remembered.then(|| Reply::Array(replies.to_vec()));
+        let mut record = reply.and_then(|reply| evaluation.record(self.requests, self.watched, &reply));
+        if let Some((_, record)) = record.as_mut().filter(|_| is_cancel) {
+            record.expires_at = evaluation.view.now_ms.saturating_add(CANCELLED_MS);
+        }
+        match evaluation.store(record, TransactionResult::Done(Vec::new())) {
+            TransactionResult::Done(_) => Ok(()),
+            stopped => Err(stopped),
+        }
     }
 }
 

@@ -1,13 +1,14 @@
 //! Maps database numbers to their current namespaces. A recreated database keeps its number but has a new id
 //! and shard count, so stale handles are translated here, without a lock.
 
-use kvorum_catalog::namespace::{NamespaceId, STRONG_NAMESPACES, numbered};
+use kvorum_catalog::namespace::{DATABASES_MAX, NamespaceId, numbered};
 use std::sync::atomic::{AtomicU32, Ordering::*};
 
 /// The numbered databases of `SELECT`.
 pub(crate) struct Databases {
-    /// For each number, the id in the upper 16 bits and the shard count in the lower 16 bits.
-    now: [AtomicU32; STRONG_NAMESPACES as usize],
+    /// For each number, the id in the upper 16 bits and the shard count in the lower 16 bits. It is 0 if there is no
+    /// such database.
+    now: [AtomicU32; DATABASES_MAX as usize],
 }
 
 impl Default for Databases {
@@ -23,16 +24,17 @@ impl Databases {
     /// Returns the namespace that currently has the same database number. A namespace without a number is
     /// returned unchanged.
     pub(crate) fn current(&self, namespace: NamespaceId) -> NamespaceId {
-        let Some(number) = namespace.number() else { return namespace };
-        self.now.get(usize::from(number)).map_or(namespace, |now| {
-            let now = now.load(Acquire);
-            NamespaceId::database(number, (now >> 16) as u16, now as u16)
-        })
+        namespace.number().and_then(|number| self.get(number)).unwrap_or(namespace)
+    }
+
+    fn get(&self, number: u16) -> Option<NamespaceId> {
+        let now = self.now.get(usize::from(number))?.load(Acquire);
+        (now != 0).then_some(NamespaceId::database(number, (now >> 16) as u16, now as u16))
     }
 
     /// Returns all numbered databases in order. `FLUSHALL` clears these.
     pub(crate) fn all(&self) -> impl Iterator<Item = NamespaceId> {
-        numbered().map(|database| self.current(database))
+        (0..DATABASES_MAX).filter_map(|number| self.get(number))
     }
 
     /// Makes `database` the current namespace for its number.

@@ -22,12 +22,14 @@ pub(crate) use usage::LocalShare;
 use crate::base::consistency::{Consistency, EffectiveConsistency, NODES, Quorum};
 use crate::local_store::LocalStore;
 use crate::node::Node;
-use kvorum_catalog::namespace::{Mode, NamespaceId, STRONG_NAMESPACES, database_number};
+use kvorum_catalog::namespace::{DATABASES_MAX, Mode, NamespaceId, database_number};
 use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, check_name};
 use kvorum_catalog::tasks::blocking;
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Batch, Durability};
+use std::ops::Range;
 
 /// The description of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,7 +112,7 @@ impl Namespaces {
         self.node.inner.namespaces.get(id.id()).map_or(0, Namespace::used_bytes)
     }
 
-    /// Creates a namespace durably. Numbered databases always exist; an unused one is recreated with these
+    /// Creates a namespace durably. A numbered database that exists but is unused is recreated with these
     /// settings, which allows a different number of shards.
     ///
     /// # Errors
@@ -135,6 +137,11 @@ impl Namespaces {
             return self.create_database(name, settings, false).await;
         }
         check_name(name)?;
+        self.add(name, settings).await
+    }
+
+    /// Creates a namespace whose name and settings are valid.
+    async fn add(&self, name: &str, settings: NamespaceSettings) -> Result<NamespaceInfo> {
         if let Some(cluster) = self.node.inner.cluster.get() {
             return self.agree_on_new(&cluster.control, name, settings).await;
         }
@@ -167,7 +174,34 @@ impl Namespaces {
         blocking(move || node.inner.change_namespace(&name, &changes)).await
     }
 
-    /// Recreates a numbered database. With `also_used`, a database that has been used is recreated too, which
+    /// Creates the databases with these numbers, unless they exist. They get the shard count of the node's settings.
+    ///
+    /// # Errors
+    /// As [`Namespaces::create`].
+    pub async fn add_databases(&self, numbers: Range<u16>) -> Result<()> {
+        let shards = self.node.settings().database_shards;
+        for name in
+            numbers.map(|number| number.to_string()).filter(|name| self.get(name.as_bytes()).is_none())
+        {
+            self.refresh_for_change().await?;
+            Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
+            let added =
+                self.add(&name, NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) }).await;
+            if let Err(error) = added {
+                // Another node or connection may have been faster.
+                self.refresh_for_change().await?;
+                self.get(name.as_bytes()).ok_or(error)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the numbered databases in order.
+    pub fn databases(&self) -> Vec<NamespaceId> {
+        self.node.inner.namespaces.databases().all().collect()
+    }
+
+    /// Creates or recreates a numbered database. With `also_used`, a database that has been used is recreated too, which
     /// deletes its keys.
     async fn create_database(
         &self,
@@ -176,13 +210,17 @@ impl Namespaces {
         also_used: bool,
     ) -> Result<NamespaceInfo> {
         if database_number(name).is_none() {
-            let last = STRONG_NAMESPACES - 1;
+            let last = DATABASES_MAX - 1;
             return Err(Error::Invalid(format!(
                 "{name:?} is not a valid namespace name: numbers are reserved for the databases 0 to {last}"
             )));
         }
         if settings.mode != Mode::Strong {
             return Err(Error::Invalid(format!("{name} is a numbered database, which must be strong")));
+        }
+        if self.get(name.as_bytes()).is_none() {
+            Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
+            return self.add(name, settings).await;
         }
         if !also_used && self.get(name.as_bytes()).is_some_and(|info| info.settings == settings) {
             return Err(Error::Exists(name.to_owned()));

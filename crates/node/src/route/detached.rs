@@ -5,9 +5,9 @@ use crate::base::waits::Waits;
 use crate::node::Node;
 use crate::runtime::Cluster;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The wait times and the lost-reply flag for a router that has no session. They are discarded with the work.
+/// The wait times and the lost-reply flag for a router that has no session.
 #[derive(Default)]
 pub(super) struct DetachedRouting {
     lost_answer: AtomicBool,
@@ -15,6 +15,11 @@ pub(super) struct DetachedRouting {
 }
 
 impl DetachedRouting {
+    /// Returns whether a reply was lost.
+    pub(super) fn has_lost_answer(&self) -> bool {
+        self.lost_answer.load(Relaxed)
+    }
+
     pub(super) fn router<'n>(&'n self, node: &'n Node, cluster: &'n Arc<Cluster>) -> Router<'n> {
         Router { node, cluster, own_shards: false, lost_answer: &self.lost_answer, waits: &self.waits }
     }

@@ -11,7 +11,7 @@ use super::wire::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
 use crate::base::limits::FORWARD_BYTES_MAX;
 use crate::base::waits::Waits;
 use crate::node::Node;
-use crate::runtime::{Cluster, now, with_data};
+use crate::runtime::{Cluster, Exchange, now, with_data};
 use bytes::Bytes;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::words::ReadMode;
@@ -184,6 +184,7 @@ pub(super) async fn call_leader(
     }
     // Allow extra time for the reply to a request that times out on the other node.
     let within = ANSWER_WITHIN + Duration::from_millis(250);
+    cluster.exchanges.note(Exchange::Request);
     let called = cluster.transport.call(to, with_data(shard), Channel::Forward, body, within).await;
     match called {
         Ok(body) => forward_batch::decode_replies(body, parts).map_err(|expected| {

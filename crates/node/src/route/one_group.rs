@@ -5,6 +5,7 @@ use super::fan_out::{call_leader, confirmed_epoch, each_part, execute_here};
 use super::layout::Layout;
 use super::retry::{RetryReason, TIMEOUT_MS};
 use super::router::{FirstAttempt, Router};
+use super::shared_writes::can_share_call;
 use super::wire::forward_batch::{self, EncodedList};
 use super::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::base::limits::ATOMIC_KEYS_MAX;
@@ -74,10 +75,39 @@ impl Node {
     pub(super) async fn try_short_route(
         &self,
         cluster: &Arc<Cluster>,
-        ShortRoute { layout, shard, leader, writes }: ShortRoute,
+        route: ShortRoute,
         session: &mut Session,
         requests: &[Request<'_>],
     ) -> Result<Vec<Reply>, FirstAttempt> {
+        let ShortRoute { shard, leader, .. } = route;
+        let tried = if can_share_call(session, requests) {
+            self.write_in_shared_call(cluster, (leader, shard), session, requests).await
+        } else {
+            self.send_alone(cluster, &route, session, requests).await
+        };
+        let is_reply = |outcome: &CommandOutcome| matches!(outcome, CommandOutcome::Reply(_));
+        match tried {
+            Ok(ForwardReply::CommandOutcome { all, last })
+                if all.len() == requests.len() && all.iter().all(is_reply) =>
+            {
+                session.written.note(shard, last);
+                session.age_ms = 0;
+                let reply =
+                    |outcome| if let CommandOutcome::Reply(reply) = outcome { Some(reply) } else { None };
+                Ok(all.into_iter().filter_map(reply).collect())
+            }
+            tried => Err((route.layout, tried)),
+        }
+    }
+
+    /// Sends requests that are a call of their own if they write.
+    async fn send_alone(
+        &self,
+        cluster: &Arc<Cluster>,
+        &ShortRoute { ref layout, shard, leader, writes }: &ShortRoute,
+        session: &mut Session,
+        requests: &[Request<'_>],
+    ) -> Result<ForwardReply, RetryReason> {
         let commands = || requests.iter().map(|request| (request.spec, request.args));
         let open = writes
             .then(|| self.begin_call(&layout.0, shard, requests.len(), None, TIMEOUT_MS * 1000))
@@ -111,19 +141,7 @@ impl Node {
                 .close(open, tried)
                 .await;
         }
-        let is_reply = |outcome: &CommandOutcome| matches!(outcome, CommandOutcome::Reply(_));
-        match tried {
-            Ok(ForwardReply::CommandOutcome { all, last })
-                if all.len() == requests.len() && all.iter().all(is_reply) =>
-            {
-                session.written.note(shard, last);
-                session.age_ms = 0;
-                let reply =
-                    |outcome| if let CommandOutcome::Reply(reply) = outcome { Some(reply) } else { None };
-                Ok(all.into_iter().filter_map(reply).collect())
-            }
-            tried => Err((layout, tried)),
-        }
+        tried
     }
 }
 

@@ -1,35 +1,30 @@
 //! Routes the commands of a buffer: splits them by group, sends each part to the group's leader, retries
 //! where that is safe, and returns the replies in order.
 
-use super::calls::Call;
 use super::fan_out::is_whole;
 use super::layout::Layout;
 use super::leader::batcher::execute_list;
 use super::leader::leader_executor::LeaderExecutor;
 use super::leader::work::execute;
 use super::partial_replies::{self, PartialReplies, outcome_bytes};
-use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS, is_long_timeout};
+use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
 use super::split::{Piece, ShardPart, SplitRequests};
-use super::wire::forward_codec::{
-    COMMANDS_MAX, CommandOutcome, ForwardReply, Work, decode_reply, encode_request,
-};
+use super::wire::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply, Work};
 use crate::base::limits::FORWARD_BYTES_MAX;
 use crate::base::limits::REPLIES_BYTES;
 use crate::base::waits::Waits;
 use crate::execute::leader::Command;
 use crate::node::Node;
-use crate::runtime::{Cluster, now, with_data};
+use crate::runtime::{Cluster, now};
 use crate::session::{Request, Session};
 use bytes::Bytes;
-use kvorum_catalog::Error;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::words::ReadMode;
-use kvorum_catalog::{ShardId, ShardRange, offload};
+use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::Change;
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_sync::{Moment, StoreId};
-use kvorum_transport::{CallError, Channel, FRAME_BYTES_MAX};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -37,9 +32,6 @@ use std::time::Duration;
 
 /// The maximum wait for one reply from another node. A commit there may span a leader change.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_millis(TIMEOUT_MS);
-
-/// The error with which a node refuses a request type that only later releases know.
-const UNKNOWN_WORK: &str = "forwarded commands lack a kind of work";
 
 /// Routes requests from this node to the leaders of their groups.
 #[derive(Clone, Copy)]
@@ -268,6 +260,11 @@ impl Router<'_> {
         (outcomes, smallvec::smallvec![(part.shard, wrote)])
     }
 
+    fn executor(&self, namespace: NamespaceId, shard: ShardId, until: Moment) -> LeaderExecutor<'_> {
+        let here = LeaderExecutor::new(self.node, self.cluster, namespace, shard, until);
+        LeaderExecutor { waits: Some(self.waits), ..here }
+    }
+
     /// Makes one attempt, locally or on another node.
     async fn try_commands(
         &self,
@@ -278,9 +275,7 @@ impl Router<'_> {
         hint: Option<StoreId>,
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
-        let (node, cluster, waits) = (self.node, self.cluster, Some(self.waits));
-        let here =
-            LeaderExecutor { node, cluster, shard, namespace, until, waits, confirmation: None, call: None };
+        let here = self.executor(namespace, shard, until);
         // A follower cannot know in advance which keys a script reads.
         let only_reads = list.iter().all(|(spec, _)| !spec.is_write() && !spec.runs_scripts());
         if only_reads
@@ -353,17 +348,7 @@ impl Router<'_> {
                 return ShardResponse::SeveralGroups { may_be_done: attempt.may_be_done() };
             }
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));
-            let (node, cluster, waits) = (self.node, self.cluster, Some(self.waits));
-            let here = LeaderExecutor {
-                node,
-                cluster,
-                shard,
-                namespace,
-                until,
-                waits,
-                confirmation: None,
-                call: None,
-            };
+            let here = self.executor(namespace, shard, until);
             let tried = self.try_work(here, work, id, kind != RetrySafety::Read, hint.take()).await;
             let retry_reason = match tried {
                 Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
@@ -399,89 +384,6 @@ impl Router<'_> {
             self.lost_answer.store(true, Relaxed);
         }
         retry_reason
-    }
-
-    pub(super) async fn forward<B: AsRef<[u8]>>(
-        &self,
-        to: StoreId,
-        shard: ShardId,
-        work: Work<B>,
-        id: Option<&[u8]>,
-        until: Moment,
-    ) -> Result<ForwardReply, RetryReason> {
-        self.forward_call(to, shard, work, id, None, until).await
-    }
-
-    async fn forward_call<B: AsRef<[u8]>>(
-        &self,
-        to: StoreId,
-        shard: ShardId,
-        work: Work<B>,
-        id: Option<&[u8]>,
-        call: Option<&Call>,
-        until: Moment,
-    ) -> Result<ForwardReply, RetryReason> {
-        let left = until.micros_since(now());
-        let is_long = is_long_timeout(left)
-            && matches!(work, Work::Commands(_) | Work::Transaction { .. } | Work::Commit(_));
-        let left = Duration::from_micros(left).min(if is_long { Duration::MAX } else { ANSWER_WITHIN });
-        if is_long {
-            offload::begin().await;
-        }
-        let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        let body = encode_request(shard, timeout_ms, id, call, &work);
-        if body.len() > FRAME_BYTES_MAX {
-            let text = format!(
-                "request of {} bytes is over the limit of {FRAME_BYTES_MAX} for a message between nodes",
-                body.len()
-            );
-            return Ok(ForwardReply::Refused(Error::TooLarge(text).resp()));
-        }
-        // Allow extra time for the reply to a request that times out on the other node.
-        let within = left + Duration::from_millis(250);
-        let begun = now();
-        let call = self.cluster.transport.call(to, with_data(shard), Channel::Forward, body, within);
-        let called = match is_long {
-            true => Box::pin(self.while_leading(to, shard, call)).await.ok_or(RetryReason::Lost)?,
-            false => call.await,
-        };
-        self.waits.forwarded(begun);
-        match called {
-            Ok(body) => decode_reply(body).map_err(|expected| {
-                let from = self.cluster.control.name(to);
-                tracing::warn!(from, ?expected, "malformed response to forwarded commands");
-                RetryReason::Lost
-            }),
-            Err(CallError::NotSent(_)) => Err(RetryReason::NotSent),
-            Err(CallError::Lost(_)) => Err(RetryReason::Lost),
-            Err(CallError::Refused(why)) if why == UNKNOWN_WORK => {
-                let name = self.cluster.control.name(to);
-                let text = format!(
-                    "ERR the node {name} runs an earlier release, which does not support this request: update it"
-                );
-                Ok(ForwardReply::Refused(text))
-            }
-            // A refusal means the command was not executed.
-            Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),
-        }
-    }
-
-    /// Awaits `call` for as long as the node `to` leads the group, and for the usual timeout afterwards.
-    async fn while_leading<T>(
-        &self,
-        to: StoreId,
-        shard: ShardId,
-        call: impl Future<Output = T>,
-    ) -> Option<T> {
-        let mut call = std::pin::pin!(call);
-        loop {
-            let manager = self.cluster.control.map().group_of(shard).and_then(|(_, row)| row.manager());
-            let leads = manager.is_some_and(|(_, manager)| manager == to);
-            match tokio::time::timeout(ANSWER_WITHIN, &mut call).await {
-                Err(_) if leads => {}
-                done => return done.ok(),
-            }
-        }
     }
 
     /// The group's leader in the cluster map; if there is none, requests one.

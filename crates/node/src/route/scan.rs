@@ -3,7 +3,7 @@
 use super::retry::RetrySafety;
 use super::router::{Router, ShardResponse};
 use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
-use crate::cache::cursor::{Cursor, ScanPosition};
+use crate::cache::cursor::ScanPosition;
 use crate::execute::keyspace::SCAN_COUNT_MAX;
 use crate::execute::keyspace::visible_keys::VisibleKeys;
 use crate::execute::keyspace::walk::{KEY_OVERHEAD_BYTES, too_many_keys};
@@ -13,12 +13,13 @@ use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::random_key::weighted_start;
 use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, check_flush};
 use std::collections::VecDeque;
 
-/// The maximum number of shards that one `SCAN` call reads.
-const SCAN_SHARDS_MAX: usize = 16;
+/// The maximum number of requests that one `SCAN` call sends in a row.
+const SCAN_REQUESTS_MAX: usize = 16;
 
 type Outcome = Result<Reply, ErrorReply>;
 
@@ -255,66 +256,67 @@ impl Router<'_> {
         }
     }
 
-    /// `SCAN`: page by page through the shards.
+    /// `SCAN`: page by page through the groups.
     async fn scan(&self, request: &Request<'_>) -> Outcome {
         let (namespace, options) = (request.namespace, ScanOptions::parse(request.args)?);
-        let mut index = self.index(namespace, Cursor::of(options.cursor)?).await?;
-        if let Some(key) = &index.after
-            && !VisibleKeys::of(&self.node.inner.scripts.guards, request)?.contains(key)
-        {
-            index.after = None;
-        }
-        let count = options.count.min(SCAN_COUNT_MAX);
-        let mut keys: Vec<Reply> = Vec::new();
-        for _ in 0..SCAN_SHARDS_MAX {
-            if index.shard >= namespace.shards() || keys.len() as u64 >= count {
+        let mut position = self.position(request, options.cursor).await?;
+        let (count, mut keys) = (options.count.min(SCAN_COUNT_MAX), Vec::<Reply>::new());
+        let reads_groups = Feature::GroupReads.is_in(self.node.inner.cluster_version());
+        for _ in 0..SCAN_REQUESTS_MAX {
+            if position.shard >= namespace.shards() || keys.len() as u64 >= count {
                 break;
             }
-            let shard = ShardId { namespace: namespace.id(), index: index.shard };
-            if !self.is_wanted(shard) {
-                (index.shard, index.after) = (index.shard + 1, None);
+            let first = ShardId::of(namespace, position.shard);
+            let end = if reads_groups { self.layout().group(first).end() } else { first.index + 1 };
+            let shards = ShardRange { first, count: end - first.index };
+            if !self.is_wanted(first) {
+                position = ScanPosition { shard: end, after: None };
                 continue;
             }
             let owned = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
             let work = Work::Page {
-                after: index.after.take(),
+                shards: shards.count,
+                after: position.after.clone(),
                 looked_at_max: count as u32,
                 pattern: owned(options.pattern),
                 type_name: owned(options.type_name),
             };
-            let asked = self.ask(shard.into(), namespace, RetrySafety::Read, &work, None).await;
-            match self.read(shard, asked)? {
+            let asked = self.ask(shards, namespace, RetrySafety::Read, &work, None).await;
+            if matches!(asked, ShardResponse::SeveralGroups { .. }) {
+                continue;
+            }
+            match self.read(first, asked)? {
                 ForwardReply::Page { next, keys: page } => {
                     keys.extend(page.into_iter().map(Reply::Bulk));
-                    index.after = next;
-                    index.shard += u16::from(index.after.is_none());
+                    let shard = next.as_ref().map_or(end, |key| namespace.index_of(key));
+                    position = ScanPosition { shard, after: next };
                 }
                 answer => return Err(unexpected_reply(&answer)),
             }
-            if index.after.is_some() {
+            if position.after.is_some() {
                 break;
             }
         }
-        let is_over = index.shard >= namespace.shards();
-        let cursor = if is_over { 0 } else { self.node.inner.cursors.lock().give(namespace.id(), &index) };
+        let is_over = position.shard >= namespace.shards();
+        let cursor = if is_over { 0 } else { self.node.inner.cursors.lock().give(namespace, &position) };
         Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(keys)]))
     }
 
     /// Resolves a cursor to a scan position. If another node issued the cursor, the group's leader remembers
     /// it or searches for it.
-    async fn index(&self, namespace: NamespaceId, cursor: Cursor) -> Result<ScanPosition, ErrorReply> {
-        let shard = ShardId { namespace: namespace.id(), index: cursor.shard };
-        let known = self.node.inner.cursors.lock().key(shard, cursor);
-        if known.is_some() || cursor.is_at_start() || cursor.shard >= namespace.shards() {
-            return Ok(ScanPosition { shard: cursor.shard, after: known });
+    async fn position(&self, request: &Request<'_>, number: u64) -> Result<ScanPosition, ErrorReply> {
+        let (namespace, inner) = (request.namespace, &*self.node.inner);
+        let cursor = inner.cursors.lock().read(namespace, number)?;
+        let mut key = inner.cursors.lock().key(namespace, cursor);
+        if key.is_none() && !cursor.is_at_start() && cursor.shard() < namespace.shards() {
+            let (shard, work) = (ShardId::of(namespace, cursor.shard()), Work::ResolveCursor(number));
+            match self.read(shard, self.ask(shard.into(), namespace, RetrySafety::Read, &work, None).await)? {
+                ForwardReply::Page { next, .. } => key = next,
+                answer => return Err(unexpected_reply(&answer)),
+            }
         }
-        let asked = self
-            .ask(shard.into(), namespace, RetrySafety::Read, &Work::ResolveCursor(cursor.number()), None)
-            .await;
-        match self.read(shard, asked)? {
-            ForwardReply::Page { next, .. } => Ok(ScanPosition { shard: cursor.shard, after: next }),
-            answer => Err(unexpected_reply(&answer)),
-        }
+        let visible = VisibleKeys::of(&inner.scripts.guards, request)?;
+        Ok(cursor.position(key.filter(|key| visible.contains(key))))
     }
 }
 

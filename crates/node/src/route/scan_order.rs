@@ -39,11 +39,10 @@ impl Node {
 
     /// Returns the cursor with which `SCAN` continues after `key`.
     pub fn scan_cursor_after(&self, order: ScanOrder, key: &Bytes) -> u64 {
-        let namespace = order.namespace.id();
         if let Some(cluster) = self.inner.cluster.get().filter(|_| order.is_merged) {
-            return cluster.available.cursor(namespace, key);
+            return cluster.available.cursor(order.namespace.id(), key);
         }
         let position = ScanPosition { shard: order.part_of(key), after: Some(key.clone()) };
-        self.inner.cursors.lock().give(namespace, &position)
+        self.inner.cursors.lock().give(order.namespace, &position)
     }
 }

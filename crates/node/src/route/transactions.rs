@@ -11,7 +11,7 @@ use super::split::{cross_group, unknown_transaction, without_key};
 use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use super::wire::transaction_mode;
 use crate::base::request::TransactionMode;
-use crate::base::watched::{Watch, encode_watches};
+use crate::base::watched::{decode_versions, decode_watches, encode_watches};
 use crate::execute::RestrictedRequests;
 use crate::node::Node;
 use crate::runtime::Cluster;
@@ -22,7 +22,11 @@ use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_model::{Args, ErrorReply, Keyspace, Reply, Run, as_block, can_be_block};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// The maximum number of keys that a leader looks up for `WATCH` under one acquisition of its latch.
+const WATCHED_AT_ONCE_MAX: usize = 256;
 
 impl Node {
     /// Executes requests atomically wherever their keys are, unless a watched key has changed.
@@ -133,27 +137,43 @@ impl Node {
                 ExecutionSite::None(error) => return Err(error),
             }
         }
-        for key in keys {
-            let work = Work::Versions(vec![Bytes::copy_from_slice(key)]);
-            let asked =
-                router.ask(shard_of(namespace, key).into(), namespace, RetrySafety::Read, &work, None).await;
-            match asked {
-                ShardResponse::ForwardReply(ForwardReply::Versions(versions)) => {
-                    watched.add(namespace, key, Watch::of_numbers(&versions));
-                }
-                ShardResponse::Refused(error) => return Err(error),
-                ShardResponse::ForwardReply(_)
-                | ShardResponse::Unknown
-                | ShardResponse::SeveralGroups { .. } => {
-                    return Err(router.refusal(shard_of(namespace, key)));
-                }
-            }
-        }
-        Ok(())
+        router.watch(namespace, keys.iter().copied().collect(), watched).await
     }
 }
 
 impl Router<'_> {
+    /// Watches keys in a replicated namespace, with one request for each of their groups.
+    async fn watch(
+        &self,
+        namespace: NamespaceId,
+        mut left: BTreeSet<&[u8]>,
+        watched: &mut Watched,
+    ) -> Result<(), ErrorReply> {
+        while let Some(first) = left.first() {
+            let group = self.layout().group(shard_of(namespace, first));
+            let in_group = left.iter().filter(|key| group.contains(shard_of(namespace, key)));
+            // Before cluster version 4, a leader may run a release whose reply cannot be divided among several keys.
+            let keys_max = if self.layout().can_cross_groups() { WATCHED_AT_ONCE_MAX } else { 1 };
+            let keys: Vec<Bytes> = in_group.take(keys_max).map(|key| Bytes::copy_from_slice(key)).collect();
+            let work = Work::Versions(keys.clone());
+            let numbers = match self.ask(group, namespace, RetrySafety::Read, &work, None).await {
+                ShardResponse::ForwardReply(ForwardReply::Versions(numbers)) => numbers,
+                ShardResponse::SeveralGroups { .. } => continue,
+                ShardResponse::Refused(error) => return Err(error),
+                ShardResponse::ForwardReply(_) | ShardResponse::Unknown => {
+                    return Err(self.refusal(group.first));
+                }
+            };
+            let pairs = match &keys[..] {
+                [key] => numbers.iter().map(|number| (key.clone(), *number)).collect(),
+                _ => decode_versions(keys.clone(), &numbers).ok_or_else(|| self.refusal(group.first))?,
+            };
+            decode_watches(&pairs).into_iter().for_each(|(key, watch)| watched.add(namespace, key, watch));
+            keys.iter().for_each(|key| _ = left.remove(&key[..]));
+        }
+        Ok(())
+    }
+
     /// Executes a transaction in replicated namespaces.
     pub(super) async fn route_transaction(
         &self,

@@ -19,6 +19,7 @@ mod control_links;
 mod current_map;
 mod drain;
 mod event_loop;
+mod exchanges;
 mod group_commit;
 mod group_identity;
 mod group_status;
@@ -49,6 +50,7 @@ pub use available_status::FetchingStatus;
 pub(crate) use completions::{Completion, Completions};
 #[cfg(test)]
 pub(crate) use control_links::ControlLinks;
+pub(crate) use exchanges::{Exchange, Exchanges};
 pub use group_status::GroupStatus;
 pub(crate) use halt::Halt;
 pub(crate) use inbound::{NodeHandler, refuse};
@@ -101,6 +103,7 @@ pub(crate) struct Cluster {
     pub(crate) pubsub: Arc<PubSub>,
     /// The requests that wait for results from replicas.
     pub(crate) completions: Completions<Done>,
+    pub(crate) exchanges: Exchanges,
     /// Notified when a replica regains capacity, makes more writes visible, or gains or loses leadership.
     pub(crate) moved: Notify,
     /// Notified when a lock of a transaction across groups may have become free.

@@ -158,6 +158,7 @@ impl Outbound {
     fn send(&mut self, cluster: &Cluster, shard: ShardId, sends: &[Send]) {
         let mut last: Option<(&Send, usize, std::ops::Range<usize>)> = None;
         for send in sends {
+            cluster.exchanges.note_message(shard, &send.message.message);
             let at = self.frame(send.to, self.lane(shard, send));
             let same = last.take().filter(|(before, _, _)| is_same_write(before, send));
             let range = match same {

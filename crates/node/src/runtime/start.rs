@@ -148,6 +148,7 @@ impl Cluster {
             transport,
             control,
             completions: Default::default(),
+            exchanges: Default::default(),
             moved: Default::default(),
             unlocked: Default::default(),
             began_to_lead: Default::default(),

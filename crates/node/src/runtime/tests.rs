@@ -18,6 +18,7 @@ mod interrupted_commits;
 mod long_replies;
 mod lost_outcome;
 mod one_group;
+mod round_trips;
 mod two_nodes;
 mod unreached_writers;
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use kvorum_model::{
     Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, cross_database_spec,
 };
-use kvorum_node::{NamespaceId, STRONG_NAMESPACES};
+use kvorum_node::{NamespaceId, Node, STRONG_NAMESPACES};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 /// The reason why a command is denied. With several selectors, the reason comes from the one that passed the
@@ -63,7 +63,7 @@ impl Denied {
 /// The namespaces that a selector allows.
 #[derive(Debug, Default)]
 pub(super) struct Databases {
-    /// A bit for each numbered database, set if it is allowed.
+    /// A bit for each built-in database, set if it is allowed.
     numbers: u64,
     names: Vec<Bytes>,
     /// Caches the id, plus one, of the namespace that was most recently found to be allowed by name. This is
@@ -82,7 +82,7 @@ impl Databases {
     }
 
     pub(super) fn has(&self, namespace: &Namespace<'_>) -> bool {
-        if let Some(number) = namespace.id.number() {
+        if let Some(number) = namespace.id.number().filter(|number| *number < STRONG_NAMESPACES) {
             return self.numbers >> number & 1 == 1;
         }
         let id = u32::from(namespace.id.id()) + 1;
@@ -338,6 +338,32 @@ impl Rights {
             }
         }
         Err(furthest)
+    }
+
+    /// Like [`Rights::check`], for a command that is about to run on `node`. `FLUSHALL` then also needs the databases
+    /// that have been added to the built-in ones.
+    pub(crate) fn check_on(
+        &self,
+        node: &Node,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        namespace: Namespace<'_>,
+    ) -> Result<(), Denied> {
+        self.check(spec, args, namespace)?;
+        let is_denied = |database: &NamespaceId| {
+            let may_flush = |one: &CompiledSelector, name: &str| {
+                one.commands.has(spec, args) && one.may_use_namespace(name.as_bytes())
+            };
+            database
+                .number()
+                .is_some_and(|number| !self.selectors.iter().any(|one| may_flush(one, &number.to_string())))
+        };
+        let is_for_all = !self.is_all && matches!(spec.run, Run::Keyspace(Keyspace::FlushAll));
+        if is_for_all && node.namespaces().databases().iter().any(is_denied) {
+            Err(Denied::Database)
+        } else {
+            Ok(())
+        }
     }
 
     /// Denies the `BY` and `GET` options of `SORT`, which compute key names, unless the user may read all

@@ -2,6 +2,7 @@
 
 pub(crate) mod auto_idempotency;
 pub(crate) mod caller;
+pub(crate) mod databases;
 pub(crate) mod eviction;
 pub(crate) mod expiry;
 pub(crate) mod feed;

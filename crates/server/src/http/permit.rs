@@ -90,7 +90,9 @@ impl Caller<'_> {
     ) -> Result<(), ShortResponse> {
         let name = || self.shared.name_of(namespace);
         let here = Namespace { id: namespace, name: &name };
-        self.current_rights().check(spec, args, here).map_err(|denied| self.refuse(spec, &denied))
+        self.current_rights()
+            .check_on(&self.shared.node, spec, args, here)
+            .map_err(|denied| self.refuse(spec, &denied))
     }
 
     /// Refuses the request unless the user may run `command` on all keys of `namespace`, or of all namespaces

@@ -32,7 +32,7 @@ pub(super) const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// Serves one request on a reserved connection. Requests for other paths get 503.
 pub(crate) async fn serve(arrival: Arrival, shared: Arc<Shared>) {
     let Arrival { stream, peer, endpoint, denied, probe_permit: _permit } = arrival;
-    let Ok(socket) = tokio::net::TcpStream::from_std(stream) else { return };
+    let Ok(socket) = stream.register() else { return };
     let opened = timeout(REQUEST_TIMEOUT, tls::open(socket, peer, endpoint, denied, &shared)).await;
     let Ok(Some(stream)) = opened else { return };
     let (access, account) = (ConnectionAuth::of(&stream, &shared), shared.memory.account(peer));

@@ -5,11 +5,12 @@ use crate::acl::audit::{Audit, AuditReopen};
 use crate::base::endpoint::Endpoint;
 use crate::base::time;
 use crate::clients::{renewal, staleness};
-use crate::execute::{eviction, expiry};
+use crate::execute::{databases, eviction, expiry};
 use crate::http;
 use crate::listen::worker::{self};
-use crate::net::arrival::{Arrival, TOO_MANY_CLIENTS};
+use crate::net::arrival::{Accepted, Arrival, TOO_MANY_CLIENTS};
 use crate::net::tls::ClientTls;
+use crate::net::unix::{self, SocketFile};
 use crate::observe::log_lines::LogLines;
 use crate::session::execute_for_script;
 use crate::settings::ServerSettings;
@@ -18,7 +19,8 @@ use crate::status::history;
 use kvorum_node::Node;
 use kvorum_node::certificates::Certificates;
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
@@ -85,6 +87,7 @@ impl Server {
         Ok(Bound {
             settings: LiveSettings::new(settings),
             listeners,
+            unix: None,
             shutdown: ShutdownHandle::new(),
             tidy: None,
             reopen: AuditReopen::default(),
@@ -101,6 +104,7 @@ pub struct Bound {
     /// The listeners for the Redis protocol, for Redis Cluster clients, for clients of replicas, for Sentinel
     /// clients, and for HTTP.
     listeners: [Option<TcpListener>; 5],
+    unix: Option<(UnixListener, SocketFile)>,
     shutdown: ShutdownHandle,
     tidy: Option<fn()>,
     reopen: AuditReopen,
@@ -133,6 +137,15 @@ impl Bound {
     /// The address of HTTP, with the actual port.
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.settings.now().http
+    }
+
+    /// Also listens for the Redis protocol on a Unix socket, whose file gets the permissions `mode`.
+    ///
+    /// # Errors
+    /// Fails if another process listens at `path`, or if it is another kind of file or cannot be created.
+    pub fn listen_on_unix_socket(&mut self, path: &std::path::Path, mode: u32) -> io::Result<()> {
+        self.unix = Some(unix::listen(path, mode)?);
+        Ok(())
     }
 
     /// Returns the number of threads that will serve clients.
@@ -209,7 +222,8 @@ impl Bound {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(renewal::prepare(&shared)).map_err(io::Error::other)?;
         let (workers, senders) = worker::start_all(&shared, self.tidy)?;
-        let accepting = runtime.block_on(accept_all(&shared, self.listeners, senders));
+        let (unix, _socket_file) = self.unix.unzip();
+        let accepting = runtime.block_on(accept_all(&shared, self.listeners, unix, senders));
         for worker in workers {
             worker.join(&runtime)?;
         }
@@ -221,15 +235,18 @@ impl Bound {
 async fn accept_all(
     shared: &Arc<Shared>,
     listeners: [Option<TcpListener>; 5],
+    unix: Option<UnixListener>,
     threads: Vec<mpsc::Sender<Arrival>>,
 ) -> io::Result<()> {
     let [resp, cluster, replica, sentinel, http] =
         listeners.map(|listener| listener.map(tokio::net::TcpListener::from_std).transpose());
     let (resp, cluster, replica, sentinel, http) = (resp?, cluster?, replica?, sentinel?, http?);
+    let unix = unix.map(tokio::net::UnixListener::from_std).transpose()?;
     let mut sweep = tokio::time::interval(SWEEP_EVERY);
     let mut next = 0;
     let probes = Arc::new(Semaphore::new(http::probes::CONNECTIONS_MAX));
     let _expiry = AbortOnDrop(tokio::spawn(expiry::run(Arc::clone(shared))).abort_handle());
+    let _databases = AbortOnDrop(tokio::spawn(databases::run(Arc::clone(shared))).abort_handle());
     let _eviction = AbortOnDrop(tokio::spawn(eviction::run(Arc::clone(shared))).abort_handle());
     let _history = AbortOnDrop(tokio::spawn(history::run(Arc::clone(shared))).abort_handle());
     let _staleness = AbortOnDrop(tokio::spawn(staleness::watch(Arc::clone(shared))).abort_handle());
@@ -244,6 +261,7 @@ async fn accept_all(
             accepted = accept_some(replica.as_ref()) => (accepted, Endpoint::RespReplica),
             accepted = accept_some(sentinel.as_ref()) => (accepted, Endpoint::Sentinel),
             accepted = accept_some(http.as_ref()) => (accepted, Endpoint::Http),
+            accepted = accept_unix(unix.as_ref()) => (accepted, Endpoint::Resp),
             _ = sweep.tick() => {
                 shared.rate.tick(crate::base::counters::read(&shared.counters.commands));
                 shared.wait_queues.sweep(&shared.node);
@@ -257,7 +275,7 @@ async fn accept_all(
             }
             () = shared.shutdown.stopping() => return Ok(()),
         };
-        match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
+        match accepted {
             Ok((stream, peer)) => {
                 let Some(arrival) = admit(shared, &probes, stream, peer, endpoint) else { continue };
                 // Round robin: connections that arrive together tend to cause the same load.
@@ -284,13 +302,15 @@ impl Drop for AbortOnDrop {
     }
 }
 
-async fn accept_some(
-    listener: Option<&tokio::net::TcpListener>,
-) -> io::Result<(tokio::net::TcpStream, SocketAddr)> {
-    match listener {
-        Some(listener) => listener.accept().await,
-        None => std::future::pending().await,
-    }
+async fn accept_some(listener: Option<&tokio::net::TcpListener>) -> io::Result<(Accepted, SocketAddr)> {
+    let Some(listener) = listener else { return std::future::pending().await };
+    let (socket, peer) = listener.accept().await?;
+    Ok((Accepted::Tcp(socket.into_std()?), peer))
+}
+
+async fn accept_unix(listener: Option<&tokio::net::UnixListener>) -> io::Result<(Accepted, SocketAddr)> {
+    let Some(listener) = listener else { return std::future::pending().await };
+    Ok((Accepted::Unix(listener.accept().await?.0.into_std()?), unix::ADDRESS))
 }
 
 /// Returns the connection limit that applies to a new client from `peer`.
@@ -310,16 +330,16 @@ const DENIED: &str = "DENIED Kvorum is running in protected mode because no pass
 fn admit(
     shared: &Shared,
     probes: &Arc<Semaphore>,
-    stream: TcpStream,
+    stream: Accepted,
     peer: SocketAddr,
     endpoint: Endpoint,
 ) -> Option<Arrival> {
     let settings = shared.settings();
     let foreign = !peer.ip().to_canonical().is_loopback();
-    let own = stream.local_addr().map_or(peer.ip(), |own| own.ip());
+    let own = stream.local_address().map_or(peer.ip(), |own| own.ip());
     let connection_limit = connection_limit(settings.max_clients, peer.ip(), own);
     let is_denied = settings.protected_mode && foreign && shared.acl.table().is_open(&settings);
-    let is_plain = shared.certificates.is_none();
+    let is_plain = shared.certificates.is_none() || matches!(stream, Accepted::Unix(_));
     let denied = is_denied.then_some(DENIED);
     let (status, reason) = if is_denied && is_plain {
         ("403 Forbidden", DENIED)
@@ -339,9 +359,7 @@ fn admit(
         ("503 Service Unavailable", TOO_MANY_CLIENTS)
     };
     if is_plain {
-        // The text is short and the socket buffer empty, so this does not block. The connection is
-        // closed in any case.
-        let _ = io::Write::write(&mut &stream, endpoint.refusal(status, reason).as_bytes());
+        stream.refuse(&endpoint.refusal(status, reason));
     }
     None
 }

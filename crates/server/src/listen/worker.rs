@@ -3,14 +3,14 @@
 use crate::base::endpoint::Endpoint;
 use crate::clients::Clients;
 use crate::memory::Reservation;
+use crate::memory::overhead::{HTTP_BYTES, Overhead, RESP_BYTES, TLS_BYTES};
 use crate::net::arrival::Arrival;
 use crate::net::local::WorkerState;
 use crate::net::threads::Thread;
-use crate::net::{socket, tls};
+use crate::net::tls;
 use crate::shared::Shared;
 use crate::{http, resp, sentinel};
 use std::io;
-use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -139,13 +139,14 @@ fn take(
     arrival: Arrival,
     tasks: &mut JoinSet<()>,
 ) -> io::Result<()> {
-    socket::prepare(&arrival.stream)?;
-    let local_address = arrival.stream.local_addr()?;
-    let descriptor = arrival.stream.as_raw_fd();
-    let stream = tokio::net::TcpStream::from_std(arrival.stream)?;
+    let (local_address, descriptor) = (arrival.stream.local_address()?, arrival.stream.descriptor());
+    let stream = arrival.stream.register()?;
     let (shared, thread) = (Arc::clone(shared), Arc::clone(thread));
-    let place = ConnectionSlot(Arc::clone(&shared));
     let Arrival { peer, endpoint, denied, .. } = arrival;
+    let bytes = if endpoint == Endpoint::Http { HTTP_BYTES } else { RESP_BYTES };
+    let overhead =
+        Overhead::new(&shared.memory, bytes + shared.certificates.as_ref().map_or(0, |_| TLS_BYTES));
+    let place = (ConnectionSlot(Arc::clone(&shared)), overhead);
     let account = shared.memory.account(peer);
     let reservation = Reservation::new(&shared.memory, &account);
     match endpoint {
@@ -155,7 +156,8 @@ fn take(
             let task = tasks.spawn(async move {
                 let _place = place;
                 let _listed = ClientRegistration(&shared, &client);
-                let Some(stream) = tls::open(stream, peer, endpoint, denied, &shared).await else { return };
+                let opening = Box::pin(tls::open(stream, peer, endpoint, denied, &shared));
+                let Some(stream) = opening.await else { return };
                 let certificates = shared.certificates.as_ref().map(|known| known.in_use());
                 client.set_certificate(certificates.and_then(|known| known.user_names(&stream)));
                 let (shared, client) = (Arc::clone(&shared), Arc::clone(&client));

@@ -6,6 +6,7 @@
 
 mod eviction;
 pub(crate) mod expected;
+pub(crate) mod overhead;
 pub(crate) mod reading;
 
 use crate::base::counters::{self, Counters};
@@ -48,6 +49,8 @@ pub(crate) struct Memory {
     subscriber_limits: RwLock<SubscriberLimits>,
     counters: Arc<Counters>,
     held_bytes: AtomicU64,
+    /// The [`overhead`] of all open connections.
+    overhead_bytes: AtomicU64,
     /// Connections that wait for memory.
     waiting: AtomicUsize,
     /// The bytes that these connections wait for.
@@ -196,6 +199,7 @@ impl Memory {
             }),
             counters,
             held_bytes: AtomicU64::new(0),
+            overhead_bytes: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
             wanted_bytes: AtomicU64::new(0),
             relieved: Notify::new(),
@@ -287,7 +291,7 @@ impl Memory {
     /// Reports the memory use of client connections to the node, which shrinks its caches accordingly, if the
     /// use has crossed a multiple of `REPORT_STEP_BYTES`.
     fn changed(&self, held_bytes: u64) {
-        let steps = held_bytes / REPORT_STEP_BYTES;
+        let steps = (held_bytes + self.overhead_bytes.load(Relaxed)) / REPORT_STEP_BYTES;
         if self.lent_steps.load(Relaxed) != steps {
             self.lent_steps.store(steps, Relaxed);
             (self.report_usage)(steps * REPORT_STEP_BYTES);

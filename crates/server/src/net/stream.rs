@@ -1,4 +1,4 @@
-//! A client connection, plaintext or TLS, with the I/O operations that RESP and HTTP need.
+//! A client connection, over TCP, TLS or a Unix socket, with the I/O operations that RESP and HTTP need.
 
 use bytes::BytesMut;
 use std::io::{self, BufRead as _, IoSlice, Write as _};
@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Handle;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::server;
@@ -19,6 +19,7 @@ const RECORD_BYTES: usize = 16 << 10;
 pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream>),
+    Unix(UnixStream),
 }
 
 /// A TLS connection. It sends `close_notify` on drop, so that the client can distinguish a clean close from
@@ -46,21 +47,31 @@ impl Stream {
         tls.inner.get_ref().1.peer_certificates()?.first()
     }
 
-    fn socket(&self) -> &TcpStream {
+    async fn socket_ready(&self, interest: Interest) -> io::Result<Ready> {
         match self {
-            Stream::Plain(socket) => socket,
-            Stream::Tls(tls) => tls.inner.get_ref().0,
+            Stream::Plain(socket) => socket.ready(interest).await,
+            Stream::Tls(tls) => tls.inner.get_ref().0.ready(interest).await,
+            Stream::Unix(socket) => socket.ready(interest).await,
         }
     }
 
     /// Registers the socket with another runtime, keeping its file descriptor. After an error the connection
     /// works as before.
     pub(crate) fn move_to(&mut self, runtime: &Handle) -> io::Result<()> {
+        let _entered = runtime.enter();
         let socket = match self {
             Stream::Plain(socket) => socket,
             Stream::Tls(tls) => tls.inner.get_mut().0,
+            Stream::Unix(socket) => {
+                let duplicate = UnixStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+                if let Ok(moved) =
+                    std::mem::replace(socket, duplicate).into_std().and_then(UnixStream::from_std)
+                {
+                    *socket = moved;
+                }
+                return Ok(());
+            }
         };
-        let _entered = runtime.enter();
         // The TLS layer does not give up ownership of its socket, so swap in a duplicate. The duplicate
         // remains if the original cannot be registered.
         let duplicate = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
@@ -75,6 +86,7 @@ impl Stream {
     pub(crate) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Stream::Plain(socket) => socket.try_write(bytes),
+            Stream::Unix(socket) => socket.try_write(bytes),
             Stream::Tls(tls) => tls.try_write(bytes),
         }
     }
@@ -84,6 +96,7 @@ impl Stream {
     pub(crate) fn try_read(&mut self, into: &mut BytesMut) -> io::Result<usize> {
         match self {
             Stream::Plain(socket) => socket.try_read_buf(into),
+            Stream::Unix(socket) => socket.try_read_buf(into),
             Stream::Tls(tls) => tls.try_read(into),
         }
     }
@@ -92,7 +105,7 @@ impl Stream {
     /// connection.
     pub(crate) fn held_bytes(&self) -> usize {
         match self {
-            Stream::Plain(_) => 0,
+            Stream::Plain(_) | Stream::Unix(_) => 0,
             Stream::Tls(tls) => tls.encrypted,
         }
     }
@@ -104,14 +117,14 @@ impl Stream {
             Stream::Tls(tls) if interest.is_readable() && !tls.inner.get_ref().1.wants_read() => {
                 Ok(Ready::READABLE)
             }
-            _ => self.socket().ready(interest).await,
+            _ => self.socket_ready(interest).await,
         }
     }
 
     /// Waits until the socket is readable, and returns whether the client has closed its side after any
     /// pending data. Does not consume input.
     pub(crate) async fn has_end(&self) -> bool {
-        let ready = self.socket().ready(Interest::READABLE).await;
+        let ready = self.socket_ready(Interest::READABLE).await;
         ready.map_or(true, Ready::is_read_closed)
     }
 }
@@ -198,6 +211,7 @@ impl AsyncRead for Stream {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Plain(socket) => Pin::new(socket).poll_read(context, room),
+            Stream::Unix(socket) => Pin::new(socket).poll_read(context, room),
             Stream::Tls(tls) => {
                 Pin::new(&mut tls.inner).poll_read(context, room).map(|read| read.or_else(ended))
             }
@@ -209,6 +223,7 @@ impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Stream::Plain(socket) => Pin::new(socket).poll_write(context, bytes),
+            Stream::Unix(socket) => Pin::new(socket).poll_write(context, bytes),
             Stream::Tls(tls) => Pin::new(&mut tls.inner).poll_write(context, bytes),
         }
     }
@@ -220,6 +235,7 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Stream::Plain(socket) => Pin::new(socket).poll_write_vectored(context, pieces),
+            Stream::Unix(socket) => Pin::new(socket).poll_write_vectored(context, pieces),
             Stream::Tls(tls) => Pin::new(&mut tls.inner).poll_write_vectored(context, pieces),
         }
     }
@@ -231,6 +247,7 @@ impl AsyncWrite for Stream {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Plain(socket) => Pin::new(socket).poll_flush(context),
+            Stream::Unix(socket) => Pin::new(socket).poll_flush(context),
             Stream::Tls(tls) => Pin::new(&mut tls.inner).poll_flush(context),
         }
     }
@@ -238,6 +255,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Plain(socket) => Pin::new(socket).poll_shutdown(context),
+            Stream::Unix(socket) => Pin::new(socket).poll_shutdown(context),
             Stream::Tls(tls) => Pin::new(&mut tls.inner).poll_shutdown(context),
         }
     }

@@ -15,6 +15,7 @@ use crate::blocking::wait_queues::{QueueMembership, WaitKind};
 use crate::blocking::waiter::{BlockedCommand, DeliveredReply, ParkedSession};
 use crate::clients::blocked::Unblock;
 use crate::execute::retryable_errors;
+use crate::memory::overhead::{BLOCKED_BYTES, Overhead};
 use bytes::Bytes;
 use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, TAG_LIST, TAG_SORTED_SET, lookup};
 use kvorum_node::{Commit, NamespaceId, Request, Waited};
@@ -236,6 +237,7 @@ impl Pipeline {
             Ok(place) => place,
             Err(error) => return self.answer(Reply::Error(error), wire).await,
         };
+        let _overhead = Overhead::new(&shared.memory, BLOCKED_BYTES);
         shared.wait_queues.subscribe(&shared.node).await;
         let reply = loop {
             let (paused, generation) = (self.session.paused_until(command.spec, args), shared.generation());

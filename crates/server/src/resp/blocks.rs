@@ -119,7 +119,7 @@ impl Pipeline {
                 _ if at == 0 => is_multi(spec),
                 _ => is_exec(spec) || spec.is_publish(),
             };
-            if !is_expected || !self.session.is_allowed_by_fast_path(spec, args) {
+            if !is_expected || !self.session.is_allowed(spec, args) {
                 break;
             }
             pending.push(Request { namespace, spec, args });

@@ -104,7 +104,8 @@ impl ThreadContext {
             let busy = (thread.local.begin(), (thread.number != home.number).then(|| home.local.begin()));
             let now = time::now();
             client.begin(now);
-            let served = connection.serve_batch(&mut wire).await;
+            // This future is several times as large as the rest of a connection, so an idle one must not keep it.
+            let served = Box::pin(connection.serve_batch(&mut wire)).await;
             if connection.parser.incomplete_words() < offload::WORDS_MIN {
                 offload::end().await;
             }

@@ -225,6 +225,16 @@ impl Session {
             && self.login.rights.allows_by_fast_path(spec, args, namespace)
     }
 
+    /// Returns whether the user may run a data command, `MULTI`, `EXEC` or `PUBLISH`. A denial is not logged.
+    pub(crate) fn is_allowed(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
+        let (rights, name) = (&self.login.rights, || self.shared.name_of(self.namespace));
+        let namespace = Namespace { id: self.namespace, name: &name };
+        self.is_allowed_by_fast_path(spec, args)
+            || self.login.is_admitted
+                && rights.check(spec, args, namespace).is_ok()
+                && rights.check_computed_keys(spec, args, namespace).is_ok()
+    }
+
     /// Refuses a command that the user may not run.
     pub(super) fn permit(&self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
         if spec.flags.has(Flags::NO_AUTH) {
@@ -269,7 +279,7 @@ impl Session {
     ) -> Result<(), String> {
         let (rights, name) = (&self.login.rights, || self.shared.name_of(namespace));
         let namespace = Namespace { id: namespace, name: &name };
-        match rights.check(spec, args, namespace) {
+        match rights.check_on(&self.shared.node, spec, args, namespace) {
             Ok(()) => {
                 rights.check_computed_keys(spec, args, namespace).map_err(|error| error.text().to_owned())
             }

@@ -19,6 +19,9 @@ impl Session {
         if needs_namespaces {
             Box::pin(node.namespaces().refresh()).await.map_err(|error| ErrorReply::new(error.resp()))?;
         }
+        if needs_namespaces && matches!(spec.run, Run::Session(SessionCommand::Select)) {
+            Box::pin(crate::execute::databases::create_early(&self.shared, args.at(1))).await?;
+        }
         info::prepare(&self.shared, spec, args).await;
         scripts_of_nodes::repeat(&self.shared, spec, args).await;
         Ok(())

@@ -88,7 +88,10 @@ pub(crate) const TABLE: &[Entry] = &[
             set_bytes_upto(&mut settings.query_buffer_bytes_max, text, highest, "a quarter of memory")
         },
     ),
-    fixed("databases", |_| kvorum_node::STRONG_NAMESPACES.to_string()),
+    fixed("databases", |shared| {
+        let last = shared.node.namespaces().databases().pop().and_then(kvorum_node::NamespaceId::number);
+        shared.settings().databases.max(last.map_or(0, |last| last + 1)).to_string()
+    }),
     fixed("dir", |shared| shared.node.settings().data_dir.display().to_string()),
     live(
         "durability",

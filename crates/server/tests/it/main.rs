@@ -39,6 +39,7 @@ mod limits;
 mod long_replies;
 mod long_scripts;
 mod metrics;
+mod more_databases;
 mod namespaces;
 mod notifications;
 mod openapi;

@@ -15,16 +15,19 @@ fn pipeline(client: &mut Client, commands: &str) -> Vec<String> {
 #[test]
 fn scripts_pops_blocks_and_messages_share_one_commit() {
     let cluster = Cluster::new();
-    for at in 0..3 {
+    cluster
+        .connect(0)
+        .script(&[("SET first 0", "+OK|"), ("ACL SETUSER app on nopass +@all -@admin ~* &news", "+OK|")]);
+    for (at, user) in [(0, "default"), (1, "default"), (2, "default"), (0, "app")] {
         let mut client = cluster.connect(at);
-        client.script(&[("SET first 0", "+OK|")]);
+        client.script(&[(&format!("AUTH {user} any"), "+OK|"), ("SET first 0", "+OK|")]);
         let between = "RPUSH l 1 2, RPOP l, PUBLISH news -, EVAL return(redis.call(unpack(ARGV))) 0 incr n, LPOP l, MULTI, INCR n, \
             EXPIRE n 100, EXEC, MULTI, INCR n, PUBLISH news -, EXEC";
         let replies =
             pipeline(&mut client, &format!("SET first 1, {between}, {between}, {between}, SET last 1"));
         assert!(replies.iter().all(|reply| !reply.contains('-')), "{replies:?}");
         // The version of a value is the position of its log entry.
-        assert_eq!(client.call("GETV first"), client.call("GETV last"), "through node {at}");
+        assert_eq!(client.call("GETV first"), client.call("GETV last"), "{user} at node {at}");
     }
 }
 

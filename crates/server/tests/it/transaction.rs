@@ -85,8 +85,11 @@ fn a_malformed_exec_discards_the_transaction() {
 }
 
 #[test]
-fn scripts_can_call_lastsave() {
+fn scripts_can_call_lastsave_and_slowlog_len() {
     let server = start();
     let mut client = server.connect();
     assert_eq!(client.call("EVAL return(redis.call('lastsave')) 0"), client.call("LASTSAVE"));
+    client.script(&[("CONFIG SET slowlog-log-slower-than 0", "+OK|"), ("GET a", "$-1|")]);
+    let length = client.call("SLOWLOG LEN");
+    assert_eq!(client.call("EVAL return(redis.call('slowlog','len')) 0"), length);
 }

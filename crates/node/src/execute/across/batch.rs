@@ -7,11 +7,12 @@ use super::keyspace::read_all;
 use super::task::{Deferral, LockedKey, Task, TaskResult, replace_version};
 use super::view::GroupsView;
 use crate::base::commit_records::{KeyChange, ShardChanges};
-use crate::base::limits::{REPLIES_BYTES, check_item, check_totals, effects_bytes};
+use crate::base::limits::{REPLIES_BYTES, check_item, effects_bytes};
 use crate::base::request::Request;
 use crate::base::watched::{Presence, Watch};
 use crate::execute::abort_rule::AbortRule;
 use crate::execute::idempotency::{IdempotencyRecord, recorded_reply, reused_id};
+use crate::execute::transaction_steps::{Conclusion, TransactionSteps, run_transaction};
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time::now;
@@ -138,46 +139,18 @@ impl Evaluation<'_> {
         requests: &[Request<'_>],
         watched: &[(NamespaceId, Bytes, Watch)],
     ) -> Result<TaskResult, Stop> {
-        let record = task.record.as_ref().map(|(_, key)| key);
-        match self.remembered(record, requests)? {
-            Some(Reply::Array(replies)) => return Ok(TaskResult::Done(replies)),
-            Some(_) => return Err(reused_id()),
-            None => {}
-        }
-        for (namespace, key, watch) in watched {
-            if !watch.holds(self.presence(*namespace, key)?) {
-                return Ok(TaskResult::Changed);
+        let local = self.groups.local;
+        let rule = AbortRule::new(task.mode, requests, &local.namespaces);
+        let mut steps = Steps { batch: self, task, requests, own: Writes::new(), written_bytes: 0 };
+        match run_transaction(&mut steps, requests, watched, &local.limits, rule)? {
+            Conclusion::Executed(replies) | Conclusion::Recalled(replies) => {
+                self.reply_bytes += replies.iter().map(Reply::value_bytes).sum::<u64>();
+                Ok(TaskResult::Done(replies))
             }
+            Conclusion::Changed => Ok(TaskResult::Changed),
+            Conclusion::Aborted(error) => Err(error.into()),
+            Conclusion::Refused(error) => Err(error.error_reply().into()),
         }
-        let (mut own, mut replies, mut written, mut replied) = (Writes::new(), Vec::new(), 0, 0);
-        let limits = &self.groups.local.limits;
-        let mut rule = AbortRule::new(task.mode, requests, &self.groups.local.namespaces);
-        for request in requests {
-            let (reply, bytes) = match self.command(task, request, &mut own, Some(&mut rule)) {
-                Err(Stop::Error(error)) => (Reply::Error(error), 0),
-                other => other?,
-            };
-            rule.check(request, &reply)?;
-            (written, replied) = (written + bytes, replied + reply.value_bytes());
-            if written > limits.batch_bytes_max {
-                // The sum includes the writes that later commands have replaced.
-                written = own.values().map(effects_bytes).sum();
-            }
-            check_totals(limits, written, replied).map_err(|error| error.error_reply())?;
-            replies.push(reply);
-        }
-        self.keep(own, record, requests, || {
-            // The record is written before the versions are known.
-            let mut stored = replies.clone();
-            requests
-                .iter()
-                .zip(&mut stored)
-                .for_each(|(request, reply)| replace_version(request, reply, |_| 0));
-            Reply::Array(stored)
-        })?;
-        rule.commit();
-        self.reply_bytes += replied;
-        Ok(TaskResult::Done(replies))
     }
 
     /// Evaluates a command, and adds its writes to those of its transaction. Returns its reply and their size.
@@ -318,5 +291,57 @@ impl Evaluation<'_> {
             }
         }
         EvaluatedTasks { results, changes, expired_ms: self.groups.expired_ms.get(), grown: self.grown }
+    }
+}
+
+/// A transaction of a batch, with the writes that it has made so far.
+struct Steps<'s, 'e> {
+    batch: &'s mut Evaluation<'e>,
+    task: &'s Task,
+    requests: &'s [Request<'s>],
+    own: Writes,
+    /// An upper bound on the size of `own`.
+    written_bytes: u64,
+}
+
+impl<'r> TransactionSteps<'r> for Steps<'_, '_> {
+    type Stop = Stop;
+
+    fn recall(&mut self) -> Result<Option<Reply>, Stop> {
+        self.batch.remembered(self.task.record.as_ref().map(|(_, key)| key), self.requests)
+    }
+
+    fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {
+        self.batch.presence(namespace, key)
+    }
+
+    fn execute(&mut self, _: usize, request: &Request<'r>, rule: &mut AbortRule<'_>) -> Result<Reply, Stop> {
+        let (reply, bytes) = match self.batch.command(self.task, request, &mut self.own, Some(rule)) {
+            Err(Stop::Error(error)) => (Reply::Error(error), 0),
+            other => other?,
+        };
+        self.written_bytes += bytes;
+        Ok(reply)
+    }
+
+    fn written_bytes(&mut self) -> u64 {
+        if self.written_bytes > self.batch.groups.local.limits.batch_bytes_max {
+            // The sum includes the writes that later commands have replaced.
+            self.written_bytes = self.own.values().map(effects_bytes).sum();
+        }
+        self.written_bytes
+    }
+
+    fn keep(&mut self, replies: &[Reply]) -> Result<(), Stop> {
+        let (record, requests) = (self.task.record.as_ref().map(|(_, key)| key), self.requests);
+        self.batch.keep(std::mem::take(&mut self.own), record, requests, || {
+            // The record is written before the versions are known.
+            let mut stored = replies.to_vec();
+            requests
+                .iter()
+                .zip(&mut stored)
+                .for_each(|(request, reply)| replace_version(request, reply, |_| 0));
+            Reply::Array(stored)
+        })
     }
 }

@@ -103,7 +103,11 @@ impl KeyspaceCommand {
         let kind = match kind {
             Keyspace::Keys => Kind::Keys { pattern: args.at(1).to_vec() },
             Keyspace::RandomKey => Kind::RandomKey { seed: services.cursors.lock().draw() },
-            Keyspace::Scan => scan(ScanOptions::parse(args)?)?,
+            Keyspace::Scan => {
+                let options = ScanOptions::parse(args)?;
+                let cursor = services.cursors.lock().read(namespace, options.cursor)?;
+                scan(cursor, options)
+            }
             _ => Kind::DbSize,
         };
         let visible = VisibleKeys::of(&services.code.guards, request)?;
@@ -157,7 +161,7 @@ impl KeyspaceCommand {
 
     /// Returns the index of the first shard that the command reads.
     pub(crate) fn first_shard(&self) -> u16 {
-        if let Kind::Scan { cursor, .. } = self.kind { cursor.shard } else { 0 }
+        if let Kind::Scan { cursor, .. } = self.kind { cursor.shard() } else { 0 }
     }
 
     fn shards(&self) -> ShardRange {
@@ -198,7 +202,7 @@ impl KeyspaceCommand {
             Kind::Keys { pattern } => {
                 Answer::Keys(walk.keys(trees(), pattern, local.limits.reply_bytes_max)?)
             }
-            Kind::DbSize => Answer::Count(walk.count(trees())?),
+            Kind::DbSize => Answer::Count(walk.count(trees(), &local.key_counts)?),
             Kind::RandomKey { seed } => Answer::Random(walk.random(&trees().collect::<Vec<_>>(), *seed)?),
         };
         let (as_of, expired) = (snapshot.sequence(), walk.expired());
@@ -222,16 +226,20 @@ impl KeyspaceCommand {
     fn page(&self, local: &LocalStore, cursor: Cursor, walk: &mut Walk<'_>) -> Result<Answer> {
         let Some(options) = self.options() else { return Ok(self.empty()) };
         let mut index = match self.shards().first.index {
-            shard if shard > cursor.shard => ScanPosition { shard, after: None },
+            shard if shard > cursor.shard() => ScanPosition { shard, after: None },
             _ => place(local, self.namespace, cursor, walk)?,
         };
+        if index.shard < self.shards().first.index {
+            // The scan goes back to a shard of another group.
+            return Ok(Answer::Page(local.cursors.lock().give(self.namespace, &index), Vec::new()));
+        }
         let mut page = Page::default();
         while index.shard < self.shards().end() {
             let after = index.after.take();
             if let Some(tree) = tree_of(local, walk.past, ShardId::of(self.namespace, index.shard)) {
                 index.after = walk.page(tree, after.as_deref(), &options, &mut page)?;
                 if index.after.is_some() {
-                    let next = local.cursors.lock().give(self.namespace.id(), &index);
+                    let next = local.cursors.lock().give(self.namespace, &index);
                     return Ok(Answer::Page(next, page.keys));
                 }
             }
@@ -252,15 +260,15 @@ fn place(
     cursor: Cursor,
     walk: &Walk<'_>,
 ) -> Result<ScanPosition> {
-    let shard = ShardId { namespace: namespace.id(), index: cursor.shard };
-    let mut after = local.cursors.lock().key(shard, cursor);
+    let shard = ShardId { namespace: namespace.id(), index: cursor.shard() };
+    let mut after = local.cursors.lock().key(namespace, cursor);
     if after.is_none()
         && !cursor.is_at_start()
         && let Some(tree) = tree_of(local, walk.past, shard)
     {
         after = cursor.search(tree, &walk.view(tree))?;
     }
-    Ok(ScanPosition { shard: cursor.shard, after: after.filter(|key| walk.visible.contains(key)) })
+    Ok(cursor.position(after.filter(|key| walk.visible.contains(key))))
 }
 
 /// Returns up to `max` keys of a hash slot from this node's tree. Blocks.
@@ -289,11 +297,11 @@ pub(crate) fn keys_in_slot(
     Ok(keys)
 }
 
-fn scan(options: ScanOptions<'_>) -> Result<Kind, ErrorReply> {
-    Ok(Kind::Scan {
-        cursor: Cursor::of(options.cursor)?,
+fn scan(cursor: Cursor, options: ScanOptions<'_>) -> Kind {
+    Kind::Scan {
+        cursor,
         count: options.count.min(SCAN_COUNT_MAX),
         pattern: options.pattern.map(<[u8]>::to_vec),
         type_name: options.type_name.map(<[u8]>::to_vec),
-    })
+    }
 }

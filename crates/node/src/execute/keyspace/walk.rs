@@ -2,18 +2,22 @@
 //! shards of a namespace. All functions block.
 
 use super::visible_keys::VisibleKeys;
+use crate::cache::key_counts::{Counted, KeyCounts};
 use bytes::Bytes;
-use kvorum_catalog::keys::{keys_estimate, range_in};
+use kvorum_catalog::keys::{keys_estimate, range_in, user_key};
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::random_key::{random_key, weighted_start};
 use kvorum_catalog::{Error, Result, ShardId};
-use kvorum_engine::{Found, Snapshot, Tree, View};
+use kvorum_engine::{Found, FoundKind, Snapshot, Tree, View};
 use kvorum_history::PastState;
 use kvorum_model::{ScanOptions, TAG_STRING, expired_since, literal_prefix, pattern_matches};
 use std::collections::BTreeSet;
 
 /// A `SCAN` page ends once its keys reach this size, regardless of `COUNT`.
 pub(crate) const SCAN_BYTES_MAX: usize = 8 << 20;
+
+/// The number of hidden keys up to which a count looks each of them up in each tree, instead of reading all keys.
+const HIDDEN_LOOKUPS_MAX: usize = 1_024;
 
 /// The overhead per key in a list, in bytes.
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 64;
@@ -100,9 +104,27 @@ impl<'w> Walk<'w> {
     }
 
     /// Returns the number of keys in `trees`.
-    pub(crate) fn count<'t>(&mut self, trees: impl Iterator<Item = &'t Tree>) -> Result<u64> {
+    pub(crate) fn count<'t>(
+        &mut self,
+        trees: impl Iterator<Item = &'t Tree>,
+        known: &KeyCounts,
+    ) -> Result<u64> {
         let mut count = 0;
-        self.all(trees, b"", |_| count += 1)?;
+        if self.past.is_some() || self.hidden.len() > HIDDEN_LOOKUPS_MAX {
+            self.all(trees, b"", |_| count += 1)?;
+            return Ok(count);
+        }
+        for tree in trees {
+            let Counted { keys, expired } = known.count(tree, self.snapshot, self.now_ms)?;
+            (count, self.expired) = (count + keys, self.expired.max(expired));
+            for key in self.hidden {
+                let found = tree.version_of(&user_key(key), &self.view(tree))?;
+                let value = found.filter(|found| found.kind == FoundKind::Value);
+                count -= u64::from(
+                    value.is_some_and(|value| expired_since(value.expires_at, self.now_ms).is_none()),
+                );
+            }
+        }
         Ok(count)
     }
 

@@ -120,7 +120,7 @@ impl World {
             holds: Arc::default(),
             long_scripts: crate::execute::LongScripts::new(5_000),
             seeds: Seeds::default(),
-            cursors: Mutex::new(Cursors::new(1)),
+            cursors: Mutex::new(Cursors::new(1, kvorum_catalog::version::NEWEST)),
             limits: Limits {
                 short_elements_max: usize::MAX,
                 value_bytes_max: 1 << 20,

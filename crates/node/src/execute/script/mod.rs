@@ -272,6 +272,8 @@ impl Running<'_, '_, '_> {
             SessionCommand::Time => Ok(Some(time(self.now_ms))),
             SessionCommand::Publish | SessionCommand::SPublish => self.publish(command, words).map(Some),
             SessionCommand::Select => self.select(words.at(1)).map(Some),
+            // The count would include the entries that the caller may not see.
+            SessionCommand::SlowlogLen if self.guard.is_some() => Ok(None),
             _ => Ok(self
                 .env
                 .code

@@ -12,7 +12,7 @@ use crate::route::detached::DetachedRouting;
 use crate::route::layout::Layout;
 use crate::route::router::Router;
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest};
-use crate::runtime::now;
+use crate::runtime::{Exchange, now};
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::{ShardId, ShardRange, offload};
 use kvorum_commit::{
@@ -349,6 +349,7 @@ impl Batch<'_> {
         };
         let (items, mut results): (Arc<[_]>, _) =
             (self.groups.iter().map(items).collect(), results.into_iter());
+        self.router.cluster.exchanges.note(Exchange::BatchReplied);
         let counters = &self.router.node.inner.transaction_counters;
         counters.batches.fetch_add(1, Relaxed);
         counters.aborted_batches.fetch_add(u64::from(outcome == Outcome::Aborted), Relaxed);

@@ -107,21 +107,8 @@ async fn execute_all(node: Node, at: usize) {
     cluster.with_outbound_data(|| {
         for batch in batches {
             let CommandBatch { shard, namespace, until, confirmation, .. } = batch;
-            begin(
-                LeaderExecutor {
-                    node: &node,
-                    cluster,
-                    shard,
-                    namespace,
-                    until,
-                    waits: None,
-                    confirmation,
-                    call: None,
-                },
-                batch,
-                &mut running,
-                &mut replies,
-            );
+            let here = LeaderExecutor::new(&node, cluster, namespace, shard, until);
+            begin(LeaderExecutor { confirmation, ..here }, batch, &mut running, &mut replies);
         }
     });
     let executed_at = now();

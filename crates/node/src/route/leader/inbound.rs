@@ -9,13 +9,13 @@ use crate::base::limits::REPLIES_BYTES_MAX;
 use crate::node::Node;
 use crate::route::wire::forward_batch;
 use crate::route::wire::forward_codec::{
-    BorrowedCommands, CommandOutcome, ForwardReply, ForwardRequest, decode_commands, decode_request,
+    BorrowedCommands, CommandOutcome, ForwardReply, ForwardRequest, Sender, decode_commands, decode_request,
 };
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::{Error, offload};
 use kvorum_model::{ErrorReply, Reply};
-use kvorum_sync::StoreId;
+use kvorum_sync::{Confirmation, StoreId};
 use kvorum_transport::FRAME_BYTES_MAX;
 
 /// The error that replaces the reply to a write when it does not fit in the message.
@@ -61,7 +61,7 @@ async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes,
         Some((ask, commands)) => (ask, Some(commands)),
         None => (decode_request(body.clone()).map_err(lacks)?, None),
     };
-    let mut answer = answered(&node, &ask, commands).await;
+    let mut answer = answered(&node, from, &ask, commands).await;
     publish_for(&node, from, std::slice::from_mut(&mut answer));
     let answer = answer.encode();
     if answer.len() > FRAME_BYTES_MAX {
@@ -122,23 +122,24 @@ fn fit(answers: &mut [ForwardReply], writes: &[bool]) {
     }
 }
 
-async fn answered(node: &Node, ask: &ForwardRequest, commands: Option<BorrowedCommands<'_>>) -> ForwardReply {
+async fn answered(
+    node: &Node,
+    from: StoreId,
+    ask: &ForwardRequest,
+    commands: Option<BorrowedCommands<'_>>,
+) -> ForwardReply {
     let Some(cluster) = node.inner.cluster.get() else { return ForwardReply::NotHere(None) };
     let namespace = match home(node, ask.shard) {
         Ok(namespace) => namespace,
         Err(answer) => return answer,
     };
     let until = now().after_micros(u64::from(ask.timeout_ms).saturating_mul(1000));
-    let here = LeaderExecutor {
-        node,
-        cluster,
-        shard: ask.shard,
-        namespace,
-        until,
-        waits: None,
-        confirmation: None,
-        call: ask.call.as_ref(),
-    };
+    let mut here = LeaderExecutor::new(node, cluster, namespace, ask.shard, until);
+    match &ask.sender {
+        Sender::Plain => {}
+        Sender::Calls(call) => here.call = Some(call),
+        Sender::Follows(epoch) => here.confirmation = Some(Confirmation { by: from, epoch: *epoch }),
+    }
     match commands {
         Some(commands) => execute_words(&here, &commands, ask.request_id.as_deref()).await,
         None => execute(&here, &ask.work, ask.request_id.as_deref()).await,

@@ -124,6 +124,17 @@ impl Leader for ShardReplica {
 }
 
 impl<'n> LeaderExecutor<'n> {
+    /// Returns an executor for the group of `shard`, without a connection, a confirmation or a call.
+    pub(crate) fn new(
+        node: &'n Node,
+        cluster: &'n Arc<Cluster>,
+        namespace: NamespaceId,
+        shard: ShardId,
+        until: Moment,
+    ) -> Self {
+        LeaderExecutor { node, cluster, shard, namespace, until, waits: None, confirmation: None, call: None }
+    }
+
     /// Returns an executor for work that belongs to no single connection, or `None` outside a cluster.
     pub(crate) fn shared(
         node: &'n Node,
@@ -131,18 +142,8 @@ impl<'n> LeaderExecutor<'n> {
         shard: ShardId,
         timeout_ms: u64,
     ) -> Option<Self> {
-        let (cluster, until) =
-            (node.inner.cluster.get()?, now().after_micros(timeout_ms.saturating_mul(1000)));
-        Some(LeaderExecutor {
-            node,
-            cluster,
-            shard,
-            namespace,
-            until,
-            waits: None,
-            confirmation: None,
-            call: None,
-        })
+        let until = now().after_micros(timeout_ms.saturating_mul(1000));
+        Some(LeaderExecutor::new(node, node.inner.cluster.get()?, namespace, shard, until))
     }
 
     /// Polls `work` inside this thread's outbound batching, as the batcher does. The thread then syncs the

@@ -54,17 +54,7 @@ impl PieceWriter for ReplicatedWriter {
     fn write(&mut self, shard: ShardId, piece: Piece<'_>) -> Result<u64, PieceError> {
         self.await_commits(UNCOMMITTED_MAX - 1)?;
         let ReplicatedWriter { node, cluster, namespace, .. } = &*self;
-        let (namespace, until) = (*namespace, now());
-        let leader = LeaderExecutor {
-            node,
-            cluster,
-            shard,
-            namespace,
-            until,
-            waits: None,
-            confirmation: None,
-            call: None,
-        };
+        let leader = LeaderExecutor::new(node, cluster, *namespace, shard, now());
         let mut wait = cluster.completions.begin();
         let proposed = leader.at_leader(|replica, _, turn, out| {
             if let Some(full) = turn.full {

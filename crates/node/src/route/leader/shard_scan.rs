@@ -4,14 +4,19 @@
 
 use super::in_flight::InFlight;
 use super::leader_executor::{LeaderExecutor, NotExecuted, check_shards};
-use crate::cache::cursor::{Cursor, ScanPosition};
+use crate::cache::cursor::{Cursor, Cursors, ScanPosition};
+use crate::cache::key_counts::KeyCounts;
 use crate::execute::idempotency_record_key;
 use crate::execute::keyspace::folders::FolderQuery;
 use crate::execute::keyspace::walk::{Page, Walk};
 use crate::execute::leader::{Ops, ReadDependencies};
+use crate::route::retry::is_long_timeout;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use crate::runtime::now;
 use bytes::Bytes;
+use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result, ShardRange};
 use kvorum_commit::Scope;
 use kvorum_engine::{Found, Snapshot, Tree, View};
@@ -19,6 +24,9 @@ use kvorum_model::{ScanOptions, expired_since};
 use kvorum_replica::ShardReplica;
 use kvorum_sync::OpId;
 use std::collections::BTreeSet;
+
+/// The number of keys that a scan can be expected to read within the usual timeout, even from the disk.
+const QUICK_KEYS_MAX: u64 = 200_000;
 
 /// The kind of scan.
 pub(crate) enum ShardScan {
@@ -43,7 +51,7 @@ pub(crate) enum ShardScan {
 
 /// A shard as it was at one moment.
 pub(crate) struct ShardSnapshot {
-    /// The trees of the shards, in order. Only `Count`, `Keys` and `Records` read more than the first.
+    /// The trees of the shards, in order. Only `Page`, `Count`, `Keys` and `Records` read more than the first.
     trees: Vec<Tree>,
     snapshot: Snapshot,
     now_ms: u64,
@@ -65,6 +73,31 @@ impl LeaderExecutor<'_> {
         self.scan_shards(self.shard.into(), whole).await
     }
 
+    /// Returns the key that a cursor names, as the `next` of an empty page.
+    pub(crate) async fn resolve_cursor(&self, number: u64) -> ForwardReply {
+        let read = |cursors: &Cursors| {
+            cursors.read(self.namespace, number).map(|cursor| (cursor, cursors.key(self.namespace, cursor)))
+        };
+        let read = read(&self.node.inner.cursors.lock());
+        match read {
+            Err(error) => ForwardReply::Refused(error.text().to_owned()),
+            // The gateway node may read the cursor differently for a moment, while an upgrade is finalized.
+            Ok((cursor, _)) if cursor.shard() != self.shard.index => {
+                ForwardReply::Page { next: None, keys: Vec::new() }
+            }
+            Ok((_, next @ Some(_))) => ForwardReply::Page { next, keys: Vec::new() },
+            Ok((cursor, None)) => self.scan(ShardScan::ResolveCursor(cursor)).await,
+        }
+    }
+
+    /// Returns whether a scan may outlast the timeout of its request, and the gateway node can send a longer one.
+    fn needs_time(&self, seen: &ShardSnapshot, scan: &ShardScan) -> bool {
+        matches!(scan, ShardScan::Count | ShardScan::Keys(_) | ShardScan::ResolveCursor(_))
+            && !is_long_timeout(self.until.micros_since(now()))
+            && Feature::GroupReads.is_in(self.node.inner.cluster_version())
+            && seen.trees.iter().map(keys_estimate).sum::<u64>() > QUICK_KEYS_MAX
+    }
+
     /// Scans several shards of the group as they are at one moment.
     pub(crate) async fn scan_shards(&self, shards: ShardRange, whole: ShardScan) -> ForwardReply {
         let looked = self.when_unlocked(Scope::All, |replica, pending_reads, turn, out| {
@@ -80,17 +113,16 @@ impl LeaderExecutor<'_> {
             Err(reply) => return reply,
         };
         let last_time_ms = seen.last_time_ms;
-        if let ShardScan::ResolveCursor(cursor) = &whole
-            && let Some(key) = self.node.inner.cursors.lock().key(self.shard, *cursor)
-        {
-            return ForwardReply::Page { next: Some(key), keys: Vec::new() };
+        if self.needs_time(&seen, &whole) {
+            return ForwardReply::one(0, CommandOutcome::NeedsTime);
         }
-        let is_page = matches!(whole, ShardScan::Page { .. });
-        let walked = match tokio::task::spawn_blocking(move || whole.walk(&seen)).await {
-            Ok(Ok(walked)) => walked,
-            Ok(Err(error)) => return ForwardReply::Refused(error.resp()),
-            Err(error) => return ForwardReply::Refused(format!("ERR storage: {error}")),
-        };
+        let (is_page, node) = (matches!(whole, ShardScan::Page { .. }), self.node.clone());
+        let walked =
+            match tokio::task::spawn_blocking(move || whole.walk(&seen, &node.inner.key_counts)).await {
+                Ok(Ok(walked)) => walked,
+                Ok(Err(error)) => return ForwardReply::Refused(error.resp()),
+                Err(error) => return ForwardReply::Refused(format!("ERR storage: {error}")),
+            };
         let mut completions = vec![in_flight];
         if walked.expired_at > last_time_ms {
             match self.carry_time() {
@@ -103,10 +135,10 @@ impl LeaderExecutor<'_> {
                 return ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again] };
             }
         }
-        if is_page && let ForwardReply::Page { next: next @ Some(_), .. } = &walked.answer {
+        if is_page && let ForwardReply::Page { next: Some(key), .. } = &walked.answer {
             // Remember the cursor: any gateway node resolves unknown cursors at the leader.
-            let index = ScanPosition { shard: self.shard.index, after: next.clone() };
-            self.node.inner.cursors.lock().give(self.shard.namespace, &index);
+            let index = ScanPosition { shard: self.namespace.index_of(key), after: Some(key.clone()) };
+            self.node.inner.cursors.lock().give(self.namespace, &index);
         }
         walked.answer
     }
@@ -158,13 +190,13 @@ impl ShardSnapshot {
 
 impl ShardScan {
     /// Runs the scan. Blocks.
-    fn walk(self, seen: &ShardSnapshot) -> Result<ScanOutput> {
+    fn walk(self, seen: &ShardSnapshot, known: &KeyCounts) -> Result<ScanOutput> {
         let hidden = BTreeSet::new();
         let tree = seen.trees.first().ok_or_else(|| Error::Invalid("a scan needs a shard".into()))?;
         let mut walk = Walk::new(&seen.snapshot, Mode::Strong, seen.now_ms, &hidden);
         let page = |next, keys| ForwardReply::Page { next, keys };
         let answer = match &self {
-            ShardScan::Count => ForwardReply::Count(walk.count(seen.trees.iter())?),
+            ShardScan::Count => ForwardReply::Count(walk.count(seen.trees.iter(), known)?),
             ShardScan::RandomKey { seed } => page(None, walk.random(&[tree], *seed)?.into_iter().collect()),
             ShardScan::ResolveCursor(cursor) => page(cursor.search(tree, &walk.view(tree))?, Vec::new()),
             ShardScan::Keys(pattern) => page(None, walk.keys(seen.trees.iter(), pattern, seen.bytes_max)?),
@@ -181,8 +213,14 @@ impl ShardScan {
                     count: u64::from(*looked_at_max),
                     type_name: type_name.as_deref(),
                 };
-                let mut found = Page::default();
-                page(walk.page(tree, after.as_deref(), &options, &mut found)?, found.keys)
+                let (mut found, mut after) = (Page::default(), after.clone());
+                for tree in &seen.trees {
+                    after = walk.page(tree, after.as_deref(), &options, &mut found)?;
+                    if after.is_some() {
+                        break;
+                    }
+                }
+                page(after, found.keys)
             }
         };
         Ok(ScanOutput { answer, expired_at: walk.expired().unwrap_or(0) })

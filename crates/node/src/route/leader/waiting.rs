@@ -8,6 +8,7 @@ use crate::route::calls::slots::CallSlots;
 use crate::route::retry::RetryReason;
 use crate::route::wire::forward_batch::{EncodedList, ForwardBatch};
 use crate::route::wire::forward_codec::ForwardReply;
+use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_replica::Group;
@@ -26,6 +27,8 @@ pub(crate) struct Batcher {
     pub(crate) read_rounds: Gatherer<(NamespaceId, ShardId, (Epoch, u64)), Ops, ()>,
     /// The encoded string commands for a leader. The flag separates writes from reads.
     pub(crate) calls: Gatherer<(StoreId, ShardId, bool), EncodedList, Result<ForwardReply, RetryReason>>,
+    /// The encoded string writes that share one call.
+    pub(crate) writes: Gatherer<(StoreId, ShardId), Bytes, SharedOutcome>,
     pub(crate) slots: CallSlots,
     pub(super) closed: ClosedCalls,
     pub(super) cancellations: Cancellations,
@@ -55,6 +58,13 @@ impl KeyStates {
     }
 }
 
+/// One connection's part of the outcome of a shared call.
+pub(crate) struct SharedOutcome {
+    pub(crate) tried: Result<ForwardReply, RetryReason>,
+    /// Whether the reply was lost, so that the call had to be closed.
+    pub(crate) was_lost: bool,
+}
+
 /// One connection's batch, and the channel for its replies, one per group.
 pub(crate) struct QueuedBatch {
     /// The connection's gateway node.
@@ -81,6 +91,7 @@ impl Default for Batcher {
             inquiries: Gatherer::default(),
             read_rounds: Gatherer::default(),
             calls: Gatherer::default(),
+            writes: Gatherer::default(),
             slots: CallSlots::default(),
             closed: ClosedCalls::default(),
             cancellations: Cancellations::default(),

@@ -5,7 +5,6 @@ use super::leader_executor::LeaderExecutor;
 use super::pages::next_page;
 use super::shard_scan::ShardScan;
 use crate::base::watched::decode_watches;
-use crate::cache::cursor::Cursor;
 use crate::route::wire::forward_batch::resolved;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use crate::route::wire::transaction_mode;
@@ -54,9 +53,10 @@ pub(crate) async fn execute(
         Work::RecordsOfShards(count, id) => {
             here.scan_shards(from_here(*count), ShardScan::Records(id.clone())).await
         }
-        Work::Page { after, looked_at_max, pattern, type_name } => {
+        Work::Page { shards, after, looked_at_max, pattern, type_name } => {
             let (after, pattern, type_name) = (after.clone(), pattern.clone(), type_name.clone());
-            here.scan(ShardScan::Page { after, looked_at_max: *looked_at_max, pattern, type_name }).await
+            let page = ShardScan::Page { after, looked_at_max: *looked_at_max, pattern, type_name };
+            here.scan_shards(from_here(*shards), page).await
         }
         Work::Keys(pattern) => here.scan(ShardScan::Keys(pattern.clone())).await,
         Work::Folders(query) => here.scan(ShardScan::Folders(query.clone())).await,
@@ -68,10 +68,7 @@ pub(crate) async fn execute(
             here.scan(ShardScan::RandomKey { seed }).await
         }
         Work::Held { op, wanted } => here.held(OpId::from_version(*op), *wanted).await,
-        Work::ResolveCursor(cursor) => match Cursor::of(*cursor) {
-            Ok(cursor) => here.scan(ShardScan::ResolveCursor(cursor)).await,
-            Err(error) => bad(error),
-        },
+        Work::ResolveCursor(number) => here.resolve_cursor(*number).await,
         Work::Scan(_) => ForwardReply::Refused("ERR invalid cursor".to_owned()),
     }
 }

@@ -172,6 +172,16 @@ pub(crate) fn encode_commands<'c>(commands: impl ExactSizeIterator<Item = Comman
     to.freeze()
 }
 
+/// Joins the results of [`encode_commands`] into one list. Also returns the number of commands in each.
+pub(crate) fn concatenate(lists: &[Bytes]) -> (Bytes, Vec<usize>) {
+    let split = || lists.iter().filter_map(|list| list.split_first_chunk());
+    let counts: Vec<usize> = split().map(|(count, _)| u32::from_le_bytes(*count) as usize).collect();
+    let mut to = BytesMut::with_capacity(lists.iter().map(Bytes::len).sum());
+    put_count(counts.iter().sum(), &mut to);
+    split().for_each(|(_, commands)| to.put_slice(commands));
+    (to.freeze(), counts)
+}
+
 /// Encodes a batch for one group, with a part for each connection.
 pub(crate) fn encode_lists(timeout_ms: u32, shard: ShardId, epoch: Epoch, lists: Vec<EncodedList>) -> Bytes {
     let mut to = BytesMut::with_capacity(lists.iter().map(|(_, list)| list.len() + PART_BYTES).sum());

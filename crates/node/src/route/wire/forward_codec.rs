@@ -1,8 +1,8 @@
 //! The encoding of the client requests that nodes forward on the `Forward` channel, and of their replies.
 //!
 //! ```text
-//! request   := version 1 or 6 (1) · namespace (2) · shard index (2) · timeout in ms (4)
-//!              · request id (flag, bytes) · in version 6: call · kind (1) · body
+//! request   := version 1, 6 or 8 (1) · namespace (2) · shard index (2) · timeout in ms (4)
+//!              · request id (flag, bytes) · in version 6: call · in version 8: epoch (4) · kind (1) · body
 //! call      := session (8) · slot (8) · number (8) · epoch (4)
 //! commands  := count (4) · commands; a command is a count (4) of words, a word its length (4) and bytes
 //! reply     := kind (1) · body
@@ -27,6 +27,9 @@ const VERSION: u8 = 1;
 /// The format version of such a request that is a call.
 const VERSION_OF_CALL: u8 = 6;
 
+/// The format version of such a request that carries a follower's confirmation.
+const VERSION_WITH_EPOCH: u8 = 8;
+
 /// The maximum number of commands per request. More are sent in several requests.
 pub(crate) const COMMANDS_MAX: usize = 65_536;
 
@@ -38,8 +41,18 @@ pub(crate) struct ForwardRequest {
     pub(crate) timeout_ms: u32,
     /// The idempotency key of the transaction, or of the first command that writes.
     pub(crate) request_id: Option<Bytes>,
-    pub(crate) call: Option<Call>,
+    pub(crate) sender: Sender,
     pub(crate) work: Work<Bytes>,
+}
+
+/// What the gateway node says about an attempt.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Sender {
+    Plain,
+    /// The attempt writes, and is this call.
+    Calls(Call),
+    /// The attempt reads, and the replica of the gateway node followed this epoch when it was sent.
+    Follows(Epoch),
 }
 
 /// The requested operation. `B` is a byte string, borrowed by the sender and owned by the receiver.
@@ -54,8 +67,9 @@ pub(crate) enum Work<B> {
     Versions(Vec<B>),
     /// Empty the shard.
     Clear,
-    /// List the shard's keys after `after` in order, examining at most `looked_at_max`.
-    Page { after: Option<B>, looked_at_max: u32, pattern: Option<B>, type_name: Option<B> },
+    /// List the keys after `after` in order, examining at most `looked_at_max`. The scan covers this many `shards` of
+    /// one replica group, beginning with the addressed one.
+    Page { shards: u16, after: Option<B>, looked_at_max: u32, pattern: Option<B>, type_name: Option<B> },
     /// All keys that match a pattern.
     Keys(B),
     /// List the shard's keys as a hierarchy of folders. Nodes of earlier releases refuse this request.
@@ -167,22 +181,31 @@ const RECORDS_OF_SHARDS: u8 = 18;
 const COMMIT: u8 = 19;
 const HISTORY: u8 = 20;
 const CLOSE_CALL: u8 = 21;
+const PAGE_OF_SHARDS: u8 = 22;
 
 /// Encodes a request.
 pub(crate) fn encode_request<B: AsRef<[u8]>>(
     shard: ShardId,
     timeout_ms: u32,
     request_id: Option<&[u8]>,
-    call: Option<&Call>,
+    sender: Sender,
     work: &Work<B>,
 ) -> Bytes {
     let mut to = BytesMut::new();
-    to.put_u8(if call.is_some() { VERSION_OF_CALL } else { VERSION });
+    to.put_u8(match sender {
+        Sender::Plain => VERSION,
+        Sender::Calls(_) => VERSION_OF_CALL,
+        Sender::Follows(_) => VERSION_WITH_EPOCH,
+    });
     to.put_u16_le(shard.namespace);
     to.put_u16_le(shard.index);
     to.put_u32_le(timeout_ms);
     put_maybe(request_id, &mut to, put_bytes);
-    call.into_iter().for_each(|call| call.put(&mut to));
+    match sender {
+        Sender::Plain => {}
+        Sender::Calls(call) => call.put(&mut to),
+        Sender::Follows(epoch) => epoch.put(&mut to),
+    }
     work.put(&mut to);
     to.freeze()
 }
@@ -208,8 +231,12 @@ impl<B: AsRef<[u8]>> Work<B> {
                 put_words(keys, to);
             }
             Work::Clear => to.put_u8(CLEAR),
-            Work::Page { after, looked_at_max, pattern, type_name } => {
-                to.put_u8(PAGE);
+            Work::Page { shards, after, looked_at_max, pattern, type_name } => {
+                if *shards == 1 {
+                    to.put_u8(PAGE);
+                } else {
+                    put_field(PAGE_OF_SHARDS, shards, to);
+                }
                 put_optional(after.as_ref(), to);
                 to.put_u32_le(*looked_at_max);
                 put_optional(pattern.as_ref(), to);
@@ -247,10 +274,7 @@ impl<B: AsRef<[u8]>> Work<B> {
                 to.put_u8(SCAN);
                 put_words(words, to);
             }
-            Work::ResolveCursor(cursor) => {
-                to.put_u8(BEHIND);
-                to.put_u64_le(*cursor);
-            }
+            Work::ResolveCursor(cursor) => put_field(BEHIND, cursor, to),
             Work::Held { op, wanted } => {
                 to.put_u8(HELD);
                 to.put_u64_le(*op);
@@ -328,15 +352,21 @@ pub(crate) fn decode_commands(body: &Bytes) -> Result<Option<(ForwardRequest, Bo
 
 /// Reads a request up to its work, which is left empty.
 fn get_head(from: &mut Reader) -> Result<ForwardRequest> {
-    let is_call = match from.byte()? {
-        VERSION => false,
-        VERSION_OF_CALL => true,
-        _ => return Err(DecodeError("version 1 or 6 of forwarded commands")),
+    let get_sender: fn(&mut Reader) -> Result<Sender> = match from.byte()? {
+        VERSION => |_| Ok(Sender::Plain),
+        VERSION_OF_CALL => |from| Field::get(from).map(Sender::Calls),
+        VERSION_WITH_EPOCH => |from| Field::get(from).map(Sender::Follows),
+        _ => return Err(DecodeError("version 1, 6 or 8 of forwarded commands")),
     };
     let shard = ShardId { namespace: from.short()?, index: from.short()? };
     let (timeout_ms, request_id) = (from.word()?, from.maybe(Reader::bytes)?);
-    let call = is_call.then(|| Call::get(from)).transpose()?;
-    Ok(ForwardRequest { shard, timeout_ms, request_id, call, work: Work::Commands(Vec::new()) })
+    Ok(ForwardRequest {
+        shard,
+        timeout_ms,
+        request_id,
+        sender: get_sender(from)?,
+        work: Work::Commands(Vec::new()),
+    })
 }
 
 fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
@@ -349,7 +379,12 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
         }
         VERSIONS => Work::Versions(get_words(from)?),
         CLEAR => Work::Clear,
-        PAGE => Work::Page {
+        kind @ (PAGE | PAGE_OF_SHARDS) => Work::Page {
+            shards: if kind == PAGE {
+                1
+            } else {
+                Some(from.short()?).filter(|shards| *shards > 1).ok_or(DecodeError("several shards"))?
+            },
             after: from.maybe(Reader::bytes)?,
             looked_at_max: from.word()?,
             pattern: from.maybe(Reader::bytes)?,

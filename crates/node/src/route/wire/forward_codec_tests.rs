@@ -30,9 +30,11 @@ fn work() -> impl Strategy<Value = Work<Bytes>> {
         words().prop_map(Work::Versions),
         Just(Work::Clear),
         call().prop_map(Work::CloseCall),
-        (maybe(), any::<u32>(), maybe(), maybe()).prop_map(|(after, looked_at_max, pattern, type_name)| {
-            Work::Page { after, looked_at_max, pattern, type_name }
-        }),
+        (1..4_u16, maybe(), any::<u32>(), maybe(), maybe()).prop_map(
+            |(shards, after, looked_at_max, pattern, type_name)| {
+                Work::Page { shards, after, looked_at_max, pattern, type_name }
+            }
+        ),
         bytes().prop_map(Work::Keys),
         (bytes(), bytes(), bytes(), any::<u32>()).prop_map(|(prefix, delimiter, from, entries_max)| {
             Work::Folders(FolderQuery { prefix, delimiter, from, entries_max })
@@ -163,6 +165,7 @@ fn sample_requests() -> Vec<(&'static str, Work<Bytes>)> {
         || vec![vec![word("SET"), word("key"), word("value")], vec![word("GET"), word("")], Vec::new()];
     let some = |text| Some(word(text));
     let page = Work::Page {
+        shards: 1,
         after: some("after"),
         looked_at_max: 10,
         pattern: some("k*"),
@@ -221,7 +224,8 @@ fn sample_replies() -> Vec<(&'static str, ForwardReply)> {
 pub(crate) fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
     let ask = |(name, work): (&str, Work<Bytes>)| {
         let (shard, request_id) = (ShardId { namespace: 7, index: 3 }, Some("request".into()));
-        let bytes = encode(&ForwardRequest { shard, timeout_ms: 1000, request_id, call: None, work });
+        let bytes =
+            encode(&ForwardRequest { shard, timeout_ms: 1000, request_id, sender: Sender::Plain, work });
         ("forward_ask", name.to_owned(), bytes.to_vec())
     };
     let answer =
@@ -239,16 +243,16 @@ fn call() -> impl Strategy<Value = Call> {
 }
 
 fn encode(ask: &ForwardRequest) -> Bytes {
-    encode_request(ask.shard, ask.timeout_ms, ask.request_id.as_deref(), ask.call.as_ref(), &ask.work)
+    encode_request(ask.shard, ask.timeout_ms, ask.request_id.as_deref(), ask.sender, &ask.work)
 }
 
 proptest! {
     #[test]
     fn requests_round_trip_and_truncated_ones_are_rejected(
         namespace: u16, index: u16, timeout_ms: u32, request_id in proptest::option::of(bytes()), work in work(),
-        call in proptest::option::of(call()),
+        sender in prop_oneof![Just(Sender::Plain), call().prop_map(Sender::Calls), call().prop_map(|call| Sender::Follows(call.epoch))],
     ) {
-        let ask = ForwardRequest { shard: ShardId { namespace, index }, timeout_ms, request_id, call, work };
+        let ask = ForwardRequest { shard: ShardId { namespace, index }, timeout_ms, request_id, sender, work };
         let encoded = encode(&ask);
         let borrowed = decode_commands(&encoded).unwrap().map(|(head, commands)| {
             let owned = |words: Vec<&[u8]>| words.into_iter().map(Bytes::copy_from_slice).collect();

@@ -2,7 +2,7 @@ use super::*;
 use crate::base::endpoint::Endpoint;
 use crate::base::time;
 use crate::listen::worker;
-use crate::net::arrival::Arrival;
+use crate::net::arrival::{Accepted, Arrival};
 use crate::shared::Shared;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -78,7 +78,13 @@ fn a_migrated_connection_keeps_its_session_and_can_be_killed() {
         stream.set_nonblocking(true).unwrap();
         assert!(shared.clients.try_acquire_slot(9));
         senders[1]
-            .try_send(Arrival { stream, peer, endpoint: Endpoint::Resp, denied: None, probe_permit: None })
+            .try_send(Arrival {
+                stream: Accepted::Tcp(stream),
+                peer,
+                endpoint: Endpoint::Resp,
+                denied: None,
+                probe_permit: None,
+            })
             .ok()
             .unwrap();
         BufReader::new(client)

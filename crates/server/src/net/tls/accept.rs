@@ -30,13 +30,17 @@ const PLAIN: &str = "this port accepts only TLS connections: redis-cli --tls, or
 /// Prepares an accepted connection. `None`: it was refused or has ended. `denied`: the reason for
 /// refusing the client whatever it sends.
 pub(crate) async fn open(
-    socket: TcpStream,
+    stream: Stream,
     peer: SocketAddr,
     endpoint: Endpoint,
     denied: Option<&str>,
     shared: &Shared,
 ) -> Option<Stream> {
-    let Some(certificates) = &shared.certificates else { return Some(Stream::Plain(socket)) };
+    let (socket, certificates) = match (stream, &shared.certificates) {
+        (Stream::Plain(socket), Some(certificates)) => (socket, certificates),
+        // A Unix socket is protected by the permissions of its file.
+        (stream, _) => return Some(stream),
+    };
     match secure(socket, endpoint, &certificates.in_use()).await {
         Ok(Opened::Ready(stream)) => match denied {
             None => Some(stream),

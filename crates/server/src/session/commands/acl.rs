@@ -50,7 +50,7 @@ impl Session {
         let spec = resolve(args)?;
         let namespace = self.namespace;
         let name = || self.shared.name_of(namespace);
-        Ok(match rights.check(spec, args, Namespace { id: namespace, name: &name }) {
+        Ok(match rights.check_on(&self.shared.node, spec, args, Namespace { id: namespace, name: &name }) {
             Ok(()) => Reply::Ok,
             Err(denied) => Reply::bulk(rights.explanation(spec, &denied)),
         })

@@ -19,6 +19,7 @@ pub(crate) fn execute_for_script(
     Some(match command {
         C::Info => Reply::Verbatim(info::text_blocking(shared, namespace, args)),
         C::LastSave => super::save::last_save(&shared.node),
+        C::SlowlogLen => shared.slow_log.len(|_| true),
         C::PubSubChannels
         | C::PubSubShardChannels
         | C::PubSubNumSub

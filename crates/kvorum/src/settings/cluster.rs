@@ -1,0 +1,139 @@
+//! The settings of a node's place in its cluster.
+
+use super::Setting;
+use super::bounds::CLOCK_SKEW_MS_MAX;
+use super::parse::{address, duration, node_name, optional, path, peers, show_yes_no, shown, yes_no};
+use super::secrets::cluster_secret;
+
+pub(super) const NAME: Setting = Setting {
+    name: "name",
+    value: "NAME",
+    default: "",
+    help: "Name of this node in its cluster. If unset, the name listed for its address in `peers`, or else the host name and peer port. A\n\
+           new, empty node with the name and peer address of a lost node replaces that node; see also `replace`.",
+    set: |settings, text| optional(text, node_name).map(|name| settings.name = name),
+    get: |settings| settings.name.clone().unwrap_or_default(),
+    quoted: true,
+};
+
+pub(super) const ZONE: Setting = Setting {
+    name: "zone",
+    value: "NAME",
+    default: "",
+    help: "Failure domain of this node, such as a rack or an availability zone. Replicas and voters are spread over the zones.",
+    set: |settings, text| optional(text, node_name).map(|zone| settings.zone = zone),
+    get: |settings| settings.zone.clone().unwrap_or_default(),
+    quoted: true,
+};
+
+pub(super) const PEER: Setting = Setting {
+    name: "peer",
+    value: "ADDR",
+    default: "",
+    help: "Listen address for the other nodes of a cluster; setting it enables cluster mode. If unset, the address listed for `name` in\n\
+           `peers`, or 127.0.0.1:7379 with `join`. Without any of these settings the node is standalone.",
+    set: |settings, text| optional(text, address).map(|address| settings.peer = address),
+    get: |settings| settings.peer.clone().unwrap_or_default(),
+    quoted: true,
+};
+
+pub(super) const PEERS: Setting = Setting {
+    name: "peers",
+    value: "NAME=ADDR,…",
+    default: "",
+    help: "All nodes of a new cluster, including this one; start each node with the same list. After bootstrap the cluster tracks its own\n\
+           members, and these addresses are used only to find unreachable nodes.",
+    set: |settings, text| peers(text).map(|peers| settings.peers = peers),
+    get: |settings| {
+        let each = settings.peers.iter().map(|(name, address)| format!("{name}={address}"));
+        each.collect::<Vec<_>>().join(",")
+    },
+    quoted: true,
+};
+
+pub(super) const JOIN: Setting = Setting {
+    name: "join",
+    value: "ADDR",
+    default: "",
+    help: "Join a running cluster through the peer address of any of its nodes. This node must be empty.",
+    set: |settings, text| optional(text, address).map(|address| settings.join = address),
+    get: |settings| settings.join.clone().unwrap_or_default(),
+    quoted: true,
+};
+
+pub(super) const REPLACE: Setting = Setting {
+    name: "replace",
+    value: "yes|no",
+    default: "no",
+    help: "Replace a permanently lost node right away, instead of after it has been unreachable for ten minutes. An empty node started with\n\
+           `join` replaces the node of the same name at another address. A node with a copied data directory replaces the node that it was\n\
+           copied from.",
+    set: |settings, text| yes_no(text).map(|flag| settings.replace = flag),
+    get: |settings| show_yes_no(settings.replace),
+    quoted: true,
+};
+
+pub(super) const SECRET_FILE: Setting = Setting {
+    name: "cluster_secret_file",
+    value: "FILE",
+    default: "",
+    help: "File with the secret shared by all nodes of the cluster, at least 16 bytes long. Without a secret, any client that can reach the peer port\n\
+           can read and change all data.",
+    set: |settings, text| optional(text, path).map(|path| settings.cluster_secret_file = path),
+    get: |settings| shown(settings.cluster_secret_file.as_ref()),
+    quoted: true,
+};
+
+pub(super) const SECRET: Setting = Setting {
+    name: "cluster_secret",
+    value: "SECRET",
+    default: "",
+    help: "Secret of the cluster, as an alternative to `cluster_secret_file` for containers that get their settings from the environment.",
+    set: |settings, text| optional(text, cluster_secret).map(|secret| settings.cluster_secret = secret),
+    get: |settings| settings.cluster_secret.clone().unwrap_or_default(),
+    quoted: true,
+};
+
+pub(super) const TLS_CERTIFICATE: Setting = Setting {
+    name: "cluster_tls_certificate",
+    value: "FILE",
+    default: "",
+    help: "Certificate of this node for mutual TLS between nodes (PEM), including any intermediate certificates. It must be valid for the\n\
+           host in the peer address. Set it together with `cluster_tls_key` and `cluster_tls_authority`, or set none of them.",
+    set: |settings, text| optional(text, path).map(|path| settings.cluster_tls_certificate = path),
+    get: |settings| shown(settings.cluster_tls_certificate.as_ref()),
+    quoted: true,
+};
+
+pub(super) const TLS_KEY: Setting = Setting {
+    name: "cluster_tls_key",
+    value: "FILE",
+    default: "",
+    help: "Private key of `cluster_tls_certificate` (PEM).",
+    set: |settings, text| optional(text, path).map(|path| settings.cluster_tls_key = path),
+    get: |settings| shown(settings.cluster_tls_key.as_ref()),
+    quoted: true,
+};
+
+pub(super) const TLS_AUTHORITY: Setting = Setting {
+    name: "cluster_tls_authority",
+    value: "FILE",
+    default: "",
+    help: "CA certificate that signed the certificates of all nodes (PEM).",
+    set: |settings, text| optional(text, path).map(|path| settings.cluster_tls_authority = path),
+    get: |settings| shown(settings.cluster_tls_authority.as_ref()),
+    quoted: true,
+};
+
+pub(super) const MAX_CLOCK_SKEW: Setting = Setting {
+    name: "max_clock_skew",
+    value: "MILLISECONDS",
+    default: "500",
+    help: "Maximum difference between the clocks of the nodes of a cluster, in addition to the round-trip time. A node whose clock differs\n\
+           from the majority by more leads no shards until its clock is corrected. Use the same value on all nodes.",
+    set: |settings, text| {
+        duration(text, "ms", 10, CLOCK_SKEW_MS_MAX).map(|ms| settings.max_clock_skew_ms = ms)
+    },
+    get: |settings| settings.max_clock_skew_ms.to_string(),
+    quoted: false,
+};

@@ -1,0 +1,127 @@
+//! Sends one request to the node that leads its group.
+
+use super::calls::Call;
+use super::retry::{RetryReason, is_long_timeout};
+use super::router::{ANSWER_WITHIN, Router};
+use super::wire::forward_codec::{ForwardReply, Sender, Work, decode_reply, encode_request};
+use crate::runtime::{Exchange, now, with_data};
+use kvorum_catalog::version::Feature;
+use kvorum_catalog::{Error, ShardId, offload};
+use kvorum_sync::{Moment, StoreId};
+use kvorum_transport::{CallError, Channel, FRAME_BYTES_MAX};
+use std::time::Duration;
+
+/// The error with which a node refuses a request type that only later releases know.
+const UNKNOWN_WORK: &str = "forwarded commands lack a kind of work";
+
+impl Router<'_> {
+    /// Sends a request that is not a call.
+    pub(super) async fn forward<B: AsRef<[u8]>>(
+        &self,
+        to: StoreId,
+        shard: ShardId,
+        work: Work<B>,
+        id: Option<&[u8]>,
+        until: Moment,
+    ) -> Result<ForwardReply, RetryReason> {
+        self.forward_call(to, shard, work, id, None, until).await
+    }
+
+    /// Sends a request once, and returns the reply.
+    pub(super) async fn forward_call<B: AsRef<[u8]>>(
+        &self,
+        to: StoreId,
+        shard: ShardId,
+        work: Work<B>,
+        id: Option<&[u8]>,
+        call: Option<&Call>,
+        until: Moment,
+    ) -> Result<ForwardReply, RetryReason> {
+        let left = until.micros_since(now());
+        let is_long = is_long_timeout(left) && may_take_long(&work);
+        let left = Duration::from_micros(left).min(if is_long { Duration::MAX } else { ANSWER_WITHIN });
+        if is_long {
+            offload::begin().await;
+        }
+        let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+        let sender = call.map_or_else(|| self.confirmation(shard, &work), |call| Sender::Calls(*call));
+        let body = encode_request(shard, timeout_ms, id, sender, &work);
+        if body.len() > FRAME_BYTES_MAX {
+            let text = format!(
+                "request of {} bytes is over the limit of {FRAME_BYTES_MAX} for a message between nodes",
+                body.len()
+            );
+            return Ok(ForwardReply::Refused(Error::TooLarge(text).resp()));
+        }
+        // Allow extra time for the reply to a request that times out on the other node.
+        let within = left + Duration::from_millis(250);
+        let begun = now();
+        self.cluster.exchanges.note(Exchange::Request);
+        let call = self.cluster.transport.call(to, with_data(shard), Channel::Forward, body, within);
+        let called = match is_long {
+            true => Box::pin(self.while_leading(to, shard, call)).await.ok_or(RetryReason::Lost)?,
+            false => call.await,
+        };
+        self.waits.forwarded(begun);
+        match called {
+            Ok(body) => decode_reply(body).map_err(|expected| {
+                let from = self.cluster.control.name(to);
+                tracing::warn!(from, ?expected, "malformed response to forwarded commands");
+                RetryReason::Lost
+            }),
+            Err(CallError::NotSent(_)) => Err(RetryReason::NotSent),
+            Err(CallError::Lost(_)) => Err(RetryReason::Lost),
+            Err(CallError::Refused(why)) if why == UNKNOWN_WORK => {
+                let name = self.cluster.control.name(to);
+                let text = format!(
+                    "ERR the node {name} runs an earlier release, which does not support this request: update it"
+                );
+                Ok(ForwardReply::Refused(text))
+            }
+            // A refusal means the command was not executed.
+            Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),
+        }
+    }
+
+    /// Awaits `call` for as long as the node `to` leads the group, and for the usual timeout afterwards.
+    async fn while_leading<T>(
+        &self,
+        to: StoreId,
+        shard: ShardId,
+        call: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut call = std::pin::pin!(call);
+        loop {
+            let manager = self.cluster.control.map().group_of(shard).and_then(|(_, row)| row.manager());
+            let leads = manager.is_some_and(|(_, manager)| manager == to);
+            match tokio::time::timeout(ANSWER_WITHIN, &mut call).await {
+                Err(_) if leads => {}
+                done => return done.ok(),
+            }
+        }
+    }
+
+    /// Returns the epoch that this node's replica follows, if that can save the leader a quorum round for `work`.
+    fn confirmation<B>(&self, shard: ShardId, work: &Work<B>) -> Sender {
+        // These rely on a round that begins after the leader has closed a call or fixed a moment of its history.
+        let needs_round = matches!(work, Work::CloseCall(_) | Work::History(_));
+        let is_wanted = !needs_round && Feature::GroupReads.is_in(self.node.inner.cluster_version());
+        let confirmation = is_wanted.then(|| self.cluster.confirmation(shard)).flatten();
+        confirmation.map_or(Sender::Plain, |confirmation| Sender::Follows(confirmation.epoch))
+    }
+}
+
+/// Returns whether the leader may work on a request for longer than the usual timeout.
+fn may_take_long<B>(work: &Work<B>) -> bool {
+    matches!(
+        work,
+        Work::Commands(_)
+            | Work::Transaction { .. }
+            | Work::Commit(_)
+            | Work::Count
+            | Work::CountShards(_)
+            | Work::Keys(_)
+            | Work::KeysOfShards(..)
+            | Work::ResolveCursor(_)
+    )
+}

@@ -1,0 +1,177 @@
+//! The round trips between nodes that a request costs at a node which leads none of its groups.
+
+use super::available::until;
+use super::*;
+use crate::TransactionOutcome;
+use crate::runtime::Exchange;
+use crate::session::Watched;
+use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::settings::NamespaceSettings;
+use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_catalog::words::ReadMode;
+use kvorum_model::Reply;
+use std::collections::BTreeSet;
+
+/// Retransmissions, timers and changes of leader only add to a cost, so the lowest of this many is exact.
+const TRIES: usize = 20;
+
+/// The requests to leaders, their rounds of confirmation, and their commits.
+type Cost = [usize; 3];
+
+/// Three nodes, and a namespace that has the keys `a` and `b` in its first and last group.
+struct Fixture {
+    world: World,
+    namespace: NamespaceId,
+}
+
+impl Fixture {
+    async fn with_groups(groups: u16) -> Fixture {
+        let world = World::new(3);
+        world.wait_for_leaders().await;
+        let settings = NamespaceSettings { groups: Some(groups), ..NamespaceSettings::new(Mode::Strong) };
+        let namespace = world.node(0).namespaces().create("counted", settings).await.unwrap().id;
+        for node in world.running() {
+            until("the namespace is known", node, || node.inner.namespaces.get(namespace.id()).is_some())
+                .await;
+        }
+        let fixture = Fixture { world, namespace };
+        fixture.serve(fixture.world.node(0), Session::new(), "MSET a 1 b 2").await;
+        let group = |key: &[u8]| {
+            fixture
+                .world
+                .node(0)
+                .inner
+                .namespaces
+                .first_of_group(shard_of(namespace, key))
+                .map(|(first, _)| first)
+        };
+        assert_eq!(group(b"a") != group(b"b"), groups > 1);
+        fixture
+    }
+
+    fn gateway(&self) -> &Node {
+        let leads = |node: &Node, key: &[u8]| {
+            let shard = shard_of(self.namespace, key);
+            node.inner.namespaces.read_replica(shard, kvorum_replica::ShardReplica::leads) == Some(true)
+        };
+        self.world.running().find(|node| !leads(node, b"a") && !leads(node, b"b")).unwrap()
+    }
+
+    async fn serve(&self, node: &Node, mut session: Session, lines: &str) -> Vec<Reply> {
+        let words = words(lines.split(" · "));
+        session.expects_short_replies = true;
+        let replies = node.serve(&mut session, &requests(self.namespace, &words)).await;
+        assert!(replies.len() == words.len() && !replies.iter().any(Reply::is_error), "{lines}: {replies:?}");
+        replies
+    }
+
+    async fn cost(&self, work: impl AsyncFn(&Node)) -> Cost {
+        let mut lowest = [usize::MAX; 3];
+        for _ in 0..TRIES {
+            // A read of both keys waits for the locks and items that the previous try has left.
+            self.serve(self.gateway(), Session::new(), "MGET a b").await;
+            self.take_exchanges();
+            work(self.gateway()).await;
+            let all = self.take_exchanges();
+            let awaited = || all.iter().take_while(|exchange| **exchange != Exchange::BatchReplied);
+            let distinct =
+                |is_kind: fn(&&Exchange) -> bool| awaited().filter(is_kind).collect::<BTreeSet<_>>().len();
+            let cost = [
+                awaited().filter(|exchange| **exchange == Exchange::Request).count(),
+                distinct(|exchange| matches!(exchange, Exchange::Round(..))),
+                distinct(|exchange| matches!(exchange, Exchange::Commit(..))),
+            ];
+            lowest = std::cmp::min_by_key(lowest, cost, |cost| {
+                cost.iter().fold(0, |sum: usize, count| sum.saturating_add(*count))
+            });
+        }
+        lowest
+    }
+
+    async fn cost_of(&self, lines: &str) -> Cost {
+        self.cost(async |node| _ = self.serve(node, Session::new(), lines).await).await
+    }
+
+    /// Returns the exchanges of all nodes since the last call, in order.
+    fn take_exchanges(&self) -> Vec<Exchange> {
+        let of_node =
+            |node: &Node| std::mem::take(&mut *node.inner.cluster.get().unwrap().exchanges.all.lock());
+        let mut all: Vec<_> = self.world.running().flat_map(of_node).collect();
+        all.sort_by_key(|(moment, _)| *moment);
+        all.into_iter().map(|(_, exchange)| exchange).collect()
+    }
+}
+
+/// Regression: `SCAN` asked shard by shard, and all but plain reads needed a round at the leader.
+#[test]
+fn requests_in_one_group_take_the_fewest_round_trips() {
+    run(async {
+        let fixture = Fixture::with_groups(1).await;
+        let pipeline =
+            ["RPUSH l x · RPOP l · EVAL return(redis.call('INCR',KEYS[1])) 1 n · SET a 1"; 10].join(" · ");
+        let mut costs = Vec::new();
+        for lines in ["SET a 1", &pipeline, "GET a", "SCAN 0 COUNT 100", "DBSIZE", "KEYS *"] {
+            costs.push(fixture.cost_of(lines).await);
+        }
+        assert_eq!(costs, [[1, 0, 1], [1, 0, 1], [1, 0, 0], [1, 0, 0], [1, 0, 0], [1, 0, 0]]);
+        let follower_read = async |node: &Node| {
+            let mut session = Session::new();
+            session.consistency.read = Some(ReadMode::Follower);
+            assert_eq!(fixture.serve(node, session, "GET b").await, [Reply::bulk("2")]);
+        };
+        assert_eq!(fixture.cost(follower_read).await, [1, 0, 0]);
+        let compare_and_set = async |node: &Node| {
+            let mut watched = Watched::new();
+            node.serve_watch(fixture.namespace, &[b"a", b"b", b"absent"], &mut watched).await.unwrap();
+            fixture.serve(node, Session::new(), "GET a").await;
+            let words = words(["SET a 1"]);
+            let outcome = node
+                .serve_transaction(&mut Session::new(), &requests(fixture.namespace, &words), &watched)
+                .await;
+            assert!(matches!(outcome, TransactionOutcome::Done(_)), "{outcome:?}");
+        };
+        assert_eq!(fixture.cost(compare_and_set).await, [3, 0, 1]);
+    });
+}
+
+#[test]
+fn requests_across_groups_take_the_fewest_round_trips() {
+    run(async {
+        let fixture = Fixture::with_groups(2).await;
+        // Both groups are asked at the same time, twice.
+        assert_eq!(fixture.cost_of("MGET a b").await, [4, 0, 0]);
+        // Both groups are locked at the same time. Then one prepares and the other decides, which makes five in a row.
+        assert_eq!(fixture.cost_of("MSET a 1 b 2").await, [4, 0, 2]);
+    });
+}
+
+/// Regression: each connection's `SET` was a call with a record of its own, which doubled the entries of the log.
+#[test]
+fn plain_writes_of_many_connections_share_a_record() {
+    run(async {
+        let fixture = Fixture::with_groups(1).await;
+        let leader = fixture.world.running().find(|node| !std::ptr::eq(*node, fixture.gateway())).unwrap();
+        let tree = leader.inner.tree(kvorum_catalog::ShardId::of(fixture.namespace, 0)).unwrap();
+        let records = || tree.entries_with(kvorum_catalog::keys::KeyKind::Request as u8);
+        for node in fixture.world.running() {
+            let (before, lines): (_, Vec<_>) =
+                (records(), (0..100).map(|key| format!("SET {key} v")).collect());
+            // The task keeps the only worker busy until all its connections have joined the call.
+            let (node, namespace) = (node.clone(), fixture.namespace);
+            let together = tokio::spawn(async move {
+                let serve = |line: &String| -> Boxed<'_, _> {
+                    let (node, line) = (&node, line.clone());
+                    Box::pin(async move {
+                        let (mut session, words) = (Session::new(), words([&*line]));
+                        session.expects_short_replies = true;
+                        node.serve(&mut session, &requests(namespace, &words)).await
+                    })
+                };
+                join(lines.iter().map(serve).collect()).await
+            });
+            assert!(together.await.unwrap().iter().all(|replies| *replies == [Reply::Ok]));
+            fixture.serve(leader, Session::new(), "SET a 1").await;
+            assert!(records() - before < 10, "{} records", records() - before);
+        }
+    });
+}
