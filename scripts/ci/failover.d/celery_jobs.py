@@ -1,6 +1,6 @@
 """A Celery producer or worker that runs until it is killed. The worker prints `ok N` for each job that it runs.
 
-Usage: python celery_jobs.py producer|worker DATABASE SENTINEL_PORT…
+Usage: python celery_jobs.py producer|worker DATABASE SENTINEL_ADDRESS…
 """
 
 import os
@@ -9,11 +9,11 @@ import sys
 from celery import Celery
 from writer import write_forever
 
-ROLE, DATABASE, *PORTS = sys.argv[1:]
+ROLE, DATABASE, *ADDRESSES = sys.argv[1:]
 
 app = Celery("celery_jobs")
 app.conf.update(
-    broker_url=";".join(f"sentinel://127.0.0.1:{port}/{DATABASE}" for port in PORTS),
+    broker_url=";".join(f"sentinel://{address}/{DATABASE}" for address in ADDRESSES),
     broker_transport_options={"master_name": DATABASE, "sentinel_kwargs": {"socket_timeout": 1}},
 )
 

@@ -1,38 +1,29 @@
 """The scenarios of scripts/ci/failover. Each has a new cluster of three nodes. Pauses are printed, not checked.
 
-Usage: python failover.py DIRECTORY_WITH_NODE_MODULES [SCENARIO…]
+Usage: python failover.py DIRECTORY_WITH_CLIENTS [--all-clients] [SCENARIO…]
 """
 
-import collections
 import contextlib
 import itertools
 import json
-import os
 import re
 import signal
 import subprocess
 import sys
-import threading
-import time
 import traceback
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
+import client_matrix
+from client_matrix import HERE, Library
+from client_processes import DEADLINE, Client, Processes, assert_no_errors, check_writers, client_names, connect, wait_working
 from cluster_net import until
 from local_nodes import ROOT, Machine, Node, free_ports, shards_of, wait_healthy
-from redis import Redis, RedisError
+from partitions import Network, isolate, stand_in
+from redis import RedisError
 from sentinel_replies import ask, shape
-from writer import key_of
 
-HERE = Path(__file__).parent
-MODULES = Path(sys.argv[1])
-# Only guards against hangs.
-DEADLINE = 120
-# A client counts as working after this many further acknowledgements.
-PROGRESS = 30
 SENTINEL = ("--sentinel", "127.0.0.1:0")
-CLIENTS = ("redis-py", "ioredis", "ioredis-detector", "node-redis")
 # The number of replica groups in the scenario that needs several leaders.
 GROUPS = 16
 # The database for Celery, which is also the name of its service.
@@ -41,88 +32,22 @@ JOBS = "4"
 SUPERVISOR = ("sh", "-c", 'while :; do "$@"; echo "error 0 exited and was restarted"; done', "supervisor")
 
 
-def port_of(address: str) -> int:
-    return int(address.rpartition(":")[2])
-
-
 def sentinel_port(node: Node) -> int:
     found = re.search(r"^sentinel \S*:(\d+)", Path(node.log).read_text(), re.MULTILINE)
     assert found, f"{node.name} printed no sentinel address"
     return int(found[1])
 
 
-def connect(port: int, database: str = "0") -> Any:
-    return Redis("127.0.0.1", port, db=int(database), decode_responses=True, socket_timeout=DEADLINE)
+def sentinel_address(node: Node) -> str:
+    return f"127.0.0.1:{sentinel_port(node)}"
 
 
-class Client:
-    """A process that prints `ok N` or `error N MESSAGE` for each of its numbered operations."""
+class Cluster(Processes):
+    """Three nodes on the loopback address, and the processes that use them."""
 
-    def __init__(self, name: str, process: subprocess.Popen[str]) -> None:
-        self.name, self.process = name, process
-        self.acknowledged: list[int] = []
-        self.times: list[float] = []
-        self.errors: list[str] = []
-        self.reader = threading.Thread(target=self.read, daemon=True)
-        self.reader.start()
-
-    def read(self) -> None:
-        assert self.process.stdout
-        for line in self.process.stdout:
-            if found := re.fullmatch(r"ok (\d+)\n", line):
-                self.times.append(time.monotonic())
-                self.acknowledged.append(int(found[1]))
-            elif found := re.fullmatch(r"error \d+ (.*)\n", line):
-                self.errors.append(found[1])
-
-    def has_done(self, count: int) -> bool:
-        assert self.process.poll() is None, f"{self.name} exited"
-        return len(self.acknowledged) >= count
-
-    def stop(self) -> None:
-        kill_group(self.process)
-        self.reader.join()
-
-    def report(self, remark: str) -> None:
-        pause = max(later - earlier for earlier, later in itertools.pairwise(self.times))
-        kinds = dict(collections.Counter(error[:60] for error in self.errors))
-        print(f"  {self.name:16} longest pause {pause:5.2f} s, {len(self.acknowledged)} acknowledged, {remark}, errors: {kinds or 'none'}")
-
-    def check_stored(self, stored: list[int]) -> None:
-        counts = collections.Counter(stored)
-        self.report(f"{len(stored) - len(counts)} stored twice")
-        lost = [number for number in self.acknowledged if number not in counts]
-        assert not lost, f"acknowledged writes of {self.name} are lost: {lost}"
-
-
-def kill_group(process: subprocess.Popen[str]) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)
-    process.wait()
-
-
-def wait_working(clients: list[Client]) -> None:
-    goals = [len(client.acknowledged) + PROGRESS for client in clients]
-    for client, goal in zip(clients, goals):
-        try:
-            until(f"{client.name} goes on", DEADLINE, lambda: client.has_done(goal))
-        except TimeoutError as error:
-            error.add_note(f"its last errors: {client.errors[-3:]}")
-            raise
-
-
-def assert_no_errors(clients: list[Client]) -> None:
-    for client in clients:
-        assert not client.errors, f"{client.name} got errors: {client.errors[:5]}"
-
-
-class Cluster:
-    """Three nodes, and the processes that use them. `stack` ends them all."""
-
-    def __init__(self, stack: contextlib.ExitStack) -> None:
-        self.stack = stack
+    def __init__(self, stack: contextlib.ExitStack, libraries: list[Library]) -> None:
         self.machine: Machine = stack.enter_context(Machine())
-        self.dir = Path(self.machine.dir)
+        super().__init__(stack, self.machine.dir, libraries)
         self.nodes: list[Node] = []
 
     def start(self, *flags: str) -> None:
@@ -130,7 +55,7 @@ class Cluster:
 
     def split(self) -> None:
         """Gives each shard of database 0 its own replica group, and waits until the leaders are spread."""
-        with connect(port_of(self.nodes[0].resp)) as store:
+        with connect(self.nodes[0].resp) as store:
             store.execute_command("NAMESPACE", "SET", 0, "groups", GROUPS)
         until(f"there are {GROUPS} groups, spread over the nodes", DEADLINE, lambda: all(self.is_balanced(node) for node in self.nodes), every=0.2)
 
@@ -144,16 +69,6 @@ class Cluster:
         counts = [[node[field] for node in status["nodes"]] for field in ("leads", "members")]
         return all(max(count) - min(count) <= 1 for count in counts)
 
-    def spawn(self, name: str, *words: object) -> subprocess.Popen[str]:
-        with open(self.dir / f"{name}.log", "w") as log:
-            process = subprocess.Popen([str(word) for word in words], stdout=subprocess.PIPE, stderr=log, text=True, cwd=self.dir, start_new_session=True)
-        self.stack.callback(kill_group, process)
-        return process
-
-    def print_logs(self) -> None:
-        for log in sorted(self.dir.glob("*.log")):
-            print(f"--- {log.name}\n{log.read_text(errors='replace')[-1500:]}")
-
     def primary(self, service: str = "mymaster", other_than: Node | None = None) -> Node:
         """Waits until the sentinels of all nodes, except `other_than`, name the same one of these nodes."""
         nodes = [node for node in self.nodes if node is not other_than]
@@ -165,36 +80,28 @@ class Cluster:
 
         return until(f"the sentinels agree on a primary of {service}", DEADLINE, agreed)
 
-    def sentinel_ports(self, first: Node) -> list[int]:
+    def sentinels(self, first: Node) -> list[str]:
         """Clients ask the sentinels in this order. It is hardest for them if the first one fails with the primary."""
-        return [sentinel_port(node) for node in sorted(self.nodes, key=lambda node: node is not first)]
+        return [sentinel_address(node) for node in sorted(self.nodes, key=lambda node: node is not first)]
 
-    def start_writers(self, names: tuple[str, ...], sentinels: list[int]) -> list[Client]:
-        clients = []
-        for name in names:
-            program = (sys.executable, HERE / "writer.py") if name == "redis-py" else ("node", MODULES / "writer.mjs")
-            clients.append(Client(name, self.spawn(name, *program, name, "mymaster", *sentinels)))
-        wait_working(clients)
-        return clients
-
-    def writers(self, names: tuple[str, ...]) -> tuple[Node, list[Client]]:
+    def writers(self, libraries: list[Library]) -> tuple[Node, list[Client]]:
         """Starts clients, and returns the primary once they all write to it."""
         primary = self.primary()
-        clients = self.start_writers(names, self.sentinel_ports(primary))
-        assert set(names) <= client_names(primary), "not all clients are connected to the primary"
+        clients = self.start_clients(libraries, "primary", self.sentinels(primary))
+        assert_connected(clients, primary)
         for client in clients:
             client.errors.clear()
         return primary, clients
 
     def celery(self) -> tuple[Node, Client, Client]:
         """Returns the primary, a producer and a worker."""
-        with connect(port_of(self.nodes[0].resp), JOBS) as store:
+        with connect(self.nodes[0].resp, JOBS) as store:
             store.set("used", 1)
         wait_healthy(self.nodes)
         primary = self.primary(JOBS)
 
         def start(role: str, *supervisor: str) -> Client:
-            return Client(f"celery-{role}", self.spawn(role, *supervisor, sys.executable, HERE / "celery_jobs.py", role, JOBS, *self.sentinel_ports(primary)))
+            return Client(f"celery-{role}", self.spawn(role, *supervisor, sys.executable, HERE / "celery_jobs.py", role, JOBS, *self.sentinels(primary)))
 
         worker, producer = start("worker", *SUPERVISOR), start("producer")
         wait_working([producer, worker])
@@ -205,19 +112,9 @@ class Cluster:
         subprocess.run([self.machine.program, "cluster", "drain", node.name, "--http", node.http], check=True, timeout=DEADLINE, stdout=subprocess.DEVNULL)
 
 
-def client_names(node: Node) -> set[str]:
-    with connect(port_of(node.resp)) as store:
-        return {client["name"] for client in store.client_list()}
-
-
-def check_writers(clients: list[Client], node: Node) -> None:
-    """Checks that the clients go on, stops them, and reads what they wrote through `node`."""
-    wait_working(clients)
-    for client in clients:
-        client.stop()
-    with connect(port_of(node.resp)) as store:
-        for client in clients:
-            client.check_stored([int(value) for value in store.lrange(key_of(client.name), 0, -1)])
+def assert_connected(clients: list[Client], node: Node) -> None:
+    missing = {client.name for client in clients} - client_names(node.resp)
+    assert not missing, f"not connected to {node.name}: {sorted(missing)}"
 
 
 def wait_caught_up(worker: Client, producer: Client) -> None:
@@ -231,7 +128,7 @@ def check_celery(producer: Client, worker: Client, node: Node) -> set[int]:
     producer.stop()
     wait_caught_up(worker, producer)
     worker.stop()
-    with connect(port_of(node.resp), JOBS) as store:
+    with connect(node.resp, JOBS) as store:
         producer.check_stored([int(json.loads(job)["headers"]["id"]) for job in store.lrange("unread", 0, -1)])
     skipped = set(producer.acknowledged) - set(worker.acknowledged)
     worker.report(f"{len(skipped)} skipped")
@@ -270,19 +167,46 @@ def replies(cluster: Cluster) -> None:
 def kill(cluster: Cluster) -> None:
     """The primary is killed."""
     cluster.start(*SENTINEL)
-    old, clients = cluster.writers(CLIENTS)
+    old, clients = cluster.writers(cluster.libraries)
     old.kill()
-    check_writers(clients, cluster.primary(other_than=old))
+    check_writers(clients, cluster.primary(other_than=old).resp)
+
+
+def check_readers(cluster: Cluster, libraries: list[Library]) -> None:
+    """Starts the readers while one replica is down, so that they all use the other. Then the two change places."""
+    primary = cluster.primary()
+    with connect(primary.resp) as store:
+        store.set("greeting", "hello")
+    spare, victim = (node for node in cluster.nodes if node is not primary)
+
+    def is_listed_as_down() -> bool:
+        with connect(sentinel_address(primary)) as sentinel:
+            return any(replica["is_sdown"] for replica in sentinel.sentinel_slaves("mymaster"))
+
+    spare.kill()
+    until("the replica is listed as down", DEADLINE, is_listed_as_down)
+    clients = cluster.start_clients(libraries, "replica", cluster.sentinels(primary))
+    assert_connected(clients, victim)
+    assert_no_errors(clients)
+    spare.start()
+    until("the replica is listed as running", DEADLINE, lambda: not is_listed_as_down())
+    victim.kill()
+    wait_working(clients)
+    moved = client_names(spare.resp)
+    for client in clients:
+        client.report("on the other replica" if client.name in moved else "not seen on the other replica")
 
 
 def replica(cluster: Cluster) -> None:
-    """The node of a client that has asked for a replica is killed."""
+    """The node of the clients that read from a replica is killed."""
     cluster.start(*SENTINEL, "--resp-replica", "127.0.0.1:0")
-    primary, name = cluster.primary(), "ioredis-replica"
-    (client,) = cluster.start_writers((name,), cluster.sentinel_ports(primary))
-    (victim,) = (node for node in cluster.nodes if name in client_names(node))
-    victim.kill()
-    check_writers([client], cluster.primary(other_than=victim))
+    check_readers(cluster, [library for library in cluster.libraries if library.reads_replicas])
+
+
+def replica_at_resp(cluster: Cluster) -> None:
+    """Like `replica`, but without --resp-replica, and so without the clients that check the role."""
+    cluster.start(*SENTINEL)
+    check_readers(cluster, [library for library in cluster.libraries if library.reads_replicas and not library.checks_role])
 
 
 def cut_off(cluster: Cluster) -> None:
@@ -291,40 +215,54 @@ def cut_off(cluster: Cluster) -> None:
     alone, *others = cluster.nodes
     for node in others:
         node.kill()
-    until("the sentinel has no majority", DEADLINE, lambda: ask(sentinel_port(alone), 2, "SENTINEL CKQUORUM mymaster").kind == "-")
     standalone = cluster.machine.node("standalone", *SENTINEL)
     standalone.start()
-    clients = cluster.start_writers(CLIENTS, [sentinel_port(alone), sentinel_port(standalone)])
-    check_writers(clients, standalone)
+    until("the sentinel has no majority", DEADLINE, lambda: ask(sentinel_port(alone), 2, "SENTINEL CKQUORUM mymaster").kind == "-")
+    check_next_sentinel(cluster, alone, standalone)
+
+
+def loading(cluster: Cluster) -> None:
+    """The first sentinel's node has never reached its cluster, so it has not loaded the users."""
+    alone, standalone = (cluster.machine.node(name, *SENTINEL) for name in ("n1", "standalone"))
+    absent = [f"n{number}=127.0.0.1:{port}" for number, port in enumerate(free_ports(2), 2)]
+    alone.start("--peers", ",".join([f"n1={alone.peer}", *absent]))
+    standalone.start()
+    check_next_sentinel(cluster, alone, standalone)
+
+
+def check_next_sentinel(cluster: Cluster, first: Node, working: Node) -> None:
+    clients = cluster.start_clients(cluster.libraries, "primary", [sentinel_address(first), sentinel_address(working)])
+    check_writers(clients, working.resp)
     assert_no_errors(clients)
 
 
 def drain(cluster: Cluster) -> None:
     """The primary is drained. Clients that listen to events move, and the others stay on the drained node."""
     cluster.start(*SENTINEL)
-    old, clients = cluster.writers(CLIENTS)
+    old, clients = cluster.writers(cluster.libraries)
     cluster.drain(old)
     new = cluster.primary(other_than=old)
-    until("the listening clients move", DEADLINE, lambda: {"ioredis-detector", "node-redis"} <= client_names(new))
-    print(f"  still on the drained node: {', '.join(sorted(client_names(old) & set(CLIENTS)))}")
-    check_writers(clients, new)
+    listening = {library.name for library in cluster.libraries if library.follows_events}
+    until(f"these clients move: {sorted(listening)}", DEADLINE, lambda: listening <= client_names(new.resp))
+    print(f"  still on the drained node: {', '.join(sorted(client_names(old.resp) - {''}))}")
+    check_writers(clients, new.resp)
     assert_no_errors(clients)
 
 
 def freeze(cluster: Cluster) -> None:
     """The primary is frozen, so its connections stay open."""
     cluster.start(*SENTINEL)
-    old, clients = cluster.writers(("redis-py", "ioredis-detector"))
+    old, clients = cluster.writers([library for library in cluster.libraries if library.leaves_frozen])
     old.process.send_signal(signal.SIGSTOP)
-    check_writers(clients, cluster.primary(other_than=old))
+    check_writers(clients, cluster.primary(other_than=old).resp)
 
 
 def join(cluster: Cluster) -> None:
     """A fourth node joins and takes its share of 16 replica groups. The primary stays."""
     cluster.start(*SENTINEL)
     cluster.split()
-    primary, clients = cluster.writers(CLIENTS)
-    events = cluster.stack.enter_context(connect(sentinel_port(primary)).pubsub())
+    primary, clients = cluster.writers(cluster.libraries)
+    events = cluster.stack.enter_context(connect(sentinel_address(primary)).pubsub())
     events.subscribe("+switch-master")
     assert events.get_message(timeout=DEADLINE)["type"] == "subscribe"
     fourth = cluster.machine.node("n4", *SENTINEL)
@@ -336,7 +274,7 @@ def join(cluster: Cluster) -> None:
     events.ping()
     while (event := events.get_message(timeout=DEADLINE))["type"] != "pong":
         assert event["data"].split()[0] != "mymaster", f"the primary has changed: {event['data']}"
-    check_writers(clients, fourth)
+    check_writers(clients, fourth.resp)
     assert_no_errors(clients)
 
 
@@ -371,33 +309,35 @@ def haproxy(cluster: Cluster) -> None:
     cluster.spawn("haproxy", "haproxy", "-db", "-f", "haproxy.cfg")
 
     def answers() -> bool:
-        with contextlib.suppress(RedisError), connect(port) as store:
+        with contextlib.suppress(RedisError), connect(f"127.0.0.1:{port}") as store:
             return store.ping()
         return False
 
     until("HAProxy answers", DEADLINE, answers)
     victim = next(node for node in cluster.nodes if node.name == shards_of(cluster.nodes[0])["0", 0]["leader"])
     clients: list[Client] = []
-    while len(clients) < 3 or not client_names(victim) & {client.name for client in clients}:
+    while len(clients) < 3 or not client_names(victim.resp) & {client.name for client in clients}:
         assert len(clients) < 20, f"HAProxy sends no client to {victim.name}"
         name = f"redis-py-{len(clients) + 1}"
-        clients.append(Client(name, cluster.spawn(name, sys.executable, HERE / "writer.py", name, "--direct", port)))
+        clients.append(Client(name, cluster.spawn(name, sys.executable, HERE / "writer.py", name, "direct", f"127.0.0.1:{port}")))
         wait_working(clients)
     victim.kill()
-    check_writers(clients, next(node for node in cluster.nodes if node is not victim))
+    check_writers(clients, next(node.resp for node in cluster.nodes if node is not victim))
 
 
-SCENARIOS: dict[str, Callable[[Cluster], None]] = {
-    scenario.__name__: scenario for scenario in (replies, kill, replica, cut_off, drain, freeze, join, celery_kill, celery_drain, haproxy)
-}
+Scenario = Callable[[Cluster], None] | Callable[[Network], None]
+DEFAULT: list[Scenario] = [replies, kill, replica, cut_off, drain, freeze, join, celery_kill, celery_drain, haproxy]
+WITH_ALL_CLIENTS: list[Scenario] = [kill, replica, replica_at_resp, cut_off, loading, drain, freeze, isolate, stand_in]
+SCENARIOS: dict[str, Callable[..., None]] = {scenario.__name__: scenario for scenario in DEFAULT + WITH_ALL_CLIENTS}
 
 
-def passes(name: str) -> bool:
-    print(f"{name}: {SCENARIOS[name].__doc__}", flush=True)
+def passes(name: str, libraries: list[Library]) -> bool:
+    scenario = SCENARIOS[name]
+    print(f"{name}: {scenario.__doc__}", flush=True)
     with contextlib.ExitStack() as stack:
-        cluster = Cluster(stack)
+        cluster = (Network if scenario in (isolate, stand_in) else Cluster)(stack, libraries)
         try:
-            SCENARIOS[name](cluster)
+            scenario(cluster)
             return True
         except Exception:
             cluster.print_logs()
@@ -408,10 +348,14 @@ def passes(name: str) -> bool:
 def main() -> None:
     # Unwinds the stack, which ends the child processes.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    names = sys.argv[2:] or list(SCENARIOS)
+    installed, names = Path(sys.argv[1]), sys.argv[2:]
+    libraries, scenarios = client_matrix.latest(installed), DEFAULT
+    if names[:1] == ["--all-clients"]:
+        libraries, scenarios, names = libraries + client_matrix.others(installed), WITH_ALL_CLIENTS, names[1:]
+    names = names or [scenario.__name__ for scenario in scenarios]
     if unknown := set(names) - set(SCENARIOS):
         sys.exit(f"unknown scenarios: {', '.join(sorted(unknown))}")
-    results = [passes(name) for name in names]
+    results = [passes(name, libraries) for name in names]
     print(f"checks: {results.count(True)} passed, {results.count(False)} failed")
     sys.exit(not all(results))
 

@@ -1,49 +1,41 @@
-// Appends 0, 1, 2… to a list until it is killed. Prints `ok N` or `error N MESSAGE` for each number.
+// Does the same as writer.py with ioredis or node-redis, whichever NAME begins with.
 //
-// Usage: node writer.mjs CLIENT SERVICE SENTINEL_PORT…
+// Usage: node writer.mjs NAME primary|replica SENTINEL_ADDRESS…
 import { setTimeout } from "node:timers/promises";
-import { Redis } from "ioredis";
-import { createSentinel } from "redis";
 
-/** @typedef {(value: string) => Promise<unknown>} Append */
+/** @typedef {{ append: (value: string) => Promise<unknown>, read: () => Promise<unknown> }} Store */
 
 const EVERY_MS = 5;
-const [client = "", name = "", ...ports] = process.argv.slice(2);
+const [client = "", role = "", ...addresses] = process.argv.slice(2);
+const name = "mymaster";
 // The hash tag selects slot 0, which the primary leads even if there are several replica groups.
 const key = `{06S}${client}`;
-const sentinels = ports.map((port) => ({ host: "127.0.0.1", port: Number(port) }));
+const sentinels = addresses.map((address) => address.split(":")).map(([host = "", port]) => ({ host, port: Number(port) }));
 
-/**
- * @param {import("ioredis").RedisOptions} options
- * @returns {Append}
- */
-function ioredis(options) {
-  const redis = new Redis({ sentinels, name, connectionName: client, ...options });
+/** @returns {Promise<Store>} */
+async function ioredis() {
+  const { Redis } = await import("ioredis");
+  const detector = client.includes("detector") ? { failoverDetector: true, sentinelCommandTimeout: 1000 } : {};
+  const redis = new Redis({ sentinels, name, connectionName: client, role: role === "replica" ? "slave" : "master", ...detector });
   redis.on("error", (error) => console.error(String(error)));
-  return (value) => redis.rpush(key, value);
+  return { append: (value) => redis.rpush(key, value), read: () => redis.get("greeting") };
 }
 
-/** @returns {Promise<Append>} */
+/** @returns {Promise<Store>} */
 async function nodeRedis() {
-  const redis = createSentinel({ name, sentinelRootNodes: sentinels, nodeClientOptions: { name: client } });
+  const { createSentinel } = await import("redis");
+  const replicaPoolSize = role === "replica" ? 1 : 0;
+  const redis = createSentinel({ name, sentinelRootNodes: sentinels, nodeClientOptions: { name: client }, replicaPoolSize });
   redis.on("error", (error) => console.error(String(error)));
   await redis.connect();
-  return (value) => redis.rPush(key, value);
+  return { append: (value) => redis.rPush(key, value), read: () => redis.get("greeting") };
 }
 
-/** @type {Record<string, () => Append | Promise<Append>>} */
-const clients = {
-  ioredis: () => ioredis({}),
-  "ioredis-detector": () => ioredis({ failoverDetector: true, sentinelCommandTimeout: 1000 }),
-  "ioredis-replica": () => ioredis({ role: "slave" }),
-  "node-redis": nodeRedis,
-};
-
-const append = await clients[client]?.();
-if (!append) throw new Error(`unknown client: ${client}`);
+const store = await (client.startsWith("ioredis") ? ioredis() : nodeRedis());
 for (let number = 0; ; number++) {
   try {
-    await append(String(number));
+    if (role !== "replica") await store.append(String(number));
+    else if ((await store.read()) !== "hello") throw new Error("wrong value");
     console.log(`ok ${number}`);
   } catch (error) {
     console.log(`error ${number} ${error}`);

@@ -1,7 +1,7 @@
-"""Appends 0, 1, 2… to a list with redis-py until it is killed.
+"""Appends 0, 1, 2… to a list with redis-py until it is killed. With `replica`, it reads a key from a replica instead.
 
-Usage: python writer.py NAME SERVICE SENTINEL_PORT…
-       python writer.py NAME --direct PORT
+Usage: python writer.py NAME primary|replica SENTINEL_ADDRESS…
+       python writer.py NAME direct ADDRESS
 """
 
 import itertools
@@ -32,14 +32,24 @@ def write_forever(write: Callable[[int], object]) -> None:
         time.sleep(EVERY_SECONDS)
 
 
+def parse_addresses(addresses: list[str]) -> list[tuple[str, int]]:
+    return [(host, int(port)) for host, port in (address.split(":") for address in addresses)]
+
+
 def main() -> None:
-    name, service, *ports = sys.argv[1:]
-    if service == "--direct":
-        store = Redis("127.0.0.1", int(ports[0]), socket_timeout=15, retry=Retry(NoBackoff(), 0), client_name=name)
+    name, role, *words = sys.argv[1:]
+    addresses = parse_addresses(words)
+    if role == "direct":
+        store = Redis(*addresses[0], socket_timeout=15, retry=Retry(NoBackoff(), 0), client_name=name)
     else:
-        sentinel = Sentinel([("127.0.0.1", int(port)) for port in ports], sentinel_kwargs={"socket_timeout": 1})
-        store = sentinel.master_for(service, socket_timeout=10, client_name=name)
-    write_forever(lambda number: store.rpush(key_of(name), number))
+        sentinel = Sentinel(addresses, sentinel_kwargs={"socket_timeout": 1})
+        find = sentinel.slave_for if role == "replica" else sentinel.master_for
+        store = find("mymaster", socket_timeout=10, client_name=name)
+
+    def read(_: int) -> None:
+        assert store.get("greeting") == b"hello", "wrong value"
+
+    write_forever(read if role == "replica" else lambda number: store.rpush(key_of(name), number))
 
 
 if __name__ == "__main__":
