@@ -51,5 +51,5 @@ def others(installed: Path) -> list[Library]:
         Library("redis-rb", ("ruby", HERE / "writer.rb"), checks_role=True),
         Library("predis", php, checks_role=True),
         Library("phpredis", php, reads_replicas=False),
-        Library("go-redis", (installed / "go-writer",), follows_events=True, reads_replicas=False),
+        Library("go-redis", (installed / "go-writer",), reads_replicas=False),
     ]

@@ -242,8 +242,8 @@ def drain(cluster: Cluster) -> None:
     old, clients = cluster.writers(cluster.libraries)
     cluster.drain(old)
     new = cluster.primary(other_than=old)
-    listening = {library.name for library in cluster.libraries if library.follows_events}
-    until(f"these clients move: {sorted(listening)}", DEADLINE, lambda: listening <= client_names(new.resp))
+    for name in (library.name for library in cluster.libraries if library.follows_events):
+        until(f"{name} moves", DEADLINE, lambda: name in client_names(new.resp))
     print(f"  still on the drained node: {', '.join(sorted(client_names(old.resp) - {''}))}")
     check_writers(clients, new.resp)
     assert_no_errors(clients)

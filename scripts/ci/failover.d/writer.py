@@ -14,6 +14,8 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 EVERY_SECONDS = 0.005
+# By default, redis-py 6 to 8.1 tries a failed sentinel several times before it asks the next one.
+SENTINEL_OPTIONS = {"socket_timeout": 1, "retry": Retry(NoBackoff(), 0)}
 
 
 def key_of(name: str) -> str:
@@ -42,7 +44,7 @@ def main() -> None:
     if role == "direct":
         store = Redis(*addresses[0], socket_timeout=15, retry=Retry(NoBackoff(), 0), client_name=name)
     else:
-        sentinel = Sentinel(addresses, sentinel_kwargs={"socket_timeout": 1})
+        sentinel = Sentinel(addresses, sentinel_kwargs=SENTINEL_OPTIONS)
         find = sentinel.slave_for if role == "replica" else sentinel.master_for
         store = find("mymaster", socket_timeout=10, client_name=name)
 

@@ -7,7 +7,7 @@ EVERY_SECONDS = 0.005
 
 name, role, *addresses = ARGV
 sentinels = addresses.map { |address| address.split(":") }.map { |host, port| { host: host, port: Integer(port) } }
-redis = Redis.new(url: "redis://mymaster", sentinels: sentinels, role: role == "replica" ? :replica : :master, id: name)
+redis = Redis.new(url: "redis://mymaster", sentinels: sentinels, role: role == "replica" ? :slave : :master, id: name)
 $stdout.sync = true
 0.step do |number|
   begin
