@@ -46,7 +46,7 @@ def others(installed: Path) -> list[Library]:
     php = ("php", "-d", "error_reporting=E_ALL&~E_DEPRECATED", HERE / "writer.php")
     return [
         *(Library(directory.name, python(directory, "writer.py")) for directory in sorted(installed.glob("redis-py-*"))),
-        Library("django-redis", python(installed / "django", "django_cache.py"), reads_replicas=False),
+        Library("django-redis", python(installed / "django", "django_writer.py"), reads_replicas=False),
         *node_libraries(installed / "node-5", 5),
         Library("redis-rb", ("ruby", HERE / "writer.rb"), checks_role=True),
         Library("predis", php, checks_role=True),

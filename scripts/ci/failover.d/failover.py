@@ -16,7 +16,16 @@ from pathlib import Path
 
 import client_matrix
 from client_matrix import HERE, Library
-from client_processes import DEADLINE, Client, Processes, assert_no_errors, check_writers, client_names, connect, wait_working
+from client_processes import (
+    DEADLINE,
+    Client,
+    Processes,
+    assert_no_errors,
+    check_writers,
+    client_names,
+    connect,
+    wait_working,
+)
 from cluster_net import until
 from local_nodes import ROOT, Machine, Node, free_ports, shards_of, wait_healthy
 from partitions import Network, isolate, stand_in
