@@ -18,8 +18,6 @@ async function ioredis() {
   const detector = client.includes("detector") ? { failoverDetector: true, sentinelCommandTimeout: 1000 } : {};
   const redis = new Redis({ sentinels, name, connectionName: client, role: role === "replica" ? "slave" : "master", ...detector });
   redis.on("error", (error) => console.error(String(error)));
-  // Version 5 ends for good if `+switch-master` arrives while it waits for the reply of a sentinel.
-  if (client.startsWith("ioredis-detector-5")) redis.on("end", () => redis.connect().catch(console.error));
   return { append: (value) => redis.rpush(key, value), read: () => redis.get("greeting") };
 }
 

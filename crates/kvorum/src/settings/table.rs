@@ -181,7 +181,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "max_script_time",
         value: "MILLISECONDS",
         default: "3000",
-        help: "CPU time after which a script or function is aborted without changes. In a cluster, it must also end within 4.5 seconds.",
+        help: "CPU time after which a script or function is aborted without changes.",
         set: |settings, text| duration(text, "ms", 10, 3_600_000).map(|ms| settings.max_script_time_ms = ms),
         get: |settings| settings.max_script_time_ms.to_string(),
         quoted: false,

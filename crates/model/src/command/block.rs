@@ -32,9 +32,12 @@ const fn spec(name: &'static str, flags: Flags) -> CommandSpec {
         .available(Available::No)
 }
 
-/// A block that can need more space, and one that cannot.
-static SPECS: [CommandSpec; 2] =
-    [spec("|block", Flags::WRITE.with(Flags::DENYOOM)), spec("|block_no_growth", Flags::WRITE)];
+/// A block that can need more space, one that cannot, and one that only reads.
+static SPECS: [CommandSpec; 3] = [
+    spec("|block", Flags::WRITE.with(Flags::DENYOOM)),
+    spec("|block_no_growth", Flags::WRITE),
+    spec("|block_read_only", Flags::READONLY),
+];
 
 /// The executor of a node evaluates the commands of a block one by one instead of calling this.
 fn not_alone(_context: &mut Context<'_, '_>, _args: Args<'_>) -> Result<Reply, Stop> {
@@ -77,8 +80,13 @@ pub fn as_block<'r>(
     commands: &(impl Iterator<Item = (&'static CommandSpec, Args<'r>)> + Clone),
 ) -> (&'static CommandSpec, Vec<&'r [u8]>) {
     let number = |number: usize| NUMBERS.get(number).map_or(&b""[..], String::as_bytes);
-    let [growing, other] = &SPECS;
-    let spec = if commands.clone().any(|(spec, _)| spec.flags.has(Flags::DENYOOM)) { growing } else { other };
+    let [growing, writing, reading] = &SPECS;
+    let has = |flag| commands.clone().any(|(spec, _)| spec.flags.has(flag));
+    let spec = match (has(Flags::DENYOOM), has(Flags::WRITE)) {
+        (true, _) => growing,
+        (false, true) => writing,
+        (false, false) => reading,
+    };
     let keys = || commands.clone().flat_map(|(spec, args)| spec.keys_of(args));
     let mut words = vec![spec.name.as_bytes(), number(keys().count())];
     words.extend(keys());

@@ -25,6 +25,8 @@ pub enum TransactionMode {
     /// The idempotency record is stored although nothing is written, so that no other request can run under the
     /// same key. [`Node::cancel`](crate::Node::cancel) uses this.
     Cancel,
+    /// The commands copy a value to another namespace, and have the form that `execute/transfer.rs` describes.
+    Transfer,
 }
 
 /// A transaction that begins with `ECHO` of this prefix and a description implements one command of a client, such as

@@ -12,7 +12,7 @@ use super::view::BufferView;
 use crate::session::Request;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, ShardId};
-use kvorum_model::{DataFn, Effects, ErrorReply, Reply, Run, Stop};
+use kvorum_model::{Args, DataFn, Effects, ErrorReply, Reply, Run, Stop};
 
 /// An execution context that also stores changes: a standalone node writes a batch, and the leader of a shard
 /// proposes log entries.
@@ -66,6 +66,18 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Evaluates the request at index `at` and returns its reply, or what it needs first. `last` means that
     /// no later request reads its changes.
     pub(crate) fn step(&mut self, request: &Request<'r>, at: usize, last: bool) -> Result<Reply, Needs> {
+        self.step_with(request, None, at, last)
+    }
+
+    /// Like [`Evaluation::step`]. In a transaction, `args` can replace those of a data command that has the same keys.
+    #[inline]
+    pub(super) fn step_with(
+        &mut self,
+        request: &Request<'r>,
+        args: Option<Args<'_>>,
+        at: usize,
+        last: bool,
+    ) -> Result<Reply, Needs> {
         let view = &mut self.view;
         (view.namespace, view.index, view.is_write) = (request.namespace, at, request.spec.is_write());
         view.has_next_command = !last;
@@ -74,9 +86,15 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         let has_idempotency_key = is_apart && self.idempotency_key.is_some_and(|(of, _)| of == at);
         self.view.site.lock_contacts().inspect(|contacts| contacts.begin(request, !is_apart));
         self.check_locks()?;
-        let evaluated = match request.spec.run {
-            Run::Data(run) => self.data(run, request, has_idempotency_key),
-            run => {
+        let evaluated = match (request.spec.run, args) {
+            (Run::Data(run), None) => self.data(run, request, has_idempotency_key),
+            (Run::Data(run), Some(args)) => {
+                let mut effects = Effects::new();
+                let reply = evaluate(&self.view, run, &Request { args, ..*request }, &mut effects);
+                self.effects = effects.into_owned();
+                reply
+            }
+            (run, _) => {
                 self.effects.clear();
                 self.without_keys(run, request, has_idempotency_key)
             }
@@ -120,22 +138,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             self.effects.clear();
             return Ok(reply);
         }
-        if request.namespace.mode() == Mode::Available {
-            request.spec.check_available(request.args)?;
-        }
-        let (view, effects) = (&self.view, &mut self.effects);
-        let ExecutionServices { pubsub, namespaces, limits, .. } = view.services;
-        view.check_hold_on_all(request.spec)?;
-        view.check_space(request.spec)?;
-        let (namespace, now_ms, long) = (view.namespace, view.now_ms, view.long_host());
-        let env = CommandEnv { namespace, now_ms, pubsub, namespaces, limits, long };
-        let call = Call { run, spec: request.spec, args: request.args, view, script_effects: None };
-        let reply = env.evaluate(&call, effects)?;
-        view.check_holds(effects)?;
-        view.settle_incarnations(effects)?;
-        let command = (request.namespace, request.spec, request.args);
-        view.services.accesses.note(view.now_ms, command, || reply.value_bytes());
-        Ok(reply)
+        evaluate(&self.view, run, request, &mut self.effects)
     }
 
     fn without_keys(
@@ -174,6 +177,31 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
         overlay.extend_elements(*namespace, self.effects.elements());
     }
+}
+
+/// Evaluates a data command into `effects`.
+#[inline]
+fn evaluate<'a, S: Site>(
+    view: &BufferView<'_, '_, S>,
+    run: DataFn,
+    request: &Request<'a>,
+    effects: &mut Effects<'a>,
+) -> Result<Reply, Stop> {
+    if request.namespace.mode() == Mode::Available {
+        request.spec.check_available(request.args)?;
+    }
+    let ExecutionServices { pubsub, namespaces, limits, .. } = view.services;
+    view.check_hold_on_all(request.spec)?;
+    view.check_space(request.spec)?;
+    let (namespace, now_ms, long) = (view.namespace, view.now_ms, view.long_host());
+    let env = CommandEnv { namespace, now_ms, pubsub, namespaces, limits, long };
+    let call = Call { run, spec: request.spec, args: request.args, view, script_effects: None };
+    let reply = env.evaluate(&call, effects)?;
+    view.check_holds(effects)?;
+    view.settle_incarnations(effects)?;
+    let command = (request.namespace, request.spec, request.args);
+    view.services.accesses.note(view.now_ms, command, || reply.value_bytes());
+    Ok(reply)
 }
 
 pub(super) fn not_a_data_command(request: &Request<'_>) -> Stop {

@@ -5,7 +5,9 @@
 //! are brought into the block cache beforehand.
 
 use super::disk::fetched::Fetched;
-use super::idempotency::{IdempotencyRecord, OWN_AGE_MS_MAX, OWN_MS, is_own};
+use super::idempotency::{
+    CALL_KEYS, CANCELLED_MS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_MS, idempotency_record_key, is_own,
+};
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use kvorum_catalog::ShardId;
@@ -16,6 +18,12 @@ use kvorum_model::{WRITE_OVERHEAD_BYTES, expired_since};
 
 /// The maximum size of the records that one batch or log item keeps, including the overhead of each write.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
+
+/// Returns the prefix of the records of calls. A flush that may have dropped some stores a record under this key, which
+/// outlives every running call. Until it expires, a missing record does not prove that a command was not executed.
+pub(crate) fn incomplete_key() -> Vec<u8> {
+    idempotency_record_key(CALL_KEYS)
+}
 
 /// Returns whether a tree may have idempotency records.
 pub(crate) fn has_records(tree: &Tree) -> bool {
@@ -64,8 +72,17 @@ impl RecordKeeper {
     /// Returns the records of a tree that a retry may still need, as far as they fit.
     pub(crate) fn records_of(&mut self, tree: &Tree) -> Vec<IdempotencyRecord> {
         let mut records = Vec::new();
-        if has_records(tree) {
-            self.is_incomplete |= !self.read(tree, &mut records).unwrap_or(false);
+        if has_records(tree) && !self.read(tree, &mut records).unwrap_or(false) {
+            let (key, expires_at) = (incomplete_key(), self.now_ms.saturating_add(CANCELLED_MS));
+            self.is_incomplete = true;
+            // Few shards have records of calls, so these writes are small enough for a full disk.
+            if tree
+                .prefix(&key, &View::newest(), Direction::Forward)
+                .map_or(true, |mut calls| calls.next().is_some())
+            {
+                records.retain(|record| record.key != key);
+                records.push(IdempotencyRecord { key, value: Vec::new(), expires_at });
+            }
         }
         records
     }

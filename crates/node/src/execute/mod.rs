@@ -25,6 +25,7 @@ mod staged_view;
 pub(crate) mod standalone;
 mod transaction;
 mod transaction_steps;
+mod transfer;
 mod view;
 
 pub(crate) use collections::rank_scan::RankScan;
@@ -33,7 +34,7 @@ pub(crate) use collections::window_scan::WindowScan;
 pub(crate) use disk::cache_miss::{Needs, Source};
 pub use idempotency::OWN_KEYS;
 pub(crate) use idempotency::{
-    IdempotencyRecord, OWN_AGE_MS_MAX, OWN_MS, REUSED_ID, idempotency_record_key, recorded_reply,
+    CALL_KEYS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_MS, REUSED_ID, idempotency_record_key, recorded_reply,
     with_record_namespace,
 };
 pub(crate) use restricted::RestrictedRequests;

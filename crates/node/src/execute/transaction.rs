@@ -11,7 +11,7 @@ use crate::base::watched::{Presence, Watch};
 use crate::session::Request;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, ShardId};
-use kvorum_model::{ErrorReply, Reply, Stop};
+use kvorum_model::{Args, ErrorReply, Reply, Stop};
 
 /// The outcome of a transaction.
 #[derive(Debug)]
@@ -45,9 +45,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             self.view.site.lock_contacts().inspect(|contacts| contacts.note_write());
         }
         let ExecutionServices { namespaces, limits, .. } = self.view.services;
-        let rule = AbortRule::new(mode, requests, namespaces);
         let mut steps = Steps { evaluation: self, requests, watched, mode };
-        let outcome = match run_transaction(&mut steps, requests, watched, limits, rule) {
+        let outcome = match run_transaction(&mut steps, requests, watched, mode, limits, namespaces) {
             Ok(Conclusion::Executed(replies)) => return TransactionResult::Done(replies),
             Ok(Conclusion::Refused(error)) => return TransactionResult::Refused(error),
             Err(stopped) => return stopped,
@@ -150,11 +149,12 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
         &mut self,
         at: usize,
         request: &Request<'r>,
+        args: Option<Args<'_>>,
         rule: &mut AbortRule<'_>,
     ) -> Result<Reply, TransactionResult> {
         let reply = self
             .evaluation
-            .step(request, at, false)
+            .step_with(request, args, at, false)
             .map_err(|needs| TransactionResult::Blocked(at, needs))?;
         rule.note(request, &self.evaluation.effects);
         Ok(reply)

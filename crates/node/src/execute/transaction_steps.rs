@@ -1,12 +1,14 @@
 //! The sequence of a transaction, which is the same on a standalone node, on the leader of a group, and across groups.
 
 use super::abort_rule::AbortRule;
+use super::transfer::{Execution, next_execution};
 use crate::base::limits::{Limits, check_totals};
-use crate::base::request::Request;
+use crate::base::request::{Request, TransactionMode};
 use crate::base::watched::{Presence, Watch};
+use crate::namespaces::Table;
 use kvorum_catalog::Error;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::{ErrorReply, Reply};
+use kvorum_model::{Args, ErrorReply, Reply};
 
 /// What one transaction needs from the place where it runs.
 pub(super) trait TransactionSteps<'r> {
@@ -20,10 +22,12 @@ pub(super) trait TransactionSteps<'r> {
     fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Self::Stop>;
 
     /// Evaluates the request at index `at` over the writes of its predecessors, and reports its effects to `rule`.
+    /// `args` replaces those of the request.
     fn execute(
         &mut self,
         at: usize,
         request: &Request<'r>,
+        args: Option<Args<'_>>,
         rule: &mut AbortRule<'_>,
     ) -> Result<Reply, Self::Stop>;
 
@@ -51,9 +55,11 @@ pub(super) fn run_transaction<'r, S: TransactionSteps<'r>>(
     steps: &mut S,
     requests: &[Request<'r>],
     watched: &[(NamespaceId, impl AsRef<[u8]>, Watch)],
+    mode: TransactionMode,
     limits: &Limits,
-    mut rule: AbortRule<'_>,
+    namespaces: &Table,
 ) -> Result<Conclusion, S::Stop> {
+    let mut rule = AbortRule::new(mode, requests, namespaces);
     match steps.recall()? {
         None => {}
         Some(Reply::Array(replies)) => return Ok(Conclusion::Recalled(replies)),
@@ -70,7 +76,14 @@ pub(super) fn run_transaction<'r, S: TransactionSteps<'r>>(
     }
     let (mut replies, mut reply_bytes) = (Vec::with_capacity(requests.len()), 0);
     for (at, request) in requests.iter().enumerate() {
-        let reply = steps.execute(at, request, &mut rule)?;
+        let reply = match next_execution(mode, requests, &mut replies) {
+            Execution::AsSent => steps.execute(at, request, None, &mut rule)?,
+            Execution::With(words) => {
+                let words: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
+                steps.execute(at, request, Some(Args::new(&words)), &mut rule)?
+            }
+            Execution::Skipped => Reply::Nil,
+        };
         if let Err(error) = rule.check(request, &reply) {
             return Ok(Conclusion::Aborted(error));
         }

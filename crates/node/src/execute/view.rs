@@ -464,6 +464,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             namespaces: self.services.namespaces,
             all_keys: None,
             long: self.long_host(),
+            clock_ms: self.script_clock_ms(),
             blocks: Cell::new(false),
         };
         self.attempt_script(&env, script, effects).inspect(|_| sample.finish())

@@ -114,8 +114,9 @@ impl Attempt {
         if self.is_long { LONG_TIMEOUT_MS } else { self.deadline_ms.saturating_sub(now_ms) }
     }
 
-    /// Resets the backoff after some of the commands got replies.
-    pub(crate) fn advanced(&mut self) {
+    /// Resets the backoff and the deadline after some of the commands got replies.
+    pub(crate) fn advanced(&mut self, now_ms: u64) {
+        self.deadline_ms = self.deadline_ms.max(now_ms + TIMEOUT_MS);
         (self.pause_ms, self.hints, self.long_attempts) = (PAUSE_MIN_MS, 0, 0);
     }
 
@@ -258,8 +259,10 @@ mod tests {
         };
         let pauses: Vec<_> = (0..8).map(|_| pause(&mut attempt)).collect();
         assert_eq!(pauses, [2, 4, 8, 16, 32, 64, 100, 100]);
-        attempt.advanced();
+        attempt.advanced(0);
         assert_eq!(pause(&mut attempt), 2);
         assert_eq!(attempt.timeout_ms(99_999), 1);
+        attempt.advanced(99_999);
+        assert_eq!(attempt.timeout_ms(99_999), TIMEOUT_MS);
     }
 }

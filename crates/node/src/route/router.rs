@@ -223,7 +223,7 @@ impl Router<'_> {
                     left.retain(|at| outcomes.get(*at) == Some(&CommandOutcome::Again));
                     super::overtaken::fail_after_unknown(part, &mut left, &mut outcomes);
                     if left.len() < before {
-                        attempt.advanced();
+                        attempt.advanced(millis());
                     }
                     let from = part.pieces.len() - left.len();
                     if options.has_enough() && left.first().is_some_and(|first| *first == from) {
@@ -276,8 +276,9 @@ impl Router<'_> {
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
         let here = self.executor(namespace, shard, until);
-        // A follower cannot know in advance which keys a script reads.
-        let only_reads = list.iter().all(|(spec, _)| !spec.is_write() && !spec.runs_scripts());
+        // A follower cannot know in advance which keys a script reads, and transactions are never stale.
+        let only_reads =
+            list.iter().all(|(spec, _)| !spec.is_write() && !spec.runs_scripts() && !spec.is_block());
         if only_reads
             && options.read != ReadMode::Leader
             && hint.is_none()

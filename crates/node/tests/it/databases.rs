@@ -60,7 +60,7 @@ fn a_used_database_can_be_recreated_only_after_it_is_dropped() {
     recreate(&node, "5", 1).unwrap();
     assert_eq!(Client::of(&node, "5").text("GET a; DBSIZE"), "nil 0");
     for (name, settings) in
-        [("5", NamespaceSettings::new(Mode::Available)), ("16", shards(1)), ("05", shards(1))]
+        [("5", NamespaceSettings::new(Mode::Available)), ("256", shards(1)), ("05", shards(1))]
     {
         let refused = wait(node.namespaces().create(name, settings)).unwrap_err();
         assert!(matches!(refused, Error::Invalid(_)), "{refused}");

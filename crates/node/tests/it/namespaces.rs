@@ -125,7 +125,7 @@ fn a_drop_interrupted_by_a_crash_is_completed_at_startup() {
 fn invalid_names_and_too_many_shards_are_refused() {
     let world = World::new();
     let node = world.open();
-    for name in ["16", "", "a b", "entity", "7"] {
+    for name in ["256", "", "a b", "entity", "7"] {
         assert!(create(&node, name, "").is_err(), "{name:?}");
     }
     let error = wait(node.namespaces().drop("entity")).unwrap_err();

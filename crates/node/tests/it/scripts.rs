@@ -2,8 +2,10 @@
 
 use crate::support;
 use crate::world::{Client, TIMEOUT, World, code, list, request, run, text};
+use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::Reply;
 use kvorum_node::{NamespaceId, Node, Session, TransactionOutcome};
+use std::sync::Arc;
 
 /// Adds up the value lengths of a range of numbered keys, and stores the sum.
 const LENGTHS: &str = "
@@ -41,6 +43,24 @@ fn a_script_can_read_undeclared_keys_from_disk() {
     assert!(text(&eval("120", "149")).ends_with(":600000"));
     assert_eq!(client.get(b"{k}sum"), Some(b"600000".to_vec()));
     assert!(client.fetches > 1, "not everything was in memory");
+}
+
+/// Regression: a script that needed the latches learned of its keys one by one, and started again for each.
+#[test]
+fn a_long_script_under_the_latches_finds_its_keys_in_the_caches() {
+    let (world, disk) = (support::World::new(), SimFs::new(1));
+    let open = || support::try_open(&world.settings, &world.clock, Arc::new(disk.clone())).unwrap();
+    {
+        let node = open();
+        let set = |number: u8| vec![b"SET".to_vec(), format!("k{number}").into_bytes(), vec![number; 3_000]];
+        support::Client::new(&node).pipeline(&(0..200).map(set).collect::<Vec<_>>());
+        node.flush().unwrap();
+    }
+    let script = "for i = 1, 2e5 do end redis.call('SETV', 'v', 1) local sum = 0 \
+        for i = 0, 199 do sum = sum + #redis.call('GET', 'k' .. i) end return sum";
+    let (node, mut evaluations) = (open(), 0);
+    assert_eq!(interleave(&node, &["EVAL", script, "1", "v"], || evaluations += 1), Reply::Integer(600_000));
+    assert!(evaluations < 8, "{evaluations}");
 }
 
 /// Removes jobs as BullMQ does: each job has a few additional keys, most of which do not exist.

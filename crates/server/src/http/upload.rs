@@ -140,6 +140,12 @@ impl Upload {
         Reservation::new(&self.memory, &self.account)
     }
 
+    async fn next_piece(&mut self) -> Result<Option<Bytes>, ShortResponse> {
+        let _awaited = self.account.awaited();
+        let piece = next_piece(&mut self.incoming).await?;
+        Ok(piece.inspect(|piece| self.account.note_moved(piece.len())))
+    }
+
     /// Receives the whole body, up to `limit` bytes; `allowed_by` names the limit in the error.
     pub(super) async fn collect(
         mut self,
@@ -160,7 +166,7 @@ impl Upload {
         self.memory.room(announced).await;
         reservation.set(room);
         whole.reserve_exact(room);
-        while let Some(piece) = next_piece(&mut self.incoming).await? {
+        while let Some(piece) = self.next_piece().await? {
             let length = whole.len() + piece.len();
             if length as u64 > limit {
                 return too_long(length as u64);

@@ -45,10 +45,7 @@ impl Memory {
         }
         *searched_at = Some(now);
         let accounts = self.accounts.lock();
-        let has_stalled = |account: &&Account| {
-            let since = *account.stalled_since.lock();
-            !account.is_spared() && since.is_some_and(|since| now.duration_since(since) >= EVICTION_DELAY)
-        };
+        let has_stalled = |account: &&Account| !account.is_spared() && account.has_stalled(now);
         let stalled = accounts.values().map(|account| &**account).filter(has_stalled);
         let mut stalled: Vec<_> = stalled.map(|account| (account.own_bytes(), account)).collect();
         stalled.sort_by_key(|(bytes, _)| Reverse(*bytes));
@@ -60,7 +57,8 @@ impl Memory {
             }
             // A client that is already being disconnected will release its memory too.
             missing = missing.saturating_sub(bytes);
-            self.disconnect(account, "it has stalled while others wait for client memory");
+            self.queue.lock().note_stalled();
+            self.disconnect(account, "it is too slow while others wait for client memory");
         }
     }
 

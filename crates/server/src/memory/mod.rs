@@ -7,7 +7,9 @@
 mod eviction;
 pub(crate) mod expected;
 pub(crate) mod overhead;
+mod queue;
 pub(crate) mod reading;
+mod stall;
 
 use crate::base::counters::{self, Counters};
 use parking_lot::{Mutex, RwLock};
@@ -56,8 +58,7 @@ pub(crate) struct Memory {
     /// The bytes that these connections wait for.
     wanted_bytes: AtomicU64,
     relieved: Notify,
-    /// Lets waiting connections continue in the order of their arrival.
-    queue: tokio::sync::Mutex<()>,
+    queue: Mutex<queue::Queue>,
     next_id: AtomicU64,
     /// The memory accounts, by id, of the connections that have reserved memory since they were opened.
     accounts: Mutex<BTreeMap<u64, Arc<Account>>>,
@@ -100,8 +101,7 @@ pub(crate) struct Account {
     pending_reply_bytes: AtomicUsize,
     /// Whether the connection waits for memory.
     waits: AtomicBool,
-    /// The time of the client's last progress, while the server waits for it to read or to send.
-    stalled_since: Mutex<Option<Instant>>,
+    stall: Mutex<stall::Stall>,
     task: Mutex<Option<AbortHandle>>,
     /// Whether other connections are closed before this one (`CLIENT NO-EVICT`).
     is_spared: AtomicBool,
@@ -166,11 +166,6 @@ impl Account {
         self.is_spared.store(is_spared, Relaxed);
     }
 
-    /// Records that the server waits for the client, which has made no progress `since` then, or that it does not.
-    pub(crate) fn set_stalled(&self, since: Option<Instant>) {
-        *self.stalled_since.lock() = since;
-    }
-
     /// Stores the task that serves the connection, so that it can be aborted.
     pub(crate) fn set_task(&self, task: AbortHandle) {
         *self.task.lock() = Some(task);
@@ -203,7 +198,7 @@ impl Memory {
             waiting: AtomicUsize::new(0),
             wanted_bytes: AtomicU64::new(0),
             relieved: Notify::new(),
-            queue: tokio::sync::Mutex::new(()),
+            queue: Mutex::default(),
             next_id: AtomicU64::new(0),
             accounts: Mutex::default(),
             closed_at: Mutex::default(),
@@ -316,7 +311,7 @@ impl Memory {
             pending_reply_bytes: AtomicUsize::new(0),
             traffic: Default::default(),
             waits: AtomicBool::new(false),
-            stalled_since: Mutex::default(),
+            stall: Mutex::default(),
             task: Mutex::default(),
             is_spared: AtomicBool::new(false),
             is_listed: AtomicBool::new(false),
@@ -330,8 +325,7 @@ impl Memory {
             return;
         }
         let _waiting = WaitGuard::new(self, None, bytes);
-        let _first = self.queue.lock().await;
-        self.until(|| self.has_room(bytes)).await;
+        self.in_turn(|| self.has_room(bytes)).await;
     }
 
     /// Like [`room`](Memory::room), for a connection that already holds part of a request. It does not wait
@@ -344,8 +338,7 @@ impl Memory {
         };
         if bytes >= COUNTED_BYTES_MIN as u64 && !has_room() {
             let _waiting = WaitGuard::new(self, None, bytes);
-            let _first = self.queue.lock().await;
-            self.until(has_room).await;
+            self.in_turn(has_room).await;
         }
     }
 
@@ -360,8 +353,7 @@ impl Memory {
         };
         if !has_room() {
             let _waiting = WaitGuard::new(self, Some(account), bytes);
-            let _first = self.queue.lock().await;
-            self.until(has_room).await;
+            self.in_turn(has_room).await;
         }
         expected_bytes.min(self.bytes_max)
     }
@@ -474,7 +466,9 @@ impl Reservation {
             if !self.account.is_listed.swap(true, Relaxed) {
                 self.memory.accounts.lock().insert(self.account.id, Arc::clone(&self.account));
             }
-            self.account.held_bytes.fetch_add(bytes - former, Relaxed);
+            if self.account.held_bytes.fetch_add(bytes - former, Relaxed) == 0 {
+                self.account.stall.lock().restart();
+            }
             let held = self.memory.held_bytes.fetch_add(bytes - former, SeqCst) + (bytes - former);
             self.memory.changed(held);
             return;

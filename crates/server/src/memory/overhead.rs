@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The approximate memory of an idle connection of the Redis protocol, in bytes.
-pub(crate) const RESP_BYTES: u64 = 4 << 10;
+pub(crate) const RESP_BYTES: u64 = 7 << 10;
 
 /// What a connection of the Redis protocol uses in addition while its client is blocked.
-pub(crate) const BLOCKED_BYTES: u64 = 20 << 10;
+pub(crate) const BLOCKED_BYTES: u64 = 8 << 10;
 
 /// The approximate memory of an idle HTTP connection, with its buffers.
-pub(crate) const HTTP_BYTES: u64 = 24 << 10;
+pub(crate) const HTTP_BYTES: u64 = 34 << 10;
 
 /// What TLS adds to either.
 pub(crate) const TLS_BYTES: u64 = 12 << 10;
@@ -51,7 +51,7 @@ mod tests {
         let memory =
             Arc::new(Memory::new(1 << 20, Arc::default(), move |bytes| report.store(bytes, Relaxed)));
         let connections: Vec<_> = (0..8_192).map(|_| Overhead::new(&memory, RESP_BYTES)).collect();
-        assert_eq!((reported.load(Relaxed), memory.is_full()), (32 << 20, false));
+        assert_eq!((reported.load(Relaxed), memory.is_full()), (8_192 * RESP_BYTES, false));
         drop(connections);
         assert_eq!(reported.load(Relaxed), 0);
     }

@@ -116,7 +116,7 @@ fn stalled_clients(memory: &Arc<Memory>, count: usize) {
             std::future::pending::<()>().await;
         });
         account.set_task(task.abort_handle());
-        account.set_stalled(Some(Instant::now()));
+        account.set_awaited(true);
     }
 }
 
@@ -133,6 +133,32 @@ async fn as_many_stalled_clients_as_necessary_are_closed_at_once() {
     assert!(begun.elapsed() <= EVICTION_DELAY + SEARCH_EVERY, "{:?} on the paused clock", begun.elapsed());
     assert_eq!(closed(&memory), 12);
     assert!(reader.task().is_some(), "the largest user has not stalled");
+}
+
+/// Regression: a client that sent a few bytes now and then never counted as stalled, and each group of such clients in the
+/// queue delayed the requests behind it by another second.
+#[tokio::test(start_paused = true)]
+async fn slow_clients_in_the_queue_do_not_delay_a_later_request_one_by_one() {
+    let memory = account();
+    for _ in 0..40 {
+        let ((mut held, account), memory) = (reservation(&memory, 0), Arc::clone(&memory));
+        let own = Arc::clone(&account);
+        let task = tokio::spawn(async move {
+            memory.room(25 << 10).await;
+            held.set(25 << 10);
+            loop {
+                let awaited = own.awaited();
+                tokio::time::sleep(EVICTION_DELAY / 4).await;
+                drop(awaited);
+                own.note_moved(100);
+            }
+        });
+        account.set_task(task.abort_handle());
+    }
+    tokio::time::sleep(EVICTION_DELAY / 2).await;
+    let begun = Instant::now();
+    memory.room(30 << 10).await;
+    assert!(begun.elapsed() <= EVICTION_DELAY + SEARCH_EVERY, "{:?} on the paused clock", begun.elapsed());
 }
 
 /// Regression: small commands queued behind a request that waited for much memory.

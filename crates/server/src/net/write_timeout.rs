@@ -36,9 +36,20 @@ impl<S> WriteTimeout<S> {
         WriteTimeout { stream, within, waiting: None, closing: None, account: None }
     }
 
-    /// Marks the client of `account` as stalled while a write is blocked.
+    /// Reports the progress of writes to `account`.
     pub(crate) fn reporting_to(self, account: Arc<Account>) -> WriteTimeout<S> {
         WriteTimeout { account: Some(account), ..self }
+    }
+
+    fn check_write(
+        &mut self,
+        context: &mut Context<'_>,
+        done: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        if let (Some(account), Poll::Ready(Ok(bytes))) = (&self.account, &done) {
+            account.note_moved(*bytes);
+        }
+        self.check_timeout(context, done)
     }
 
     fn check_timeout<T>(
@@ -47,7 +58,7 @@ impl<S> WriteTimeout<S> {
         done: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if let Some(account) = self.account.as_ref().filter(|_| done.is_pending() != self.waiting.is_some()) {
-            account.set_stalled(done.is_pending().then(crate::base::time::now));
+            account.set_awaited(done.is_pending());
         }
         if done.is_ready() {
             self.waiting = None;
@@ -78,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let done = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.check_timeout(context, done)
+        self.check_write(context, done)
     }
 
     fn poll_write_vectored(
@@ -87,7 +98,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let done = Pin::new(&mut self.stream).poll_write_vectored(context, pieces);
-        self.check_timeout(context, done)
+        self.check_write(context, done)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -108,22 +108,6 @@ impl<B: Buf> Pieces<B> {
     }
 }
 
-/// Marks a client as stalled until it is dropped.
-struct Stalled<'a>(&'a Account);
-
-impl<'a> Stalled<'a> {
-    fn since(account: &'a Account, since: Instant) -> Stalled<'a> {
-        account.set_stalled(Some(since));
-        Stalled(account)
-    }
-}
-
-impl Drop for Stalled<'_> {
-    fn drop(&mut self) {
-        self.0.set_stalled(None);
-    }
-}
-
 impl ClientSocket {
     pub(crate) fn new(stream: Stream, reservation: Reservation) -> ClientSocket {
         ClientSocket {
@@ -412,9 +396,9 @@ impl ClientSocket {
         self.excused_at.map_or(self.moved_at, |at| at.max(self.moved_at))
     }
 
-    /// Waits until the socket is ready, and counts as stalled meanwhile.
+    /// Waits until the socket is ready, which is a wait for the client.
     async fn ready(&self, interest: Interest) -> io::Result<Ready> {
-        let _stalled = Stalled::since(self.reservation.account(), self.moved_at);
+        let _awaited = self.reservation.account().awaited();
         self.stream.ready(interest).await
     }
 
@@ -442,6 +426,7 @@ impl ClientSocket {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(sent) => {
                     self.unsent.advance(sent);
+                    self.reservation.account().note_moved(sent);
                     self.moved_at = crate::base::time::now();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
@@ -468,6 +453,7 @@ impl ClientSocket {
             Ok(0) => self.ended = true,
             Ok(received) => {
                 self.ahead.bytes += received;
+                self.reservation.account().note_moved(received);
                 self.moved_at = crate::base::time::now();
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -487,7 +473,7 @@ impl ClientSocket {
             let read = Pin::new(&mut self.stream).poll_read(context, room);
             let awaits_input = read.is_pending() && self.held_bytes() > 0;
             if std::mem::replace(&mut self.awaits_input, awaits_input) != awaits_input {
-                self.reservation.account().set_stalled(awaits_input.then(crate::base::time::now));
+                self.reservation.account().set_awaited(awaits_input);
             }
             ready!(read)?;
             self.taken_bytes += room.filled().len();
@@ -509,6 +495,7 @@ impl ClientSocket {
     fn count_received(&self, bytes: usize) {
         counters::add(&self.memory().counters().input_bytes, bytes);
         self.reservation.account().add_received(bytes);
+        self.reservation.account().note_moved(bytes);
     }
 
     /// Closes the connection, but first discards further input for a while, so that the client can

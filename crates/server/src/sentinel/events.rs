@@ -13,6 +13,10 @@ use tokio::sync::broadcast;
 
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
+/// How long the events of a failover follow the replies that have waited for it. ioredis 5 ends for good if it gets
+/// `+switch-master` while it is still connecting.
+const AFTER_REPLIES: Duration = Duration::from_millis(250);
+
 /// How long a node may be cut off from the majority before it closes the connections of its clients.
 const ISOLATED_MAX: Duration = Duration::from_secs(2);
 
@@ -116,6 +120,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     let (mut announced, mut current_at) = (Announced::default(), None);
     loop {
         let state = shared.node.primaries();
+        let was_lost = shared.sentinel_failover.has_lost_primary();
         shared.sentinel_failover.observe(&state);
         if state.is_current {
             current_at = Some(time::now());
@@ -123,6 +128,9 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
             let events =
                 announced.update(services, &state, &shared.sentinel_failover.end_standing_in(&state));
             if !events.is_empty() {
+                if was_lost {
+                    tokio::time::sleep(AFTER_REPLIES).await;
+                }
                 // Sending fails only if no client is connected.
                 let _ = shared.sentinel_events.0.send(events.into());
             }

@@ -21,6 +21,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 pub(crate) struct Failover {
     /// The time since which some primary has been disconnected from this node, if one is.
     lost_since: Mutex<Option<Instant>>,
+    /// The last time at which one was.
+    last_lost_at: Mutex<Option<Instant>>,
     /// The namespaces for which this node has named itself in place of the primary, and has not revoked that.
     stood_in_for: Mutex<BTreeSet<String>>,
 }
@@ -30,9 +32,17 @@ impl Failover {
     /// one.
     pub(super) fn observe(&self, state: &Primaries) -> bool {
         let is_lost = state.primaries.iter().any(|primary| !is_connected(&state.nodes, primary.node));
+        if is_lost {
+            *self.last_lost_at.lock() = Some(time::now());
+        }
         let mut since = self.lost_since.lock();
         *since = (is_lost && state.is_current).then(|| since.unwrap_or_else(time::now));
         since.is_some_and(|since| since.elapsed() < SUCCESSOR_WITHIN)
+    }
+
+    /// Returns whether a primary was disconnected a moment ago, so that clients may be looking for its successor.
+    pub(super) fn has_lost_primary(&self) -> bool {
+        self.last_lost_at.lock().is_some_and(|at| at.elapsed() < SUCCESSOR_WITHIN)
     }
 
     /// Returns the primaries to report to a client. If one is disconnected and gets no successor in time,

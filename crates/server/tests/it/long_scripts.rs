@@ -113,3 +113,47 @@ fn a_long_script_uses_versions() {
         );
     });
 }
+
+/// Regression: the value was read and then written on condition that it was unchanged, which a busy key never is.
+#[test]
+fn a_key_is_copied_to_another_database_although_it_keeps_changing() {
+    on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        client.script(&[("SET hot 0", "+OK|")]);
+        beside_a_writer(server, "INCR hot", || {
+            (0..30).for_each(|_| client.script(&[("COPY hot copy DB 1 REPLACE", ":1|")]));
+        });
+    });
+}
+
+/// Regression: the first script stored another time in each evaluation, so the second one never saw the same writes.
+#[test]
+fn a_script_that_reads_all_keys_may_follow_one_that_stores_the_time() {
+    on_one_node_and_on_three(|server| {
+        let (mut client, second) =
+            (server.connect(), format!("{DELAY} redis.call('GET', 't') return redis.call('DBSIZE')"));
+        client.script(&[("MULTI", "+OK|")]);
+        eval(&mut client, "return redis.call('SET', KEYS[1], table.concat(redis.call('TIME')))", &["t"]);
+        eval(&mut client, &second, &["t"]);
+        client.script(&[("EXEC", "*2|+OK|:1|")]);
+    });
+}
+
+/// Regression: a leader ran all short scripts of a pipeline without releasing its latch, until their request timed out.
+#[test]
+fn a_leader_pauses_within_a_pipeline_of_scripts_that_take_long_together() {
+    let busy = "local begun, text = os.clock(), string.rep('x', 20000) while os.clock() - begun < 0.006 do redis.sha1hex(text) end \
+        return redis.call('INCR', KEYS[1])";
+    let cluster = Cluster::new();
+    let mut client = cluster.connect(1);
+    client.script(&[("SET first 1", "+OK|")]);
+    let scripts = encode(&[b"EVAL", busy.as_bytes(), b"1", b"n"]).repeat(12);
+    client.send(&[encode(&[b"SET", b"first", b"1"]), scripts, encode(&[b"SET", b"last", b"1"])].concat());
+    let replies: Vec<String> = (0..14).map(|_| client.reply()).collect();
+    assert!(
+        replies[1..13].iter().eq(&(1..=12).map(|count| format!(":{count}|")).collect::<Vec<_>>()),
+        "{replies:?}"
+    );
+    // The version of a value is the position of its log entry.
+    assert_ne!(client.call("GETV first"), client.call("GETV last"));
+}

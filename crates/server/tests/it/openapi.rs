@@ -161,7 +161,7 @@ fn namespaces_are_created_changed_and_dropped() {
     for bad in [json!({"colour": "red"}), json!({"shards": 0}), json!({"history": true}), json!([])] {
         assert_eq!(api.json("PUT /v1/ns/others", &bad).status, 400, "{bad}");
     }
-    assert_eq!(api.json("PUT /v1/ns/16", &json!({})).status, 400);
+    assert_eq!(api.json("PUT /v1/ns/256", &json!({})).status, 400);
     assert_eq!(api.ask("PUT /v1/ns/plain", "", b"").status, 201, "no body: the defaults");
     assert_eq!(api.ask("PUT /v1/ns/plain", "", b"{}").status, 415);
     assert_eq!(api.status("GET /v1/ns/missing"), 404);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time::now;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::{Effect, Effects, ErrorReply, Flags, Keyspace, Reply, Run, Stop, View, check_flush};
+use kvorum_model::{Args, Effect, Effects, ErrorReply, Flags, Keyspace, Reply, Run, Stop, View, check_flush};
 use kvorum_sync::Moment;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -140,9 +140,8 @@ impl Evaluation<'_> {
         watched: &[(NamespaceId, Bytes, Watch)],
     ) -> Result<TaskResult, Stop> {
         let local = self.groups.local;
-        let rule = AbortRule::new(task.mode, requests, &local.namespaces);
         let mut steps = Steps { batch: self, task, requests, own: Writes::new(), written_bytes: 0 };
-        match run_transaction(&mut steps, requests, watched, &local.limits, rule)? {
+        match run_transaction(&mut steps, requests, watched, task.mode, &local.limits, &local.namespaces)? {
             Conclusion::Executed(replies) | Conclusion::Recalled(replies) => {
                 self.reply_bytes += replies.iter().map(Reply::value_bytes).sum::<u64>();
                 Ok(TaskResult::Done(replies))
@@ -315,7 +314,14 @@ impl<'r> TransactionSteps<'r> for Steps<'_, '_> {
         self.batch.presence(namespace, key)
     }
 
-    fn execute(&mut self, _: usize, request: &Request<'r>, rule: &mut AbortRule<'_>) -> Result<Reply, Stop> {
+    fn execute(
+        &mut self,
+        _: usize,
+        request: &Request<'r>,
+        args: Option<Args<'_>>,
+        rule: &mut AbortRule<'_>,
+    ) -> Result<Reply, Stop> {
+        let request = &Request { args: args.unwrap_or(request.args), ..*request };
         let (reply, bytes) = match self.batch.command(self.task, request, &mut self.own, Some(rule)) {
             Err(Stop::Error(error)) => (Reply::Error(error), 0),
             other => other?,

@@ -67,6 +67,7 @@ impl CommandState<'_> {
             namespaces: &groups.local.namespaces,
             all_keys: Some(&all_keys),
             long: Some(self),
+            clock_ms: groups.now_ms,
             blocks: Cell::new(false),
         };
         let code = env.code.find(call.name)?;

@@ -28,6 +28,7 @@ use crate::execute::disk::fetched::Fetched;
 use crate::namespaces::pending_reads::PendingReads;
 use crate::session::Request;
 use bytes::Bytes;
+use kvorum_catalog::boot_time::{now, thread_cpu_micros};
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, ShardId, ShardRange};
@@ -51,6 +52,13 @@ const ITEM_BYTES_MAX: usize = 1 << 20;
 /// The number of command words after which the group's latch is released for other connections. This takes a
 /// few milliseconds.
 const HOLD_WORDS_MAX: usize = 8_192;
+
+/// The CPU time after which the remaining commands are returned to their gateway nodes, which send them again. Other
+/// connections and the replication of the group get their turn in between.
+const HOLD_CPU_MICROS_MAX: u64 = 25_000;
+
+/// The elapsed time from which the CPU time is measured, because reading it is a system call.
+const MEASURED_FROM_MICROS: u64 = 2_000;
 
 /// The state of the leading replica that an evaluation needs.
 pub(crate) trait Leader {
@@ -218,7 +226,16 @@ pub(crate) fn commands<'r, 'k>(
     let mut evaluation = context.evaluation(Isolation::Each, None);
     let mut done = Vec::with_capacity(list.size_hint().0.min(ITEM_KEYS_MAX));
     let (mut stopped, mut words, mut record_keys) = (None, 0, BTreeSet::new());
+    let (begun, mut cpu_begun, mut was_script) = (now(), None, false);
     for (at, (command, record_key)) in list.enumerate() {
+        let is_checked = std::mem::replace(&mut was_script, command.0.runs_scripts()) || at % 8 == 7;
+        if is_checked && now().micros_since(begun) >= MEASURED_FROM_MICROS {
+            let cpu_micros = thread_cpu_micros();
+            if cpu_micros - *cpu_begun.get_or_insert(cpu_micros) >= HOLD_CPU_MICROS_MAX {
+                stopped = Some(Needs::ResponseFull);
+                break;
+            }
+        }
         // A retry looks for the record of its first attempt in the tree, so that attempt must be stored first.
         let is_retry = record_key.is_some_and(|key| !record_keys.insert(key));
         if is_retry || words >= HOLD_WORDS_MAX || evaluation.view.site.is_full() {

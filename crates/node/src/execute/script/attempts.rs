@@ -7,7 +7,7 @@
 //! 5. Under the latches, without the budget. This cannot lose, but readers wait too, as they do in Redis.
 
 use super::speculation::{LongScript, SpeculationResult};
-use super::{ScriptEnv, run_briefly, run_to_end};
+use super::{KILLED, ScriptEnv, run_briefly, run_to_end};
 use crate::execute::disk::cache_miss::Needs;
 use crate::execute::long::holds::KeySet;
 use crate::execute::overlay::OverlayLookup;
@@ -66,12 +66,22 @@ impl<S: Site> BufferView<'_, '_, S> {
                 call: call.into(),
                 seed,
                 now_ms: self.now_ms,
+                clock_ms: env.clock_ms,
                 write_count: self.site.write_count(self.namespace),
                 earlier: self.earlier_writes(),
                 attempt: last.map_or(0, |last| last.script.attempt) + 1,
             };
             self.lacks(Needs::Script(Arc::new(script)))
         })
+    }
+
+    /// Returns the time that `TIME` gives scripts. It no longer advances once a transaction holds all keys, because a script that
+    /// stores the time would otherwise spoil every attempt of a later one that reads it.
+    pub(in crate::execute) fn script_clock_ms(&self) -> u64 {
+        let mut scripts = self.fetched.speculated.iter().map(|result| &result.script);
+        let holding =
+            scripts.find(|script| script.attempt > HOLDS_ALL_FROM && self.isolation == Isolation::All);
+        holding.map_or(self.now_ms, |script| script.clock_ms)
     }
 
     /// Holds the keys that the attempt after `last` needs. Returns whether it runs under the latches.
@@ -81,8 +91,8 @@ impl<S: Site> BufferView<'_, '_, S> {
             return Err(cannot_run());
         }
         if lost >= SPECULATIONS_MAX {
-            let text =
-                "BUSY the keys whose time to live the script extends keep expiring: nothing was changed";
+            let text = "ERR script aborted without changes: it calls KEYS, SCAN, DBSIZE, RANDOMKEY or INFO, and also depends on \
+                 times that pass while it runs";
             return Err(ErrorReply::new(text).into());
         }
         let is_latched = !last.blocks && (loss == Loss::NeedsLatches || lost >= LATCHED_FROM);
@@ -115,6 +125,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         effects: &mut Effects<'_>,
     ) -> Result<Result<Reply, Loss>, Stop> {
         let reply = match &result.reply {
+            Err(Stop::Error(error)) if error.text() == KILLED => return Err(error.clone().into()),
             _ if result.needs_latches => return Ok(Err(Loss::NeedsLatches)),
             Err(Stop::WouldRead) => return (env.reaches_all)().map(|()| Err(Loss::Written)),
             reply => reply.as_ref().map_err(Clone::clone)?,

@@ -44,6 +44,8 @@ const LATCHED_INSTRUCTIONS_MAX: u64 = 100_000;
 /// instructions are too slow for the instruction budget to do so in time.
 const LATCHED_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 
+const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL.";
+
 /// The environment that a script runs in.
 pub(crate) struct ScriptEnv<'s> {
     /// The data that the script's commands read, without the script's own changes.
@@ -65,6 +67,8 @@ pub(crate) struct ScriptEnv<'s> {
     pub(super) all_keys: Option<ReadAll<'s>>,
     /// Set if the script's commands can be executed as long commands.
     pub(super) long: Option<&'s dyn LongHost>,
+    /// The time that `TIME` returns, in Unix milliseconds.
+    pub(super) clock_ms: u64,
     /// Set once the script calls a command that cannot run under the latches.
     pub(super) blocks: Cell<bool>,
 }
@@ -269,7 +273,7 @@ impl Running<'_, '_, '_> {
             self.may_block()?;
         }
         match command {
-            SessionCommand::Time => Ok(Some(time(self.now_ms))),
+            SessionCommand::Time => Ok(Some(time(self.env.clock_ms))),
             SessionCommand::Publish | SessionCommand::SPublish => self.publish(command, words).map(Some),
             SessionCommand::Select => self.select(words.at(1)).map(Some),
             // The count would include the entries that the caller may not see.
@@ -359,8 +363,7 @@ impl Host for Running<'_, '_, '_> {
 
     fn interrupted(&self) -> Option<Ended> {
         if (self.bounds.is_killed)() {
-            let text = "ERR Error running script: Script killed by user with SCRIPT KILL.";
-            return Some(Ended::Interrupted(ErrorReply::new(text)));
+            return Some(Ended::Interrupted(ErrorReply::new(KILLED)));
         }
         let elapsed = Duration::from_micros(now().micros_since(self.begun));
         // The elapsed time is an upper bound for the CPU time, and cheaper to read.

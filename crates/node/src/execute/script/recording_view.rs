@@ -76,16 +76,21 @@ impl<'s> RecordingView<'s> {
         self.reads.into_inner()
     }
 
-    /// Records a read, or stops the script if it needs the latches.
-    fn note(&self, key: &[u8], version: Option<u64>) -> Result<(), Stop> {
+    /// Returns the view in which a key is read. A script that needs the latches goes on over the stored state, although
+    /// its result is discarded. That brings its keys into the caches, and each miss would restart it under the latches.
+    fn view_of(&self, key: &[u8]) -> &dyn View {
         if let Some(Effect::Put { value, tag, .. }) = self.script.earlier.get(key)
             && *tag != TAG_STRING
             && incarnation_in(value.as_slice()).is_some()
         {
             self.needs_latches.set(true);
+            return self.state.below;
         }
+        &self.state
+    }
+
+    fn note(&self, key: &[u8], version: Option<u64>) {
         self.reads.borrow_mut().note(key, version, &self.local.limits);
-        if self.needs_latches.get() { Err(Stop::WouldRead) } else { Ok(()) }
     }
 }
 
@@ -95,14 +100,14 @@ impl View for RecordingView<'_> {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        let found = self.state.get(key)?;
-        self.note(key, found.as_ref().map(|found| found.version))?;
+        let found = self.view_of(key).get(key)?;
+        self.note(key, found.as_ref().map(|found| found.version));
         Ok(found)
     }
 
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
-        let found = self.state.meta(key)?;
-        self.note(key, found.as_ref().map(|found| found.version))?;
+        let found = self.view_of(key).meta(key)?;
+        self.note(key, found.as_ref().map(|found| found.version));
         Ok(found)
     }
 

@@ -29,6 +29,8 @@ pub(crate) struct LongScript {
     /// The random seed, which also identifies the script among the commands of its request.
     pub(crate) seed: u64,
     pub(super) now_ms: u64,
+    /// See [`ScriptEnv::clock_ms`].
+    pub(super) clock_ms: u64,
     /// See [`KeyspaceSnapshot::write_count`].
     pub(super) write_count: Option<u64>,
     /// The writes of the transaction's earlier commands, without those of elements.
@@ -67,7 +69,7 @@ pub(crate) struct SpeculationResult {
     has_read_all: bool,
     /// Whether the script has called a command that cannot run under the latches.
     pub(super) blocks: bool,
-    /// Whether the script was stopped at a command that can run only under the latches.
+    /// Whether the script has called a command that can run only under the latches.
     pub(super) needs_latches: bool,
     /// The earliest expiry time among the keys and hash fields that the script may keep alive beyond it.
     pub(super) revives_after_ms: Option<u64>,
@@ -122,6 +124,7 @@ impl LongScript {
             namespaces: services.namespaces,
             all_keys: Some(&all_keys),
             long: None,
+            clock_ms: self.clock_ms,
             blocks: Cell::new(false),
         };
         let mut effects = Effects::new();

@@ -114,8 +114,9 @@ impl Router<'_> {
                 Ok(ForwardReply::CommandOutcome { last, all }) => (last, all),
                 _ => (0, vec![CommandOutcome::Unknown; open.commands]),
             };
+            let known = recorded.iter().position(|outcome| *outcome == CommandOutcome::Unknown);
             let mut recorded = recorded.into_iter();
-            for outcome in &mut all {
+            for outcome in all.iter_mut().take(known.unwrap_or(usize::MAX)) {
                 match (recorded.next(), &outcome) {
                     (
                         Some(reply @ CommandOutcome::Reply(_)),
@@ -148,5 +149,22 @@ impl Router<'_> {
             }
             _ => None,
         }
+    }
+}
+
+#[cfg(test)]
+impl Node {
+    /// Closes a call in database 0 as if its reply was lost, and returns whether it is known not to have run.
+    pub(crate) async fn knows_outcome_of_lost_call(&self) -> bool {
+        let detached = crate::route::detached::DetachedRouting::default();
+        let router = detached.router(self, self.inner.cluster.get().unwrap());
+        let open = router.begin_call(
+            ShardId { namespace: 0, index: 0 },
+            1,
+            None,
+            now().after_micros(TIMEOUT_MS * 1000),
+        );
+        let closed = router.end_call(open, Err(RetryReason::Lost)).await;
+        matches!(closed, Ok(ForwardReply::CommandOutcome { all, .. }) if all == [CommandOutcome::Again])
     }
 }

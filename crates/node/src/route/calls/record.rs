@@ -13,16 +13,16 @@ use super::Call;
 use crate::base::codec::{DecodeError, Reader, reply, reply_bytes};
 use crate::base::limits::ITEM_BYTES_MAX;
 use crate::execute::leader::{Evaluated, Item};
-use crate::execute::{IdempotencyRecord, OWN_KEYS};
+use crate::execute::{CALL_KEYS, IdempotencyRecord};
 use crate::route::wire::forward_codec::CommandOutcome;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_model::{ErrorReply, Reply};
 
-/// The size of a record up to which it also stores the replies to reads. Larger ones would be replicated only for the
+/// The size up to which a record also stores the replies to reads. More would be replicated only for the
 /// rare case that they are lost, and a read that cannot be repeated fails without harm.
-const READ_BYTES_MAX: u64 = 4 << 10;
+const READ_BYTES_MAX: u64 = 16 << 10;
 
 const NO_EFFECT: u8 = 0;
 const EXECUTED: u8 = 1;
@@ -53,6 +53,8 @@ pub(crate) struct CallRecorder {
     /// The index of the first command in `value`.
     first: u32,
     value: BytesMut,
+    /// The size of the replies to reads in `value`.
+    read_bytes: u64,
 }
 
 impl CallRecorder {
@@ -77,8 +79,7 @@ impl CallRecorder {
         for (at, evaluated) in done.iter().enumerate() {
             let Some(CallPosition { call, index }) = position(at) else { continue };
             if index == 0 {
-                self.first = 0;
-                self.value.clear();
+                self.begin(0);
             }
             if next_write <= at {
                 next_write = find_write(at + 1);
@@ -91,7 +92,7 @@ impl CallRecorder {
             // With a history, an item stores each key three times.
             let used = item.as_ref().map_or(0, |item| 3 * item.bytes as u64);
             let room = settings.batch_bytes_max.min(ITEM_BYTES_MAX).saturating_sub(used);
-            self.add(call, evaluated, if is_read(at) { READ_BYTES_MAX } else { room.max(READ_BYTES_MAX) });
+            self.add(call, evaluated, (!is_read(at)).then_some(room.max(READ_BYTES_MAX)));
             let next_item = done.get(next_write).filter(|_| !is_last).and_then(|next| next.item);
             if let Some(item) = item.filter(|_| next_item != evaluated.item) {
                 let (key, value) = (record_key(call, self.first), self.value.to_vec());
@@ -100,18 +101,25 @@ impl CallRecorder {
                     settings.shard,
                     IdempotencyRecord { key, value, expires_at: settings.expires_at },
                 ));
-                self.first = index + 1;
-                self.value.clear();
+                self.begin(index + 1);
             }
         }
     }
 
-    /// Adds an entry, with the reply unless that would make the record larger than `bytes_max`.
-    fn add(&mut self, call: &Call, evaluated: &Evaluated, bytes_max: u64) {
+    fn begin(&mut self, first: u32) {
+        (self.first, self.read_bytes) = (first, 0);
+        self.value.clear();
+    }
+
+    /// Adds an entry, with the reply if it fits. For a write, `bytes_max` is the size that the record may reach.
+    fn add(&mut self, call: &Call, evaluated: &Evaluated, bytes_max: Option<u64>) {
         if self.value.is_empty() {
             self.value.put_u64_le(call.number);
         }
-        if self.value.len() as u64 + reply_bytes(&evaluated.reply) <= bytes_max {
+        let bytes = reply_bytes(&evaluated.reply);
+        let fits = |bytes_max| self.value.len() as u64 - self.read_bytes + bytes <= bytes_max;
+        if bytes_max.map_or(self.read_bytes + bytes <= READ_BYTES_MAX, fits) {
+            self.read_bytes += if bytes_max.is_none() { bytes } else { 0 };
             self.value.put_u8(REPLY);
             reply::put(&evaluated.reply, &mut self.value);
         } else {
@@ -122,7 +130,7 @@ impl CallRecorder {
 
 fn record_key(call: &Call, first: u32) -> Vec<u8> {
     let [session, slot] = [call.session, call.slot].map(u64::to_le_bytes);
-    [&[KeyKind::Request as u8], OWN_KEYS, b"call", &session, &slot, &first.to_le_bytes()].concat()
+    [&[KeyKind::Request as u8], CALL_KEYS, &session, &slot, &first.to_le_bytes()].concat()
 }
 
 /// Returns the outcomes of the leading commands of a call, up to its last write. `get` returns the value of a key.

@@ -5,14 +5,15 @@ use super::marks::Mark;
 use super::shard_scan::pending;
 use crate::base::codec::DecodeError;
 use crate::execute::OWN_MS;
+use crate::execute::kept_records::incomplete_key;
 use crate::execute::leader::{Command, Evaluated, Item, ReadDependencies};
 use crate::route::calls::Call;
 use crate::route::calls::closed::CallRefusal;
 use crate::route::calls::record::{CallRecorder, RecordSettings, recorded_outcomes};
-use crate::route::wire::forward_codec::ForwardReply;
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use kvorum_engine::{Found, Snapshot, Tree, View};
-use kvorum_model::Reply;
+use kvorum_model::{Reply, expired_since};
 use kvorum_replica::ShardReplica;
 
 /// Why the records of a call cannot be read.
@@ -83,21 +84,24 @@ impl LeaderExecutor<'_> {
             }
             let ops = pending(replica)?;
             let dependencies = ReadDependencies { wanted: true, ops, ..ReadDependencies::default() };
-            let snapshot = self.node.inner.store.snapshot();
+            let (snapshot, now_ms) = (
+                self.node.inner.store.snapshot(),
+                replica.item_time_ms(replica.time_ms(self.node.inner.time.now())),
+            );
             Ok((
                 tree,
-                snapshot,
+                (snapshot, now_ms),
                 self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
             ))
         });
-        let (tree, snapshot, in_flight) = match closed {
+        let (tree, (snapshot, now_ms), in_flight) = match closed {
             Ok(closed) => closed,
             Err(not) => return not.answer(1),
         };
         if !self.settle(in_flight).await.are_reads_confirmed() {
             return NotExecuted::Capacity.answer(1);
         }
-        match tokio::task::spawn_blocking(move || read_records(&tree, &snapshot, &call)).await {
+        match tokio::task::spawn_blocking(move || read_records(&tree, &snapshot, &call, now_ms)).await {
             Ok(Ok(recorded)) => recorded,
             // Another replica may be about to take over from a damaged one.
             Ok(Err(_)) if self.is_damaged() => NotExecuted::Capacity.answer(1),
@@ -108,15 +112,25 @@ impl LeaderExecutor<'_> {
 }
 
 /// Reads the records of a call. Their expiry is ignored, so that a wrong clock cannot hide them. Blocks.
-fn read_records(tree: &Tree, snapshot: &Snapshot, call: &Call) -> Result<ForwardReply, Unreadable> {
+fn read_records(
+    tree: &Tree,
+    snapshot: &Snapshot,
+    call: &Call,
+    now_ms: u64,
+) -> Result<ForwardReply, Unreadable> {
     let (view, mut last) = (View::newest().of(snapshot), 0);
-    let all = recorded_outcomes(call, |key| {
-        let found =
-            tree.get(key, &view).map_err(|error| Unreadable(kvorum_catalog::Error::from(error).resp()))?;
-        let found = found.filter(Found::is_value);
+    let get = |key: &[u8]| match tree.get(key, &view) {
+        Ok(found) => Ok(found.filter(Found::is_value)),
+        Err(error) => Err(Unreadable(kvorum_catalog::Error::from(error).resp())),
+    };
+    let mut all = recorded_outcomes(call, |key| {
+        let found = get(key)?;
         // A record of an earlier call may raise this, which only makes `WAIT` cover more.
         last = found.as_ref().map_or(last, |found| found.version.max(last));
         Ok::<_, Unreadable>(found.map(|found| found.value))
     })?;
+    if get(&incomplete_key())?.is_some_and(|found| expired_since(found.expires_at, now_ms).is_none()) {
+        all.push(CommandOutcome::Unknown);
+    }
     Ok(ForwardReply::Recorded { last, all })
 }

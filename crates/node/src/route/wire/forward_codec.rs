@@ -153,7 +153,8 @@ pub(crate) enum ForwardReply {
     History(Box<HistoryReply>),
     /// A call was not executed, because the leader has reached this epoch.
     LaterEpoch(Epoch),
-    /// The outcomes of a closed call up to its last write, and at least the highest op id that it has written.
+    /// The outcomes of a closed call up to its last write, and at least the highest op id that it has written. A final
+    /// `Unknown` means that a flush may have dropped the records of the remaining commands.
     Recorded {
         last: u64,
         all: Vec<CommandOutcome>,

@@ -45,3 +45,29 @@ fn the_next_leader_resolves_a_request_after_the_leaders_log_fails() {
         }
     });
 }
+
+/// Regression: a flush that could not keep all records left no trace of that, so a command whose record it had dropped
+/// counted as not executed, and ran a second time.
+#[test]
+fn a_call_is_not_repeated_after_a_flush_has_dropped_records() {
+    run(async {
+        let world = World::new(3);
+        world.wait_for_leaders().await;
+        let node = world.node(0);
+        let serve = async |id: Option<String>, words: Vec<&[u8]>| {
+            let mut session = Session::new();
+            session.request_id = id.map(Into::into);
+            let replies = node.serve(&mut session, &requests(&[words])).await;
+            assert!(!replies[0].is_error(), "{replies:?}");
+        };
+        let value = vec![b'v'; 300_000];
+        serve(None, vec![b"FLUSHDB"]).await;
+        assert!(node.knows_outcome_of_lost_call().await);
+        // The empty key is in the shard that has the records of calls. The replies exceed what a flush keeps.
+        for id in 0..10 {
+            serve(Some(id.to_string()), vec![b"GETSET", b"", &value]).await;
+        }
+        serve(None, vec![b"FLUSHDB"]).await;
+        assert!(!node.knows_outcome_of_lost_call().await);
+    });
+}

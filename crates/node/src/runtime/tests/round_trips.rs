@@ -114,6 +114,18 @@ fn requests_in_one_group_take_the_fewest_round_trips() {
             costs.push(fixture.cost_of(lines).await);
         }
         assert_eq!(costs, [[1, 0, 1], [1, 0, 1], [1, 0, 0], [1, 0, 0], [1, 0, 0], [1, 0, 0]]);
+        let reads = words(["GET a", "GET b"]);
+        let (spec, words_of_block) = kvorum_model::as_block(
+            &requests(fixture.namespace, &reads).iter().map(|read| (read.spec, read.args)),
+        );
+        let block = [Request { namespace: fixture.namespace, spec, args: Args::new(&words_of_block) }];
+        let mut session = Session::new();
+        session.consistency.read = Some(ReadMode::Stale);
+        let replies = fixture.gateway().serve(&mut session, &block).await;
+        assert_eq!(
+            (spec.is_write(), replies),
+            (false, vec![Reply::Array(vec![Reply::bulk("1"), Reply::bulk("2")])])
+        );
         let follower_read = async |node: &Node| {
             let mut session = Session::new();
             session.consistency.read = Some(ReadMode::Follower);

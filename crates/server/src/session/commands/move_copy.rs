@@ -1,7 +1,4 @@
 //! `MOVE` and `COPY … DB`: copy a value from one database to another.
-//!
-//! The value is read first, then written by a transaction that fails if one of the keys has changed
-//! since.
 
 use crate::base::key_event::KeyEvent;
 use crate::execute::caller::{Execution, lost_invalidations};
@@ -9,12 +6,8 @@ use crate::session::Session;
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::{Args, Audience, ErrorReply, Publication, Reply, resolve};
-use kvorum_node::{NamespaceId, Request, TransactionOutcome, Watched};
+use kvorum_node::{NamespaceId, Request, TransactionMode, TransactionOutcome, Watched};
 use std::io;
-
-/// The maximum number of attempts at `MOVE` or `COPY` while other clients keep changing the source or the
-/// target.
-const ATTEMPTS_MAX: usize = 16;
 
 /// A key in a database.
 type DatabaseKey<'k> = (NamespaceId, &'k [u8]);
@@ -89,50 +82,34 @@ impl Transfer<'_> {
         if from == to {
             return Err(ErrorReply::new("ERR source and destination objects are the same"));
         }
-        for _ in 0..ATTEMPTS_MAX {
-            let mut watched = Watched::new();
-            for (namespace, key) in [from, to] {
-                let keys = [key];
-                let watching =
-                    self.shared.node.run_watch(&mut self.execution, namespace, &keys, &mut watched);
-                watching.await.map_err(read_failed)??;
-            }
-            // A retry gets the stored replies of the writing transaction here. Both transactions therefore have
-            // the same length and the same first key, whose shard stores those replies.
-            let commands: [(_, &[&[u8]]); 3] = [
-                (to.0, &[b"EXISTS", to.1]),
-                (from.0, &[b"DUMP", from.1]),
-                (from.0, &[b"PEXPIRETIME", from.1]),
-            ];
-            let Some(replies) = self.transaction(&commands, &watched).await? else { continue };
-            if replies.first() == Some(&Reply::Ok) {
-                return Ok(Reply::Integer(1));
-            }
-            let [Reply::Integer(taken), Reply::Bulk(payload), Reply::Integer(expires_at)] = &replies[..]
-            else {
-                // The source does not exist.
-                return Ok(Reply::Integer(0));
-            };
-            if *taken > 0 && !mode.replaces {
-                return Ok(Reply::Integer(0));
-            }
-            let expires_at = (*expires_at).max(0).to_string();
-            let restore: &[&[u8]] =
-                &[b"RESTORE", to.1, expires_at.as_bytes(), payload, b"ABSTTL", b"REPLACE"];
-            let delete: &[&[u8]] = &[b"DEL", from.1];
-            let nothing: &[&[u8]] = &[b"ECHO", b""];
-            let commands =
-                [(to.0, restore), (from.0, if mode.moves { delete } else { nothing }), (from.0, nothing)];
-            if self.transaction(&commands, &watched).await?.is_none() {
-                continue;
-            }
-            if mode.moves {
-                self.notify("move_from", from);
-            }
-            self.notify(if mode.moves { "move_to" } else { "copy_to" }, to);
-            return Ok(Reply::Integer(1));
+        let (delete, nothing): (&[&[u8]], &[&[u8]]) = (&[b"DEL", from.1], &[b"ECHO", b""]);
+        let option: &[&[u8]] = if mode.replaces { &[b"REPLACE"] } else { &[] };
+        if from.0 == to.0 {
+            let replies = self.transaction(&[(to.0, &[&[b"COPY", from.1, to.1], option].concat())]).await?;
+            // An attempt under release 0.3.0 has stored `OK`.
+            return Ok(Reply::Integer(i64::from(matches!(
+                replies.first(),
+                Some(Reply::Integer(1) | Reply::Ok)
+            ))));
         }
-        Err(ErrorReply::new("BUSY the keys change faster than they can be read: nothing was changed"))
+        // In this mode the node completes `RESTORE` from the preceding replies.
+        self.execution.session.transaction_mode = TransactionMode::Transfer;
+        let restore = [&[b"RESTORE", to.1, b"0", b"", b"ABSTTL"], option].concat();
+        let commands: [(_, &[&[u8]]); 5] = [
+            (to.0, &[b"EXISTS", to.1]),
+            (from.0, &[b"DUMP", from.1]),
+            (from.0, &[b"PEXPIRETIME", from.1]),
+            (to.0, &restore),
+            (from.0, if mode.moves { delete } else { nothing }),
+        ];
+        if self.transaction(&commands).await?.first() != Some(&Reply::Ok) {
+            return Ok(Reply::Integer(0));
+        }
+        if mode.moves {
+            self.notify("move_from", from);
+        }
+        self.notify(if mode.moves { "move_to" } else { "copy_to" }, to);
+        Ok(Reply::Integer(1))
     }
 
     fn notify(&self, event: &'static str, (namespace, key): DatabaseKey<'_>) {
@@ -141,23 +118,18 @@ impl Transfer<'_> {
         }
     }
 
-    /// Runs a transaction and waits until it is durable. Returns `None` if one of the `watched` keys has
-    /// changed.
-    async fn transaction(
-        &mut self,
-        commands: &[(NamespaceId, &[&[u8]])],
-        watched: &Watched,
-    ) -> Result<Option<Vec<Reply>>, ErrorReply> {
+    /// Runs a transaction and waits until it is durable.
+    async fn transaction(&mut self, commands: &[(NamespaceId, &[&[u8]])]) -> Result<Vec<Reply>, ErrorReply> {
         let mut requests = Vec::with_capacity(commands.len());
         let echo: &[&[u8]] = &[b"ECHO", &self.description];
-        self.execution.session.request_id = self.request_id.clone();
+        self.execution.session.request_id = self.request_id.take();
         for (namespace, words) in
             commands.first().map(|(namespace, _)| (*namespace, echo)).iter().chain(commands)
         {
             let args = Args::new(words);
             requests.push(Request { namespace: *namespace, spec: resolve(args)?, args });
         }
-        let done = self.shared.node.run_transaction(&mut self.execution, &requests, watched).await;
+        let done = self.shared.node.run_transaction(&mut self.execution, &requests, &Watched::new()).await;
         match done.map_err(read_failed)?.durable().await.map_err(|error| error.error_reply())? {
             TransactionOutcome::Done(mut replies) => {
                 if let Some(error) = replies.iter().find_map(Reply::error) {
@@ -168,9 +140,10 @@ impl Transfer<'_> {
                 messages.retain(|message| !is_internal_event(message));
                 messages.extend(lost_invalidations(self.shared, &mut self.execution.session));
                 messages.into_iter().for_each(|message| self.shared.publish(message, None));
-                Ok(Some(replies.split_off(1)))
+                Ok(replies.split_off(1))
             }
-            TransactionOutcome::Changed => Ok(None),
+            // No key is watched.
+            TransactionOutcome::Changed => Ok(Vec::new()),
             TransactionOutcome::Error(error) => Err(error),
         }
     }

@@ -1,0 +1,54 @@
+//! The transaction that implements `MOVE` and `COPY … DB`. It reads and writes in one evaluation, so it cannot lose a
+//! race with other writers:
+//!
+//! ```text
+//! ECHO description · EXISTS target · DUMP source · PEXPIRETIME source · RESTORE target 0 "" ABSTTL [REPLACE] · DEL source or ECHO
+//! ```
+//!
+//! `RESTORE` gets the time and the payload from the preceding replies. The reply to `EXISTS` then becomes `OK`.
+
+use crate::base::request::{Request, TransactionMode};
+use bytes::Bytes;
+use kvorum_model::Reply;
+
+const EXISTS_AT: usize = 1;
+const DUMP_AT: usize = 2;
+const RESTORE_AT: usize = 4;
+
+/// How a command of a transaction is executed.
+pub(super) enum Execution {
+    AsSent,
+    /// With these words instead of its own.
+    With(Vec<Bytes>),
+    Skipped,
+}
+
+/// Returns how the next command of any transaction is executed, after those that have given `replies`.
+pub(super) fn next_execution(
+    mode: TransactionMode,
+    requests: &[Request<'_>],
+    replies: &mut [Reply],
+) -> Execution {
+    let is_due = mode == TransactionMode::Transfer && replies.len() >= RESTORE_AT;
+    let Some(restore) = requests.get(RESTORE_AT).filter(|_| is_due) else { return Execution::AsSent };
+    if replies.len() > RESTORE_AT {
+        return if replies[EXISTS_AT] == Reply::Ok { Execution::AsSent } else { Execution::Skipped };
+    }
+    // The events of these reads are not those of the client's command.
+    replies.iter_mut().for_each(|reply| reply.take_messages(&mut Vec::new()));
+    if replies.iter().any(Reply::is_error) {
+        return Execution::Skipped;
+    }
+    let may_write = replies[EXISTS_AT] == Reply::Integer(0) || restore.args.len() > 5;
+    // The payload must not be stored with the replies.
+    let payload = std::mem::replace(&mut replies[DUMP_AT], Reply::Nil);
+    let (Reply::Bulk(payload), Some(Reply::Integer(expires_at)), true) = (payload, replies.last(), may_write)
+    else {
+        return Execution::Skipped;
+    };
+    let mut words: Vec<Bytes> =
+        restore.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
+    words.splice(2..4, [expires_at.max(&0).to_string().into(), payload]);
+    replies[EXISTS_AT] = Reply::Ok;
+    Execution::With(words)
+}
