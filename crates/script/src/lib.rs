@@ -21,7 +21,7 @@ mod reply;
 mod sandbox;
 mod script;
 
-pub use cache::Scripts;
+pub use cache::{HashedText, Scripts};
 pub use functions::FunctionLibrary;
 pub use host::{Call, Ended, Host, LogLevel};
 pub use interpreter::{Interpreter, Limits};

@@ -5,7 +5,9 @@ use crate::functions::Functions;
 use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{Args, ErrorReply, Reply, ScriptName, SessionCommand};
-use kvorum_script::{Call, Digest, Ended, FunctionLibrary, Host, Interpreter, Limits, Script, Scripts};
+use kvorum_script::{
+    Call, Digest, Ended, FunctionLibrary, HashedText, Host, Interpreter, Limits, Script, Scripts,
+};
 use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::sync::{Arc, OnceLock};
@@ -55,7 +57,15 @@ impl CodeRegistry {
 
 /// Finds a script. A script that is given as text is cached if it compiles.
 pub(crate) fn find_script(scripts: &Mutex<Scripts>, name: ScriptName<'_>) -> Result<Arc<Script>, ErrorReply> {
-    if let Some(script) = digest_of(name).and_then(|digest| scripts.lock().get(&digest)) {
+    let cached = match name {
+        ScriptName::Text(text) => {
+            let text = HashedText::new(text);
+            scripts.lock().get_by_text(text)
+        }
+        ScriptName::Digest(digest) => Digest::parse(digest).and_then(|digest| scripts.lock().get(&digest)),
+        ScriptName::Function(_) => None,
+    };
+    if let Some(script) = cached {
         return Ok(script);
     }
     let ScriptName::Text(text) = name else {
@@ -86,14 +96,5 @@ impl Code {
             Code::Script(script) => (script.digest().to_string(), false),
             Code::Function { name, .. } => (name.to_string(), true),
         }
-    }
-}
-
-/// Returns the digest of the script that `name` refers to, or `None` for a function or an invalid digest.
-pub(crate) fn digest_of(name: ScriptName<'_>) -> Option<Digest> {
-    match name {
-        ScriptName::Text(text) => Some(Digest::of(text)),
-        ScriptName::Digest(digest) => Digest::parse(digest),
-        ScriptName::Function(_) => None,
     }
 }
