@@ -5,13 +5,12 @@
 //! lists exactly what to push back.
 
 use crate::base::time;
-use crate::blocking::put_back::undo_command;
 use crate::blocking::waiter::BlockedCommand;
 use crate::execute::caller::publish_messages;
 use crate::execute::retryable_errors::is_retryable;
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{Args, BlockingCall, ErrorReply, Publication, Reply, lookup};
+use kvorum_model::{Args, BlockingCall, ErrorReply, Publication, Reply, commands_of_block, lookup};
 use kvorum_node::{Cancellation, Consistency, Request, Session};
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,14 +96,24 @@ impl Pop {
             // The invalidations of client-side caches were attached to the reply.
             self.shared.publish(Publication::any_written(), None);
         }
-        if !BlockingCall::can_undo(self.command.spec) {
+        let words: Vec<&[u8]> = self.command.words.iter().map(Bytes::as_ref).collect();
+        let (spec, args) = (self.command.spec, Args::new(&words));
+        // A block repeats one pop.
+        let repeated = if spec.is_block() { commands_of_block(args)?.pop() } else { None };
+        let (spec, args) = repeated.map_or((spec, args), |(spec, _, args)| (spec, args));
+        if !BlockingCall::can_undo(spec) {
             return Ok(());
         }
-        let popped = self.execute(&self.command, &self.id).await?;
-        let Some(words) = undo_command(&self.command, &popped) else { return Ok(()) };
-        let Some(spec) = words.first().and_then(|name| lookup(name)) else { return Ok(()) };
-        let push = BlockedCommand { spec, namespace: self.command.namespace, words };
-        self.execute(&push, &self.shared.request_ids.make()).await.map(drop)
+        let replies = match self.execute(&self.command, &self.id).await? {
+            Reply::Array(replies) if repeated.is_some() => replies,
+            reply => vec![reply],
+        };
+        for words in replies.iter().rev().filter_map(|popped| BlockingCall::undo(spec, args, popped)) {
+            let Some(spec) = words.first().and_then(|name| lookup(name)) else { continue };
+            let push = BlockedCommand { spec, namespace: self.command.namespace, words };
+            self.execute(&push, &self.shared.request_ids.make()).await?;
+        }
+        Ok(())
     }
 
     async fn cancel(&self) -> Result<Cancellation, ErrorReply> {
@@ -156,12 +165,12 @@ impl Pop {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_model::resolve;
+    use kvorum_model::resolve_forwarded;
     use kvorum_node::NamespaceId;
 
     fn request<'w>(words: &'w [&'w [u8]]) -> Request<'w> {
         let args = Args::new(words);
-        Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
+        Request { namespace: NamespaceId::ZERO, spec: resolve_forwarded(args).unwrap(), args }
     }
 
     async fn call(shared: &Shared, line: &str, id: Option<&Bytes>) -> Reply {
@@ -179,7 +188,8 @@ mod tests {
         let shared = Arc::new(Shared::in_directory(folder.path()));
         call(&shared, "RPUSH k a b c", None).await;
         let original = call(&shared, "LRANGE k 0 -1", None).await;
-        for line in ["BRPOP k 0", "BLPOP k 0", "BLMPOP 0 1 k RIGHT COUNT 2"] {
+        let blocks = ["|block_no_growth 2 k k 3 BLPOP k 0 3 BLPOP k 0"];
+        for line in ["BRPOP k 0", "BLPOP k 0", "BLMPOP 0 1 k RIGHT COUNT 2"].into_iter().chain(blocks) {
             for was_executed in [true, false] {
                 let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
                 let id = shared.request_ids.make();

@@ -34,7 +34,7 @@ fn execute(parked: &mut ParkedSession, words: &[Bytes]) -> Option<Reply> {
 }
 
 /// Returns the command that restores the elements in `reply`, or `None` if none were removed.
-pub(crate) fn undo_command(command: &BlockedCommand, reply: &Reply) -> Option<Vec<Bytes>> {
+fn undo_command(command: &BlockedCommand, reply: &Reply) -> Option<Vec<Bytes>> {
     let words: Vec<&[u8]> = command.words.iter().map(Bytes::as_ref).collect();
     BlockingCall::undo(command.spec, Args::new(&words), reply)
 }

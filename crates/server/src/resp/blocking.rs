@@ -56,7 +56,7 @@ pub(super) struct Attempt {
     waited: Waited,
     /// Pushes the popped elements back if it is dropped. Present while this attempt at a blocking pop may
     /// have removed elements that the client has not received.
-    guard: Option<PopGuard>,
+    pub(super) guard: Option<PopGuard>,
 }
 
 /// The event that wakes a blocked client.
@@ -156,7 +156,7 @@ impl Pipeline {
         // A command with a client's idempotency key may be a retry, which must get its original reply even if
         // other clients are blocked on the key by now.
         if tries.has_client_request_id
-            || self.shared().wait_queues.is_free(&kind(request.namespace, call), call.keys)
+            || self.shared().wait_queues.is_free(&wait_kind(request.namespace, call), call.keys)
         {
             let attempt = match self.attempt(request, &mut tries, wire).await {
                 Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
@@ -189,7 +189,7 @@ impl Pipeline {
         self.wait_for_elements(*waiting, wire).await
     }
 
-    fn tries(&mut self) -> RetryState {
+    pub(super) fn tries(&mut self) -> RetryState {
         let named = self.session.node.request_id.take();
         let has_client_request_id = named.is_some();
         let shared = self.shared();
@@ -233,7 +233,7 @@ impl Pipeline {
         wire.finish().await?;
         let (shared, client) = (Arc::clone(&self.session.shared), Arc::clone(&self.session.client));
         let keys = call.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
-        let mut place = match shared.wait_queues.join(&client, kind(command.namespace, &call), keys) {
+        let mut place = match shared.wait_queues.join(&client, wait_kind(command.namespace, &call), keys) {
             Ok(place) => place,
             Err(error) => return self.answer(Reply::Error(error), wire).await,
         };
@@ -321,7 +321,7 @@ impl Pipeline {
     }
 
     /// Closes the connection because the client has disconnected or the server is stopping.
-    fn leave(&mut self) -> io::Result<()> {
+    pub(super) fn leave(&mut self) -> io::Result<()> {
         self.close();
         Ok(())
     }
@@ -412,7 +412,7 @@ impl Pipeline {
     }
 
     /// Executes the command once. Fails with [`CLIENT_GONE`] if the client has disconnected.
-    async fn attempt(
+    pub(super) async fn attempt(
         &mut self,
         request: Request<'_>,
         tries: &mut RetryState,
@@ -482,7 +482,7 @@ impl Pipeline {
     async fn settle(
         &mut self,
         request: Request<'_>,
-        attempt: Attempt,
+        mut attempt: Attempt,
         tries: &RetryState,
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
@@ -491,12 +491,26 @@ impl Pipeline {
         }
         // If the reply is an error such as `UNKNOWN`, the client gets no elements. Drop the guard in that
         // case, which pushes back any elements that the pop removed.
-        let guard = attempt.guard.filter(|_| !attempt.reply.is_error());
-        self.replies.push(attempt.reply);
-        self.count(&[request], attempt.begun, attempt.waited, tries.id.is_some());
+        attempt.guard.take_if(|_| attempt.reply.is_error());
+        self.replies.push(std::mem::replace(&mut attempt.reply, Reply::Nil));
+        self.deliver(&[request], attempt, tries, wire).await
+    }
+
+    /// Adds the collected replies, which `attempt` got for `requests`, to the connection's output.
+    pub(super) async fn deliver(
+        &mut self,
+        requests: &[Request<'_>],
+        attempt: Attempt,
+        tries: &RetryState,
+        wire: &mut ClientSocket,
+    ) -> io::Result<()> {
+        self.count(requests, attempt.begun, attempt.waited, tries.id.is_some());
         self.reserve_reply(wire).await?;
-        self.append(&[request], attempt.commit);
-        if let Some(guard) = guard {
+        let bytes = self.append(requests, attempt.commit);
+        if !requests.is_empty() {
+            self.adapt_chunk(bytes, requests.len());
+        }
+        if let Some(guard) = attempt.guard {
             guard.disarm();
         }
         self.send_if_long(wire).await
@@ -505,7 +519,7 @@ impl Pipeline {
 
 /// Returns the kind of wait queue that a blocking command joins: its namespace, the type of collection that
 /// it waits for, and its consumer group, if any.
-fn kind(namespace: NamespaceId, call: &BlockingCall<'_>) -> WaitKind {
+pub(super) fn wait_kind(namespace: NamespaceId, call: &BlockingCall<'_>) -> WaitKind {
     let group = call.reader.map(|[group, _]| Bytes::copy_from_slice(group));
     WaitKind { namespace, tag: call.tag, group }
 }

@@ -86,7 +86,7 @@ impl<'r> Blocks<'r> {
 impl Pipeline {
     /// Returns whether the next commands may wait among the pending requests although they are not data commands.
     /// That requires a plain connection whose commands are all forwarded.
-    fn may_defer(&self) -> bool {
+    pub(super) fn may_defer(&self) -> bool {
         let session = &self.session;
         session.shared.node.forwards_in_calls()
             && session.client.endpoint.is_plain_resp()

@@ -14,6 +14,7 @@ pub(crate) mod parser;
 mod past_reads;
 mod pipeline;
 mod refusals;
+mod repeated_pops;
 mod reserving;
 mod stream_reads;
 mod strings;

@@ -39,7 +39,7 @@ pub(crate) struct Pipeline {
     pub(super) output: Output,
     pub(super) replies: Vec<Reply>,
     /// The number of pipelined commands that are executed as one batch. It decreases as replies get longer.
-    chunk: usize,
+    pub(super) chunk: usize,
     /// The bytes of memory reserved for replies whose data is still being fetched.
     pub(super) pending_reply_bytes: usize,
     /// The time spent on disk reads for the request that is executed next. It is added to that request's
@@ -165,8 +165,10 @@ impl Pipeline {
                 }
                 Admitted::Request(request) if BlockingCall::waits(request.spec, request.args) => {
                     self.execute(&mut pending, wire).await?;
-                    let may_defer = commands.peek().is_none() && !is_quiet;
-                    self.pop_or_wait(request, may_defer, wire).await?;
+                    let is_last = commands.peek().is_none();
+                    if is_last || is_quiet || !self.pop_repeatedly(request, &mut commands, wire).await? {
+                        self.pop_or_wait(request, is_last && !is_quiet, wire).await?;
+                    }
                 }
                 Admitted::Request(request) => pending.push(request),
                 Admitted::Own(spec, args)
@@ -176,8 +178,6 @@ impl Pipeline {
                 }
                 other => {
                     self.execute(&mut pending, wire).await?;
-                    let refusal = self.session.refusal_of(&other, self.refusal.as_ref());
-                    let other = refusal.map_or(other, Admitted::Refused);
                     self.step(other, wire).await?;
                     self.session.client.watched.store(self.session.watched.len(), Relaxed);
                 }
@@ -265,13 +265,18 @@ impl Pipeline {
                 }
                 self.send_if_long(wire).await?;
             }
-            let mean = bytes / (end - first).max(1);
-            self.chunk = (SEND_BYTES / mean.max(1)).clamp(1, CHUNK_MAX);
+            self.adapt_chunk(bytes, end - first);
         }
         self.session.confirm_reads();
         self.release_reply_estimate(wire);
         pending.clear();
         Ok(())
+    }
+
+    /// Sets the size of the next batch, after `commands` have had replies of `bytes` in total.
+    pub(super) fn adapt_chunk(&mut self, bytes: usize, commands: usize) {
+        let mean = bytes / commands.max(1);
+        self.chunk = (SEND_BYTES / mean.max(1)).clamp(1, CHUNK_MAX);
     }
 
     /// Executes requests on the nodes that own their keys. Returns the number of requests that got a reply
@@ -341,6 +346,8 @@ impl Pipeline {
     /// Executes a command that is not a data command, such as `EXEC` or one about the connection.
     async fn step(&mut self, admitted: Admitted<'_>, wire: &mut ClientSocket) -> io::Result<()> {
         let begun = time::now();
+        let refusal = self.session.refusal_of(&admitted, self.refusal.as_ref());
+        let admitted = refusal.map_or(admitted, Admitted::Refused);
         let own = if let Admitted::Own(spec, args) = &admitted { Some((*spec, *args)) } else { None };
         let admitted = match own {
             Some((spec, args)) => {

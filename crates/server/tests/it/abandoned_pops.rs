@@ -37,6 +37,15 @@ fn until(client: &mut Client, line: &str, is_done: impl Fn(&str) -> bool) {
 /// Regression test: an attempt that waited for a lock on the leader was still executed after its client had left.
 #[test]
 fn a_command_that_waits_for_a_lock_takes_nothing_after_its_client_has_left() {
+    leave_while_waiting_for_a_lock(1);
+}
+
+#[test]
+fn pipelined_pops_that_wait_for_a_lock_take_nothing_after_their_client_has_left() {
+    leave_while_waiting_for_a_lock(3);
+}
+
+fn leave_while_waiting_for_a_lock(repetitions: usize) {
     let cluster = Cluster::new();
     let mut admins = [0, 1, 2].map(|at| cluster.connect(at));
     admins[0].script(&[("DEL a", ":0|")]);
@@ -57,7 +66,9 @@ fn a_command_that_waits_for_a_lock_takes_nothing_after_its_client_has_left() {
     until(&mut admins[0], "FUNCTION STATS", |stats| stats.contains("lock_all"));
     let consumers = cases().map(|(node, [take, ..])| {
         let mut consumer = cluster.connect(node);
-        send(&mut consumer, &take);
+        // A repeated pop is forwarded as a block.
+        let take = encode(&take.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        consumer.send(&take.repeat(repetitions));
         consumer
     });
     let consumers: Vec<Client> = consumers.collect();

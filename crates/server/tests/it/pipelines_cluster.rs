@@ -31,6 +31,40 @@ fn scripts_pops_blocks_and_messages_share_one_commit() {
     }
 }
 
+/// Regression test: a queue worker that pipelined its blocking pops waited for a commit for each job.
+#[test]
+fn a_repeated_blocking_pop_takes_one_commit_and_blocks_when_nothing_is_left() {
+    let cluster = Cluster::new();
+    cluster.connect(0).script(&[("SET first 0", "+OK|")]);
+    let version = |client: &mut Client| -> u64 {
+        pipeline(client, "SET marker 1, GETV marker")[1].split('|').nth_back(1).unwrap()[1..].parse().unwrap()
+    };
+    for at in 0..3 {
+        let (mut worker, mut producer) = (cluster.connect(at), cluster.connect(at));
+        // Other entries, such as those that carry the time, only add to the count.
+        let commits = |_| {
+            producer.call("LPUSH jobs 0 1 2 3 4 5 6 7 8 9");
+            let before = version(&mut producer);
+            let replies = pipeline(&mut worker, &["BRPOPLPUSH jobs taken 0"; 10].join(","));
+            assert_eq!(replies, (0..10).map(|job| format!("$1|{job}|")).collect::<Vec<_>>());
+            version(&mut producer) - before - 1
+        };
+        assert_eq!((0..5).map(commits).min(), Some(1), "node {at}");
+    }
+    for groups in [1, 4] {
+        cluster.regroup(groups);
+        let (mut worker, mut producer) = (cluster.connect(0), cluster.connect(1));
+        producer.script(&[("RPUSH a 1", ":1|"), ("RPUSH b 2", ":1|")]);
+        let pop = encode(&[b"BLPOP", b"a", b"b", b"0"]);
+        worker.send(&[pop.repeat(4), encode(&[b"LLEN", b"b"])].concat());
+        assert_eq!([worker.reply(), worker.reply()], ["*2|$1|a|$1|1|", "*2|$1|b|$1|2|"]);
+        producer.script(&[("RPUSH b 3 4 5", ":3|")]);
+        assert_eq!([(); 3].map(|()| worker.reply()), ["*2|$1|b|$1|3|", "*2|$1|b|$1|4|", ":1|"]);
+        let replies = pipeline(&mut worker, "BLPOP b first 0, BLPOP b first 0, BLPOP b 0.01, BLPOP b 0.01");
+        assert_eq!(replies.iter().map(|reply| &reply[..3]).collect::<Vec<_>>(), ["*2|", "-WR", "*-1", "*-1"]);
+    }
+}
+
 #[test]
 fn pipelined_blocks_get_the_replies_and_events_of_a_single_node() {
     let many = "MULTI, INCR c, EXEC, PUBLISH news many, ".repeat(40);
