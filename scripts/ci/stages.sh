@@ -40,14 +40,16 @@ lane() {
   lanes+=("$! $2")
 }
 
+# join_lanes [FUNCTION…]: waits for these lanes, or for all.
 join_lanes() {
-  local pid name
+  local pid name others=()
   for entry in "${lanes[@]}"; do
     read -r pid name <<<"$entry"
+    [[ $# -eq 0 || " $* " == *" $name "* ]] || { others+=("$entry"); continue; }
     wait "$pid" || echo "$name $? 0 1 0" >>"$results"
     cat "$folder/lane-$name"
   done
-  lanes=()
+  lanes=("${others[@]}")
 }
 
 # Prints the failures again, then the time of each stage and the number of tests. Fails if a stage has failed.
