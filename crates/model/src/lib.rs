@@ -40,7 +40,7 @@ mod view;
 mod write_limits;
 
 pub use args::Args;
-pub use command::block::{as_block, can_be_block};
+pub use command::block::{as_block, as_block_of_pops, can_be_block, ends_block};
 pub use command::block_parser::commands_of_block;
 pub use command::evict::{EVICT, EVICT_VOLATILE};
 pub use command::keyspace::{SCAN_COUNT_DEFAULT, ScanOptions, check_flush, pattern_matches};

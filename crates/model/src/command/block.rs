@@ -32,11 +32,16 @@ const fn spec(name: &'static str, flags: Flags) -> CommandSpec {
         .available(Available::No)
 }
 
-/// A block that can need more space, one that cannot, and one that only reads.
-static SPECS: [CommandSpec; 3] = [
+/// The size of replies at which a block of pops ends. Their client did not ask for them to be atomic.
+const POPS_REPLY_BYTES_MAX: u64 = 64 << 10;
+
+/// A block that can need more space, one that cannot, and one that only reads; then the first two for pops.
+static SPECS: [CommandSpec; 5] = [
     spec("|block", Flags::WRITE.with(Flags::DENYOOM)),
     spec("|block_no_growth", Flags::WRITE),
     spec("|block_read_only", Flags::READONLY),
+    spec("|pops", Flags::WRITE.with(Flags::DENYOOM)),
+    spec("|pops_no_growth", Flags::WRITE),
 ];
 
 /// The executor of a node evaluates the commands of a block one by one instead of calling this.
@@ -80,7 +85,7 @@ pub fn as_block<'r>(
     commands: &(impl Iterator<Item = (&'static CommandSpec, Args<'r>)> + Clone),
 ) -> (&'static CommandSpec, Vec<&'r [u8]>) {
     let number = |number: usize| NUMBERS.get(number).map_or(&b""[..], String::as_bytes);
-    let [growing, writing, reading] = &SPECS;
+    let [growing, writing, reading, ..] = &SPECS;
     let has = |flag| commands.clone().any(|(spec, _)| spec.flags.has(flag));
     let spec = match (has(Flags::DENYOOM), has(Flags::WRITE)) {
         (true, _) => growing,
@@ -95,4 +100,22 @@ pub fn as_block<'r>(
         words.extend(args.words());
     }
     (spec, words)
+}
+
+/// Returns the command that stands for `count` executions of a pop, which must pass [`can_be_block`]. Unlike other
+/// blocks, it may [end early](ends_block) and then has fewer replies.
+pub fn as_block_of_pops<'r>(
+    pop: (&'static CommandSpec, Args<'r>),
+    count: usize,
+) -> (&'static CommandSpec, Vec<&'r [u8]>) {
+    let [.., growing, writing] = &SPECS;
+    let spec = if pop.0.flags.has(Flags::DENYOOM) { growing } else { writing };
+    let (_, mut words) = as_block(&std::iter::repeat_n(pop, count));
+    words.splice(..1, [spec.name.as_bytes()]);
+    (spec, words)
+}
+
+/// Returns whether the remaining commands of a block are left out, after replies of `reply_bytes`.
+pub fn ends_block(block: &CommandSpec, reply_bytes: u64) -> bool {
+    reply_bytes >= POPS_REPLY_BYTES_MAX && block.name.starts_with("|pops")
 }

@@ -79,6 +79,9 @@ impl CommandEnv<'_> {
             check_totals(self.limits, effects_bytes(effects), reply_bytes)
                 .map_err(|error| error.error_reply())?;
             replies.push(reply);
+            if kvorum_model::ends_block(block.spec, reply_bytes) {
+                break;
+            }
         }
         Ok(Reply::Array(replies))
     }

@@ -188,7 +188,7 @@ mod tests {
         let shared = Arc::new(Shared::in_directory(folder.path()));
         call(&shared, "RPUSH k a b c", None).await;
         let original = call(&shared, "LRANGE k 0 -1", None).await;
-        let blocks = ["|block_no_growth 2 k k 3 BLPOP k 0 3 BLPOP k 0"];
+        let blocks = ["|pops_no_growth 2 k k 3 BLPOP k 0 3 BLPOP k 0"];
         for line in ["BRPOP k 0", "BLPOP k 0", "BLMPOP 0 1 k RIGHT COUNT 2"].into_iter().chain(blocks) {
             for was_executed in [true, false] {
                 let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();

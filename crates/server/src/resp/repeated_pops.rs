@@ -9,7 +9,7 @@ use super::caller::CLIENT_GONE;
 use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
 use crate::blocking::pop_guard::is_unknown;
-use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, TAG_STREAM, as_block, can_be_block};
+use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, TAG_STREAM, as_block_of_pops, can_be_block};
 use kvorum_node::Request;
 use std::io;
 use std::iter::repeat_n;
@@ -28,12 +28,12 @@ impl Pipeline {
     ) -> io::Result<bool> {
         let repetitions = following.clone().take_while(|next| next.words() == request.args.words());
         let count = 1 + repetitions.take(POPS_MAX.min(self.chunk) - 1).count();
-        let pops = repeat_n((request.spec, request.args), count);
-        if count == 1 || !self.may_pop_at_once(request) || !can_be_block(pops.clone()) {
+        let pop = (request.spec, request.args);
+        if count == 1 || !self.may_pop_at_once(request) || !can_be_block(repeat_n(pop, count)) {
             return Ok(false);
         }
         self.session.client.facts.lock().last_command = request.spec.name;
-        let (spec, words) = as_block(&pops);
+        let (spec, words) = as_block_of_pops(pop, count);
         let block = Request { spec, args: Args::new(&words), ..request };
         let mut tries = self.tries();
         let mut attempt = match Box::pin(self.attempt(block, &mut tries, wire)).await {

@@ -37,7 +37,7 @@ fn a_repeated_blocking_pop_takes_one_commit_and_blocks_when_nothing_is_left() {
     let cluster = Cluster::new();
     cluster.connect(0).script(&[("SET first 0", "+OK|")]);
     let version = |client: &mut Client| -> u64 {
-        pipeline(client, "SET marker 1, GETV marker")[1].split('|').nth_back(1).unwrap()[1..].parse().unwrap()
+        pipeline(client, "SET marker 1, GETV marker")[1].split('|').nth(4).unwrap().parse().unwrap()
     };
     for at in 0..3 {
         let (mut worker, mut producer) = (cluster.connect(at), cluster.connect(at));
@@ -51,6 +51,12 @@ fn a_repeated_blocking_pop_takes_one_commit_and_blocks_when_nothing_is_left() {
         };
         assert_eq!((0..5).map(commits).min(), Some(1), "node {at}");
     }
+    // Large elements would make a log entry of any size.
+    let (mut worker, large) = (cluster.connect(0), "x".repeat(70_000));
+    worker.call(&format!("LPUSH jobs {large} {large} {large}"));
+    let before = version(&mut worker);
+    assert!(pipeline(&mut worker, &["BLPOP jobs 0"; 3].join(",")).iter().all(|reply| reply.contains(&large)));
+    assert!(version(&mut worker) - before > 3);
     for groups in [1, 4] {
         cluster.regroup(groups);
         let (mut worker, mut producer) = (cluster.connect(0), cluster.connect(1));
