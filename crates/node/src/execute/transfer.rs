@@ -29,7 +29,7 @@ pub(super) fn next_execution(
     requests: &[Request<'_>],
     replies: &mut [Reply],
 ) -> Execution {
-    let is_due = mode == TransactionMode::Transfer && replies.len() >= RESTORE_AT;
+    let is_due = mode == TransactionMode::Transfer && replies.len() >= DUMP_AT;
     let Some(restore) = requests.get(RESTORE_AT).filter(|_| is_due) else { return Execution::AsSent };
     if replies.len() > RESTORE_AT {
         return if replies[EXISTS_AT] == Reply::Ok { Execution::AsSent } else { Execution::Skipped };
@@ -39,11 +39,16 @@ pub(super) fn next_execution(
     if replies.iter().any(Reply::is_error) {
         return Execution::Skipped;
     }
-    let may_write = replies[EXISTS_AT] == Reply::Integer(0) || restore.args.len() > 5;
+    let replaces = restore.args.len() > 5;
+    if replies[EXISTS_AT] != Reply::Integer(0) && !replaces {
+        return Execution::Skipped;
+    }
+    if replies.len() < RESTORE_AT {
+        return Execution::AsSent;
+    }
     // The payload must not be stored with the replies.
     let payload = std::mem::replace(&mut replies[DUMP_AT], Reply::Nil);
-    let (Reply::Bulk(payload), Some(Reply::Integer(expires_at)), true) = (payload, replies.last(), may_write)
-    else {
+    let (Reply::Bulk(payload), Some(Reply::Integer(expires_at))) = (payload, replies.last()) else {
         return Execution::Skipped;
     };
     let mut words: Vec<Bytes> =

@@ -1,7 +1,7 @@
 //! Disconnects clients when others wait for their memory.
 //!
 //! Stalled clients go first, as many at once as the waiting connections need, so that the wait does not grow with their
-//! number. If none has stalled and no memory is released either, the largest user goes.
+//! number. If none has stalled, none progresses and no memory is released, the largest user goes.
 
 use super::{Account, EVICTION_DELAY, Memory};
 use crate::base::{counters, time};
@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The maximum time for which a shortage of memory disconnects no client while a reply is being read from the
-/// disk. Such a read releases its memory by itself, unless the disk is very slow.
+/// The maximum time for which a shortage of memory disconnects no client while a client progresses, or a
+/// reply is being read from the disk. Either releases its memory by itself, unless it is very slow.
 pub(super) const SPARED_FOR: Duration = Duration::from_secs(10);
 
 /// The interval between two searches for stalled clients, while connections wait for memory.
@@ -27,7 +27,9 @@ impl Memory {
                 return;
             }
             self.evict_stalled();
-            if released_at.elapsed() >= EVICTION_DELAY {
+            let is_progressing = || self.accounts.lock().values().any(|account| account.is_progressing());
+            let waited = released_at.elapsed();
+            if waited >= SPARED_FOR || waited >= EVICTION_DELAY && !is_progressing() {
                 self.evict_largest();
             }
             if timeout(SEARCH_EVERY, relieved).await.is_ok() {

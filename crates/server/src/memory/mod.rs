@@ -4,6 +4,7 @@
 //! At the limit connections wait for each other, and clients that do not release their memory are
 //! [disconnected](eviction).
 
+mod copies;
 mod eviction;
 pub(crate) mod expected;
 pub(crate) mod overhead;
@@ -21,7 +22,7 @@ use std::sync::atomic::{
     Ordering::{Relaxed, SeqCst},
 };
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -59,6 +60,7 @@ pub(crate) struct Memory {
     wanted_bytes: AtomicU64,
     relieved: Notify,
     queue: Mutex<queue::Queue>,
+    copies: Semaphore,
     next_id: AtomicU64,
     /// The memory accounts, by id, of the connections that have reserved memory since they were opened.
     accounts: Mutex<BTreeMap<u64, Arc<Account>>>,
@@ -199,6 +201,7 @@ impl Memory {
             wanted_bytes: AtomicU64::new(0),
             relieved: Notify::new(),
             queue: Mutex::default(),
+            copies: copies::permits(),
             next_id: AtomicU64::new(0),
             accounts: Mutex::default(),
             closed_at: Mutex::default(),

@@ -17,6 +17,7 @@ pub(super) struct Stall {
     since: Option<Instant>,
     earlier: Duration,
     moved_bytes: u64,
+    progressed_at: Option<Instant>,
 }
 
 impl Account {
@@ -41,8 +42,15 @@ impl Account {
             stall.moved_bytes += bytes as u64;
             if stall.moved_bytes >= PROGRESS_BYTES_MIN.max(held_bytes / PROGRESS_DIVISOR) {
                 stall.restart();
+                stall.progressed_at = Some(time::now());
             }
         }
+    }
+
+    /// Returns whether the client sends or reads fast enough to release its memory soon.
+    pub(super) fn is_progressing(&self) -> bool {
+        self.own_bytes() > 0
+            && self.stall.lock().progressed_at.is_some_and(|at| at.elapsed() < EVICTION_DELAY)
     }
 
     pub(super) fn has_stalled(&self, now: Instant) -> bool {

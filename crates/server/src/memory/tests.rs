@@ -174,3 +174,20 @@ async fn a_small_command_does_not_wait_behind_a_large_request() {
         _ = small => {}
     }
 }
+
+/// Regression: an upload that took more than a second was cut off as soon as another client waited for memory.
+#[tokio::test(start_paused = true)]
+async fn a_client_that_progresses_is_not_closed() {
+    let memory = account();
+    let (held, sender) = reservation(&memory, 90 << 10);
+    sender.set_task(tokio::spawn(std::future::pending::<()>()).abort_handle());
+    let upload = async {
+        for _ in 0..9 {
+            tokio::time::sleep(EVICTION_DELAY / 4).await;
+            sender.note_moved(10 << 10);
+        }
+        drop(held);
+    };
+    tokio::join!(upload, memory.room(60 << 10));
+    assert_eq!(closed(&memory), 0);
+}

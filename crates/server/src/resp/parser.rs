@@ -156,7 +156,7 @@ impl Parser {
 
     /// Memory for the arguments of an incomplete command, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.partial.words.capacity() * size_of::<Span>()
+        self.partial.missing.map_or(0, |_| self.partial.words.capacity() * size_of::<Span>())
     }
 
     /// Returns the number of words that have been received of an incomplete command.

@@ -155,3 +155,15 @@ proptest! {
         prop_assert_eq!(feed(input.chunks(piece), OPEN), feed([&input[..]], OPEN));
     }
 }
+
+/// Regression: the spare capacity counted as memory, so a shortage closed idle connections as too slow.
+#[test]
+fn a_parser_holds_no_counted_memory_between_commands() {
+    let mut input = [b"*1000\r\n".to_vec(), b"$1\r\nx\r\n".repeat(1000)].concat();
+    let (mut parser, mut batch) = (Parser::default(), Batch::default());
+    parser.parse(&mut input[..5000], OPEN, &mut batch);
+    assert!(parser.memory_bytes() > 0);
+    parser.parse(&mut input, OPEN, &mut batch);
+    parser.shrink();
+    assert_eq!((batch.len(), parser.memory_bytes()), (1, 0));
+}

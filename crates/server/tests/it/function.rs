@@ -154,6 +154,22 @@ fn libraries_and_values_can_be_dumped_and_restored_on_another_server() {
     ]);
 }
 
+/// Regression test: concurrent copies used up the memory of clients, and then waited for each other forever.
+#[test]
+fn many_copies_to_another_database_all_complete() {
+    let folder = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    let mut settings = kvorum_node::NodeSettings::new(folder.path().join("data"));
+    settings.memory_bytes = 128 << 20;
+    let server = crate::client::start_on(kvorum_node::Node::open(settings).unwrap(), folder, |_| {});
+    let push = format!("RPUSH list {}", vec!["x".repeat(1000); 1000].join(" "));
+    server.connect().script(&[(&push, ":1000|"), (&push, ":2000|"), (&push, ":3000|")]);
+    let mut clients: Vec<_> = (0..70).map(|_| server.connect()).collect();
+    for (at, client) in clients.iter_mut().enumerate() {
+        client.send(format!("COPY list copy{at} DB 1\r\n").as_bytes());
+    }
+    clients.iter_mut().for_each(|client| assert_eq!(client.reply(), ":1|"));
+}
+
 #[test]
 fn move_and_copy_transfer_values_between_databases() {
     let server = start();

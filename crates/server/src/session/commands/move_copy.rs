@@ -2,6 +2,7 @@
 
 use crate::base::key_event::KeyEvent;
 use crate::execute::caller::{Execution, lost_invalidations};
+use crate::execute::retryable_errors::is_retryable;
 use crate::session::Session;
 use crate::shared::Shared;
 use bytes::Bytes;
@@ -64,12 +65,11 @@ impl Transfer<'_> {
         let description = [kvorum_node::COMPOSITE_PREFIX, words.as_bytes()].concat();
         let mut node = kvorum_node::Session::new();
         node.consistency = session.node.consistency;
-        let account = session.shared.memory.account(session.client.address());
         Transfer {
             request_id,
             description,
             shared: &session.shared,
-            execution: Execution::new(&session.shared, node, &account),
+            execution: Execution::new(&session.shared, node, session.client.account()),
         }
     }
 
@@ -92,6 +92,8 @@ impl Transfer<'_> {
                 Some(Reply::Integer(1) | Reply::Ok)
             ))));
         }
+        let shared = self.shared;
+        let _turn = shared.memory.turn_to_copy(self.size_of(from).await?).await;
         // In this mode the node completes `RESTORE` from the preceding replies.
         self.execution.session.transaction_mode = TransactionMode::Transfer;
         let restore = [&[b"RESTORE", to.1, b"0", b"", b"ABSTTL"], option].concat();
@@ -110,6 +112,21 @@ impl Transfer<'_> {
         }
         self.notify(if mode.moves { "move_to" } else { "copy_to" }, to);
         Ok(Reply::Integer(1))
+    }
+
+    /// Returns the approximate size of a value in bytes.
+    async fn size_of(&mut self, (namespace, key): DatabaseKey<'_>) -> Result<u64, ErrorReply> {
+        let words = [&b"MEMORY"[..], b"USAGE", key];
+        let args = Args::new(&words);
+        let request = [Request { namespace, spec: resolve(args)?, args }];
+        let (mut replies, _) =
+            self.shared.node.run(&mut self.execution, &request).await.map_err(read_failed)?;
+        match replies.pop() {
+            Some(Reply::Integer(bytes)) => Ok(bytes.unsigned_abs()),
+            Some(reply) if is_retryable(&reply) => reply.error().cloned().map_or(Ok(0), Err),
+            // The transaction reports any other error.
+            _ => Ok(0),
+        }
     }
 
     fn notify(&self, event: &'static str, (namespace, key): DatabaseKey<'_>) {
