@@ -1,9 +1,8 @@
 //! Streams: `XCLAIM` and `XAUTOCLAIM` give pending entries to another consumer.
 
 use super::entries::Stream;
-use super::group::{Group, Pending, no_group};
+use super::group::{Group, Pending, READ_TOGETHER, no_group};
 use super::id::StreamId;
-use super::pending::READ_TOGETHER;
 use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};

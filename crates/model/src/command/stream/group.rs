@@ -13,6 +13,9 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+/// The number of pending entries read per batch when some of them may be filtered out.
+pub(super) const READ_TOGETHER: usize = 256;
+
 const GROUPS: Space = Space(b'G');
 const CONSUMERS: Space = Space(b'C');
 const PENDING: Space = Space::PENDING;

@@ -2,7 +2,7 @@
 
 use super::change::ids;
 use super::entries::Stream;
-use super::group::{Group, Pending, no_group};
+use super::group::{Group, Pending, READ_TOGETHER, no_group};
 use super::id::StreamId;
 use super::range::count;
 use crate::args::Args;
@@ -10,9 +10,6 @@ use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::number::integer;
 use crate::reply::Reply;
-
-/// The number of pending entries read per batch when some of them may be filtered out.
-pub(super) const READ_TOGETHER: usize = 256;
 
 pub(super) fn xack<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let Some(mut stream) = Stream::open(context, args.at(1))? else { return Ok(Reply::Integer(0)) };

@@ -1,9 +1,8 @@
 //! What happens to the references of consumer groups when stream entries are removed.
 
 use super::entries::{EntrySelection, Stream};
-use super::group::Group;
+use super::group::{Group, READ_TOGETHER};
 use super::id::StreamId;
-use super::pending::READ_TOGETHER;
 use crate::context::Context;
 use crate::error::Stop;
 
