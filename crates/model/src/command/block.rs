@@ -32,10 +32,12 @@ const fn spec(name: &'static str, flags: Flags) -> CommandSpec {
         .available(Available::No)
 }
 
-/// The size of replies at which a block of pops ends. Their client did not ask for them to be atomic.
+/// The total size of replies after which the rest of a block of pops is left out. Unlike a `MULTI` block, such a
+/// block need not run as a whole.
 const POPS_REPLY_BYTES_MAX: u64 = 64 << 10;
 
-/// A block that can need more space, one that cannot, and one that only reads; then the first two for pops.
+/// The commands for `MULTI` blocks and for blocks of pops. Each kind has variants that tell whether the block
+/// writes, and whether it can need more space.
 static SPECS: [CommandSpec; 5] = [
     spec("|block", Flags::WRITE.with(Flags::DENYOOM)),
     spec("|block_no_growth", Flags::WRITE),

@@ -40,7 +40,7 @@ pub(crate) const REUSED_ID: &str = "ERR the request id was used for another comm
 /// The prefix of the idempotency keys that the server generates.
 pub const OWN_KEYS: &[u8] = b"kvorum:";
 
-/// The prefix of those that hold the replies of calls.
+/// The prefix of the idempotency keys whose records hold the replies of calls.
 pub(crate) const CALL_KEYS: &[u8] = b"kvorum:call";
 
 /// The idempotency record of a request.

@@ -103,7 +103,8 @@ impl Router<'_> {
 
     /// Returns the epoch that this node's replica follows, if that can save the leader a quorum round for `work`.
     fn confirmation<B>(&self, shard: ShardId, work: &Work<B>) -> Sender {
-        // These rely on a round that begins after the leader has closed a call or fixed a moment of its history.
+        // For these requests, the leader must be confirmed after it has closed the call or fixed the moment of
+        // its history. The follower's confirmation is older than that.
         let needs_round = matches!(work, Work::CloseCall(_) | Work::History(_));
         let is_wanted = !needs_round && Feature::GroupReads.is_in(self.node.inner.cluster_version());
         let confirmation = is_wanted.then(|| self.cluster.confirmation(shard)).flatten();

@@ -81,7 +81,7 @@ impl Node {
     ) -> Result<Vec<Reply>, FirstAttempt> {
         let ShortRoute { shard, leader, .. } = route;
         let tried = if can_share_call(session, requests) {
-            self.write_in_shared_call(cluster, (leader, shard), session, requests).await
+            self.write_in_shared_call(cluster, leader, shard, session, requests).await
         } else {
             self.send_alone(cluster, &route, session, requests).await
         };
@@ -100,7 +100,7 @@ impl Node {
         }
     }
 
-    /// Sends requests that are a call of their own if they write.
+    /// Sends the requests of one connection. If any of them writes, they form a call that no other connection shares.
     async fn send_alone(
         &self,
         cluster: &Arc<Cluster>,

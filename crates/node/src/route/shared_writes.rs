@@ -41,7 +41,8 @@ impl Node {
     pub(super) async fn write_in_shared_call(
         &self,
         cluster: &Cluster,
-        (leader, shard): (StoreId, ShardId),
+        leader: StoreId,
+        shard: ShardId,
         session: &mut Session,
         requests: &[Request<'_>],
     ) -> Result<ForwardReply, RetryReason> {

@@ -98,7 +98,7 @@ impl Pop {
         }
         let words: Vec<&[u8]> = self.command.words.iter().map(Bytes::as_ref).collect();
         let (spec, args) = (self.command.spec, Args::new(&words));
-        // A block repeats one pop.
+        // All commands of a guarded block are the same pop, so any of them tells how to undo each reply.
         let repeated = if spec.is_block() { commands_of_block(args)?.pop() } else { None };
         let (spec, args) = repeated.map_or((spec, args), |(spec, _, args)| (spec, args));
         if !BlockingCall::can_undo(spec) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The pause before another attempt, for a cluster that has no majority yet or whose upgrade is not finalized.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Creates all of them.
+/// Creates the configured databases that do not exist yet.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let numbers = STRONG_NAMESPACES..shared.settings().databases;
     while let Err(error) = shared.node.namespaces().add_databases(numbers.clone()).await {
@@ -18,7 +18,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Creates the database `name` if it is one of them, for a client that asks before [`run`] has got there.
+/// Creates the database `name` if it is configured, for a client that selects it before [`run`] has created it.
 pub(crate) async fn create_early(shared: &Shared, name: &[u8]) -> Result<(), ErrorReply> {
     let number = parse_i64(name).and_then(|number| u16::try_from(number).ok());
     let Some(number) = number.filter(|number| *number < shared.settings().databases) else { return Ok(()) };

@@ -1,13 +1,13 @@
-//! Limits the values that are being copied between databases. The node holds several copies of each, which belong to no
-//! connection.
+//! Limits the values that are being copied between databases. The node holds each value in memory several
+//! times while it copies it, and that memory is not charged to a connection.
 
 use super::Memory;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Values are counted in whole units of this size, so smaller ones never wait.
+/// The size of a value that one permit stands for. Sizes are rounded down, so smaller values never wait.
 const UNIT_BYTES: u64 = 64 << 10;
 
-/// The units that may be copied at a time. A larger value is copied alone.
+/// The number of permits. A value that would need more takes all of them, and is therefore copied alone.
 const UNITS_MAX: u16 = 64;
 
 /// Returns the permits for [`Memory::turn_to_copy`].

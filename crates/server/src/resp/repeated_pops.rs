@@ -51,7 +51,7 @@ impl Pipeline {
                 let text = format!("UNKNOWN {} may have been executed, or may still be", request.spec.name);
                 vec![Reply::Error(ErrorReply::new(text)); count]
             }
-            // The first pop gets an error of its own if it fails without the others too.
+            // The block was refused and has had no effect. The caller executes the first pop alone.
             _ => return Ok(false),
         };
         replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));

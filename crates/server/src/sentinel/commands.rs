@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 /// value.
 const DOWN_AFTER_MS: &str = "1000";
 
-/// The code of the error of a node that does not know the current primaries.
+/// The error code with which a node reports that it does not know the current primaries.
 pub(super) const NO_QUORUM: &str = "NOQUORUM";
 
 const HELP: [&str; 8] = [

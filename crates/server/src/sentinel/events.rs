@@ -13,8 +13,8 @@ use tokio::sync::broadcast;
 
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// How long the events of a failover follow the replies that have waited for it. ioredis 5 ends for good if it gets
-/// `+switch-master` while it is still connecting.
+/// The delay between the replies that name a new primary and the events that announce it. ioredis 5 never
+/// reconnects if it gets `+switch-master` while it is still connecting.
 const AFTER_REPLIES: Duration = Duration::from_millis(250);
 
 /// How long a node may be cut off from the majority before it closes the connections of its clients.

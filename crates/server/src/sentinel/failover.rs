@@ -21,7 +21,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 pub(crate) struct Failover {
     /// The time since which some primary has been disconnected from this node, if one is.
     lost_since: Mutex<Option<Instant>>,
-    /// The last time at which one was.
+    /// The last time at which some primary was disconnected from this node.
     last_lost_at: Mutex<Option<Instant>>,
     /// The namespaces for which this node has named itself in place of the primary, and has not revoked that.
     stood_in_for: Mutex<BTreeSet<String>>,

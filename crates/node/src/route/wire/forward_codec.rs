@@ -45,11 +45,11 @@ pub(crate) struct ForwardRequest {
     pub(crate) work: Work<Bytes>,
 }
 
-/// What the gateway node says about an attempt.
+/// The information that the gateway node sends to the leader with one attempt at a request.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Sender {
     Plain,
-    /// The attempt writes, and is this call.
+    /// The attempt writes, and has this identity as a call.
     Calls(Call),
     /// The attempt reads, and the replica of the gateway node followed this epoch when it was sent.
     Follows(Epoch),

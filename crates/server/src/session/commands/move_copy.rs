@@ -86,7 +86,7 @@ impl Transfer<'_> {
         let option: &[&[u8]] = if mode.replaces { &[b"REPLACE"] } else { &[] };
         if from.0 == to.0 {
             let replies = self.transaction(&[(to.0, &[&[b"COPY", from.1, to.1], option].concat())]).await?;
-            // An attempt under release 0.3.0 has stored `OK`.
+            // A retry can find an idempotency record of release 0.3.0, whose reply is `OK` instead of 1.
             return Ok(Reply::Integer(i64::from(matches!(
                 replies.first(),
                 Some(Reply::Integer(1) | Reply::Ok)
