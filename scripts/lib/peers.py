@@ -37,9 +37,11 @@ class Server:
         self.name, self.port, self.data = name, free_ports(1)[0], os.path.join(folder, name)
         os.mkdir(self.data)
         port, self.resp = str(self.port), f"127.0.0.1:{self.port}"
+        with_aof = ["--port", port, "--bind", "127.0.0.1", "--dir", self.data, "--save", "", "--appendonly", "yes", "--appendfsync", "everysec"]
         words = {
             "kvorum": lambda: [program(), "serve", "--data", f"{self.data}/data", "--resp", f"127.0.0.1:{port}", "--http", "127.0.0.1:0", "--durability", "written"],
-            "redis": lambda: ["redis-server", "--port", port, "--bind", "127.0.0.1", "--dir", self.data, "--save", "", "--appendonly", "yes", "--appendfsync", "everysec"],
+            "redis": lambda: ["redis-server", *with_aof],
+            "valkey": lambda: ["valkey-server", *with_aof],
             # The default configuration: the log is written for each command, and the operating system syncs
             # it.
             "kvrocks": lambda: ["kvrocks", "--port", port, "--bind", "127.0.0.1", "--dir", self.data, "--log-dir", self.data, "--pidfile", f"{self.data}/pid"],
@@ -97,7 +99,8 @@ class Server:
     def cpu_us(self) -> float:
         with open(f"/proc/{self.process.pid}/stat") as stat:
             fields = stat.read().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) * 1e6 / os.sysconf("SC_CLK_TCK")
+        # Fields 13 and 14 are the time of child processes, such as the one in which Redis rewrites its AOF.
+        return sum(map(int, fields[11:15])) * 1e6 / os.sysconf("SC_CLK_TCK")
 
     def measure(self, command: str, pipeline: int, count: int, keys: int) -> tuple[float, float]:
         """Returns the operations per second and the CPU µs per operation. `keys` is the range of the

@@ -47,6 +47,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("kvorum-transport", &["kvorum-sync"]),
     ("kvorum-catalog", &["kvorum-sync", "kvorum-engine", "kvorum-model"]),
+    ("kvorum-load", &[]),
     ("kvorum-sim", &["kvorum-control", "kvorum-replica", "kvorum-sync", "kvorum-engine"]),
     ("kvorum-script", &["kvorum-model"]),
     ("kvorum-engine", &[]),

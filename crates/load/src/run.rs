@@ -1,0 +1,221 @@
+//! Drives all clients from one thread, and records their latencies.
+
+use crate::connection::{Awaited, Connection};
+use crate::resp::{encode, reply_length};
+use crate::workload::Workload;
+use hdrhistogram::Histogram;
+use mio::{Events, Interest, Poll, Token, Waker};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant, SystemTime};
+
+const TIMER: Token = Token(usize::MAX);
+/// At a fixed rate, commands become due at this interval. A timeout of the poll could not be shorter than a millisecond.
+const TICK: Duration = Duration::from_micros(200);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of steps of the initial data that a client sends at once.
+const FILL_PIPELINE: usize = 32;
+
+/// When clients send their commands.
+#[derive(Clone, Copy)]
+pub(crate) enum Pace {
+    /// Each client sends this many commands whenever it has all replies.
+    Pipeline(usize),
+    /// All clients together send this many commands per second.
+    Rate(f64),
+}
+
+/// The result of a run.
+pub(crate) struct Tally {
+    begun: Instant,
+    latencies_us: Histogram<u64>,
+    misses: usize,
+}
+
+impl Tally {
+    pub(crate) fn json(&self) -> String {
+        let Tally { begun, latencies_us, misses } = self;
+        let (commands, seconds) = (latencies_us.len(), begun.elapsed().as_secs_f64());
+        let [p50, p99, p999, max] =
+            [0.5, 0.99, 0.999, 1.0].map(|quantile| latencies_us.value_at_quantile(quantile) as f64 / 1e3);
+        format!(
+            r#"{{"commands":{commands},"seconds":{seconds},"misses":{misses},"p50":{p50},"p99":{p99},"p999":{p999},"max":{max}}}"#
+        )
+    }
+}
+
+pub(crate) struct Run {
+    poll: Poll,
+    events: Events,
+    connections: Vec<Connection>,
+    buffer: Vec<u8>,
+    workload: Workload,
+    tally: Tally,
+}
+
+impl Run {
+    pub(crate) fn connect(
+        addresses: &[SocketAddr],
+        clients: usize,
+        mut workload: Workload,
+    ) -> io::Result<Run> {
+        let (poll, mut connections) = (Poll::new()?, Vec::new());
+        for (index, address) in addresses.iter().cycle().take(clients.max(1)).enumerate() {
+            let mut socket = TcpStream::connect(address)?;
+            workload.digest = load_script(&mut socket, workload.script())?;
+            let mut connection = Connection::new(socket)?;
+            poll.registry().register(
+                &mut connection.socket,
+                Token(index),
+                Interest::READABLE | Interest::WRITABLE,
+            )?;
+            connections.push(connection);
+        }
+        let latencies_us = Histogram::new(3).map_err(io::Error::other)?;
+        let tally = Tally { begun: Instant::now(), latencies_us, misses: 0 };
+        Ok(Run {
+            poll,
+            events: Events::with_capacity(1024),
+            connections,
+            buffer: vec![0; 256 << 10],
+            workload,
+            tally,
+        })
+    }
+
+    /// Writes the initial data.
+    pub(crate) fn fill(mut self) -> io::Result<Tally> {
+        let mut steps = 0..self.workload.fill_steps();
+        self.in_closed_loop(|workload, connection, due| {
+            while connection.awaited.is_empty() && !steps.is_empty() {
+                let next = steps.by_ref().take(FILL_PIPELINE);
+                let commands = next.map(|step| workload.fill(step, &mut connection.output)).sum();
+                connection.awaited.extend((0..commands).map(|_: usize| Awaited { due, cached_key: None }));
+            }
+        })?;
+        Ok(self.tally)
+    }
+
+    pub(crate) fn measure(mut self, pace: Pace, duration: Duration) -> io::Result<Tally> {
+        let (begun, mut misses) = (self.tally.begun, 0);
+        let begun_ms = SystemTime::UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_millis() as u64;
+        let mut add_command = |workload: &mut Workload, connection: &mut Connection, due: Instant| {
+            let cached_key = match connection.missing_keys.pop() {
+                Some(key) => {
+                    workload.set(key, &mut connection.output);
+                    misses += 1;
+                    None
+                }
+                None => workload.next(begun_ms + (due - begun).as_millis() as u64, &mut connection.output),
+            };
+            connection.awaited.push_back(Awaited { due, cached_key });
+        };
+        match pace {
+            Pace::Pipeline(depth) => self.in_closed_loop(|workload, connection, now| {
+                let commands = if now < begun + duration { depth } else { 0 };
+                (0..commands).for_each(|_| add_command(workload, connection, now));
+            })?,
+            Pace::Rate(rate) => self.in_open_loop(rate, duration, add_command)?,
+        }
+        Ok(Tally { misses, ..self.tally })
+    }
+
+    /// Calls `refill` for each client that has all its replies, until that adds no more commands.
+    fn in_closed_loop(
+        &mut self,
+        mut refill: impl FnMut(&mut Workload, &mut Connection, Instant),
+    ) -> io::Result<()> {
+        let mut refill = |workload: &mut Workload, connection: &mut Connection, now| {
+            if connection.awaited.is_empty() {
+                refill(workload, connection, now);
+            }
+        };
+        for connection in &mut self.connections {
+            refill(&mut self.workload, connection, Instant::now());
+            connection.send()?;
+        }
+        while self.is_waiting() {
+            self.handle_events(&mut refill)?;
+        }
+        Ok(())
+    }
+
+    fn in_open_loop(
+        &mut self,
+        rate: f64,
+        duration: Duration,
+        mut add_command: impl FnMut(&mut Workload, &mut Connection, Instant),
+    ) -> io::Result<()> {
+        let (begun, timer) = (self.tally.begun, Waker::new(self.poll.registry(), TIMER)?);
+        // The thread ends with the process.
+        std::thread::spawn(move || {
+            for tick in (1..).take_while(|_| timer.wake().is_ok()) {
+                std::thread::sleep((begun + TICK * tick).saturating_duration_since(Instant::now()));
+            }
+        });
+        let (mut tick, mut sent) = (0, 0);
+        while TICK * tick < duration || self.is_waiting() {
+            while TICK * tick < duration && TICK * tick <= begun.elapsed() {
+                let total = ((TICK * tick).as_secs_f64() * rate) as usize;
+                for index in std::mem::replace(&mut sent, total)..total {
+                    let clients = self.connections.len();
+                    add_command(
+                        &mut self.workload,
+                        &mut self.connections[index % clients],
+                        begun + TICK * tick,
+                    );
+                }
+                tick += 1;
+            }
+            self.connections.iter_mut().try_for_each(Connection::send)?;
+            self.handle_events(&mut |_, _, _| {})?;
+            if begun.elapsed() > duration + REPLY_TIMEOUT {
+                return Err(io::Error::other("the server does not keep up with the rate"));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.connections.iter().any(|connection| !connection.awaited.is_empty())
+    }
+
+    /// Waits for replies, and calls `after_replies` for each client that has received some.
+    fn handle_events(
+        &mut self,
+        after_replies: &mut impl FnMut(&mut Workload, &mut Connection, Instant),
+    ) -> io::Result<()> {
+        self.poll.poll(&mut self.events, Some(REPLY_TIMEOUT))?;
+        if self.events.is_empty() {
+            return Err(io::Error::other("the server does not reply"));
+        }
+        for event in &self.events {
+            let Some(connection) = self.connections.get_mut(event.token().0) else { continue };
+            if event.is_readable() {
+                let now = Instant::now();
+                let latencies_us = &mut self.tally.latencies_us;
+                connection.receive(&mut self.buffer, |awaited| {
+                    *latencies_us += (now - awaited.due).as_micros() as u64;
+                })?;
+                after_replies(&mut self.workload, connection, now);
+            }
+            connection.send()?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the digest of the script.
+fn load_script(socket: &mut TcpStream, script: &str) -> io::Result<Vec<u8>> {
+    let (mut command, mut reply) = (Vec::new(), Vec::new());
+    encode(&mut command, &[b"SCRIPT", b"LOAD", script.as_bytes()]);
+    socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    socket.write_all(&command)?;
+    while reply_length(&reply).is_none() {
+        let mut byte = [0];
+        socket.read_exact(&mut byte)?;
+        reply.extend(byte);
+    }
+    let digest = reply.strip_prefix(b"$40\r\n").map(|digest| digest.trim_ascii().to_vec());
+    digest.ok_or_else(|| io::Error::other(format!("SCRIPT LOAD: {}", reply.escape_ascii())))
+}
