@@ -48,7 +48,14 @@ impl Workers {
 }
 
 fn keep_log(shared: &Shared) {
-    while shared.signals.pause(LOG_TURN) {
+    let now = || shared.parts.clock.monotonic();
+    let mut last_turn = now();
+    while let Some(is_requested) = shared.signals.await_log(LOG_TURN) {
+        if is_requested && now() < last_turn + LOG_TURN {
+            shared.log.catch_up();
+            continue;
+        }
+        last_turn = now();
         check_disk_space(shared);
         shared.log.maintain();
         shared.fit_rows();

@@ -84,6 +84,12 @@ pub enum Mutation {
     ReplayForgets,
     /// The thread that wrote a commit group does not wake a waiter to write the next group.
     NoLeaderNominated,
+    /// A sync of the log begins while another is running.
+    SyncsOverlap,
+    /// The log switches to the next segment, and so syncs the current one, while another sync is running.
+    SwitchDuringSync,
+    /// Groups that were written during a sync of the log count as synced by it.
+    SyncCoversLaterWrites,
     /// A row cache entry stays valid after its key was written.
     RowOutlivesWrite,
     /// Row cache entries stay valid after a clear of their tree.

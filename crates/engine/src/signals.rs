@@ -1,4 +1,4 @@
-//! Signals that wake the background threads when a flush or compaction is needed or the store closes.
+//! Signals that wake the background threads when a sync, flush or compaction is needed or the store closes.
 
 use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
@@ -8,16 +8,24 @@ use std::time::Duration;
 pub(crate) struct Signals {
     wanted: Mutex<Wanted>,
     changed: Condvar,
+    /// Wakes only the thread that maintains the log, which is needed much more often than the others.
+    log_changed: Condvar,
 }
 
 #[derive(Default)]
 struct Wanted {
+    log: bool,
     flush: bool,
     compact: bool,
     stop: bool,
 }
 
 impl Signals {
+    pub(crate) fn log_wanted(&self) {
+        self.wanted.lock().log = true;
+        self.log_changed.notify_all();
+    }
+
     pub(crate) fn flush_wanted(&self) {
         let mut wanted = self.wanted.lock();
         if !wanted.flush {
@@ -37,6 +45,7 @@ impl Signals {
     pub(crate) fn stop(&self) {
         self.wanted.lock().stop = true;
         self.changed.notify_all();
+        self.log_changed.notify_all();
     }
 
     /// Sleeps for `time`. Returns `false` early if the store closes.
@@ -44,6 +53,14 @@ impl Signals {
         let mut wanted = self.wanted.lock();
         let _ = self.changed.wait_while_for(&mut wanted, |wanted| !wanted.stop, time);
         !wanted.stop
+    }
+
+    /// Waits until the log needs a sync or a segment, or `time` has passed. Returns whether it needs one, or
+    /// `None` if the store closes.
+    pub(crate) fn await_log(&self, time: Duration) -> Option<bool> {
+        let mut wanted = self.wanted.lock();
+        let _ = self.log_changed.wait_while_for(&mut wanted, |wanted| !wanted.stop && !wanted.log, time);
+        (!wanted.stop).then(|| std::mem::take(&mut wanted.log))
     }
 
     /// Waits until a flush is requested or `time` has passed. Returns `false` if the store closes.

@@ -137,7 +137,13 @@ impl Store {
 
     /// Writes and syncs a pending commit group on this thread. Returns whether there was one.
     pub fn lead(&self) -> bool {
-        self.shared.log.lead()
+        self.lead_to(Durability::Synced)
+    }
+
+    /// Like [`Store::lead`], but syncs only if `durability` is `Synced`. This is for a caller that is about to wait
+    /// for that durability.
+    pub fn lead_to(&self, durability: Durability) -> bool {
+        self.shared.log.lead(durability)
     }
 
     /// Takes a snapshot of the whole store.

@@ -44,7 +44,7 @@ pub(crate) struct Shared {
     pub(crate) stall: Stall,
     /// Limits the I/O of flushes and compactions.
     pub(crate) rate_limiter: RateLimiter,
-    pub(crate) signals: Signals,
+    pub(crate) signals: Arc<Signals>,
     pub(crate) counters: Counters,
     /// The row cache.
     pub(crate) rows: Option<Rows>,
@@ -101,6 +101,8 @@ impl Shared {
         let stall = Stall::new(&settings);
         let rate_limiter = RateLimiter::new(settings.background_bytes_per_second);
         let rows = Rows::new(settings.rows_bytes(), &files.cache);
+        let signals = Arc::default();
+        log.report_to(&signals);
         Shared {
             path,
             settings,
@@ -114,7 +116,7 @@ impl Shared {
             snapshots: Arc::default(),
             stall,
             rate_limiter,
-            signals: Signals::default(),
+            signals,
             counters: Counters::default(),
             rows,
             warming: Warming::default(),

@@ -64,7 +64,7 @@ impl Commit {
                     return result;
                 }
                 PollOutcome::Lead => {
-                    self.log.lead();
+                    self.log.lead(self.durability);
                 }
                 PollOutcome::Wait => thread::park(),
             }
@@ -90,7 +90,7 @@ impl Future for Commit {
                 }
                 PollOutcome::Lead if this.gave_way => {
                     this.gave_way = false;
-                    this.log.lead();
+                    this.log.lead(this.durability);
                 }
                 PollOutcome::Lead => {
                     this.gave_way = true;

@@ -1,13 +1,15 @@
 //! Group commit as a state machine without I/O. It buffers records, forms the next group, and decides which
 //! waiters are done once a group is written.
 //!
-//! [`Log`](super::Log) protects it with one briefly held lock. The thread that gets a [`Work`] from it is the
-//! leader until it returns the work.
+//! [`Log`](super::Log) protects it with one briefly held lock.
+
+mod leading;
+
+pub(super) use leading::{GroupWrite, LogSync, Work};
 
 use super::format::{self, GROUP_HEADER_BYTES, HEADER_BYTES, RECORD_HEADER_BYTES};
 use super::waiters::{Ticket, Waiters};
 use crate::error::{Error, Result};
-use crate::mutations::{Mutation, is_mutated};
 use crate::types::{Durability, Sequence};
 use std::sync::Arc;
 use std::task::Waker;
@@ -22,9 +24,6 @@ const SHORT_PART: u64 = 8;
 /// The maximum size of a group, whose length must fit into 32 bits.
 pub(super) const GROUP_BYTES_MAX: usize = u32::MAX as usize - 4096;
 
-/// The maximum capacity that a buffer keeps for the next group. Any excess is freed after a large group.
-const SPARE_BYTES_MAX: usize = 4 << 20;
-
 /// The state of the log that its lock protects.
 #[derive(Debug)]
 pub(super) struct Core {
@@ -38,12 +37,17 @@ pub(super) struct Core {
     written: Sequence,
     synced: Sequence,
     acknowledged: Sequence,
-    /// The highest sequences that a caller needs to be written and synced, respectively.
+    /// The highest sequences that a caller needs to be only written, and to be synced.
     write_wanted: Sequence,
     sync_wanted: Sequence,
     /// The last sequence in the forming group that requested only `Written` durability.
     content_with_written: Sequence,
-    leading: bool,
+    /// Whether a thread is writing a group.
+    is_writing: bool,
+    /// Whether a thread is syncing a segment, or will do so once it has written its group.
+    is_syncing: bool,
+    /// The size of the groups that were taken since the last sync began.
+    unsynced_bytes: u64,
     /// The free bytes in the current segment, or 0 before the first segment.
     room_bytes: u64,
     /// The size of the prepared segment, or 0 if there is none. On a nearly full disk it is smaller than
@@ -78,32 +82,13 @@ pub(super) struct Limits {
     pub(super) buffer_bytes_max: usize,
 }
 
-/// The log I/O that the leader of a group commit must perform.
-#[derive(Debug)]
-pub(super) struct Work {
-    /// The group, with its header still to be filled in. Empty if only a sync is needed.
-    pub(super) group: Vec<u8>,
-    /// The group's first sequence.
-    pub(super) first: Sequence,
-    /// The last written sequence once this work is done.
-    pub(super) last: Sequence,
-    /// The sequence up to which the log is already durable.
-    pub(super) durable_seq: Sequence,
-    /// Whether to switch to the prepared segment before writing.
-    pub(super) switch: bool,
-    /// Whether to sync after writing.
-    pub(super) sync: bool,
-    content_with_written: Sequence,
-    marker: bool,
-}
-
 /// The result of polling the log for a commit.
 pub(super) enum PollOutcome {
     /// The wait is over.
     Done(Result<()>),
-    /// No thread is writing a commit group, so the caller must write the next one.
+    /// The caller must write or sync the log itself.
     Lead,
-    /// Another thread is writing a commit group; the caller's waker is registered.
+    /// Another thread is writing or syncing; the caller's waker is registered.
     Wait,
 }
 
@@ -131,7 +116,9 @@ impl Core {
             write_wanted: last,
             sync_wanted: last,
             content_with_written: 0,
-            leading: false,
+            is_writing: false,
+            is_syncing: false,
+            unsynced_bytes: 0,
             room_bytes: 0,
             ready_bytes: 0,
             made_bytes: 0,
@@ -241,11 +228,10 @@ impl Core {
     /// Records that a caller is waiting for `sequence` to reach `durability`.
     pub(super) fn want(&mut self, sequence: Sequence, durability: Durability) {
         debug_assert!(sequence < self.next, "sequence {sequence} has not been assigned yet");
-        if durability >= Durability::Written {
-            self.write_wanted = self.write_wanted.max(sequence);
-        }
-        if durability >= Durability::Synced {
-            self.sync_wanted = self.sync_wanted.max(sequence);
+        match durability {
+            Durability::Buffered => {}
+            Durability::Written => self.write_wanted = self.write_wanted.max(sequence),
+            Durability::Synced => self.sync_wanted = self.sync_wanted.max(sequence),
         }
     }
 
@@ -295,7 +281,7 @@ impl Core {
             return PollOutcome::Done(result);
         }
         self.want(sequence, durability);
-        if self.leader_missing() {
+        if self.needs_leader(durability) {
             return PollOutcome::Lead;
         }
         match *ticket {
@@ -310,121 +296,6 @@ impl Core {
     pub(super) fn forget(&mut self, ticket: Ticket, wakers: &mut Vec<Waker>) {
         self.waiters.remove(ticket);
         self.nominate(wakers);
-    }
-
-    /// Returns whether a caller is waiting for a write or sync of the log, but no thread is leading a group
-    /// commit.
-    fn leader_missing(&self) -> bool {
-        !self.leading && self.poisoned.is_none() && self.wanted()
-    }
-
-    fn wanted(&self) -> bool {
-        self.write_wanted > self.written || self.sync_wanted > self.synced
-    }
-
-    /// Makes the calling thread the leader of the next group commit and returns its I/O, if a write or sync
-    /// is needed and no other thread leads.
-    pub(super) fn begin(&mut self) -> Option<Work> {
-        if !self.leader_missing() {
-            return None;
-        }
-        Some(self.take_work(self.sync_wanted > self.synced))
-    }
-
-    /// Like [`Core::begin`], but for a marker: a group without records that records on disk that the previous
-    /// group is durable. Requires that everything is synced.
-    pub(super) fn begin_marker(&mut self) -> Option<Work> {
-        let all_synced = self.synced == self.last();
-        let fits = self.room_bytes >= GROUP_HEADER_BYTES as u64 || self.ready_bytes > 0;
-        if self.leading || self.poisoned.is_some() || !self.marker_due || !all_synced || !fits {
-            return None;
-        }
-        let mut work = self.take_work(true);
-        work.marker = true;
-        if work.group.is_empty() {
-            work.group.resize(GROUP_HEADER_BYTES, 0);
-            self.index(&mut work);
-        }
-        Some(work)
-    }
-
-    fn take_work(&mut self, sync: bool) -> Work {
-        self.leading = true;
-        let mut work = Work {
-            group: Vec::new(),
-            first: self.written + 1,
-            last: self.last(),
-            durable_seq: self.synced,
-            switch: false,
-            sync,
-            content_with_written: self.content_with_written,
-            marker: false,
-        };
-        if self.forming.len() > GROUP_HEADER_BYTES {
-            work.group = std::mem::replace(&mut self.forming, std::mem::take(&mut self.spare));
-            self.forming.resize(GROUP_HEADER_BYTES, 0);
-            self.index(&mut work);
-        }
-        work
-    }
-
-    /// Chooses the segment for the group and reserves its space there.
-    fn index(&mut self, work: &mut Work) {
-        let bytes = format::aligned(work.group.len() as u64);
-        if bytes > self.room_bytes {
-            work.switch = true;
-            self.room_bytes = std::mem::take(&mut self.ready_bytes).saturating_sub(HEADER_BYTES as u64);
-        }
-        self.room_bytes -= bytes;
-    }
-
-    /// Records the result of a group commit's I/O. Fills `wakers` with all callers whose wait is over, and
-    /// with the caller that must lead the next group commit.
-    pub(super) fn finish(&mut self, work: Work, result: Result<()>, wakers: &mut Vec<Waker>) {
-        self.leading = false;
-        if let Err(error) = result {
-            self.poison(&error.to_string(), wakers);
-        }
-        if self.poisoned.is_some() {
-            // The log has failed, and all waiters have received the error. The written and synced sequences
-            // must not advance.
-            return;
-        }
-        self.written = work.last;
-        self.marker_due = !work.marker && (self.marker_due || !work.group.is_empty() || work.sync);
-        self.acknowledged = self.acknowledged.max(work.content_with_written);
-        if work.switch {
-            self.synced = self.synced.max(work.first - 1);
-        }
-        if work.sync {
-            self.synced = work.last;
-        }
-        self.acknowledged = self.acknowledged.max(self.synced);
-        self.spare = work.group;
-        self.spare.clear();
-        self.spare.shrink_to(SPARE_BYTES_MAX);
-        let (written, synced, acknowledged) = (self.written, self.synced, &mut self.acknowledged);
-        let done = |sequence: Sequence, durability| {
-            let done = match durability {
-                Durability::Buffered => true,
-                Durability::Written => sequence <= written,
-                Durability::Synced => sequence <= synced,
-            };
-            if done {
-                *acknowledged = sequence.max(*acknowledged);
-            }
-            done
-        };
-        self.waiters.take_done(done, wakers);
-        self.nominate(wakers);
-    }
-
-    /// Wakes one waiting caller to lead the next group commit, if a write or sync is needed and no thread
-    /// leads.
-    fn nominate(&self, wakers: &mut Vec<Waker>) {
-        if self.leader_missing() && !is_mutated(Mutation::NoLeaderNominated) {
-            wakers.extend(self.waiters.any_waiting().cloned());
-        }
     }
 
     /// Marks the log's state on disk as unknown. Nothing more is written, and all callers get the error.

@@ -6,8 +6,10 @@ use crate::error::{Error, Result};
 use crate::fs::sim::{Dice, Fault, Operation, SimFs};
 use crate::options::WalRetention;
 use crate::types::{Durability, Sequence};
+use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 const LIVES: usize = 6;
 
@@ -71,7 +73,7 @@ impl World {
         Ok(log)
     }
 
-    fn step(&mut self, log: &Arc<Log>, dice: &mut Dice) {
+    fn step(&mut self, fs: &SimFs, log: &Arc<Log>, dice: &mut Dice) {
         match dice.below(20) {
             0 => log.maintain(),
             1 => log.rotate(),
@@ -82,8 +84,9 @@ impl World {
                 let _ = log.release_below(watermark);
             }
             3 => {
-                log.lead();
+                log.lead(Durability::Synced);
             }
+            4 | 5 => self.sync_slowly(fs, log, dice),
             _ => self.push(log, dice),
         }
         self.written = self.written.max(log.written());
@@ -91,21 +94,40 @@ impl World {
         assert!(log.synced() <= log.written());
     }
 
-    fn push(&mut self, log: &Arc<Log>, dice: &mut Dice) {
+    /// Syncs in the background, while other callers push records and try to lead.
+    fn sync_slowly(&mut self, fs: &SimFs, log: &Arc<Log>, dice: &mut Dice) {
+        let world = Arc::new(Mutex::new(std::mem::take(self)));
+        let (shared, same_log, mut dice) = (Arc::clone(&world), Arc::clone(log), Dice::new(dice.next_u64()));
+        fs.slow_sync(".wal", Duration::ZERO, move || {
+            for _ in 0..dice.below(8) {
+                let durability = [Durability::Written, Durability::Synced][dice.index(2)];
+                let _ = shared.lock().push_record(&same_log, durability, &mut dice);
+                same_log.lead(durability);
+            }
+        });
+        log.catch_up();
+        fs.withdraw_slow_sync();
+        *self = std::mem::take(&mut world.lock());
+    }
+
+    /// Pushes a record and returns its last sequence.
+    fn push_record(&mut self, log: &Log, durability: Durability, dice: &mut Dice) -> Result<Sequence> {
         self.serial += 1;
         let mut record = self.serial.to_le_bytes().to_vec();
         let length = if dice.one_in(10) { 3000 } else { 200 };
         record.resize(8 + dice.index(length), self.serial as u8);
-        let durability = [Durability::Buffered, Durability::Written, Durability::Synced][dice.index(3)];
         let operations = 1 + dice.below(5);
-        match log.push(&record, operations, durability) {
-            Ok(first) => {
-                let last = first + operations - 1;
-                assert_eq!(
-                    first,
-                    self.given.last().map_or(self.synced.max(self.written), |given| given.last) + 1
-                );
-                self.given.push(PushedRecord { first, last, record });
+        let first = log.push(&record, operations, durability)?;
+        let last = first + operations - 1;
+        assert_eq!(first, self.given.last().map_or(self.synced.max(self.written), |given| given.last) + 1);
+        self.given.push(PushedRecord { first, last, record });
+        Ok(last)
+    }
+
+    fn push(&mut self, log: &Arc<Log>, dice: &mut Dice) {
+        let durability = [Durability::Buffered, Durability::Written, Durability::Synced][dice.index(3)];
+        match self.push_record(log, durability, dice) {
+            Ok(last) => {
                 if dice.coin() && log.commit(last, durability).wait().is_ok() {
                     match durability {
                         Durability::Buffered => {}
@@ -116,7 +138,7 @@ impl World {
                 }
             }
             Err(Error::Busy { .. }) => {
-                log.lead();
+                log.lead(Durability::Synced);
                 log.maintain();
             }
             Err(Error::Poisoned { .. } | Error::DiskFull { .. } | Error::Io { .. }) => log.maintain(),
@@ -146,7 +168,7 @@ fn run(seed: u64) {
         match world.open(&fs, retention, promised) {
             Ok(log) => {
                 for _ in 0..dice.below(80) {
-                    world.step(&log, &mut dice);
+                    world.step(&fs, &log, &mut dice);
                 }
                 if dice.one_in(3) {
                     let _ = log.close();
@@ -183,6 +205,9 @@ fn mutations_are_caught() {
         Mutation::DurabilityOverstated,
         Mutation::ReplayedNotMadeDurable,
         Mutation::SegmentFolderNotSynced,
+        Mutation::SyncsOverlap,
+        Mutation::SwitchDuringSync,
+        Mutation::SyncCoversLaterWrites,
     ];
     let caught = bugs.map(|bug| {
         mutate(Some(bug));
@@ -199,4 +224,20 @@ fn durability_guarantees_hold_across_crashes() {
         let result = std::panic::catch_unwind(|| run(seed));
         assert!(result.is_ok(), "failed at SEED={seed}");
     }
+}
+
+// Regression test: the background thread led a group commit in order to sync, so all writes waited for that sync.
+#[test]
+fn a_written_commit_does_not_wait_for_a_sync() {
+    let fs = SimFs::new(1);
+    let log = World::default().open(&fs, WalRetention::Freed, 0).unwrap();
+    let write = |log: &Arc<Log>| {
+        let last = log.push(b"record", 1, Durability::Written).unwrap();
+        assert!(log.lead(Durability::Written) && log.written() == last && log.synced() < last);
+    };
+    write(&log);
+    let same_log = Arc::clone(&log);
+    fs.slow_sync(".wal", Duration::ZERO, move || write(&same_log));
+    log.commit(1, Durability::Synced).wait().unwrap();
+    assert_eq!((log.written(), log.synced()), (2, 1));
 }

@@ -1,7 +1,9 @@
 //! The log, which combines the [`Core`] state machine, under a briefly held lock, with the segment writer.
 
+mod leading;
+
 use super::commit::Commit;
-use super::core::{Core, GROUP_BYTES_MAX, Limits, PollOutcome, Work};
+use super::core::{Core, GROUP_BYTES_MAX, Limits, PollOutcome};
 use super::format::{self, HEADER_BYTES};
 use super::recovery::UnreplayedLog;
 use super::segments::{self, Prepared};
@@ -12,12 +14,13 @@ use crate::fs::Fs;
 use crate::make_dir::make_dir;
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::WalRetention;
+use crate::signals::Signals;
 use crate::types::{Durability, Sequence};
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 /// The lock file that keeps a second store from using the log directory.
@@ -79,6 +82,10 @@ pub(crate) struct Log {
     segment_bytes: u64,
     reserve_bytes: u64,
     core: Mutex<Core>,
+    /// Notified when a write or sync has finished.
+    finished: Condvar,
+    /// Wakes the thread that calls [`Log::maintain`].
+    signals: OnceLock<Arc<Signals>>,
     writer: Mutex<Writer>,
     /// The preallocated segments, which are added here before `core` learns of them. There may be one that is
     /// assigned to the current commit leader, and the next one.
@@ -130,6 +137,8 @@ impl Log {
             retention: settings.retention,
             segment_bytes: limits.segment_bytes,
             core: Mutex::new(Core::new(limits, last + 1)),
+            finished: Condvar::new(),
+            signals: OnceLock::new(),
             writer: Mutex::new(Writer::new(fs.clone(), previous)),
             ready: Mutex::default(),
             reserve_bytes: settings.reserve_bytes,
@@ -205,22 +214,6 @@ impl Log {
         }
     }
 
-    fn make_room(&self) {
-        {
-            let mut core = self.core.lock();
-            let last = core.last();
-            core.want(last, Durability::Written);
-        }
-        if !self.lead() {
-            // Another thread is leading a group commit. Wait until it has written its group and freed the log
-            // buffer.
-            drop(self.writer.lock());
-            std::thread::yield_now();
-        }
-        self.prepare(true);
-        drop(self.preparing.lock());
-    }
-
     /// Checks that the buffer for the next group commit has space to spare. If it does not, the next
     /// [`Log::lead`] writes the buffer out.
     ///
@@ -235,32 +228,6 @@ impl Log {
     /// writes, and for reads that depend on them.
     pub(crate) fn commit(self: &Arc<Self>, last: Sequence, durability: Durability) -> Commit {
         Commit::new(self.clone(), last, durability)
-    }
-
-    /// Runs a group commit on this thread if a caller is waiting for one and no other thread is running it:
-    /// writes the buffered records, and syncs them if requested. Returns whether it ran one.
-    pub(crate) fn lead(&self) -> bool {
-        let Some(work) = self.core.lock().begin() else { return false };
-        self.carry_out(work);
-        self.prepare(false);
-        true
-    }
-
-    /// Performs background maintenance, and must be called at least once a second. Syncs data that was only
-    /// written or buffered, prepares the next segment, and, if the log is idle, records on disk that the last
-    /// group is durable.
-    pub(crate) fn maintain(&self) {
-        let idle = {
-            let mut core = self.core.lock();
-            let last = core.last();
-            core.want(last, Durability::Synced);
-            core.was_idle()
-        };
-        self.lead();
-        self.prepare(true);
-        if idle {
-            self.mark();
-        }
     }
 
     /// Returns the last sequence that was handed to the operating system.
@@ -379,40 +346,6 @@ impl Log {
         Ok(())
     }
 
-    /// Writes a marker: a group without records, which proves that all earlier groups are durable.
-    fn mark(&self) {
-        let work = self.core.lock().begin_marker();
-        if let Some(work) = work {
-            self.carry_out(work);
-        }
-    }
-
-    fn carry_out(&self, mut work: Work) {
-        let result = self.write(&mut work);
-        let mut wakers = Vec::new();
-        let mut core = self.core.lock();
-        core.finish(work, result, &mut wakers);
-        self.publish(&core);
-        drop(core);
-        wakers.into_iter().for_each(Waker::wake);
-    }
-
-    fn write(&self, work: &mut Work) -> Result<()> {
-        let mut writer = self.writer.lock();
-        if work.switch {
-            let prepared = self.ready.lock().pop_front();
-            let prepared =
-                prepared.ok_or_else(|| Error::Invalid("no log segment has been prepared".to_owned()))?;
-            let left = writer.switch(prepared, work.first)?;
-            work.durable_seq = work.first - 1;
-            let mut segments = self.segments.lock();
-            segments.sealed.extend(left);
-            segments.current_first = Some(work.first);
-        }
-        self.written_bytes.fetch_add(work.group.len() as u64, Ordering::Relaxed);
-        writer.run(work)
-    }
-
     /// Prepares a segment if none is ready or the prepared one is too small. If a full-size segment would use
     /// up the disk reserve, prepares a small one, so that deletions can still be logged.
     pub(crate) fn prepare(&self, eager: bool) {
@@ -486,7 +419,7 @@ impl Log {
     /// later writers would find no space.
     pub(super) fn write_if_half_full(&self, durability: Durability) {
         if durability == Durability::Buffered && self.core.lock().half_full() {
-            self.lead();
+            self.lead(Durability::Written);
         }
     }
 

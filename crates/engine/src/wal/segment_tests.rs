@@ -20,9 +20,9 @@ fn full() -> Error {
 
 /// Writes the forming group and returns whether it begins a segment.
 fn write(core: &mut Core) -> bool {
-    let work = core.begin().expect("something to write");
-    let switch = work.switch;
-    core.finish(work, Ok(()), &mut Vec::new());
+    let write = core.begin(Durability::Written).and_then(|work| work.write).expect("something to write");
+    let switch = write.switch;
+    core.finish_write(write, Ok(()), &mut Vec::new());
     switch
 }
 

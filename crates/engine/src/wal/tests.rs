@@ -82,7 +82,7 @@ fn a_buffered_record_is_acknowledged_at_once_and_written_by_the_background() {
     let (log, ..) = open(dir.path());
     put(&log, b"a", 1, Durability::Buffered);
     assert_eq!((log.acknowledged(), log.written(), log.synced()), (1, 0, 0));
-    assert!(!log.lead(), "no caller waits for it");
+    assert!(!log.lead(Durability::Synced), "no caller waits for it");
     log.maintain();
     assert_eq!((log.acknowledged(), log.written(), log.synced()), (1, 1, 1));
 }
@@ -128,7 +128,7 @@ fn a_full_buffer_returns_busy_and_an_oversized_record_too_large() {
     log.push(&record, 1, Durability::Synced).unwrap();
     log.push(&record, 1, Durability::Synced).unwrap();
     assert!(matches!(log.push(&record, 1, Durability::Synced), Err(Error::Busy { .. })));
-    assert!(log.lead());
+    assert!(log.lead(Durability::Synced));
     assert_eq!(log.push(&record, 1, Durability::Synced).unwrap(), 3);
     assert!(matches!(log.push(&[0; 17_000], 1, Durability::Synced), Err(Error::TooLarge { .. })));
     assert!(matches!(log.push(b"abc", 4, Durability::Synced), Err(Error::Invalid(_))));
@@ -333,7 +333,7 @@ fn poisoning_fails_every_caller_and_is_permanent() {
     let told = commit.wait().unwrap_err();
     assert!(matches!(&told, Error::Poisoned { reason } if reason.contains("manifest")), "{told}");
     assert!(matches!(log.push(b"later", 1, Durability::Buffered), Err(Error::Poisoned { .. })));
-    assert!(!log.lead());
+    assert!(!log.lead(Durability::Synced));
     assert!(log.is_poisoned());
     assert_eq!(log.acknowledged(), 1);
     log.commit(1, Durability::Synced).wait().unwrap();

@@ -64,9 +64,10 @@ impl Waiters {
         }
     }
 
-    /// Returns the waker of any commit that is still waiting.
-    pub(super) fn any_waiting(&self) -> Option<&Waker> {
-        self.slots.iter().flatten().find_map(|waiter| waiter.waker.as_ref())
+    /// Returns the waker of any commit that is still waiting for `durability`.
+    pub(super) fn any_waiting(&self, durability: Durability) -> Option<&Waker> {
+        let of_class = self.slots.iter().flatten().filter(|waiter| waiter.durability == durability);
+        of_class.filter_map(|waiter| waiter.waker.as_ref()).next()
     }
 }
 
@@ -105,10 +106,10 @@ mod tests {
         waiters.remove(first);
         assert_eq!(waiters.insert(4, Durability::Synced, &waker), first);
         assert_ne!(waiters.insert(5, Durability::Synced, &waker), first);
-        assert!(waiters.any_waiting().is_some());
+        assert!(waiters.any_waiting(Durability::Written).is_some());
         waiters.update(second, &waker);
         waiters.take_done(|_, _| true, &mut wakers);
         assert_eq!(wakers.len(), 4);
-        assert!(waiters.any_waiting().is_none());
+        assert!(waiters.any_waiting(Durability::Synced).is_none());
     }
 }

@@ -5,6 +5,7 @@
 //! leader's write ends.
 
 use super::core::{Core, Limits, PollOutcome, Work};
+use super::format::HEADER_BYTES;
 use super::waiters::Ticket;
 use super::*;
 use crate::error::Error;
@@ -39,14 +40,17 @@ struct Actor {
 struct World {
     core: Core,
     actors: Vec<Actor>,
-    work: Option<Work>,
+    /// The I/O that leaders have not finished yet.
+    work: Vec<Work>,
     fails_at: u64,
     steps: u64,
 }
 
 impl World {
     fn new(dice: &mut Dice) -> World {
-        let limits = Limits { segment_bytes: 1 << 30, buffer_bytes_max: 1 << 20 };
+        // With the smaller segments, every few groups need a switch.
+        let segment_bytes = if dice.coin() { 1 << 30 } else { HEADER_BYTES as u64 + 200 };
+        let limits = Limits { segment_bytes, buffer_bytes_max: 1 << 20 };
         let mut core = Core::new(limits, 1);
         assert_eq!(core.begin_segment(true), Some((limits.segment_bytes, 0)));
         core.finish_segment(limits.segment_bytes, None);
@@ -62,21 +66,21 @@ impl World {
         World {
             core,
             actors,
-            work: None,
+            work: Vec::new(),
             fails_at: if dice.one_in(4) { dice.below(60) } else { u64::MAX },
             steps: 0,
         }
     }
 
-    /// Lets one woken caller act, or completes the group commit that is in flight. Returns `false` when
+    /// Lets one woken caller act, or completes a write or sync that is in flight. Returns `false` when
     /// nothing more can happen.
     fn step(&mut self, dice: &mut Dice) -> bool {
         self.steps += 1;
         let woken: Vec<usize> = (0..self.actors.len())
             .filter(|&index| self.actors[index].left > 0 && self.actors[index].woken.0.load(Ordering::SeqCst))
             .collect();
-        if self.work.is_some() && (woken.is_empty() || dice.one_in(3)) {
-            self.finish();
+        if !self.work.is_empty() && (woken.is_empty() || dice.one_in(3)) {
+            self.finish(dice.index(self.work.len()));
             return true;
         }
         if woken.is_empty() {
@@ -86,12 +90,18 @@ impl World {
         true
     }
 
-    fn finish(&mut self) {
-        let Some(work) = self.work.take() else { return };
+    fn finish(&mut self, index: usize) {
         let failed = self.steps >= self.fails_at;
         let result = if failed { Err(Error::Invalid("a device error".to_owned())) } else { Ok(()) };
-        let mut wakers = Vec::new();
-        self.core.finish(work, result, &mut wakers);
+        let (work, mut wakers) = (&mut self.work[index], Vec::new());
+        match work.write.take() {
+            Some(write) => self.core.finish_write(write, result, &mut wakers),
+            None => self.core.finish_sync(&work.sync.take().unwrap(), result, &mut wakers),
+        }
+        self.work.retain(|work| work.write.is_some() || work.sync.is_some());
+        if let Some((bytes, _)) = self.core.begin_segment(true) {
+            self.core.finish_segment(bytes, None);
+        }
         wakers.into_iter().for_each(Waker::wake);
     }
 
@@ -101,6 +111,7 @@ impl World {
             let durability = [Durability::Written, Durability::Synced][dice.index(2)];
             match self.core.push(b"record", 1, Durability::Buffered, false) {
                 Ok(sequence) => actor.waits_for = Some((sequence, durability)),
+                Err(Error::Busy { .. }) => {}
                 Err(_) => actor.left = 0,
             }
             return;
@@ -134,10 +145,18 @@ impl World {
                 actor.woken.0.store(true, Ordering::SeqCst);
             }
             PollOutcome::Lead => {
-                assert!(self.work.is_none(), "two leaders");
                 actor.gave_way = false;
-                self.work = self.core.begin();
-                assert!(self.work.is_some(), "told to lead, with nothing to do");
+                let work = self.core.begin(durability).expect("told to lead, with nothing to do");
+                assert!(
+                    work.sync.is_none() || durability == Durability::Synced,
+                    "a needless wait for a sync"
+                );
+                self.work.push(work);
+                let syncs = |work: &&Work| {
+                    work.sync.is_some() || work.write.as_ref().is_some_and(|write| write.switch)
+                };
+                assert!(self.work.iter().filter(syncs).count() <= 1, "two syncs");
+                assert!(self.work.iter().filter(|work| work.write.is_some()).count() <= 1, "two writes");
                 actor.woken.0.store(true, Ordering::SeqCst);
             }
         }

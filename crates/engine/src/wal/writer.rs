@@ -1,6 +1,6 @@
 //! Writes groups into segments, and switches from one segment to the next.
 
-use super::core::Work;
+use super::core::GroupWrite;
 use super::format::{self, SegmentHeader};
 use super::reader::FIRST_GROUP_AT;
 use super::segments::{Prepared, Segment};
@@ -49,7 +49,19 @@ impl SealedSegment {
     }
 }
 
-/// Writes to the current log segment. Only the thread that leads a group commit uses it.
+/// A handle with which a segment can be synced while the [`Writer`] adds to it.
+pub(super) struct SegmentFile {
+    file: Arc<dyn File>,
+    path: PathBuf,
+}
+
+impl SegmentFile {
+    pub(super) fn sync(&self) -> Result<()> {
+        self.file.sync().map_err(|error| Error::io("sync", &self.path, error))
+    }
+}
+
+/// Writes to the current log segment.
 pub(super) struct Writer {
     fs: Arc<dyn Fs>,
     current: Option<Current>,
@@ -93,29 +105,26 @@ impl Writer {
         Writer { fs, current: None, previous }
     }
 
-    /// Writes the group of `work` to the current segment, and syncs it if requested.
-    pub(super) fn run(&mut self, work: &mut Work) -> Result<()> {
-        let Some(current) = &mut self.current else {
-            // Nothing was written since the log was opened, and all earlier records are durable.
-            return Ok(());
-        };
+    /// Writes a group to the current segment.
+    pub(super) fn write(&mut self, write: &mut GroupWrite) -> Result<()> {
+        let current =
+            self.current.as_mut().ok_or_else(|| Error::Invalid("the log has no segment".to_owned()))?;
         if is_mutated(Mutation::DurabilityOverstated) {
-            work.durable_seq = work.first - 1;
+            write.durable_seq = write.first - 1;
         }
-        if !work.group.is_empty() {
-            let (salt, at) = (current.header.salt, current.at);
-            format::seal_group(&mut work.group, salt, at, work.first, work.durable_seq);
-            current
-                .file
-                .write_at(&work.group, at)
-                .map_err(|error| Error::io("write", &current.path, error))?;
-            current.at = format::aligned(at + work.group.len() as u64);
-        }
-        if work.sync && !is_mutated(Mutation::AcknowledgedBeforeSync) {
-            current.zero_ahead().map_err(|error| Error::io("write", &current.path, error))?;
-            current.file.sync().map_err(|error| Error::io("sync", &current.path, error))?;
-        }
+        let (salt, at) = (current.header.salt, current.at);
+        format::seal_group(&mut write.group, salt, at, write.first, write.durable_seq);
+        current.file.write_at(&write.group, at).map_err(|error| Error::io("write", &current.path, error))?;
+        current.at = format::aligned(at + write.group.len() as u64);
         Ok(())
+    }
+
+    /// Returns the segment that a sync must cover, or `None` if nothing was written since the log was opened.
+    pub(super) fn before_sync(&mut self) -> Result<Option<SegmentFile>> {
+        let current = self.current.as_mut().filter(|_| !is_mutated(Mutation::AcknowledgedBeforeSync));
+        let Some(current) = current else { return Ok(None) };
+        current.zero_ahead().map_err(|error| Error::io("write", &current.path, error))?;
+        Ok(Some(SegmentFile { file: Arc::clone(&current.file), path: current.path.clone() }))
     }
 
     /// Switches to the prepared segment, whose first sequence is `first`, and returns the previous segment.

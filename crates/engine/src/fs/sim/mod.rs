@@ -94,7 +94,8 @@ impl SimFs {
     }
 
     /// Makes the next sync of a file whose path contains `path_contains` last for `takes`, as measured by
-    /// [`SimFs::clock`]. `meanwhile` runs during the sync, before any of its data is durable.
+    /// [`SimFs::clock`]. `meanwhile` runs during the sync, before any of its data is durable, and before
+    /// an injected error is reported.
     pub fn slow_sync(&self, path_contains: &str, takes: Duration, meanwhile: impl FnOnce() + Send + 'static) {
         let path_contains = path_contains.to_owned();
         self.disk.lock().slow = Some(SlowSync { path_contains, takes, meanwhile: Box::new(meanwhile) });
@@ -438,8 +439,13 @@ impl File for SimFile {
     fn sync(&self) -> io::Result<()> {
         let mut disk = self.disk.lock();
         let mut verdict = disk.gate(Operation::Sync, &self.path)?;
+        if let Verdict::Fail(_) = verdict {
+            // As in Linux, another sync that overlaps this one finds nothing left to write, and succeeds.
+            let Disk { inodes, dice, .. } = &mut *disk;
+            inodes[self.inode].fail_sync(dice);
+        }
         let begun_with = disk.inodes[self.inode].unsynced();
-        if verdict == Verdict::Go
+        if verdict != Verdict::Off
             && let Some(slow) =
                 disk.slow.take_if(|slow| self.path.to_string_lossy().contains(&slow.path_contains))
         {
@@ -462,10 +468,7 @@ impl File for SimFile {
                 }
                 Err(power_off())
             }
-            Verdict::Fail(kind) => {
-                inode.fail_sync(&mut disk.dice);
-                Err(error_of(kind))
-            }
+            Verdict::Fail(kind) => Err(error_of(kind)),
         }
     }
 

@@ -1,0 +1,214 @@
+//! Decides which thread writes the next group, and which syncs the log.
+//!
+//! These are two roles, and each has one holder at a time. Groups can be written during a sync, so a `Written`
+//! commit waits for a sync only when the segment is full. Two syncs never overlap: the operating system may report a
+//! failure to only one of them, and the other would then acknowledge data that was lost.
+
+use super::Core;
+use crate::error::Result;
+use crate::mutations::{Mutation, is_mutated};
+use crate::types::{Durability, Sequence};
+use crate::wal::format::{self, GROUP_HEADER_BYTES, HEADER_BYTES};
+use std::task::Waker;
+
+/// The maximum capacity that a buffer keeps for the next group. Any excess is freed after a large group.
+const SPARE_BYTES_MAX: usize = 4 << 20;
+
+/// The amount of unsynced data at which the background thread syncs early. A segment switch, during which no group can
+/// be written, then has little left to sync.
+const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
+
+/// The I/O that a leader must perform, in this order. It reports each part as soon as that is done.
+#[derive(Debug)]
+pub(in crate::wal) struct Work {
+    pub(in crate::wal) write: Option<GroupWrite>,
+    pub(in crate::wal) sync: Option<LogSync>,
+}
+
+/// A group to write.
+#[derive(Debug)]
+pub(in crate::wal) struct GroupWrite {
+    /// The group, with its header still to be filled in.
+    pub(in crate::wal) group: Vec<u8>,
+    /// The group's first sequence.
+    pub(in crate::wal) first: Sequence,
+    last: Sequence,
+    /// The sequence up to which the log is already durable.
+    pub(in crate::wal) durable_seq: Sequence,
+    /// Whether to switch to the prepared segment before writing, which syncs the current one.
+    pub(in crate::wal) switch: bool,
+    /// Whether the leader keeps the role of syncing after this write.
+    is_followed_by_sync: bool,
+    content_with_written: Sequence,
+}
+
+/// A sync of the current segment.
+#[derive(Debug)]
+pub(in crate::wal) struct LogSync {
+    /// The last sequence that is written before the sync begins.
+    last: Sequence,
+    is_for_marker: bool,
+}
+
+impl Core {
+    /// Returns whether a caller that waits for `durability` has I/O to perform now.
+    pub(super) fn needs_leader(&self, durability: Durability) -> bool {
+        if durability == Durability::Synced { self.can_sync() } else { self.can_write() }
+    }
+
+    fn can_write(&self) -> bool {
+        let awaits_switch = self.is_syncing && self.needs_switch() && !is_mutated(Mutation::SwitchDuringSync);
+        self.write_wanted > self.written && !self.is_writing && !awaits_switch && self.poisoned.is_none()
+    }
+
+    /// A sync does not wait for a write in progress, because there may always be one.
+    fn can_sync(&self) -> bool {
+        let has_data = !self.is_writing || self.written > self.synced;
+        let is_free = !self.is_syncing || is_mutated(Mutation::SyncsOverlap) && !self.is_writing;
+        self.sync_wanted > self.synced && is_free && has_data && self.poisoned.is_none()
+    }
+
+    fn needs_switch(&self) -> bool {
+        format::aligned(self.forming.len() as u64) > self.room_bytes
+    }
+
+    /// Returns whether a thread is writing or syncing.
+    pub(in crate::wal) fn has_leader(&self) -> bool {
+        self.is_writing || self.is_syncing
+    }
+
+    /// Returns whether the background thread should sync the log before its next turn.
+    pub(in crate::wal) fn has_much_unsynced(&self) -> bool {
+        self.unsynced_bytes >= UNSYNCED_BYTES_MAX
+    }
+
+    /// Makes the calling thread a leader and returns its I/O, if there is any that it can do now. That includes a
+    /// sync only if `durability` is `Synced`.
+    pub(in crate::wal) fn begin(&mut self, durability: Durability) -> Option<Work> {
+        if durability == Durability::Synced && self.can_sync() {
+            let has_group = !self.is_writing && self.forming.len() > GROUP_HEADER_BYTES;
+            let write = has_group.then(|| self.take_group(true));
+            let last = write.as_ref().map_or(self.written, |write| write.last);
+            return Some(Work { write, sync: Some(self.take_sync(last, false)) });
+        }
+        self.can_write().then(|| Work { write: Some(self.take_group(false)), sync: None })
+    }
+
+    /// Like [`Core::begin`], but for a marker: a group without records that records on disk that the previous
+    /// group is durable. Requires that everything is synced.
+    pub(in crate::wal) fn begin_marker(&mut self) -> Option<Work> {
+        let all_synced = self.synced == self.last();
+        let fits = self.room_bytes >= GROUP_HEADER_BYTES as u64 || self.ready_bytes > 0;
+        if self.has_leader() || self.poisoned.is_some() || !self.marker_due || !all_synced || !fits {
+            return None;
+        }
+        self.marker_due = false;
+        Some(Work { write: Some(self.take_group(true)), sync: Some(self.take_sync(self.synced, true)) })
+    }
+
+    /// Takes the forming group, chooses its segment and reserves its space there.
+    fn take_group(&mut self, is_followed_by_sync: bool) -> GroupWrite {
+        let switch = self.needs_switch();
+        let group = std::mem::replace(&mut self.forming, std::mem::take(&mut self.spare));
+        self.forming.resize(GROUP_HEADER_BYTES, 0);
+        if switch {
+            self.room_bytes = std::mem::take(&mut self.ready_bytes).saturating_sub(HEADER_BYTES as u64);
+            (self.is_syncing, self.unsynced_bytes) = (true, 0);
+        }
+        self.room_bytes -= format::aligned(group.len() as u64);
+        self.unsynced_bytes += group.len() as u64;
+        self.is_writing = true;
+        GroupWrite {
+            group,
+            first: self.written + 1,
+            last: self.last(),
+            durable_seq: self.synced,
+            switch,
+            is_followed_by_sync,
+            content_with_written: self.content_with_written,
+        }
+    }
+
+    fn take_sync(&mut self, last: Sequence, is_for_marker: bool) -> LogSync {
+        (self.is_syncing, self.unsynced_bytes) = (true, 0);
+        LogSync { last, is_for_marker }
+    }
+
+    /// Records the result of a write. Fills `wakers` with all callers whose wait is over, and with those that must
+    /// lead next.
+    pub(in crate::wal) fn finish_write(
+        &mut self,
+        write: GroupWrite,
+        result: Result<()>,
+        wakers: &mut Vec<Waker>,
+    ) {
+        self.is_writing = false;
+        self.is_syncing &= !write.switch || write.is_followed_by_sync;
+        if self.has_failed(result, wakers) {
+            return;
+        }
+        self.marker_due |= write.last > self.written;
+        self.written = write.last;
+        self.acknowledged = self.acknowledged.max(write.content_with_written);
+        if write.switch {
+            self.synced = self.synced.max(write.first - 1);
+        }
+        self.spare = write.group;
+        self.spare.clear();
+        self.spare.shrink_to(SPARE_BYTES_MAX);
+        self.wake_waiters(wakers);
+    }
+
+    /// Like [`Core::finish_write`], for a sync.
+    pub(in crate::wal) fn finish_sync(
+        &mut self,
+        sync: &LogSync,
+        result: Result<()>,
+        wakers: &mut Vec<Waker>,
+    ) {
+        self.is_syncing = false;
+        if self.has_failed(result, wakers) {
+            return;
+        }
+        self.marker_due |= !sync.is_for_marker;
+        let last = if is_mutated(Mutation::SyncCoversLaterWrites) { self.written } else { sync.last };
+        self.synced = self.synced.max(last);
+        self.wake_waiters(wakers);
+    }
+
+    /// Poisons the log if `result` is an error, and returns whether it is poisoned. All waiters have then received
+    /// the error, and the written and synced sequences must not advance.
+    fn has_failed(&mut self, result: Result<()>, wakers: &mut Vec<Waker>) -> bool {
+        if let Err(error) = result {
+            self.poison(&error.to_string(), wakers);
+        }
+        self.poisoned.is_some()
+    }
+
+    fn wake_waiters(&mut self, wakers: &mut Vec<Waker>) {
+        self.acknowledged = self.acknowledged.max(self.synced);
+        let (written, synced, acknowledged) = (self.written, self.synced, &mut self.acknowledged);
+        let done = |sequence: Sequence, durability| {
+            let done = match durability {
+                Durability::Buffered => true,
+                Durability::Written => sequence <= written,
+                Durability::Synced => sequence <= synced,
+            };
+            if done {
+                *acknowledged = sequence.max(*acknowledged);
+            }
+            done
+        };
+        self.waiters.take_done(done, wakers);
+        self.nominate(wakers);
+    }
+
+    /// Wakes a waiting caller for each role that needs a leader.
+    pub(super) fn nominate(&self, wakers: &mut Vec<Waker>) {
+        for durability in [Durability::Synced, Durability::Written] {
+            if self.needs_leader(durability) && !is_mutated(Mutation::NoLeaderNominated) {
+                wakers.extend(self.waiters.any_waiting(durability).cloned());
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Performs the writes and syncs that the [`Core`] assigns to the calling thread.
+
+use super::Log;
+use crate::error::{Error, Result};
+use crate::signals::Signals;
+use crate::types::Durability;
+use crate::wal::core::{Core, GroupWrite, LogSync, Work};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Waker;
+
+impl Log {
+    /// Lets the log ask for [`Log::catch_up`] through `signals`.
+    pub(crate) fn report_to(&self, signals: &Arc<Signals>) {
+        self.signals.get_or_init(|| Arc::clone(signals));
+    }
+
+    /// Runs a group commit on this thread if a caller is waiting for one and no other thread is running it: writes the
+    /// buffered records, and syncs them if that was requested and `durability` is `Synced`. Returns whether it ran one.
+    pub(crate) fn lead(&self, durability: Durability) -> bool {
+        let Some(work) = self.core.lock().begin(durability) else { return false };
+        self.carry_out(work);
+        self.prepare(false);
+        true
+    }
+
+    /// Performs background maintenance, and must be called at least once a second. Does the work of
+    /// [`Log::catch_up`] and, if the log is idle, records on disk that the last group is durable.
+    pub(crate) fn maintain(&self) {
+        let is_idle = self.core.lock().was_idle();
+        self.catch_up();
+        if is_idle {
+            self.mark();
+        }
+    }
+
+    /// Syncs data that was only written or buffered, and prepares the next segment.
+    pub(crate) fn catch_up(&self) {
+        {
+            let mut core = self.core.lock();
+            let last = core.last();
+            core.want(last, Durability::Synced);
+        }
+        self.lead(Durability::Synced);
+        self.prepare(true);
+    }
+
+    /// Writes the forming group, or waits for the thread that is in the way.
+    pub(super) fn make_room(&self) {
+        let mut core = self.core.lock();
+        let last = core.last();
+        core.want(last, Durability::Written);
+        let work = core.begin(Durability::Written);
+        if work.is_none() && core.has_leader() {
+            self.finished.wait(&mut core);
+        }
+        drop(core);
+        work.into_iter().for_each(|work| self.carry_out(work));
+        self.prepare(true);
+        drop(self.preparing.lock());
+    }
+
+    /// Writes a marker: a group without records, which proves that all earlier groups are durable.
+    pub(super) fn mark(&self) {
+        let work = self.core.lock().begin_marker();
+        work.into_iter().for_each(|work| self.carry_out(work));
+    }
+
+    fn carry_out(&self, Work { write, sync }: Work) {
+        if let Some(mut write) = write {
+            let result = self.write(&mut write);
+            let mut needs_background = write.switch;
+            self.finish(|core, wakers| {
+                core.finish_write(write, result, wakers);
+                needs_background |= core.has_much_unsynced();
+            });
+            self.signals.get().filter(|_| needs_background).inspect(|signals| signals.log_wanted());
+        }
+        sync.inspect(|sync| self.sync(sync));
+    }
+
+    fn write(&self, write: &mut GroupWrite) -> Result<()> {
+        let mut writer = self.writer.lock();
+        if write.switch {
+            let prepared = self.ready.lock().pop_front();
+            let prepared =
+                prepared.ok_or_else(|| Error::Invalid("no log segment has been prepared".to_owned()))?;
+            let left = writer.switch(prepared, write.first)?;
+            write.durable_seq = write.first - 1;
+            let mut segments = self.segments.lock();
+            segments.sealed.extend(left);
+            segments.current_first = Some(write.first);
+        }
+        self.written_bytes.fetch_add(write.group.len() as u64, Ordering::Relaxed);
+        writer.write(write)
+    }
+
+    fn sync(&self, sync: &LogSync) {
+        // The writer's lock is released before the sync begins, so that other threads can write meanwhile.
+        let segment = if self.is_poisoned() { Ok(None) } else { self.writer.lock().before_sync() };
+        let result = segment.and_then(|segment| segment.map_or(Ok(()), |segment| segment.sync()));
+        self.finish(|core, wakers| core.finish_sync(sync, result, wakers));
+    }
+
+    fn finish(&self, report: impl FnOnce(&mut Core, &mut Vec<Waker>)) {
+        let mut wakers = Vec::new();
+        let mut core = self.core.lock();
+        report(&mut core, &mut wakers);
+        self.publish(&core);
+        drop(core);
+        self.finished.notify_all();
+        wakers.into_iter().for_each(Waker::wake);
+    }
+}
