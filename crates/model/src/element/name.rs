@@ -14,7 +14,7 @@
 //! length.
 
 use super::expanded::{put_varint, varint};
-use super::{ElementKey, Incarnation, Space, rest_of};
+use super::{ElementKey, Incarnation, Space};
 use crate::effects::Value;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -74,9 +74,9 @@ pub(super) fn with_name<'k>(
 }
 
 /// Returns whether the storage key that orders a sorted set member by score contains the member's full name.
-/// The entry's value is then empty.
-pub fn is_named_by_key(tree_key: &[u8]) -> bool {
-    rest_of(tree_key).len() <= SCORE_BYTES + NAME_BYTES_MAX
+/// The entry's value is then empty. `rest` is the key without the set's prefix.
+pub fn is_named_by_key(rest: &[u8]) -> bool {
+    rest.len() <= SCORE_BYTES + NAME_BYTES_MAX
 }
 
 /// Encodes the stored value of an element. A name that is too long for the key is prepended to the value.

@@ -27,6 +27,13 @@ impl Side {
         Side::on(SimFs::new(1), |settings| settings.memory_bytes = bytes)
     }
 
+    /// Creates a node whose caches of sorted sets may use this much memory.
+    pub(super) fn with_rank_memory(bytes: u64) -> Side {
+        Side::on(SimFs::new(1), |settings| {
+            (settings.memory_bytes, settings.ranks.bytes_max) = (64 << 20, Some(bytes));
+        })
+    }
+
     /// Creates a node that evaluates every command under the latches, however many elements it needs.
     pub(super) fn without_long_commands(memory_bytes: u64) -> Side {
         Side::on(SimFs::new(1), |settings| {

@@ -272,7 +272,9 @@ fn replies_do_not_depend_on_the_caches_of_sorted_sets() {
     for seed in seeds {
         println!("SEED={seed}");
         let expected = replies(seed, (None, RankSettings::default()), command_on_sorted_sets);
-        for (every, bytes_max) in [(0, None), (1, None), (4, None), (4, Some(3_000)), (64, None)] {
+        for (every, bytes_max) in
+            [(0, None), (1, None), (4, None), (4, Some(3_000)), (1, Some(12_000)), (64, None)]
+        {
             let ranks = RankSettings { every, bytes_max };
             let found = replies(seed, (limits(3), ranks), command_on_sorted_sets);
             for (at, (found, expected)) in found.iter().zip(&expected).enumerate() {

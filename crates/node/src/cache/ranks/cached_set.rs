@@ -1,14 +1,17 @@
-//! The cache entry of one sorted set: its empty ranges and first members (the boundary cache), and its rank
-//! index.
+//! The cache entry of one sorted set: its cached members, its empty ranges, and its rank index.
 
 use super::buckets::{Bucket, Buckets, Key};
 use super::empty_ranges::{EmptyRange, EmptyRanges};
 use super::front::Front;
+use super::members::Members;
 use kvorum_engine::Version;
 
 /// The maximum number of member changes that are recorded while a sorted set is being scanned for its caches.
 /// With more, the scan has to start again.
 const LOG_CHANGES_MAX: usize = 1 << 17;
+
+/// The number of members in each bucket of the finest rank index. A set with room for more is cached whole.
+pub(crate) const BUCKET_MEMBERS_MIN: u64 = 8;
 
 /// The memory overhead of a logged change in addition to its key.
 const CHANGE_BYTES: usize = size_of::<LoggedChange>() + 16;
@@ -30,9 +33,9 @@ pub(super) struct CachedSet {
     pub(super) buckets: Option<Buckets>,
     /// The changes made to the set while a scan reads an earlier state of it. `None` if no scan is pending.
     log: Option<Log>,
-    /// The number of tombstones skipped since the last attempt to cache all members. `whole_asks` counts the
-    /// attempts.
-    crossed: u64,
+    /// The cost of the reads from the tree since the last attempt to cache all members, in entries. `whole_asks`
+    /// counts the attempts.
+    read_cost: u64,
     whole_asks: u32,
     /// The value of the LRU counter when this set's cache entry was last accessed.
     pub(super) used: u64,
@@ -60,9 +63,8 @@ pub(crate) enum Scanned {
     /// The member counts, per bucket of the rank index, for the keys from `from` up to but not including
     /// `to`.
     Counted { from: Key, to: Option<Key>, buckets: Vec<Bucket>, every: u64, last: Option<Key> },
-    /// All members of the set, an upper bound for all its possible keys, and the maximum number of members to
-    /// keep. `members` is `None` if they cannot be cached.
-    Whole { members: Option<Vec<Key>>, end: Key, members_max: usize },
+    /// All members of the set, and the range of all its possible keys.
+    Whole { members: Members, low: Key, high: Key, has_long_names: bool },
 }
 
 impl Log {
@@ -113,25 +115,30 @@ impl CachedSet {
         is_behind && buckets.append(key) || buckets.change(key, is_added)
     }
 
-    /// Halves the rank index, unless its buckets already have a target size of `every_max` or more. Returns
-    /// whether it did.
+    /// Replaces the members of a set that is cached whole with a rank index, or halves the rank index unless its
+    /// buckets already have a target size of `every_max` or more. Returns whether it did.
     pub(super) fn thin_out(&mut self, every_max: u64) -> bool {
-        self.buckets.as_mut().is_some_and(|buckets| buckets.thin_out(every_max))
+        let every = BUCKET_MEMBERS_MIN.min(every_max);
+        let Some((buckets, last)) = self.front.take_as_buckets(every as usize) else {
+            return self.buckets.as_mut().is_some_and(|buckets| buckets.thin_out(every_max));
+        };
+        (self.buckets, self.last) = (Some(Buckets::new(buckets, every)), last);
+        true
     }
 
-    /// Records skipped tombstones and returns whether to try caching all members. The threshold starts at
-    /// `first` and doubles with each attempt, because an attempt may not help.
-    pub(super) fn is_worth_whole(&mut self, crossed: u64, first: u64) -> bool {
-        self.crossed += crossed;
-        let is_worth = self.crossed.unbounded_shr(self.whole_asks) >= first;
-        if is_worth {
-            (self.crossed, self.whole_asks) = (0, self.whole_asks + 1);
+    /// Records the cost of a read from the tree. Returns the number of members for which the reads so far have made it
+    /// worthwhile to load the whole set. Reads count half as much after each attempt, because it may not have helped.
+    pub(super) fn note_read(&mut self, cost: u64) -> u64 {
+        self.read_cost += if self.front.all().is_some() { 0 } else { cost };
+        self.read_cost.unbounded_shr(self.whole_asks)
+    }
+
+    /// Starts logging changes, for a scan that reads this or a later version. `is_whole` means that it tries to
+    /// load all members.
+    pub(super) fn begin_log(&mut self, is_whole: bool) {
+        if is_whole && self.log.is_none() {
+            (self.read_cost, self.whole_asks) = (0, self.whole_asks.saturating_add(1));
         }
-        is_worth
-    }
-
-    /// Starts logging changes, for a scan that reads this or a later version.
-    pub(super) fn begin_log(&mut self) {
         self.log.get_or_insert_default();
     }
 
@@ -150,13 +157,10 @@ impl CachedSet {
                 self.empty_ranges.add(void);
                 log.added_since(version).for_each(|key| self.empty_ranges.fill(&key));
             }
-            Scanned::Whole { members: None, .. } => {}
-            Scanned::Whole { members: Some(members), end, members_max } => {
-                self.front = Front::whole(members, end, members_max);
+            Scanned::Whole { members, low, high, has_long_names } => {
+                self.front = Front::whole(members, low, high, has_long_names);
                 log.since(version).for_each(|change| self.front.change(&change.key, change.is_added));
-                if self.front.is_whole() {
-                    (self.buckets, self.last, self.empty_ranges) = Default::default();
-                }
+                (self.buckets, self.last, self.empty_ranges) = Default::default();
             }
             Scanned::Counted { from, to, buckets, every, last } => {
                 let mut counted = Buckets::new(buckets, every);
@@ -183,23 +187,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fully_cached_set_follows_changes_until_it_has_too_many_members() {
-        let key = |number: u16| Key::from(number.to_be_bytes());
-        let mut known = CachedSet::new(b"q", 1);
-        known.begin_log();
+    fn a_set_that_is_cached_whole_follows_changes_and_can_become_a_rank_index() {
+        let (low, high) = (b"\x20incarnatioZ", b"\x20incarnatio[");
+        let key = |number: u64| [&low[..], &number.to_be_bytes()].concat();
+        let (mut known, mut members) = (CachedSet::new(b"q", 1), Members::default());
+        known.begin_log(true);
         assert!(
             known.change(2, &key(5), true)
                 && known.change(3, &key(1), false)
                 && known.change(4, &key(2), true)
         );
-        let members = Some(vec![key(1), key(5)]);
-        assert!(known.learn(2, Scanned::Whole { members, end: key(999), members_max: 300 }));
-        let all =
-            |known: &CachedSet| Some(known.front.all_of((&key(0), &key(999)))?.cloned().collect::<Vec<_>>());
-        assert_eq!(all(&known), Some(vec![key(2), key(5)]));
-        assert!((10..308).all(|number| known.change(5, &key(number), true)));
-        assert_eq!(all(&known).map(|all| all.len()), Some(300));
-        assert!(known.change(6, &key(500), true));
-        assert_eq!(all(&known), None);
+        [1_u64, 5].iter().for_each(|number| members.push(&number.to_be_bytes()));
+        let whole =
+            Scanned::Whole { members, low: low[..].into(), high: high[..].into(), has_long_names: false };
+        assert!(known.learn(2, whole));
+        assert!(known.front.all().unwrap().iter().eq([2_u64, 5].map(u64::to_be_bytes).iter()));
+        assert!((10..1_000).all(|number| known.change(5, &key(number), true)));
+        assert_eq!(known.front.count(&key(500), high), Some(500));
+        let bytes = known.bytes();
+        assert!(known.thin_out(512) && known.bytes() < bytes / 2 && known.front.all().is_none());
+        let bucket = known.buckets.as_ref().unwrap().of_key(&key(500)).unwrap();
+        assert_eq!((&bucket.from[..], bucket.before, bucket.count), (&key(496)[..], 488, 8));
+        assert_eq!(known.buckets.unwrap().count(), 992);
     }
 }

@@ -1,129 +1,136 @@
-//! Caches the first members of a sorted set that is popped like a queue. They are loaded in batches and kept
-//! up to date by writers, so most pops need no scan.
+//! The cached members of a sorted set, which writers keep up to date.
 //!
-//! For a small set whose scores change often, such as a leaderboard, all members are cached, so that no
-//! command has to skip the tombstones between them.
+//! Of a set that is only popped like a queue, the first members are cached. They are loaded in batches, so most pops
+//! need no scan. Of a set that is read often or by rank, such as a leaderboard, all members are cached if they fit.
 
-use super::buckets::Key;
-use kvorum_model::is_named_by_key;
-use std::collections::{VecDeque, vec_deque};
+use super::buckets::{Bucket, Key};
+use super::members::{Members, Position};
+use kvorum_model::{is_by_score, is_named_by_key, rest_of};
+use std::ops::{ControlFlow, Range};
 
 /// The maximum number of a sorted set's first members that are cached, unless the whole set is cached.
 const MEMBERS_MAX: usize = 256;
 
-/// The memory overhead of a member in addition to its key.
-const MEMBER_BYTES: usize = size_of::<Key>() + 16;
-
-/// The cached first members of a sorted set: all those before the key `end`. Only their keys are cached, so
-/// none of them has a name long enough to be stored in its entry's value.
+/// All members of a sorted set before the key `end`.
 #[derive(Debug, Default)]
 pub(super) struct Front {
-    members: VecDeque<Key>,
-    /// The exclusive upper bound of the cached members. Empty while nothing is cached.
+    members: Members,
+    /// Empty while nothing is cached.
     end: Key,
-    key_bytes: usize,
-    /// The size up to which the sorted set stays cached completely, in members. `None` if only its first
-    /// members are cached.
-    whole_max: Option<usize>,
+    /// The common prefix of the set's keys, if the whole set is cached. `end` is then above all of them.
+    whole_prefix: Option<Key>,
+    /// Whether a member's name may be too long for its key. Such a member must be read from the tree.
+    has_long_names: bool,
 }
 
 impl Front {
-    /// Caches all members of a set whose keys are always below `end`. If the set grows beyond `members_max`,
-    /// only the first members are kept.
-    pub(super) fn whole(members: Vec<Key>, end: Key, members_max: usize) -> Front {
-        let mut front = Front { whole_max: Some(members_max), ..Front::default() };
-        front.extend(members, end);
-        front
+    /// Caches all members of a set whose keys begin with `prefix` and are always below `end`.
+    pub(super) fn whole(members: Members, prefix: Key, end: Key, has_long_names: bool) -> Front {
+        Front { members, end, whole_prefix: Some(prefix), has_long_names }
     }
 
-    /// Returns whether all members are cached.
-    pub(super) fn is_whole(&self) -> bool {
-        self.whole_max.is_some()
+    /// If the whole set is cached, drops it and returns buckets of `every` members, with the key of the last member.
+    pub(super) fn take_as_buckets(&mut self, every: usize) -> Option<(Vec<Bucket>, Option<Key>)> {
+        let prefix = self.whole_prefix.take()?;
+        let members = std::mem::take(self).members;
+        let key = |member: &[u8]| Key::from([&prefix, member].concat());
+        let bucket =
+            |(rank, first)| Bucket { from: key(first), count: every.min(members.len() - rank) as u64 };
+        Some((
+            members.iter().enumerate().step_by(every).map(bucket).collect(),
+            members.iter().next_back().map(key),
+        ))
     }
 
-    /// Returns the members of a range, or `None` unless the whole set is cached.
-    pub(super) fn all_of(&self, (low, high): (&[u8], &[u8])) -> Option<vec_deque::Iter<'_, Key>> {
-        self.is_whole().then(|| {
-            let from = self.place(low);
-            self.members.range(from..self.place(high).max(from))
-        })
+    /// Returns the members if all are cached.
+    pub(super) fn all(&self) -> Option<&Members> {
+        self.whole_prefix.as_ref().map(|_| &self.members)
+    }
+
+    /// Returns the number of members in a range, or `None` unless all members are cached.
+    pub(super) fn count(&self, low: &[u8], high: &[u8]) -> Option<usize> {
+        let Range { start, end } = self.positions(low, high);
+        self.all().map(|all| all.rank(end).saturating_sub(all.rank(start)))
     }
 
     /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.key_bytes + self.end.len() + self.members.len() * MEMBER_BYTES
+        self.members.bytes() + self.end.len()
     }
 
-    /// Returns the exclusive upper bound of the sorted set's cached first members, and whether there is room
-    /// to cache more.
-    pub(super) fn end(&self) -> (&[u8], bool) {
-        (&self.end, self.members.len() < MEMBERS_MAX)
+    /// Returns the exclusive upper bound of the cached members, if there is room to cache more.
+    pub(super) fn open_end(&self) -> Option<&[u8]> {
+        (self.all().is_none() && self.members.len() < MEMBERS_MAX).then_some(&self.end)
     }
 
-    /// Returns a key before which the set has no member.
-    pub(super) fn first(&self) -> &[u8] {
-        self.members.front().unwrap_or(&self.end)
+    /// Returns a key before which the set has no member. `prefix` is the common prefix of its keys.
+    pub(super) fn first(&self, prefix: &[u8]) -> Key {
+        self.members.get(0).map_or_else(|| self.end.clone(), |first| [prefix, first].concat().into())
     }
 
-    /// Returns the first `count` members of a range, or all if it has fewer. Returns `None` if they are not
-    /// all cached.
-    pub(super) fn of(
+    /// Passes the first `count` members of a range to `each`, or the last ones if `is_backward`, without the prefix of
+    /// their keys. Returns `false`, and passes none, unless they are all cached.
+    pub(super) fn visit(
         &self,
         (low, high): (&[u8], &[u8]),
+        is_backward: bool,
         count: usize,
-    ) -> Option<impl Iterator<Item = &[u8]>> {
-        let from = self.place(low);
-        let is_known = *high <= *self.end || self.members.len() - from >= count;
-        let members = self.members.range(from..).map(|key| &**key);
-        is_known.then(|| members.take(count).take_while(move |key| *key < high))
-    }
-
-    fn place(&self, key: &[u8]) -> usize {
-        // Skip the binary search in the usual case, where the key is at or before the set's first member.
-        if *key <= *self.first() { 0 } else { self.members.partition_point(|member| **member < *key) }
-    }
-
-    /// Extends the cached first members of a sorted set by `members`, which must be all those from the
-    /// previous upper bound up to the new one, `end`.
-    pub(super) fn extend(&mut self, members: Vec<Key>, end: Key) {
-        self.end = end;
-        for key in members {
-            self.change(&key, true);
+        each: impl FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> bool {
+        let (members, is_complete) = (self.members.range(self.positions(low, high)), *high <= *self.end);
+        match is_backward {
+            true => is_complete && self.visit_named(members.rev().take(count), each),
+            false => {
+                (is_complete || members.clone().take(count).count() == count)
+                    && self.visit_named(members.take(count), each)
+            }
         }
+    }
+
+    fn visit_named<'m>(
+        &self,
+        mut members: impl Iterator<Item = &'m [u8]> + Clone,
+        each: impl FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> bool {
+        let are_named = !self.has_long_names || members.clone().all(is_named_by_key);
+        if are_named {
+            _ = members.try_for_each(each);
+        }
+        are_named
+    }
+
+    fn positions(&self, low: &[u8], high: &[u8]) -> Range<Position> {
+        let position = |key: &[u8]| match rest_of(key) {
+            _ if !is_by_score(key) => self.members.end(),
+            [] => Members::start(),
+            rest => self.members.seek(rest),
+        };
+        position(low)..position(high)
+    }
+
+    /// Extends the cached first members by `members`, which must be all those from the previous upper bound up to the
+    /// new one, `end`.
+    pub(super) fn extend(&mut self, members: &[Key], end: Key) {
+        self.end = end;
+        members.iter().for_each(|key| self.change(key, true));
     }
 
     /// Applies the addition or removal of a member.
     pub(super) fn change(&mut self, key: &[u8], is_added: bool) {
+        let member = rest_of(key);
         if *key >= *self.end {
             return;
         }
-        let is_last = self.members.back().is_none_or(|last| **last < *key);
-        let at = if is_last { self.members.len() } else { self.place(key) };
-        match (self.members.get(at).is_some_and(|member| **member == *key), is_added) {
-            (true, false) => self.key_bytes -= self.members.remove(at).map_or(0, |gone| gone.len()),
-            (false, true) => {
-                self.key_bytes += key.len();
-                self.members.insert(at, key.into());
-                if !is_named_by_key(key) {
-                    self.end_before(at.min(MEMBERS_MAX));
-                } else if self.members.len() > self.whole_max.unwrap_or(MEMBERS_MAX) {
-                    self.end_before(MEMBERS_MAX);
-                }
-            }
-            _ => {}
+        if !is_added {
+            return self.members.remove(member);
         }
-    }
-
-    /// Evicts the members from index `at` on.
-    fn end_before(&mut self, at: usize) {
-        while self.members.len() > at
-            && let Some(last) = self.members.pop_back()
+        self.members.insert(member);
+        self.has_long_names |= !is_named_by_key(member);
+        if self.all().is_none()
+            && let Some(last) = self.members.get(MEMBERS_MAX).map(<[u8]>::to_vec)
         {
-            self.key_bytes -= last.len();
-            self.end = last;
-        }
-        if self.whole_max.take().is_some() {
-            self.members.shrink_to_fit();
+            self.members.remove(&last);
+            self.end = [&key[..key.len() - member.len()], &last].concat().into();
         }
     }
 }
@@ -138,15 +145,15 @@ mod tests {
         let (mut dice, mut answers) = (fastrand::Rng::with_seed(7), 0);
         let key = |number: u16| -> Key {
             let name = if number % 701 == 700 { 400 } else { 0 };
-            [&number.to_be_bytes()[..], &vec![0; name]].concat().into()
+            [&b"\x20incarnatioZ"[..], &number.to_be_bytes(), &vec![0; name]].concat().into()
         };
         for _ in 0..20 {
             let (mut front, mut members) = (Front::default(), BTreeSet::new());
             for _ in 0..2_000 {
                 let one = key(dice.u16(..1_000));
                 if dice.u8(..20) == 0 && *front.end < *one {
-                    let more = members.range(front.end.clone()..one.clone()).cloned().collect();
-                    front.extend(more, one);
+                    let more: Vec<_> = members.range(front.end.clone()..one.clone()).cloned().collect();
+                    front.extend(&more, one);
                 } else if dice.u8(..3) > 0 {
                     front.change(&one, true);
                     members.insert(one);
@@ -154,14 +161,20 @@ mod tests {
                     front.change(&one, false);
                     members.remove(&one);
                 }
-                let (low, count) = (dice.u16(..300), dice.usize(1..40));
-                let (low, high) = (key(low), key(low + dice.u16(..900)));
-                if let Some(found) = front.of((&low, &high), count) {
-                    assert!(found.eq(members.range(low.clone()..high.clone()).take(count).map(|key| &**key)));
-                    answers += 1;
+                let (low, count, is_backward) = (dice.u16(..600), dice.usize(1..40), dice.u8(..4) == 0);
+                let (low, high, mut found) = (key(low), key(low + dice.u16(..600)), Vec::new());
+                let is_cached = front.visit((&low, &high), is_backward, count, |member| {
+                    assert!(is_named_by_key(member));
+                    found.push(member.to_vec());
+                    ControlFlow::Continue(())
+                });
+                let mut expected: Vec<_> = members.range(low..high).map(|key| rest_of(key)).collect();
+                if is_backward {
+                    expected.reverse();
                 }
-                assert!(front.members.len() <= MEMBERS_MAX && front.members.iter().all(|key| key.len() == 2));
-                assert_eq!(front.key_bytes, 2 * front.members.len());
+                expected.truncate(if is_cached { count } else { 0 });
+                assert!(found == expected && front.members.len() <= MEMBERS_MAX);
+                answers += usize::from(is_cached);
             }
         }
         assert!(answers > 10_000, "{answers}");

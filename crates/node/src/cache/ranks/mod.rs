@@ -1,10 +1,10 @@
 //! Caches for large sorted sets, which let commands avoid reading entries that they do not return:
 //!
-//! - The **boundary cache** holds the first members and the empty ranges. Reads use it to skip the tombstones
-//!   of popped members, which are scanned only once. For a small set with many tombstones it holds all
-//!   members.
-//! - The **rank index** holds members with their ranks, all of them if memory allows. `ZRANK`, `ZCOUNT` and a
-//!   `ZRANGE` deep inside the set start at the nearest indexed member.
+//! - A set that is read often, or by rank, is **cached whole** if it fits.
+//! - For other sets, the **boundary cache** holds the first members and the empty ranges. Reads use it to skip the
+//!   tombstones of popped members, which are scanned only once.
+//! - For a set that does not fit, the **rank index** holds a sample of the members with their ranks. `ZRANK`, `ZCOUNT`
+//!   and a `ZRANGE` deep inside the set start at the nearest indexed member.
 //!
 //! Empty ranges are also cached for the pending entries of streams.
 //!
@@ -18,38 +18,35 @@ mod cached_set;
 mod changes;
 mod empty_ranges;
 mod front;
+mod members;
 
 pub(crate) use buckets::{Bucket, BucketPosition, Key, halve};
-pub(crate) use cached_set::Scanned;
+pub(crate) use cached_set::{BUCKET_MEMBERS_MIN, Scanned};
 pub(crate) use changes::{RankChanges, version_in};
 pub(crate) use empty_ranges::{EmptyRange, successor};
+pub(crate) use members::Members;
 
 use cached_set::CachedSet;
 use hashbrown::HashMap;
 use kvorum_engine::{TreeId, Version};
-use kvorum_model::Incarnation;
+use kvorum_model::{Anchor, ElementRange, Incarnation};
 use parking_lot::Mutex;
-use std::collections::vec_deque;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// By default the caches may use the node's memory divided by this.
-const MEMORY_PART: u64 = 64;
+const MEMORY_PART: u64 = 8;
 
-/// All members are cached for sets of up to this multiple of [`RankSettings::every`], and stay cached up to
-/// twice that size.
-const WHOLE_EVERY_MAX: u64 = 16;
-/// A sorted set is cached completely only after commands have skipped this multiple of `RankSettings::every`
-/// in tombstones of its removed members.
-const WHOLE_CROSSED_EVERY_MIN: u64 = 8;
+/// One set is loaded whole only if it takes at most the caches' memory divided by this.
+const WHOLE_PART: usize = 2;
 
 /// The settings of the caches for large sorted sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RankSettings {
     /// A command that would skip more members than this uses the rank index. The index holds at least one in
-    /// `every` members, and all of them if memory allows. 0 disables the caches.
+    /// `every` members. 0 disables the caches.
     pub every: u32,
-    /// The memory limit of the caches; `None` for 1/64 of the node's memory.
+    /// The memory limit of the caches; `None` for an eighth of the node's memory.
     pub bytes_max: Option<u64>,
 }
 
@@ -180,8 +177,8 @@ impl Ranks {
         self.bytes.store(known.bytes as u64, Relaxed);
     }
 
-    /// If the caches exceed their limit, shrinks them to three quarters of it: first by thinning out rank
-    /// indexes, then by evicting whole sets. The least recently used sets go first.
+    /// If the caches exceed their limit, shrinks them to three quarters of it: first by replacing members with
+    /// rank indexes and thinning those out, then by evicting whole sets. The least recently used sets go first.
     fn make_room(&self, known: &mut SetCaches) {
         if known.bytes > self.bytes_max {
             let enough = self.bytes_max / 4 * 3;
@@ -220,72 +217,66 @@ impl Ranks {
         found.unwrap_or_else(|| Some((low.into(), high.into())))
     }
 
-    /// Calls `each` with the first `count` members of a range, or the last ones if `is_backward`. Returns
-    /// `false` if they are not cached. `each` must not access these caches.
+    /// Calls `each` with the first `count` members of a range, or the last ones if `is_backward`, without the prefix
+    /// of their keys. Returns `false` if they are not cached. `each` must not access these caches.
     pub(crate) fn visit_front(
         &self,
         set: VersionedSet<'_>,
-        (range, is_backward): ((&[u8], &[u8]), bool),
-        count: usize,
-        mut each: impl FnMut(&[u8]) -> ControlFlow<()>,
+        range: &ElementRange<'_>,
+        each: impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> bool {
-        if is_backward {
-            return self
-                .of_whole(set, range, |all| all.rev().take(count).try_for_each(|key| each(key)))
-                .is_some();
-        }
-        let visit =
-            |known: &mut CachedSet| Some(known.front.of(range, count).map(|mut all| all.try_for_each(each)));
-        self.with(set, false, visit).flatten().is_some()
+        let (bounds, count) = (range.bounds(), range.elements_max());
+        self.with(set, false, |known| Some(known.front.visit(bounds, range.is_backward(), count, each)))
+            == Some(true)
     }
 
-    /// Calls `look` with the members of a range. Returns `None` unless all members of the set are cached.
-    /// `look` must not access these caches.
-    pub(crate) fn of_whole<T>(
-        &self,
-        set: VersionedSet<'_>,
-        range: (&[u8], &[u8]),
-        look: impl FnOnce(vec_deque::Iter<'_, Key>) -> T,
-    ) -> Option<T> {
-        self.with(set, false, |known| Some(known.front.all_of(range).map(look))).flatten()
+    /// Returns the number of members in a range, or `None` unless the set is cached whole.
+    pub(crate) fn count_in_whole(&self, set: VersionedSet<'_>, low: &[u8], high: &[u8]) -> Option<u64> {
+        self.with(set, false, |known| Some(known.front.count(low, high))).flatten().map(|count| count as u64)
     }
 
-    /// Returns the size of the largest set that may be loaded completely.
-    pub(crate) fn whole_members_max(&self) -> u64 {
-        self.every * WHOLE_EVERY_MAX
+    /// Returns the member with this rank, or the last one if there is none. Returns `None` unless the set is cached
+    /// whole.
+    pub(crate) fn anchor_in_whole(&self, set: VersionedSet<'_>, rank: u64) -> Option<Option<Anchor>> {
+        let anchor = |all: &Members| {
+            let rank = usize::try_from(rank).unwrap_or(usize::MAX).min(all.len().saturating_sub(1));
+            all.get(rank).map(|member| (member.into(), rank as u64))
+        };
+        self.with(set, false, |known| Some(known.front.all().map(anchor))).flatten()
     }
 
-    /// Records that a command has skipped `crossed` tombstones of a set. Returns whether all its members
-    /// should be cached now.
-    pub(crate) fn is_worth_whole(&self, set: VersionedSet<'_>, crossed: u64) -> bool {
-        let first = self.every * WHOLE_CROSSED_EVERY_MIN;
-        self.with(set, true, |known| Some(known.is_worth_whole(crossed, first))) == Some(true)
+    /// Returns the memory that one set may take when it is loaded whole, in bytes.
+    pub(crate) fn whole_bytes_max(&self) -> usize {
+        self.bytes_max / WHOLE_PART
+    }
+
+    /// Returns whether a set of `count` members may fit into that memory.
+    pub(crate) fn may_fit_whole(&self, count: u64) -> bool {
+        count <= (self.whole_bytes_max() / Members::MEMBER_BYTES_MIN) as u64
+    }
+
+    /// Records the cost of a read from the tree, in entries. Returns the number of members for which it has become
+    /// worthwhile to load the whole set.
+    pub(crate) fn note_read(&self, set: VersionedSet<'_>, cost: u64) -> u64 {
+        self.with(set, true, |known| Some(known.note_read(cost))).unwrap_or(0)
     }
 
     /// Returns the exclusive upper bound of the sorted set's cached first members, from which a scan can
     /// continue to cache more. The key is empty if no member is cached. Returns `None` if the set has no
     /// cache entry, or if the number of cached first members has reached its limit.
     pub(crate) fn front_end(&self, set: VersionedSet<'_>) -> Option<Key> {
-        self.with(set, false, |known| {
-            let (end, has_room) = known.front.end();
-            Some(has_room.then(|| end.into()))
-        })
-        .flatten()
+        self.with(set, false, |known| Some(known.front.open_end().map(Key::from))).flatten()
     }
 
     /// Appends `members` to the cached first members of a sorted set. They must be all of its members from
     /// the bound that `front_end` returned up to the key `end`. `low` is a lower bound for the keys of the
     /// set.
-    pub(crate) fn extend_front(&self, set: VersionedSet<'_>, low: &[u8], members: Vec<Key>, end: Key) {
+    pub(crate) fn extend_front(&self, set: VersionedSet<'_>, low: &[u8], members: &[Key], end: Key) {
         self.with(set, false, |known| {
             known.front.extend(members, end);
             // Record the range before the first member as empty, so that scans skip the tombstones of popped
             // members.
-            known.empty_ranges.add(EmptyRange {
-                from: low.into(),
-                to: known.front.first().into(),
-                crossed: 0,
-            });
+            known.empty_ranges.add(EmptyRange { from: low.into(), to: known.front.first(low), crossed: 0 });
             Some(())
         });
     }
@@ -332,10 +323,10 @@ impl Ranks {
     }
 
     /// Starts recording the changes to a sorted set that is about to be scanned, so that writes made during
-    /// the scan can be applied to its result.
-    pub(crate) fn begin_scan(&self, set: VersionedSet<'_>) {
+    /// the scan can be applied to its result. `is_whole` means that the scan tries to load all members.
+    pub(crate) fn begin_scan(&self, set: VersionedSet<'_>, is_whole: bool) {
         self.with(set, true, |known| {
-            known.begin_log();
+            known.begin_log(is_whole);
             Some(())
         });
     }

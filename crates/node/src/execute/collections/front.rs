@@ -1,11 +1,11 @@
-//! Serves the first members of a large sorted set from an in-memory cache instead of a scan.
+//! Serves the members of a large sorted set from an in-memory cache instead of a scan.
 
 use crate::cache::ranks::{Key, VersionedSet, successor};
 use crate::execute::site::Site;
 use crate::execute::view::BufferView;
 use bytes::Bytes;
 use kvorum_engine::Tree;
-use kvorum_model::{ElementRange, Stop, Visit, rest_of};
+use kvorum_model::{ElementRange, Stop, Visit};
 use std::ops::ControlFlow;
 
 /// The minimum number of members read at once when the cache of a sorted set's first members is extended.
@@ -25,10 +25,9 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(false) };
         let Some(set) = self.set_now(tree, range) else { return Ok(false) };
-        let (no_value, count) = (Bytes::new(), range.elements_max());
-        let part = (range.bounds(), range.is_backward());
-        let mut visit = || ranks.visit_front(set, part, count, |key| each(rest_of(key), &no_value));
-        let may_extend = !range.is_backward() && count <= ASKED_MEMBERS_MAX;
+        let no_value = Bytes::new();
+        let mut visit = || ranks.visit_front(set, range, |member| each(member, &no_value));
+        let may_extend = !range.is_backward() && range.elements_max() <= ASKED_MEMBERS_MAX;
         Ok(visit() || may_extend && self.extend_front((tree, set), range)? && visit())
     }
 
@@ -47,7 +46,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             return Ok(false);
         }
         let Some((from, to)) = ranks.next_part(set, (from, last), false) else {
-            ranks.extend_front(set, first, Vec::new(), last.into());
+            ranks.extend_front(set, first, &[], last.into());
             return Ok(true);
         };
         let part = whole.within(&from, &to).limit(range.elements_max().max(READ_MEMBERS_MIN));
@@ -58,7 +57,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         })?;
         let is_whole = seen.cut.is_none() && !seen.is_enough;
         let end = if is_whole { to } else { members.last().map_or(from, |last| successor(last).into()) };
-        ranks.extend_front(set, first, members, end);
+        ranks.extend_front(set, first, &members, end);
         Ok(true)
     }
 }

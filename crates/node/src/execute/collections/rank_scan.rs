@@ -3,14 +3,17 @@
 //! end.
 
 use super::tree_elements::direction;
-use crate::cache::ranks::{Bucket, EmptyRange, Key, Scanned as Found, SetId, halve, successor};
+use crate::cache::ranks::{
+    BUCKET_MEMBERS_MIN, Bucket, EmptyRange, Key, Members, Scanned as Found, SetId, halve, successor,
+};
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::{Result, ShardId};
 use kvorum_engine::{Direction, FoundKind, Scan, ScanLimit, Scanned, Tree, View};
+use kvorum_model::{count_in, is_named_by_key, rest_of};
 
-/// The number of stored entries, including tombstones, after which a scan that builds a sorted set's rank
+/// The number of stored entries for each member of a bucket, including tombstones, after which a scan that builds a sorted set's rank
 /// index considers starting a new bucket (a key range with its member count).
 const ENTRIES_FOR_MEMBER: u64 = 4;
 
@@ -41,9 +44,9 @@ pub(crate) enum WantedRanks {
     /// The first or last member in the range.
     Next { is_backward: bool },
     /// The member counts for the rank index, for the keys from `from` to `to`. An empty `from` means the
-    /// index's first key range or the whole set.
+    /// index's first key range.
     Counted { from: Key, to: Option<Key> },
-    /// All members of a small sorted set, so that they can be cached.
+    /// All members if they fit into memory, and otherwise the rank index of the whole set.
     Whole,
 }
 
@@ -57,11 +60,11 @@ impl RankScan {
             }
             let snapshot = local.store.snapshot();
             let view = View::newest().of(&snapshot);
-            let metadata = with_user_key(&self.owner, |key| self.tree.version_of(key, &view))?;
+            let metadata = with_user_key(&self.owner, |key| self.tree.get(key, &view))?;
             let Some(metadata) = metadata.filter(|found| found.kind == FoundKind::Value) else {
                 return Ok(());
             };
-            let found = self.read(local, &view)?;
+            let found = self.read(local, &view, count_in(&metadata.value).unwrap_or(0))?;
             let Some((_, shard)) = local.namespaces.first_of_group(self.shard) else { return Ok(()) };
             // Writes that happened during the scan are recorded and applied to its result. Take the shard's
             // latch, so that no write is in the tree without having been recorded yet.
@@ -72,12 +75,11 @@ impl RankScan {
         Ok(())
     }
 
-    fn read(&self, local: &LocalStore, view: &View<'_>) -> Result<Found> {
-        let scan =
-            |way, limit| self.tree.scan(&*self.low..&*self.high, view, way, limit).map(Scan::keys_only);
+    /// Reads what is wanted of a set that has `count` members.
+    fn read(&self, local: &LocalStore, view: &View<'_>, count: u64) -> Result<Found> {
         Ok(match &self.wanted {
             WantedRanks::Next { is_backward } => {
-                let found = match scan(direction(*is_backward), ScanLimit::NONE)?.step()? {
+                let found = match self.scan(view, direction(*is_backward), ScanLimit::NONE)?.step()? {
                     Scanned::Entry(key, _) => Some(key),
                     _ => None,
                 };
@@ -90,35 +92,40 @@ impl RankScan {
                 Found::EmptyRange(EmptyRange { from, to, crossed: CROSSED })
             }
             WantedRanks::Whole => {
-                let members_max = usize::try_from(local.ranks.whole_members_max() * 2).unwrap_or(usize::MAX);
-                let all = scan(Direction::Forward, ScanLimit::NONE)?;
-                let members = keys(all, members_max, local.ranks.bytes_max() / 4)?;
-                Found::Whole { members, end: self.high.clone(), members_max }
+                let all =
+                    local.ranks.may_fit_whole(count).then(|| self.read_whole(local, view)).transpose()?;
+                all.flatten().map_or_else(|| self.count(local, view, Key::default(), None), Ok)?
             }
-            WantedRanks::Counted { from, to } => {
-                let limit = ScanLimit { entries: ENTRIES_FOR_MEMBER, ..ScanLimit::NONE };
-                let mut counter =
-                    Counter { every: 1, bytes_max: local.ranks.bytes_max(), ..Counter::default() };
-                counter.count(scan(Direction::Forward, limit)?, limit)?;
-                let last = counter.last.map(|key| Key::from(&*key));
-                let Counter { buckets, every, .. } = counter;
-                Found::Counted { from: from.clone(), to: to.clone(), buckets, every, last }
-            }
+            WantedRanks::Counted { from, to } => self.count(local, view, from.clone(), to.clone())?,
         })
     }
-}
 
-/// Returns all keys of a scan, or `None` if they exceed `count_max` or `bytes_max`.
-fn keys(mut scan: Scan, count_max: usize, bytes_max: usize) -> Result<Option<Vec<Key>>> {
-    let (mut all, mut bytes) = (Vec::new(), 0);
-    while let Scanned::Entry(key, _) = scan.step()? {
-        bytes += key.len() + size_of::<Key>();
-        if all.len() == count_max || bytes > bytes_max {
-            return Ok(None);
-        }
-        all.push(Key::from(&*key));
+    fn scan(&self, view: &View<'_>, way: Direction, limit: ScanLimit) -> Result<Scan> {
+        Ok(self.tree.scan(&*self.low..&*self.high, view, way, limit)?.keys_only())
     }
-    Ok(Some(all))
+
+    /// Reads all members, unless they take too much memory.
+    fn read_whole(&self, local: &LocalStore, view: &View<'_>) -> Result<Option<Found>> {
+        let mut scan = self.scan(view, Direction::Forward, ScanLimit::NONE)?;
+        let (mut members, mut has_long_names) = (Members::default(), false);
+        while let Scanned::Entry(key, _) = scan.step()? {
+            has_long_names |= !is_named_by_key(rest_of(&key));
+            members.push(rest_of(&key));
+            if members.bytes() > local.ranks.whole_bytes_max() {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Found::Whole { members, low: self.low.clone(), high: self.high.clone(), has_long_names }))
+    }
+
+    fn count(&self, local: &LocalStore, view: &View<'_>, from: Key, to: Option<Key>) -> Result<Found> {
+        let every = BUCKET_MEMBERS_MIN.min(local.ranks.every().unwrap_or(1));
+        let limit = ScanLimit { entries: every * ENTRIES_FOR_MEMBER, ..ScanLimit::NONE };
+        let mut counter = Counter { every, bytes_max: local.ranks.bytes_max(), ..Counter::default() };
+        counter.count(self.scan(view, Direction::Forward, limit)?, limit)?;
+        let Counter { buckets, every, last, .. } = counter;
+        Ok(Found::Counted { from, to, buckets, every, last: last.map(|key| Key::from(&*key)) })
+    }
 }
 
 /// Builds the rank index of a sorted set during a scan, by counting its members in consecutive key ranges

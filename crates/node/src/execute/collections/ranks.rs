@@ -4,7 +4,7 @@
 use super::elements::StopReason;
 use super::rank_scan::{RANK_SCANS_MAX, RankScan, WantedRanks};
 use super::tree_elements::WantedElements;
-use crate::cache::ranks::{Bucket, BucketPosition, EmptyRange, Key, SetId, VersionedSet, version_in};
+use crate::cache::ranks::{Bucket, BucketPosition, EmptyRange, SetId, VersionedSet, version_in};
 use crate::execute::disk::cache_miss::Needs;
 use crate::execute::site::Site;
 use crate::execute::view::BufferView;
@@ -21,6 +21,13 @@ const FEW: usize = 16;
 /// The rank index of a sorted set counts members in key ranges (buckets). A bucket that has grown beyond this
 /// multiple of the usual size is scanned again and split.
 const BUCKET_SIZES_MAX: u64 = 8;
+
+/// Starting a scan of a tree costs about as much as reading this many entries in order.
+const SCAN_COST: u64 = 16;
+
+/// Even a small set is loaded whole only after reads that have cost this multiple of `RankSettings::every`, because the
+/// command has to wait for another thread.
+const WHOLE_COST_EVERY_MIN: u64 = 8;
 
 impl<S: Site> BufferView<'_, '_, S> {
     /// Returns the id and stored version of a range's set, or `None` if its metadata is not in memory or the
@@ -42,7 +49,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         range: &ElementRange<'_>,
         wanted: WantedRanks,
     ) -> Stop {
-        self.services.ranks.begin_scan(set);
+        self.services.ranks.begin_scan(set, matches!(wanted, WantedRanks::Whole));
         let (shard, owner) = (shard_of(self.namespace, set.owner), set.owner.to_vec());
         let (low, high) = range.bounds();
         let (low, high) = (low.into(), high.into());
@@ -79,11 +86,15 @@ impl<S: Site> BufferView<'_, '_, S> {
                 // The only member between two empty ranges is gone, so merge them.
                 seen.empty_ranges.push(EmptyRange { from: from.into(), to: to.into(), crossed: 0 });
             }
-            if (!seen.empty_ranges.is_empty() || seen.crossed > 0)
+            if !seen.empty_ranges.is_empty()
                 && let Some(set) = set_now()
             {
                 ranks.note_empty_ranges(set, seen.empty_ranges);
-                self.check_crossed((tree, set), range, seen.crossed)?;
+            }
+            if range.is_by_score()
+                && let Some(set) = set_now()
+            {
+                self.note_read(tree, set, range, SCAN_COST + seen.elements as u64 + seen.crossed)?;
             }
             if let Some(cut) = seen.cut {
                 let may_be_empty_range = match cut {
@@ -108,21 +119,23 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
     }
 
-    /// Requests that a small set be cached whole once commands have skipped many of its tombstones. `crossed`
-    /// is the number just skipped.
-    fn check_crossed(
+    /// Records the cost of a read from the tree, in entries. Requests that the set be cached whole once its reads have
+    /// cost as much as loading it would.
+    fn note_read(
         &self,
-        set: (&Tree, VersionedSet<'_>),
+        tree: &Tree,
+        set: VersionedSet<'_>,
         range: &ElementRange<'_>,
-        crossed: u64,
+        cost: u64,
     ) -> Result<(), Stop> {
         let ranks = self.services.ranks;
-        if crossed == 0 || !range.is_by_score() || !self.may_scan() || !ranks.is_worth_whole(set.1, crossed) {
+        let worthwhile = ranks.note_read(set, cost);
+        if worthwhile < ranks.every().unwrap_or(0) * WHOLE_COST_EVERY_MIN || !self.may_scan() {
             return Ok(());
         }
         let count = self.get(range.owner())?.and_then(|record| count_in(&record.value));
-        match count.is_some_and(|count| count <= ranks.whole_members_max()) {
-            true => Err(self.needs_scan(set, &range.whole(), WantedRanks::Whole)),
+        match count.is_some_and(|count| count <= worthwhile && ranks.may_fit_whole(count)) {
+            true => Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole)),
             false => Ok(()),
         }
     }
@@ -144,7 +157,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let set = self.set_now(tree, range).filter(|_| range.is_by_score());
         let Some(set) = set else { return self.count_each(range) };
         let ranks = self.services.ranks;
-        if let Some(count) = ranks.of_whole(set, (low, high), |all| all.len() as u64) {
+        if let Some(count) = ranks.count_in_whole(set, low, high) {
             return Ok(count);
         }
         if let Some(all) = ranks.count(set) {
@@ -164,11 +177,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         if count < few as u64 {
             return Ok(count);
         }
-        Err(self.needs_scan(
-            (tree, set),
-            &range.whole(),
-            WantedRanks::Counted { from: Key::default(), to: None },
-        ))
+        Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole))
     }
 
     fn count_each(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
@@ -262,11 +271,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(None) };
         let Some(set) = self.set_now(tree, range) else { return Ok(None) };
-        let of_whole = self.services.ranks.of_whole(set, range.whole().bounds(), |mut all| {
-            let rank = usize::try_from(rank).unwrap_or(usize::MAX).min(all.len().saturating_sub(1));
-            all.nth(rank).map(|key| (rest_of(key).into(), rank as u64))
-        });
-        if let Some(anchor) = of_whole {
+        if let Some(anchor) = self.services.ranks.anchor_in_whole(set, rank) {
             return Ok(anchor);
         }
         match self.services.ranks.of_rank(set, rank) {
@@ -283,10 +288,7 @@ impl<S: Site> BufferView<'_, '_, S> {
                 }
                 Ok(Some((rest_of(bucket.bounds().0).into(), place.before)))
             }
-            None if self.may_scan() => {
-                let wanted = WantedRanks::Counted { from: Key::default(), to: None };
-                Err(self.needs_scan((tree, set), &range.whole(), wanted))
-            }
+            None if self.may_scan() => Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole)),
             None => Ok(None),
         }
     }

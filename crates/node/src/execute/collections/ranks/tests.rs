@@ -15,7 +15,7 @@ fn add(side: &mut Side, numbers: std::ops::Range<usize>) {
 #[test]
 fn a_delayed_queue_is_as_fast_after_many_pops_as_at_first() {
     const JOBS: usize = 12_000;
-    let mut side = Side::new();
+    let mut side = Side::with_rank_memory(256 << 10);
     add(&mut side, 0..JOBS + 1_000);
     let commands =
         ["ZPOPMIN q", "ZRANGE q 0 0", "BZPOPMIN q 1", "ZRANGEBYSCORE q 0 99999 LIMIT 0 1", "ZPOPMAX q"];
@@ -43,7 +43,7 @@ fn a_delayed_queue_is_as_fast_after_many_pops_as_at_first() {
 #[test]
 fn ranks_are_found_without_scanning_the_preceding_members() {
     const MEMBERS: usize = 30_000;
-    let mut side = Side::new();
+    let mut side = Side::with_rank_memory(1 << 20);
     add(&mut side, 0..MEMBERS);
     assert_eq!(side.run("ZRANK q m015000"), Reply::Integer(15_000), "makes the index");
     // The bound on the entries examined allows for several buckets (key ranges) of the rank index, because
@@ -80,7 +80,7 @@ fn ranks_are_found_without_scanning_the_preceding_members() {
 // Regression: each rank lookup visited half of a bucket of 512 members.
 #[test]
 fn a_rank_lookup_visits_few_members_wherever_the_set_has_grown() {
-    let mut side = Side::new();
+    let mut side = Side::with_rank_memory(256 << 10);
     add(&mut side, 0..5_000);
     side.run("ZRANK q m002500");
     let mut dice = fastrand::Rng::with_seed(5);
@@ -113,7 +113,7 @@ fn a_rank_lookup_visits_few_members_wherever_the_set_has_grown() {
 // Regression: each pop searched for the first member by scanning the tombstones of recent pops.
 #[test]
 fn pops_use_the_boundary_cache_while_members_are_added_and_removed() {
-    let (mut side, mut dice) = (Side::new(), fastrand::Rng::with_seed(9));
+    let (mut side, mut dice) = (Side::with_rank_memory(64 << 10), fastrand::Rng::with_seed(9));
     add(&mut side, 0..4_000);
     let mut members: BTreeSet<_> = (0..4_000_i32).map(|number| (number, format!("m{number:06}"))).collect();
     let (mut pops, mut scans) = (0, 0);
@@ -181,6 +181,23 @@ fn a_leaderboard_is_read_without_scanning_tombstones_of_old_scores() {
     side.run(&format!("ZADD q 99999 {long}"));
     assert_eq!(side.run("ZREVRANGE q 0 0"), Reply::Array(vec![Reply::bulk(long.clone())]));
     assert_eq!(side.run(&format!("ZRANK q {long}")), Reply::Integer(600));
+}
+
+// Regression: only sets of up to 8,192 members were cached whole, so a large leaderboard sorted memtables for each read.
+#[test]
+fn a_large_set_that_is_read_often_is_cached_whole_until_it_outgrows_the_memory() {
+    let mut side = Side::with_rank_memory(2 << 20);
+    add(&mut side, 0..20_000);
+    let top = |side: &mut Side| side.counted("ZREVRANGE q 0 9").1;
+    assert!(top(&mut side) > 0, "one read does not load the set");
+    (0..1_000).for_each(|_| _ = top(&mut side));
+    side.run("ZINCRBY q 99999 m000007");
+    assert_eq!(side.counted("ZREVRANGE q 0 0"), (Reply::Array(vec![Reply::bulk("m000007")]), 0));
+    assert_eq!(side.counted("ZRANK q m015000"), (Reply::Integer(14_999), 0));
+    add(&mut side, 20_000..60_000);
+    assert!(top(&mut side) > 0 && side.node.inner.ranks.bytes() <= 2 << 20);
+    let (reply, looked_at) = side.counted("ZRANK q m055003");
+    assert!(reply == Reply::Integer(55_002) && looked_at < 100, "{reply:?}, {looked_at} entries");
 }
 
 // Regression: each read of a group's pending entries scanned the tombstones of all acknowledged entries.
