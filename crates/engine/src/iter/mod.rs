@@ -13,8 +13,8 @@ pub(crate) use lookup::{Lookup, Step};
 pub(crate) use memory::MemoryCursor;
 pub(crate) use merge::Merge;
 pub use range::Range;
-pub(crate) use scan::ScanParts;
 pub use scan::{CountBudget, Scan, ScanLimit, Scanned, Visited};
+pub(crate) use scan::{ENTRY_OVERHEAD_BYTES, ScanParts};
 pub(crate) use table::{LevelCursor, TableCursor};
 pub(crate) use visible::{Bounds, ClearMark, Cleared, Clears, Visibility};
 

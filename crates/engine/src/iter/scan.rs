@@ -22,7 +22,7 @@ const SKIPPED_MIN: i64 = 64;
 const HIDDEN_MAX: u32 = 32;
 
 /// The approximate size of an entry's version, lengths and flags in a table.
-const ENTRY_OVERHEAD_BYTES: u64 = 16;
+pub(crate) const ENTRY_OVERHEAD_BYTES: u64 = 16;
 
 /// The amount of work after which a [`Scan`] pauses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use crate::types::{Kind, Sequence, Space, Version};
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// Keys and values are copied into arena chunks. Each new chunk is a quarter of the arena's size, within
@@ -258,6 +258,17 @@ impl Memtable for HashMemtable {
         } else {
             map.range((behind, Bound::Unbounded)).take(limit).map(|(_, content)| entry(content)).collect()
         }
+    }
+
+    fn keys_between(
+        &self,
+        after: Sequence,
+        upto: Sequence,
+        each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        let newest_first = (0..self.entries.len()).rev().filter_map(|index| self.entries.get(index));
+        let later = newest_first.take_while(|entry| entry.head().sequence > after);
+        later.filter(|entry| entry.head().sequence <= upto).try_for_each(|entry| each(entry.key()))
     }
 
     fn sample(&self, step: usize, keys: &mut Vec<Bytes>) {

@@ -84,6 +84,14 @@ pub(crate) trait Memtable: Send + Sync {
         limit: usize,
     ) -> Vec<MemtableEntry>;
 
+    /// Passes the key of each data entry with a sequence above `after` and up to `upto` to `each`, until that breaks.
+    fn keys_between(
+        &self,
+        after: Sequence,
+        upto: Sequence,
+        each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> ControlFlow<()>;
+
     /// Appends every `step`-th key to `keys`, unsorted.
     fn sample(&self, step: usize, keys: &mut Vec<Bytes>);
 

@@ -1,4 +1,4 @@
-//! Finds the keys that differ between two snapshots, without reading the tables that both have in common.
+//! Finds the keys that differ between two snapshots, without reading the entries that both have in common.
 
 use super::{Tree, Wanted};
 use crate::error::Result;
@@ -8,6 +8,8 @@ use crate::sst::Reading;
 use crate::types::{Space, TreeId, Version};
 use crate::view::View;
 use bytes::Bytes;
+use std::collections::HashSet;
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Acquire;
 
 /// A snapshot of a tree with which other snapshots can be compared. See [`Tree::changed_keys`].
@@ -60,20 +62,32 @@ impl Tree {
         {
             return Ok(None);
         }
-        let (bounds, wanted) = (Bounds::prefix(prefix), Wanted::SequencesAbove(earlier));
+        let mut keys = HashSet::<Bytes>::new();
+        let mut add = |key: &[u8]| {
+            if key.starts_with(prefix) && !keys.contains(key) {
+                // Copy the key so that it does not pin the block or memtable that it was read from.
+                keys.insert(Bytes::copy_from_slice(key));
+            }
+            if keys.len() > keys_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        if sources
+            .memtables()
+            .try_for_each(|memtable| memtable.keys_between(earlier, later, &mut add))
+            .is_break()
+        {
+            return Ok(None);
+        }
+        let (bounds, wanted) = (Bounds::prefix(prefix), Wanted::FlushedAbove(earlier));
         let cursors = sources.cursors_of(Space::Data, &bounds, false, wanted, Reading::Cache)?;
-        let (mut merge, mut keys) = (Merge::new(cursors, Space::Data, false), Vec::<Bytes>::new());
+        let mut merge = Merge::new(cursors, Space::Data, false);
         while let Some(head) = merge.head() {
-            let is_between = earlier < head.sequence && head.sequence <= later;
-            if is_between && keys.last().is_none_or(|last| last != merge.key()) {
-                if keys.len() >= keys_max {
-                    return Ok(None);
-                }
-                // Copy the key so that it does not pin the block it was read from.
-                keys.push(Bytes::copy_from_slice(merge.key()));
+            if earlier < head.sequence && head.sequence <= later && add(merge.key()).is_break() {
+                return Ok(None);
             }
             merge.advance()?;
         }
+        let mut keys = Vec::from_iter(keys);
+        keys.sort_unstable();
         Ok(Some(keys))
     }
 }

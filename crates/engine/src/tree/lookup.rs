@@ -1,13 +1,14 @@
 //! Point lookups, which search the row cache, the memtables and the tables.
 
 use super::{Sources, Tree};
+
 use crate::cache::{Answer, AppendHeader, RowKey, RowLookup, Rows};
 use crate::checksum::key_hash;
 use crate::error::Result;
-use crate::iter::{Lookup, Step, Visibility};
+use crate::iter::{ENTRY_OVERHEAD_BYTES, Lookup, Step, Visibility};
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::PurgeKeys;
-use crate::sst::{Access, Head, Lookup as TableLookup, LookupOutcome};
+use crate::sst::{Access, BlobPointer, Head, Lookup as TableLookup, LookupOutcome};
 use crate::types::{Kind, Sequence, Version};
 use crate::version::{LEVELS, TableFile};
 use crate::view::{Cached, Found, FoundKind, FoundVersion, View};
@@ -118,6 +119,28 @@ impl Tree {
         Ok(value.map_or(Cached::WouldRead, |value| Cached::Ready(Some(found(&head, value)))))
     }
 
+    /// Returns a key's value as [`Scan::visit_sizes`](crate::Scan::visit_sizes) passes it, with its size, or `None` if
+    /// the key has no value. May wait for the disk, but reads no blob files.
+    ///
+    /// # Errors
+    /// As [`Tree::get`].
+    pub fn get_with_size(&self, key: &[u8], view: &View<'_>) -> Result<Option<(Found, u64)>> {
+        let sought =
+            LookupRequest { key, hash: key_hash(key), keeps: None, in_memtables: false, warms: false };
+        let sources = self.state.sources.load();
+        let Cached::Ready(Some((head, payload))) = self.find(&sources, &sought, view, Access::Wait)? else {
+            return Ok(None);
+        };
+        let (value_bytes, value) = match head.kind {
+            Kind::BlobPointer => {
+                (BlobPointer::decode(&payload).map_or(0, |blob| blob.value_bytes), Bytes::new())
+            }
+            _ => (payload.len() as u64, payload),
+        };
+        let bytes = key.len() as u64 + value_bytes + ENTRY_OVERHEAD_BYTES;
+        Ok(Some(found(&head, value)).filter(Found::is_value).map(|found| (found, bytes)))
+    }
+
     pub(super) fn version_by(
         &self,
         key: &[u8],
@@ -211,7 +234,7 @@ impl Tree {
                 Head { version, sequence, kind: Kind::Tombstone, late: false, expires_at: None, tag: 0 };
             answer = Some((head, Bytes::new()));
         }
-        if !sought.in_memtables {
+        if !sought.in_memtables && view.snapshot.is_none() {
             self.state.misses.note(sought.hash, answer.is_none());
         }
         // Do not cache tombstones or purge markers: the row would outlive them when compaction drops them.

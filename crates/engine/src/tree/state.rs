@@ -49,7 +49,8 @@ pub(crate) struct TreeState {
 pub(crate) enum Wanted {
     All,
     VersionsAbove(Version),
-    SequencesAbove(Sequence),
+    /// The entries of tables with a higher sequence. Memtables are left out.
+    FlushedAbove(Sequence),
 }
 
 /// The memtables and files of a tree at one point in time. It is never modified, only replaced.
@@ -99,14 +100,10 @@ impl Sources {
         let has_wanted = |table: &&Arc<TableFile>| match wanted {
             Wanted::All => true,
             Wanted::VersionsAbove(version) => table.meta.properties.largest_version > version,
-            Wanted::SequencesAbove(sequence) => table.meta.properties.largest_sequence > sequence,
+            Wanted::FlushedAbove(sequence) => table.meta.properties.largest_sequence > sequence,
         };
         let mut cursors: Vec<Box<dyn Cursor>> = Vec::new();
-        for memtable in self.memtables() {
-            if matches!(wanted, Wanted::SequencesAbove(sequence) if memtable.summary().last_sequence <= sequence)
-            {
-                continue;
-            }
+        for memtable in self.memtables().filter(|_| !matches!(wanted, Wanted::FlushedAbove(_))) {
             let memtable = Arc::clone(memtable);
             cursors.push(Box::new(MemoryCursor::new(memtable, space, bounds, backward, access)?));
         }

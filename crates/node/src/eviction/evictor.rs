@@ -1,6 +1,6 @@
 //! Alternates between measuring a namespace and evicting its excess.
 
-use super::measurement::Measurement;
+use super::measurement::Counts;
 use super::plan::Plan;
 use super::scope::Scope;
 use super::victims::{Search, Victims};
@@ -13,15 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The least interval between measurements that no write of this node has asked for. They notice deletes and
-/// the writes of other leaders.
-const PERIODIC_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The interval between measurements that no write of this node has asked for. They notice deletes and the writes of
+/// other leaders, and renew the snapshots of the counts.
+const PERIODIC_INTERVAL: Duration = Duration::from_secs(1);
 
-/// That interval is also at least this many times as long as the last measurement took.
-const PERIODIC_INTERVAL_FACTOR: u32 = 20;
-
-/// The least interval between measurements while writers wait for the evictions of other leaders.
-const FULL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// The interval between measurements while writers wait for the evictions of other leaders.
+const FULL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The number of measurements in a row without an eviction after which idle times are ignored, because all
 /// candidates keep being used before the search reaches them.
@@ -47,15 +44,17 @@ pub struct Evictor {
     local: Arc<LocalStore>,
     namespace: NamespaceId,
     scope: Option<Scope>,
+    counts: Counts,
     state: State,
 }
 
 /// The progress of an evictor under one scope.
 #[derive(Default)]
 struct State {
-    running: Option<Running>,
-    /// The last measurement, or `None` if the next one is due at once.
-    measured: Option<Measured>,
+    /// The balance with which the current measurement began, if one is in progress.
+    balance_at_start: Option<i64>,
+    /// When the last measurement ended, on the monotonic clock, or `None` if the next one is due at once.
+    measured_at: Option<Duration>,
     /// The last plan. Its excess shrinks as keys are evicted.
     plan: Plan,
     search: Search,
@@ -63,30 +62,9 @@ struct State {
     fruitless_rounds: u32,
 }
 
-/// A measurement in progress, with the state at its start.
-struct Running {
-    measurement: Measurement,
-    began: Duration,
-    balance: i64,
-    trees: TreeTotals,
-    /// The bytes that were evicted since the start.
-    evicted_bytes: u64,
-}
-
-/// A complete measurement. The times are on the monotonic clock.
-#[derive(Clone, Copy)]
-struct Measured {
-    ended: Duration,
-    took: Duration,
-    trees: TreeTotals,
-}
-
-/// The number of entries and the memory of a namespace's trees. Every write changes them.
-type TreeTotals = (u64, u64);
-
 impl Evictor {
     pub(super) fn new(local: Arc<LocalStore>, namespace: NamespaceId) -> Evictor {
-        Evictor { local, namespace, scope: None, state: State::default() }
+        Evictor { local, namespace, scope: None, counts: Counts::default(), state: State::default() }
     }
 
     /// Does a bounded amount of work. Blocks.
@@ -98,9 +76,16 @@ impl Evictor {
         let Some(namespace) = local.namespaces.get(self.namespace.id()) else { return Ok(EvictionStep::End) };
         let Some(scope) = Scope::of(local, namespace) else { return Ok(EvictionStep::End) };
         if self.scope.as_ref() != Some(&scope) {
+            let rules = |scope: &Scope| (scope.namespace, scope.policy, scope.bytes_max);
+            if self.scope.as_ref().map(rules) != Some(rules(&scope)) {
+                self.counts = Counts::default();
+            }
             (self.scope, self.state) = (Some(scope.clone()), State::default());
         }
-        let step = self.state.step(local, namespace, &scope).inspect_err(|_| self.state.forget_plan())?;
+        let step = self.state.step(&mut self.counts, local, namespace, &scope).inspect_err(|_| {
+            self.counts = Counts::default();
+            self.state.forget_plan();
+        })?;
         // A key that was written after a change of the settings must not be evicted under the old ones.
         let is_current = active_eviction(&namespace.settings()) == Some((scope.policy, scope.bytes_max));
         Ok(if is_current { step } else { EvictionStep::Continue })
@@ -118,7 +103,6 @@ impl Evictor {
         namespace.release_space(bytes);
         let state = &mut self.state;
         state.plan.excess = state.plan.excess.saturating_sub(bytes);
-        state.running.iter_mut().for_each(|running| running.evicted_bytes += bytes);
         if keys > 0 {
             state.fruitless_rounds = 0;
         }
@@ -127,93 +111,68 @@ impl Evictor {
     /// Waits until there may be work to do.
     pub async fn wait(&self) {
         if let Some(namespace) = self.local.namespaces.get(self.namespace.id()) {
-            let interval = interval_after(Duration::ZERO, namespace);
-            _ = tokio::time::timeout(interval, namespace.eviction.needed.notified()).await;
+            _ = tokio::time::timeout(interval(namespace), namespace.eviction.needed.notified()).await;
         }
     }
 }
 
 impl State {
     fn forget_plan(&mut self) {
-        (self.running, self.measured, self.plan.excess) = (None, None, 0);
+        (self.balance_at_start, self.measured_at, self.plan.excess) = (None, None, 0);
     }
 
-    fn step(&mut self, local: &LocalStore, namespace: &Namespace, scope: &Scope) -> Result<EvictionStep> {
+    fn step(
+        &mut self,
+        counts: &mut Counts,
+        local: &LocalStore,
+        namespace: &Namespace,
+        scope: &Scope,
+    ) -> Result<EvictionStep> {
         if self.plan.excess > 0 {
             if !self.search.is_exhausted() {
-                return self.search(local, namespace, scope, self.plan.excess);
+                let victims = self.search.advance(local, namespace, scope, self.plan.excess)?;
+                return Ok(victims.map_or(EvictionStep::Continue, EvictionStep::Evict));
             }
             self.forget_plan();
             return Ok(if self.fruitless_rounds > 0 { EvictionStep::Pause } else { EvictionStep::Continue });
         }
-        let Some(mut running) = self.running.take().or_else(|| self.begin_if_due(local, namespace)) else {
-            return Ok(EvictionStep::Idle);
-        };
-        if running.measurement.advance(local, scope)? {
-            // This key goes first. It is probably the newest, so all others would otherwise be evicted before it.
-            let oversized = running.measurement.oversized.take();
-            self.adopt(running, local, namespace, scope);
-            return Ok(oversized.map_or(EvictionStep::Continue, EvictionStep::Evict));
+        if self.balance_at_start.is_none() {
+            let (now, balance) = (local.clock.monotonic(), namespace.balance());
+            let is_due = self.measured_at.is_none_or(|last| now >= last + interval(namespace));
+            if !is_due && !namespace.eviction.is_needed_at(balance) {
+                return Ok(EvictionStep::Idle);
+            }
+            self.balance_at_start = Some(balance);
+            counts.begin_measurement(local, scope);
         }
-        self.running = Some(running);
-        // The balance charges overwrites in full, so acting on it may evict too much. But writers must not
-        // stall while a large namespace is measured.
-        match u64::try_from(self.plan.urgent_below.saturating_sub(namespace.balance())) {
-            Ok(bytes @ 1..) => self.search(local, namespace, scope, bytes),
-            _ => Ok(EvictionStep::Continue),
+        if !counts.advance(local, scope)? {
+            return Ok(EvictionStep::Continue);
         }
-    }
-
-    fn search(
-        &mut self,
-        local: &LocalStore,
-        namespace: &Namespace,
-        scope: &Scope,
-        bytes: u64,
-    ) -> Result<EvictionStep> {
-        let victims = self.search.advance(local, namespace, scope, bytes)?;
-        Ok(victims.map_or(EvictionStep::Continue, EvictionStep::Evict))
-    }
-
-    fn begin_if_due(&self, local: &LocalStore, namespace: &Namespace) -> Option<Running> {
-        let (began, balance) = (local.clock.monotonic(), namespace.balance());
-        let stats = local.trees(namespace.id).map(|(_, tree)| tree.stats());
-        let trees = stats.fold((0, 0), |sum, tree| (sum.0 + tree.entries, sum.1 + tree.memtable_bytes));
-        let is_outdated = |last: Measured| {
-            trees != last.trees && began >= last.ended + interval_after(last.took, namespace)
-        };
-        let is_due = namespace.eviction.is_needed_at(balance) || self.measured.is_none_or(is_outdated);
-        is_due.then(|| Running {
-            measurement: Measurement::default(),
-            began,
-            balance,
-            trees,
-            evicted_bytes: 0,
-        })
+        self.adopt(counts, local, namespace, scope);
+        // This key goes first. It is probably the newest, so all others would otherwise be evicted before it.
+        Ok(counts.oversized(scope).map_or(EvictionStep::Continue, EvictionStep::Evict))
     }
 
     /// Acts on a complete measurement.
-    fn adopt(&mut self, running: Running, local: &LocalStore, namespace: &Namespace, scope: &Scope) {
-        let Running { mut measurement, began, balance, trees, evicted_bytes } = running;
-        let ended = local.clock.monotonic();
-        self.measured = Some(Measured { ended, took: ended.saturating_sub(began), trees });
-        self.plan = Plan::of(scope, measurement.sizes);
-        self.plan.excess = self.plan.excess.saturating_sub(evicted_bytes);
-        let idle_ms = measurement.idle_times.reached_by(self.plan.candidates_fraction);
-        let respects_use = self.fruitless_rounds < FRUITLESS_ROUNDS_MAX;
-        self.search.renew(scope, respects_use.then_some((idle_ms, local.time.now())));
+    fn adopt(&mut self, counts: &Counts, local: &LocalStore, namespace: &Namespace, scope: &Scope) {
+        let sizes = counts.sizes(scope);
+        self.measured_at = Some(local.clock.monotonic());
+        self.plan = Plan::of(scope, sizes);
+        if self.plan.excess > 0 {
+            let idle_min =
+                || (counts.idle_ms_of(local, scope, self.plan.candidates_fraction), local.time.now());
+            self.search.renew(scope, (self.fruitless_rounds < FRUITLESS_ROUNDS_MAX).then(idle_min));
+        }
         self.fruitless_rounds =
             if self.plan.excess > 0 { self.fruitless_rounds.saturating_add(1) } else { 0 };
-        namespace.eviction.note_candidates(measurement.sizes.evictable > 0);
+        namespace.eviction.note_candidates(sizes.evictable > 0);
         namespace.eviction.set_wake_below(self.plan.measure_below);
+        let balance = self.balance_at_start.take().unwrap_or_else(|| namespace.balance());
         namespace.set_measured(self.plan.total, self.plan.balance.saturating_sub(balance));
     }
 }
 
 /// Returns the time from the end of a measurement to the next periodic one.
-fn interval_after(took: Duration, namespace: &Namespace) -> Duration {
-    match namespace.awaits_eviction() {
-        true => took.max(FULL_INTERVAL_MIN),
-        false => (took * PERIODIC_INTERVAL_FACTOR).max(PERIODIC_INTERVAL_MIN),
-    }
+fn interval(namespace: &Namespace) -> Duration {
+    if namespace.awaits_eviction() { FULL_INTERVAL } else { PERIODIC_INTERVAL }
 }

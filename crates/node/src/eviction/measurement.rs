@@ -1,17 +1,20 @@
-//! Measures the live keys of a namespace on this node, and samples how long they have been idle.
+//! Measures the live keys of a namespace on this node, by bringing the count of each shard up to date.
 
 use super::scope::Scope;
+use super::shard_count::ShardCount;
 use super::victims::Victims;
-use super::walk::{Budget, KeyInfo, Visitor, Walk};
+use super::walk::Budget;
 use crate::local_store::LocalStore;
-use kvorum_catalog::Result;
-use std::ops::ControlFlow;
+use kvorum_catalog::{Result, ShardId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-/// The maximum number of idle times in a sample.
-const SAMPLES_MAX: usize = 2048;
+/// While other shards are read in full, a count is updated at this interval. Its changes would otherwise become too
+/// many, and its snapshot would keep compaction from freeing space.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The sizes that a measurement has found, in bytes.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Sizes {
     /// All keys of the shards that this node stores.
     pub(super) all: u64,
@@ -21,117 +24,136 @@ pub(super) struct Sizes {
     pub(super) led_evictable: u64,
 }
 
-/// A measurement in progress.
+/// The counts of a namespace's shards. They are valid for one policy and one limit.
 #[derive(Default)]
-pub(super) struct Measurement {
-    /// The index of the current shard in the scope.
-    shard: usize,
-    walk: Walk,
-    pub(super) sizes: Sizes,
-    pub(super) idle_times: IdleSample,
-    /// A key of a led shard that would not fit even into the empty cache.
-    pub(super) oversized: Option<Victims>,
+pub(super) struct Counts {
+    of_shards: BTreeMap<ShardId, ShardCount>,
+    /// The shards whose counts must be updated before the current measurement is complete.
+    outdated: BTreeSet<ShardId>,
 }
 
-impl Measurement {
-    /// Does one step of the work, and returns whether the measurement is complete. Blocks.
+impl Counts {
+    /// Begins a measurement. At most one shard is counted from the beginning only because that is due.
+    pub(super) fn begin_measurement(&mut self, local: &LocalStore, scope: &Scope) {
+        self.outdated = scope.shards.iter().map(|shard| shard.id).collect();
+        self.of_shards.retain(|id, count| self.outdated.contains(id) && !count.has_work());
+        let now = local.clock.monotonic();
+        if let Some((&id, _)) = self.of_shards.iter().find(|(_, count)| count.wants_recount(now)) {
+            self.of_shards.remove(&id);
+        }
+    }
+
+    /// Does one step of the measurement, and returns whether it is complete. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read. The counts are invalid then.
     pub(super) fn advance(&mut self, local: &LocalStore, scope: &Scope) -> Result<bool> {
-        let (mut budget, now_ms) = (Budget::of_step(), local.time.now());
-        while let Some(shard) = scope.shards.get(self.shard) {
-            let idle_ms = |key: &[u8]| local.namespaces.last_uses.idle_ms(shard.id.namespace, key, now_ms);
-            let mut counter = Counter {
-                scope,
-                is_led: shard.led_group.is_some(),
-                idle_ms: &idle_ms,
-                sizes: &mut self.sizes,
-                idle_times: &mut self.idle_times,
-                oversized: &mut self.oversized,
-            };
-            if let Some(tree) = local.tree(shard.id)
-                && !self.walk.advance(tree, now_ms, &mut budget, &mut counter)?
-            {
-                return Ok(false);
+        let is_counted = self.count_new_shards(local, scope)?;
+        let (mut budget, now) = (Budget::of_step(), local.clock.monotonic());
+        let mut counted: Vec<_> =
+            self.of_shards.iter().filter(|(_, count)| !count.is_reading_all()).collect();
+        counted.sort_by_key(|(_, count)| (!count.has_work(), count.taken_at));
+        let is_due = |(id, count): &(&ShardId, &ShardCount)| {
+            count.has_work()
+                || if is_counted {
+                    self.outdated.contains(id)
+                } else {
+                    count.taken_at + UPDATE_INTERVAL <= now
+                }
+        };
+        for id in counted.into_iter().filter(is_due).map(|(id, _)| *id).collect::<Vec<_>>() {
+            if !budget.is_used_up() {
+                self.update(local, scope, id, is_counted, &mut budget)?;
             }
-            (self.shard, self.walk) = (self.shard + 1, Walk::default());
+        }
+        Ok(self.outdated.is_empty() && self.of_shards.values().all(|count| !count.has_work()))
+    }
+
+    /// Reads all keys of the shards without a count, one shard at a time. Returns whether none is left.
+    fn count_new_shards(&mut self, local: &LocalStore, scope: &Scope) -> Result<bool> {
+        let mut budget = Budget::of_step();
+        for shard in &scope.shards {
+            let Some(tree) = local.tree(shard.id) else {
+                self.of_shards.remove(&shard.id);
+                self.outdated.remove(&shard.id);
+                continue;
+            };
+            let count = self.of_shards.entry(shard.id).or_insert_with(|| ShardCount::new(local, scope, tree));
+            if count.is_reading_all() {
+                count.advance(local, scope, tree, &mut budget)?;
+                if count.is_reading_all() {
+                    return Ok(false);
+                }
+            }
         }
         Ok(true)
     }
-}
 
-/// Adds the keys of one shard to a measurement.
-struct Counter<'c> {
-    scope: &'c Scope,
-    is_led: bool,
-    idle_ms: &'c dyn Fn(&[u8]) -> u32,
-    sizes: &'c mut Sizes,
-    idle_times: &'c mut IdleSample,
-    oversized: &'c mut Option<Victims>,
-}
-
-impl Visitor for Counter<'_> {
-    fn wants(&self, _key: &[u8], _has_expiry: bool) -> bool {
-        true
-    }
-
-    fn visit(&mut self, key: &[u8], info: KeyInfo) -> ControlFlow<()> {
-        if self.scope.may_evict(info.has_expiry) && info.bytes > self.scope.target_bytes() {
-            if !self.is_led {
-                // Its leader evicts it, so other keys need not make room for it.
-                return ControlFlow::Continue(());
+    /// Continues or begins the update of a count. `is_final` means that the measurement needs no later one.
+    fn update(
+        &mut self,
+        local: &LocalStore,
+        scope: &Scope,
+        id: ShardId,
+        is_final: bool,
+        budget: &mut Budget,
+    ) -> Result<()> {
+        let (Some(count), Some(tree)) = (self.of_shards.get_mut(&id), local.tree(id)) else { return Ok(()) };
+        if !count.has_work() {
+            // A shard that changes faster than it can be updated is read only once more for this measurement.
+            if !count.begin_update(local, tree)? {
+                *count = ShardCount::new(local, scope, tree);
             }
-            *self.oversized = Some(Victims::one(self.scope, key, info));
-        }
-        self.sizes.all += info.bytes;
-        if self.scope.may_evict(info.has_expiry) {
-            self.sizes.evictable += info.bytes;
-            if self.is_led {
-                self.sizes.led_evictable += info.bytes;
-                self.idle_times.offer(|| (self.idle_ms)(key));
+            if is_final {
+                self.outdated.remove(&id);
             }
         }
-        ControlFlow::Continue(())
-    }
-}
-
-/// The idle times of evenly spaced keys, in milliseconds.
-#[derive(Default)]
-pub(super) struct IdleSample {
-    times: Vec<u32>,
-    offered: u64,
-    /// The sample has one in `2^halvings` keys.
-    halvings: u32,
-}
-
-impl IdleSample {
-    fn offer(&mut self, idle_ms: impl FnOnce() -> u32) {
-        if self.offered.trailing_zeros() >= self.halvings {
-            self.times.push(idle_ms());
-        }
-        self.offered += 1;
-        if self.times.len() == SAMPLES_MAX {
-            self.times = self.times.iter().copied().step_by(2).collect();
-            self.halvings += 1;
-        }
+        count.advance(local, scope, tree, budget)
     }
 
-    /// Returns the idle time that the given fraction of the keys has reached.
-    pub(super) fn reached_by(&mut self, fraction: f64) -> u32 {
-        self.times.sort_unstable_by(|one, other| other.cmp(one));
-        let index = (self.times.len() as f64 * fraction) as usize;
-        self.times.get(index).or(self.times.last()).copied().unwrap_or(0)
+    /// Returns the counts, each with whether this node leads its shard.
+    fn of_scope<'c>(&'c self, scope: &'c Scope) -> impl Iterator<Item = (&'c ShardCount, bool)> {
+        scope
+            .shards
+            .iter()
+            .filter_map(|shard| Some((self.of_shards.get(&shard.id)?, shard.led_group.is_some())))
+    }
+
+    pub(super) fn sizes(&self, scope: &Scope) -> Sizes {
+        let mut sizes = Sizes::default();
+        for (count, is_led) in self.of_scope(scope) {
+            let size = count.tally.size();
+            // Its leader evicts an oversized key, so the keys of other leaders need not make room for it.
+            let oversized: u64 = count.tally.oversized().filter(|_| is_led).map(|(_, info)| info.bytes).sum();
+            sizes.all += size.all + oversized;
+            sizes.evictable += size.evictable + oversized;
+            sizes.led_evictable += if is_led { size.evictable + oversized } else { 0 };
+        }
+        sizes
+    }
+
+    /// Returns a key of a led shard that would not fit even into the empty cache.
+    pub(super) fn oversized(&self, scope: &Scope) -> Option<Victims> {
+        let mut led = self.of_scope(scope).filter(|(_, is_led)| *is_led);
+        led.find_map(|(count, _)| count.tally.oversized().next())
+            .map(|(key, info)| Victims::one(scope, key, info))
+    }
+
+    /// Returns the idle time in milliseconds that the given fraction of the evictable keys of led shards has reached.
+    pub(super) fn idle_ms_of(&self, local: &LocalStore, scope: &Scope, fraction: f64) -> u32 {
+        let (last_uses, now_ms) = (&local.namespaces.last_uses, local.time.now());
+        let sample =
+            self.of_scope(scope).filter(|(_, is_led)| *is_led).flat_map(|(count, _)| count.tally.sample());
+        let mut sample: Vec<_> = sample.map(|(hash, keys)| (last_uses.idle_ms(hash, now_ms), keys)).collect();
+        sample.sort_unstable_by(|one, other| other.cmp(one));
+        let mut left = sample.iter().map(|(_, keys)| *keys as f64).sum::<f64>() * fraction;
+        let reached = sample.iter().find(|(_, keys)| {
+            left -= *keys as f64;
+            left < 0.0
+        });
+        reached.or(sample.last()).map_or(0, |(idle_ms, _)| *idle_ms)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_sample_is_bounded_and_represents_all_keys() {
-        let mut sample = IdleSample::default();
-        (0..1_000_000).for_each(|idle_ms| sample.offer(|| idle_ms));
-        assert!(sample.times.len() < SAMPLES_MAX);
-        assert!(sample.reached_by(0.25).abs_diff(750_000) < 2_000);
-        assert_eq!(sample.reached_by(3.0), 0);
-    }
-}
+mod tests;

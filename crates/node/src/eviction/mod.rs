@@ -1,6 +1,6 @@
 //! Eviction: keeps a namespace below its `max-size` by deleting keys that have not been used recently.
 //!
-//! Each evicting namespace has an [`Evictor`], which the server drives. It measures the live keys, and chooses
+//! Each evicting namespace has an [`Evictor`], which the server drives. It counts the live keys, and chooses
 //! victims in the shards that this node leads. It takes no latches for that and deletes nothing itself: the
 //! victims go into an internal command, which runs like any other. So replication, locks, `WATCH`,
 //! notifications and purge markers need no code of their own.
@@ -9,6 +9,8 @@ mod evictor;
 mod measurement;
 mod plan;
 mod scope;
+mod shard_count;
+mod tally;
 mod victims;
 mod walk;
 

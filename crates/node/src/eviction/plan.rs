@@ -5,7 +5,7 @@
 //! evictions, so no leader makes up for another one that is slow.
 
 use super::measurement::Sizes;
-use super::scope::{FREE_FRACTION, Scope};
+use super::scope::Scope;
 
 /// The least fraction of the evictable keys among which victims are chosen, starting with the idlest. A smaller
 /// one would follow the order of use more closely, but the search would read more keys for each victim.
@@ -24,8 +24,6 @@ pub(super) struct Plan {
     pub(super) candidates_fraction: f64,
     /// The balance below which the next measurement begins.
     pub(super) measure_below: i64,
-    /// The balance below which eviction does not wait for the end of that measurement.
-    pub(super) urgent_below: i64,
 }
 
 impl Plan {
@@ -49,7 +47,6 @@ impl Plan {
             excess: excess as u64,
             candidates_fraction: ratio(2.0 * excess, sizes.led_evictable as f64).max(CANDIDATES_FRACTION_MIN),
             measure_below: ((balance + excess) / 2.0).max(0.0) as i64,
-            urgent_below: (limit * FREE_FRACTION / 4.0 * written_part) as i64,
         }
     }
 }
@@ -59,13 +56,20 @@ mod tests {
     use super::*;
     use crate::eviction::scope::LocalShard;
     use kvorum_catalog::eviction::Eviction;
+    use kvorum_catalog::namespace::NamespaceId;
     use kvorum_catalog::testing::shard_id;
 
     /// Returns the balance and the excess of a node in a namespace of four shards and 1,000 bytes.
     fn plan(stored: u16, led: u16, all: u64, led_evictable: u64) -> (i64, u64) {
         let shard = |index| LocalShard { id: shard_id(index), led_group: (index < led).then_some(index) };
         let shards = (0..stored).map(shard).collect();
-        let scope = Scope { policy: Eviction::AllKeysLru, bytes_max: 1000, all_shards: 4, shards };
+        let scope = Scope {
+            namespace: NamespaceId::ZERO,
+            policy: Eviction::AllKeysLru,
+            bytes_max: 1000,
+            all_shards: 4,
+            shards,
+        };
         let plan = Plan::of(&scope, Sizes { all, evictable: all, led_evictable });
         (plan.balance, plan.excess)
     }

@@ -4,13 +4,15 @@ use crate::local_store::LocalStore;
 use crate::namespaces::{Namespace, active_eviction};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::eviction::Eviction;
+use kvorum_catalog::namespace::NamespaceId;
 
 /// Eviction keeps this fraction of `max-size` free.
-pub(super) const FREE_FRACTION: f64 = 0.1;
+const FREE_FRACTION: f64 = 0.1;
 
-/// The conditions that a measurement is valid for. When they change, the evictor starts again.
+/// The conditions that a measurement is valid for. When they change, the evictor measures again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Scope {
+    pub(super) namespace: NamespaceId,
     pub(super) policy: Eviction,
     pub(super) bytes_max: u64,
     /// The number of shards of the namespace.
@@ -42,7 +44,13 @@ impl Scope {
                 led_group: replica.leads().then(|| replica.group().shards.first.index),
             })
         });
-        Some(Scope { policy, bytes_max, all_shards: namespace.id.shards(), shards: shards.collect() })
+        Some(Scope {
+            namespace: namespace.id,
+            policy,
+            bytes_max,
+            all_shards: namespace.id.shards(),
+            shards: shards.collect(),
+        })
     }
 
     /// Returns the size to which eviction reduces the namespace.

@@ -6,8 +6,10 @@ use super::scope::Scope;
 use super::walk::{Budget, KeyInfo, Visitor, Walk};
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
+use crate::namespaces::last_uses::KeyHash;
 use kvorum_catalog::Result;
 use kvorum_catalog::eviction::Eviction;
+use kvorum_engine::View;
 use kvorum_model::{EVICT, EVICT_VOLATILE, Reply};
 use std::ops::ControlFlow;
 
@@ -99,7 +101,7 @@ impl Search {
         let holds = &local.long_commands.holds;
         let is_victim = |key: &[u8], has_expiry: bool| {
             scope.may_evict(has_expiry)
-                && local.namespaces.last_uses.idle_ms(namespace.id.id(), key, now_ms) >= idle_ms_min
+                && local.namespaces.last_uses.idle_ms(KeyHash::of(namespace.id.id(), key), now_ms) >= idle_ms_min
                 // The command would wait for the long command that holds the key, and so would all writers.
                 && !holds.names(namespace.id, key)
         };
@@ -108,7 +110,7 @@ impl Search {
             let shard = scope.shards.get(self.shard);
             let group = shard.and_then(|shard| shard.led_group);
             if let Some(tree) = shard.filter(|_| group.is_some()).and_then(|shard| local.tree(shard.id))
-                && !self.walk.advance(tree, now_ms, &mut budget, &mut picker)?
+                && !self.walk.advance(tree, &View::newest(), now_ms, &mut budget, &mut picker)?
             {
                 break;
             }

@@ -1,4 +1,4 @@
-//! Visits the keys of a shard in order, each with its size, in steps of bounded work.
+//! Finds the sizes of a shard's keys, in order or one by one, in steps of bounded work.
 //!
 //! The size of a key includes the elements that its collection stores as separate entries. Entries that no live
 //! key refers to are not visited, so sizes do not depend on compaction or on the orphan sweep.
@@ -10,11 +10,14 @@ use kvorum_engine::{Direction, Found, ScanLimit, Tree, View, Visited};
 use kvorum_model::{Incarnation, TAG_STRING, expired_since, incarnation_in, key_expiry};
 use std::ops::{Bound, ControlFlow};
 
-/// The work that one step may do, in entries.
-const STEP_ENTRIES_MAX: u64 = 64 << 10;
+/// The work that one step may do, in entries. Tests take many small steps.
+const STEP_ENTRIES_MAX: u64 = if cfg!(test) { 64 } else { 64 << 10 };
 
 /// Reading this many bytes of values counts as one more entry.
 const BYTES_PER_ENTRY: u64 = 256;
+
+/// The lookup of a key counts as this many entries.
+const LOOKUP_ENTRIES: u64 = 4;
 
 /// The work that is left in a step, in entries.
 pub(super) struct Budget(u64);
@@ -40,8 +43,24 @@ pub(super) struct KeyInfo {
     pub(super) version: u64,
     /// Whether the key itself has a time to live, whatever its fields have.
     pub(super) has_expiry: bool,
+    /// The last millisecond in which the key exists.
+    pub(super) expires_at: Option<u64>,
     /// The uncompressed size of the key, its value and its elements.
     pub(super) bytes: u64,
+}
+
+impl KeyInfo {
+    /// Describes the entry of a key, without any elements. Returns `None` if the key has expired at `now_ms`.
+    fn of(found: &Found, bytes: u64, now_ms: u64) -> Option<KeyInfo> {
+        let Found { version, expires_at, tag, .. } = *found;
+        let has_expiry = key_expiry(tag, &found.value, expires_at).is_some();
+        expired_since(expires_at, now_ms).is_none().then_some(KeyInfo {
+            version,
+            has_expiry,
+            expires_at,
+            bytes,
+        })
+    }
 }
 
 /// The receiver of a walk's keys.
@@ -75,19 +94,20 @@ impl Walk {
     pub(super) fn advance(
         &mut self,
         tree: &Tree,
+        view: &View<'_>,
         now_ms: u64,
         budget: &mut Budget,
         visitor: &mut impl Visitor,
     ) -> Result<bool> {
         while !budget.is_used_up() {
             let Some(collection) = &mut self.collection else {
-                let is_at_end = self.visit_keys(tree, now_ms, budget, visitor)?;
+                let is_at_end = self.visit_keys(tree, view, now_ms, budget, visitor)?;
                 if self.collection.is_none() {
                     return Ok(is_at_end);
                 }
                 continue;
             };
-            if collection.add_elements(tree, budget)? {
+            if collection.add_elements(tree, view, budget)? {
                 let info = collection.info;
                 self.collection = None;
                 if visitor.visit(self.last.get(1..).unwrap_or_default(), info).is_break() {
@@ -102,6 +122,7 @@ impl Walk {
     fn visit_keys(
         &mut self,
         tree: &Tree,
+        view: &View<'_>,
         now_ms: u64,
         budget: &mut Budget,
         visitor: &mut impl Visitor,
@@ -110,18 +131,16 @@ impl Walk {
         let low =
             if self.last.is_empty() { Bound::Included(&first[..]) } else { Bound::Excluded(&self.last[..]) };
         let keys = (low, Bound::Excluded(USER_KEYS_END));
-        let scan = tree.scan(keys, &View::newest(), Direction::Forward, ScanLimit::NONE)?;
+        let scan = tree.scan(keys, view, Direction::Forward, ScanLimit::NONE)?;
         let visited = scan.visit_sizes(&mut |tree_key, found, bytes| {
             self.last.clear();
             self.last.extend_from_slice(tree_key);
             let key = tree_key.get(1..).unwrap_or_default();
-            let has_expiry = key_expiry(found.tag, &found.value, found.expires_at).is_some();
-            if expired_since(found.expires_at, now_ms).is_none() && visitor.wants(key, has_expiry) {
-                let info = KeyInfo { version: found.version, has_expiry, bytes };
-                if found.tag != TAG_STRING
-                    && let Some(incarnation) = incarnation_in(&found.value)
-                {
-                    self.collection = Some(Collection { incarnation, info, last: None });
+            if let Some(info) =
+                KeyInfo::of(found, bytes, now_ms).filter(|info| visitor.wants(key, info.has_expiry))
+            {
+                self.collection = Collection::of(found, info);
+                if self.collection.is_some() {
                     return ControlFlow::Break(());
                 }
                 visitor.visit(key, info)?;
@@ -132,16 +151,59 @@ impl Walk {
     }
 }
 
+/// The lookup of a single key, which takes several steps if the key has many elements.
+#[derive(Default)]
+pub(super) struct KeyLookup {
+    collection: Option<Collection>,
+}
+
+impl KeyLookup {
+    /// Breaks with what a [`Walk`] would pass on for the key. Otherwise the budget is used up, and the next call must
+    /// be for the same key and view. Blocks.
+    pub(super) fn advance(
+        &mut self,
+        tree: &Tree,
+        view: &View<'_>,
+        tree_key: &[u8],
+        now_ms: u64,
+        budget: &mut Budget,
+    ) -> Result<ControlFlow<Option<KeyInfo>>> {
+        while !budget.is_used_up() {
+            if let Some(collection) = &mut self.collection {
+                if collection.add_elements(tree, view, budget)? {
+                    return Ok(ControlFlow::Break(self.collection.take().map(|collection| collection.info)));
+                }
+                continue;
+            }
+            budget.0 = budget.0.saturating_sub(LOOKUP_ENTRIES);
+            let Some((found, bytes)) = tree.get_with_size(tree_key, view)? else {
+                return Ok(ControlFlow::Break(None));
+            };
+            let info = KeyInfo::of(&found, bytes, now_ms);
+            self.collection = info.and_then(|info| Collection::of(&found, info));
+            if self.collection.is_none() {
+                return Ok(ControlFlow::Break(info));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
 impl Collection {
+    /// Returns the collection of a key, if it stores its elements as separate entries.
+    fn of(found: &Found, info: KeyInfo) -> Option<Collection> {
+        let incarnation = (found.tag != TAG_STRING).then(|| incarnation_in(&found.value))??;
+        Some(Collection { incarnation, info, last: None })
+    }
+
     /// Adds the sizes of further elements, and returns whether the last one was reached.
-    fn add_elements(&mut self, tree: &Tree, budget: &mut Budget) -> Result<bool> {
-        let view = View::newest();
+    fn add_elements(&mut self, tree: &Tree, view: &View<'_>, budget: &mut Budget) -> Result<bool> {
         // Trimmed parts of lists and streams stay readable until they are compacted.
-        let mut purged = PurgeFilter::of_collection(tree, &view, self.incarnation.as_bytes())?;
+        let mut purged = PurgeFilter::of_collection(tree, view, self.incarnation.as_bytes())?;
         let first = [&[KeyKind::Element as u8], self.incarnation.as_bytes()].concat();
         let end = end_of_prefix(&first).unwrap_or_default();
         let low = self.last.as_deref().map_or(Bound::Included(&first[..]), Bound::Excluded);
-        let scan = tree.scan((low, Bound::Excluded(&end[..])), &view, Direction::Forward, ScanLimit::NONE)?;
+        let scan = tree.scan((low, Bound::Excluded(&end[..])), view, Direction::Forward, ScanLimit::NONE)?;
         let visited = scan.visit_sizes(&mut |key, found, bytes| {
             if !purged.has(key, found.version) {
                 self.info.bytes += bytes;

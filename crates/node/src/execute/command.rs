@@ -111,7 +111,7 @@ impl CommandEnv<'_> {
 }
 
 /// Returns the key and the expiry time that an effect writes, unless it is a delete.
-fn put<'e>(effect: &'e Effect<'_>) -> Option<(&'e [u8], Option<u64>)> {
+pub(super) fn put<'e>(effect: &'e Effect<'_>) -> Option<(&'e [u8], Option<u64>)> {
     match effect {
         Effect::Put { expires_at, .. } => Some((effect.key(), *expires_at)),
         Effect::Delete { .. } => None,

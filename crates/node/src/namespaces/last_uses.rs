@@ -25,6 +25,21 @@ const NEVER_USED: u32 = u32::MAX;
 
 type Segment = OnceLock<Box<[AtomicU32]>>;
 
+/// The hash by which the table knows a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct KeyHash(u64);
+
+impl KeyHash {
+    pub(crate) fn of(namespace: u16, key: &[u8]) -> KeyHash {
+        KeyHash(xxh3_64_with_seed(key, u64::from(namespace)))
+    }
+
+    /// Returns a number that is at least `n` for one in 2ⁿ keys, whichever slots they have.
+    pub(crate) fn leading_zeros(self) -> u32 {
+        self.0.leading_zeros()
+    }
+}
+
 /// The low 32 bits of the Unix time in milliseconds at which each slot was last used, or 0 if it never was.
 #[derive(Default)]
 pub(crate) struct LastUses {
@@ -63,24 +78,24 @@ impl LastUses {
     pub(crate) fn note(&self, namespace: u16, key: &[u8], now_ms: u64) {
         let time = (now_ms as u32).max(1);
         // Skipping an equal store keeps the cache line of a hot key shared between cores.
-        if let Some(slot) = self.slot(namespace, key).filter(|slot| slot.load(Relaxed) != time) {
+        if let Some(slot) = self.slot(KeyHash::of(namespace, key)).filter(|slot| slot.load(Relaxed) != time) {
             slot.store(time, Relaxed);
         }
     }
 
     /// Returns for how many milliseconds a key has not been used, or `u32::MAX`. The result starts again
     /// from zero after 49 days, which only delays the eviction of such a key.
-    pub(crate) fn idle_ms(&self, namespace: u16, key: &[u8], now_ms: u64) -> u32 {
-        match self.slot(namespace, key).map_or(0, |slot| slot.load(Relaxed)) {
+    pub(crate) fn idle_ms(&self, key: KeyHash, now_ms: u64) -> u32 {
+        match self.slot(key).map_or(0, |slot| slot.load(Relaxed)) {
             0 => NEVER_USED,
             time if time.wrapping_sub(now_ms as u32) <= AHEAD_MS_MAX => 0,
             time => (now_ms as u32).wrapping_sub(time),
         }
     }
 
-    fn slot(&self, namespace: u16, key: &[u8]) -> Option<&AtomicU32> {
+    fn slot(&self, key: KeyHash) -> Option<&AtomicU32> {
         let mask = self.slots.load(Acquire).checked_sub(1)?;
-        let index = xxh3_64_with_seed(key, u64::from(namespace)) as usize & mask;
+        let index = key.0 as usize & mask;
         self.segments.get()?.get(index / SEGMENT_SLOTS)?.get()?.get(index % SEGMENT_SLOTS)
     }
 }
@@ -100,8 +115,10 @@ mod tests {
         (0..).zip(&keys).for_each(|(at, key)| uses.note(1, key.as_bytes(), NOW_MS - at));
         uses.reserve(1 << 40, 64 << 20);
         assert_eq!(uses.bytes(), 1 << 20);
-        (0..).zip(&keys).for_each(|(at, key)| assert_eq!(uses.idle_ms(1, key.as_bytes(), NOW_MS), at));
-        assert_eq!(uses.idle_ms(2, b"0", NOW_MS), NEVER_USED);
+        (0..)
+            .zip(&keys)
+            .for_each(|(at, key)| assert_eq!(uses.idle_ms(KeyHash::of(1, key.as_bytes()), NOW_MS), at));
+        assert_eq!(uses.idle_ms(KeyHash::of(2, b"0"), NOW_MS), NEVER_USED);
     }
 
     #[test]
@@ -110,7 +127,7 @@ mod tests {
         uses.reserve(1, 1);
         let wrap_ms = 400 << 32;
         uses.note(1, b"key", wrap_ms - 5);
-        assert_eq!(uses.idle_ms(1, b"key", wrap_ms + 5), 10);
-        assert_eq!(uses.idle_ms(1, b"key", wrap_ms - 500), 0);
+        assert_eq!(uses.idle_ms(KeyHash::of(1, b"key"), wrap_ms + 5), 10);
+        assert_eq!(uses.idle_ms(KeyHash::of(1, b"key"), wrap_ms - 500), 0);
     }
 }

@@ -5,7 +5,7 @@ mod databases;
 mod eviction;
 mod eviction_hooks;
 mod founding;
-mod last_uses;
+pub(crate) mod last_uses;
 pub(crate) mod pending_reads;
 pub(crate) mod shard;
 mod space;

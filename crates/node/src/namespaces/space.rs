@@ -109,11 +109,21 @@ impl Namespace {
         if left <= 0 {
             self.check_overdraft(left)?;
         }
+        self.charge(bytes);
+        Ok(())
+    }
+
+    /// Returns whether writes of `bytes` in total fit, so that none of them has to wait or fails.
+    pub(crate) fn has_space_for(&self, bytes: impl FnOnce() -> u64) -> bool {
+        self.is_unlimited() || self.balance() > signed(bytes())
+    }
+
+    /// Subtracts `bytes` from the space left, and wakes the evictor if that is running low.
+    pub(crate) fn charge(&self, bytes: u64) {
         self.adjust_space(-signed(bytes));
-        if self.eviction.is_on() && self.eviction.is_needed_at(left.saturating_sub(signed(bytes))) {
+        if self.eviction.is_on() && self.eviction.is_needed_at(self.balance()) {
             self.eviction.needed.notify_one();
         }
-        Ok(())
     }
 
     /// Fails unless a write may be executed although the balance `left` is used up.

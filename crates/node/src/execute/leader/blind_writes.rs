@@ -3,7 +3,7 @@
 
 use super::{Command, EvalContext, Evaluated, EvaluatedBatch, ITEM_BYTES_MAX, ITEM_KEYS_MAX, Item};
 use crate::base::limits::Limits;
-use crate::namespaces::Namespace;
+use crate::execute::command::put;
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
 use kvorum_model::{Effect, Reply, StringWrite, TAG_STRING, Value};
@@ -50,14 +50,19 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
     /// Returns what evaluating the commands would return, or `None` if that involves more than storing them.
     pub(crate) fn accept(self, context: &EvalContext<'_>) -> Option<EvaluatedBatch<'r>> {
         let EvalContext { namespace, services, now_ms, .. } = *context;
+        let limited = services.namespaces.get(namespace.id()).filter(|namespace| !namespace.is_unlimited());
         let is_plain = context.full.is_none()
             && context.locks.is_none()
             && services.holds.is_empty()
-            && services.namespaces.get(namespace.id()).is_none_or(Namespace::is_unlimited)
+            && limited.is_none_or(|namespace| namespace.has_space_for(|| self.item.bytes as u64))
             && services.pubsub.notices(namespace, true).is_none()
             && self.time_ms.is_none_or(|time_ms| time_ms == now_ms);
         if !is_plain {
             return None;
+        }
+        if let Some(limited) = limited {
+            limited.charge(self.item.bytes as u64);
+            services.namespaces.note_writes(namespace, self.item.effects.iter().filter_map(put), now_ms);
         }
         let count = self.commands.len() as u64;
         if !services.accesses.passes(now_ms, count) {

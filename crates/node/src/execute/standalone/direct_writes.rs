@@ -4,7 +4,7 @@
 //! The command table says what these commands write, regardless of the keys' previous values. Latches, op
 //! ids, limits and the invalidation of concurrent disk reads work as in the general path. That path takes
 //! over if a write depends on the previous value, triggers notifications or has an idempotency key, if the
-//! namespace has a size limit, or if the store refuses the batch.
+//! namespace is nearly full, or if the store refuses the batch.
 
 use super::direct_reads::note;
 use crate::local_store::LocalStore;
@@ -47,7 +47,7 @@ pub(crate) fn write(
     let Some((namespace_entry, durability)) = standalone_namespace(local, session, namespace, guard) else {
         return none;
     };
-    if session.request_id.is_some() || !namespace_entry.has_trees() || !namespace_entry.is_unlimited() {
+    if session.request_id.is_some() || !namespace_entry.has_trees() {
         return none;
     }
     let is_alike =
@@ -76,7 +76,11 @@ pub(crate) fn write(
     }
     let mut batch = SpareBatch::take();
     let count = fill(&mut batch, local, &mut latches, writes().zip(&slots), now_ms);
-    let taken = if count == 0 { None } else { local.store.write(&*batch, durability).ok() };
+    let written =
+        || writes().take(count).filter_map(|request| Some((request.args.at(1), plain(request, now_ms)?)));
+    let bytes = || written().filter_map(|(key, write)| local.limits.string_bytes(key, write.value)).sum();
+    let fits = count > 0 && namespace_entry.has_space_for(bytes);
+    let taken = if fits { local.store.write(&*batch, durability).ok() } else { None };
     let Some(taken) = taken else {
         // Nothing was written. Fall back to the general path, which determines the cause and whether waiting
         // helps.
@@ -86,6 +90,14 @@ pub(crate) fn write(
     let sequence = taken.sequence();
     latches.writers().for_each(|writer| writer.taken(sequence));
     drop(latches);
+    if !namespace_entry.is_unlimited() {
+        namespace_entry.charge(bytes());
+        local.namespaces.note_writes(
+            namespace,
+            written().map(|(key, write)| (key, write.expires_at)),
+            now_ms,
+        );
+    }
     replies.extend(std::iter::repeat_n(Reply::Ok, count));
     debug_assert!(count <= WRITES_MAX, "every write has a value size");
     note(local, now_ms, requests, NO_VALUES.get(..count).unwrap_or_default());

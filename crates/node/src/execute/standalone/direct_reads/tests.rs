@@ -10,26 +10,26 @@ use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::{Args, EventClasses, PackedLimits, Reply, resolve};
 use std::sync::Arc;
 
-pub(in crate::execute) const NOW: u64 = 1_780_000_000_000;
+pub(crate) const NOW: u64 = 1_780_000_000_000;
 
-pub(in crate::execute) type Words = Vec<Vec<u8>>;
+pub(crate) type Words = Vec<Vec<u8>>;
 
 /// A node on a simulated disk, and a connection to it.
-pub(in crate::execute) struct TestNode {
-    pub(in crate::execute) node: Node,
-    pub(in crate::execute) session: Session,
+pub(crate) struct TestNode {
+    pub(crate) node: Node,
+    pub(crate) session: Session,
     fs: SimFs,
-    pub(in crate::execute) clock: Arc<TestClock>,
+    pub(crate) clock: Arc<TestClock>,
 }
 
 impl TestNode {
-    pub(in crate::execute) fn new(seed: u64) -> TestNode {
+    pub(crate) fn new(seed: u64) -> TestNode {
         TestNode::with(seed, PackedLimits::default())
     }
 
     /// Creates a node that stores the elements of a collection as separate entries once there are more than
     /// `elements_max` of them.
-    pub(in crate::execute) fn with_packed_limit(seed: u64, elements_max: usize) -> TestNode {
+    pub(crate) fn with_packed_limit(seed: u64, elements_max: usize) -> TestNode {
         TestNode::with(seed, PackedLimits { elements_max, ..PackedLimits::default() })
     }
 
@@ -46,7 +46,7 @@ impl TestNode {
 
     /// Executes a buffer. Returns the replies, and whether any of them depended on a commit that was not yet
     /// durable. Waits for such commits if `waits` is set.
-    pub(in crate::execute) fn run(
+    pub(crate) fn run(
         &mut self,
         namespace: NamespaceId,
         buffer: &[Words],
@@ -73,7 +73,7 @@ impl TestNode {
         (replies, is_open)
     }
 
-    pub(in crate::execute) fn call(&mut self, text: &str) -> Reply {
+    pub(crate) fn call(&mut self, text: &str) -> Reply {
         self.run(NamespaceId::ZERO, &[parse(text)], false, false).0.remove(0)
     }
 
@@ -93,11 +93,11 @@ impl TestNode {
     }
 }
 
-pub(in crate::execute) fn parse(text: &str) -> Words {
+pub(crate) fn parse(text: &str) -> Words {
     text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-pub(in crate::execute) fn request<'a>(namespace: NamespaceId, words: &'a [&'a [u8]]) -> Request<'a> {
+pub(crate) fn request<'a>(namespace: NamespaceId, words: &'a [&'a [u8]]) -> Request<'a> {
     let args = Args::new(words);
     Request { namespace, spec: resolve(args).unwrap(), args }
 }
@@ -169,7 +169,7 @@ fn direct_reads_return_the_same_replies_as_the_general_path() {
 
 /// Checks that the direct and the general path return the same replies, wait for commits in the same cases
 /// and leave the same data, for random pipelines on keys that are in memory, on disk or expiring.
-pub(in crate::execute) fn assert_paths_agree(seeds: std::ops::Range<u64>, line: fn(&mut Rng) -> Words) {
+pub(crate) fn assert_paths_agree(seeds: std::ops::Range<u64>, line: fn(&mut Rng) -> Words) {
     for seed in seeds {
         let mut dice = Rng::with_seed(seed);
         let mut sides = [TestNode::new(seed), TestNode::new(seed)];

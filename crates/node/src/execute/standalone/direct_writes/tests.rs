@@ -97,7 +97,12 @@ fn writes_that_need_extra_work_take_the_general_path() {
     let settings = namespaces.get(ZERO.id()).unwrap().settings();
     let limited = NamespaceSettings { bytes_max: Some(1 << 20), ..settings };
     namespaces.add(ZERO.id(), "0", &limited, 1).unwrap();
-    assert_eq!(count(&side, &["SET b 1"]), 0, "it may be full");
+    let third = format!("SET b {}", "v".repeat((1 << 20) / 3));
+    assert_eq!(
+        [(); 3].map(|()| count(&side, &[&third])),
+        [1, 1, 0],
+        "writes are charged, and the last may not fit"
+    );
 }
 
 #[test]
