@@ -51,6 +51,9 @@ pub struct Session {
     /// Whether the connection has read elements of collections that are stored with one entry per element.
     /// Such reads need the shard's latch, so the connection's later collection reads take it from the start.
     pub(crate) reads_elements: bool,
+    /// The number of further rounds with scripts that take all latches of their namespaces at once, because a script of
+    /// the connection has used a key that it did not declare.
+    pub(crate) wide_rounds: u16,
     /// The progress of a request that is executed in chunks.
     pub(crate) chunk_progress: Option<ChunkProgress>,
     /// Requests that other nodes have partially executed.

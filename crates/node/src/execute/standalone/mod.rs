@@ -9,6 +9,7 @@ pub(crate) mod early_loads;
 pub(super) mod local;
 pub(super) mod multi_shard;
 pub(super) mod plan;
+mod rounds;
 pub(crate) mod strings;
 pub(crate) mod transaction;
 
@@ -21,7 +22,7 @@ use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Progress, Request, Session};
 use kvorum_catalog::Commit;
 use kvorum_engine::{Durability, Sequence};
-use kvorum_model::{Group, Reply};
+use kvorum_model::Reply;
 use local::LocalEvaluation;
 use plan::Plan;
 use std::sync::Arc;
@@ -92,6 +93,7 @@ fn execute_by(
             None => ROUND_REQUESTS_MAX,
         };
         let round = rest.get(..requests_max).unwrap_or(rest);
+        let round = if session.wide_rounds > 0 { round } else { rounds::around_script(round) };
         let long = round.iter().position(|request| chunked::is_chunked(local, session, request));
         let (sequence, durability) = match (long, round.first()) {
             (Some(0), Some(first)) => {
@@ -159,12 +161,10 @@ fn execute_round(
         progress.executed += 1;
         return (0, Durability::Buffered);
     }
-    session.reads_elements |= fetched.latched;
-    let latched = fetched.latched || session.reads_elements && requests.iter().any(concerns_collection);
-    let latched = if latched { Isolation::All } else { Isolation::Each };
+    let latched = rounds::isolation(session, requests, fetched.latched);
     let mut plan = Plan::of(local, session.consistency.durability, requests, latched, Some(guard));
     let work = plan.work.take();
-    if fetched.all_shards {
+    if rounds::latches_all(session, requests, fetched.all_shards) {
         plan.latch_namespaces(requests);
     }
     let request_id = session.request_id.take_if(|_| idempotency::index(requests) == Some(0));
@@ -227,10 +227,6 @@ fn execute_round(
     }
     progress.executed += executed;
     depends_on
-}
-
-fn concerns_collection(request: &Request<'_>) -> bool {
-    matches!(request.spec.group, Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::Geo)
 }
 
 /// Returns a commit that resolves when `sequence` reaches `durability`, or `None` if it already has.
