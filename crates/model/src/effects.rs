@@ -23,6 +23,7 @@ pub enum Value<'r> {
 
 impl Value<'_> {
     /// The bytes.
+    #[inline]
     pub fn as_slice(&self) -> &[u8] {
         match self {
             Value::Borrowed(bytes) => bytes,
@@ -31,6 +32,7 @@ impl Value<'_> {
     }
 
     /// Returns the value as owned bytes, copying borrowed ones.
+    #[inline]
     pub fn to_bytes(&self) -> Bytes {
         match self {
             Value::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
@@ -90,10 +92,12 @@ pub enum Effect<'r> {
 
 impl<'r> Effect<'r> {
     /// The key that changes.
+    #[inline]
     pub fn key(&self) -> &[u8] {
         self.owner().as_slice()
     }
 
+    #[inline]
     fn owner(&self) -> &Value<'r> {
         match self {
             Effect::Put { key, .. } | Effect::Delete { key } => key,
@@ -130,6 +134,7 @@ pub struct Effects<'r> {
 
 impl<'r> Effects<'r> {
     /// No effects.
+    #[inline]
     pub fn new() -> Effects<'r> {
         Effects::default()
     }
@@ -164,15 +169,18 @@ impl<'r> Effects<'r> {
     }
 
     /// Whether `key` is changed.
+    #[inline]
     pub fn contains(&self, key: &[u8]) -> bool {
         self.place(key).is_some()
     }
 
     /// The change of `key`, if there is one.
+    #[inline]
     pub fn get(&self, key: &[u8]) -> Option<&Effect<'r>> {
         self.list.get(self.place(key)?)
     }
 
+    #[inline]
     fn place(&self, key: &[u8]) -> Option<usize> {
         if self.list.len() > SCANNED_EFFECTS_MAX {
             return self.places.get(key).copied();
@@ -191,11 +199,13 @@ impl<'r> Effects<'r> {
     }
 
     /// Whether nothing changes.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty() && !self.clears
     }
 
     /// Removes all changes; keeps the memory for the next command.
+    #[inline]
     pub fn clear(&mut self) {
         self.list.clear();
         self.places.clear();
@@ -249,6 +259,18 @@ impl<'r> Effects<'r> {
         self.elements.extend(&later.elements);
         self.requested = self.requested.saturating_add(later.requested);
         later.list.into_iter().for_each(|effect| self.push(effect));
+    }
+
+    /// Like [`extend`](Effects::extend), but copies the bytes that `later` borrows.
+    pub fn extend_owned(&mut self, later: Effects<'_>) {
+        if later.clears {
+            self.clear_all();
+        }
+        if !later.elements.is_empty() {
+            self.elements.extend(&later.elements.into_owned());
+        }
+        self.requested = self.requested.saturating_add(later.requested);
+        later.list.into_iter().for_each(|effect| self.push(effect.into_owned()));
     }
 
     /// Copies the bytes borrowed from the client's request, so that the effects can outlive it.

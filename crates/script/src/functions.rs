@@ -107,7 +107,10 @@ pub(crate) fn load(
     let meter = &sandbox.meter;
     meter.registered.replace(Some(Vec::new()));
     meter.start(LOAD_INSTRUCTIONS_MAX, 0, true);
-    let outcome = sandbox.run.call::<(bool, Value)>(&chunk);
+    let outcome = sandbox
+        .lua
+        .registry_value::<Function>(&sandbox.run)
+        .and_then(|run| run.call::<(bool, Value)>(&chunk));
     let text = match outcome {
         Ok((true, _)) => None,
         Ok((false, value)) => {

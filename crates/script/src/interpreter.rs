@@ -3,15 +3,17 @@
 use crate::functions::{self, FunctionLibrary};
 use crate::host::{Call, Ended, Host, run_with_host};
 use crate::library::base::compile_script;
+use crate::library::calls::with_commands;
 use crate::number::{LUA_DIGITS, general};
 use crate::raise::{is_memory_error, is_out_of_memory, out_of_memory, thrown, type_name};
 use crate::recent::LruCache;
 use crate::registered::{FunctionInfo, RegisteredFunction};
-use crate::reply::Converter;
+use crate::reply::{Converter, set_field};
 use crate::sandbox::Sandbox;
 use crate::script::{Script, ScriptFlags};
+use crate::stack::{Item, Stack};
 use kvorum_model::{Cause, ErrorReply, Reply};
-use mlua::{Function, Lua, RegistryKey, Value};
+use mlua::{Function, RegistryKey, Value};
 use std::rc::Rc;
 
 /// Estimated overhead of a key or argument in bytes.
@@ -57,7 +59,7 @@ pub struct Interpreter {
     limits: Limits,
     sandbox: Option<Rc<Sandbox>>,
     /// The cache of compiled scripts, which are kept in Lua's registry. A direct mlua handle would take one
-    /// of only 8,000 slots, which the arguments of `redis.call` need too.
+    /// of only 8,000 slots, which the arguments of library functions need too.
     compiled: LruCache<Rc<RegistryKey>>,
     libraries: LruCache<Rc<[RegisteredFunction]>>,
 }
@@ -129,29 +131,8 @@ impl Interpreter {
         let Some(sandbox) = &self.sandbox else { return Ok(Reply::Error(no_memory(self.limits))) };
         let (lua, meter) = (&sandbox.lua, &sandbox.meter);
         meter.start(call.instructions_max, call.seed, call.read_only || job.flags.no_writes);
-        let words = call.keys.iter().chain(call.args);
-        let argument_bytes = words.map(|word| word.len() + ARGUMENT_BYTES).sum();
-        let result = run_with_host(host, || {
-            let [keys, arguments] = meter.measured(lua, argument_bytes, || {
-                let [keys, arguments] = [list(lua, call.keys)?, list(lua, call.args)?];
-                // Functions get keys and arguments as parameters, scripts as globals.
-                let (globals, passed) = if job.is_library {
-                    ([Value::Nil, Value::Nil], [keys, arguments])
-                } else {
-                    ([keys, arguments], [Value::Nil, Value::Nil])
-                };
-                let [keys, arguments] = globals;
-                sandbox.globals.raw_set("KEYS", keys)?;
-                sandbox.globals.raw_set("ARGV", arguments)?;
-                Ok(passed)
-            })?;
-            let outcome: (bool, Value) = sandbox.run.call((job.function, keys, arguments))?;
-            meter.measured(lua, 0, || match outcome {
-                (true, value) => Converter::new(meter).reply(&value, 0),
-                (false, raised) if is_memory_error(&raised) => Err(out_of_memory()),
-                (false, raised) => failure(sandbox, job.name, raised).map(Reply::Error),
-            })
-        });
+        let run = || sandbox.main.with_stack(|stack| run_job(sandbox, stack, job, call));
+        let result = run_with_host(host, || with_commands(lua, meter, run));
         if let Some(ended) = meter.finish() {
             return Err(ended);
         }
@@ -244,13 +225,33 @@ impl Interpreter {
     }
 }
 
-/// Builds the table of a script's keys or arguments.
-fn list(lua: &Lua, words: &[&[u8]]) -> mlua::Result<Value> {
-    let table = lua.create_table_with_capacity(words.len(), 0)?;
-    for (place, word) in words.iter().enumerate() {
-        table.raw_set(place + 1, lua.create_string(word)?)?;
-    }
-    Ok(Value::Table(table))
+fn run_job(sandbox: &Sandbox, stack: &Stack<'_>, job: &Job<'_>, call: &Call<'_>) -> mlua::Result<Reply> {
+    let (lua, meter) = (&sandbox.lua, &sandbox.meter);
+    let argument_bytes = call.keys.iter().chain(call.args).map(|word| word.len() + ARGUMENT_BYTES).sum();
+    meter.measured(lua, stack, argument_bytes, |stack| {
+        // Functions get keys and arguments as parameters, scripts as globals.
+        let list = |words: &[&[u8]], is_wanted: bool| match is_wanted {
+            true => stack.push_sequence(words.iter(), |word| stack.push(Item::String(word))),
+            false => stack.push(Item::Nil),
+        };
+        stack.push_registered(&sandbox.globals)?;
+        set_field(stack, || stack.push(Item::String(b"KEYS")), || list(call.keys, !job.is_library))?;
+        set_field(stack, || stack.push(Item::String(b"ARGV")), || list(call.args, !job.is_library))?;
+        stack.push_registered(&sandbox.run)?;
+        stack.push_registered(job.function)?;
+        list(call.keys, job.is_library)?;
+        list(call.args, job.is_library)
+    })?;
+    let has_succeeded = stack.call_protected(3);
+    meter.measured(lua, stack, 0, |stack| {
+        if has_succeeded {
+            return stack.pop(|value| Converter::new(meter, stack).reply(value, 0));
+        }
+        match sandbox.take_raised(stack)? {
+            raised if is_memory_error(&raised) => Err(out_of_memory()),
+            raised => failure(sandbox, job.name, raised).map(Reply::Error),
+        }
+    })
 }
 
 fn no_memory(limits: Limits) -> ErrorReply {

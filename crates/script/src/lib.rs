@@ -4,7 +4,6 @@
 //! Scripts have the same globals, libraries, replies and error texts as in Redis 7. Their costs are
 //! limited: instructions, memory, nesting, and the time that the host allows. Nothing here depends
 //! on a clock, a socket or a file.
-#![forbid(unsafe_code)]
 
 mod cache;
 mod functions;
@@ -20,6 +19,7 @@ mod registered;
 mod reply;
 mod sandbox;
 mod script;
+mod stack;
 
 pub use cache::{HashedText, Scripts};
 pub use functions::FunctionLibrary;

@@ -4,6 +4,7 @@ use crate::host::{Ended, with_host};
 use crate::library::json_config;
 use crate::raise::{Raised, out_of_memory};
 use crate::registered::RegisteredFunction;
+use crate::stack::{Stack, Unlimited};
 use mlua::{Lua, Value};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -39,6 +40,8 @@ pub(crate) struct Meter {
     /// A Lua error value, stored here while the error propagates through Rust code, whose errors cannot carry
     /// Lua values.
     pub(crate) carried: RefCell<Option<Value>>,
+    /// The error or panic of a command, until the function that can raise it takes it.
+    pub(crate) failure: Cell<Option<std::thread::Result<mlua::Error>>>,
     /// The protocol version of replies to the script, as `redis.setresp` sets it.
     pub(crate) protocol: Cell<u8>,
     /// The state of `math.random`.
@@ -63,6 +66,7 @@ impl Meter {
             stack_start: Cell::new(here()),
             bytes_max,
             carried: RefCell::new(None),
+            failure: Cell::new(None),
             protocol: Cell::new(2),
             random: Cell::new(0),
             failed_at: RefCell::new(None),
@@ -132,23 +136,17 @@ impl Meter {
     }
 
     /// Runs `run`, which allocates about `bytes` of Lua memory, or fails if that would exceed the limit.
-    ///
-    /// While a state has a memory limit, every Lua operation from Rust is guarded against allocation failure,
-    /// which costs more than the operation itself. When the size is known, one check up front is enough, so
-    /// the limit is lifted for the duration.
     pub(crate) fn measured<T>(
         &self,
         lua: &Lua,
+        stack: &Stack<'_>,
         bytes: usize,
-        run: impl FnOnce() -> mlua::Result<T>,
+        run: impl FnOnce(&Unlimited<'_>) -> mlua::Result<T>,
     ) -> mlua::Result<T> {
         if bytes > 0 && lua.used_memory().saturating_add(bytes) > self.bytes_max {
             return Err(out_of_memory());
         }
-        lua.set_memory_limit(0)?;
-        let result = run();
-        lua.set_memory_limit(self.bytes_max)?;
-        result
+        stack.unlimited(lua, run)
     }
 
     /// Collects garbage early when memory runs short: Lua 5.1 fails at the limit without a

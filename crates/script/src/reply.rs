@@ -2,8 +2,8 @@
 
 use crate::meter::Meter;
 use crate::number::to_integer;
+use crate::stack::{Item, StackTable, Unlimited};
 use kvorum_model::{Container, ErrorReply, Reply, decimal_text, double_text};
-use mlua::{Lua, Table, Value};
 
 /// The maximum nesting depth of a script's reply.
 const REPLY_DEPTH_MAX: usize = 128;
@@ -11,73 +11,74 @@ const REPLY_DEPTH_MAX: usize = 128;
 /// The estimated size of a reply element, in addition to its contents.
 const ELEMENT_BYTES: usize = 64;
 
-/// Converts a command's reply to the value that a script sees after `redis.setresp(protocol)`.
-pub(crate) fn to_lua(lua: &Lua, reply: &Reply, protocol: u8) -> mlua::Result<Value> {
+/// Pushes the value that a script sees for a command's reply after `redis.setresp(protocol)`.
+pub(crate) fn push_reply(stack: &Unlimited<'_>, reply: &Reply, protocol: u8) -> mlua::Result<()> {
     let three = protocol == 3;
-    let string = |bytes: &[u8]| Ok(Value::String(lua.create_string(bytes)?));
+    let string = |bytes: &[u8]| stack.push(Item::String(bytes));
+    let push = |reply: &Reply| push_reply(stack, reply, protocol);
+    let pair = |(first, second): &(Reply, Reply)| stack.push_sequence([first, second].into_iter(), push);
     match reply {
-        Reply::Ok => named(lua, "ok", string(b"OK")?),
-        Reply::Simple(text) => named(lua, "ok", string(text.as_bytes())?),
-        Reply::Error(error) => named(lua, "err", string(error_text(error.text()).as_bytes())?),
-        Reply::Integer(number) => Ok(Value::Number(*number as f64)),
+        Reply::Ok => push_named(stack, "ok", || string(b"OK")),
+        Reply::Simple(text) => push_named(stack, "ok", || string(text.as_bytes())),
+        Reply::Error(error) => push_named(stack, "err", || string(error_text(error.text()).as_bytes())),
+        Reply::Integer(number) => stack.push(Item::Number(*number as f64)),
         Reply::Bulk(bytes) => string(bytes),
-        Reply::Nil | Reply::NilArray => Ok(if three { Value::Nil } else { Value::Boolean(false) }),
-        Reply::Array(items) => sequence(lua, items.iter(), protocol),
-        Reply::Set(items) if three => {
-            let members = lua.create_table()?;
-            for item in items {
-                members.raw_set(to_lua(lua, item, protocol)?, true)?;
-            }
-            named(lua, "set", Value::Table(members))
-        }
-        Reply::Set(items) => sequence(lua, items.iter(), protocol),
-        Reply::Map(pairs) | Reply::ByKey(pairs) if three => {
-            let fields = lua.create_table()?;
-            for (key, value) in pairs {
-                fields.raw_set(to_lua(lua, key, protocol)?, to_lua(lua, value, protocol)?)?;
-            }
-            named(lua, "map", Value::Table(fields))
-        }
+        Reply::Nil | Reply::NilArray => stack.push(if three { Item::Nil } else { Item::Boolean(false) }),
+        Reply::Set(items) if three => push_named(stack, "set", || {
+            stack.push_table(0, 0)?;
+            items
+                .iter()
+                .try_for_each(|item| set_field(stack, || push(item), || stack.push(Item::Boolean(true))))
+        }),
+        Reply::Array(items) | Reply::Set(items) => stack.push_sequence(items.iter(), push),
+        Reply::Map(pairs) | Reply::ByKey(pairs) if three => push_named(stack, "map", || {
+            stack.push_table(0, 0)?;
+            pairs.iter().try_for_each(|(key, value)| set_field(stack, || push(key), || push(value)))
+        }),
         Reply::Strings(strings) if three && strings.container() != Container::Array => {
-            to_lua(lua, &strings.unpack(), protocol)
+            push(&strings.unpack())
         }
-        Reply::Strings(strings) => {
-            let table = lua.create_table_with_capacity(strings.iter().len(), 0)?;
-            for (place, bytes) in strings.iter().enumerate() {
-                table.raw_set(place + 1, string(bytes)?)?;
-            }
-            Ok(Value::Table(table))
-        }
-        Reply::Pairs(pairs) if three => nested(lua, pairs, protocol),
-        Reply::ByKey(pairs) => nested(lua, pairs, protocol),
+        Reply::Strings(strings) => stack.push_sequence(strings.iter(), string),
+        Reply::Pairs(pairs) if three => stack.push_sequence(pairs.iter(), pair),
+        Reply::ByKey(pairs) => stack.push_sequence(pairs.iter(), pair),
         Reply::Map(pairs) | Reply::Pairs(pairs) => {
-            sequence(lua, pairs.iter().flat_map(|(key, value)| [key, value]), protocol)
+            stack.push_sequence(pairs.iter().flat_map(|(key, value)| [key, value]), push)
         }
         Reply::Double(number) | Reply::Decimal(number) if three => {
-            named(lua, "double", Value::Number(*number))
+            push_named(stack, "double", || stack.push(Item::Number(*number)))
         }
         Reply::Double(number) => string(double_text(*number).as_bytes()),
         Reply::Decimal(number) => string(decimal_text(*number).as_bytes()),
-        Reply::Boolean(truth) if three => Ok(Value::Boolean(*truth)),
-        Reply::Boolean(truth) => Ok(Value::Integer((*truth).into())),
-        Reply::Verbatim(text) if three => {
-            let parts = lua.create_table()?;
-            parts.raw_set("string", text.as_str())?;
-            parts.raw_set("format", "txt")?;
-            named(lua, "verbatim_string", Value::Table(parts))
-        }
+        Reply::Boolean(truth) if three => stack.push(Item::Boolean(*truth)),
+        Reply::Boolean(truth) => stack.push(Item::Number(u8::from(*truth).into())),
+        Reply::Verbatim(text) if three => push_named(stack, "verbatim_string", || {
+            push_named(stack, "string", || string(text.as_bytes()))?;
+            set_field(stack, || string(b"format"), || string(b"txt"))
+        }),
         Reply::Verbatim(text) => string(text.as_bytes()),
-        Reply::Publishing(publishing) => to_lua(lua, &publishing.reply, protocol),
+        Reply::Publishing(publishing) => push(&publishing.reply),
     }
 }
 
-/// Converts pairs to a table of two-element tables.
-fn nested(lua: &Lua, pairs: &[(Reply, Reply)], protocol: u8) -> mlua::Result<Value> {
-    let table = lua.create_table_with_capacity(pairs.len(), 0)?;
-    for (place, (first, second)) in pairs.iter().enumerate() {
-        table.raw_set(place + 1, sequence(lua, [first, second].into_iter(), protocol)?)?;
-    }
-    Ok(Value::Table(table))
+/// Pushes a table with a single field, whose value `push` pushes.
+pub(crate) fn push_named(
+    stack: &Unlimited<'_>,
+    name: &str,
+    push: impl FnOnce() -> mlua::Result<()>,
+) -> mlua::Result<()> {
+    stack.push_table(0, 1)?;
+    set_field(stack, || stack.push(Item::String(name.as_bytes())), push)
+}
+
+/// Sets a field of the table on top of the stack.
+pub(crate) fn set_field(
+    stack: &Unlimited<'_>,
+    push_key: impl FnOnce() -> mlua::Result<()>,
+    push_value: impl FnOnce() -> mlua::Result<()>,
+) -> mlua::Result<()> {
+    push_key()?;
+    push_value()?;
+    stack.set_field()
 }
 
 /// Estimates the size of a reply as a Lua value, in bytes.
@@ -107,20 +108,6 @@ pub(crate) fn lua_bytes(reply: &Reply) -> usize {
     }
 }
 
-fn named(lua: &Lua, name: &str, value: Value) -> mlua::Result<Value> {
-    let table = lua.create_table_with_capacity(0, 1)?;
-    table.raw_set(name, value)?;
-    Ok(Value::Table(table))
-}
-
-fn sequence<'r>(lua: &Lua, items: impl Iterator<Item = &'r Reply>, protocol: u8) -> mlua::Result<Value> {
-    let table = lua.create_table_with_capacity(items.size_hint().0, 0)?;
-    for (place, item) in items.enumerate() {
-        table.raw_set(place + 1, to_lua(lua, item, protocol)?)?;
-    }
-    Ok(Value::Table(table))
-}
-
 /// Returns an error message as scripts see it, always with a code in front.
 pub(crate) fn error_text(text: &str) -> String {
     let (code, message) = text.split_once(' ').unwrap_or(("ERR", text));
@@ -130,29 +117,35 @@ pub(crate) fn error_text(text: &str) -> String {
 /// Converts a script's return value to a reply.
 pub(crate) struct Converter<'m> {
     meter: &'m Meter,
+    stack: &'m Unlimited<'m>,
     bytes: usize,
 }
 
+fn text_of(item: Item<'_>) -> Option<String> {
+    if let Item::String(text) = item { Some(String::from_utf8_lossy(text).into_owned()) } else { None }
+}
+
 impl<'m> Converter<'m> {
-    pub(crate) fn new(meter: &'m Meter) -> Converter<'m> {
-        Converter { meter, bytes: 0 }
+    pub(crate) fn new(meter: &'m Meter, stack: &'m Unlimited<'m>) -> Converter<'m> {
+        Converter { meter, stack, bytes: 0 }
     }
 
     /// Converts a value to a reply. Fails if the script has been ended or the reply is too large.
-    pub(crate) fn reply(&mut self, value: &Value, depth: usize) -> mlua::Result<Reply> {
+    pub(crate) fn reply(&mut self, value: Item<'_>, depth: usize) -> mlua::Result<Reply> {
         self.meter.charge(1)?;
         self.take(ELEMENT_BYTES)?;
-        let three = self.meter.protocol.get() == 3;
         Ok(match value {
-            Value::String(text) => Reply::Bulk(self.bulk(text)?),
-            Value::Boolean(truth) if three => Reply::Boolean(*truth),
-            Value::Boolean(true) => Reply::Integer(1),
-            Value::Integer(number) => Reply::Integer(*number),
-            Value::Number(number) => Reply::Integer(to_integer(*number)),
-            Value::Table(_) if depth >= REPLY_DEPTH_MAX => {
+            Item::String(text) => {
+                self.take(text.len())?;
+                Reply::Bulk(bytes::Bytes::copy_from_slice(text))
+            }
+            Item::Boolean(truth) if self.meter.protocol.get() == 3 => Reply::Boolean(truth),
+            Item::Boolean(true) => Reply::Integer(1),
+            Item::Number(number) => Reply::Integer(to_integer(number)),
+            Item::Table(_) if depth >= REPLY_DEPTH_MAX => {
                 Reply::Error(ErrorReply::new("ERR reached lua stack limit"))
             }
-            Value::Table(table) => self.table(table, depth + 1)?,
+            Item::Table(table) => self.table(table, depth + 1)?,
             _ => Reply::Nil,
         })
     }
@@ -162,56 +155,61 @@ impl<'m> Converter<'m> {
         if self.bytes > self.meter.bytes_max { Err(crate::raise::out_of_memory()) } else { Ok(()) }
     }
 
-    fn bulk(&mut self, text: &mlua::LuaString) -> mlua::Result<bytes::Bytes> {
-        let text = text.as_bytes();
-        self.take(text.len())?;
-        Ok(bytes::Bytes::copy_from_slice(&text))
-    }
-
-    fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<Reply> {
-        if let Value::String(text) = table.raw_get("err")? {
-            return Ok(Reply::Error(ErrorReply::new(text.to_string_lossy())));
+    fn table(&mut self, table: StackTable, depth: usize) -> mlua::Result<Reply> {
+        let stack = self.stack;
+        if let Some(reply) = self.scalar(table)? {
+            return Ok(reply);
         }
-        if let Value::String(text) = table.raw_get("ok")? {
-            let text = text.to_string_lossy().replace(['\r', '\n'], " ");
-            return Ok(if text == "OK" { Reply::Ok } else { Reply::Simple(text.into()) });
+        if let Some(map) = stack.field(table, "map", |fields| self.map(fields, depth))?? {
+            return Ok(map);
         }
-        match table.raw_get("double")? {
-            Value::Number(number) => return Ok(Reply::Double(number)),
-            Value::Integer(number) => return Ok(Reply::Double(number as f64)),
-            _ => {}
-        }
-        if let Value::String(text) = table.raw_get("big_number")? {
-            return Ok(Reply::Bulk(text.to_string_lossy().replace(['\r', '\n'], " ").into()));
-        }
-        if let Value::Table(parts) = table.raw_get("verbatim_string")?
-            && let (Value::String(_), Value::String(text)) =
-                (parts.raw_get("format")?, parts.raw_get("string")?)
-        {
-            return Ok(Reply::Verbatim(text.to_string_lossy()));
-        }
-        if let Value::Table(fields) = table.raw_get("map")? {
-            let mut pairs = Vec::new();
-            for pair in fields.pairs::<Value, Value>() {
-                let (key, value) = pair?;
-                pairs.push((self.reply(&key, depth)?, self.reply(&value, depth)?));
-            }
-            return Ok(Reply::Map(pairs));
-        }
-        if let Value::Table(members) = table.raw_get("set")? {
-            let mut items = Vec::new();
-            for pair in members.pairs::<Value, Value>() {
-                items.push(self.reply(&pair?.0, depth)?);
-            }
-            return Ok(Reply::Set(items));
+        if let Some(set) = stack.field(table, "set", |members| self.set(members, depth))?? {
+            return Ok(set);
         }
         let mut items = Vec::new();
-        loop {
-            let item = table.raw_get(items.len() + 1)?;
-            if let Value::Nil = item {
-                return Ok(Reply::Array(items));
-            }
-            items.push(self.reply(&item, depth)?);
+        let mut convert = |item: Item<'_>| (!matches!(item, Item::Nil)).then(|| self.reply(item, depth));
+        while let Some(item) = stack.element(table, items.len() + 1, &mut convert)? {
+            items.push(item?);
         }
+        Ok(Reply::Array(items))
+    }
+
+    /// Returns the reply for a table that stands for a single value, such as an error or a status.
+    fn scalar(&self, table: StackTable) -> mlua::Result<Option<Reply>> {
+        let stack = self.stack;
+        let in_one_line = |text: String| text.replace(['\r', '\n'], " ");
+        if let Some(text) = stack.field(table, "err", text_of)? {
+            return Ok(Some(Reply::Error(ErrorReply::new(text))));
+        }
+        if let Some(text) = stack.field(table, "ok", text_of)?.map(in_one_line) {
+            return Ok(Some(if text == "OK" { Reply::Ok } else { Reply::Simple(text.into()) }));
+        }
+        let double = |item: Item<'_>| if let Item::Number(number) = item { Some(number) } else { None };
+        if let Some(number) = stack.field(table, "double", double)? {
+            return Ok(Some(Reply::Double(number)));
+        }
+        if let Some(text) = stack.field(table, "big_number", text_of)? {
+            return Ok(Some(Reply::Bulk(in_one_line(text).into())));
+        }
+        stack.field(table, "verbatim_string", |parts| {
+            let Item::Table(parts) = parts else { return Ok(None) };
+            let format = stack.field(parts, "format", text_of)?;
+            Ok(format.and(stack.field(parts, "string", text_of)?).map(Reply::Verbatim))
+        })?
+    }
+
+    fn map(&mut self, fields: Item<'_>, depth: usize) -> mlua::Result<Option<Reply>> {
+        let (Item::Table(fields), mut pairs) = (fields, Vec::new()) else { return Ok(None) };
+        self.stack.pairs(fields, |key, value| {
+            pairs.push((self.reply(key, depth)?, self.reply(value, depth)?));
+            Ok(())
+        })?;
+        Ok(Some(Reply::Map(pairs)))
+    }
+
+    fn set(&mut self, members: Item<'_>, depth: usize) -> mlua::Result<Option<Reply>> {
+        let (Item::Table(members), mut items) = (members, Vec::new()) else { return Ok(None) };
+        self.stack.pairs(members, |member, _| self.reply(member, depth).map(|item| items.push(item)))?;
+        Ok(Some(Reply::Set(items)))
     }
 }

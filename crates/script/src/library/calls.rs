@@ -5,80 +5,117 @@ use crate::library::Library;
 use crate::library::redis::raised;
 use crate::meter::Meter;
 use crate::number::shortest;
-use crate::raise::{Arguments, Raised};
-use crate::reply::{error_text, lua_bytes, to_lua};
+use crate::raise::Raised;
+use crate::reply::{error_text, lua_bytes, push_named, push_reply};
+use crate::stack::{Item, Stack, StackFunction, create_function};
 use kvorum_model::{Args, CommandSpec, Flags, Reply, Stop, resolve};
-use mlua::{BorrowedBytes, Lua, MultiValue, Value};
+use mlua::{Lua, LuaString, MultiValue, Value};
+use scoped_tls_hkt::scoped_thread_local;
 use smallvec::SmallVec;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::rc::Rc;
 
 /// Cost of a command in instructions.
 const CALL_STEPS: u64 = 20;
 /// Commands with up to this many words need no heap allocation for the word list.
-const USUAL_WORDS: usize = 6;
+const USUAL_WORDS: usize = 16;
+const USUAL_NUMBERS: usize = 4;
+
+scoped_thread_local!(
+    /// The state that is running a script on this thread.
+    static RUNNING: for<'r> Running<'r>
+);
+
+#[derive(Clone, Copy)]
+struct Running<'r> {
+    lua: &'r Lua,
+    meter: &'r Meter,
+}
+
+/// Calls `run`, during which the script that `lua` runs can call commands.
+pub(crate) fn with_commands<T>(lua: &Lua, meter: &Meter, run: impl FnOnce() -> T) -> T {
+    RUNNING.set(Running { lua, meter }, run)
+}
 
 pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
-    library.function("call", |arguments, meter| command(arguments, meter, true))?;
-    library.function("pcall", |arguments, meter| command(arguments, meter, false))?;
+    let meter = Rc::clone(library.meter);
+    let raise = library.lua.create_function(move |_, ()| match meter.failure.take() {
+        Some(failure) => Err::<(), _>(failure.unwrap_or_else(|panic| resume_unwind(panic))),
+        None => Err(no_script()),
+    })?;
+    library.table.raw_set("call", create_function::<Command<true>>(library.lua, &raise)?)?;
+    library.table.raw_set("pcall", create_function::<Command<false>>(library.lua, &raise)?)?;
     library.function("log", |arguments, _| log(arguments.lua, &arguments.values))?;
     library.function("acl_check_cmd", |arguments, _| allows(&arguments.values))
 }
 
-/// An argument of a command, as the script passed it.
-enum Word {
-    Text(BorrowedBytes),
-    Number(String),
+fn no_script() -> mlua::Error {
+    raised("commands can only be called while a script runs")
 }
 
-impl Word {
-    fn as_slice(&self) -> &[u8] {
-        match self {
-            Word::Text(text) => text,
-            Word::Number(text) => text.as_bytes(),
-        }
-    }
-}
-
-fn words(arguments: &MultiValue) -> Result<SmallVec<[Word; USUAL_WORDS]>, &'static str> {
-    if arguments.is_empty() {
+/// Calls `run` with the words of a command, which the script has passed as strings or numbers.
+fn with_words<'s, T>(
+    arguments: impl ExactSizeIterator<Item = Item<'s>>,
+    run: impl FnOnce(Args<'_>) -> T,
+) -> Result<T, &'static str> {
+    if arguments.len() == 0 {
         return Err("Please specify at least one argument for this redis lib call");
     }
-    let word = |value: &Value| match value {
-        Value::String(text) => Ok(Word::Text(text.as_bytes())),
-        Value::Integer(number) => Ok(Word::Number(shortest(*number as f64))),
-        Value::Number(number) => Ok(Word::Number(shortest(*number))),
-        _ => Err("Lua redis lib command arguments must be strings or integers"),
-    };
-    arguments.iter().map(word).collect()
+    let mut numbers = SmallVec::<[(usize, String); USUAL_NUMBERS]>::new();
+    let mut words = SmallVec::<[&[u8]; USUAL_WORDS]>::with_capacity(arguments.len());
+    for argument in arguments {
+        words.push(match argument {
+            Item::String(text) => text,
+            Item::Number(number) => {
+                numbers.push((words.len(), shortest(number)));
+                &[]
+            }
+            _ => return Err("Lua redis lib command arguments must be strings or integers"),
+        });
+    }
+    numbers.iter().for_each(|(place, text)| words[*place] = text.as_bytes());
+    Ok(run(Args::new(&words)))
 }
 
-/// Implements `redis.call`, which raises errors (`raises`), and `redis.pcall`, which returns them.
-fn command(Arguments { lua, values }: &Arguments<'_>, meter: &Meter, raises: bool) -> mlua::Result<Value> {
+/// `redis.call`, which raises errors, or `redis.pcall`, which returns them.
+struct Command<const RAISES: bool>;
+
+impl<const RAISES: bool> StackFunction for Command<RAISES> {
+    fn call(stack: &mut Stack<'_>) -> bool {
+        let call = |running: Running<'_>| {
+            let outcome = catch_unwind(AssertUnwindSafe(|| command(running, stack, RAISES)));
+            let failure = outcome.map(Result::err).transpose();
+            let has_succeeded = failure.is_none();
+            running.meter.failure.set(failure);
+            has_succeeded
+        };
+        RUNNING.is_set() && RUNNING.with(call)
+    }
+}
+
+/// Executes the command whose words are on the stack, and pushes its reply.
+fn command(Running { lua, meter }: Running<'_>, stack: &mut Stack<'_>, raises: bool) -> mlua::Result<()> {
     meter.charge(CALL_STEPS)?;
-    let outcome = match words(values) {
-        Ok(words) => execute(meter, &words)?,
-        Err(text) => Err(format!("ERR {text}")),
-    };
-    match outcome {
-        Ok(reply) => meter.measured(lua, lua_bytes(&reply), || to_lua(lua, &reply, meter.protocol.get())),
+    let outcome = with_words(stack.items(), |words| execute(meter, words));
+    // The arguments may have filled the stack.
+    stack.clear();
+    match outcome.unwrap_or_else(|text| Ok(Err(format!("ERR {text}"))))? {
+        Ok(reply) => meter
+            .measured(lua, stack, lua_bytes(&reply), |stack| push_reply(stack, &reply, meter.protocol.get())),
         Err(text) if raises => Err(Raised::Reply(text).into()),
-        Err(text) => {
-            let table = lua.create_table_with_capacity(0, 1)?;
-            table.raw_set("err", text)?;
-            Ok(Value::Table(table))
-        }
+        Err(text) => meter.measured(lua, stack, text.len(), |stack| {
+            push_named(stack, "err", || stack.push(Item::String(text.as_bytes())))
+        }),
     }
 }
 
 /// Executes a command; returns its reply or the text of its error.
-fn execute(meter: &Meter, words: &[Word]) -> mlua::Result<Result<Reply, String>> {
-    let words: SmallVec<[&[u8]; USUAL_WORDS]> = words.iter().map(Word::as_slice).collect();
-    let words = Args::new(&words);
+fn execute(meter: &Meter, words: Args<'_>) -> mlua::Result<Result<Reply, String>> {
     let command = match admitted(words, meter.is_read_only.get()) {
         Ok(command) => command,
         Err(text) => return Ok(Err(format!("ERR {text}"))),
     };
-    let done = with_host(|host| host.call(command, words));
-    match done.ok_or_else(|| raised("commands can only be called while a script runs"))? {
+    match with_host(|host| host.call(command, words)).ok_or_else(no_script)? {
         Ok(Reply::Error(error)) | Err(Stop::Error(error)) => Ok(Err(error_text(error.text()))),
         Ok(reply) => Ok(Ok(reply)),
         Err(Stop::WouldRead | Stop::TooLong) => Err(meter.end(Ended::WouldRead)),
@@ -105,13 +142,18 @@ fn admitted(words: Args<'_>, is_read_only: bool) -> Result<&'static CommandSpec,
 
 /// Implements `redis.acl_check_cmd`.
 fn allows(arguments: &MultiValue) -> mlua::Result<bool> {
-    let words = words(arguments).map_err(raised)?;
-    let words: SmallVec<[&[u8]; USUAL_WORDS]> = words.iter().map(Word::as_slice).collect();
-    let words = Args::new(&words);
-    match resolve(words) {
+    let texts: Vec<_> = arguments.iter().map(|value| value.as_string().map(LuaString::as_bytes)).collect();
+    let items = arguments.iter().zip(&texts).map(|(value, text)| match (value, text) {
+        (_, Some(text)) => Item::String(text),
+        (Value::Integer(number), _) => Item::Number(*number as f64),
+        (Value::Number(number), _) => Item::Number(*number),
+        _ => Item::Other,
+    });
+    let allows = |words: Args<'_>| match resolve(words) {
         Ok(command) => Ok(with_host(|host| host.allows(command, words)).unwrap_or(false)),
         Err(_) => Err(raised("Invalid command passed to redis.acl_check_cmd()")),
-    }
+    };
+    with_words(items, allows).map_err(raised)?
 }
 
 /// Implements `redis.log`.

@@ -4,8 +4,9 @@ use crate::functions;
 use crate::library::{Library, base, bit, json, msgpack, os, packed, random, redis, string};
 use crate::meter::{HOOK_INSTRUCTIONS, Meter};
 use crate::raise::SANDBOX_CHUNK;
+use crate::stack::{MainThread, Unlimited};
 use mlua::chunk::ChunkMode;
-use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
+use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value, VmState};
 use std::rc::Rc;
 
 /// Lua's built-in globals that scripts can use directly.
@@ -40,17 +41,20 @@ const SPARE_HANDLES: usize = 16;
 /// The parts of a Lua state that running a script needs.
 pub(crate) struct Sandbox {
     pub(crate) lua: Lua,
+    pub(crate) main: MainThread,
     pub(crate) meter: Rc<Meter>,
     /// The real table of globals, which scripts cannot modify.
-    pub(crate) globals: Table,
+    pub(crate) globals: RegistryKey,
     /// Runs a compiled script. Returns true and its result, or false and the value that it raised.
-    pub(crate) run: Function,
+    pub(crate) run: RegistryKey,
+    /// A table through which a raised value passes from the stack to mlua.
+    raised: RegistryKey,
     /// Creates the globals for a function library, and a function that exposes the remaining globals once the
     /// library has loaded.
     pub(crate) library_globals: Function,
     /// The read-only proxies that scripts see instead of the real tables. They are empty unless one of Lua's
     /// built-in functions has written into them.
-    views: Vec<Table>,
+    views: RegistryKey,
     /// Keeps the chunk names alive, which Lua 5.1 could otherwise free while it still uses them.
     _names: Vec<LuaString>,
 }
@@ -83,7 +87,7 @@ impl Sandbox {
         functions::open(&registering, &redis)?;
         let helpers = base::helpers(&lua, &meter)?;
         let build = lua.load(include_str!("globals.lua")).set_name(SANDBOX_CHUNK).set_mode(ChunkMode::Text);
-        let (shown, views, strings, run, library_globals): (Table, Vec<Table>, Table, Function, Function) =
+        let (shown, views, strings, run, library_globals): (Table, Table, Table, Function, Function) =
             build.call((inner, helpers, globals.clone(), LIBRARIES.to_vec(), registering.table))?;
         lua.set_globals(shown)?;
         lua.set_type_metatable::<LuaString>(Some(strings));
@@ -95,9 +99,13 @@ impl Sandbox {
             counted.collect(lua)?;
             Ok(VmState::Continue)
         })?;
+        let (globals, run) = (lua.create_registry_value(globals)?, lua.create_registry_value(run)?);
+        let (views, raised) =
+            (lua.create_registry_value(views)?, lua.create_registry_value(lua.create_table()?)?);
+        let main = MainThread::of(&lua)?;
         lua.gc_collect()?;
         lua.set_memory_limit(memory_bytes_max)?;
-        Ok(Sandbox { lua, meter, globals, run, library_globals, views, _names: names })
+        Ok(Sandbox { lua, main, meter, globals, run, raised, library_globals, views, _names: names })
     }
 
     /// Returns whether the state can still create the handles that every script needs.
@@ -107,7 +115,19 @@ impl Sandbox {
 
     /// Clears the proxy tables, so that no data leaks from one script to the next.
     pub(crate) fn tidy(&self) -> mlua::Result<()> {
-        self.views.iter().filter(|view| !view.is_empty()).try_for_each(Table::clear)
+        if self.main.has_only_empty_tables(&self.views) {
+            return Ok(());
+        }
+        self.lua.registry_value::<Vec<Table>>(&self.views)?.iter().try_for_each(Table::clear)
+    }
+
+    /// Removes the value that a script has raised from the top of the stack.
+    pub(crate) fn take_raised(&self, stack: &Unlimited<'_>) -> mlua::Result<Value> {
+        stack.pop_into(&self.raised)?;
+        let holder: Table = self.lua.registry_value(&self.raised)?;
+        let raised = holder.raw_get(1)?;
+        holder.clear()?;
+        Ok(raised)
     }
 }
 

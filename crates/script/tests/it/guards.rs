@@ -2,8 +2,8 @@
 //! guard.
 
 use crate::host::{Bench, show};
-use kvorum_model::{ErrorReply, Reply};
-use kvorum_script::{Ended, Limits};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Stop};
+use kvorum_script::{Call, Ended, Host, Limits, Script};
 
 /// Runs a script and returns its outcome, after checking that the next script still works.
 #[track_caller]
@@ -260,4 +260,41 @@ fn globals_that_could_escape_the_sandbox_are_absent() {
         let shown = bench.show(&format!("return {name}"));
         assert!(shown.contains(&format!("Script attempted to access nonexistent global variable '{name}'")));
     }
+}
+
+#[test]
+fn commands_work_on_a_full_stack_and_in_coroutines() {
+    let mut bench = Bench::new();
+    let many =
+        "local t = {} for i = 1, 7990 do t[i] = i end return #redis.call('mget', 1, 2, 3, 4, 5, unpack(t))";
+    assert_eq!(bench.show(many), "7995");
+    let nested = "return coroutine.wrap(function() redis.call('set', 'k', 1.5) \
+        return {redis.call('get', 'k'), select(2, pcall(redis.call, 'incr', 'k')), redis.pcall('get', {}).err} end)()";
+    let errors = "\"ERR value is not an integer or out of range\", \"ERR Lua redis lib command arguments must be strings or integers\"";
+    assert_eq!(bench.show(nested), format!("[\"1.5\", {errors}]"));
+}
+
+#[test]
+fn a_reply_that_does_not_fit_into_memory_is_an_error() {
+    let mut bench = Bench::with(Limits { memory_bytes_max: 1 << 20, ..Limits::default() });
+    let text = "redis.call('setrange', 'k', 300000, 'x') return redis.call('mget', 'k', 'k', 'k', 'k')";
+    assert!(show(&outcome(&mut bench, text).unwrap()).starts_with("-ERR not enough memory"));
+    // The limit, which is lifted while a reply is converted, applies again afterwards.
+    let text = "redis.call('get', 'k') local s = 'x' for i = 1, 21 do s = s .. s end return #s";
+    assert!(show(&outcome(&mut bench, text).unwrap()).starts_with("-ERR not enough memory"));
+}
+
+#[test]
+fn a_panic_of_a_command_fails_only_its_script() {
+    struct Panicking;
+    impl Host for Panicking {
+        fn call(&mut self, _: &'static CommandSpec, _: Args<'_>) -> Result<Reply, Stop> {
+            panic!("a bug in a command")
+        }
+    }
+    let mut bench = Bench::new();
+    let script = Script::new("return redis.call('get', 'k')".into()).unwrap();
+    let call = Call { keys: &[], args: &[], read_only: false, seed: 0, instructions_max: 1_000 };
+    assert!(bench.interpreter.run(&script, &call, &mut Panicking).unwrap().is_error());
+    assert_eq!(bench.show("return redis.call('incr', 'k')"), "1");
 }

@@ -4,6 +4,7 @@
 
 mod attempts;
 pub(super) mod code;
+mod cpu_time;
 pub(super) mod guard;
 pub(super) mod long_scripts;
 mod recording_view;
@@ -20,15 +21,14 @@ use crate::base::limits::{Limits, effect_bytes};
 use crate::namespaces::Table;
 use crate::pubsub::PubSub;
 use code::{Code, CodeRegistry, INTERPRETER};
+use cpu_time::CpuTimer;
 use guard::ScriptGuard;
-use kvorum_catalog::boot_time::{now, thread_cpu_micros};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
     Args, Cause, CommandSpec, Effects, ErrorReply, Publication, Reply, Run, ScriptCall, SessionCommand, Stop,
     View,
 };
 use kvorum_script::{Call, Ended, Host, Interpreter, Limits as LuaLimits, LogLevel};
-use kvorum_sync::Moment;
 use long_scripts::RunningCode;
 use script_keys::ReadAll;
 use std::cell::Cell;
@@ -164,9 +164,7 @@ pub(super) struct Running<'s, 'e, 'r> {
     /// The messages that the script has published. They go out with the reply.
     messages: Vec<Publication>,
     message_bytes: u64,
-    begun: Moment,
-    /// The CPU time that the thread had used when the script began.
-    begun_cpu_micros: u64,
+    timer: CpuTimer,
     /// The rules of the script's caller, or `None` if unrestricted.
     rules: Option<&'s [u8]>,
     /// The permissions that `rules` give.
@@ -193,8 +191,7 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
             bytes: 0,
             messages: Vec::new(),
             message_bytes: 0,
-            begun: now(),
-            begun_cpu_micros: thread_cpu_micros(),
+            timer: CpuTimer::start(),
             rules: None,
             guard: None,
             ended: None,
@@ -245,6 +242,9 @@ impl Running<'_, '_, '_> {
     /// Adds the effects of a command to those of the script. Ends the script if the total exceeds the batch
     /// limit.
     fn take(&mut self, effects: Effects<'_>) -> Result<(), Stop> {
+        if effects.is_empty() {
+            return Ok(());
+        }
         let limits = self.env.limits;
         let bytes = |effects: &Effects<'_>, key: &[u8]| effects.get(key).map_or(0, effect_bytes);
         let mut sum = self.bytes;
@@ -253,7 +253,7 @@ impl Running<'_, '_, '_> {
         }
         self.bytes = sum;
         // Copy the effects: they borrow the command's words, which do not outlive the call.
-        self.effects.extend(effects.into_owned());
+        self.effects.extend_owned(effects);
         if sum + self.effects.elements().batch_bytes() > limits.batch_bytes_max {
             let limit = limits.batch_bytes_max;
             let text = format!(
@@ -365,10 +365,7 @@ impl Host for Running<'_, '_, '_> {
         if (self.bounds.is_killed)() {
             return Some(Ended::Interrupted(ErrorReply::new(KILLED)));
         }
-        let elapsed = Duration::from_micros(now().micros_since(self.begun));
-        // The elapsed time is an upper bound for the CPU time, and cheaper to read.
-        let is_over = elapsed > self.bounds.cpu_time_max && self.cpu_time() > self.bounds.cpu_time_max;
-        is_over.then_some(Ended::OverBudget)
+        self.timer.exceeds(self.bounds.cpu_time_max).then_some(Ended::OverBudget)
     }
 
     fn has_more_memory(&self) -> bool {
@@ -376,7 +373,7 @@ impl Host for Running<'_, '_, '_> {
     }
 
     fn cpu_time(&self) -> Duration {
-        Duration::from_micros(thread_cpu_micros().saturating_sub(self.begun_cpu_micros))
+        self.timer.used()
     }
 
     fn allows(&self, command: &'static CommandSpec, words: Args<'_>) -> bool {
