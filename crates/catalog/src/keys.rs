@@ -129,6 +129,7 @@ pub const HINTS_TREE: &str = "hints";
 pub const SYSTEM_TREE: &str = "sys";
 
 /// Returns the shard of a user key. Hash slots are divided evenly among shards.
+#[inline]
 pub fn shard_of(namespace: NamespaceId, key: &[u8]) -> ShardId {
     ShardId::of_slot(namespace, kvorum_model::slot(key))
 }

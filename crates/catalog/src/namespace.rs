@@ -92,6 +92,7 @@ impl NamespaceId {
     }
 
     /// Returns the index of the shard that contains `key`.
+    #[inline]
     pub fn index_of(self, key: &[u8]) -> u16 {
         crate::keys::shard_of(self, key).index
     }

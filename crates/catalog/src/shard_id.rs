@@ -24,6 +24,7 @@ impl ShardId {
     }
 
     /// Returns the shard that contains a hash slot.
+    #[inline]
     pub fn of_slot(namespace: NamespaceId, slot: u16) -> ShardId {
         let index = u32::from(slot) * u32::from(namespace.shards()) / u32::from(SLOTS);
         ShardId { namespace: namespace.id(), index: index as u16 }
@@ -56,12 +57,14 @@ impl ShardRange {
     }
 
     /// Returns the position of a shard within the range, or `None` if the shard is outside it.
+    #[inline]
     pub fn offset(self, shard: ShardId) -> Option<u16> {
         let offset = shard.index.checked_sub(self.first.index)?;
         (shard.namespace == self.first.namespace && offset < self.count).then_some(offset)
     }
 
     /// Returns whether the shard is in the range.
+    #[inline]
     pub fn contains(self, shard: ShardId) -> bool {
         self.offset(shard).is_some()
     }

@@ -12,22 +12,26 @@ impl<'r> Args<'r> {
     }
 
     /// The command's name as it was sent; empty for an empty command.
+    #[inline]
     pub fn name(self) -> &'r [u8] {
         self.0.first().copied().unwrap_or_default()
     }
 
     /// The word at `index`, the name being word 0; `None` past the end.
+    #[inline]
     pub fn get(self, index: usize) -> Option<&'r [u8]> {
         self.0.get(index).copied()
     }
 
     /// Returns the word at `index`, or an empty slice if there is none. Use this for words whose presence the
     /// arity check guarantees.
+    #[inline]
     pub fn at(self, index: usize) -> &'r [u8] {
         self.get(index).unwrap_or_default()
     }
 
     /// The words from `index` on; empty past the end.
+    #[inline]
     pub fn from(self, index: usize) -> &'r [&'r [u8]] {
         self.0.get(index..).unwrap_or_default()
     }

@@ -28,6 +28,7 @@ pub const TAG_PAGED: u8 = 7;
 /// Returns the time since which a record with this expiry has been expired, or `None` if it still exists. A
 /// record exists throughout the millisecond in which it expires, so it never lives for less than its time to
 /// live.
+#[inline]
 pub fn expired_since(expires_at: Option<u64>, now_ms: u64) -> Option<u64> {
     expires_at.filter(|last| *last < now_ms).map(|last| last + 1)
 }

@@ -215,6 +215,7 @@ impl<'r> ElementChanges<'r> {
     }
 
     /// Number of changed entries.
+    #[inline]
     pub fn len(&self) -> usize {
         self.few.len() + self.many.len()
     }
@@ -225,11 +226,13 @@ impl<'r> ElementChanges<'r> {
     }
 
     /// Whether nothing changes.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Removes all changes.
+    #[inline]
     pub fn clear(&mut self) {
         self.few.clear();
         self.many.clear();

@@ -73,6 +73,7 @@ impl KeySpec {
     }
 
     /// Returns the keys that this specification describes, or none if the words are malformed.
+    #[inline]
     pub(crate) fn words<'r>(&self, args: Args<'r>) -> StepBy<Copied<Iter<'r, &'r [u8]>>> {
         let all = args.words();
         let (first, end) = match self.place {
@@ -101,6 +102,7 @@ fn one(place: Option<usize>) -> (usize, usize) {
 }
 
 /// Converts the fixed key indexes `first` and `last` to a half-open range, for a command of `words` words.
+#[inline]
 fn range(words: usize, first: i32, last: i32) -> (usize, usize) {
     let first = usize::try_from(first).unwrap_or(0);
     let end = match usize::try_from(last) {
@@ -140,6 +142,7 @@ pub(super) struct Keys<'r> {
 impl<'r> Keys<'r> {
     /// Creates an iterator over a command's keys: the words from `first` to `last`, `step` apart, followed by
     /// the keys in `specs` that are not at fixed indexes.
+    #[inline]
     pub(super) fn new(
         args: Args<'r>,
         (first, last, step): (i32, i32, i32),
@@ -155,6 +158,7 @@ impl<'r> Keys<'r> {
 impl<'r> Iterator for Keys<'r> {
     type Item = &'r [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<&'r [u8]> {
         loop {
             if let Some(key) = self.found.next() {

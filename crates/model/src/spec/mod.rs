@@ -347,6 +347,7 @@ impl CommandSpec {
     }
 
     /// Returns whether `words`, the number of words including the name, satisfies the command's arity.
+    #[inline]
     pub fn takes(&self, words: usize) -> bool {
         let wanted = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { words >= wanted } else { words == wanted }
@@ -378,11 +379,13 @@ impl CommandSpec {
 
     /// Returns whether the command runs a script. A script may read and write keys that
     /// [`keys_of`](CommandSpec::keys_of) does not return, and may declare no keys at all.
+    #[inline]
     pub fn runs_scripts(&self) -> bool {
         matches!((self.group, self.run), (Group::Scripting, Run::Data(_)))
     }
 
     /// Returns whether this is the internal command for a whole `MULTI` block.
+    #[inline]
     pub fn is_block(&self) -> bool {
         matches!((self.group, self.run), (Group::Transactions, Run::Data(_)))
     }
@@ -410,6 +413,7 @@ impl CommandSpec {
 
     /// Returns the keys among `args`. Returns none if the command has no keys or its key count is invalid;
     /// the command itself reports that error.
+    #[inline]
     pub fn keys_of<'r>(&self, args: Args<'r>) -> impl Iterator<Item = &'r [u8]> + use<'r> {
         Keys::new(args, (self.first_key, self.last_key, self.key_step), self.key_specs)
     }
@@ -429,6 +433,7 @@ impl CommandSpec {
     /// Returns whether the command reads keys that [`keys_of`](CommandSpec::keys_of) does not return, because
     /// they are derived from the contents of the first key. They are in that key's slot. To read them
     /// consistently, the command needs exclusive access to the shard.
+    #[inline]
     pub fn makes_keys(&self, args: Args<'_>) -> bool {
         self.runs_scripts()
             || self.key_specs.iter().any(|spec| matches!(spec.place, KeyPlace::Made(has) if has(args)))
