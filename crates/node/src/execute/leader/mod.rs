@@ -53,9 +53,8 @@ const ITEM_BYTES_MAX: usize = 1 << 20;
 /// few milliseconds.
 const HOLD_WORDS_MAX: usize = 8_192;
 
-/// The CPU time after which the remaining commands are returned to their gateway nodes, which send them again. Other
-/// connections and the replication of the group get their turn in between.
-const HOLD_CPU_MICROS_MAX: u64 = 25_000;
+/// The usual value of [`EvalContext::cpu_micros_max`].
+pub(crate) const HOLD_CPU_MICROS_MAX: u64 = 25_000;
 
 /// The elapsed time from which the CPU time is measured, because reading it is a system call.
 const MEASURED_FROM_MICROS: u64 = 2_000;
@@ -90,6 +89,9 @@ pub(crate) struct EvalContext<'g> {
     pub(crate) shards: ShardRange,
     /// The op id that the next log entry gets.
     pub(crate) next: OpId,
+    /// The CPU time after which the remaining commands are returned to their gateway nodes, which send them again.
+    /// Other connections and the replication of the group get their turn in between.
+    pub(crate) cpu_micros_max: u64,
     /// The group's time now.
     pub(crate) now_ms: u64,
     pub(crate) pending_reads: &'g PendingReads,
@@ -231,7 +233,7 @@ pub(crate) fn commands<'r, 'k>(
         let is_checked = std::mem::replace(&mut was_script, command.0.runs_scripts()) || at % 8 == 7;
         if is_checked && now().micros_since(begun) >= MEASURED_FROM_MICROS {
             let cpu_micros = thread_cpu_micros();
-            if cpu_micros - *cpu_begun.get_or_insert(cpu_micros) >= HOLD_CPU_MICROS_MAX {
+            if cpu_micros - *cpu_begun.get_or_insert(cpu_micros) >= context.cpu_micros_max {
                 stopped = Some(Needs::ResponseFull);
                 break;
             }

@@ -155,6 +155,8 @@ impl World {
 
     fn context(&self) -> EvalContext<'_> {
         EvalContext {
+            // The results must not depend on the speed of the machine.
+            cpu_micros_max: u64::MAX,
             leader: &self.leader,
             trees: std::slice::from_ref(&self.tree),
             namespace: NamespaceId::ZERO,

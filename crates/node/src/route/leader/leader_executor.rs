@@ -402,6 +402,7 @@ impl<'n> LeaderExecutor<'n> {
         // leader may have overwritten it without this node's knowledge.
         let fetched = if prefetched.epoch == next.epoch() { &prefetched.fetched } else { Fetched::none() };
         Ok(EvalContext {
+            cpu_micros_max: leader::HOLD_CPU_MICROS_MAX,
             leader: replica,
             trees: replica.trees().as_slice(),
             namespace: self.namespace,
