@@ -94,12 +94,18 @@ impl World {
         assert!(log.synced() <= log.written());
     }
 
-    /// Syncs in the background, while other callers push records and try to lead.
+    /// Syncs in the background, while other callers push records and try to lead. The sync may fail.
     fn sync_slowly(&mut self, fs: &SimFs, log: &Arc<Log>, dice: &mut Dice) {
         let world = Arc::new(Mutex::new(std::mem::take(self)));
         let (shared, same_log, mut dice) = (Arc::clone(&world), Arc::clone(log), Dice::new(dice.next_u64()));
+        if dice.one_in(8) {
+            fs.inject(Fault::once(Operation::Sync, ".wal"));
+        }
         fs.slow_sync(".wal", Duration::ZERO, move || {
             for _ in 0..dice.below(8) {
+                if dice.one_in(4) {
+                    same_log.rotate();
+                }
                 let durability = [Durability::Written, Durability::Synced][dice.index(2)];
                 let _ = shared.lock().push_record(&same_log, durability, &mut dice);
                 same_log.lead(durability);
