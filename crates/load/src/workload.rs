@@ -150,7 +150,7 @@ impl Workload {
         let mut number = itoa::Buffer::new();
         match (load, self.random.u8(..100)) {
             (Load::Sessions, 0..55) | (Load::Get | Load::Cache, _) => {
-                encode(output, &[b"GET", &name(b"session:")])
+                encode(output, &[b"GET", &name(b"session:")]);
             }
             (Load::Sessions, 55..85) => encode(output, &[b"GETEX", &name(b"session:"), b"EX", b"3600"]),
             (Load::Sessions, _) => self.set_session(key, output),
