@@ -44,6 +44,8 @@ pub(super) struct CachedSet {
 /// The changes since a scan was requested.
 #[derive(Debug, Default)]
 struct Log {
+    /// The version of the set before the first change.
+    from: Version,
     changes: Vec<LoggedChange>,
     bytes: usize,
 }
@@ -139,7 +141,7 @@ impl CachedSet {
         if is_whole && self.log.is_none() {
             (self.read_cost, self.whole_asks) = (0, self.whole_asks.saturating_add(1));
         }
-        self.log.get_or_insert_default();
+        self.log.get_or_insert_with(|| Log { from: self.version, ..Log::default() });
     }
 
     /// Returns whether changes to the sorted set are being recorded for a scan that has not finished yet.
@@ -151,7 +153,8 @@ impl CachedSet {
     /// data turns out to be inconsistent.
     #[must_use]
     pub(super) fn learn(&mut self, version: Version, scanned: Scanned) -> bool {
-        let Some(log) = self.log.take() else { return true };
+        // A scan that began before this log misses changes. The log stays for the scan that has requested it.
+        let Some(log) = self.log.take_if(|log| log.from <= version) else { return true };
         match scanned {
             Scanned::EmptyRange(void) => {
                 self.empty_ranges.add(void);
@@ -185,6 +188,21 @@ impl CachedSet {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: the entry was dropped and created again during a scan, which then missed the writes in between.
+    #[test]
+    fn a_scan_that_is_older_than_the_log_is_discarded() {
+        let whole = || Scanned::Whole {
+            members: Members::default(),
+            low: b"\x20incarnatioZ"[..].into(),
+            high: b"\x20incarnatio["[..].into(),
+            has_long_names: false,
+        };
+        let mut known = CachedSet::new(b"q", 5);
+        known.begin_log(true);
+        assert!(known.learn(4, whole()) && known.front.all().is_none());
+        assert!(known.learn(5, whole()) && known.front.all().is_some());
+    }
 
     #[test]
     fn a_set_that_is_cached_whole_follows_changes_and_can_become_a_rank_index() {

@@ -13,8 +13,8 @@ use kvorum_catalog::{Result, ShardId};
 use kvorum_engine::{Direction, FoundKind, Scan, ScanLimit, Scanned, Tree, View};
 use kvorum_model::{count_in, is_named_by_key, rest_of};
 
-/// The number of stored entries for each member of a bucket, including tombstones, after which a scan that builds a sorted set's rank
-/// index considers starting a new bucket (a key range with its member count).
+/// A scan for a rank index ends a bucket early once it has passed this many entries, including tombstones, for each
+/// member that the bucket should have.
 const ENTRIES_FOR_MEMBER: u64 = 4;
 
 /// The tombstone count that is assumed for a range of a sorted set that a scan has found to have no members.
