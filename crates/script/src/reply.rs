@@ -174,27 +174,34 @@ impl<'m> Converter<'m> {
         Ok(Reply::Array(items))
     }
 
+    /// Returns a field of a table if it is a string, which counts towards the size of the reply.
+    fn text(&mut self, table: StackTable, field: &str) -> mlua::Result<Option<String>> {
+        let text = self.stack.field(table, field, text_of)?;
+        self.take(text.as_ref().map_or(0, String::len))?;
+        Ok(text)
+    }
+
     /// Returns the reply for a table that stands for a single value, such as an error or a status.
-    fn scalar(&self, table: StackTable) -> mlua::Result<Option<Reply>> {
+    fn scalar(&mut self, table: StackTable) -> mlua::Result<Option<Reply>> {
         let stack = self.stack;
         let in_one_line = |text: String| text.replace(['\r', '\n'], " ");
-        if let Some(text) = stack.field(table, "err", text_of)? {
+        if let Some(text) = self.text(table, "err")? {
             return Ok(Some(Reply::Error(ErrorReply::new(text))));
         }
-        if let Some(text) = stack.field(table, "ok", text_of)?.map(in_one_line) {
+        if let Some(text) = self.text(table, "ok")?.map(in_one_line) {
             return Ok(Some(if text == "OK" { Reply::Ok } else { Reply::Simple(text.into()) }));
         }
         let double = |item: Item<'_>| if let Item::Number(number) = item { Some(number) } else { None };
         if let Some(number) = stack.field(table, "double", double)? {
             return Ok(Some(Reply::Double(number)));
         }
-        if let Some(text) = stack.field(table, "big_number", text_of)? {
+        if let Some(text) = self.text(table, "big_number")? {
             return Ok(Some(Reply::Bulk(in_one_line(text).into())));
         }
         stack.field(table, "verbatim_string", |parts| {
             let Item::Table(parts) = parts else { return Ok(None) };
             let format = stack.field(parts, "format", text_of)?;
-            Ok(format.and(stack.field(parts, "string", text_of)?).map(Reply::Verbatim))
+            Ok(format.and(self.text(parts, "string")?).map(Reply::Verbatim))
         })?
     }
 

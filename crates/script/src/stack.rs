@@ -2,7 +2,8 @@
 //! more than the commands of a typical script do.
 //!
 //! Lua reports errors with `longjmp`, which must not cross Rust frames that own anything. The methods here therefore
-//! use only operations that cannot fail: raw table access, and allocation while the memory limit is lifted.
+//! use only operations that cannot fail: raw table access, and allocation while the memory limit is lifted. An
+//! allocation may also call the finalizer of an error object, so the limit is lifted only where a call can succeed.
 
 #![expect(unsafe_code, reason = "Lua's C interface")]
 
@@ -155,7 +156,8 @@ impl Stack<'_> {
         work: impl FnOnce(&Unlimited<'_>) -> Result<T>,
     ) -> Result<T> {
         let limit = lua.set_memory_limit(0)?;
-        let result = work(&Unlimited(self));
+        let unlimited = Unlimited(self);
+        let result = unlimited.check_call_depth().and_then(|()| work(&unlimited));
         lua.set_memory_limit(limit)?;
         result
     }
@@ -178,6 +180,19 @@ impl Stack<'_> {
 }
 
 impl Unlimited<'_> {
+    /// Fails if calls are nested too deeply for the collector to call a finalizer.
+    fn check_call_depth(&self) -> Result<()> {
+        unsafe extern "C-unwind" fn nothing(_: *mut ffi::lua_State) -> c_int {
+            0
+        }
+        let state = self.reserve()?;
+        // SAFETY: the call is protected, and there is room for its error.
+        if unsafe { ffi::lua_cpcall(state, nothing, std::ptr::null_mut()) } == ffi::LUA_OK {
+            return Ok(());
+        }
+        self.pop(|_| Err(Error::runtime("C stack overflow")))
+    }
+
     /// Makes room for one more value, and returns the state.
     fn reserve(&self) -> Result<*mut ffi::lua_State> {
         // SAFETY: growing the stack cannot fail for lack of memory.

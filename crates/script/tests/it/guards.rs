@@ -298,3 +298,34 @@ fn a_panic_of_a_command_fails_only_its_script() {
     assert!(bench.interpreter.run(&script, &call, &mut Panicking).unwrap().is_error());
     assert_eq!(bench.show("return redis.call('incr', 'k')"), "1");
 }
+
+/// Regression: a finalizer failed while a reply was pushed, and its error skipped the restoring of the memory limit.
+#[test]
+fn a_command_at_the_limit_of_nested_calls_leaves_the_memory_limit_in_force() {
+    let mut bench = Bench::new();
+    bench.run("redis.call('set', 'large', string.rep('x', 30000))");
+    for depth in 185..200 {
+        bench.run(&format!(
+            "local metatable = {{}} local nested = setmetatable({{}}, metatable) \
+             metatable.__index = function(_, left) \
+               if left == 20 then for _ = 1, 5 do pcall(redis.call, 'unknown') end end \
+               if left > 0 then return nested[left - 1] end \
+               for _ = 1, 30 do redis.call('append', 'large', 'x') redis.call('get', 'large') end \
+             end \
+             pcall(function() return nested[{depth}] end)"
+        ));
+        let shown = bench.show("local s = string.rep('x', 1000000) for _ = 1, 8 do s = s .. s end return #s");
+        assert!(shown.contains("memory"), "after {depth} nested calls: {shown}");
+    }
+}
+
+/// Regression: the text of a status or an error did not count.
+#[test]
+fn repeated_status_tables_cannot_exceed_the_size_of_a_reply() {
+    for field in ["ok", "err", "big_number"] {
+        let text = format!(
+            "local one, all = {{{field} = string.rep('1', 1000000)}}, {{}} for i = 1, 300 do all[i] = one end return all"
+        );
+        assert!(matches!(Bench::new().run(&text), Reply::Error(_)), "{field}");
+    }
+}
