@@ -57,6 +57,9 @@ struct State {
     measured_at: Option<Duration>,
     /// The last plan. Its excess shrinks as keys are evicted.
     plan: Plan,
+    /// The oversized keys that the last measurement has found. They are probably the newest, so the search would
+    /// reach them last.
+    oversized: Vec<Victims>,
     search: Search,
     /// The number of measurements that have found an excess since the last eviction.
     fruitless_rounds: u32,
@@ -102,7 +105,9 @@ impl Evictor {
         self.local.namespaces.evicted.fetch_add(keys, Relaxed);
         namespace.release_space(bytes);
         let state = &mut self.state;
-        state.plan.excess = state.plan.excess.saturating_sub(bytes);
+        if victims.is_excess {
+            state.plan.excess = state.plan.excess.saturating_sub(bytes);
+        }
         if keys > 0 {
             state.fruitless_rounds = 0;
         }
@@ -128,6 +133,9 @@ impl State {
         namespace: &Namespace,
         scope: &Scope,
     ) -> Result<EvictionStep> {
+        if let Some(victims) = self.oversized.pop() {
+            return Ok(EvictionStep::Evict(victims));
+        }
         if self.plan.excess > 0 {
             if !self.search.is_exhausted() {
                 let victims = self.search.advance(local, namespace, scope, self.plan.excess)?;
@@ -149,8 +157,7 @@ impl State {
             return Ok(EvictionStep::Continue);
         }
         self.adopt(counts, local, namespace, scope);
-        // This key goes first. It is probably the newest, so all others would otherwise be evicted before it.
-        Ok(counts.oversized(scope).map_or(EvictionStep::Continue, EvictionStep::Evict))
+        Ok(EvictionStep::Continue)
     }
 
     /// Acts on a complete measurement.
@@ -158,6 +165,7 @@ impl State {
         let sizes = counts.sizes(scope);
         self.measured_at = Some(local.clock.monotonic());
         self.plan = Plan::of(scope, sizes);
+        self.oversized = counts.oversized(scope);
         if self.plan.excess > 0 {
             let idle_min =
                 || (counts.idle_ms_of(local, scope, self.plan.candidates_fraction), local.time.now());
@@ -165,7 +173,9 @@ impl State {
         }
         self.fruitless_rounds =
             if self.plan.excess > 0 { self.fruitless_rounds.saturating_add(1) } else { 0 };
-        namespace.eviction.note_candidates(sizes.evictable > 0);
+        // With space to spare, the next measurement can credit the writes that have only replaced other data.
+        let has_space = self.plan.total < scope.target_bytes();
+        namespace.eviction.note_progress(has_space || sizes.evictable + sizes.led_oversized > 0);
         namespace.eviction.set_wake_below(self.plan.measure_below);
         let balance = self.balance_at_start.take().unwrap_or_else(|| namespace.balance());
         namespace.set_measured(self.plan.total, self.plan.balance.saturating_sub(balance));

@@ -16,12 +16,14 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// The sizes that a measurement has found, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Sizes {
-    /// All keys of the shards that this node stores.
+    /// All keys of the shards that this node stores, except the oversized ones.
     pub(super) all: u64,
     /// Those of them that the policy may evict.
     pub(super) evictable: u64,
     /// The evictable keys of the shards that this node leads.
     pub(super) led_evictable: u64,
+    /// The oversized keys of the shards that this node leads. No other key has to make room for them.
+    pub(super) led_oversized: u64,
 }
 
 /// The counts of a namespace's shards. They are valid for one policy and one limit.
@@ -33,7 +35,7 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    /// Begins a measurement. At most one shard is counted from the beginning only because that is due.
+    /// Begins a measurement. Of the shards whose periodic recount is due, only one is read in full.
     pub(super) fn begin_measurement(&mut self, local: &LocalStore, scope: &Scope) {
         self.outdated = scope.shards.iter().map(|shard| shard.id).collect();
         self.of_shards.retain(|id, count| self.outdated.contains(id) && !count.has_work());
@@ -123,20 +125,21 @@ impl Counts {
         let mut sizes = Sizes::default();
         for (count, is_led) in self.of_scope(scope) {
             let size = count.tally.size();
-            // Its leader evicts an oversized key, so the keys of other leaders need not make room for it.
-            let oversized: u64 = count.tally.oversized().filter(|_| is_led).map(|(_, info)| info.bytes).sum();
-            sizes.all += size.all + oversized;
-            sizes.evictable += size.evictable + oversized;
-            sizes.led_evictable += if is_led { size.evictable + oversized } else { 0 };
+            sizes.all += size.all;
+            sizes.evictable += size.evictable;
+            if is_led {
+                sizes.led_evictable += size.evictable;
+                sizes.led_oversized += count.tally.oversized().map(|(_, info)| info.bytes).sum::<u64>();
+            }
         }
         sizes
     }
 
-    /// Returns a key of a led shard that would not fit even into the empty cache.
-    pub(super) fn oversized(&self, scope: &Scope) -> Option<Victims> {
-        let mut led = self.of_scope(scope).filter(|(_, is_led)| *is_led);
-        led.find_map(|(count, _)| count.tally.oversized().next())
-            .map(|(key, info)| Victims::one(scope, key, info))
+    /// Returns the keys of led shards that would not fit even into the empty cache.
+    pub(super) fn oversized(&self, scope: &Scope) -> Vec<Victims> {
+        let led = self.of_scope(scope).filter(|(_, is_led)| *is_led);
+        let keys = led.flat_map(|(count, _)| count.tally.oversized());
+        keys.map(|(key, info)| Victims::oversized(scope, key, info)).collect()
     }
 
     /// Returns the idle time in milliseconds that the given fraction of the evictable keys of led shards has reached.

@@ -5,6 +5,8 @@
 //! victims go into an internal command, which runs like any other. So replication, locks, `WATCH`,
 //! notifications and purge markers need no code of their own.
 
+mod changed_elements;
+mod element_sizes;
 mod evictor;
 mod measurement;
 mod plan;

@@ -18,7 +18,7 @@ pub(super) struct Plan {
     pub(super) total: u64,
     /// How much may be written before writers wait. Negative if the namespace is over its limit.
     pub(super) balance: i64,
-    /// How much is to be evicted now.
+    /// How much is to be evicted now, in addition to the oversized keys.
     pub(super) excess: u64,
     /// The fraction of the evictable keys among which victims are chosen.
     pub(super) candidates_fraction: f64,
@@ -42,8 +42,8 @@ impl Plan {
         let balance = (limit - total) * if is_own_debt { evicted_part } else { written_part };
         let excess = (total - scope.target_bytes() as f64).max(0.0) * evicted_part;
         Plan {
-            total: total as u64,
-            balance: balance as i64,
+            total: total as u64 + sizes.led_oversized,
+            balance: (balance - sizes.led_oversized as f64) as i64,
             excess: excess as u64,
             candidates_fraction: ratio(2.0 * excess, sizes.led_evictable as f64).max(CANDIDATES_FRACTION_MIN),
             measure_below: ((balance + excess) / 2.0).max(0.0) as i64,
@@ -70,7 +70,7 @@ mod tests {
             all_shards: 4,
             shards,
         };
-        let plan = Plan::of(&scope, Sizes { all, evictable: all, led_evictable });
+        let plan = Plan::of(&scope, Sizes { all, evictable: all, led_evictable, led_oversized: 0 });
         (plan.balance, plan.excess)
     }
 

@@ -1,6 +1,8 @@
 //! Keeps the [`Tally`] of one shard up to date. All keys are read once, from a snapshot. After that, only the keys that
 //! differ between the last snapshot and the next are read, in both.
 
+use super::changed_elements::ChangedElements;
+use super::element_sizes::ElementSizes;
 use super::scope::Scope;
 use super::tally::Tally;
 use super::walk::{Budget, KeyInfo, KeyLookup, Visitor, Walk};
@@ -25,6 +27,8 @@ pub(super) struct ShardCount {
     pub(super) tally: Tally,
     /// The state that the tally describes once the work is done.
     baseline: Baseline,
+    /// The largest collections that have changed since all keys were read, in the same state.
+    sizes: ElementSizes,
     work: Option<Work>,
     /// When the baseline was taken. This and the following times are on the monotonic clock.
     pub(super) taken_at: Duration,
@@ -36,12 +40,14 @@ pub(super) struct ShardCount {
 
 enum Work {
     All(Walk),
-    Changes(Changes),
+    Changes(Box<Changes>),
 }
 
 /// The keys that differ between two snapshots.
 struct Changes {
     former: Baseline,
+    former_sizes: ElementSizes,
+    elements: ChangedElements,
     /// The tree keys that are left, in descending order.
     keys: Vec<Bytes>,
     /// Whether the last of them has been removed from the tally, and is to be added again.
@@ -73,6 +79,7 @@ impl ShardCount {
         ShardCount {
             tally: Tally::new(scope, local.time.now()),
             baseline: tree.baseline(&local.store.snapshot()),
+            sizes: ElementSizes::default(),
             work: Some(Work::All(Walk::default())),
             taken_at,
             counted_at: taken_at,
@@ -108,8 +115,11 @@ impl ShardCount {
         keys.reverse();
         self.has_changed |= !keys.is_empty();
         self.tally.pass_time(local.time.now());
-        self.work =
-            Some(Work::Changes(Changes { former, keys, is_removed: false, lookup: KeyLookup::default() }));
+        let former_sizes = self.sizes.clone();
+        let elements = ChangedElements::between(tree, &former, &snapshot, &mut self.sizes)?;
+        let changes =
+            Changes { former, former_sizes, elements, keys, is_removed: false, lookup: KeyLookup::default() };
+        self.work = Some(Work::Changes(Box::new(changes)));
         Ok(true)
     }
 
@@ -124,7 +134,9 @@ impl ShardCount {
         let (view, tally) = (View::newest().of(self.baseline.snapshot()), &mut self.tally);
         let is_done = match &mut self.work {
             None => true,
-            Some(Work::Changes(changes)) => changes.advance(scope, tree, &view, tally, budget)?,
+            Some(Work::Changes(changes)) => {
+                changes.advance(scope, tree, &view, &mut self.sizes, tally, budget)?
+            }
             Some(Work::All(walk)) => {
                 let is_done =
                     walk.advance(tree, &view, tally.counted_from_ms(), budget, &mut Adder { scope, tally })?;
@@ -145,13 +157,18 @@ impl Changes {
         scope: &Scope,
         tree: &Tree,
         current: &View<'_>,
+        sizes: &mut ElementSizes,
         tally: &mut Tally,
         budget: &mut Budget,
     ) -> Result<bool> {
         let former = View::newest().of(self.former.snapshot());
+        if !self.elements.advance(tree, &former, current, sizes, budget)? {
+            return Ok(false);
+        }
         while let Some(tree_key) = self.keys.last() {
-            let view = if self.is_removed { current } else { &former };
-            let found = self.lookup.advance(tree, view, tree_key, tally.counted_from_ms(), budget)?;
+            let (view, sizes) =
+                if self.is_removed { (current, &mut *sizes) } else { (&former, &mut self.former_sizes) };
+            let found = self.lookup.advance(tree, view, sizes, tree_key, tally.counted_from_ms(), budget)?;
             let ControlFlow::Break(info) = found else { return Ok(false) };
             let change = if self.is_removed { Tally::add } else { Tally::remove };
             info.into_iter().for_each(|info| change(tally, scope, &tree_key[1..], info));

@@ -80,7 +80,7 @@ impl Tally {
         self.size
     }
 
-    /// Returns the time before which the expiry of a key must not be if it is to be added or removed.
+    /// Returns the earliest expiry time of the keys that count. Other keys must be neither added nor removed.
     pub(super) fn counted_from_ms(&self) -> u64 {
         self.counted_from_ms
     }

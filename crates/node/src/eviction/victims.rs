@@ -22,6 +22,8 @@ const KEY_BYTES_MAX: usize = 128 << 10;
 pub struct Victims {
     command: &'static str,
     keys: Vec<Victim>,
+    /// Whether they count towards the excess of a plan.
+    pub(super) is_excess: bool,
 }
 
 #[derive(Debug)]
@@ -40,11 +42,15 @@ impl Victim {
 
 impl Victims {
     fn new(scope: &Scope, keys: Vec<Victim>) -> Victims {
-        Victims { command: if scope.policy == Eviction::VolatileLru { EVICT_VOLATILE } else { EVICT }, keys }
+        Victims {
+            command: if scope.policy == Eviction::VolatileLru { EVICT_VOLATILE } else { EVICT },
+            keys,
+            is_excess: true,
+        }
     }
 
-    pub(super) fn one(scope: &Scope, key: &[u8], info: KeyInfo) -> Victims {
-        Victims::new(scope, vec![Victim::new(key, info)])
+    pub(super) fn oversized(scope: &Scope, key: &[u8], info: KeyInfo) -> Victims {
+        Victims { is_excess: false, ..Victims::new(scope, vec![Victim::new(key, info)]) }
     }
 
     /// Returns the internal command that evicts the keys.

@@ -3,6 +3,7 @@
 //! The size of a key includes the elements that its collection stores as separate entries. Entries that no live
 //! key refers to are not visited, so sizes do not depend on compaction or on the orphan sweep.
 
+use super::element_sizes::ElementSizes;
 use crate::orphans::PurgeFilter;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, USER_KEYS_END, end_of_prefix, user_key};
@@ -29,6 +30,10 @@ impl Budget {
 
     pub(super) fn is_used_up(&self) -> bool {
         self.0 == 0
+    }
+
+    pub(super) fn spend_lookup(&mut self) {
+        self.0 = self.0.saturating_sub(LOOKUP_ENTRIES);
     }
 
     fn spend(&mut self, found: &Found) -> ControlFlow<()> {
@@ -83,7 +88,9 @@ pub(super) struct Walk {
 
 struct Collection {
     incarnation: Incarnation,
+    /// The key without its elements.
     info: KeyInfo,
+    element_bytes: u64,
     /// The tree key of the last element that was added.
     last: Option<Vec<u8>>,
 }
@@ -108,7 +115,7 @@ impl Walk {
                 continue;
             };
             if collection.add_elements(tree, view, budget)? {
-                let info = collection.info;
+                let info = collection.total();
                 self.collection = None;
                 if visitor.visit(self.last.get(1..).unwrap_or_default(), info).is_break() {
                     break;
@@ -159,23 +166,28 @@ pub(super) struct KeyLookup {
 
 impl KeyLookup {
     /// Breaks with what a [`Walk`] would pass on for the key. Otherwise the budget is used up, and the next call must
-    /// be for the same key and view. Blocks.
+    /// be for the same key and view. `sizes` describes that view. Blocks.
     pub(super) fn advance(
         &mut self,
         tree: &Tree,
         view: &View<'_>,
+        sizes: &mut ElementSizes,
         tree_key: &[u8],
         now_ms: u64,
         budget: &mut Budget,
     ) -> Result<ControlFlow<Option<KeyInfo>>> {
         while !budget.is_used_up() {
             if let Some(collection) = &mut self.collection {
-                if collection.add_elements(tree, view, budget)? {
-                    return Ok(ControlFlow::Break(self.collection.take().map(|collection| collection.info)));
+                if let Some(bytes) = sizes.get(collection.incarnation) {
+                    collection.element_bytes = bytes;
+                } else if collection.add_elements(tree, view, budget)? {
+                    sizes.offer(collection.incarnation, collection.element_bytes);
+                } else {
+                    continue;
                 }
-                continue;
+                return Ok(ControlFlow::Break(self.collection.take().map(|collection| collection.total())));
             }
-            budget.0 = budget.0.saturating_sub(LOOKUP_ENTRIES);
+            budget.spend_lookup();
             let Some((found, bytes)) = tree.get_with_size(tree_key, view)? else {
                 return Ok(ControlFlow::Break(None));
             };
@@ -193,7 +205,12 @@ impl Collection {
     /// Returns the collection of a key, if it stores its elements as separate entries.
     fn of(found: &Found, info: KeyInfo) -> Option<Collection> {
         let incarnation = (found.tag != TAG_STRING).then(|| incarnation_in(&found.value))??;
-        Some(Collection { incarnation, info, last: None })
+        Some(Collection { incarnation, info, element_bytes: 0, last: None })
+    }
+
+    /// Returns the key with the elements that have been added.
+    fn total(&self) -> KeyInfo {
+        KeyInfo { bytes: self.info.bytes + self.element_bytes, ..self.info }
     }
 
     /// Adds the sizes of further elements, and returns whether the last one was reached.
@@ -206,7 +223,7 @@ impl Collection {
         let scan = tree.scan((low, Bound::Excluded(&end[..])), view, Direction::Forward, ScanLimit::NONE)?;
         let visited = scan.visit_sizes(&mut |key, found, bytes| {
             if !purged.has(key, found.version) {
-                self.info.bytes += bytes;
+                self.element_bytes += bytes;
             }
             let flow = budget.spend(found);
             if flow.is_break() {

@@ -23,7 +23,7 @@ pub(crate) struct EvictionState {
     is_volatile: AtomicBool,
     /// The balance below which the evictor has work to do.
     wake_below: AtomicI64,
-    /// The number of measurements that found no evictable key since the last write of one.
+    /// The number of consecutive measurements that found a nearly full namespace without an evictable key.
     empty_measurements: AtomicU8,
     /// The number of keys that this node has evicted.
     pub(crate) evicted: AtomicU64,
@@ -59,9 +59,9 @@ impl EvictionState {
         self.is_volatile.load(Relaxed) && self.empty_measurements.load(Relaxed) >= EMPTY_MEASUREMENTS_MIN
     }
 
-    /// Records whether the namespace has a key that `volatile-lru` can evict.
-    pub(crate) fn note_candidates(&self, has_any: bool) {
-        let next = |count: u8| if has_any { (count > 0).then_some(0) } else { count.checked_add(1) };
+    /// Records whether the evictor can make room, because it has a key to evict or the namespace is not nearly full.
+    pub(crate) fn note_progress(&self, is_possible: bool) {
+        let next = |count: u8| if is_possible { (count > 0).then_some(0) } else { count.checked_add(1) };
         _ = self.empty_measurements.fetch_update(Relaxed, Relaxed, next);
     }
 

@@ -77,7 +77,7 @@ impl Table {
         for (key, expires_at) in writes {
             self.last_uses.note(id.id(), key, now_ms);
             if expires_at.is_some() {
-                namespace.eviction.note_candidates(true);
+                namespace.eviction.note_progress(true);
             }
         }
     }

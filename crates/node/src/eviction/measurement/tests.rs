@@ -1,10 +1,11 @@
 use super::*;
-use crate::eviction::EvictionStep;
+use crate::eviction::{EvictionStep, Evictor};
 use crate::execute::standalone::direct_reads::tests::{NOW, TestNode};
 use fastrand::Rng;
 use kvorum_catalog::eviction::Eviction;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::settings::NamespaceSettings;
+use kvorum_model::Reply;
 
 /// Returns a node whose database 0 is a cache, and its scope. Collections of more than four elements are expanded.
 fn cache(seed: u64, eviction: Eviction, bytes_max: u64) -> (TestNode, Scope) {
@@ -86,7 +87,7 @@ fn updated_counts_equal_those_from_reading_all_keys() {
                 counts.of_shards.values().map(|count| count.tally.sample().count()).sum::<usize>()
             };
             let found =
-                |counts: &Counts| (counts.sizes(&scope), counts.oversized(&scope).is_some(), samples(counts));
+                |counts: &Counts| (counts.sizes(&scope), counts.oversized(&scope).len(), samples(counts));
             assert_eq!(found(&counts), found(&fresh), "seed {seed}, round {round}");
         }
     }
@@ -142,4 +143,56 @@ fn rewriting_a_large_value_evicts_nothing_while_there_is_room() {
         assert!(!matches!(evictor.step().unwrap(), EvictionStep::Evict(_)));
     }
     assert!(writes > 100, "{writes} writes");
+}
+
+/// Regression: all elements of a changed collection were read, in both snapshots.
+#[test]
+fn a_measurement_reads_only_the_elements_that_have_changed() {
+    let (mut node, scope) = cache(1, Eviction::AllKeysLru, 1 << 30);
+    (0..5_000).for_each(|field| _ = node.call(&format!("HSET hash {field} value")));
+    let mut counts = Counts::default();
+    let mut change = |command: &str| {
+        node.call(command);
+        (measure(&mut counts, &mut node, &scope, |_| {}), counts.sizes(&scope).all)
+    };
+    change("HSET hash 1 first");
+    let (_, before) = change("HSET hash 1 other");
+    assert_eq!(change("HSET hash 2 valuable"), (1, before + 3));
+}
+
+/// Runs the evictor until it is idle.
+fn evict(node: &mut TestNode, evictor: &mut Evictor) {
+    loop {
+        match evictor.step().unwrap() {
+            EvictionStep::Evict(victims) => {
+                let reply = node.call(&String::from_utf8(victims.words().join(&b' ')).unwrap());
+                evictor.record(&victims, Some(&reply));
+            }
+            EvictionStep::Continue => {}
+            _ => return,
+        }
+    }
+}
+
+/// Regression: only the first was evicted, and ordinary keys made up for the size of the second.
+#[test]
+fn several_oversized_keys_are_evicted_alone() {
+    let (mut node, _) = cache(1, Eviction::AllKeysLru, 2 << 20);
+    (0..900).for_each(|key| _ = node.call(&format!("SET {key} {}", "v".repeat(1_000))));
+    node.call(&format!("MSET first {0} second {0}", "v".repeat(1_950_000)));
+    let mut evictor = node.node.evictor(NamespaceId::ZERO);
+    evict(&mut node, &mut evictor);
+    assert_eq!(node.call("DBSIZE"), Reply::Integer(900));
+}
+
+/// Regression: without a key to evict, nothing was measured when overwrites had used up the balance.
+#[test]
+fn volatile_lru_accepts_overwrites_while_there_is_room() {
+    let (mut node, _) = cache(1, Eviction::VolatileLru, 2 << 20);
+    let mut evictor = node.node.evictor(NamespaceId::ZERO);
+    for _ in 0..60 {
+        assert_eq!(node.call(&format!("SET lasting {}", "v".repeat(100_000))), Reply::Ok);
+        node.node.run_background().unwrap();
+        evict(&mut node, &mut evictor);
+    }
 }

@@ -1,0 +1,74 @@
+//! Keeps the sizes of a shard's largest collections up to date, by reading only the elements that have changed.
+
+use super::element_sizes::ElementSizes;
+use super::walk::Budget;
+use crate::orphans::PurgeFilter;
+use bytes::Bytes;
+use kvorum_catalog::Result;
+use kvorum_catalog::keys::{KeyKind, PURGE_KEYS};
+use kvorum_engine::{Baseline, Snapshot, Tree, View};
+use kvorum_model::Incarnation;
+
+/// The maximum number of changed elements, which bounds their memory. With more, the collections are read in full.
+const CHANGED_MAX: usize = 1 << 16;
+
+/// The elements of known collections that differ between two snapshots.
+pub(super) struct ChangedElements {
+    /// The tree keys that are left, in descending order.
+    keys: Vec<Bytes>,
+}
+
+/// Returns the collection of an element or of a purge marker.
+fn owner(tree_key: &[u8]) -> Option<Incarnation> {
+    Incarnation::read(tree_key.get(1..)?)
+}
+
+impl ChangedElements {
+    /// Finds the changes, and removes the collections from `sizes` that have to be read in full instead. Blocks.
+    pub(super) fn between(
+        tree: &Tree,
+        former: &Baseline,
+        current: &Snapshot,
+        sizes: &mut ElementSizes,
+    ) -> Result<ChangedElements> {
+        let changed = |kind: u8| tree.changed_keys(&[kind], former, current, CHANGED_MAX);
+        if !sizes.is_empty()
+            && let Some(markers) = changed(PURGE_KEYS.marker)?
+            && let Some(mut keys) = changed(KeyKind::Element as u8)?
+        {
+            markers.iter().filter_map(|marker| owner(marker)).for_each(|trimmed| sizes.remove(trimmed));
+            keys.retain(|key| owner(key).is_some_and(|owner| sizes.get(owner).is_some()));
+            keys.reverse();
+            return Ok(ChangedElements { keys });
+        }
+        *sizes = ElementSizes::default();
+        Ok(ChangedElements { keys: Vec::new() })
+    }
+
+    /// Applies changes to `sizes` until the budget is used up. Returns whether none is left. Blocks.
+    pub(super) fn advance(
+        &mut self,
+        tree: &Tree,
+        former: &View<'_>,
+        current: &View<'_>,
+        sizes: &mut ElementSizes,
+        budget: &mut Budget,
+    ) -> Result<bool> {
+        while let Some(collection) = self.keys.last().and_then(|key| owner(key)) {
+            let mut purged = PurgeFilter::of_collection(tree, current, collection.as_bytes())?;
+            while let Some(key) = self.keys.pop_if(|key| owner(key) == Some(collection)) {
+                let mut size_in = |view: &View<'_>| -> Result<u64> {
+                    budget.spend_lookup();
+                    let live =
+                        tree.get_with_size(&key, view)?.filter(|(found, _)| !purged.has(&key, found.version));
+                    Ok(live.map_or(0, |(_, bytes)| bytes))
+                };
+                sizes.replace_element(collection, size_in(former)?, size_in(current)?);
+                if budget.is_used_up() {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+}
