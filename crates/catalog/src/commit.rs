@@ -23,7 +23,8 @@ impl Commit {
     }
 
     /// Resolves when the writes are durable. Yields first, so that the writes of other ready tasks join the
-    /// group commit. This thread then writes the group, and syncs it if necessary, unless another thread is already doing so.
+    /// group commit. This thread then writes the group, and syncs it if necessary, unless another thread is
+    /// already doing so.
     ///
     /// Fails with [`Error::Unknown`], because the writes may still have taken effect.
     pub async fn durable(self) -> Result<()> {

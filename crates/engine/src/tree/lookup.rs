@@ -1,7 +1,6 @@
 //! Point lookups, which search the row cache, the memtables and the tables.
 
 use super::{Sources, Tree};
-
 use crate::cache::{Answer, AppendHeader, RowKey, RowLookup, Rows};
 use crate::checksum::key_hash;
 use crate::error::Result;

@@ -1,6 +1,8 @@
-//! Chooses the extent of a round and its additional latches. The requests of a round share their latches and one write batch, which is cheapest
-//! for ordinary commands. A script runs ten times as long, so it gets a round with few latches, and the scripts of
-//! several connections can run on several cores.
+//! Chooses the extent of a round and its additional latches.
+//!
+//! The requests of a round share their latches and one write batch, which is cheapest for ordinary commands. A script
+//! runs ten times as long, so it gets a round with few latches, and the scripts of several connections can run on
+//! several cores.
 
 use super::plan::needs_latches;
 use crate::execute::site::Isolation;
@@ -18,10 +20,11 @@ const WIDE_ROUNDS: u16 = 64;
 pub(super) fn around_script<'q, 'r>(requests: &'q [Request<'r>]) -> &'q [Request<'r>] {
     let script = requests.iter().position(|request| request.spec.runs_scripts());
     let Some(script) = script.filter(|_| requests.len() > 1) else { return requests };
-    let own: SmallVec<[ShardId; 4]> = shards_of(&requests[script]).collect();
+    let mut own: SmallVec<[ShardId; 4]> = shards_of(&requests[script]).collect();
+    own.sort_unstable();
     let needs_others = |request: &Request<'_>| {
         (needs_latches(request) || concerns_collection(request))
-            && shards_of(request).any(|shard| !own.contains(&shard))
+            && shards_of(request).any(|shard| own.binary_search(&shard).is_err())
     };
     let end = match requests[..script].iter().rposition(needs_others) {
         Some(last) => last + 1,
