@@ -2,6 +2,7 @@
 
 use crate::error::{Error, Result};
 use kvorum_engine::fs::{DirEntry, File, Fs, StdFs, replace_file_with};
+use kvorum_model::Invariant;
 use parking_lot::Mutex;
 use std::fs::Permissions;
 use std::io;
@@ -65,7 +66,7 @@ pub fn read_pieces(fs: &dyn Fs, path: &Path, each: &mut dyn FnMut(&[u8]) -> Resu
     let mut offset = 0;
     loop {
         let read = file.read_at(&mut buffer, offset).map_err(|error| failed("read", path, error))?;
-        let piece = buffer.get(..read).unwrap_or_default();
+        let piece = buffer.get(..read).expect_or_default();
         if piece.is_empty() {
             return Ok(offset);
         }

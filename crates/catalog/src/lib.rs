@@ -30,5 +30,6 @@ pub mod words;
 
 pub use commit::{CAPACITY_WAIT_MAX, Commit};
 pub use error::{Error, Result};
+pub use kvorum_model::Invariant;
 pub use shard_id::{SLOTS, ShardId, ShardRange};
 pub use spare_batch::SpareBatch;

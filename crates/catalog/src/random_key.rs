@@ -5,6 +5,7 @@ use crate::error::Result;
 use crate::keys::{USER_KEYS_END, range_in, user_key};
 use bytes::Bytes;
 use kvorum_engine::{Direction, Found, Tree, View};
+use kvorum_model::Invariant;
 
 /// Returns a random key for which `exists` returns true, or `None` if there is none. Blocks, but for long
 /// only if many consecutive keys have expired.
@@ -45,7 +46,7 @@ fn random_start_key(tree: &Tree, view: &View<'_>, dice: &mut fastrand::Rng) -> R
         u64::from_be_bytes(bytes)
     };
     let (low, high) = (number(&first, 0), number(&last, u8::MAX));
-    let mut index = first.get(..shared).unwrap_or_default().to_vec();
+    let mut index = first.get(..shared).expect_or_default().to_vec();
     index.extend(dice.u64(low.min(high)..=high).to_be_bytes());
     Ok(Some(index))
 }

@@ -155,6 +155,7 @@ pub mod fs;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod idle_trees;
+mod invariant;
 mod iter;
 mod make_dir;
 mod memtable;

@@ -26,6 +26,7 @@
 //! ```
 
 use crate::error::{Cause, ErrorReply};
+use crate::invariant::Invariant;
 use bytes::Bytes;
 
 /// The maximum size in bytes of a packed collection, which stores all its elements in one value. It is
@@ -166,7 +167,7 @@ impl<'v> Elements<'v> {
     pub(crate) fn until(&self, later: &Elements<'v>) -> Run<'v> {
         let bytes = self.rest.len().saturating_sub(later.rest.len());
         let count = self.left.saturating_sub(later.left);
-        Run { bytes: self.rest.get(..bytes).unwrap_or_default(), count }
+        Run { bytes: self.rest.get(..bytes).expect_or_default(), count }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::registered::{FunctionInfo, RegisteredFunction};
 use crate::sandbox::Sandbox;
 use crate::script::{Digest, ScriptFlags};
 use bytes::Bytes;
-use kvorum_model::ErrorReply;
+use kvorum_model::{ErrorReply, Invariant};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Table, Value};
 use std::rc::Rc;
@@ -46,7 +46,7 @@ impl FunctionLibrary {
         }
         let lua_at = text.iter().position(|byte| *byte == b'\n');
         let lua_at = lua_at.ok_or_else(|| error("Invalid library metadata"))?;
-        let line = String::from_utf8_lossy(text.get(2..lua_at).unwrap_or_default()).into_owned();
+        let line = String::from_utf8_lossy(text.get(2..lua_at).expect_or_default()).into_owned();
         let mut words = line.split_ascii_whitespace().peekable();
         let engine = words.next_if(|word| !word.contains('=')).unwrap_or_default();
         let mut name = None;
@@ -95,7 +95,7 @@ pub(crate) fn load(
     let fail = |text: String| ErrorReply::new(format!("ERR Error registering functions: {text}"));
     let (globals, open): (Table, Function) =
         sandbox.library_globals.call(()).map_err(|error| fail(error.to_string()))?;
-    let text = library.text.get(library.lua_at..).unwrap_or_default();
+    let text = library.text.get(library.lua_at..).expect_or_default();
     let chunk = sandbox.lua.load(text).set_name("@user_function").set_mode(ChunkMode::Text);
     let chunk = chunk.set_environment(globals).into_function().map_err(|error| {
         let text = match error {

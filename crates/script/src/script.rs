@@ -1,7 +1,7 @@
 //! A script's text, its digest, and the flags of its first line.
 
 use bytes::Bytes;
-use kvorum_model::ErrorReply;
+use kvorum_model::{ErrorReply, Invariant};
 use sha1::{Digest as _, Sha1};
 use std::fmt;
 
@@ -138,7 +138,7 @@ impl Script {
 
     /// Returns the Lua code to compile, without the shebang line.
     pub(crate) fn lua(&self) -> &[u8] {
-        self.text.get(self.lua_at..).unwrap_or_default()
+        self.text.get(self.lua_at..).expect_or_default()
     }
 }
 
@@ -149,7 +149,7 @@ fn first_line(text: &[u8]) -> Result<(ScriptFlags, usize), ErrorReply> {
     let Some(end) = text.iter().position(|byte| *byte == b'\n') else {
         return Err(ErrorReply::new("ERR Invalid script shebang"));
     };
-    let line = text.get(..end).unwrap_or_default();
+    let line = text.get(..end).expect_or_default();
     let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     let shown = |word: &[u8]| String::from_utf8_lossy(word).into_owned();
     let engine = words.next().unwrap_or_default();

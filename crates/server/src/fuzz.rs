@@ -6,6 +6,7 @@
 //! changes of these.
 
 use crate::resp::{Batch, Limits, Parser, ProtocolError};
+use kvorum_model::Invariant;
 
 /// The words of one command.
 pub(crate) type Words = Vec<Vec<u8>>;
@@ -51,7 +52,7 @@ pub(crate) fn feed<'p>(
             let parsed = parser.parse(&mut buffer, limits, &mut batch);
             let mut start = 0;
             for &end in batch.ends() {
-                let words = batch.spans().get(start..end).unwrap_or_default();
+                let words = batch.spans().get(start..end).expect_or_default();
                 let text = |word: &crate::resp::Span| buffer.get(word.start..word.end).map(<[u8]>::to_vec);
                 commands.push(words.iter().map(|word| text(word).unwrap_or_default()).collect());
                 start = end;

@@ -4,6 +4,7 @@ use super::format::{HEAD_BYTES, check_head, open_record};
 use crate::cache::{Cache, FileKey};
 use crate::error::{Error, Result};
 use crate::fs::File;
+use crate::invariant::Invariant;
 use crate::sst::{Access, BlobPointer};
 use crate::types::Version;
 use crate::version::{BlobFile, Files};
@@ -99,7 +100,7 @@ impl BlobStore {
         if !self.head_checked.load(Acquire) {
             let mut head = [0; HEAD_BYTES];
             let read = file.read_at(&mut head, 0).map_err(|e| Error::io("read", &path, e))?;
-            check_head(&path, head.get(..read).unwrap_or_default())?;
+            check_head(&path, head.get(..read).expect_or_default())?;
             self.head_checked.store(true, Release);
         }
         Ok(Some(file))

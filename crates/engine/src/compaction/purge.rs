@@ -14,6 +14,7 @@
 use super::rules::{Rules, Span};
 use crate::codec::{Reader, put_varint};
 use crate::error::Result;
+use crate::invariant::Invariant;
 use crate::iter::Bounds;
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::PurgeKeys;
@@ -202,7 +203,7 @@ impl Purges {
 
     fn over_range<'p>(&'p self, smallest: &'p [u8], largest: &[u8]) -> impl Iterator<Item = &'p Purge> {
         let end = self.acting.partition_point(|purge| *purge.start <= *largest);
-        let before = self.acting.get(..end).unwrap_or_default().iter().rev();
+        let before = self.acting.get(..end).expect_or_default().iter().rev();
         before.take_while(|purge| is_before(smallest, purge.reach.as_ref()))
     }
 
@@ -222,7 +223,7 @@ impl Purges {
         }
         for other in others.iter().filter(|other| other.has_data) {
             let end = all.partition_point(|purge| *purge.start <= *other.largest_key);
-            for purge in all.get_mut(..end).unwrap_or_default().iter_mut().rev() {
+            for purge in all.get_mut(..end).expect_or_default().iter_mut().rev() {
                 if !is_before(&other.smallest_key, purge.reach.as_ref()) {
                     break;
                 }

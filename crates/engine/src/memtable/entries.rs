@@ -2,6 +2,7 @@
 //! ("pieces") double in size, so that a small memtable stays small. Later ones have a fixed size, so that a
 //! large memtable wastes at most one piece.
 
+use crate::invariant::Invariant;
 use crate::prefetch::{prefetch, prefetch_all};
 use crate::sst::Head;
 use crate::types::{Kind, Sequence, Version};
@@ -37,7 +38,7 @@ pub(crate) struct MemtableEntry {
 
 impl MemtableEntry {
     pub(crate) fn key(&self) -> &[u8] {
-        self.bytes.get(..self.key_len).unwrap_or_default()
+        self.bytes.get(..self.key_len).expect_or_default()
     }
 
     pub(crate) fn key_bytes(&self) -> Bytes {
@@ -70,7 +71,7 @@ impl Entry {
     }
 
     pub(super) fn key(&self) -> &[u8] {
-        self.bytes.get(..usize::from(self.key_len)).unwrap_or_default()
+        self.bytes.get(..usize::from(self.key_len)).expect_or_default()
     }
 
     /// Prefetches the key and payload, or their start if they are long.

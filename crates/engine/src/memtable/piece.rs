@@ -3,6 +3,7 @@
 
 use super::entries::{Entries, Entry};
 use crate::codec::common_prefix;
+use crate::invariant::Invariant;
 use std::cmp::Ordering;
 
 /// An element of a sorted run.
@@ -114,14 +115,14 @@ impl Piece {
         }
         let digest = digest(key, shared);
         let from = self.placed.partition_point(|placed| placed.digest < digest);
-        let alike = self.placed.get(from..).unwrap_or_default();
+        let alike = self.placed.get(from..).expect_or_default();
         // The newest entry of a key comes first, so the position is usually near the start: use an
         // exponential search.
         let mut end = 1;
         while alike.get(end - 1).is_some_and(|placed| placed.digest == digest && is_before(placed)) {
             end *= 2;
         }
-        let rest = alike.get(end / 2..end.min(alike.len())).unwrap_or_default();
+        let rest = alike.get(end / 2..end.min(alike.len())).expect_or_default();
         from + end / 2 + rest.partition_point(|placed| placed.digest == digest && is_before(placed))
     }
 }

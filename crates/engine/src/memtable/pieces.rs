@@ -4,6 +4,7 @@
 use super::entries::{Entries, Entry};
 use super::piece::{Piece, SortedEntry};
 use super::sort::internal_order;
+use crate::invariant::Invariant;
 
 /// The number of entries above which a piece (a short sorted run) is split. Tests use small pieces.
 const PIECE_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 128 };
@@ -154,7 +155,7 @@ impl Pieces {
                 false => SortedPosition { piece: place.piece + 1, at: 0, ..*place },
             };
         }
-        let behind = self.piece(*place).get(place.at..).unwrap_or_default();
+        let behind = self.piece(*place).get(place.at..).expect_or_default();
         let taken = behind.get(..limit).unwrap_or(behind);
         place.at += taken.len();
         taken
@@ -168,8 +169,8 @@ impl Pieces {
         } else if place.at == 0 && place.group > 0 {
             *place = self.end_of(place.group - 1);
         }
-        let before = self.piece(*place).get(..place.at).unwrap_or_default();
-        let taken = before.get(before.len().saturating_sub(limit)..).unwrap_or_default();
+        let before = self.piece(*place).get(..place.at).expect_or_default();
+        let taken = before.get(before.len().saturating_sub(limit)..).expect_or_default();
         place.at -= taken.len();
         taken
     }

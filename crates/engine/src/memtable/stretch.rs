@@ -4,6 +4,7 @@ use super::entries::{Entries, Entry};
 use super::order::{Keys, Order};
 use super::piece::SortedEntry;
 use super::pieces::{Pieces, SortedPosition};
+use crate::invariant::Invariant;
 use crate::sst::Access;
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -109,12 +110,12 @@ impl RangeCursor {
             let is_outside = |placed: &SortedEntry| self.is_below(entries, placed.index);
             let outside =
                 taken.first().filter(|first| is_outside(first)).map(|_| taken.partition_point(is_outside));
-            taken.get(outside.unwrap_or(0)..).unwrap_or_default()
+            taken.get(outside.unwrap_or(0)..).expect_or_default()
         } else {
             let is_inside = |placed: &SortedEntry| !self.is_above(entries, placed.index);
             let inside =
                 taken.last().filter(|last| !is_inside(last)).map(|_| taken.partition_point(is_inside));
-            taken.get(..inside.unwrap_or(taken.len())).unwrap_or_default()
+            taken.get(..inside.unwrap_or(taken.len())).expect_or_default()
         };
         self.is_over = taken.is_empty() || inside.len() < taken.len();
         self.last = if self.backward { inside.first() } else { inside.last() }.map(|placed| placed.index);

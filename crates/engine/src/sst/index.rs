@@ -10,6 +10,7 @@
 use super::block::compare;
 use super::format::BlockHandle;
 use crate::codec::{Reader, common_prefix, put_prefixed, put_varint};
+use crate::invariant::Invariant;
 use crate::types::Version;
 
 /// Collects the index while blocks are written.
@@ -33,13 +34,13 @@ impl IndexBuilder {
         let continues = next == Some(key);
         let shared = common_prefix(&self.last, separator);
         put_varint(&mut self.bytes, (shared as u64) << 1 | u64::from(continues));
-        put_prefixed(&mut self.bytes, separator.get(shared..).unwrap_or_default());
+        put_prefixed(&mut self.bytes, separator.get(shared..).expect_or_default());
         if continues {
             self.bytes.extend_from_slice(&version.to_le_bytes());
         }
         put_varint(&mut self.bytes, handle.stored_bytes);
         self.last.truncate(shared);
-        self.last.extend_from_slice(separator.get(shared..).unwrap_or_default());
+        self.last.extend_from_slice(separator.get(shared..).expect_or_default());
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -62,7 +63,7 @@ fn separator<'a>(key: &'a [u8], next: &'a [u8]) -> &'a [u8] {
     let common = common_prefix(key, next);
     // The prefix of `next` through the first differing byte is above `key`. It is below `next` only if more
     // bytes follow.
-    let short = next.get(..common + 1).unwrap_or_default();
+    let short = next.get(..common + 1).expect_or_default();
     if common < key.len() && short.len() < next.len() && short.len() < key.len() { short } else { key }
 }
 
@@ -130,13 +131,13 @@ impl Index {
         let mut short_ends = Vec::with_capacity(ends.len());
         let mut prefixes = Vec::with_capacity(ends.len());
         for i in 0..ends.len() {
-            let rest = key(i).get(common..).unwrap_or_default();
+            let rest = key(i).get(common..).expect_or_default();
             prefixes.push(prefix_of(rest));
             short.extend_from_slice(rest);
             short_ends.push(short.len() as u32);
         }
         let common =
-            if ends.is_empty() { Box::default() } else { key(0).get(..common).unwrap_or_default().into() };
+            if ends.is_empty() { Box::default() } else { key(0).get(..common).expect_or_default().into() };
         Index {
             common,
             prefixes: prefixes.into(),
@@ -161,7 +162,7 @@ impl Index {
         };
         let prefix = prefix_of(rest);
         let low = self.prefixes.partition_point(|&p| p < prefix);
-        let equal = self.prefixes.get(low..).unwrap_or_default();
+        let equal = self.prefixes.get(low..).expect_or_default();
         if equal.first() != Some(&prefix) {
             return low;
         }

@@ -14,6 +14,7 @@ use crate::cache::{Cache, FileKey, Pinned};
 use crate::checksum::{FileHasher, key_hash};
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
+use crate::invariant::Invariant;
 use crate::types::{Kind, Sequence, Version};
 use bytes::Bytes;
 use std::io;
@@ -379,7 +380,7 @@ pub(crate) fn hash_file_paced(
             Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
             Err(e) => return Err(Error::io("read", path, e)),
         };
-        hasher.update(buffer.get(..read).unwrap_or_default());
+        hasher.update(buffer.get(..read).expect_or_default());
         offset += read as u64;
         if pace(read as u64).is_break() {
             return Ok(None);

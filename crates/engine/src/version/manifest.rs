@@ -22,6 +22,7 @@ use crate::codec::Reader;
 use crate::codec::is_zero;
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs, replace_file};
+use crate::invariant::Invariant;
 use crate::mutations::{Mutation, is_mutated};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -252,7 +253,7 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
             Error::damaged(path, (body_at + offset) as u64, what, "other bytes")
         })?);
         at = body_at + body.len();
-        previous = bytes.get(frame_at..at).unwrap_or_default();
+        previous = bytes.get(frame_at..at).expect_or_default();
         // The releases that did not preallocate space wrote no copy of the first edit either.
         is_preallocated |= serial == 1 && bytes.get(at..at + EDIT_HEAD_BYTES) == bytes.get(frame_at..body_at);
         if edit_at(bytes, at, number, Some(serial)).is_some() {

@@ -1,6 +1,7 @@
 //! The on-disk format of a segment: header, groups and records. Decoding checks all bounds, because data from
 //! disk may be corrupt.
 
+use crate::invariant::Invariant;
 use crate::types::Sequence;
 
 /// The size of the segment header. It has its own page, so that no later write touches it.
@@ -107,8 +108,8 @@ fn reserved_bytes(page: &[u8]) -> Option<u64> {
 
 /// Computes the checksum of the header, excluding the checksum field itself.
 fn header_checksum(used: &[u8]) -> u32 {
-    let front = crc32c::crc32c(used.get(..12).unwrap_or_default());
-    crc32c::crc32c_append(front, used.get(16..HEADER_USED_BYTES).unwrap_or_default())
+    let front = crc32c::crc32c(used.get(..12).expect_or_default());
+    crc32c::crc32c_append(front, used.get(16..HEADER_USED_BYTES).expect_or_default())
 }
 
 /// The fixed part of a group.
@@ -143,8 +144,8 @@ pub(crate) fn group_checksum(salt: u64, offset: u64, group: &[u8]) -> u32 {
     index[..8].copy_from_slice(&salt.to_le_bytes());
     index[8..].copy_from_slice(&offset.to_le_bytes());
     let checksum = crc32c::crc32c(&index);
-    let checksum = crc32c::crc32c_append(checksum, group.get(..4).unwrap_or_default());
-    crc32c::crc32c_append(checksum, group.get(8..).unwrap_or_default())
+    let checksum = crc32c::crc32c_append(checksum, group.get(..4).expect_or_default());
+    crc32c::crc32c_append(checksum, group.get(8..).expect_or_default())
 }
 
 /// Fills in the header of a group whose records follow [`GROUP_HEADER_BYTES`] reserved bytes.

@@ -4,6 +4,7 @@
 use crate::args::Args;
 use crate::error::ErrorReply;
 use crate::glob::{Case, glob_match};
+use crate::invariant::Invariant;
 use crate::number;
 use crate::spec::argument::{Argument, ArgumentKind};
 use crate::spec::flags::{Categories, Flags, Group};
@@ -153,7 +154,7 @@ pub fn pattern_matches(pattern: &[u8], key: &[u8]) -> bool {
 /// Parses a decimal cursor. Leading zeros are allowed.
 pub(super) fn cursor(text: &[u8]) -> Result<u64, ErrorReply> {
     let zeros = text.iter().take_while(|byte| **byte == b'0').count();
-    let digits = text.get(zeros..).unwrap_or_default();
+    let digits = text.get(zeros..).expect_or_default();
     let read = if digits.is_empty() && zeros > 0 { Some(0) } else { number::parse_u64(digits) };
     read.ok_or_else(|| ErrorReply::new("ERR invalid cursor"))
 }

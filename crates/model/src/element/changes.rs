@@ -5,6 +5,7 @@ use super::expanded::varint;
 use super::{ELEMENT_KIND, ElementRange, Incarnation, PURGE_KIND, Space, TreeKey, first_key, incarnation_of};
 use crate::effects::Value;
 use crate::error::Stop;
+use crate::invariant::Invariant;
 use crate::write_limits::WRITE_OVERHEAD_BYTES;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -312,7 +313,7 @@ pub(super) fn in_shard(shard: u16, tree_key: &[u8]) -> TreeKey {
 }
 
 pub(super) fn tree_key(key: &[u8]) -> &[u8] {
-    key.get(SHARD_BYTES..).unwrap_or_default()
+    key.get(SHARD_BYTES..).expect_or_default()
 }
 
 /// Returns the half-open range of tree keys that a range deletion (purge marker) covers. `marker` and `value`

@@ -16,6 +16,7 @@
 use super::expanded::{put_varint, varint};
 use super::{ElementKey, Incarnation, Space};
 use crate::effects::Value;
+use crate::invariant::Invariant;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64;
@@ -67,7 +68,7 @@ pub(super) fn with_name<'k>(
         None => ElementKey::new(owner, incarnation, space, &[before, name]),
         Some(begin) => {
             let digest = Sha256::digest(name);
-            let digest = digest.get(..DIGEST_BYTES).unwrap_or_default();
+            let digest = digest.get(..DIGEST_BYTES).expect_or_default();
             ElementKey::new(owner, incarnation, space, &[before, begin, digest])
         }
     }

@@ -3,6 +3,7 @@
 //! malformed or has trailing bytes.
 
 use super::{Read, Unreadable, listpack};
+use crate::invariant::Invariant;
 
 /// A callback that receives one element.
 pub(super) type Each<'e> = &'e mut dyn FnMut(&[u8]) -> Read<()>;
@@ -80,7 +81,7 @@ pub(super) fn listpack(blob: &[u8], each: Each<'_>) -> Read<()> {
         }
         // Each element is followed by its length, for backward traversal.
         let (behind, bytes) = listpack::encode_back_length(element.len() - rest.len());
-        let behind = behind.get(..bytes).unwrap_or_default();
+        let behind = behind.get(..bytes).expect_or_default();
         if cut(&mut rest, bytes)? != behind {
             return Err(Unreadable::Damaged);
         }

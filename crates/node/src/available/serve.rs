@@ -13,8 +13,8 @@ use kvorum_catalog::{Error, Result};
 use kvorum_engine::Durability;
 use kvorum_leaderless::{COPIES_MAX, ClientRequest, Entry, LeaderlessService, Operation, Outcome, TRIES};
 use kvorum_model::{
-    Args, DataFn, Effect, Effects, ErrorReply, Meta, Record, Reply, Run, Stop, TAG_STRING, View, evaluate,
-    expired_since,
+    Args, DataFn, Effect, Effects, ErrorReply, Invariant, Meta, Record, Reply, Run, Stop, TAG_STRING, View,
+    evaluate, expired_since,
 };
 use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
@@ -54,7 +54,7 @@ pub(crate) async fn serve(
                 continue;
             }
         };
-        let rest = requests.get(replies.len()..).unwrap_or_default();
+        let rest = requests.get(replies.len()..).expect_or_default();
         let round = rest.get(..apart(rest)).unwrap_or(rest);
         let running: Vec<Boxed<'_, Reply>> =
             round.iter().map(|request| -> Boxed<'_, Reply> { Box::pin(asked.run(request)) }).collect();

@@ -8,7 +8,7 @@ use crate::orphans::PurgeFilter;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, USER_KEYS_END, end_of_prefix, user_key};
 use kvorum_engine::{Direction, Found, ScanLimit, Tree, View, Visited};
-use kvorum_model::{Incarnation, TAG_STRING, expired_since, incarnation_in, key_expiry};
+use kvorum_model::{Incarnation, Invariant, TAG_STRING, expired_since, incarnation_in, key_expiry};
 use std::ops::{Bound, ControlFlow};
 
 /// The work that one step may do, in entries. Tests take many small steps.
@@ -117,7 +117,7 @@ impl Walk {
             if collection.add_elements(tree, view, budget)? {
                 let info = collection.total();
                 self.collection = None;
-                if visitor.visit(self.last.get(1..).unwrap_or_default(), info).is_break() {
+                if visitor.visit(self.last.get(1..).expect_or_default(), info).is_break() {
                     break;
                 }
             }
@@ -142,7 +142,7 @@ impl Walk {
         let visited = scan.visit_sizes(&mut |tree_key, found, bytes| {
             self.last.clear();
             self.last.extend_from_slice(tree_key);
-            let key = tree_key.get(1..).unwrap_or_default();
+            let key = tree_key.get(1..).expect_or_default();
             if let Some(info) =
                 KeyInfo::of(found, bytes, now_ms).filter(|info| visitor.wants(key, info.has_expiry))
             {

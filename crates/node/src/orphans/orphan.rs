@@ -14,7 +14,7 @@ use kvorum_catalog::keys::{KeyKind, end_of_prefix, user_key};
 use kvorum_engine::{
     Cached, Direction, Found, FoundKind, FoundVersion, ScanLimit, Scanned, Snapshot, Tree, Version, View,
 };
-use kvorum_model::{TAG_HASH, earliest_field_expiry, expired_since};
+use kvorum_model::{Invariant, TAG_HASH, earliest_field_expiry, expired_since};
 use std::ops::Bound;
 
 /// The grace period after a key has expired, because replies that read it may still be in flight.
@@ -59,7 +59,7 @@ enum CollectionState {
 
 impl OwnerRecord {
     pub(super) fn incarnation(&self) -> &[u8] {
-        self.record.get(1..).unwrap_or_default()
+        self.record.get(1..).expect_or_default()
     }
 
     /// Determines whether the collection is live or orphaned, from the metadata entry under its user key.

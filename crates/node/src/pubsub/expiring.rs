@@ -7,7 +7,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::{Direction, FoundKind, View};
-use kvorum_model::{EventClasses, TAG_HASH};
+use kvorum_model::{EventClasses, Invariant, TAG_HASH};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -84,7 +84,7 @@ impl Node {
                     if let (FoundKind::Value, Some(at)) = (found.kind, found.expires_at)
                         && (tells_all || found.tag == TAG_HASH)
                     {
-                        due.add(&name, key.get(1..).unwrap_or_default(), at);
+                        due.add(&name, key.get(1..).expect_or_default(), at);
                     }
                 }
             }

@@ -11,7 +11,7 @@
 use super::names::Topic;
 use crate::base::codec::{DecodeError, Reader, put_bytes};
 use bytes::{BufMut, Bytes, BytesMut};
-use kvorum_model::{Audience, Publication};
+use kvorum_model::{Audience, Invariant, Publication};
 
 const LIST_VERSION: u8 = 3;
 const MESSAGE_VERSION: u8 = 1;
@@ -82,7 +82,7 @@ pub(crate) fn decode_message(body: &Bytes) -> Result<Publication, DecodeError> {
     }
     let audience = Audience::ALL.get(usize::from(from.byte()?)).copied().ok_or(DecodeError("an audience"))?;
     let channel = from.bytes()?;
-    let message = body.get(body.len() - from.left()..).unwrap_or_default();
+    let message = body.get(body.len() - from.left()..).expect_or_default();
     Ok(Publication {
         audience,
         channel: Bytes::copy_from_slice(&channel),

@@ -16,7 +16,7 @@ use crate::session::{Request, Session, TransactionOutcome, Watched};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
-use kvorum_model::{ErrorReply, Keyspace, Reply, Run};
+use kvorum_model::{ErrorReply, Invariant, Keyspace, Reply, Run};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -104,7 +104,7 @@ impl Node {
             if length.is_enough(&replies) {
                 return replies;
             }
-            let rest = requests.get(replies.len()..).unwrap_or_default();
+            let rest = requests.get(replies.len()..).expect_or_default();
             if let Some(begun) = session.partial_replies.as_ref().map(PartialReplies::len) {
                 replies
                     .extend(self.serve_keys(&router, session, rest.get(..begun).unwrap_or(rest), None).await);
@@ -114,7 +114,7 @@ impl Node {
                 self.serve_standalone(session, requests, &mut replies).await;
             }
             let Some(first) = requests.get(replies.len()) else { return replies };
-            let rest = requests.get(replies.len()..).unwrap_or_default();
+            let rest = requests.get(replies.len()..).expect_or_default();
             if !self.has(first.namespace) {
                 replies.push(refuse(session, first, dropped(&self.inner, first.namespace).error_reply()));
                 continue;
@@ -145,7 +145,7 @@ impl Node {
                 match Box::pin(self.serve_spanning(&router, session, first)).await {
                     Some(reply) => replies.push(reply),
                     None => replies.extend(
-                        self.serve_keys(&router, session, rest.get(..1).unwrap_or_default(), None).await,
+                        self.serve_keys(&router, session, rest.get(..1).expect_or_default(), None).await,
                     ),
                 }
                 continue;
@@ -172,7 +172,7 @@ impl Node {
                 && !matches!(request.spec.run, Run::Keyspace(_))
                 && (mode == Mode::Available || self.has(request.namespace) && !router.spans_own(request))
         };
-        requests.get(..requests.iter().take_while(is_alike).count().max(1)).unwrap_or_default()
+        requests.get(..requests.iter().take_while(is_alike).count().max(1)).expect_or_default()
     }
 
     /// Serves a keyspace command.

@@ -6,7 +6,7 @@
 use crate::node::Node;
 use crate::session::{Request, Session};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_model::{ErrorReply, Reply};
+use kvorum_model::{ErrorReply, Invariant, Reply};
 
 /// Returns whether an error leaves open whether the request was executed.
 pub(super) fn is_unknown(error: &ErrorReply) -> bool {
@@ -76,7 +76,7 @@ impl Node {
             return;
         }
         let (asked, answered) =
-            (requests.get(from..).unwrap_or_default(), replies.get(from..).unwrap_or_default());
+            (requests.get(from..).expect_or_default(), replies.get(from..).expect_or_default());
         if let Some(refusal) = self.interruption(session, asked, answered) {
             replies.resize(requests.len(), Reply::Error(refusal));
             // The idempotency key was meant for one of these writes, not for the connection's next one.

@@ -13,7 +13,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::range;
 use kvorum_engine::{Sequence, Snapshot};
-use kvorum_model::{ErrorReply, Keyspace, literal_prefix, pattern_matches};
+use kvorum_model::{ErrorReply, Invariant, Keyspace, literal_prefix, pattern_matches};
 use std::ops::ControlFlow;
 
 /// The keys of a namespace that match a pattern, as they were at one moment.
@@ -106,7 +106,7 @@ impl KeyList {
             if let Some(tree) = inner.tree(ShardId::of(self.reading.namespace, index.shard)) {
                 for entry in range(tree, &prefix, after.as_deref(), &self.snapshot)? {
                     let (key, found) = entry?;
-                    let key = key.get(1..).unwrap_or_default();
+                    let key = key.get(1..).expect_or_default();
                     if walk.exists(key, &found) && pattern_matches(&self.pattern, key) && each(key).is_break()
                     {
                         index.after = Some(key.to_vec());

@@ -7,7 +7,7 @@ use super::wire::forward_codec::CommandOutcome;
 use crate::base::limits::REPLIES_BYTES;
 use crate::session::Request;
 use kvorum_catalog::ShardId;
-use kvorum_model::Reply;
+use kvorum_model::{Invariant, Reply};
 
 /// The state of the requests whose replies have not been returned yet. Groups progress independently, so some
 /// of these requests may have been executed before earlier ones.
@@ -60,7 +60,7 @@ impl PartialReplies {
         if merging.len() == 0 {
             return (replies, None);
         }
-        for part in SplitRequests::of(&layout, requests.get(..replies.len()).unwrap_or_default()).parts {
+        for part in SplitRequests::of(&layout, requests.get(..replies.len()).expect_or_default()).parts {
             for (_, done) in done.iter_mut().filter(|(shard, _)| *shard == part.shard) {
                 *done = done.saturating_sub(part.pieces.len());
             }

@@ -5,6 +5,7 @@ use super::chunk::PieceBuilder;
 use super::{disk, folder_of_tree, remove_folders};
 use crate::group::Trees;
 use bytes::Bytes;
+use kvorum_catalog::Invariant;
 use kvorum_catalog::Result;
 use kvorum_engine::fs::{File, Fs};
 use std::path::{Path, PathBuf};
@@ -54,7 +55,7 @@ impl OutgoingFiles {
         let mut buffer = vec![0; bytes];
         while out.bytes() < bytes && self.at < self.files.len() {
             let capacity = buffer.len().min(bytes.saturating_sub(out.bytes()).max(1));
-            self.chunk(&mut out, buffer.get_mut(..capacity).unwrap_or_default())?;
+            self.chunk(&mut out, buffer.get_mut(..capacity).expect_or_default())?;
         }
         let last = self.at >= self.files.len();
         Ok((out.finish(last), last))
@@ -67,7 +68,7 @@ impl OutgoingFiles {
             None => self.fs.open(path, false).map_err(|error| disk::failed("open", path, error))?,
         };
         let read = file.read_at(buffer, self.offset).map_err(|error| disk::failed("read", path, error))?;
-        let bytes = buffer.get(..read).unwrap_or_default();
+        let bytes = buffer.get(..read).expect_or_default();
         self.hasher.update(bytes);
         let end = self.offset + read as u64;
         if read == 0 && end < *length {

@@ -2,6 +2,7 @@
 
 use crate::library::Library;
 use crate::raise::Arguments;
+use kvorum_model::Invariant;
 use mlua::LuaString;
 
 /// 2⁵² + 2⁵¹. Adding this constant to an integer-valued double moves the integer's lowest 32 bits to the
@@ -50,5 +51,5 @@ fn hexadecimal(arguments: &Arguments<'_>, _: &std::rc::Rc<crate::meter::Meter>) 
     let digits = if arguments.len() < 2 { 8 } else { bits(arguments, 2)?.cast_signed() };
     let text = if digits < 0 { format!("{number:08X}") } else { format!("{number:08x}") };
     let count = usize::try_from(digits.unsigned_abs()).unwrap_or(8).min(8);
-    arguments.lua.create_string(text.get(8 - count..).unwrap_or_default())
+    arguments.lua.create_string(text.get(8 - count..).expect_or_default())
 }

@@ -7,6 +7,7 @@ use crate::library::json_reader::Reader;
 use crate::meter::{Meter, Output};
 use crate::number::{LUA_DIGITS, general};
 use crate::raise::{Arguments, error_at, type_name};
+use kvorum_model::Invariant;
 use mlua::{Lua, Table, Value};
 use std::cell::Cell;
 use std::fmt::Write as _;
@@ -182,7 +183,7 @@ impl Writer<'_> {
                 0..0x20 | 0x7f => b"",
                 _ => continue,
             };
-            self.output.extend(text.get(plain_from..at).unwrap_or_default())?;
+            self.output.extend(text.get(plain_from..at).expect_or_default())?;
             plain_from = at + 1;
             if escaped.is_empty() {
                 let mut code = String::new();
@@ -192,7 +193,7 @@ impl Writer<'_> {
                 self.output.extend(escaped)?;
             }
         }
-        self.output.extend(text.get(plain_from..).unwrap_or_default())?;
+        self.output.extend(text.get(plain_from..).expect_or_default())?;
         self.output.push(b'"')
     }
 

@@ -5,6 +5,7 @@ use crate::library::msgpack_reader::{unpack, unpack_limit, unpack_one};
 use crate::meter::{Meter, Output};
 use crate::number::to_integer;
 use crate::raise::Arguments;
+use kvorum_model::Invariant;
 use mlua::{LuaString, Table, Value};
 use std::rc::Rc;
 
@@ -108,7 +109,7 @@ impl Writer<'_> {
         if let Some(tag) = tag {
             self.output.push(tag)?;
         }
-        self.output.extend(bytes.get(8 - width..).unwrap_or_default())
+        self.output.extend(bytes.get(8 - width..).expect_or_default())
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {

@@ -5,6 +5,7 @@ use crate::library::Library;
 use crate::meter::{Meter, Output};
 use crate::pattern::{Capture, Matcher};
 use crate::raise::{Arguments, Raised, error_at, out_of_memory, type_name};
+use kvorum_model::Invariant;
 use mlua::{Error, Function, Lua, MultiValue, Value};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -53,7 +54,7 @@ fn captured(lua: &Lua, text: &[u8], capture: Capture) -> mlua::Result<Value> {
     match capture {
         Capture::Place(at) | Capture::Open(at) => Ok(place(at + 1)),
         Capture::Part(from, to) => {
-            lua.create_string(text.get(from..to).unwrap_or_default()).map(Value::String)
+            lua.create_string(text.get(from..to).expect_or_default()).map(Value::String)
         }
     }
 }
@@ -105,7 +106,7 @@ fn find(arguments: &Arguments<'_>, meter: &Rc<Meter>, places: bool) -> mlua::Res
     }
     let search = || -> mlua::Result<Vec<Value>> {
         let anchored = pattern.first() == Some(&b'^');
-        let items = pattern.get(usize::from(anchored)..).unwrap_or_default();
+        let items = pattern.get(usize::from(anchored)..).expect_or_default();
         let mut matcher = Matcher::new(&text, items, meter);
         for at in from..=text.len() {
             if let Some(end) = matcher.at(at)? {
@@ -157,14 +158,14 @@ fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, call: &Function) -> 
     let mut output = Output::new(meter);
     let mut replace = || -> mlua::Result<usize> {
         let anchored = pattern.first() == Some(&b'^');
-        let items = pattern.get(usize::from(anchored)..).unwrap_or_default();
+        let items = pattern.get(usize::from(anchored)..).expect_or_default();
         let mut matcher = Matcher::new(&text, items, meter);
         let (mut at, mut count) = (0, 0);
         while count < most {
             let found = matcher.at(at)?;
             if let Some(end) = found {
                 count += 1;
-                let whole = text.get(at..end).unwrap_or_default();
+                let whole = text.get(at..end).expect_or_default();
                 let value = match &replacement {
                     Value::String(template) => {
                         expand(&template.as_bytes(), &text, &matcher, (at, end), &mut output)?;
@@ -227,9 +228,9 @@ fn expand(
             continue;
         }
         match bytes.next().unwrap_or(0) {
-            b'0' => output.extend(text.get(from..to).unwrap_or_default())?,
+            b'0' => output.extend(text.get(from..to).expect_or_default())?,
             digit @ b'1'..=b'9' => match matcher.capture(usize::from(digit - b'1'), from, to)? {
-                Capture::Part(from, to) => output.extend(text.get(from..to).unwrap_or_default())?,
+                Capture::Part(from, to) => output.extend(text.get(from..to).expect_or_default())?,
                 Capture::Place(at) | Capture::Open(at) => output.extend((at + 1).to_string().as_bytes())?,
             },
             other => output.push(other)?,

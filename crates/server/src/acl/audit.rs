@@ -4,6 +4,7 @@
 //! and counted: no command waits for the audit log or fails because of it. Events never contain values,
 //! passwords, hashes or unknown user names.
 
+use kvorum_model::Invariant;
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use std::fs::{File, OpenOptions};
@@ -165,7 +166,7 @@ impl Writer {
         // The serialized event is spliced into the line without its opening brace. The result is valid JSON,
         // because an event always has at least one field, its name.
         let event = Value::Object(event).to_string();
-        let rest = event.get(1..).unwrap_or_default();
+        let rest = event.get(1..).expect_or_default();
         let mut line = format!("{{\"time\":\"{}\",{node}{rest}", stamp(time));
         let Some((path, file)) = &mut self.to else {
             tracing::info!(event = "audit", "{line}");

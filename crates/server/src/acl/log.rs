@@ -1,7 +1,7 @@
 //! `ACL LOG`: refused commands and failed logins, the newest first.
 
 use bytes::Bytes;
-use kvorum_model::{Args, ErrorReply, Reply, parse_i64};
+use kvorum_model::{Args, ErrorReply, Invariant, Reply, parse_i64};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl AclLog {
         let now = crate::base::time::since_epoch();
         for name in [&mut event.object, &mut event.user] {
             if name.len() > NAME_BYTES_MAX {
-                *name = Bytes::copy_from_slice(name.get(..NAME_BYTES_MAX).unwrap_or_default());
+                *name = Bytes::copy_from_slice(name.get(..NAME_BYTES_MAX).expect_or_default());
             }
         }
         let mut kept = self.0.lock();

@@ -1,5 +1,6 @@
 //! Prepares the text of a JSON request body for the parser.
 
+use kvorum_model::Invariant;
 use serde::de::IgnoredAny;
 
 /// Estimated overhead of parsed JSON in bytes: for a list item, and for a field of an object with
@@ -100,11 +101,11 @@ pub(super) fn quote_numbers(json: &[u8]) -> serde_json::Result<Option<Vec<u8>>> 
     serde_json::from_slice::<IgnoredAny>(json)?;
     let (mut quoted, mut copied) = (Vec::with_capacity(json.len() + quotes), 0);
     for offset in number_bounds(json) {
-        quoted.extend_from_slice(json.get(copied..offset).unwrap_or_default());
+        quoted.extend_from_slice(json.get(copied..offset).expect_or_default());
         quoted.push(b'"');
         copied = offset;
     }
-    quoted.extend_from_slice(json.get(copied..).unwrap_or_default());
+    quoted.extend_from_slice(json.get(copied..).expect_or_default());
     Ok(Some(quoted))
 }
 

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::Response;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
+use kvorum_model::Invariant;
 use serde_json::{Map, Value, json};
 use std::collections::VecDeque;
 
@@ -105,7 +106,7 @@ impl JsonText {
                 JsonPart::Utf8(rest) => {
                     let part = rest.split_to(character_end(rest, PART_BYTES));
                     let escaped = Value::from(String::from_utf8_lossy(&part)).to_string();
-                    text.extend_from_slice(escaped.get(1..escaped.len() - 1).unwrap_or_default().as_bytes());
+                    text.extend_from_slice(escaped.get(1..escaped.len() - 1).expect_or_default().as_bytes());
                     part.len()
                 }
                 JsonPart::Base64(rest) => {

@@ -7,8 +7,8 @@
 use super::pipeline::Pipeline;
 use crate::session::publish;
 use kvorum_model::{
-    Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, as_block, can_be_block, cross_database_spec,
-    resolve,
+    Args, CommandSpec, ErrorReply, Invariant, Reply, Run, SessionCommand, as_block, can_be_block,
+    cross_database_spec, resolve,
 };
 use kvorum_node::{Mode, Node, Request, transaction_replies};
 
@@ -124,7 +124,7 @@ impl Pipeline {
             }
             pending.push(Request { namespace, spec, args });
             if is_exec(spec) {
-                let queued = pending.get(start + 1..start + at).unwrap_or_default();
+                let queued = pending.get(start + 1..start + at).expect_or_default();
                 if can_be_block(data_commands(queued)) {
                     return at + 1;
                 }

@@ -2,6 +2,7 @@
 
 use super::wire::{ClientSocket, MemoryUse};
 use crate::net::local::{INPUT_BYTES, WorkerState};
+use kvorum_model::Invariant;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -27,7 +28,7 @@ impl Input {
 
     /// The received bytes that have not been consumed.
     pub(crate) fn unused(&mut self) -> &mut [u8] {
-        self.buffer.get_mut(self.start..self.end).unwrap_or_default()
+        self.buffer.get_mut(self.start..self.end).expect_or_default()
     }
 
     /// Consumes `bytes` of [`unused`](Input::unused).
@@ -105,7 +106,7 @@ impl Input {
         if self.buffer.is_empty() {
             self.buffer = self.local.input();
         }
-        let mut room = ReadBuf::new(self.buffer.get_mut(self.end..).unwrap_or_default());
+        let mut room = ReadBuf::new(self.buffer.get_mut(self.end..).expect_or_default());
         let polled = wire.poll_receive(context, &mut room);
         let received = room.filled().len();
         self.end += received;

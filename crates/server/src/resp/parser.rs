@@ -5,7 +5,7 @@
 //! accepted, what is refused and the error texts follow `networking.c` of Redis 7.2.
 
 use super::inline;
-use kvorum_model::Args;
+use kvorum_model::{Args, Invariant};
 use memchr::memchr;
 use std::fmt;
 
@@ -90,7 +90,7 @@ impl Batch {
     /// Splits `words`, the arguments of all parsed commands in order, into one argument list per command.
     pub(crate) fn commands<'w>(&self, words: &'w [&'w [u8]]) -> impl Iterator<Item = Args<'w>> + Clone {
         let starts = std::iter::once(&0).chain(&self.ends);
-        starts.zip(&self.ends).map(|(start, end)| Args::new(words.get(*start..*end).unwrap_or_default()))
+        starts.zip(&self.ends).map(|(start, end)| Args::new(words.get(*start..*end).expect_or_default()))
     }
 
     /// Releases memory that an unusually large input needed.
@@ -372,7 +372,7 @@ fn integer(text: &[u8]) -> Option<i64> {
 }
 
 fn inline_command(input: &mut [u8], base: usize, batch: &mut Batch) -> Result<Step, ProtocolError> {
-    let rest = input.get(base..).unwrap_or_default();
+    let rest = input.get(base..).expect_or_default();
     let Some(length) = memchr(b'\n', rest.get(..=LINE_BYTES_MAX).unwrap_or(rest)) else {
         if rest.len() > LINE_BYTES_MAX {
             return Err(ProtocolError::new("too big inline request"));
@@ -383,7 +383,7 @@ fn inline_command(input: &mut [u8], base: usize, batch: &mut Batch) -> Result<St
     if length > 0 && input.get(line - 1) == Some(&b'\r') {
         line -= 1;
     }
-    let line = input.get_mut(base..line).unwrap_or_default();
+    let line = input.get_mut(base..line).expect_or_default();
     inline::split(line, |start, end| batch.spans.push(Span { start: base + start, end: base + end }))
         .map_err(|_| ProtocolError::new("unbalanced quotes in request"))?;
     batch.finish_command();

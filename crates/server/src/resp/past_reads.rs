@@ -3,6 +3,7 @@
 use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
 use crate::base::time;
+use kvorum_model::Invariant;
 use kvorum_node::{PastMoment, Request, Waited};
 use std::io;
 
@@ -18,7 +19,7 @@ impl Pipeline {
             self.make_room(requests, wire).await?;
             let (session, begun) = (&self.session, time::now());
             self.replies = session.shared.node.read_past(moment, session.node.rules.as_ref(), requests).await;
-            let rest = requests.get(self.replies.len()..).unwrap_or_default();
+            let rest = requests.get(self.replies.len()..).expect_or_default();
             self.count(requests, begun, Waited::default(), false);
             self.reserve_reply(wire).await?;
             self.append(requests, None);

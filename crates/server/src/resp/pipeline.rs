@@ -14,7 +14,9 @@ use crate::net::local::WorkerState;
 use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
-use kvorum_model::{Args, Audience, BlockingCall, CommandSpec, ErrorReply, Reply, Run, SessionCommand};
+use kvorum_model::{
+    Args, Audience, BlockingCall, CommandSpec, ErrorReply, Invariant, Reply, Run, SessionCommand,
+};
 use kvorum_node::{Commit, Request, Waited};
 use std::io;
 use std::sync::Arc;
@@ -128,7 +130,7 @@ impl Pipeline {
         batch: &Batch,
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
-        let word = |span: &super::parser::Span| input.get(span.start..span.end).unwrap_or_default();
+        let word = |span: &super::parser::Span| input.get(span.start..span.end).expect_or_default();
         let words: Vec<&[u8]> = batch.spans().iter().map(word).collect();
         let mut pending: Vec<Request<'_>> = Vec::with_capacity(batch.len());
         self.was_held_back = self.session.needs_users();
@@ -228,12 +230,12 @@ impl Pipeline {
         while done < pending.len() {
             let mut end = (done + self.chunk).min(pending.len());
             if has_deferred {
-                end = done + blocks::whole_blocks(pending.get(done..).unwrap_or_default(), end - done);
+                end = done + blocks::whole_blocks(pending.get(done..).expect_or_default(), end - done);
             }
             let first = done;
             let (mut bytes, mut is_halfway) = (0, false);
             while done < end {
-                let rest = pending.get(done..end).unwrap_or_default();
+                let rest = pending.get(done..end).expect_or_default();
                 if !is_halfway {
                     self.make_room(rest, wire).await?;
                 }
@@ -255,10 +257,10 @@ impl Pipeline {
                 }
                 bytes += self.append(rest, progress.commit);
                 if progress.elsewhere {
-                    let rest = pending.get(done..end).unwrap_or_default();
+                    let rest = pending.get(done..end).expect_or_default();
                     let (served, more) = self.serve(rest, has_client_request_id, &mut is_split, wire).await?;
                     (done, bytes) = (done + served, bytes + more);
-                    done += self.refuse_all(pending.get(done..).unwrap_or_default(), wire).await?;
+                    done += self.refuse_all(pending.get(done..).expect_or_default(), wire).await?;
                 } else if let (Some(prefetch), Some(blocked)) = (progress.blocked, pending.get(done)) {
                     is_halfway = !self.unblock(blocked, prefetch, wire).await?;
                     done += usize::from(!is_halfway);

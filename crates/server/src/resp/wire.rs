@@ -9,6 +9,7 @@ use crate::net::local::INPUT_BYTES;
 use crate::net::stream::Stream;
 use crate::net::write_timeout::WriteTimeout;
 use bytes::{Buf, Bytes, BytesMut};
+use kvorum_model::Invariant;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
@@ -264,7 +265,7 @@ impl ClientSocket {
         self.reservation.account().add_sent(bytes.len());
         let mut sent = 0;
         while self.unsent.bytes == 0 && sent < bytes.len() {
-            match self.stream.try_write(bytes.get(sent..).unwrap_or_default()) {
+            match self.stream.try_write(bytes.get(sent..).expect_or_default()) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => sent += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,

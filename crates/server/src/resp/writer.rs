@@ -1,7 +1,7 @@
 //! Serializes replies in RESP2 or RESP3.
 
 use crate::base::protocol::Protocol;
-use kvorum_model::{Container, Reply, Strings, decimal_text, double_text};
+use kvorum_model::{Container, Invariant, Reply, Strings, decimal_text, double_text};
 use kvorum_node::StringEncoding;
 
 /// Returns the protocol's framing for the result of a string read.
@@ -177,7 +177,7 @@ fn prefixed(out: &mut Vec<u8>, kind: u8, number: i64) {
     if number < 0 {
         out.push(b'-');
     }
-    out.extend_from_slice(text.get(INTEGER_BYTES_MAX - digits..).unwrap_or_default());
+    out.extend_from_slice(text.get(INTEGER_BYTES_MAX - digits..).expect_or_default());
     out.extend_from_slice(b"\r\n");
 }
 

@@ -13,7 +13,7 @@ use crate::resp::parser::{Batch, Limits, Parser};
 use crate::resp::writer;
 use crate::session::{FAILED_LOGIN_PAUSE, Session, is_http};
 use crate::shared::Shared;
-use kvorum_model::{Args, ErrorReply, Reply, Run, SessionCommand, resolve};
+use kvorum_model::{Args, ErrorReply, Invariant, Reply, Run, SessionCommand, resolve};
 use kvorum_node::Primaries;
 use std::io;
 use std::net::SocketAddr;
@@ -90,7 +90,7 @@ impl Connection {
             let words: Vec<&[u8]> = batch
                 .spans()
                 .iter()
-                .map(|span| input.get(span.start..span.end).unwrap_or_default())
+                .map(|span| input.get(span.start..span.end).expect_or_default())
                 .collect();
             for args in batch.commands(&words) {
                 self.execute(args).await?;

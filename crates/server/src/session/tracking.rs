@@ -2,7 +2,9 @@
 
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{CommandSpec, ErrorReply, Flags, Publication, Reply, Run, SessionCommand, parse_i64};
+use kvorum_model::{
+    CommandSpec, ErrorReply, Flags, Invariant, Publication, Reply, Run, SessionCommand, parse_i64,
+};
 use kvorum_node::Request;
 use std::sync::Arc;
 
@@ -125,7 +127,7 @@ impl Options {
         }
         for (at, prefix) in self.prefixes.iter().enumerate() {
             let overlaps = |other: &&Bytes| prefix.starts_with(other) || other.starts_with(prefix);
-            let others = self.prefixes.get(at + 1..).unwrap_or_default();
+            let others = self.prefixes.get(at + 1..).expect_or_default();
             let found = former.iter().find(overlaps).map(|other| ("an existing", other));
             let found =
                 found.or_else(|| others.iter().find(overlaps).map(|other| ("another provided", other)));

@@ -38,6 +38,7 @@ pub(crate) use part::RowLookup;
 pub(crate) use row::{Answer, RowKey};
 
 use super::Cache;
+use crate::invariant::Invariant;
 use crate::mutations::{Mutation, is_mutated};
 use arc_swap::{ArcSwap, Guard};
 use part::Part;
@@ -139,7 +140,7 @@ impl Rows {
         });
         match (&known, again) {
             (RowLookup::Answer(Some((head, ()))), Some(stamp)) => {
-                let value = out.get(value_at..).unwrap_or_default();
+                let value = out.get(value_at..).expect_or_default();
                 part.put(key, stamp, Some((*head, value)), &self.cache);
             }
             (RowLookup::Answer(Some(_)), None) => {}

@@ -13,6 +13,7 @@ use super::large_pages::{self, LARGE_PAGE_BYTES};
 use super::row::{Answer, ROW_WORDS_MAX, RowKey};
 use super::zeroed_words::ZeroedWords;
 use crate::cache::{Cache, Pinned};
+use crate::invariant::Invariant;
 use crate::mutations::{Mutation, is_mutated};
 use crate::prefetch::prefetch;
 use parking_lot::Mutex;
@@ -120,7 +121,7 @@ impl Part {
     /// Returns the words of the ring buffer from position `place` on.
     #[inline]
     fn words(&self, place: u64) -> &[AtomicU64] {
-        self.log.get((place % self.log.len() as u64) as usize..).unwrap_or_default()
+        self.log.get((place % self.log.len() as u64) as usize..).expect_or_default()
     }
 
     /// Returns whether the row at position `place` is intact, because the ring buffer has not yet wrapped

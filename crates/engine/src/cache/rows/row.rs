@@ -7,6 +7,7 @@
 //! key, in whole words · value, in whole words
 //! ```
 
+use crate::invariant::Invariant;
 use crate::sst::Head;
 use crate::types::{Kind, TreeId};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -123,7 +124,7 @@ pub(super) fn copy(words: &[AtomicU64], length: usize) -> Vec<u8> {
 pub(super) fn append(out: &mut Vec<u8>, words: &[AtomicU64], length: usize) {
     let start = out.len();
     out.resize(start + length, 0);
-    let (whole, rest) = out.get_mut(start..).unwrap_or_default().as_chunks_mut::<8>();
+    let (whole, rest) = out.get_mut(start..).expect_or_default().as_chunks_mut::<8>();
     let last = words.get(whole.len()).map_or(0, |word| word.load(Relaxed));
     whole.iter_mut().zip(words).for_each(|(to, from)| *to = from.load(Relaxed).to_le_bytes());
     rest.iter_mut().zip(last.to_le_bytes()).for_each(|(to, from)| *to = from);

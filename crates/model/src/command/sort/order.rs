@@ -6,6 +6,7 @@ use crate::context::Context;
 use crate::element::sort_if_intset;
 use crate::error::{ErrorReply, Stop};
 use crate::float;
+use crate::invariant::Invariant;
 use crate::view::TAG_SET;
 use std::cmp::Ordering;
 
@@ -71,7 +72,7 @@ fn weight(text: &[u8]) -> Result<f64, ErrorReply> {
         return Ok(0.0);
     }
     let spaces = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();
-    float::parse(text.get(spaces..).unwrap_or_default())
+    float::parse(text.get(spaces..).expect_or_default())
         .ok_or_else(|| ErrorReply::new("ERR One or more scores can't be converted into double"))
 }
 

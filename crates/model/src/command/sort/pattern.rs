@@ -2,6 +2,7 @@
 
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
+use crate::invariant::Invariant;
 use crate::packed::Packed;
 use crate::room::ReplyBudget;
 use crate::slot::{hashed_part, slot};
@@ -31,13 +32,13 @@ impl<'r> Pattern<'r> {
         }
         let Some(star) = text.iter().position(|byte| *byte == b'*') else { return Pattern::Nothing };
         let (before, behind) =
-            (text.get(..star).unwrap_or_default(), text.get(star + 1..).unwrap_or_default());
+            (text.get(..star).expect_or_default(), text.get(star + 1..).expect_or_default());
         let arrow = behind.windows(2).position(|two| two == b"->").filter(|at| at + 2 < behind.len());
         match arrow {
             None => Pattern::Key { before, behind, field: None },
             Some(at) => {
                 let field = behind.get(at + 2..);
-                Pattern::Key { before, behind: behind.get(..at).unwrap_or_default(), field }
+                Pattern::Key { before, behind: behind.get(..at).expect_or_default(), field }
             }
         }
     }

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::element::Space;
 use crate::element::put_varint;
 use crate::error::{ErrorReply, Stop};
+use crate::invariant::Invariant;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -44,7 +45,7 @@ fn in_key(name: &[u8]) -> Vec<u8> {
     match name.split_at_checked(NAME_BYTES_MAX) {
         Some((begin, rest)) if !rest.is_empty() => {
             let digest = Sha256::digest(name);
-            put([begin, digest.get(..DIGEST_BYTES).unwrap_or_default()]);
+            put([begin, digest.get(..DIGEST_BYTES).expect_or_default()]);
         }
         _ => put([name, b""]),
     }

@@ -1,6 +1,7 @@
 //! Ids of stream entries: milliseconds and a sequence number.
 
 use crate::error::ErrorReply;
+use crate::invariant::Invariant;
 use crate::number::parse_u64;
 use crate::reply::Reply;
 use std::fmt;
@@ -125,7 +126,7 @@ fn unsigned(text: &[u8]) -> Option<u64> {
         let text = text.trim_ascii_start();
         let digits = text.strip_prefix(b"+").unwrap_or(text);
         let zeros = digits.iter().take_while(|digit| **digit == b'0').count();
-        let rest = digits.get(zeros..).unwrap_or_default();
+        let rest = digits.get(zeros..).expect_or_default();
         if rest.is_empty() && zeros > 0 { Some(0) } else { parse_u64(rest) }
     })
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{USER_KEYS_END, end_of_prefix, user_key};
 use kvorum_engine::{Direction, Found, Snapshot, Tree, View};
-use kvorum_model::{Reply, key_expiry, parse_u64};
+use kvorum_model::{Invariant, Reply, key_expiry, parse_u64};
 use std::collections::BTreeMap;
 
 /// The maximum number of keys that a shard examines for one page. Folders may be full of expired keys.
@@ -79,7 +79,7 @@ impl FolderQuery {
     /// Returns the listing entry for a key: its folder if the key has the delimiter after the prefix, and
     /// otherwise the key itself.
     pub(crate) fn entry(&self, key: &Bytes, facts: Option<KeyMetadata>) -> FolderEntry {
-        let rest = key.get(self.prefix.len()..).unwrap_or_default();
+        let rest = key.get(self.prefix.len()..).expect_or_default();
         let length = self.delimiter.len();
         let at = rest.windows(length.max(1)).position(|part| length > 0 && part == &self.delimiter[..]);
         match at {

@@ -10,7 +10,7 @@ use kvorum_catalog::random_key::{random_key, weighted_start};
 use kvorum_catalog::{Error, Result, ShardId};
 use kvorum_engine::{Found, FoundKind, Snapshot, Tree, View};
 use kvorum_history::PastState;
-use kvorum_model::{ScanOptions, TAG_STRING, expired_since, literal_prefix, pattern_matches};
+use kvorum_model::{Invariant, ScanOptions, TAG_STRING, expired_since, literal_prefix, pattern_matches};
 use std::collections::BTreeSet;
 
 /// A `SCAN` page ends once its keys reach this size, regardless of `COUNT`.
@@ -158,7 +158,7 @@ impl<'w> Walk<'w> {
         for tree in trees {
             for entry in range_in(tree, prefix, None, &self.view(tree))? {
                 let (key, found) = entry?;
-                let key = key.get(1..).unwrap_or_default();
+                let key = key.get(1..).expect_or_default();
                 if self.exists(key, &found) {
                     each(key);
                 }

@@ -10,7 +10,7 @@ use crate::local_store::LocalStore;
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Progress, Request, Session};
 use kvorum_engine::{Durability, Sequence};
-use kvorum_model::{Args, ErrorReply, Reply};
+use kvorum_model::{Args, ErrorReply, Invariant, Reply};
 use std::sync::Arc;
 
 /// The maximum number of keys per chunk, which takes a few milliseconds.
@@ -40,7 +40,7 @@ pub(crate) fn is_chunked(local: &Arc<LocalStore>, session: &Session, request: &R
 /// Returns the exclusive end index of the chunk that starts at word `from`.
 fn chunk_end(words: &[&[u8]], from: usize, step: usize, bytes_max: u64) -> usize {
     let (mut end, mut bytes) = (from, 0);
-    for key in words.get(from..).unwrap_or_default().chunks(step).take(CHUNK_KEYS) {
+    for key in words.get(from..).expect_or_default().chunks(step).take(CHUNK_KEYS) {
         bytes += key.iter().map(|word| word.len() as u64).sum::<u64>();
         if bytes > bytes_max && end > from {
             break;

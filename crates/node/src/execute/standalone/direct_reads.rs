@@ -13,7 +13,7 @@ use crate::session::{Request, Session};
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::Mode;
 use kvorum_engine::{Cached, Durability, FoundKind, FoundVersion, Sequence, Tree};
-use kvorum_model::{TAG_STRING, expired_since};
+use kvorum_model::{Invariant, TAG_STRING, expired_since};
 use smallvec::SmallVec;
 
 /// Serves as many leading requests as possible. Returns their number, the log sequence that the replies
@@ -41,7 +41,7 @@ pub(crate) fn answer(
     }
     let durability = namespace_entry.durability(session.consistency.durability, local.durability());
     let is_alike = |request: &&Request<'_>| request.spec.reads_string && request.namespace == namespace;
-    let alike = requests.get(..requests.iter().take_while(is_alike).count()).unwrap_or_default();
+    let alike = requests.get(..requests.iter().take_while(is_alike).count()).expect_or_default();
     let mut depends_on = 0;
     let tree_of = |key: &[u8]| local.tree(shard_of(namespace, key));
     let lengths = read(local, alike, (tree_of, 0), strings, capacity, |found| {

@@ -22,7 +22,7 @@ use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Progress, Request, Session};
 use kvorum_catalog::Commit;
 use kvorum_engine::{Durability, Sequence};
-use kvorum_model::Reply;
+use kvorum_model::{Invariant, Reply};
 use local::LocalEvaluation;
 use plan::Plan;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ fn execute_by(
         && !progress.elsewhere
         && capacity > 0
     {
-        let rest = requests.get(progress.executed..).unwrap_or_default();
+        let rest = requests.get(progress.executed..).expect_or_default();
         // A request with an idempotency key gets a round of its own.
         let requests_max = match session.request_id.as_ref().and_then(|_| idempotency::index(rest)) {
             Some(before) => before.max(1),
@@ -170,7 +170,7 @@ fn execute_round(
     let request_id = session.request_id.take_if(|_| idempotency::index(requests) == Some(0));
     let key = request_id.as_deref().map(idempotency_record_key);
     let seeds = Seeds::from(fetched.seed);
-    let ready = requests.get(..plan.ready).unwrap_or_default();
+    let ready = requests.get(..plan.ready).expect_or_default();
     let reads = || ready.iter().filter(|request| !request.spec.is_write());
     // Prefetch before taking the latches, for which other connections may be waiting.
     early_loads::load(&local.store, || reads().flat_map(|request| request.spec.keys_of(request.args)));
@@ -197,13 +197,13 @@ fn execute_round(
     if let Err(capacity) = evaluation.write(executed) {
         needs = Some(Needs::Capacity(capacity));
     }
-    evaluation.correct(replies.get_mut(first..).unwrap_or_default());
+    evaluation.correct(replies.get_mut(first..).expect_or_default());
     if let Some(Needs::Capacity(capacity)) = &needs {
         executed = capacity.from;
         replies.truncate(first + executed);
     }
     let depends_on = evaluation.depends_on();
-    let needed = needs.map(|needs| evaluation.work(needs, ready.get(executed..).unwrap_or_default()));
+    let needed = needs.map(|needs| evaluation.work(needs, ready.get(executed..).expect_or_default()));
     // Release the latches first: dropping fetched data acquires them.
     drop(evaluation);
     if let Some(work) = needed {

@@ -11,6 +11,7 @@ use crate::session::{Request, Session, Step, Transaction, TransactionOutcome, Wa
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, Result, ShardId};
+use kvorum_model::Invariant;
 use kvorum_replica::Outbox;
 use kvorum_sync::OpId;
 use std::sync::Arc;
@@ -87,7 +88,7 @@ fn execute(
         TransactionResult::Refused(error) => Ok(refused(error)),
         TransactionResult::Aborted(error) => Ok(TransactionOutcome::Error(error)),
         TransactionResult::Blocked(at, needs) => {
-            Err(evaluation.work(needs, requests.get(at..).unwrap_or_default()))
+            Err(evaluation.work(needs, requests.get(at..).expect_or_default()))
         }
     };
     let (sequence, durability) = evaluation.depends_on();

@@ -27,7 +27,7 @@ use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::Scope;
-use kvorum_model::Reply;
+use kvorum_model::{Invariant, Reply};
 use kvorum_replica::{Done, Outbox, ReplicaRole, ShardReplica};
 use kvorum_sync::{Confirmation, Epoch, Holders, Moment, OpId, StoreId};
 use std::future::poll_fn;
@@ -466,7 +466,7 @@ impl<'n> LeaderExecutor<'n> {
                 .stopped
                 .filter(|needs| !matches!(needs, Needs::NewRound | Needs::ResponseFull));
             let cache_miss = needs.map(|needs| {
-                let blocked = rest.get(done.len()..end_of(done.len())).unwrap_or_default();
+                let blocked = rest.get(done.len()..end_of(done.len())).expect_or_default();
                 (epoch, self.work(replica, pending_reads, needs, blocked))
             });
             Ok(Round { done, in_flight, cache_miss, reply_bytes, is_answer_full })

@@ -18,7 +18,7 @@ use crate::route::calls::Call;
 use crate::route::split::ShardPart;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
-use kvorum_model::{Args, CommandSpec, ErrorReply, resolve_forwarded};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Invariant, resolve_forwarded};
 use kvorum_sync::Epoch;
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -298,7 +298,7 @@ impl ForwardBatch {
         part.commands.clone().map(|command| {
             let end = |command: Option<usize>| command.and_then(|command| self.ends.get(command)).copied();
             let start = end(command.checked_sub(1)).unwrap_or(0);
-            words.get(start..end(Some(command)).unwrap_or(start)).unwrap_or_default()
+            words.get(start..end(Some(command)).unwrap_or(start)).expect_or_default()
         })
     }
 }

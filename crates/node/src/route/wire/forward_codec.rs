@@ -18,7 +18,7 @@ use crate::history::messages::{HistoryReply, HistoryRequest};
 use crate::route::calls::Call;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
-use kvorum_model::Reply;
+use kvorum_model::{Invariant, Reply};
 use kvorum_sync::{Epoch, Holders, StoreId};
 
 /// The format version of single-group forwarded requests.
@@ -345,7 +345,7 @@ pub(crate) fn decode_commands(body: &Bytes) -> Result<Option<(ForwardRequest, Bo
         let length = from.count(1)?;
         let start = body.len() - from.left();
         from.skip(length)?;
-        Ok(body.get(start..start + length).unwrap_or_default())
+        Ok(body.get(start..start + length).expect_or_default())
     })?;
     from.end()?;
     Ok(Some((head, commands)))
