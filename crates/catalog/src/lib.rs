@@ -18,6 +18,7 @@ pub mod problem;
 pub mod random_key;
 pub mod settings;
 mod shard_id;
+pub mod simulation;
 mod spare_batch;
 mod steady;
 pub mod system;

@@ -14,6 +14,7 @@ use super::{Control, Inner};
 use crate::map::Map;
 use crate::message::{Claim, Question, encode};
 use crate::received_claims::ReceivedClaims;
+use kvorum_catalog::is_planted;
 use kvorum_sync::StoreId;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -105,7 +106,11 @@ impl Inner {
     pub(super) fn receive_claim(&self, claim: Claim) {
         let map = self.map();
         let is_addressed = claim.name == self.info.name && claim.peer == self.info.peer;
-        if !is_addressed || claim.cluster == map.cluster || claim.addresses.is_empty() {
+        if !is_addressed
+            || claim.cluster == map.cluster
+            || claim.addresses.is_empty()
+            || is_planted!("second-cluster")
+        {
             return;
         }
         let displaces = map.is_founded() && (claim.has_majority || map.addresses().len() == 1);

@@ -415,7 +415,7 @@ impl Inner {
                 let planner = planner.get_or_insert_with(|| Planner::new(self.planner_config.clone()));
                 self.change_map(planner.plan(&map, &view)).await;
                 if votes.as_ref().is_none_or(JoinHandle::is_finished) {
-                    let step = self.next_voters(&mut parting);
+                    let step = self.next_voters(&mut parting, now);
                     votes = step.map(|step| tokio::spawn(self.clone().change_voters(step)));
                 }
             } else {

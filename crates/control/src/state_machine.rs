@@ -5,6 +5,7 @@ use crate::change::{Answers, State};
 use crate::log_tree::{LogTree, SNAPSHOT, damaged};
 use crate::map::Map;
 use crate::raft::{Entry, LogId, SnapshotMeta, StorageError, StoredMembership, Types};
+use kvorum_catalog::reach;
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
 use openraft::storage::{RaftStateMachine, Snapshot};
@@ -186,6 +187,7 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
+        reach!("control/snapshot-installed");
         let saved = StoredSnapshot { meta: meta.clone(), state: snapshot.into_inner() };
         // Parse the snapshot first, so that an unreadable one is never stored.
         let state = self.read(&saved.state).map_err(failed(ErrorVerb::Read))?;

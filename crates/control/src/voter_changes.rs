@@ -2,6 +2,7 @@
 
 use super::Inner;
 use crate::voters::{self, DepartedNodes, VoterStep};
+use kvorum_catalog::{is_planted, reach};
 use kvorum_sync::StoreId;
 use openraft::ChangeMembers;
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ const YIELD_WITHIN: Duration = Duration::from_secs(4);
 impl Inner {
     /// Returns the next membership change. It reads the heartbeats itself, because those of the planning
     /// round may be many seconds old, and a majority of dead voters would stop the control plane for good.
-    pub(super) fn next_voters(&self, departed: &mut DepartedNodes) -> Option<VoterStep> {
+    pub(super) fn next_voters(&self, departed: &mut DepartedNodes, round_began: u64) -> Option<VoterStep> {
         let metrics = self.raft.metrics();
         let (nodes, voters) = {
             let metrics = metrics.borrow();
@@ -25,13 +26,15 @@ impl Inner {
             if let [old, new] = membership.membership().get_joint_config().as_slice() {
                 // A leader that is not a voter makes no progress, so revert the change if it excludes this
                 // node.
+                reach!("control/joint-voters-resolved");
                 let voters = if new.contains(&self.me.0) { new } else { old };
                 return Some(VoterStep::Vote(voters.iter().copied().map(StoreId).collect()));
             }
             let nodes = membership.nodes().map(|(id, _)| StoreId(*id)).collect();
             (nodes, membership.voter_ids().map(StoreId).collect())
         };
-        let (map, now) = (self.map(), self.now());
+        let map = self.map();
+        let now = if is_planted!("voters-after-recovery") { round_began } else { self.now() };
         let view = self.detector.lock().view(now);
         voters::next_step(&map, &view, self.me, &nodes, &voters, &departed.over(&map, now))
     }
@@ -50,7 +53,7 @@ impl Inner {
                 // outdated, and `next_voters` resolves whatever the first entry has left.
                 tokio::select! {
                     biased;
-                    () = self.until_next_term() => return,
+                    () = self.until_next_term(), if !is_planted!("voters-after-recovery") => return,
                     done = self.raft.change_membership(voters, true) => done,
                 }
             }
@@ -75,6 +78,7 @@ impl Inner {
 
     /// Lets another voter become the Raft leader, by sending nothing until one has.
     async fn yield_lead(&self) {
+        reach!("control/leader-yields");
         self.yields.store(true, Relaxed);
         self.take_part_in_elections(false);
         let mut metrics = self.raft.metrics();

@@ -6,6 +6,7 @@ use super::wire::{entry, put_entry};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hashbrown::HashMap;
 use kvorum_catalog::Result;
+use kvorum_catalog::reach;
 use kvorum_engine::{
     Attributes, Batch, Direction, Durability, KEY_BYTES_MAX, Sequence, Store, Tree, TreeSettings, View,
 };
@@ -106,6 +107,7 @@ impl Hints {
 
     /// Removes a hint that its node has stored, unless a newer hint has replaced it.
     pub(crate) fn delivered(&mut self, hint: &Hint) -> Result<()> {
+        reach!("available/hint-delivered");
         let key = key_of(hint);
         let Some(found) = self.tree.get(&key, &View::newest())? else { return Ok(()) };
         if found.version != hint.entry.version {

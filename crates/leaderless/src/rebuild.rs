@@ -9,6 +9,7 @@ use super::service::{LeaderlessService, ceiling, refused};
 use super::streaming::{Handoff, HandoffStep, Stream, StreamStep};
 use super::{Placement, ReplicaRequest, ReplicaResponse};
 use kvorum_catalog::Result;
+use kvorum_catalog::reach;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_control::{Map, NodeState};
@@ -160,6 +161,7 @@ impl LeaderlessService {
     }
 
     async fn stream_from(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>, peer: StoreId) {
+        reach!("available/entries-fetched");
         let context = RequestContext::internal(replica.namespace(), &self.placement());
         let (mut collect, mut ask) = Stream::begin(peer);
         while let Some(answer) = self.ask(&context, peer, ask).await {
@@ -196,6 +198,7 @@ impl LeaderlessService {
     /// Copies the entries of a shard that belong to other nodes to all of their owners, and removes them
     /// locally. Returns whether none remain.
     pub(super) async fn hand_off(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>, index: u16) -> bool {
+        reach!("remove/entries-handed-off");
         let context = RequestContext::internal(replica.namespace(), &self.placement());
         let (mut handoff, mut answer) = (Handoff::begin(index), None);
         loop {

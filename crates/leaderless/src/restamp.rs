@@ -7,6 +7,7 @@ use super::replica::VersionShift;
 use super::service::{CLOCK_AHEAD_MS_MAX, LeaderlessService, refused};
 use kvorum_catalog::Result;
 use kvorum_catalog::clock::HybridClock;
+use kvorum_catalog::reach;
 use kvorum_catalog::tasks::blocking;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,7 @@ impl LeaderlessService {
     }
 
     fn move_back(&self, host: &Arc<dyn Host>) -> Result<()> {
+        reach!("available/versions-moved-back");
         let now_ms = host.now_ms();
         let ahead_ms = host.hybrid_clock().ahead_ms(now_ms);
         let shift = VersionShift {

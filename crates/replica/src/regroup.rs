@@ -3,7 +3,7 @@
 
 use crate::group::{Group, Trees};
 use crate::hard_state::{HardState, HardStates};
-use kvorum_catalog::{Result, ShardId};
+use kvorum_catalog::{Result, ShardId, reach};
 use kvorum_engine::{Batch, Durability, Store, TreeId};
 use kvorum_sync::{Epoch, Record, ReplicaState, StoreId};
 
@@ -62,6 +62,7 @@ impl HardStates {
 /// Returns the first state of a replica of `group`, or `None` unless the `former` replicas hold the final
 /// data of all its shards. All members compute the same state.
 fn continued(group: Group, sealed_in: Epoch, former: &[&(Group, HardState)]) -> Option<HardState> {
+    reach!("regroup/replica-continued");
     let is_final = |row: &HardState| {
         row.replica_state == ReplicaState::Complete
             && row.epoch >= sealed_in
@@ -82,6 +83,7 @@ fn continued(group: Group, sealed_in: Epoch, former: &[&(Group, HardState)]) -> 
 /// Returns the state of a replica of `group` that has empty trees, and counts in no majority until it has
 /// received the data. The trees of the `former` replicas are dropped when the new one is opened or removed.
 fn emptied(store: &Store, group: Group, former: &[&(Group, HardState)]) -> Result<HardState> {
+    reach!("regroup/replica-emptied");
     let promise = former.iter().map(|(_, row)| row.promise).max_by_key(|promise| promise.epoch);
     let mut row =
         HardState { promise: promise.unwrap_or_default(), origin: group.origin, ..HardState::default() };

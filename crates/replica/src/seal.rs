@@ -6,6 +6,7 @@
 
 use crate::outbox::{ControlReport, Outbox};
 use crate::replica::ShardReplica;
+use kvorum_catalog::reach;
 use kvorum_sync::Epoch;
 
 /// Whether a replica's group is sealed (accepts no more requests, so that it can be split or merged), and
@@ -25,6 +26,7 @@ impl ShardReplica {
         if self.seal.is_on == is_sealed {
             return;
         }
+        reach!("regroup/seal-changed");
         self.seal = Seal { is_on: is_sealed, reported: Epoch::ZERO };
         out.capacity |= !is_sealed;
         self.records.last().into_iter().for_each(|last| out.must_be_durable(last));

@@ -14,6 +14,7 @@ use crate::change::Change;
 use crate::map::NodeState;
 use crate::planner::PROPOSAL_CHANGES_MAX;
 use crate::{Control, ControlError};
+use kvorum_catalog::reach;
 use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -78,6 +79,7 @@ impl Control {
     /// Returns the next changes of a recovery. The lost nodes are removed first, so that they cannot return
     /// to a cluster that has gone on without their data.
     fn next_recovery_changes(&self, survivors: &BTreeSet<StoreId>, lost: &[StoreId]) -> Vec<Change> {
+        reach!("recover/changes-planned");
         let (map, view) = (self.map(), self.view());
         let gone = lost.iter().copied().filter(|store| !map.has_left(*store));
         let remove = |store| Change::SetNode { store, from: map.state(store), to: NodeState::Left };

@@ -9,6 +9,7 @@ use crate::decommission::name_of;
 use crate::map::NodeInfo;
 use crate::message::{Call, decode, encode};
 use crate::raft::{Entry, LogId, Vote};
+use kvorum_catalog::reach;
 use kvorum_sync::StoreId;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
@@ -67,6 +68,7 @@ impl Inner {
 
     /// Makes this node the only voter, by appending a membership entry with `term`.
     pub(crate) async fn take_over(&self, term: u64) -> Result<(), String> {
+        reach!("recover/control-plane-taken-over");
         let membership = self.raft.metrics().borrow().membership_config.clone();
         let mut nodes: BTreeMap<u64, NodeInfo> =
             membership.nodes().map(|(id, info)| (*id, info.clone())).collect();

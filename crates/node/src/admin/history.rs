@@ -2,7 +2,7 @@
 
 use crate::node::Inner;
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Result, ShardId};
+use kvorum_catalog::{Result, ShardId, is_planted};
 use kvorum_history::{Retention, WindowChange};
 use kvorum_replica::{Draft, ShardReplica};
 
@@ -19,7 +19,11 @@ impl Inner {
         }
         // A node can begin to lead before it has stored the settings of the map that nominated it. It must not then
         // discard a history because of an older setting.
-        let map = self.cluster.get().map(|cluster| cluster.control.map());
+        let map = self
+            .cluster
+            .get()
+            .filter(|_| !is_planted!("history-by-stored-setting"))
+            .map(|cluster| cluster.control.map());
         let mapped = map.and_then(|map| Some(map.namespaces.get(&namespace)?.settings.history_ms));
         mapped.or_else(|| Some(self.namespaces.get(namespace)?.settings().history_ms)).unwrap_or(0)
     }

@@ -8,9 +8,9 @@ use super::parts::{NodePart, Parts};
 use crate::node::Node;
 use crate::runtime::Cluster;
 use bytes::Bytes;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{ShardId, reach};
 use kvorum_control::{Map, NodeState};
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{CallError, Channel};
@@ -209,6 +209,7 @@ impl ClusterBackup {
     /// Takes a consistent cut of all strong shards. Returns, for each shard, the op id up to which its writes
     /// belong to the backup, and its leader.
     async fn mark(&self) -> AttemptResult<BTreeMap<ShardId, Option<(u64, StoreId)>>> {
+        reach!("backup/marked");
         self.of_all(&BackupRequest::Pause, PAUSED_WITHIN).await?;
         let mut marked: BTreeMap<ShardId, Option<(u64, StoreId)>> = BTreeMap::new();
         for (store, bytes) in self.of_all(&BackupRequest::Mark, MARKED_WITHIN).await? {
@@ -275,6 +276,7 @@ impl ClusterBackup {
         absent: Vec<String>,
         missing: Vec<String>,
     ) -> AttemptResult<Page> {
+        reach!("backup/merged");
         let kept = map.namespaces.iter().filter(|(_, row)| !row.dropped);
         let namespaces = kept.map(|(id, row)| (*id, Row::kept(row.name.clone(), row.settings.clone())));
         let libraries = &map.functions;

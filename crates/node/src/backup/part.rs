@@ -12,12 +12,12 @@ use super::stream_slot::{Participation, StreamSlot};
 use crate::node::{Inner, Node};
 use crate::runtime::Cluster;
 use bytes::Bytes;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::files::write_whole;
 use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{ShardId, reach};
 use kvorum_engine::Tree;
 use kvorum_sync::{OpId, StoreId};
 use serde::{Deserialize, Serialize};
@@ -133,6 +133,7 @@ fn json(answer: &impl Serialize) -> Result<Bytes> {
 
 impl Inner {
     fn begin_part(&self, cluster: &Cluster, backup: u64, taker: StoreId) -> Result<()> {
+        reach!("backup/part-begins");
         let is_gone =
             |part: &mut Participation| part.taker != cluster.me && !cluster.transport.is_up(part.taker);
         // Abandon an earlier backup whose coordinator is unreachable, instead of waiting for its end.
@@ -146,6 +147,7 @@ impl Inner {
     }
 
     pub(super) fn end_part(&self, backup: u64) {
+        reach!("backup/part-ends");
         self.part.lock().take_if(|part| part.backup == backup);
     }
 
@@ -172,6 +174,7 @@ impl Inner {
 
 /// Creates the checkpoint that this node contributes to a cluster backup. Blocks for the duration of a flush.
 fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Result<TakeResponse> {
+    reach!("backup/part-taken");
     let inner = &*node.inner;
     let cluster =
         inner.cluster.get().ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;

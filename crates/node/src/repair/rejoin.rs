@@ -5,7 +5,7 @@ use super::set_aside::{SECOND_CLUSTER, StoreDirectory};
 use crate::local_store::LocalStore;
 use crate::runtime::known_peers;
 use crate::settings::NodeSettings;
-use kvorum_catalog::Result;
+use kvorum_catalog::{Result, reach};
 use kvorum_control::Claim;
 use kvorum_engine::fs::Fs;
 
@@ -14,6 +14,7 @@ const REQUEST: &str = "REJOIN";
 
 /// Asks the next start to replace the store and to join the cluster of `claim`. Blocks.
 pub(crate) fn request(local: &LocalStore, claim: &Claim) -> Result<()> {
+    reach!("repair/rejoin-requested");
     let dir = &local.settings.data_dir;
     known_peers::write_to(&*local.fs, &dir.join(REQUEST), &claim.addresses)?;
     tracing::warn!(

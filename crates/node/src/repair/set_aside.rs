@@ -3,8 +3,8 @@
 
 use crate::runtime::known_peers;
 use crate::settings::NodeSettings;
-use kvorum_catalog::Result;
 use kvorum_catalog::files::{failed, list};
+use kvorum_catalog::{Result, reach};
 use kvorum_engine::fs::Fs;
 use std::path::{Path, PathBuf, absolute};
 
@@ -65,12 +65,14 @@ impl StoreDirectory<'_> {
     }
 
     fn begin_move(&self, dir: &Path, to: &Destination) -> Result<()> {
+        reach!("repair/store-being-set-aside");
         let moving = dir.join(to.moving);
         self.fs.create_dir_all(&moving).map_err(|error| failed("create", &moving, error))?;
         self.sync(dir)
     }
 
     fn finish_move(&self, dir: &Path, to: &Destination) -> Result<()> {
+        reach!("repair/store-set-aside");
         let (moving, kept) = (dir.join(to.moving), dir.join(to.kept));
         for entry in list(self.fs, dir)?.iter().filter(|entry| !self.stays(dir, &entry.name)) {
             let from = dir.join(&entry.name);

@@ -13,6 +13,7 @@ use crate::execute::{OWN_KEYS, REUSED_ID};
 use crate::node::Node;
 use crate::session::{Request, Session, TransactionOutcome, Watched};
 use bytes::{Bytes, BytesMut};
+use kvorum_catalog::reach;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_model::{Args, ErrorReply, Reply, resolve};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -39,6 +40,7 @@ impl Node {
         requests: &'f [Request<'f>],
         id: &'f [u8],
     ) -> Boxed<'f, Result<Cancellation, ErrorReply>> {
+        reach!("call/cancelled");
         Box::pin(async move {
             let control = self.inner.cluster.get().map(|cluster| &cluster.control);
             if control.is_some_and(|control| control.needs_update(CANCELLATION_SINCE).is_some()) {

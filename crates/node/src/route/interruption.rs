@@ -6,6 +6,7 @@
 use crate::node::Node;
 use crate::session::{Request, Session};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{is_planted, reach};
 use kvorum_model::{ErrorReply, Invariant, Reply};
 
 /// Returns whether an error leaves open whether the request was executed.
@@ -72,12 +73,13 @@ impl Node {
         replies: &mut Vec<Reply>,
         from: usize,
     ) {
-        if replies.len() >= requests.len() {
+        if replies.len() >= requests.len() || is_planted!("pipeline-continues") {
             return;
         }
         let (asked, answered) =
             (requests.get(from..).expect_or_default(), replies.get(from..).expect_or_default());
         if let Some(refusal) = self.interruption(session, asked, answered) {
+            reach!("call/pipeline-interrupted");
             replies.resize(requests.len(), Reply::Error(refusal));
             // The idempotency key was meant for one of these writes, not for the connection's next one.
             session.request_id = None;

@@ -4,7 +4,6 @@
 mod across;
 mod calls;
 mod cancel;
-mod crash_points;
 mod databases;
 mod detached;
 mod dispatch;

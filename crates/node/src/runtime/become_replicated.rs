@@ -6,7 +6,7 @@ use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use crate::namespaces::standalone::ReplicationMode;
 use kvorum_catalog::namespace::Mode;
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, Result, reach};
 use kvorum_control::{Map, Report};
 use kvorum_engine::{Batch, Durability};
 use kvorum_replica::ShardReplica;
@@ -74,6 +74,7 @@ impl Cluster {
     /// Converts all data written in standalone mode to replicated shards, atomically and durably, before any
     /// replica starts.
     fn replicate_shards(&self, local: &LocalStore, map: &Map) -> Result<()> {
+        reach!("join/becomes-replicated");
         if self.transferred.get().is_some() {
             return Ok(());
         }

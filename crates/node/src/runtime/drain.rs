@@ -2,7 +2,7 @@
 //! an operator drains the node.
 
 use super::Cluster;
-use kvorum_catalog::ShardId;
+use kvorum_catalog::{ShardId, reach};
 use kvorum_control::{Map, NodeState};
 use kvorum_replica::{ReplicaInput, ReplicaRole};
 use kvorum_sync::{StepDown, StoreId};
@@ -17,6 +17,7 @@ impl Cluster {
     /// Transfers this node's leadership and blocks until other nodes lead. Groups without another possible
     /// leader are skipped.
     pub(crate) fn drain(self: &Arc<Self>) {
+        reach!("drain/begins");
         let map = self.control.map();
         let shards: Vec<ShardId> = self
             .open_shards()

@@ -10,6 +10,7 @@ use super::chunk::PieceBuilder;
 use super::source::{ReadPiece, SourceFailed};
 use crate::group::Trees;
 use crate::write_set::Write;
+use kvorum_catalog::reach;
 use kvorum_engine::{Delta, DeltaEntry, Error, FoundKind, Snapshot, View};
 use kvorum_history::may_have_history;
 use kvorum_sync::{OpId, TransferKind};
@@ -46,6 +47,7 @@ impl OutgoingDelta {
         cursor: Option<&[u8]>,
         with_history: bool,
     ) -> Result<OutgoingDelta, SourceFailed> {
+        reach!("transfer/delta-sent");
         let has_shards = trees.as_slice().len() > 1;
         let last_sent = cursor.and_then(|cursor| position(cursor, has_shards));
         let view = View::at(upto.version()).of(snapshot);

@@ -6,7 +6,7 @@ use super::chunk::{Chunk, FilesPiece, ListedFile};
 use super::{disk, folder_of_tree, remove_folders, write};
 use crate::group::Trees;
 use crate::log_entry;
-use kvorum_catalog::{Result, ShardRange};
+use kvorum_catalog::{Result, ShardRange, reach};
 use kvorum_engine::fs::{File, Fs};
 use kvorum_engine::{Batch, Durability, Error, Store};
 use kvorum_sync::{OpId, TransferId};
@@ -88,6 +88,7 @@ impl IncomingFiles {
     /// Completes the transfer: ingests the files into the new tree, and copies the items above the transfer's
     /// target (the ceiling) from the replica's current tree `own`. Blocks.
     pub(super) fn finish(&mut self, store: &Store, own: &Trees, tail: &[OpId]) -> Result<()> {
+        reach!("transfer/files-received");
         if let Some(file) = self.files.iter().find(|file| !file.done) {
             return Err(Error::Invalid(format!("{} is incomplete", file.path.display())).into());
         }

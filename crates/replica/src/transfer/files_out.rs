@@ -5,8 +5,8 @@ use super::chunk::PieceBuilder;
 use super::{disk, folder_of_tree, remove_folders};
 use crate::group::Trees;
 use bytes::Bytes;
-use kvorum_catalog::Invariant;
 use kvorum_catalog::Result;
+use kvorum_catalog::{Invariant, reach};
 use kvorum_engine::fs::{File, Fs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +29,7 @@ pub(super) struct OutgoingFiles {
 impl OutgoingFiles {
     /// Links the files of each tree into a directory named after `dir`. Blocks.
     pub(super) fn export(fs: &Arc<dyn Fs>, trees: &Trees, dir: &Path) -> Result<OutgoingFiles> {
+        reach!("transfer/files-exported");
         let (shards, mut files) = (trees.as_slice().len(), Vec::new());
         for (shard, tree) in trees.iter() {
             // If linking a tree's files fails, remove the links made so far. If that fails too, they are

@@ -7,6 +7,7 @@ use crate::attachment::Attachment;
 use crate::jobs::Job;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
+use kvorum_catalog::reach;
 use kvorum_sync::{Input, Message, Moment, OpId, TransferId, TransferKind};
 
 impl ShardReplica {
@@ -20,6 +21,7 @@ impl ShardReplica {
         attached: &Attachment,
         out: &mut Outbox,
     ) {
+        reach!("transfer/piece-received");
         let Attachment::Piece(payload) = attached else { return };
         let payload = payload.clone();
         let Some(ceiling) = ceiling else {
@@ -166,6 +168,7 @@ impl ShardReplica {
     /// Handles received files that cannot be stored by switching to another source, which sends its files
     /// from the start.
     fn failed(&mut self, now: Moment, transfer: TransferId, why: &str, out: &mut Outbox) {
+        reach!("transfer/failed");
         let (namespace, index) = (self.shard().namespace, self.shard().index);
         tracing::warn!(namespace_id = namespace, index, why, "cannot store the files of a transfer");
         // Make the replication core fetch the data from another replica, as if the current source had refused

@@ -11,7 +11,7 @@ use crate::execute::retryable_errors::is_retryable;
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::{Args, BlockingCall, ErrorReply, Publication, Reply, commands_of_block, lookup};
-use kvorum_node::{Cancellation, Consistency, Request, Session};
+use kvorum_node::{Cancellation, Consistency, Request, Session, is_planted, reach};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -89,7 +89,7 @@ pub(crate) fn is_unknown(reply: &Reply) -> bool {
 
 impl Pop {
     async fn undo(&self) -> Result<(), ErrorReply> {
-        if self.cancel().await? == Cancellation::Cancelled {
+        if !is_planted!("pop-not-cancelled") && self.cancel().await? == Cancellation::Cancelled {
             return Ok(());
         }
         if self.shared.node.pubsub().publishes_writes() {
@@ -111,6 +111,7 @@ impl Pop {
         for words in replies.iter().rev().filter_map(|popped| BlockingCall::undo(spec, args, popped)) {
             let Some(spec) = words.first().and_then(|name| lookup(name)) else { continue };
             let push = BlockedCommand { spec, namespace: self.command.namespace, words };
+            reach!("pop/pushed-back");
             self.execute(&push, &self.shared.request_ids.make()).await?;
         }
         Ok(())

@@ -13,6 +13,7 @@ use crate::execute::long::holds::KeySet;
 use crate::execute::overlay::OverlayLookup;
 use crate::execute::site::{Isolation, Site};
 use crate::execute::view::BufferView;
+use kvorum_catalog::reach;
 use kvorum_model::{Effect, Effects, ErrorReply, Reply, ScriptCall, Stop, View};
 use std::sync::Arc;
 
@@ -86,6 +87,7 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     /// Holds the keys that the attempt after `last` needs. Returns whether it runs under the latches.
     fn prepare_retry(&self, last: &SpeculationResult, loss: Loss) -> Result<bool, Stop> {
+        reach!("script/repeated");
         let lost = last.script.attempt;
         if last.blocks && last.needs_latches {
             return Err(cannot_run());

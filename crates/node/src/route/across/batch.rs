@@ -7,14 +7,13 @@ use crate::base::commit_records::ShardChanges;
 use crate::execute::across::groups::{Entries, LockedGroup};
 use crate::execute::across::task::TaskResult;
 use crate::node::Node;
-use crate::route::crash_points;
 use crate::route::detached::DetachedRouting;
 use crate::route::layout::Layout;
 use crate::route::router::Router;
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest};
 use crate::runtime::{Exchange, now};
 use kvorum_catalog::tasks::{Boxed, join};
-use kvorum_catalog::{ShardId, ShardRange, offload};
+use kvorum_catalog::{ShardId, ShardRange, offload, reach};
 use kvorum_commit::{
     Answer, BatchId, Coordinator, DECISION_KEPT_MICROS, GrantId, LEASE_MICROS, Outcome, Rules, Scope, Step,
 };
@@ -183,7 +182,7 @@ impl Batch<'_> {
                 }
             }
             let next = coordinator.round().last().map(|(_, step)| *step);
-            crash_point(next).into_iter().for_each(|point| crash_points::reach(node, point));
+            mark_step(next);
             let is_resolved =
                 || coordinator.prepared().iter().all(|at| self.groups[*at].state.lock().stored.is_some());
             let outcome = match coordinator.outcome() {
@@ -399,13 +398,14 @@ impl GroupState {
     }
 }
 
-/// Returns the name of the moment before the step `next`.
-fn crash_point(next: Option<Step>) -> Option<&'static str> {
-    match next? {
-        Step::Evaluate => Some("locked"),
-        Step::Decide => Some("prepared"),
-        Step::Resolve(true) => Some("decided"),
-        Step::Forget => Some("resolved"),
-        _ => None,
+/// Marks the moment before the step `next` for the simulation.
+fn mark_step(next: Option<Step>) {
+    match next {
+        Some(Step::Evaluate) => reach!("commit/locked"),
+        Some(Step::Decide) => reach!("commit/prepared"),
+        Some(Step::Resolve(true)) => reach!("commit/decided"),
+        Some(Step::Resolve(false)) => reach!("commit/aborted"),
+        Some(Step::Forget) => reach!("commit/resolved"),
+        _ => {}
     }
 }

@@ -9,7 +9,7 @@ use crate::route::router::Router;
 use crate::route::wire::commit_messages::CommitRequest;
 use crate::runtime::{Cluster, now};
 use bytes::Bytes;
-use kvorum_catalog::{Error, ShardId, ShardRange, offload};
+use kvorum_catalog::{Error, ShardId, ShardRange, offload, reach};
 use kvorum_commit::BatchId;
 use kvorum_replica::RecoveredHistory;
 use kvorum_sync::OpId;
@@ -105,6 +105,7 @@ fn check_groups(cluster: &Cluster) -> (Vec<(ShardRange, Repair)>, Totals) {
 
 /// Makes one attempt at a repair. If it fails, the next check finds it again.
 async fn run(router: Router<'_>, shards: ShardRange, repair: Repair) -> Option<()> {
+    reach!("commit/recovered");
     match repair {
         Repair::Recover => read_records(router, shards).await,
         Repair::Inquire(batch) => {

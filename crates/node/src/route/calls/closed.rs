@@ -4,7 +4,7 @@
 //! and is then in the log, or does not run at all.
 
 use super::Call;
-use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_catalog::{ShardId, ShardRange, reach};
 use kvorum_sync::Epoch;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -47,6 +47,7 @@ impl ClosedCalls {
     /// Closes a call that was addressed to `shard`, at the leader of `group` in `epoch`. Returns `false` if this leader
     /// cannot promise that the call will not run.
     pub(crate) fn close(&self, group: ShardRange, shard: ShardId, epoch: Epoch, call: &Call) -> bool {
+        reach!("call/closed-by-leader");
         let mut all = self.all.lock();
         all.retain(|(shard, ..), closed| !group.contains(*shard) || closed.epoch >= epoch);
         let is_stored = epoch == call.epoch && all.len() < SLOTS_MAX;

@@ -8,9 +8,9 @@ use crate::route::retry::{RetryReason, RetrySafety, TIMEOUT_MS, is_long_timeout}
 use crate::route::router::{Router, ShardResponse};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use crate::runtime::now;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::version::Feature;
+use kvorum_catalog::{ShardId, reach};
 use kvorum_control::Map;
 use kvorum_sync::{Epoch, Moment};
 use std::sync::atomic::Ordering::Relaxed;
@@ -106,6 +106,7 @@ impl Router<'_> {
 
     /// Closes a call that [`Node::end_if_known`] has returned.
     pub(in crate::route) fn close(&self, open: OpenCall, tried: Tried) -> Boxed<'_, Tried> {
+        reach!("call/lost");
         Box::pin(async move {
             self.lost_answer.store(true, Relaxed);
             let Some((recorded_last, recorded)) = self.recorded(&open).await else { return tried };

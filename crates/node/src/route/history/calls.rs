@@ -14,7 +14,7 @@ use crate::route::wire::forward_codec::{ForwardReply, Work};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Error, ShardRange};
+use kvorum_catalog::{Error, ShardRange, is_planted};
 use kvorum_history::Stamp;
 use kvorum_model::ErrorReply;
 
@@ -43,6 +43,9 @@ impl Node {
             return Err(ErrorReply::new(format!(
                 "ERR {name} is an available namespace, which has no history"
             )));
+        }
+        if is_planted!("history-by-old-map") && known.settings().history_ms == 0 {
+            return Err(no_history(&name));
         }
         Feature::History.check(self.inner.cluster_version()).map_err(|error| error.error_reply())
     }

@@ -7,6 +7,7 @@ use crate::namespaces::pending_reads::PendingReads;
 use crate::route::wire::commit_messages::{CommitReply, LockRequest};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
+use kvorum_catalog::reach;
 use kvorum_commit::{GrantId, Locks, Scope};
 use kvorum_replica::{Outbox, ShardReplica, Transactions};
 use std::sync::Arc;
@@ -39,6 +40,7 @@ impl LeaderExecutor<'_> {
 
     /// Waits a limited time until `is_ready` accepts the lock table, and returns whether it has.
     async fn await_locks(&self, mut is_ready: impl FnMut(&mut Locks) -> bool) -> Result<bool, NotExecuted> {
+        reach!("call/waits-for-locks");
         // Half of the request's time is left for its commit.
         let until = now().after_micros(WAIT_MICROS_MAX.min(self.until.micros_since(now()) / 2));
         loop {

@@ -7,12 +7,11 @@ use crate::base::commit_records::ElementWrite;
 use crate::execute::across::changes::add_elements;
 use crate::execute::across::query::{LockedTree, Query, QueryResult, scan_group};
 use crate::execute::long::pieces::{Piece, PieceError, PieceWriter};
-use crate::route::crash_points;
 use crate::route::retry::TIMEOUT_MS;
 use crate::route::wire::commit_messages::CommitReply;
 use bytes::Bytes;
 use kvorum_catalog::keys::KeyKind;
-use kvorum_catalog::{Error, ShardId, ShardRange};
+use kvorum_catalog::{Error, ShardId, ShardRange, reach};
 use kvorum_commit::GrantId;
 use kvorum_engine::View;
 use kvorum_model::ElementChanges;
@@ -72,7 +71,7 @@ impl LeaderExecutor<'_> {
             room -= entry.value.as_ref().map_or(0, Bytes::len);
             Some(entry)
         };
-        crash_points::reach(self.node, "lock-granted");
+        reach!("commit/lock-granted");
         Ok(CommitReply::Granted {
             grant,
             time_ms: state.time_ms,

@@ -8,11 +8,11 @@ use crate::base::codec::Field;
 use crate::base::commit_records::{PrepareContent, ShardChanges, decision_key, prepare_key};
 use crate::execute::leader::{Item, ReadDependencies};
 use crate::namespaces::pending_reads::PendingReads;
-use crate::route::crash_points;
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites};
 use crate::route::wire::forward_codec::ForwardReply;
 use crate::runtime::now;
 use bytes::{Bytes, BytesMut};
+use kvorum_catalog::reach;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, Decision, GrantId, Outcome, Resolution, Scope};
 use kvorum_replica::{Outbox, ShardReplica, Transactions};
@@ -123,9 +123,9 @@ impl LeaderExecutor<'_> {
         ShardId { index: changes.index, ..self.shard }
     }
 
-    /// Runs `step` under the latch as soon as there is capacity, and waits for its item. `points` names the moments
-    /// before and after that wait.
-    async fn commit_step(&self, points: [&str; 2], step: impl Fn(&mut Latched<'_>) -> Proposed) -> Answer {
+    /// Runs `step` under the latch as soon as there is capacity, and waits for its item. `marks` are called
+    /// before and after that wait, for the simulation.
+    async fn commit_step(&self, marks: [fn(); 2], step: impl Fn(&mut Latched<'_>) -> Proposed) -> Answer {
         let until = now().after_micros(CAPACITY_MICROS_MAX);
         let in_flight = loop {
             let proposed = self.cluster.with_outbound_data(|| {
@@ -141,9 +141,9 @@ impl LeaderExecutor<'_> {
             }
             tokio::time::sleep(CAPACITY_CHECK_EVERY).await;
         };
-        crash_points::reach(self.node, points[0]);
+        marks[0]();
         let outcomes = self.settle(in_flight).await;
-        crash_points::reach(self.node, points[1]);
+        marks[1]();
         Ok(match outcomes.first() {
             ItemOutcome::Confirmed => CommitReply::Yes { op: outcomes.kept },
             ItemOutcome::Again => CommitReply::No,
@@ -199,7 +199,8 @@ impl LeaderExecutor<'_> {
             _ = leader.transactions().map(|all| all.prepare(grant, batch, records, now()));
             Ok(Ok(in_flight))
         };
-        self.commit_step(["prepare-proposed", "prepare-committed"], step).await
+        self.commit_step([|| reach!("commit/prepare-proposed"), || reach!("commit/prepare-committed")], step)
+            .await
     }
 
     async fn decide(&self, batch: BatchId<ShardId>, writes: &GroupWrites, content: Bytes) -> Answer {
@@ -221,7 +222,11 @@ impl LeaderExecutor<'_> {
             _ = leader.transactions().map(|all| all.decide(decision, used));
             Ok(Ok(in_flight))
         };
-        self.commit_step(["decision-proposed", "decision-committed"], step).await
+        self.commit_step(
+            [|| reach!("commit/decision-proposed"), || reach!("commit/decision-committed")],
+            step,
+        )
+        .await
     }
 
     fn inquire(&self, batch: BatchId<ShardId>, gives_up: bool) -> Answer {
@@ -266,7 +271,8 @@ impl LeaderExecutor<'_> {
             _ = leader.transactions().map(|all| all.resolve(batch, op));
             Ok(Ok(in_flight))
         };
-        self.commit_step(["resolve-proposed", "resolve-committed"], step).await
+        self.commit_step([|| reach!("commit/resolve-proposed"), || reach!("commit/resolve-committed")], step)
+            .await
     }
 
     /// Proposes an item that deletes the forgotten decision records. If it is lost, the next leader finds them.

@@ -1,0 +1,80 @@
+//! Checks that requests succeed while a majority is healthy, and that each node's status agrees with its replies.
+
+use super::health::rows;
+use crate::clients::{Client, words};
+use crate::cluster::Cluster;
+use crate::node::Node;
+use crate::trial::all;
+use std::time::Duration;
+
+/// The time for which requests may fail although the node is healthy and at most one other is not. It covers the
+/// five seconds after which a disk counts as stalled, and the five for which a request waits.
+pub(crate) const FAILING_MAX: Duration = Duration::from_secs(12);
+
+/// A node whose requests have failed for this long must report that, and the other way round.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(400);
+/// Shorter than the node's own patience, so that the probes notice soon when it serves again.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The probes take turns with this many keys, which are in different groups if there are several.
+const KEYS: usize = 8;
+
+/// Probes all members, until the future is dropped.
+pub(crate) async fn probe(cluster: &Cluster) {
+    all(cluster.nodes.iter().map(|node| probe_node(cluster, node))).await;
+}
+
+/// The times since which something has been the case at a node without interruption.
+struct Periods {
+    /// No probe has succeeded, although all should have.
+    owed: Duration,
+    /// No probe has succeeded, although the node answered and listed no error.
+    concealed: Duration,
+    /// All probes have succeeded in a cluster without faults, although the node was not ready.
+    denied: Duration,
+}
+
+async fn probe_node(cluster: &Cluster, node: &Node) {
+    let mut client = Client::new(cluster, &format!("probe-{}", node.name), "0");
+    client.only_node = Some(node);
+    client.timeout = PROBE_TIMEOUT;
+    client.tolerated = &["TRYAGAIN timed out"];
+    let start = client.now();
+    let mut since = Periods { owed: start, concealed: start, denied: start };
+    loop {
+        let start = client.now();
+        let key = format!("probe:{}:{}", node.name, client.successes % KEYS);
+        let is_member = node.is_member();
+        let has_served =
+            is_member && client.succeed(&[words!["SET", key, 1], words!["GET", key]]).await.is_some();
+        let impaired = cluster.expectations.impaired_since(start.saturating_sub(PROBE_INTERVAL));
+        let has_majority = impaired.is_empty() || impaired.len() == 1 && cluster.members().len() >= 3;
+        if has_served || !is_member || !has_majority || impaired.contains(&node.number) {
+            since.owed = client.now();
+        }
+        if has_served || !is_member || !lists_no_error(node).await {
+            since.concealed = client.now();
+        }
+        let is_due = start > since.denied + SILENCE_MAX / 4;
+        if !has_served || !impaired.is_empty() || is_due && node.check_ready().await.is_ok() {
+            since.denied = client.now();
+        }
+        for (kind, since, limit, finding) in [
+            ("liveness", since.owed, FAILING_MAX, "has not served this key although a majority was healthy"),
+            ("status", since.concealed, SILENCE_MAX, "has not served this key but listed no error"),
+            ("status", since.denied, SILENCE_MAX, "has served all keys without a fault but was not ready"),
+        ] {
+            if client.now() > since + limit {
+                cluster.report.violation(kind, format!("{key}: since {since:.3?}, {} {finding}", node.name));
+            }
+        }
+        client.sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// Returns whether a node answers, and lists no problem that is worse than a warning.
+async fn lists_no_error(node: &Node) -> bool {
+    let status = node.get("/v1/status").await;
+    status.is_ok_and(|status| rows(&status["problems"]).all(|problem| problem["severity"] == "warning"))
+}

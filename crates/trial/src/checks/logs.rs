@@ -1,0 +1,47 @@
+//! Copies the output of all processes into the trace, and looks for errors that no fault explains.
+
+use crate::cluster::Cluster;
+use futures::StreamExt;
+use kvorum_world::Notice;
+use serde_json::Value;
+
+/// Points that most requests pass. They would drown out everything else in a trace.
+pub(crate) fn is_frequent(point: &str) -> bool {
+    point.starts_with("commit/") && point != "commit/recovered"
+        || ["call/waits-for-locks", "available/hint-delivered", "transfer/piece-received"].contains(&point)
+}
+
+pub(crate) async fn watch(cluster: &Cluster) {
+    let mut notices = cluster.world.notices();
+    while let Some((address, notice)) = notices.next().await {
+        let source = cluster.node_at(address).map_or("operator", |node| &node.name);
+        match notice {
+            Notice::Line(line) => read_line(cluster, source, &line),
+            Notice::Reached(point) => {
+                cluster.report.reach(&point);
+                if !is_frequent(&point) {
+                    cluster.world.note(source, format_args!("reaches {point}"));
+                }
+            }
+            Notice::Synced => {}
+        }
+    }
+}
+
+fn read_line(cluster: &Cluster, source: &str, line: &str) {
+    let Ok(entry @ Value::Object(_)) = serde_json::from_str(line) else {
+        cluster.world.note(source, format_args!("{line}"));
+        if line.contains("panicked") {
+            cluster.report.violation("panic", format!("{source}: {line}"));
+        }
+        return;
+    };
+    let [level, event, message] = ["level", "event", "msg"].map(|field| entry[field].as_str().unwrap_or("-"));
+    cluster.world.note(source, format_args!("{level} [{event}] {message}"));
+    cluster.report.reach(&format!("event {event}"));
+    if event.contains("panicked") {
+        cluster.report.violation("panic", format!("{source}: {message}"));
+    } else if level == "error" && !cluster.expectations.explained_errors.borrow().contains(event) {
+        cluster.report.violation("log", format!("{source} has logged the error [{event}] {message}"));
+    }
+}

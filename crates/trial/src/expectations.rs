@@ -1,0 +1,112 @@
+//! Tracks which nodes the faults impair, and from that what clients may expect.
+
+use crate::node::Node;
+use kvorum_world::World;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A period in which a node need not serve clients or take part in replication.
+struct Period {
+    node: usize,
+    start: Duration,
+    end: Option<Duration>,
+}
+
+pub(crate) struct Expectations {
+    world: World,
+    periods: RefCell<Vec<Period>>,
+    /// The time since which the cluster has been whole and no node was impaired.
+    calm_since: Cell<Option<Duration>>,
+    /// The same, except that one node may have been killed.
+    decisive_since: Cell<Option<Duration>>,
+    /// The last time at which a clock was wrong.
+    pub(crate) wrong_clock_until: Cell<Duration>,
+    /// The events that the faults so far explain when they are logged as errors.
+    pub(crate) explained_errors: RefCell<BTreeSet<&'static str>>,
+}
+
+/// Counts nodes as impaired until it is dropped.
+#[must_use]
+pub(crate) struct Impairment<'e> {
+    expectations: &'e Expectations,
+    periods: std::ops::Range<usize>,
+}
+
+impl Drop for Impairment<'_> {
+    fn drop(&mut self) {
+        let now = self.expectations.world.now();
+        self.expectations.periods.borrow_mut()[self.periods.clone()]
+            .iter_mut()
+            .for_each(|period| period.end = Some(now));
+    }
+}
+
+impl Expectations {
+    pub(crate) fn new(world: &World) -> Expectations {
+        Expectations {
+            world: world.clone(),
+            periods: RefCell::default(),
+            calm_since: Cell::default(),
+            decisive_since: Cell::default(),
+            wrong_clock_until: Cell::default(),
+            explained_errors: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn impair(&self, nodes: &[&Node]) -> Impairment<'_> {
+        self.calm_since.set(None);
+        self.decisive_since.set(None);
+        let mut periods = self.periods.borrow_mut();
+        let first = periods.len();
+        periods.extend(nodes.iter().map(|node| Period {
+            node: node.number,
+            start: self.world.now(),
+            end: None,
+        }));
+        Impairment { expectations: self, periods: first..periods.len() }
+    }
+
+    /// Like [`Expectations::impair`]. If only one node of a whole cluster is killed, outcomes must stay known.
+    pub(crate) fn impair_by_kill(&self, nodes: &[&Node]) -> Impairment<'_> {
+        let since = self.calm_since.get().filter(|_| nodes.len() == 1);
+        let impairment = self.impair(nodes);
+        self.decisive_since.set(since);
+        impairment
+    }
+
+    /// Records that the cluster has been seen whole from `time` until now.
+    pub(crate) fn note_whole(&self, time: Duration) {
+        if self.calm_since.get().is_none() && self.impaired_since(time).is_empty() {
+            self.calm_since.set(Some(self.world.now()));
+            self.decisive_since.set(Some(self.world.now()));
+        }
+    }
+
+    /// Returns whether a request that began at `start` must have succeeded.
+    pub(crate) fn is_calm_since(&self, start: Duration) -> bool {
+        self.calm_since.get().is_some_and(|since| since <= start)
+    }
+
+    /// Returns whether the outcome of a request that began at `start` must be known.
+    pub(crate) fn is_decisive_since(&self, start: Duration) -> bool {
+        self.decisive_since.get().is_some_and(|since| since <= start)
+    }
+
+    /// Returns the numbers of the nodes that were impaired at any time from `start` to `end`.
+    pub(crate) fn impaired_between(&self, start: Duration, end: Duration) -> BTreeSet<usize> {
+        let periods = self.periods.borrow();
+        let overlapping = periods
+            .iter()
+            .filter(|period| period.start <= end && period.end.is_none_or(|last| start <= last));
+        overlapping.map(|period| period.node).collect()
+    }
+
+    pub(crate) fn impaired_since(&self, start: Duration) -> BTreeSet<usize> {
+        self.impaired_between(start, self.world.now())
+    }
+
+    pub(crate) fn is_impaired(&self, node: &Node) -> bool {
+        self.impaired_since(self.world.now()).contains(&node.number)
+    }
+}

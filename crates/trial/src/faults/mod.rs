@@ -1,0 +1,113 @@
+//! The table of faults, and what they share.
+
+pub(crate) mod backups;
+mod damage;
+mod machines;
+pub(crate) mod membership;
+mod network;
+mod operations;
+mod processes;
+mod recovery;
+mod targets;
+mod traps;
+
+use crate::cluster::Cluster;
+use fastrand::Rng;
+use futures::future::LocalBoxFuture;
+
+/// How a fault can be combined with others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Destroys nothing durable and ends by itself, so it can overlap with anything.
+    Transient,
+    /// Like a transient fault, but it is an operation of several steps, which must not disturb clients.
+    Operation,
+    /// Changes the members or destroys a disk. It needs a whole cluster, and then other faults may overlap.
+    Structural,
+    /// Needs a whole cluster, and runs alone.
+    Exclusive,
+    /// Accompanies an operation or a structural fault.
+    Trap,
+    /// May lose acknowledged writes, so it ends the run.
+    Finale,
+}
+
+pub(crate) struct Fault {
+    pub(crate) name: &'static str,
+    pub(crate) description: &'static str,
+    pub(crate) kind: Kind,
+    /// The events that nodes may log as errors after it.
+    pub(crate) errors: &'static [&'static [&'static str]],
+    pub(crate) inject: for<'c> fn(&'c Cluster, Rng) -> LocalBoxFuture<'c, ()>,
+}
+
+/// A node that is unresponsive, or that is just returning, can look like a broken link to the others.
+const OUTAGE: &[&str] = &[
+    "no_cluster",
+    "no_control_plane",
+    "shard_without_leader",
+    "no_quorum",
+    "transaction_unresolved",
+    "outcome_unknown",
+    "catching_up",
+    "link_broken",
+];
+const STALL: &[&str] = &["disk_stalled"];
+const DAMAGE: &[&str] = &["file_damaged", "store_damaged", "replica_halted"];
+const NO_WRITES: &[&str] = &[
+    "read_only",
+    "disk_full",
+    "flush_failed",
+    "compaction_failed",
+    "replica_halted",
+    "checkpoint_failed",
+    "failed",
+];
+/// A node that is restarted after its removal refuses to start.
+const REMOVAL: &[&str] = &["failed"];
+
+macro_rules! faults {
+    ($($name:literal $kind:ident $errors:expr, $inject:path, $description:literal;)*) => {
+        &[$(Fault {
+            name: $name,
+            description: $description,
+            kind: Kind::$kind,
+            errors: &$errors,
+            inject: |cluster, rng| Box::pin($inject(cluster, rng)),
+        }),*]
+    };
+}
+
+pub(crate) const FAULTS: &[Fault] = faults! {
+    "kill" Transient [OUTAGE], processes::kill, "Kills one, most or all nodes.";
+    "stop" Transient [OUTAGE], processes::stop, "Stops a node with SIGTERM.";
+    "pause" Transient [OUTAGE, STALL], processes::pause, "Suspends one, most or all nodes.";
+    "power-loss" Transient [OUTAGE], processes::power_loss, "Cuts the power of nodes, which lose what they have not synced.";
+    "crash-at-commit" Transient [OUTAGE], traps::crash_at_commit, "Ends a node at a step of a transaction across groups.";
+    "crash-at-step" Trap [OUTAGE], traps::crash_at_step, "Ends a node at a step of the operation in its round.";
+    "partition" Transient [OUTAGE], network::partition, "Separates a minority from the other nodes.";
+    "broken-link" Transient [OUTAGE], network::broken_link, "Cuts the link between two nodes.";
+    "one-way" Transient [OUTAGE], network::one_way, "Holds back the packets from or to a node.";
+    "flapping" Transient [OUTAGE], network::flapping, "Cuts and mends the links of a node in quick succession.";
+    "resets" Transient [OUTAGE], network::resets, "Resets the connections between nodes again and again.";
+    "slow-link" Transient [OUTAGE], network::slow_link, "Delays all packets from and to a node.";
+    "slow-sync" Transient [OUTAGE], machines::slow_sync, "Delays every sync of one, most or all nodes.";
+    "hung-sync" Transient [OUTAGE, STALL], machines::hung_sync, "Blocks the syncs of a node's log, its tables or all its files.";
+    "failed-sync" Transient [OUTAGE, NO_WRITES], machines::failed_sync, "Fails the syncs of a node, and restarts it later.";
+    "full-disk" Transient [OUTAGE, NO_WRITES], machines::full_disk, "Fills the disk of a node.";
+    "clock" Transient [], machines::clock, "Sets the wall clock of a node ahead or back.";
+    "drain" Operation [], operations::drain, "Drains a node, and ends the drain.";
+    "regroup" Operation [], operations::regroup, "Splits and merges replica groups.";
+    "upgrade" Operation [], operations::upgrade, "Finalizes an upgrade, if the cluster has begun at the previous version.";
+    "backup" Operation [], backups::backup, "Takes a backup, which is restored and checked after the faults.";
+    "join" Structural [OUTAGE, REMOVAL], membership::join, "Adds a node.";
+    "remove" Structural [OUTAGE, REMOVAL], membership::remove, "Removes a node.";
+    "force-remove" Structural [OUTAGE], membership::force_remove, "Loses a node for good, and removes it by force.";
+    "wipe" Structural [OUTAGE], damage::wipe, "Restarts a node with an empty disk.";
+    "flip" Structural [OUTAGE, DAMAGE], damage::flip, "Flips a bit in a table file.";
+    "truncate" Structural [OUTAGE, DAMAGE], damage::truncate, "Cuts off the end of a node's log.";
+    "rollback" Exclusive [OUTAGE, DAMAGE, STALL], damage::rollback, "Restarts a node from an old snapshot of its disk.";
+    "wipe-founder" Exclusive [OUTAGE], damage::wipe_founder, "Restarts a node with an empty disk and only --peer.";
+    "rolling-wipe" Exclusive [OUTAGE], damage::rolling_wipe, "Gives each node an empty disk in turn, and waits only for /readyz.";
+    "recover" Finale [OUTAGE], recovery::recover, "Loses a majority for good, and recovers with the survivors.";
+};

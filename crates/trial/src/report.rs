@@ -1,0 +1,98 @@
+//! What a run has found.
+
+use futures::channel::oneshot;
+use kvorum_world::World;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+/// The length to which replies are cut in messages.
+const BRIEF_CHARS_MAX: usize = 600;
+
+/// A broken guarantee.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    /// The workload or the check that has found it.
+    pub kind: String,
+    /// What was observed.
+    pub text: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "[{}] {}", self.kind, self.text)
+    }
+}
+
+pub(crate) struct Report {
+    world: World,
+    /// Ends the run.
+    first_violation: RefCell<Option<oneshot::Sender<Violation>>>,
+    /// The points, log events and faults that have occurred.
+    pub(crate) reached: RefCell<BTreeSet<String>>,
+}
+
+/// Returns the beginning of a value's description.
+pub(crate) fn brief(value: &impl fmt::Debug) -> String {
+    let text = format!("{value:?}");
+    match text.char_indices().nth(BRIEF_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
+}
+
+impl Report {
+    pub(crate) fn new(world: &World, first_violation: oneshot::Sender<Violation>) -> Report {
+        Report {
+            world: world.clone(),
+            first_violation: RefCell::new(Some(first_violation)),
+            reached: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn note(&self, text: &str) {
+        self.world.note("trial", format_args!("{text}"));
+    }
+
+    pub(crate) fn reach(&self, name: &str) {
+        if !self.reached.borrow().contains(name) {
+            self.reached.borrow_mut().insert(name.to_owned());
+        }
+    }
+
+    /// Ends the run as soon as the caller waits.
+    pub(crate) fn violation(&self, kind: &str, text: String) {
+        if let Some(sender) = self.first_violation.take() {
+            self.world.note("VIOLATION", format_args!("[{kind}] {text}"));
+            // The run may have ended already.
+            let _ = sender.send(Violation { kind: kind.to_owned(), text });
+        }
+    }
+
+    /// Ends the run.
+    pub(crate) async fn fail<T>(&self, kind: &str, text: String) -> T {
+        self.violation(kind, text);
+        std::future::pending().await
+    }
+
+    /// Repeats `attempt` until it succeeds. It is a violation if that takes longer than `bound`.
+    pub(crate) async fn until<T>(
+        &self,
+        goal: &str,
+        bound: Duration,
+        interval: Duration,
+        mut attempt: impl AsyncFnMut() -> Result<T, String>,
+    ) -> T {
+        let deadline = self.world.now() + bound;
+        loop {
+            match attempt().await {
+                Ok(outcome) => return outcome,
+                Err(obstacle) if self.world.now() >= deadline => {
+                    return self.fail("stuck", format!("waited {bound:?} until {goal}: {obstacle}")).await;
+                }
+                Err(_) => self.world.sleep(interval).await,
+            }
+        }
+    }
+}
