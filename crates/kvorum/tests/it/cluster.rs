@@ -252,6 +252,29 @@ fn a_cluster_backup_is_complete_through_any_node() {
     }
 }
 
+/// Regression test: the other nodes kept their parts of the backup, and refused all further ones for six minutes.
+#[test]
+fn a_backup_whose_coordinator_has_restarted_is_given_up() {
+    let cluster = Cluster::new(3);
+    let mut nodes = cluster.start_all();
+    let mut client = nodes[0].connect();
+    // The backup must not fit into the buffers of the socket.
+    let noise = |number: u64| format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let value: String = (0..1 << 16).map(noise).collect();
+    for key in 0..24 {
+        assert_eq!(call_with_retry(&mut client, &["SET", &key.to_string(), &value]), Reply::ok());
+    }
+    let mut stalled = Client::connect(nodes[0].http);
+    let request = format!("POST /v1/backup HTTP/1.1\r\nHost: {}\r\nContent-Length: 0\r\n\r\n", nodes[0].http);
+    stalled.send(request.as_bytes()).unwrap();
+    assert!(stalled.line().unwrap().contains("200"));
+    nodes.remove(0).kill();
+    nodes.push(cluster.start(0));
+    wait_formed(&nodes);
+    let target = cluster.dir.path().join("backup");
+    until("another backup succeeds", || backup(&nodes[0], &target, &[]).status.success());
+}
+
 // Regression: one shard without a leader prevented any backup of the data that was still reachable.
 #[test]
 fn a_partial_backup_lists_what_it_lacks_and_restores_the_rest() {

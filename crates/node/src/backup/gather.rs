@@ -5,6 +5,7 @@ use super::folder::{BACKUP_RUNS, PAGE};
 use super::page::{FILES, Page};
 use super::part::{BackupCall, BackupRequest, BeginResponse, TakeResponse, handle_request};
 use super::parts::{NodePart, Parts};
+use super::signs_of_life::SignsOfLife;
 use crate::node::Node;
 use crate::runtime::Cluster;
 use bytes::Bytes;
@@ -66,6 +67,7 @@ pub(super) struct ClusterBackup {
     /// The nodes that contribute files, in the order in which the backup manifest numbers them.
     contributors: Vec<StoreId>,
     told: Instant,
+    signs_of_life: Option<SignsOfLife>,
 }
 
 /// The reason why an attempt at a backup failed.
@@ -112,6 +114,7 @@ async fn gather_with_retries(
             stores: BTreeSet::new(),
             contributors: Vec::new(),
             told: Instant::now(),
+            signs_of_life: None,
         };
         // A shard that is only electing a leader should not be left out, so the first attempts need all data.
         let is_partial = allow_partial && begun.elapsed() >= tried_for / 4;
@@ -182,6 +185,8 @@ impl ClusterBackup {
         let all: Vec<StoreId> = map.nodes.iter().filter_map(stays).collect();
         let (mut absent, mut namespaces) = (Vec::new(), BTreeSet::new());
         self.asked.clone_from(&all);
+        let signs_of_life = SignsOfLife::start(&self.cluster, self.backup, all.clone());
+        self.signs_of_life = Some(signs_of_life.map_err(AttemptFailure::Refused)?);
         let asked = all.into_iter().map(|store| (store, BackupRequest::Begin)).collect();
         for (store, heard) in self.ask_all(asked, BEGUN_WITHIN).await {
             match heard {
@@ -363,12 +368,11 @@ impl ClusterBackup {
         ask: BackupRequest,
         within: Duration,
     ) -> impl Future<Output = CallResult> + Send + use<> {
-        let asked = BackupCall { backup: self.backup, ask };
+        let asked = BackupCall::new(self.backup, ask);
         let node = (store == self.cluster.me).then(|| self.node.clone());
-        let body = serde_json::to_vec(&asked).unwrap_or_default();
-        let call = node
-            .is_none()
-            .then(|| self.cluster.transport.call(store, Lane::Data(0), Channel::Shard, body.into(), within));
+        let call = node.is_none().then(|| {
+            self.cluster.transport.call(store, Lane::Data(0), Channel::Shard, asked.encode(), within)
+        });
         async move {
             match (node, call) {
                 (Some(node), _) => match handle_request(node, store, asked).await {

@@ -21,6 +21,7 @@ mod restore;
 mod save;
 mod saves;
 mod scheduled;
+mod signs_of_life;
 mod stream;
 mod stream_slot;
 

@@ -8,6 +8,7 @@
 use super::checkpoint::checkpoint;
 use super::folder::{BACKUP_RUNS, PAGE};
 use super::parts::TreePart;
+use super::signs_of_life::SILENCE_MAX;
 use super::stream_slot::{Participation, StreamSlot};
 use crate::node::{Inner, Node};
 use crate::runtime::Cluster;
@@ -25,14 +26,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node releases its checkpoint after this time without requests, assuming that the coordinator has died.
+/// A node releases its checkpoint after this time without progress of the backup. A coordinator of release 0.3.0
+/// sends no signs of life, so its death is noticed only then.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(360);
 
 /// A request to a node, with the id of the backup that it belongs to.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct BackupCall {
-    pub(super) backup: u64,
-    pub(super) ask: BackupRequest,
+    backup: u64,
+    ask: BackupRequest,
+    /// Whether the coordinator sends [`BackupRequest::Alive`].
+    #[serde(default)]
+    sends_signs_of_life: bool,
+}
+
+impl BackupCall {
+    pub(super) fn new(backup: u64, ask: BackupRequest) -> BackupCall {
+        BackupCall { backup, ask, sends_signs_of_life: true }
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -50,8 +65,10 @@ pub(super) enum BackupRequest {
     /// Read one piece at `offset` from a file of the node's checkpoint, or from the manifest that lists those
     /// files.
     Read { name: String, offset: u64 },
-    /// Keep the checkpoint, because the backup is still running.
+    /// Keep the checkpoint, because the backup is making progress.
     Stay,
+    /// The coordinator is still running. Release 0.3.0 refuses this request, which does no harm.
+    Alive,
     /// Release the checkpoint.
     End,
 }
@@ -83,17 +100,23 @@ pub(crate) async fn answer(node: Node, from: StoreId, body: Bytes) -> Result<Byt
 pub(super) async fn handle_request(
     node: Node,
     from: StoreId,
-    BackupCall { backup, ask }: BackupCall,
+    BackupCall { backup, ask, sends_signs_of_life }: BackupCall,
 ) -> Result<Bytes> {
     let inner = &node.inner;
     let cluster =
         inner.cluster.get().ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
     if !matches!(ask, BackupRequest::Begin | BackupRequest::End) {
-        inner.part(backup, |_| ())?;
+        let now = inner.clock.monotonic();
+        inner.part(backup, |part| {
+            part.heard = part.heard.map(|_| now);
+            if !matches!(ask, BackupRequest::Alive) {
+                part.touched = now;
+            }
+        })?;
     }
     match ask {
         BackupRequest::Begin => {
-            inner.begin_part(cluster, backup, from)?;
+            inner.begin_part(cluster, backup, from, sends_signs_of_life)?;
             let is_used =
                 |kept: &&crate::namespaces::Namespace| kept.id.mode() == Mode::Available && kept.has_trees();
             let namespaces = inner.namespaces.all().filter(is_used).map(|kept| kept.id.id()).collect();
@@ -118,7 +141,7 @@ pub(super) async fn handle_request(
             let index = inner.part(backup, |part| Arc::clone(&part.index))?;
             blocking(move || index.read(&name, offset)).await
         }
-        BackupRequest::Stay => Ok(Bytes::new()),
+        BackupRequest::Stay | BackupRequest::Alive => Ok(Bytes::new()),
         BackupRequest::End => {
             inner.end_part(backup);
             Ok(Bytes::new())
@@ -132,7 +155,13 @@ fn json(answer: &impl Serialize) -> Result<Bytes> {
 }
 
 impl Inner {
-    fn begin_part(&self, cluster: &Cluster, backup: u64, taker: StoreId) -> Result<()> {
+    fn begin_part(
+        &self,
+        cluster: &Cluster,
+        backup: u64,
+        taker: StoreId,
+        sends_signs_of_life: bool,
+    ) -> Result<()> {
         reach!("backup/part-begins");
         let is_gone =
             |part: &mut Participation| part.taker != cluster.me && !cluster.transport.is_up(part.taker);
@@ -141,7 +170,9 @@ impl Inner {
         let index = StreamSlot::take(&self.saves);
         let index = index.ok_or_else(|| Error::NotNow(BACKUP_RUNS.to_owned()))?;
         let touched = self.clock.monotonic();
-        let part = Participation { backup, taker, index: Arc::new(index), marks: BTreeMap::new(), touched };
+        let heard = (sends_signs_of_life && taker != cluster.me).then_some(touched);
+        let part =
+            Participation { backup, taker, index: Arc::new(index), marks: BTreeMap::new(), touched, heard };
         *self.part.lock() = Some(part);
         Ok(())
     }
@@ -154,15 +185,19 @@ impl Inner {
     fn part<T>(&self, backup: u64, work: impl FnOnce(&mut Participation) -> T) -> Result<T> {
         let mut part = self.part.lock();
         let part = part.as_mut().filter(|part| part.backup == backup);
-        let part = part.ok_or_else(|| Error::NotNow("the node restarted during the backup".into()))?;
-        part.touched = self.clock.monotonic();
+        let part =
+            part.ok_or_else(|| Error::NotNow("the node has restarted, or has given up the backup".into()))?;
         Ok(work(part))
     }
 
     /// Releases this node's checkpoint if the coordinator has stopped sending requests.
     pub(crate) fn release_abandoned_backup(&self) {
         let now = self.clock.monotonic();
-        let forgotten = self.part.lock().take_if(|part| now.saturating_sub(part.touched) >= FORGOTTEN_AFTER);
+        let is_abandoned = |part: &mut Participation| {
+            now >= part.touched + FORGOTTEN_AFTER
+                || part.heard.is_some_and(|heard| now >= heard + SILENCE_MAX)
+        };
+        let forgotten = self.part.lock().take_if(is_abandoned);
         if forgotten.is_some() {
             tracing::warn!(
                 event = "backup_failed",

@@ -20,8 +20,10 @@ pub(crate) struct Participation {
     pub(super) taker: StoreId,
     pub(super) index: Arc<StreamSlot>,
     pub(super) marks: BTreeMap<ShardId, OpId>,
-    /// The time of the last request from the node that coordinates the backup.
+    /// The time of the last request by which the backup has made progress.
     pub(super) touched: Duration,
+    /// The time of the last request of any kind, if the coordinator is another node that sends signs of life.
+    pub(super) heard: Option<Duration>,
 }
 
 /// The exclusive right to stream a backup from this node, and the directory of its checkpoint.
