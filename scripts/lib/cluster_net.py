@@ -1,6 +1,5 @@
 """Runs nodes in network namespaces on one bridge, and injects faults into them."""
 
-import asyncio
 import http.client
 import itertools
 import json
@@ -10,7 +9,6 @@ import signal
 import socket
 import subprocess
 import tempfile
-import threading
 import time
 from typing import Any
 
@@ -108,66 +106,6 @@ class Net:
             run("ip", "netns", "del", self.space(number), check=False)
         # The bridge goes last, because deleting it releases the names.
         run("ip", "link", "del", self.bridge, check=False)
-
-
-class Links:
-    """Relays on the bridge, one in front of each node's peer port. They can delay all traffic between nodes.
-    """
-
-    def __init__(self, net):
-        self.net = net
-        # The delay in seconds, in each direction, on the connections to each node.
-        self.delays = dict.fromkeys(net.numbers, 0.0)
-        self.loop = asyncio.new_event_loop()
-        self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
-        self.thread.start()
-        for number in net.numbers:
-            begun = asyncio.run_coroutine_threadsafe(self.listen(number), self.loop)
-            begun.result(timeout=10)
-
-    def address(self, number):
-        return f"{self.net.subnet}.254:{PEER + number}"
-
-    async def listen(self, number):
-        async def accepted(reader, writer):
-            try:
-                there, back = await asyncio.open_connection(self.net.address(number), PEER)
-            except OSError:
-                writer.close()
-                return
-            await asyncio.gather(self.carry(number, reader, back), self.carry(number, there, writer))
-
-        host, port = self.address(number).split(":")
-        await asyncio.start_server(accepted, host, int(port))
-
-    async def carry(self, number, reader, writer):
-        """Forwards bytes in one direction, delayed and in order. The number of chunks in flight is bounded.
-        """
-        in_flight: asyncio.Queue[tuple[float, bytes] | None] = asyncio.Queue(maxsize=256)
-
-        async def deliver():
-            while (part := await in_flight.get()) is not None:
-                due, data = part
-                await asyncio.sleep(max(0.0, due - self.loop.time()))
-                writer.write(data)
-                await writer.drain()
-
-        delivers = asyncio.ensure_future(deliver())
-        try:
-            while data := await reader.read(1 << 16):
-                await in_flight.put((self.loop.time() + self.delays[number], data))
-            await in_flight.put(None)
-            await delivers
-        except OSError:
-            delivers.cancel()
-        writer.close()
-
-    def slow(self, number, seconds):
-        self.delays[number] = seconds
-
-    def close(self):
-        self.loop.call_soon_threadsafe(self.loop.stop)
-        self.thread.join()
 
 
 class Node:
@@ -294,7 +232,6 @@ class Cluster:
         self.net = Net(nodes + later)
         self.founders = range(1, nodes + 1)
         self.nodes = [Node(self, number) for number in self.founders]
-        self.links = None
         # The peer port of every node.
         self.port = PEER
         # The number of replica groups that `start` asks for. By default there is one, with a single leader.
@@ -303,12 +240,8 @@ class Cluster:
     def node(self, number):
         return self.nodes[number - 1]
 
-    def relay(self):
-        """Routes the traffic between nodes through relays. Must be called before the first start."""
-        self.links = Links(self.net)
-
     def peer(self, number):
-        return self.links.address(number) if self.links else f"{self.net.address(number)}:{self.port}"
+        return f"{self.net.address(number)}:{self.port}"
 
     def peers(self):
         return ",".join(f"n{number}={self.peer(number)}" for number in self.founders)
@@ -407,8 +340,6 @@ class Cluster:
                 node.send(signal.SIGCONT)
                 node.kill()
             node.unmount()
-        if self.links:
-            self.links.close()
         self.net.close()
         if keep:
             print(f"  logs and data are kept in {self.dir}")

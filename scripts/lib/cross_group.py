@@ -1,4 +1,4 @@
-"""Reads the metrics of transactions across replica groups, and names the steps of their protocol."""
+"""Reads the metrics of transactions across replica groups."""
 
 import re
 
@@ -7,15 +7,6 @@ TRANSACTIONS = "kvorum_cross_group_transactions_total"
 GAUGES = ["kvorum_cross_group_locks", "kvorum_cross_group_prepare_records", "kvorum_cross_group_decision_records"]
 # Locks and records should be gone after 20 s. The rest allows for a busy machine.
 RELEASE_SECONDS = 40
-
-# If this variable is STEP:N, a node with the setting `stress` exits the Nth time that it reaches the step.
-CRASH_VARIABLE = "TORTURE_CRASH_AT"
-CRASH_STATUS = 86
-COORDINATOR_STEPS = ["locked", "prepared", "decided", "resolved"]
-LEADER_STEPS = [
-    "lock-granted", "prepare-proposed", "prepare-committed", "decision-proposed", "decision-committed",
-    "resolve-proposed", "resolve-committed",
-]
 
 
 def total(metrics: str, name: str) -> float:

@@ -56,15 +56,13 @@ class Node:
         self.resp, self.http, self.peer = (f"127.0.0.1:{port}" for port in ports)
         self.http_port = ports[1]
         self.process: Any = None
-        # Additional environment variables.
-        self.environment: dict[str, str] = {}
 
     def begin(self, *flags):
         """Starts the process without waiting for it. Poll `is_ready` to wait."""
         out = open(self.log, "ab")
         self.begun = out.tell()
         words = [self.program, "serve", "--name", self.name, "--data", self.data, "--resp", self.resp, "--http", self.http, "--peer", self.peer, "--memory", "256MiB", "--log", "warn"]
-        self.process = subprocess.Popen([*words, *self.flags, *flags], stdout=out, stderr=out, env=os.environ | self.environment)
+        self.process = subprocess.Popen([*words, *self.flags, *flags], stdout=out, stderr=out)
 
     def is_ready(self):
         with open(self.log, "rb") as log:

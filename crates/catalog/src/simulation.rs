@@ -19,10 +19,10 @@ macro_rules! reach {
 
 /// Returns whether the simulation has switched on a bug, in order to show that it finds it.
 #[macro_export]
-macro_rules! is_planted {
+macro_rules! is_mutated {
     ($name:literal) => {
         cfg!(debug_assertions)
-            && $crate::simulation::look_up(concat!("/proc/simulation/planted/", $name, ";"))
+            && $crate::simulation::look_up(concat!("/proc/simulation/mutations/", $name, ";"))
     };
 }
 

@@ -60,7 +60,6 @@ mod regroup_tests;
 mod repair_tests;
 mod replica_report;
 mod safety;
-pub mod sim_harness;
 mod state_machine;
 #[cfg(test)]
 mod storage_tests;

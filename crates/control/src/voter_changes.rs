@@ -2,7 +2,7 @@
 
 use super::Inner;
 use crate::voters::{self, DepartedNodes, VoterStep};
-use kvorum_catalog::{is_planted, reach};
+use kvorum_catalog::{is_mutated, reach};
 use kvorum_sync::StoreId;
 use openraft::ChangeMembers;
 use std::collections::BTreeSet;
@@ -34,7 +34,7 @@ impl Inner {
             (nodes, membership.voter_ids().map(StoreId).collect())
         };
         let map = self.map();
-        let now = if is_planted!("voters-after-recovery") { round_began } else { self.now() };
+        let now = if is_mutated!("voters-after-recovery") { round_began } else { self.now() };
         let view = self.detector.lock().view(now);
         voters::next_step(&map, &view, self.me, &nodes, &voters, &departed.over(&map, now))
     }
@@ -53,7 +53,7 @@ impl Inner {
                 // outdated, and `next_voters` resolves whatever the first entry has left.
                 tokio::select! {
                     biased;
-                    () = self.until_next_term(), if !is_planted!("voters-after-recovery") => return,
+                    () = self.until_next_term(), if !is_mutated!("voters-after-recovery") => return,
                     done = self.raft.change_membership(voters, true) => done,
                 }
             }

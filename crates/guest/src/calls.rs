@@ -1,6 +1,6 @@
 //! The system calls that may block, or let another thread run.
 
-use crate::kernel::threads::{ThreadId, Wait};
+use crate::kernel::wait::{ThreadId, Wait};
 use crate::kernel::{Kernel, error};
 use crate::switch::{end_turn, reschedule, with};
 use kvorum_world::protocol::Effect;
@@ -103,7 +103,7 @@ fn retry<T>(
 
 /// The timeout of a socket that applies to a call.
 #[derive(Clone, Copy)]
-pub(crate) enum Patience {
+pub(crate) enum Timeout {
     Receive,
     Send,
     None,
@@ -112,14 +112,14 @@ pub(crate) enum Patience {
 /// Makes a call on a descriptor, which blocks unless the descriptor is non-blocking.
 pub(crate) fn on_descriptor<T>(
     descriptor: RawFd,
-    patience: Patience,
+    applicable: Timeout,
     attempt: impl FnMut(&mut Kernel) -> io::Result<T>,
 ) -> io::Result<T> {
     let id = with(|kernel| kernel.descriptors.id(descriptor))?;
     let timeout = with(|kernel| {
-        kernel.descriptors.object(descriptor).map(|object| match patience {
-            Patience::Receive if !object.is_nonblocking => object.receive_timeout,
-            Patience::Send if !object.is_nonblocking => object.send_timeout,
+        kernel.descriptors.object(descriptor).map(|object| match applicable {
+            Timeout::Receive if !object.is_nonblocking => object.receive_timeout,
+            Timeout::Send if !object.is_nonblocking => object.send_timeout,
             _ => Some(Duration::ZERO),
         })
     })?;
@@ -128,7 +128,7 @@ pub(crate) fn on_descriptor<T>(
 
 pub(crate) fn connect(descriptor: RawFd, peer: SocketAddrV4) -> io::Result<()> {
     with(|kernel| kernel.connect(descriptor, peer))?;
-    match on_descriptor(descriptor, Patience::Send, |kernel| {
+    match on_descriptor(descriptor, Timeout::Send, |kernel| {
         kernel.with_stream(descriptor, |stream| stream.check())
     }) {
         Err(pending) if pending.kind() == io::ErrorKind::WouldBlock => error(libc::EINPROGRESS),
@@ -177,10 +177,12 @@ pub(crate) fn join(thread: ThreadId) {
     }
 }
 
-/// Reports a point of the program, and lets the world end the process there.
+/// Reports a point of the program, and lets the world end the process there if it may want to.
 pub(crate) fn reach(name: &str) {
     with(|kernel| kernel.effects.push(Effect::Reached(name.to_owned())));
-    end_turn();
+    if with(|kernel| kernel.stops_at_points) {
+        end_turn();
+    }
 }
 
 /// Returns whether a read of a file finds its data in the page cache.

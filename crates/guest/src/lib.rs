@@ -11,7 +11,8 @@
 //! | `exports` | the functions of the C library, which convert their arguments |
 //!
 //! Files are real. Only their syncs are simulated, and their changes are reported so that they can be undone.
-#![cfg(all(target_os = "linux", target_env = "gnu"))]
+// `cargo test --lib` builds a test program despite `test = false`, and that must keep the real C library.
+#![cfg(all(target_os = "linux", target_env = "gnu", not(test)))]
 
 mod calls;
 mod exports;

@@ -2,7 +2,7 @@
 #![expect(unsafe_code, reason = "this module shares the kernel without a lock, and calls the real C library")]
 
 use crate::kernel::Kernel;
-use crate::kernel::threads::ThreadId;
+use crate::kernel::wait::ThreadId;
 use kvorum_world::protocol::Next;
 use libc::{c_int, c_long, c_void, pthread_attr_t, pthread_t};
 use std::cell::RefCell;
@@ -200,7 +200,7 @@ extern "C" fn end_thread(round: *mut c_void) {
         return set_round(round.addr() + 1);
     }
     with(|kernel| {
-        kernel.threads.remove(kernel.threads.running_id());
+        kernel.threads.remove_running();
         // SAFETY: the call has no requirements.
         kernel.threads.ending = Some(unsafe { libc::pthread_self() });
     });

@@ -1,13 +1,13 @@
 //! Executes the effects that the replication core produces.
 
 use crate::attachment::Attachment;
-use crate::mutations::ReplicaRule;
 use crate::outbox::NO_TOKEN;
 use crate::outbox::{ControlReport, Done, Outbox, Send};
 use crate::replica::ShardReplica;
 use crate::wire::ShardMessage;
 use bytes::Bytes;
-use kvorum_sync::{After, Effect, Lane, Message, Moment, OpId, Outcome, StoreId, Token};
+use kvorum_catalog::is_mutated;
+use kvorum_sync::{After, Effect, Input, Lane, Message, Moment, OpId, Outcome, StoreId, Token};
 
 impl ShardReplica {
     pub(super) fn execute_effects(
@@ -33,7 +33,7 @@ impl ShardReplica {
             Effect::Deposed => {
                 self.recent.clear();
                 (self.transactions, self.history, out.deposed) = (None, None, true);
-                if !self.config.holds(ReplicaRule::DeposedClientsWait) {
+                if is_mutated!("deposed-leader-answers-early") {
                     let waiting = std::mem::take(&mut self.clients);
                     out.done.extend(waiting.into_values().map(|token| (token, Done::Cancelled)));
                 }
@@ -56,6 +56,8 @@ impl ShardReplica {
             Effect::Lead { epoch } => {
                 self.reset_history();
                 self.reset_transactions(epoch, now);
+                let learners = self.awaited_learners.take();
+                self.again.extend(learners.map(|learners| (Input::Learners(learners), Attachment::Nothing)));
                 out.led = true;
                 out.reports.push(ControlReport::Led { epoch });
             }
@@ -135,7 +137,7 @@ impl ShardReplica {
         let send = Send { to, lane, message: ShardMessage { message, payload, origin: self.group.origin } };
         match after {
             After::Durable(record)
-                if !self.records.is_durable(record) && self.config.holds(ReplicaRule::AnswerAfterDurable) =>
+                if !self.records.is_durable(record) && !is_mutated!("answer-before-durable") =>
             {
                 self.records.hold(record, send);
             }

@@ -5,12 +5,11 @@ use crate::attachment::Attachment;
 use crate::gc_watermarks::GcWatermarks;
 use crate::group::Trees;
 use crate::log_entry::{self, Origin};
-use crate::mutations::ReplicaRule;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use crate::transfer::Work;
 use crate::write_set::{Payload, WriteSet};
-use kvorum_catalog::SpareBatch;
+use kvorum_catalog::{SpareBatch, is_mutated};
 use kvorum_engine::{Batch, Durability as Class};
 use kvorum_sync::{Adoption, Durability, Item, Moment, OpId, Record, RecordId};
 
@@ -124,10 +123,10 @@ impl ShardReplica {
             // target (the ceiling), so nothing there is retracted, whatever uncommitted items this replica
             // held.
             if *op > self.receiver.installed_upto()
-                && self.config.holds(ReplicaRule::RetractValues)
+                && !is_mutated!("retracted-by-name-only")
                 && let Some(mut note) = self.note_of(*op)
             {
-                if !self.config.holds(ReplicaRule::RetractInAllTrees) {
+                if is_mutated!("retraction-omits-a-tree") {
                     note.keys.retain(|(shard, _)| *shard != 1);
                 }
                 note.retract(batch, &self.trees);
@@ -141,7 +140,7 @@ impl ShardReplica {
                     "item {op} of the adopted basis was not staged"
                 )));
             };
-            let payload = match self.config.holds(ReplicaRule::AdoptValues) {
+            let payload = match !is_mutated!("adopted-without-values") {
                 true => payload,
                 false => WriteSet::new().finish(),
             };

@@ -1,11 +1,11 @@
 //! The leader's write path: turns the writes of commands into items, in a batch that the commands share.
 
 use crate::attachment::Attachment;
-use crate::mutations::ReplicaRule;
 use crate::outbox::NO_TOKEN;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use crate::write_set::WriteSet;
+use kvorum_catalog::is_mutated;
 use kvorum_engine::{Batch, Durability, Sequence};
 use kvorum_history::{Stamp, WindowChange};
 use kvorum_sync::{Input, Moment, OpId, Proposal, Refusal, RoleName, ShortList, Token};
@@ -148,7 +148,7 @@ impl ShardReplica {
     /// Returns the group's time when the wall clock reads `wall_ms`, in Unix milliseconds. This time decides
     /// expiry. It decreases only if a clock was wrong.
     pub fn time_ms(&self, wall_ms: u64) -> u64 {
-        if !self.config.holds(ReplicaRule::TimeNeverFalls) {
+        if is_mutated!("time-falls") {
             return wall_ms;
         }
         self.replica.time_at(wall_ms)
@@ -164,8 +164,7 @@ impl ShardReplica {
     /// Returns whether `version`, found in the tree, belongs to an uncommitted log item and may still be
     /// rolled back. A reply that observed such a version must wait for that item to commit.
     pub fn is_pending(&self, version: u64) -> bool {
-        !self.replica.is_committed(OpId::from_version(version))
-            && self.config.holds(ReplicaRule::PendingUntilCommitted)
+        !self.replica.is_committed(OpId::from_version(version)) && !is_mutated!("pending-read-does-not-wait")
     }
 
     /// Returns the op id up to which the tree may lack tombstones, because they were purged before the last

@@ -10,7 +10,6 @@ use crate::hard_state::HardState;
 use crate::hard_state::HardStates;
 use crate::large_items::LargeItems;
 use crate::log_entry::{self, Origin};
-use crate::mutations::ReplicaRule;
 use crate::outbox::Outbox;
 use crate::pause::Pause;
 use crate::pending_records::Records;
@@ -20,7 +19,7 @@ use crate::transfer::BUILD_SEPARATOR;
 use crate::transfer::{OutgoingTransfers, Receiver, clean_up};
 use bytes::Bytes;
 use kvorum_catalog::keys::tree_name;
-use kvorum_catalog::{Error, Result, ShardId};
+use kvorum_catalog::{Error, Result, ShardId, is_mutated};
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Store, Tree, TreeId, TreeSettings};
 use kvorum_sync::{Durable, Effects, Epoch, Input, Moment, OpId, Replica, StoreId};
@@ -72,7 +71,7 @@ impl ShardReplica {
         clean_up(&*parts.fs, parts.store.path(), parts.group.shards)?;
         let origin = parts.group.origin;
         let row = found.unwrap_or_else(|| HardState { trees: trees.ids(), origin, ..HardState::default() });
-        let (durable, tail) = recovered(trees.log(), &row, &parts.config)?;
+        let (durable, tail) = recovered(trees.log(), &row)?;
         let mut effects = Effects::new();
         let ReplicaParts { store, fs, rows, group, me, nonce, config } = parts;
         // Pass `intact = true`: whatever the durability class, the replication state machine is notified that
@@ -118,6 +117,7 @@ impl ShardReplica {
             history: None,
             without_tombstones: gc_floor,
             lazy_since: None,
+            awaited_learners: None,
             halted: None,
             again: VecDeque::new(),
             effects: Effects::new(),
@@ -197,9 +197,9 @@ type Tail = BTreeMap<OpId, Bytes>;
 
 /// Returns the durable state of the replication state machine, and the encoded log entries of the items above
 /// the applied index.
-fn recovered(tree: &Tree, row: &HardState, config: &ReplicaConfig) -> Result<(Durable, Tail)> {
+fn recovered(tree: &Tree, row: &HardState) -> Result<(Durable, Tail)> {
     let (mut durable, mut tail) = (row.durable(), Tail::new());
-    if !config.holds(ReplicaRule::TailFromNotes) {
+    if is_mutated!("tail-forgotten-at-open") {
         return Ok((durable, tail));
     }
     for (version, bytes) in tree.notes(row.applied.op.version() + 1..)? {

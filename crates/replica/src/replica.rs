@@ -21,7 +21,7 @@ use bytes::Bytes;
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Error, Sequence, Store};
 use kvorum_sync::{
-    Effects, Input, Lane, Message, Moment, OpId, Record, RecordId, Refusal, Replica, StoreId, Token,
+    Effects, Input, Lane, Members, Message, Moment, OpId, Record, RecordId, Refusal, Replica, StoreId, Token,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -83,6 +83,8 @@ pub struct ShardReplica {
     /// The time since which a record that needs no sync of its own (an applied index) has been waiting to be
     /// synced with other records.
     pub(super) lazy_since: Option<Moment>,
+    /// The learners that take effect when this replica begins to lead.
+    pub(super) awaited_learners: Option<Members>,
     pub(super) halted: Option<kvorum_engine::Error>,
     pub(super) again: VecDeque<(Input, Attachment)>,
     /// A buffer for the effects that the replication state machine emits, kept to avoid allocation.
@@ -108,6 +110,8 @@ impl ShardReplica {
                 self.feed(now, Input::Nominate { epoch, membership }, Attachment::Nothing, out);
             }
             ReplicaInput::Learners(learners) => {
+                // The list is delivered only once, and may arrive while the election is still running.
+                self.awaited_learners = (!self.leads()).then(|| learners.clone());
                 self.feed(now, Input::Learners(learners), Attachment::Nothing, out);
             }
             ReplicaInput::Peer { store, reachable } => {

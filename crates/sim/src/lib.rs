@@ -1,4 +1,4 @@
-//! Seeded simulation of replica groups and clusters, and checkers for their histories. For development only.
+//! Seeded simulation of replica groups, and checkers for their histories. For development only.
 //!
 //! A seed determines a run. It yields a [`plan::Plan`] of the members, network, disks, faults and operations.
 //! The plan is executed in virtual time with the real `kvorum-sync` core on every node, while a ledger
@@ -8,7 +8,6 @@
 #![forbid(unsafe_code)]
 
 mod client;
-pub mod cluster;
 mod control;
 pub mod dice;
 mod disk;

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use kvorum_sim::cluster;
 use kvorum_sim::plan::Plan;
 use kvorum_sim::run::{Outcome, run};
 use kvorum_sim::shrink::{kind, shrink};
@@ -30,11 +29,8 @@ struct Arguments {
     /// The last seed of the search.
     #[arg(long, conflicts_with = "seed")]
     upto: Option<u64>,
-    /// Simulate whole replicas on the real storage engine, instead of only the replication core.
-    #[arg(long)]
-    cluster: bool,
     /// Run clients that use a list as a queue.
-    #[arg(long, conflicts_with = "cluster")]
+    #[arg(long)]
     queues: bool,
     /// With --seed: print everything that happened.
     #[arg(long)]
@@ -46,19 +42,11 @@ struct Arguments {
 
 impl Arguments {
     fn plan(&self, seed: u64) -> Plan {
-        match (self.cluster, self.queues) {
-            (true, _) => cluster::plan_of(seed),
-            (false, true) => Plan::queues(seed),
-            (false, false) => Plan::of(seed),
-        }
-    }
-
-    fn run_plan(&self, plan: &Plan, keep_lines: bool) -> Outcome {
-        if self.cluster { cluster::run_plan(plan, keep_lines) } else { run(plan, keep_lines) }
+        if self.queues { Plan::queues(seed) } else { Plan::of(seed) }
     }
 
     fn run(&self, seed: u64, keep_lines: bool) -> Outcome {
-        self.run_plan(&self.plan(seed), keep_lines)
+        run(&self.plan(seed), keep_lines)
     }
 }
 
@@ -181,9 +169,9 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
 fn explain(seed: u64, arguments: &Arguments) {
     eprintln!("shrinking seed {seed} …");
     let small = shrink(&arguments.plan(seed), arguments.shrink, |plan| {
-        arguments.run_plan(plan, false).failure.map(|failure| kind(&failure).to_string())
+        run(plan, false).failure.map(|failure| kind(&failure).to_string())
     });
-    let outcome = arguments.run_plan(&small, true);
+    let outcome = run(&small, true);
     let tail = outcome.lines.len().saturating_sub(400);
     for line in outcome.lines.iter().skip(tail) {
         println!("{line}");
@@ -196,9 +184,8 @@ fn explain(seed: u64, arguments: &Arguments) {
     }
     println!("reduced plan: {:?}", Plan { faults: Vec::new(), deeds: Vec::new(), ..small });
     println!("shrunk from {}", summary(seed, &outcome));
-    let whole = if arguments.cluster { "--cluster " } else { "" };
     let queues = if arguments.queues { "--queues " } else { "" };
-    println!("replay: cargo run --profile sim -p kvorum-sim -- {whole}{queues}--seed {seed}");
+    println!("replay: cargo run --profile sim -p kvorum-sim -- {queues}--seed {seed}");
 }
 
 #[expect(clippy::disallowed_methods, reason = "the search is limited by real time, which no run can observe")]

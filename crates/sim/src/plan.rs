@@ -183,11 +183,6 @@ pub struct Plan {
     pub skew: bool,
     /// Whether history is garbage-collected during the run.
     pub collect: bool,
-    /// Whether values are stored like large collections, whose elements are removed by range deletions (purge
-    /// markers). Used only in the simulation of whole replicas.
-    pub purges: bool,
-    /// The number of shards in the replica group. Used only in the simulation of whole replicas.
-    pub shards: u16,
     /// Whether the limits on log items in flight and retained, and on transfer pieces in flight, are so small
     /// that the run reaches them.
     pub tight: bool,
@@ -230,8 +225,6 @@ impl Plan {
             late: 0.03 * dice.range(0, 4) as f64,
             skew: dice.chance(0.5),
             collect: dice.chance(0.5),
-            purges: true,
-            shards: 1,
             tight: dice.chance(0.4),
             heal_at,
             faults: Vec::new(),

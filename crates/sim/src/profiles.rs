@@ -20,8 +20,6 @@ impl Plan {
             late: 0.0,
             skew: false,
             collect: false,
-            purges: true,
-            shards: 1,
             tight: false,
             heal_at,
             faults: Vec::new(),

@@ -3,15 +3,17 @@
 use crate::dice::Dice;
 use crate::expectations::Expectations;
 use crate::node::{HTTP_PORT, Node, RESP_PORT, Role};
-use crate::plan::Plan;
 use crate::programs::Programs;
 use crate::report::Report;
+use crate::setup::Setup;
 use fastrand::Rng;
+use futures::future::{Either, OptionFuture, select};
 use futures::{FutureExt, StreamExt};
 use kvorum_world::{Exit, Machine, Notice, Process, World};
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::Ipv4Addr;
+use std::pin::pin;
 use std::time::Duration;
 
 /// The time within which the cluster must recover once the faults allow it, and within which operations must end.
@@ -36,7 +38,7 @@ pub(crate) struct Backup {
 
 pub(crate) struct Cluster {
     pub(crate) world: World,
-    pub(crate) plan: Plan,
+    pub(crate) setup: Setup,
     pub(crate) report: Report,
     pub(crate) expectations: Expectations,
     programs: Programs,
@@ -52,8 +54,13 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(world: &World, plan: Plan, programs: Programs, report: Report) -> io::Result<Cluster> {
-        let machines = plan.setup.nodes + SPARE_NODES + BACKUPS_MAX;
+    pub(crate) fn new(
+        world: &World,
+        setup: Setup,
+        programs: Programs,
+        report: Report,
+    ) -> io::Result<Cluster> {
+        let machines = setup.nodes + SPARE_NODES + BACKUPS_MAX;
         Ok(Cluster {
             world: world.clone(),
             report,
@@ -62,9 +69,9 @@ impl Cluster {
             nodes: (1..=machines).map(|number| Node::new(world, number)).collect::<io::Result<_>>()?,
             operator: Machine::new(world, "operator", Ipv4Addr::new(10, 0, 0, 100))?,
             backups: RefCell::default(),
-            is_upgrading: Cell::new(plan.setup.is_upgrading),
+            is_upgrading: Cell::new(setup.is_upgrading),
             wanted_groups: Cell::default(),
-            plan,
+            setup,
         })
     }
 
@@ -114,7 +121,7 @@ impl Cluster {
         if node.role.get() == Role::Spare {
             return;
         }
-        let setup = &self.plan.setup;
+        let setup = &self.setup;
         let mut line = format!(
             "serve --data {} --resp {} --http {} --protected-mode no --log-format json",
             node.data_flag(),
@@ -135,24 +142,36 @@ impl Cluster {
         node.process.replace(Some(process));
     }
 
-    /// Starts a subcommand, on the operator's machine unless another is given.
-    pub(crate) fn spawn(&self, machine: Option<&Machine>, line: &str) -> Process {
-        self.report.note(&format!("kvorum {line}"));
-        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        machine
-            .unwrap_or(&self.operator)
-            .start(&self.programs.kvorum, &words)
-            .expect("the program can be started")
+    /// Runs a subcommand against a node, and fails with its last line unless it succeeds.
+    pub(crate) async fn operate(&self, through: &Node, line: &str) -> Result<(), String> {
+        let node_process = through.process.borrow().clone();
+        let line = format!("{line} --http {}", through.address(HTTP_PORT));
+        // A machine without power does not close its connections, so the operator interrupts the command.
+        let interruption = async {
+            OptionFuture::from(node_process.as_ref().map(Process::exit)).await;
+            self.world.sleep(Duration::from_secs(1)).await;
+        };
+        self.run(&self.operator, &line, interruption).await
     }
 
-    /// Runs a subcommand, and fails with its last line unless it succeeds.
-    pub(crate) async fn operate(&self, machine: Option<&Machine>, line: &str) -> Result<(), String> {
+    /// Runs a subcommand unless it is interrupted, and fails with its last line unless it succeeds.
+    pub(crate) async fn run(
+        &self,
+        machine: &Machine,
+        line: &str,
+        interruption: impl Future<Output = ()>,
+    ) -> Result<(), String> {
+        self.report.note(&format!("kvorum {line}"));
         let mut notices = self.world.notices();
-        let process = self.spawn(machine, line);
-        let exit = self.world.timeout(BOUND, process.exit()).await;
-        let address = machine.unwrap_or(&self.operator).address();
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let process = machine.start(&self.programs.kvorum, &words).expect("the program can be started");
+        let exit = self.world.timeout(BOUND, process.exit());
+        let Either::Left((exit, _)) = select(pin!(exit), pin!(interruption)).await else {
+            process.kill();
+            return Err("the command was interrupted".to_owned());
+        };
         let lines = std::iter::from_fn(|| notices.next().now_or_never()?).filter_map(|notice| match notice {
-            (from, Notice::Line(line)) if from == address => Some(line),
+            (from, Notice::Line(line)) if from == machine.address() => Some(line),
             _ => None,
         });
         match exit {

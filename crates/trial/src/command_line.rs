@@ -43,7 +43,7 @@ struct Arguments {
     /// Run this build of kvorum
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// List the workloads, the faults and the bugs that can be planted
+    /// List the workloads, the faults and the bugs that can be switched on
     #[arg(long)]
     list: bool,
     #[command(flatten)]
@@ -75,9 +75,9 @@ fn execute(arguments: &Arguments) -> io::Result<bool> {
     if arguments.list {
         return list(&programs).map(|()| true);
     }
-    if !arguments.choices.plant.is_empty() {
-        let bugs = programs.bugs()?;
-        if let Some(unknown) = arguments.choices.plant.iter().find(|name| !bugs.contains(*name)) {
+    if !arguments.choices.mutations.is_empty() {
+        let bugs = programs.mutations()?;
+        if let Some(unknown) = arguments.choices.mutations.iter().find(|name| !bugs.contains(*name)) {
             return Err(io::Error::other(format!("this build has no bug {unknown}; see --list")));
         }
     }
@@ -96,8 +96,8 @@ fn list(programs: &Programs) -> io::Result<()> {
         writeln!(out, "{title}:")?;
         entries.iter().try_for_each(|(name, description)| writeln!(out, "  {name:20}{description}"))?;
     }
-    writeln!(out, "bugs:")?;
-    programs.bugs()?.iter().try_for_each(|name| writeln!(out, "  {name}"))
+    writeln!(out, "mutations:")?;
+    programs.mutations()?.iter().try_for_each(|name| writeln!(out, "  {name}"))
 }
 
 fn replay(arguments: &Arguments, programs: &Programs, seed: u64) -> io::Result<bool> {

@@ -20,6 +20,8 @@ pub(crate) struct Expectations {
     calm_since: Cell<Option<Duration>>,
     /// The same, except that one node may have been killed.
     decisive_since: Cell<Option<Duration>>,
+    /// The last time at which the cluster was found whole.
+    whole_at: Cell<Duration>,
     /// The last time at which a clock was wrong.
     pub(crate) wrong_clock_until: Cell<Duration>,
     /// The events that the faults so far explain when they are logged as errors.
@@ -49,6 +51,7 @@ impl Expectations {
             periods: RefCell::default(),
             calm_since: Cell::default(),
             decisive_since: Cell::default(),
+            whole_at: Cell::default(),
             wrong_clock_until: Cell::default(),
             explained_errors: RefCell::default(),
         }
@@ -77,10 +80,16 @@ impl Expectations {
 
     /// Records that the cluster has been seen whole from `time` until now.
     pub(crate) fn note_whole(&self, time: Duration) {
+        self.whole_at.set(self.world.now());
         if self.calm_since.get().is_none() && self.impaired_since(time).is_empty() {
             self.calm_since.set(Some(self.world.now()));
             self.decisive_since.set(Some(self.world.now()));
         }
+    }
+
+    /// Returns whether the cluster has been found whole at this very moment.
+    pub(crate) fn is_whole_now(&self) -> bool {
+        self.whole_at.get() == self.world.now()
     }
 
     /// Returns whether a request that began at `start` must have succeeded.

@@ -8,14 +8,17 @@
 mod checks;
 mod clients;
 mod cluster;
+mod concurrency;
 mod dice;
 mod expectations;
 mod faults;
 mod node;
 mod plan;
 mod programs;
+mod progress;
 mod report;
 mod search;
+mod setup;
 mod shrink;
 mod trial;
 mod workloads;

@@ -2,10 +2,9 @@
 
 use crate::dice::{Dice, rng_for};
 use crate::faults::{FAULTS, Fault, Kind};
+use crate::setup::{Setup, draw_setup};
 use crate::workloads::{WORKLOADS, WorkloadEntry};
 use fastrand::Rng;
-use kvorum_world::NetworkSettings;
-use kvorum_world::protocol::{Conditions, Scheduling};
 use std::fmt;
 use std::time::Duration;
 
@@ -26,24 +25,10 @@ pub struct Choices {
     pub variation: u64,
     /// Switch on these bugs, to see whether the simulation finds them
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
-    pub plant: Vec<String>,
+    pub mutations: Vec<String>,
     /// Add every request and reply to the trace
     #[arg(long)]
     pub requests: bool,
-}
-
-/// The settings of the cluster.
-#[derive(Debug, Clone)]
-pub(crate) struct Setup {
-    pub(crate) nodes: usize,
-    /// Whether the first node starts alone and the others join it. Otherwise all know each other from the start.
-    pub(crate) grows: bool,
-    pub(crate) has_zones: bool,
-    /// Whether the cluster begins with an upgrade that is not finalized.
-    pub(crate) is_upgrading: bool,
-    /// The number of replica groups of database 0, or `auto`.
-    pub(crate) groups: &'static str,
-    pub(crate) flags: Vec<&'static str>,
 }
 
 /// One fault of a plan.
@@ -69,9 +54,6 @@ pub struct Plan {
     pub(crate) seed: u64,
     pub(crate) choices: Choices,
     pub(crate) setup: Setup,
-    pub(crate) network: NetworkSettings,
-    pub(crate) scheduling: Scheduling,
-    pub(crate) conditions: Conditions,
     pub(crate) workloads: Vec<&'static WorkloadEntry>,
     pub(crate) rounds: Vec<Round>,
     /// A fault that may lose acknowledged writes, and therefore follows the final checks of the workloads.
@@ -120,7 +102,7 @@ impl Plan {
             // With few kinds in each run, each of them gets the chance to matter.
             None => FAULTS.iter().filter(|_| rng.chance(0.4)).collect(),
         };
-        let mut setup = draw_setup(&mut rng_for(seed, "setup"));
+        let mut setup = draw_setup(seed);
         setup.is_upgrading &= faults.iter().any(|fault| fault.name == "upgrade");
         let mut rounds = draw_rounds(&mut rng, &faults);
         let is_only_choice = rounds.is_empty();
@@ -133,18 +115,7 @@ impl Plan {
             rounds.retain(|round| !round.injections.is_empty());
             finale.take_if(|finale| !keep.contains(&finale.number));
         }
-        let (network, scheduling, conditions) = draw_hardware(&mut rng_for(seed, "hardware"));
-        Ok(Plan {
-            seed,
-            choices: choices.clone(),
-            setup,
-            network,
-            scheduling,
-            conditions,
-            workloads,
-            rounds,
-            finale,
-        })
+        Ok(Plan { seed, choices: choices.clone(), setup, workloads, rounds, finale })
     }
 
     pub(crate) fn injections(&self) -> impl Iterator<Item = &Injection> {
@@ -153,16 +124,16 @@ impl Plan {
 
     /// Returns the arguments that reproduce this plan.
     pub fn arguments(&self) -> String {
-        let Choices { workloads, faults, keep, variation, plant, .. } = &self.choices;
+        let Choices { workloads, faults, keep, variation, mutations, .. } = &self.choices;
         let keep = keep.as_ref().map(|keep| keep.iter().map(usize::to_string).collect::<Vec<_>>());
         let variation = (*variation > 0).then(|| vec![variation.to_string()]);
-        let plant = Some(plant.clone()).filter(|plant| !plant.is_empty());
+        let mutations = Some(mutations.clone()).filter(|mutations| !mutations.is_empty());
         let lists = [
             ("workloads", workloads),
             ("faults", faults),
             ("keep", &keep),
             ("variation", &variation),
-            ("plant", &plant),
+            ("mutations", &mutations),
         ];
         let flags =
             lists.iter().filter_map(|(flag, list)| Some(format!(" --{flag} {}", list.as_ref()?.join(","))));
@@ -172,7 +143,7 @@ impl Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "{:?}\n{:?}\n{:?}\n{:?}", self.setup, self.network, self.scheduling, self.conditions)?;
+        writeln!(out, "{:?}", self.setup)?;
         let workloads: Vec<_> = self.workloads.iter().map(|workload| workload.name).collect();
         let describe = |injection: &Injection| format!("{} {}", injection.number, injection.fault.name);
         let rounds =
@@ -182,57 +153,8 @@ impl fmt::Display for Plan {
     }
 }
 
-fn draw_setup(rng: &mut Rng) -> Setup {
-    let groups = rng.pick(&["1", "1", "2", "2", "3", "4", "8", "auto"]);
-    let mut flags =
-        vec!["--memory", rng.pick(&["64MiB", "256MiB"]), "--threads", rng.pick(&["1", "1", "2", "0"])];
-    flags.extend([
-        "--database-shards",
-        rng.pick(&["8", "16"]),
-        "--durability",
-        rng.pick(&["synced", "written"]),
-    ]);
-    let switches = [
-        (0.7, &["--stress"][..]),
-        (0.5, &["--cluster-secret", "the secret of a simulated cluster"]),
-        (if groups == "auto" { 0.8 } else { 0.0 }, &["--eager-planner"]),
-    ];
-    flags.extend(
-        switches.into_iter().filter(|(probability, _)| rng.chance(*probability)).flat_map(|(_, words)| words),
-    );
-    Setup {
-        nodes: rng.pick(&[3, 3, 3, 3, 4, 5]),
-        grows: rng.chance(0.35),
-        has_zones: rng.chance(0.2),
-        is_upgrading: rng.chance(0.5),
-        groups,
-        flags,
-    }
-}
-
-fn draw_hardware(rng: &mut Rng) -> (NetworkSettings, Scheduling, Conditions) {
-    let network = NetworkSettings {
-        latency: Duration::from_micros(rng.pick(&[40, 200, 200, 1_000, 4_000])),
-        loss: rng.pick(&[0.0, 0.0, 0.0003]),
-        fragmentation: rng.pick(&[0.0, 0.02]),
-        window_bytes: rng.pick(&[32 << 10, 256 << 10, 4 << 20]),
-    };
-    let scheduling = Scheduling {
-        cores: rng.pick(&[1, 2, 3]),
-        preemption: rng.pick(&[0.0, 0.01, 0.1]),
-        stall: rng.pick(&[0.0, 0.0002, 0.002]),
-        stall_max: Duration::from_millis(rng.pick(&[2, 30])),
-    };
-    let conditions = Conditions {
-        sync_time: Duration::from_micros(rng.pick(&[60, 500, 500, 3_000, 8_000])),
-        cache_miss: rng.pick(&[0.0, 0.1, 0.7]),
-        ..Conditions::default()
-    };
-    (network, scheduling, conditions)
-}
-
 fn draw_workloads(rng: &mut Rng) -> Vec<&'static WorkloadEntry> {
-    let count = rng.usize(2..=4);
+    let count = rng.usize(2..=3);
     let mut chosen = rng.sample(&Vec::from_iter(WORKLOADS), count);
     if chosen[0].is_solitary {
         chosen.truncate(1);
@@ -248,7 +170,7 @@ fn draw_rounds(rng: &mut Rng, faults: &[&'static Fault]) -> Vec<Round> {
     let first_choices = of_kinds(&[Kind::Transient, Kind::Operation, Kind::Structural, Kind::Exclusive]);
     let overlapping = of_kinds(&[Kind::Transient, Kind::Operation]);
     let mut number = 0;
-    let count = if first_choices.is_empty() { 0 } else { rng.usize(3..=6) };
+    let count = if first_choices.is_empty() { 0 } else { rng.usize(3..=5) };
     let round = |_| {
         let first = rng.pick(&first_choices);
         let is_alone = first.kind == Kind::Exclusive || rng.chance(0.2);
@@ -257,7 +179,7 @@ fn draw_rounds(rng: &mut Rng, faults: &[&'static Fault]) -> Vec<Round> {
         // No fault occurs twice in a round, because the end of one would also end the other.
         chosen.extend(rng.sample(&overlapping, others).into_iter().filter(|other| other.name != first.name));
         let mut injections: Vec<_> = (chosen.into_iter().enumerate())
-            .map(|(index, fault)| (fault, if index == 0 { Duration::ZERO } else { rng.seconds(0.0, 2.0) }))
+            .map(|(index, fault)| (fault, if index == 0 { Duration::ZERO } else { rng.seconds(0.0, 1.5) }))
             .collect();
         let operation =
             injections.iter().find(|(fault, _)| matches!(fault.kind, Kind::Operation | Kind::Structural));

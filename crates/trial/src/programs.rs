@@ -1,6 +1,6 @@
 //! Finds the built files that a simulation runs.
 
-use kvorum_world::protocol::{PLANTED, REACHED};
+use kvorum_world::protocol::{MUTATIONS, REACHED};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,9 +41,9 @@ impl Programs {
         self.names_in(REACHED)
     }
 
-    /// Returns the names of the bugs that can be planted. Only builds with debug assertions have any.
-    pub fn bugs(&self) -> io::Result<BTreeSet<String>> {
-        self.names_in(PLANTED)
+    /// Returns the names of the bugs that can be switched on. Only builds with debug assertions have any.
+    pub fn mutations(&self) -> io::Result<BTreeSet<String>> {
+        self.names_in(MUTATIONS)
     }
 
     fn names_in(&self, directory: &str) -> io::Result<BTreeSet<String>> {

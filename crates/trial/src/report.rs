@@ -27,6 +27,8 @@ impl fmt::Display for Violation {
 
 pub(crate) struct Report {
     world: World,
+    /// Whether the trace is to show every request and reply.
+    pub(crate) has_requests: bool,
     /// Ends the run.
     first_violation: RefCell<Option<oneshot::Sender<Violation>>>,
     /// The points, log events and faults that have occurred.
@@ -43,9 +45,14 @@ pub(crate) fn brief(value: &impl fmt::Debug) -> String {
 }
 
 impl Report {
-    pub(crate) fn new(world: &World, first_violation: oneshot::Sender<Violation>) -> Report {
+    pub(crate) fn new(
+        world: &World,
+        first_violation: oneshot::Sender<Violation>,
+        has_requests: bool,
+    ) -> Report {
         Report {
             world: world.clone(),
+            has_requests,
             first_violation: RefCell::new(Some(first_violation)),
             reached: RefCell::default(),
         }

@@ -1,19 +1,18 @@
 //! The course of one run.
 
 use crate::checks::{health, liveness, logs};
-use crate::clients::Client;
+use crate::clients::{Client, words};
 use crate::cluster::{BOUND, Cluster};
+use crate::concurrency::all;
 use crate::dice::{Dice, rng_for};
 use crate::faults::{self, backups};
-use crate::node::Role;
+use crate::node::{Node, Role};
 use crate::plan::{Injection, Plan};
 use crate::programs::Programs;
+use crate::progress::{Phase, Progress};
 use crate::report::{Report, Violation};
-use crate::workloads::{Phase, Progress};
-use crate::{clients::words, node::Node};
 use futures::channel::oneshot;
 use futures::future::{Either, join, join3, select};
-use futures::stream::{FuturesUnordered, StreamExt};
 use kvorum_world::{Settings, Trace, World};
 use std::collections::BTreeSet;
 use std::io;
@@ -41,16 +40,17 @@ pub fn run(plan: &Plan, programs: &Programs, directory: &Path) -> io::Result<Out
         seed: rng_for(plan.seed, &format!("timing {}", plan.choices.variation)).u64(..),
         directory: directory.to_owned(),
         guest: programs.guest.clone(),
-        network: plan.network,
-        scheduling: plan.scheduling,
-        conditions: plan.conditions.clone(),
-        planted: plan.choices.plant.clone(),
+        network: plan.setup.hardware.network,
+        scheduling: plan.setup.hardware.scheduling,
+        conditions: plan.setup.hardware.conditions.clone(),
+        mutations: plan.choices.mutations.clone(),
     };
     let (outcome, trace) = World::run(settings, async |world| {
         let (sender, first_violation) = oneshot::channel();
-        let cluster = Cluster::new(&world, plan.clone(), programs.clone(), Report::new(&world, sender))?;
+        let report = Report::new(&world, sender, plan.choices.requests);
+        let cluster = Cluster::new(&world, plan.setup.clone(), programs.clone(), report)?;
         let observers = join(logs::watch(&cluster), cluster.supervise());
-        let course = select(Box::pin(observers), Box::pin(exercise(&cluster)));
+        let course = select(Box::pin(observers), Box::pin(exercise(&cluster, plan)));
         let violation = match select(first_violation, course).await {
             Either::Left((violation, _)) => violation.ok(),
             Either::Right((_, mut late)) => late.try_recv().ok().flatten(),
@@ -61,30 +61,25 @@ pub fn run(plan: &Plan, programs: &Programs, directory: &Path) -> io::Result<Out
     Ok(Outcome { violation, trace, duration, reached })
 }
 
-/// Runs futures concurrently until all have completed.
-pub(crate) async fn all(futures: impl IntoIterator<Item = impl Future<Output = ()>>) {
-    FuturesUnordered::from_iter(futures).collect().await
-}
-
-async fn exercise(cluster: &Cluster) {
+async fn exercise(cluster: &Cluster, plan: &Plan) {
     let founder = found(cluster).await;
-    let progress = Progress::new(&cluster.plan.workloads);
+    let progress = Progress::new(plan.workloads.iter().map(|workload| workload.name));
     let workloads =
-        all(cluster.plan.workloads.iter().map(|workload| (workload.run)(cluster, workload.name, &progress)));
+        all(plan.workloads.iter().map(|workload| (workload.run)(cluster, workload.name, &progress)));
     let probes = async {
         progress.await_phase(cluster, Phase::Running).await;
         select(Box::pin(liveness::probe(cluster)), Box::pin(progress.await_phase(cluster, Phase::Stopping)))
             .await;
     };
-    join3(workloads, probes, direct(cluster, founder, &progress)).await;
-    if let Some(finale) = &cluster.plan.finale {
+    join3(workloads, probes, direct(cluster, plan, founder, &progress)).await;
+    if let Some(finale) = &plan.finale {
         inject(cluster, finale).await;
     }
 }
 
 /// Starts the first nodes. Returns the founder if the others are still to join it.
 async fn found(cluster: &Cluster) -> Option<&Node> {
-    let setup = &cluster.plan.setup;
+    let setup = &cluster.setup;
     let nodes: Vec<_> =
         (0..if setup.grows { 1 } else { setup.nodes }).map(|_| cluster.take_spare(Role::Member)).collect();
     for node in &nodes {
@@ -108,24 +103,25 @@ async fn found(cluster: &Cluster) -> Option<&Node> {
 }
 
 /// Leads the workloads through their phases, and injects the faults meanwhile.
-async fn direct(cluster: &Cluster, founder: Option<&Node>, progress: &Progress) {
+async fn direct(cluster: &Cluster, plan: &Plan, founder: Option<&Node>, progress: &Progress) {
     progress.enter(cluster, Phase::Running).await;
     if let Some(founder) = founder {
         faults::membership::grow(cluster, founder).await;
     }
-    let mut rng = rng_for(cluster.plan.seed, "pauses");
-    for round in &cluster.plan.rounds {
-        cluster.world.sleep(rng.seconds(0.2, 2.0)).await;
+    let mut rng = rng_for(cluster.setup.seed, "pauses");
+    for round in &plan.rounds {
         if round.needs_whole {
-            health::await_whole(cluster).await;
+            ensure_whole(cluster).await;
             // Only the requests that begin from now on are held to the stricter rules of a whole cluster.
             cluster.world.sleep(Duration::from_millis(300)).await;
+        } else {
+            cluster.world.sleep(rng.seconds(0.0, 1.0)).await;
         }
         all(round.injections.iter().map(|injection| inject(cluster, injection))).await;
     }
     cluster.report.note("the faults have ended");
-    health::await_whole(cluster).await;
-    cluster.world.sleep(Duration::from_secs(1)).await;
+    ensure_whole(cluster).await;
+    cluster.world.sleep(Duration::from_millis(300)).await;
     progress.enter(cluster, Phase::Stopping).await;
     progress.enter(cluster, Phase::Stopped).await;
     health::await_clean(cluster).await;
@@ -134,12 +130,23 @@ async fn direct(cluster: &Cluster, founder: Option<&Node>, progress: &Progress) 
     progress.enter(cluster, Phase::Done).await;
 }
 
+/// Waits until the cluster is whole, unless the last fault has just done so.
+async fn ensure_whole(cluster: &Cluster) {
+    if cluster.expectations.is_whole_now() {
+        // That fault has counted its node as impaired up to this moment.
+        cluster.world.sleep(Duration::from_micros(1)).await;
+        cluster.expectations.note_whole(cluster.world.now());
+    } else {
+        health::await_whole(cluster).await;
+    }
+}
+
 async fn inject(cluster: &Cluster, injection: &Injection) {
     let Injection { number, fault, delay } = *injection;
     cluster.world.sleep(delay).await;
     cluster.report.reach(&format!("fault {}", fault.name));
     cluster.report.note(&format!("fault {number} ({}) begins", fault.name));
     cluster.expectations.explained_errors.borrow_mut().extend(fault.errors.iter().copied().flatten());
-    (fault.inject)(cluster, rng_for(cluster.plan.seed, &format!("fault {number}"))).await;
+    (fault.inject)(cluster, rng_for(cluster.setup.seed, &format!("fault {number}"))).await;
     cluster.report.note(&format!("fault {number} ({}) has ended", fault.name));
 }

@@ -2,9 +2,10 @@
 
 use crate::child::Child;
 use crate::journal::{Journal, Survival};
-use crate::process::{Exit, Process, ProcessState};
+use crate::process::Process;
+use crate::process_state::{Exit, ProcessState};
 use crate::protocol::{Conditions, Input, Launch};
-use crate::state::State;
+use crate::state::{MachineState, State};
 use crate::world::World;
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -20,16 +21,6 @@ const DISK_BYTES: u64 = 100 << 30;
 const UPTIME: Duration = Duration::from_hours(5);
 /// The time that a machine has counted when it starts its first process after a power loss.
 const BOOT_TIME: Duration = Duration::from_secs(3);
-
-pub(crate) struct MachineState {
-    pub(crate) journal: Journal,
-    pub(crate) free_bytes: u64,
-    /// The end of the last turn on this machine. A new process must not see an earlier time.
-    pub(crate) busy_until: Duration,
-    conditions: Conditions,
-    boot_id: u64,
-    monotonic_origin_nanos: i64,
-}
 
 /// A handle to a machine.
 #[derive(Clone)]
@@ -76,7 +67,7 @@ impl Machine {
             monotonic_origin_nanos: machine.monotonic_origin_nanos,
             scheduling: state.settings.scheduling,
             window_bytes: state.settings.network.window_bytes,
-            planted: state.settings.planted.clone(),
+            mutations: state.settings.mutations.clone(),
         };
         let mut command = Command::new(program);
         command.args(arguments);
@@ -145,15 +136,15 @@ impl Machine {
         machine.monotonic_origin_nanos = BOOT_TIME.as_nanos() as i64 - now.as_nanos() as i64;
     }
 
-    /// Holds back the packets from this machine to another, until as many calls of [`Machine::mend`].
+    /// Holds back the packets from this machine to another, until as many calls of [`Machine::repair`].
     pub fn cut(&self, to: &Machine) {
         self.world.state().network.cut(self.address, to.address);
     }
 
     /// Undoes one call of [`Machine::cut`].
-    pub fn mend(&self, to: &Machine) {
+    pub fn repair(&self, to: &Machine) {
         let state = &mut *self.world.state();
-        state.network.mend(self.address, to.address, &mut state.timeline);
+        state.network.repair(self.address, to.address, &mut state.timeline);
     }
 
     /// Resets all connections between this machine and another.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-/// The longest wait for a retransmission after a link has been mended.
+/// The longest wait for a retransmission after a link has been repaired.
 const RETRANSMISSION_MAX: Duration = Duration::from_secs(2);
 /// Linux's shortest retransmission timeout.
 const LOSS_DELAY: Duration = Duration::from_millis(200);
@@ -219,7 +219,7 @@ impl Network {
         *self.cuts.entry((from, to)).or_default() += 1;
     }
 
-    pub(crate) fn mend(&mut self, from: Ipv4Addr, to: Ipv4Addr, timeline: &mut Timeline) {
+    pub(crate) fn repair(&mut self, from: Ipv4Addr, to: Ipv4Addr, timeline: &mut Timeline) {
         self.cuts.entry((from, to)).and_modify(|count| *count -= 1);
         self.cuts.retain(|_, count| *count > 0);
         self.retransmit(timeline);

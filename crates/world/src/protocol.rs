@@ -21,11 +21,13 @@ pub const DELETED_FILES: &str = "deleted";
 pub const SIMULATION: &str = "/proc/simulation";
 
 /// A process reports that it has reached a point of its code by looking up a name in this directory. Here and in
-/// [`PLANTED`], a name may end with a semicolon.
+/// [`MUTATIONS`], a name may end with a semicolon.
 pub const REACHED: &str = "/proc/simulation/reached/";
 
-/// This directory contains the names in [`Launch::planted`].
-pub const PLANTED: &str = "/proc/simulation/planted/";
+/// This directory contains the names in [`Launch::mutations`].
+pub const MUTATIONS: &str = "/proc/simulation/mutations/";
+
+const TYPICAL_FRAME_BYTES: usize = 1_000;
 
 /// Identifies a TCP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,7 +56,7 @@ pub struct Launch {
     /// The bytes that a connection buffers in each direction.
     pub window_bytes: usize,
     /// The bugs that the program is to switch on.
-    pub planted: Vec<String>,
+    pub mutations: Vec<String>,
 }
 
 /// How the threads of a process are scheduled.
@@ -90,6 +92,8 @@ pub struct Conditions {
 pub struct Turn {
     /// The present time.
     pub now: Duration,
+    /// Whether the turn ends as soon as the process reaches a point; see [`REACHED`].
+    pub stops_at_points: bool,
     /// What has happened since the last turn.
     pub inputs: Vec<Input>,
 }
@@ -220,7 +224,9 @@ pub enum Synced {
 
 /// Writes one message with a single system call.
 pub fn send(mut channel: impl Write, message: &impl Serialize) -> io::Result<()> {
-    let mut frame = postcard::to_extend(message, vec![0; 4]).map_err(io::Error::other)?;
+    let mut frame = Vec::with_capacity(TYPICAL_FRAME_BYTES);
+    frame.extend([0; 4]);
+    let mut frame = postcard::to_extend(message, frame).map_err(io::Error::other)?;
     let length = u32::try_from(frame.len() - 4).map_err(io::Error::other)?;
     frame[..4].copy_from_slice(&length.to_le_bytes());
     channel.write_all(&frame)

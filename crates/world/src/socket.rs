@@ -2,30 +2,16 @@
 
 use crate::network::Network;
 use crate::protocol::ConnectionId;
+use crate::state::SocketState;
 use crate::stream::{Packet, Stream};
 use crate::world::World;
 use std::future::poll_fn;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::task::{Poll, Waker};
+use std::task::Poll;
 
 /// The address from which the world's clients connect. No fault cuts its links.
 const CLIENTS: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 1);
-const READ_BYTES: usize = 16 << 10;
-
-pub(crate) struct SocketState {
-    stream: Stream,
-    waker: Option<Waker>,
-}
-
-impl SocketState {
-    pub(crate) fn receive(&mut self, packet: Packet) {
-        self.stream.receive(packet);
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
-    }
-}
 
 /// A connection to a process. Dropping it closes it.
 pub struct Socket {
@@ -62,8 +48,9 @@ impl Socket {
     /// Appends received bytes to `buffer`, and returns their number, which is 0 at the end of the stream.
     pub async fn read(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         self.when_ready(|stream| {
-            let mut piece = [0; READ_BYTES];
-            stream.read(&mut piece).inspect(|&count| buffer.extend(&piece[..count]))
+            let start = buffer.len();
+            buffer.resize(start + stream.received_bytes(), 0);
+            stream.read(&mut buffer[start..])
         })
         .await
     }

@@ -1,11 +1,10 @@
 //! The state of a world, and what each event does to it.
 
-use crate::machine::MachineState;
+use crate::journal::Journal;
 use crate::network::{Delivery, Network, NetworkSettings};
-use crate::process::{Exit, ProcessState};
+use crate::process_state::{Exit, ProcessState};
 use crate::protocol::{Conditions, ConnectionId, Effect, Input, Next, Scheduling, Turn};
-use crate::socket::SocketState;
-use crate::stream::Packet;
+use crate::stream::{Packet, Stream};
 use crate::timeline::{Event, Timeline};
 use crate::trace::Trace;
 use fastrand::Rng;
@@ -13,6 +12,7 @@ use futures::channel::mpsc::UnboundedSender;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
+use std::task::Waker;
 use std::time::Duration;
 
 /// The properties of a world.
@@ -31,10 +31,10 @@ pub struct Settings {
     /// The conditions with which each machine begins.
     pub conditions: Conditions,
     /// The bugs that the programs are to switch on.
-    pub planted: Vec<String>,
+    pub mutations: Vec<String>,
 }
 
-/// Something that a process has done. Subscribers run before its next turn, so they can end it at this point.
+/// Something that a process has done. Subscribers run before its next turn.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
     /// It has printed this line.
@@ -43,6 +43,35 @@ pub enum Notice {
     Reached(String),
     /// It has completed a sync.
     Synced,
+}
+
+pub(crate) struct Subscriber {
+    pub(crate) sender: UnboundedSender<(Ipv4Addr, Notice)>,
+    pub(crate) stops_at_points: bool,
+}
+
+pub(crate) struct MachineState {
+    pub(crate) journal: Journal,
+    pub(crate) free_bytes: u64,
+    /// The end of the last turn on this machine. A new process must not see an earlier time.
+    pub(crate) busy_until: Duration,
+    pub(crate) conditions: Conditions,
+    pub(crate) boot_id: u64,
+    pub(crate) monotonic_origin_nanos: i64,
+}
+
+pub(crate) struct SocketState {
+    pub(crate) stream: Stream,
+    pub(crate) waker: Option<Waker>,
+}
+
+impl SocketState {
+    fn receive(&mut self, packet: Packet) {
+        self.stream.receive(packet);
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
 }
 
 pub(crate) struct State {
@@ -57,7 +86,7 @@ pub(crate) struct State {
     pub(crate) sockets: BTreeMap<ConnectionId, SocketState>,
     /// The last number that was given to a process or to a connection of the world.
     pub(crate) serial: u32,
-    pub(crate) subscribers: Vec<UnboundedSender<(Ipv4Addr, Notice)>>,
+    pub(crate) subscribers: Vec<Subscriber>,
 }
 
 impl State {
@@ -118,7 +147,9 @@ impl State {
     fn run_turn(&mut self, number: u32) {
         let process = self.processes.get_mut(&number).expect("the turn of a process ends with it");
         process.next_turn = None;
-        let turn = Turn { now: self.timeline.now(), inputs: std::mem::take(&mut process.inputs) };
+        let stops_at_points = self.subscribers.iter().any(|subscriber| subscriber.stops_at_points);
+        let turn =
+            Turn { now: self.timeline.now(), stops_at_points, inputs: std::mem::take(&mut process.inputs) };
         let report = match process.child.run(&turn) {
             Ok(report) => report,
             Err(error) => {
@@ -178,7 +209,8 @@ impl State {
     }
 
     fn notify(&mut self, address: Ipv4Addr, notice: &Notice) {
-        self.subscribers.retain(|subscriber| subscriber.unbounded_send((address, notice.clone())).is_ok());
+        self.subscribers
+            .retain(|subscriber| subscriber.sender.unbounded_send((address, notice.clone())).is_ok());
     }
 
     /// Removes a process, unless it has already ended.

@@ -93,6 +93,11 @@ impl Stream {
         Err(io::Error::from_raw_os_error(code))
     }
 
+    /// Returns the number of bytes that can be read.
+    pub fn received_bytes(&self) -> usize {
+        self.received.len()
+    }
+
     /// Copies received bytes without consuming them. As on Linux, they can still be read after a reset.
     pub fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.received.is_empty() && !self.has_received_finish {

@@ -1,7 +1,7 @@
 //! The loop that runs a future and the processes in the order of simulated time.
 
 use crate::protocol::DELETED_FILES;
-use crate::state::{Notice, Settings, State};
+use crate::state::{Notice, Settings, State, Subscriber};
 use crate::trace::Trace;
 use futures::channel::mpsc::{UnboundedReceiver, unbounded};
 use std::cell::{RefCell, RefMut};
@@ -58,8 +58,18 @@ impl World {
 
     /// Returns the notices of all processes from now on, each with the address of its machine.
     pub fn notices(&self) -> UnboundedReceiver<(Ipv4Addr, Notice)> {
+        self.subscribe(false)
+    }
+
+    /// Like [`World::notices`], but each process also stops at the points that it reaches, so that it can be ended
+    /// exactly there. That takes more turns.
+    pub fn exact_notices(&self) -> UnboundedReceiver<(Ipv4Addr, Notice)> {
+        self.subscribe(true)
+    }
+
+    fn subscribe(&self, stops_at_points: bool) -> UnboundedReceiver<(Ipv4Addr, Notice)> {
         let (sender, receiver) = unbounded();
-        self.state().subscribers.push(sender);
+        self.state().subscribers.push(Subscriber { sender, stops_at_points });
         receiver
     }
 

@@ -6,7 +6,6 @@ from enum import Enum, auto
 from random import Random
 
 import fault_compound as compound
-import fault_crash as crash
 import fault_damage as damage
 import fault_membership as membership
 import fault_transient as transient
@@ -63,9 +62,7 @@ FAULTS = {
         Fault(transient.clock, Kind.TRANSIENT, NONE),
         Fault(transient.drain, Kind.TRANSIENT, NONE),
         Fault(backup, Kind.TRANSIENT, NONE),
-        Fault(crash.crash_at_step, Kind.TRANSIENT, UNREACHABLE),
         Fault(transient.single_kill, Kind.EXCLUSIVE, UNREACHABLE),
-        Fault(crash.crash_every_step, Kind.EXCLUSIVE, UNREACHABLE),
         Fault(membership.join, Kind.STRUCTURAL, REMOVAL),
         Fault(membership.remove, Kind.STRUCTURAL, REMOVAL),
         Fault(damage.wipe, Kind.STRUCTURAL, UNREACHABLE),
@@ -80,7 +77,7 @@ FAULTS = {
     ]
 }
 
-# Without the setting `stress`, nodes do not exit at a step, and the scrub need not find a flipped bit in time.
-STRESS_FAULTS = [FAULTS[name] for name in ("flip", "crash-at-step", "crash-every-step")]
+# Without the setting `stress`, the scrub need not find a flipped bit in time.
+STRESS_FAULTS = [FAULTS["flip"]]
 # The faults of a seed with --previous. They keep the members and their data, whichever build a node restarts with.
 PREVIOUS_FAULTS = [FAULTS[name] for name in ("kill", "stop", "pause", "power-loss", "partition", "drain")]

@@ -16,7 +16,6 @@ from random import Random
 from typing import Any
 
 from cluster_net import HTTP, PEER, RESP, Net
-from cross_group import CRASH_VARIABLE
 from shim import create_control
 
 # The release that scripts/ci/previous-release builds, and the newest cluster version that it can run.
@@ -54,11 +53,8 @@ class Node:
         self._process: subprocess.Popen[bytes] | None = None
         self._outages: list[list[float]] = []
 
-    def start(self, crash_at: str | None = None) -> None:
-        """Starts the process without waiting for it, because a node may need the others before it serves.
-
-        With `crash_at`, the process exits at that step of a transaction across groups.
-        """
+    def start(self) -> None:
+        """Starts the process without waiting for it, because a node may need the others before it serves."""
         if self.retired:
             return
         if self.builds:
@@ -71,8 +67,6 @@ class Node:
             "--cluster-secret-file", str(self._secret), *self.bootstrap, *flags,
         ]
         environment = os.environ | {"LD_PRELOAD": str(self._program.shim), "TORTURE_CONTROL": str(self._control_file)}
-        if crash_at:
-            environment[CRASH_VARIABLE] = crash_at
         with self.log.open("ab") as log:
             if self._program.previous:
                 log.write(f"starting {program}\n".encode())

@@ -63,7 +63,7 @@ fn separator<'a>(key: &'a [u8], next: &'a [u8]) -> &'a [u8] {
     let common = common_prefix(key, next);
     // The prefix of `next` through the first differing byte is above `key`. It is below `next` only if more
     // bytes follow.
-    let short = next.get(..common + 1).expect_or_default();
+    let short = next.get(..common + 1).unwrap_or(next);
     if common < key.len() && short.len() < next.len() && short.len() < key.len() { short } else { key }
 }
 

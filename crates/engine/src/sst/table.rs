@@ -371,7 +371,9 @@ pub(crate) fn hash_file_paced(
     pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> Result<Option<(u64, u128)>> {
     let mut hasher = FileHasher::new();
-    let mut buffer = vec![0; FILE_READ_BYTES];
+    // Most files of a small store are far shorter than a full buffer, which would have to be zeroed for each.
+    let length = file.len().map_err(|error| Error::io("read", path, error))?;
+    let mut buffer = vec![0; length.clamp(1, FILE_READ_BYTES as u64) as usize];
     let mut offset = 0;
     loop {
         let read = match file.read_at(&mut buffer, offset) {

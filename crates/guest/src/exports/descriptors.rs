@@ -2,7 +2,7 @@
 
 use super::files::borrow_file;
 use super::{buffer, bytes, descriptor, is_simulated, millis, status, success};
-use crate::calls::{self, Patience};
+use crate::calls::{self, Timeout};
 use crate::kernel::descriptors::Kind;
 use crate::kernel::error;
 use crate::switch::with;
@@ -21,7 +21,7 @@ fn is_output(fd: c_int) -> bool {
 
 fn write_bytes(fd: c_int, bytes: &[u8]) -> io::Result<usize> {
     if is_simulated(fd) {
-        return calls::on_descriptor(fd, Patience::Send, |kernel| kernel.write(fd, bytes));
+        return calls::on_descriptor(fd, Timeout::Send, |kernel| kernel.write(fd, bytes));
     }
     calls::call(|kernel| {
         if is_output(fd) {
@@ -38,7 +38,7 @@ fn write_bytes(fd: c_int, bytes: &[u8]) -> io::Result<usize> {
 }
 
 fn read_bytes(fd: c_int, buffer: &mut [u8]) -> io::Result<usize> {
-    calls::on_descriptor(fd, Patience::Receive, |kernel| kernel.read(fd, buffer))
+    calls::on_descriptor(fd, Timeout::Receive, |kernel| kernel.read(fd, buffer))
 }
 
 fn control(fd: c_int, command: c_int, argument: c_int) -> io::Result<c_int> {

@@ -5,7 +5,7 @@ use crate::calls;
 use crate::kernel::error;
 use crate::kernel::files::ROOT;
 use crate::switch::with;
-use kvorum_world::protocol::{NameChangeKind, PLANTED, REACHED, SIMULATION};
+use kvorum_world::protocol::{MUTATIONS, NameChangeKind, REACHED, SIMULATION};
 use libc::{AT_FDCWD, c_char, c_int, c_uint, c_void, mode_t, off64_t, size_t, ssize_t};
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
@@ -104,9 +104,9 @@ fn look_up(path: &Path) -> Option<io::Result<()>> {
         calls::reach(name.trim_end_matches(';'));
         return Some(error(libc::ENOENT));
     }
-    let name = text.strip_prefix(PLANTED)?.trim_end_matches(';');
-    let is_planted = with(|kernel| kernel.launch.planted.iter().any(|planted| planted == name));
-    Some(if is_planted { Ok(()) } else { error(libc::ENOENT) })
+    let name = text.strip_prefix(MUTATIONS)?.trim_end_matches(';');
+    let is_mutated = with(|kernel| kernel.launch.mutations.iter().any(|mutation| mutation == name));
+    Some(if is_mutated { Ok(()) } else { error(libc::ENOENT) })
 }
 
 /// Returns the path with the name of the world's directory that does not vary, in memory from `malloc`.

@@ -1,7 +1,7 @@
 //! The functions that apply only to sockets.
 
 use super::{buffer, bytes, descriptor, status, success};
-use crate::calls::{self, Patience};
+use crate::calls::{self, Timeout};
 use crate::kernel::descriptors::Kind;
 use crate::kernel::error;
 use crate::switch::with;
@@ -36,12 +36,12 @@ unsafe fn write_address(address: SocketAddrV4, target: *mut sockaddr, length: *m
     }
 }
 
-fn patience(flags: c_int, otherwise: Patience) -> Patience {
-    if flags & libc::MSG_DONTWAIT == 0 { otherwise } else { Patience::None }
+fn timeout(flags: c_int, otherwise: Timeout) -> Timeout {
+    if flags & libc::MSG_DONTWAIT == 0 { otherwise } else { Timeout::None }
 }
 
 fn receive(fd: c_int, buffer: &mut [u8], flags: c_int) -> io::Result<usize> {
-    calls::on_descriptor(fd, patience(flags, Patience::Receive), |kernel| {
+    calls::on_descriptor(fd, timeout(flags, Timeout::Receive), |kernel| {
         kernel.with_stream(fd, |stream| {
             if flags & libc::MSG_PEEK == 0 { stream.read(buffer) } else { stream.peek(buffer) }
         })
@@ -93,7 +93,7 @@ replace! {
     fn listen(fd: c_int, _backlog: c_int) -> c_int => |_real| success(calls::call(|kernel| kernel.listen(fd)));
 
     fn accept4(fd: c_int, address: *mut sockaddr, length: *mut socklen_t, flags: c_int) -> c_int => |_real| {
-        descriptor(calls::on_descriptor(fd, Patience::Receive, |kernel| {
+        descriptor(calls::on_descriptor(fd, Timeout::Receive, |kernel| {
             let accepted = kernel.accept(fd, flags & libc::SOCK_NONBLOCK != 0)?;
             // The connection may have been reset already.
             let peer = kernel.peer_address(accepted).or_else(|_| kernel.local_address(accepted))?;
@@ -141,6 +141,6 @@ replace! {
     };
 
     fn send(fd: c_int, start: *const c_void, length: size_t, flags: c_int) -> ssize_t => |_real| {
-        status(calls::on_descriptor(fd, patience(flags, Patience::Send), |kernel| kernel.write(fd, bytes(start, length))))
+        status(calls::on_descriptor(fd, timeout(flags, Timeout::Send), |kernel| kernel.write(fd, bytes(start, length))))
     };
 }

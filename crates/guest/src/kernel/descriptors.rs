@@ -1,7 +1,7 @@
 //! The simulated file descriptors, the objects that they refer to, and `epoll`.
 
 use super::sockets::{Connection, Listener};
-use super::threads::Wait;
+use super::wait::{ObjectId, Wait};
 use super::{Kernel, error};
 use kvorum_world::protocol::ConnectionId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,8 +11,6 @@ use std::time::Duration;
 
 /// Descriptors from this number on are simulated. Real ones never get that high.
 pub(crate) const FIRST: RawFd = 1 << 24;
-
-pub(crate) type ObjectId = u64;
 
 pub(crate) struct Object {
     pub(crate) kind: Kind,

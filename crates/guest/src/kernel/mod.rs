@@ -4,6 +4,7 @@ pub(crate) mod descriptors;
 pub(crate) mod files;
 pub(crate) mod sockets;
 pub(crate) mod threads;
+pub(crate) mod wait;
 
 use descriptors::Descriptors;
 use fastrand::Rng;
@@ -12,7 +13,8 @@ use kvorum_world::protocol::{self, Conditions, EPOCH, Effect, Input, Launch, Nex
 use std::io::{self, BufReader};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
-use threads::{Threads, Wait};
+use threads::Threads;
+use wait::Wait;
 
 /// The time that a system call takes.
 const CALL_TIME: Duration = Duration::from_micros(3);
@@ -36,6 +38,7 @@ pub(crate) struct Kernel {
     channel: BufReader<UnixStream>,
     pub(crate) now: Duration,
     turn_began: Duration,
+    pub(crate) stops_at_points: bool,
     /// Decides about scheduling and delays.
     pub(crate) rng: Rng,
     /// The program's random bytes. They have their own generator so that they do not disturb the schedule.
@@ -62,6 +65,7 @@ impl Kernel {
             channel,
             now: Duration::ZERO,
             turn_began: Duration::ZERO,
+            stops_at_points: false,
             entropy: rng.fork(),
             rng,
             threads: Threads::new(),
@@ -91,6 +95,7 @@ impl Kernel {
         let turn: Turn = protocol::receive(&mut self.channel)?;
         self.now = self.now.max(turn.now);
         self.turn_began = self.now;
+        self.stops_at_points = turn.stops_at_points;
         for input in turn.inputs {
             match input {
                 Input::Incoming { connection, port, from } => self.incoming(connection, port, from),

@@ -1,6 +1,7 @@
 //! TCP over IPv4, and pairs of Unix sockets.
 
-use super::descriptors::{Kind, ObjectId};
+use super::descriptors::Kind;
+use super::wait::ObjectId;
 use super::{Kernel, error};
 use kvorum_world::protocol::{ConnectionId, Effect};
 use kvorum_world::stream::{Packet, Stream};

@@ -1,30 +1,13 @@
 //! Which threads wait for what, and which one runs next.
 
-use super::descriptors::ObjectId;
+use super::wait::{ThreadId, Wait};
 use fastrand::Rng;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
-pub(crate) type ThreadId = usize;
-
-/// What ends a wait before its deadline.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wait {
-    Nothing,
-    /// A wake-up of the futex at this address.
-    Futex(usize),
-    /// A change of this socket, counter or poller.
-    Object(ObjectId),
-    AnyObject,
-    /// The end of this thread.
-    Thread(ThreadId),
-    /// A change of the machine's conditions.
-    Conditions,
-}
-
 pub(crate) struct Thread {
+    id: ThreadId,
     /// The real futex on which it waits for its turn.
     pub(crate) gate: Arc<AtomicU32>,
     /// What it waits for, and until when.
@@ -37,8 +20,9 @@ pub(crate) struct Thread {
 }
 
 pub(crate) struct Threads {
-    all: BTreeMap<ThreadId, Thread>,
-    running: ThreadId,
+    all: Vec<Thread>,
+    /// The index of the running thread.
+    running: usize,
     last_id: ThreadId,
     /// A real thread that has given up control for good, but may not have ended yet.
     pub(crate) ending: Option<libc::pthread_t>,
@@ -47,8 +31,8 @@ pub(crate) struct Threads {
 impl Threads {
     /// Returns the threads of a process that is starting.
     pub(crate) fn new() -> Threads {
-        let mut threads = Threads { all: BTreeMap::new(), running: 0, last_id: 0, ending: None };
-        threads.running = threads.add().0;
+        let mut threads = Threads { all: Vec::new(), running: 0, last_id: 0, ending: None };
+        threads.add();
         threads
     }
 
@@ -57,31 +41,33 @@ impl Threads {
         self.last_id += 1;
         let gate = Arc::new(AtomicU32::new(0));
         let thread = Thread {
+            id: self.last_id,
             gate: Arc::clone(&gate),
             waits: None,
             was_woken: false,
             cpu_time: Duration::ZERO,
             readings: 0,
         };
-        self.all.insert(self.last_id, thread);
+        self.all.push(thread);
         (self.last_id, gate)
     }
 
-    pub(crate) fn remove(&mut self, id: ThreadId) {
-        self.all.remove(&id);
+    /// Removes the running thread. Another one must be chosen next.
+    pub(crate) fn remove_running(&mut self) {
+        let id = self.all.remove(self.running).id;
         self.wake_all(Wait::Thread(id));
     }
 
     pub(crate) fn exists(&self, id: ThreadId) -> bool {
-        self.all.contains_key(&id)
+        self.all.iter().any(|thread| thread.id == id)
     }
 
     pub(crate) fn running_id(&self) -> ThreadId {
-        self.running
+        self.all[self.running].id
     }
 
     pub(crate) fn running(&mut self) -> &mut Thread {
-        self.all.get_mut(&self.running).expect("a thread makes no calls after its removal")
+        &mut self.all[self.running]
     }
 
     pub(crate) fn begin_wait(&mut self, wait: Wait, until: Option<Duration>) {
@@ -105,22 +91,22 @@ impl Threads {
     }
 
     fn waiting_for(&mut self, wait: Wait) -> impl Iterator<Item = &mut Thread> {
-        self.all.values_mut().filter(move |thread| thread.waits.is_some_and(|(awaited, _)| awaited == wait))
+        self.all.iter_mut().filter(move |thread| thread.waits.is_some_and(|(awaited, _)| awaited == wait))
     }
 
     /// Returns the time at which a thread can run without an input.
     pub(crate) fn next_deadline(&self, now: Duration) -> Option<Duration> {
-        self.all.values().filter_map(|thread| thread.ready_at(now)).min()
+        self.all.iter().filter_map(|thread| thread.ready_at(now)).min()
     }
 
     /// Makes a random thread that can run the running one, and returns its gate.
     pub(crate) fn choose(&mut self, now: Duration, rng: &mut Rng) -> Option<Arc<AtomicU32>> {
         let is_ready = |thread: &Thread| thread.ready_at(now).is_some_and(|time| time <= now);
-        let count = self.all.values().filter(|thread| is_ready(thread)).count();
-        let (&id, thread) =
-            self.all.iter_mut().filter(|(_, thread)| is_ready(thread)).nth(rng.usize(..count.max(1)))?;
+        let count = self.all.iter().filter(|thread| is_ready(thread)).count();
+        let mut ready = self.all.iter_mut().enumerate().filter(|(_, thread)| is_ready(thread));
+        let (index, thread) = ready.nth(if count > 1 { rng.usize(..count) } else { 0 })?;
         thread.waits = None;
-        self.running = id;
+        self.running = index;
         Some(Arc::clone(&thread.gate))
     }
 }

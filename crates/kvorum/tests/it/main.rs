@@ -34,6 +34,7 @@ mod rewind;
 mod second_cluster;
 mod sentinel;
 mod settings_files;
+mod simulation;
 mod start;
 mod tidy;
 mod tls;

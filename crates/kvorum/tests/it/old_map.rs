@@ -129,3 +129,37 @@ fn a_change_of_namespaces_is_in_effect_on_all_running_nodes_when_it_is_acknowled
         assert_eq!(call_with_retry(writer, &["INCR", "count"]), Reply::Integer(1), "round {round}");
     }
 }
+
+/// Regression test: a leader that was replaced during the pause denied the history that had begun meanwhile.
+#[test]
+fn a_leader_that_was_paused_does_not_deny_a_new_history() {
+    let cluster = Cluster::new(3);
+    let nodes = cluster.start_all();
+    write(&nodes[0], "0");
+    let leader = get(&nodes[0], "/v1/cluster")["groups"][0]["leader"].take();
+    let paused = (0..3).find(|at| leader == format!("n{at}")).expect("a leader");
+    let mut other = nodes[(paused + 1) % 3].connect();
+    let mut client = connected(&nodes[paused]);
+    let begin_history = || {
+        until("it is set", || other.call(&["NAMESPACE", "SET", "0", "history", "1h"]) == Reply::ok());
+        until("it has begun", || matches!(other.call(&["CHANGES", "$"]), Reply::Array(_)));
+    };
+    let ask = || client.send(&encode(&["CHANGES", "$"])).expect("a connection");
+    while_paused(&nodes[paused], begin_history, ask);
+    let reply = client.read().expect("a reply");
+    assert!(!matches!(&reply, Reply::Error(text) if text.contains("history")), "{reply:?}");
+}
+
+/// Regression test: a node without a map answered `HISTORYGONE`, which makes a consumer start again.
+#[test]
+fn a_node_that_is_joining_does_not_condemn_a_cursor() {
+    let cluster = Cluster::new(2);
+    let founder = cluster.start_with(0, &[]);
+    let mut client = founder.connect();
+    until("it is set", || client.call(&["NAMESPACE", "SET", "0", "history", "1h"]) == Reply::ok());
+    let Reply::Array(position) = call_with_retry(&mut client, &["CHANGES", "$"]) else { panic!("no cursor") };
+    let Reply::Bulk(cursor) = &position[0] else { panic!("no cursor in {position:?}") };
+    founder.kill();
+    let reply = cluster.join(1, 0).connect().call(&["CHANGES", &String::from_utf8_lossy(cursor)]);
+    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("TRYAGAIN")), "{reply:?}");
+}

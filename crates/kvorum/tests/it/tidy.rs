@@ -48,7 +48,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kvorum-transport", &["kvorum-sync"]),
     ("kvorum-catalog", &["kvorum-sync", "kvorum-engine", "kvorum-model"]),
     ("kvorum-load", &[]),
-    ("kvorum-sim", &["kvorum-control", "kvorum-replica", "kvorum-sync", "kvorum-engine"]),
+    ("kvorum-sim", &["kvorum-sync"]),
+    ("kvorum-trial", &["kvorum-world", "kvorum-guest"]),
+    ("kvorum-guest", &["kvorum-world"]),
+    ("kvorum-world", &[]),
     ("kvorum-script", &["kvorum-model"]),
     ("kvorum-engine", &[]),
     ("kvorum-sync", &[]),
@@ -201,8 +204,8 @@ fn files_are_small_and_hold_no_unfinished_work() {
 /// Regression: `ACL SAVE` and `CONFIG REWRITE` renamed their files without syncing the directory.
 #[test]
 fn files_are_replaced_only_through_the_engine() {
-    // `transfer` cannot depend on the engine, and has a function of its own.
-    let allowed = ["engine/src/fs/std.rs", "transfer"].map(|path| root().join("crates").join(path));
+    // `transfer` cannot depend on the engine, and has a function of its own. `world` undoes renames.
+    let allowed = ["engine/src/fs/std.rs", "transfer", "world"].map(|path| root().join("crates").join(path));
     let is_product = |file: &PathBuf| {
         let name = file.strip_prefix(root()).expect("a file of the workspace");
         !name.to_string_lossy().contains("test") && !allowed.iter().any(|path| file.starts_with(path))

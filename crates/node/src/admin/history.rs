@@ -2,7 +2,7 @@
 
 use crate::node::Inner;
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Result, ShardId, is_planted};
+use kvorum_catalog::{Result, ShardId, is_mutated};
 use kvorum_history::{Retention, WindowChange};
 use kvorum_replica::{Draft, ShardReplica};
 
@@ -22,7 +22,7 @@ impl Inner {
         let map = self
             .cluster
             .get()
-            .filter(|_| !is_planted!("history-by-stored-setting"))
+            .filter(|_| !is_mutated!("history-by-stored-setting"))
             .map(|cluster| cluster.control.map());
         let mapped = map.and_then(|map| Some(map.namespaces.get(&namespace)?.settings.history_ms));
         mapped.or_else(|| Some(self.namespaces.get(namespace)?.settings().history_ms)).unwrap_or(0)

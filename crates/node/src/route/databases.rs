@@ -3,7 +3,7 @@
 
 use super::router::Router;
 use crate::session::Request;
-use kvorum_catalog::is_planted;
+use kvorum_catalog::is_mutated;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{ErrorReply, Keyspace, Run};
 
@@ -14,7 +14,7 @@ pub(super) fn is_flush_all(request: &Request<'_>) -> bool {
 impl Router<'_> {
     /// Returns database 0, and every other that was in use at some moment during this call.
     pub(super) async fn databases_in_use(&self) -> Result<Vec<NamespaceId>, ErrorReply> {
-        let map = if is_planted!("flush-by-old-map") {
+        let map = if is_mutated!("flush-by-old-map") {
             self.cluster.control.map()
         } else {
             Box::pin(self.cluster.current_namespaces()).await.map_err(|error| error.error_reply())?

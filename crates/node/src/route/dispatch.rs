@@ -116,7 +116,7 @@ impl Node {
             let Some(first) = requests.get(replies.len()) else { return replies };
             let rest = requests.get(replies.len()..).expect_or_default();
             if !self.has(first.namespace) {
-                replies.push(refuse(session, first, dropped(&self.inner, first.namespace).error_reply()));
+                replies.push(refuse(session, first, self.absence_of(first.namespace)));
                 continue;
             }
             // `FLUSHALL` empties the numbered namespaces, regardless of the selected one.
@@ -285,6 +285,19 @@ impl Node {
     /// Returns whether a namespace still exists.
     pub(super) fn has(&self, namespace: NamespaceId) -> bool {
         self.inner.namespaces.get(namespace.id()).is_some_and(|kept| !kept.is_dropped())
+    }
+
+    /// Returns the error for a request whose namespace no longer exists.
+    ///
+    /// A numbered database always does, but may have got another id while the request was waiting. That is usual on
+    /// a node that is joining. The connection's next request uses the new id.
+    pub(super) fn absence_of(&self, namespace: NamespaceId) -> ErrorReply {
+        match namespace.number().filter(|_| self.is_clustered()) {
+            Some(number) => ErrorReply::new(format!(
+                "UNAVAILABLE database {number} was replaced while the command was waiting: nothing was executed"
+            )),
+            None => dropped(&self.inner, namespace).error_reply(),
+        }
     }
 
     pub(super) fn read_mode(&self, session: &Session, namespace: NamespaceId) -> ReadMode {

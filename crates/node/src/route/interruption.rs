@@ -6,7 +6,7 @@
 use crate::node::Node;
 use crate::session::{Request, Session};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_catalog::{is_planted, reach};
+use kvorum_catalog::{is_mutated, reach};
 use kvorum_model::{ErrorReply, Invariant, Reply};
 
 /// Returns whether an error leaves open whether the request was executed.
@@ -73,7 +73,7 @@ impl Node {
         replies: &mut Vec<Reply>,
         from: usize,
     ) {
-        if replies.len() >= requests.len() || is_planted!("pipeline-continues") {
+        if replies.len() >= requests.len() || is_mutated!("pipeline-continues") {
             return;
         }
         let (asked, answered) =

@@ -64,8 +64,9 @@ impl Router<'_> {
             match self.cluster.standalone.replication_mode() {
                 _ if namespace.mode() == Mode::Available => return ExecutionSite::Members,
                 ReplicationMode::Replicated => return ExecutionSite::Members,
-                // The namespace was dropped. Standalone execution reports that error.
-                _ if namespace_entry.is_none_or(Namespace::is_dropped) => return ExecutionSite::Standalone,
+                _ if namespace_entry.is_none_or(Namespace::is_dropped) => {
+                    return ExecutionSite::None(self.node.absence_of(namespace));
+                }
                 ReplicationMode::Standalone if namespace_entry.is_some_and(Namespace::is_in_use) => {
                     return ExecutionSite::Standalone;
                 }

@@ -74,10 +74,10 @@ impl Cluster {
     /// Converts all data written in standalone mode to replicated shards, atomically and durably, before any
     /// replica starts.
     fn replicate_shards(&self, local: &LocalStore, map: &Map) -> Result<()> {
-        reach!("join/becomes-replicated");
         if self.transferred.get().is_some() {
             return Ok(());
         }
+        reach!("join/becomes-replicated");
         let mut shards = BTreeMap::new();
         let mut batch = Batch::new();
         // The new epoch is above all op ids used so far. Their writes precede this batch in the log, so they

@@ -102,7 +102,8 @@ fn a_recreated_database_reaches_all_nodes_including_those_that_join_later() {
         let namespaces = world.node(1).namespaces();
         let wider = namespaces.create("5", shards(4)).await.unwrap();
         assert_eq!(wider.id.shards(), 4);
-        assert_eq!(code(&client.call("GET a").await), "ERR", "that handle is over");
+        // Regression: this was `ERR`, which clients do not retry, although the database still exists.
+        assert_eq!(code(&client.call("GET a").await), "UNAVAILABLE");
         client.namespace = world.node(1).current(known[1]);
         assert_eq!(client.namespace, wider.id);
         assert_eq!(client.call("SET a five").await, Reply::Ok);

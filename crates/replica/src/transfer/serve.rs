@@ -6,9 +6,9 @@ use super::sender::{PIECES_KEPT, Serving};
 use super::source::{ReadPiece, Source, SourceFailed};
 use crate::attachment::Attachment;
 use crate::group::Trees;
-use crate::mutations::ReplicaRule;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
+use kvorum_catalog::is_mutated;
 use kvorum_sync::{Input, Moment, TransferId, TransferKind, Want};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl ShardReplica {
 
     fn trees_to_send(&self) -> Trees {
         match self.trees.as_slice() {
-            [others @ .., _] if !self.config.holds(ReplicaRule::TransferAllTrees) => {
+            [others @ .., _] if is_mutated!("transfer-omits-a-tree") => {
                 Trees::new(others.to_vec()).unwrap_or_else(|_| self.trees.clone())
             }
             _ => self.trees.clone(),

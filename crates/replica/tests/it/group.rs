@@ -44,6 +44,7 @@ pub(crate) struct Group {
     leader: Option<(Epoch, StoreId)>,
     wanted: Option<Epoch>,
     nominated_at: u64,
+    told_learner: Option<(Epoch, StoreId)>,
     /// The first epoch in which the group is sealed (closed for a split or merge), or `None` if it is not
     /// sealed.
     sealed_in: Option<Epoch>,
@@ -77,6 +78,7 @@ impl Group {
             leader: None,
             wanted: Some(Epoch::ZERO),
             nominated_at: 0,
+            told_learner: None,
             sealed_in: None,
             sealed_reports: BTreeMap::new(),
         };
@@ -307,8 +309,8 @@ impl Group {
                 if member.is_some_and(|member| member.is_caught_up(learner)) {
                     new.push(learner);
                     changes = true;
-                } else if self.now.is_multiple_of(16) {
-                    self.step(leading, ReplicaInput::Learners(Members::of(&[learner])));
+                } else {
+                    self.tell_learner(leading, learner);
                 }
             } else if let Some(gone) = new.iter().copied().find(|store| !self.target.contains(store)) {
                 new.retain(|store| *store != gone);
@@ -339,6 +341,16 @@ impl Group {
         self.nominated_at = self.now;
         if let Some(at) = self.at(manager) {
             self.step(at, ReplicaInput::Nominate { epoch, membership });
+            // Regression: a list that arrived during the election was lost, and its learner never caught up.
+            learner.inspect(|&learner| self.tell_learner(at, learner));
+        }
+    }
+
+    /// Names the learner once in each epoch, as a node does.
+    fn tell_learner(&mut self, at: usize, learner: StoreId) {
+        let news = (self.register.epoch(), learner);
+        if self.told_learner.replace(news) != Some(news) {
+            self.step(at, ReplicaInput::Learners(Members::of(&[learner])));
         }
     }
 

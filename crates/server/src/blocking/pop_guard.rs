@@ -11,7 +11,7 @@ use crate::execute::retryable_errors::is_retryable;
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::{Args, BlockingCall, ErrorReply, Publication, Reply, commands_of_block, lookup};
-use kvorum_node::{Cancellation, Consistency, Request, Session, is_planted, reach};
+use kvorum_node::{Cancellation, Consistency, Request, Session, is_mutated, reach};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -89,7 +89,7 @@ pub(crate) fn is_unknown(reply: &Reply) -> bool {
 
 impl Pop {
     async fn undo(&self) -> Result<(), ErrorReply> {
-        if !is_planted!("pop-not-cancelled") && self.cancel().await? == Cancellation::Cancelled {
+        if !is_mutated!("pop-not-cancelled") && self.cancel().await? == Cancellation::Cancelled {
             return Ok(());
         }
         if self.shared.node.pubsub().publishes_writes() {

@@ -1,5 +1,4 @@
 //! Integration tests of the simulator: one binary, a module for each scenario.
-mod cluster;
 mod mutations;
 mod queues;
 mod replay;

@@ -34,8 +34,12 @@ fn require(holds: bool, obstacle: impl FnOnce() -> String) -> Result<(), String>
 pub(crate) async fn await_whole(cluster: &Cluster) {
     let mut whole_since = None;
     let mut last_obstacle = String::new();
+    let mut description_due = Some(cluster.world.now() + BOUND / 2);
     let attempt = async || {
         let start = cluster.world.now();
+        if description_due.take_if(|due| *due < start).is_some() {
+            describe(cluster).await;
+        }
         if let Err(obstacle) = check_whole(cluster).await {
             whole_since = None;
             last_obstacle = obstacle;
@@ -46,6 +50,14 @@ pub(crate) async fn await_whole(cluster: &Cluster) {
     let since = cluster.report.until("the cluster is whole", BOUND, POLL_INTERVAL, attempt).await;
     cluster.expectations.note_whole(since);
     cluster.report.note("the cluster is whole");
+}
+
+/// Adds the view of each node to the trace, for the reader of a run that is stuck.
+async fn describe(cluster: &Cluster) {
+    for node in cluster.members() {
+        let view = node.get("/v1/cluster").await.map_or_else(|failure| failure, |view| view.to_string());
+        cluster.report.note(&format!("the view of {}: {view}", node.name));
+    }
 }
 
 async fn check_whole(cluster: &Cluster) -> Result<(), String> {

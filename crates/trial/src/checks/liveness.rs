@@ -3,8 +3,8 @@
 use super::health::rows;
 use crate::clients::{Client, words};
 use crate::cluster::Cluster;
+use crate::concurrency::all;
 use crate::node::Node;
-use crate::trial::all;
 use std::time::Duration;
 
 /// The time for which requests may fail although the node is healthy and at most one other is not. It covers the
@@ -14,8 +14,8 @@ pub(crate) const FAILING_MAX: Duration = Duration::from_secs(12);
 /// A node whose requests have failed for this long must report that, and the other way round.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-const PROBE_INTERVAL: Duration = Duration::from_millis(400);
-/// Shorter than the node's own patience, so that the probes notice soon when it serves again.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Shorter than the node's own timeout, so that the probes notice soon when it serves again.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The probes take turns with this many keys, which are in different groups if there are several.
 const KEYS: usize = 8;

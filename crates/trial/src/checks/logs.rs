@@ -7,7 +7,7 @@ use serde_json::Value;
 
 /// Points that most requests pass. They would drown out everything else in a trace.
 pub(crate) fn is_frequent(point: &str) -> bool {
-    point.starts_with("commit/") && point != "commit/recovered"
+    point.starts_with("commit/")
         || ["call/waits-for-locks", "available/hint-delivered", "transfer/piece-received"].contains(&point)
 }
 
@@ -37,7 +37,9 @@ fn read_line(cluster: &Cluster, source: &str, line: &str) {
         return;
     };
     let [level, event, message] = ["level", "event", "msg"].map(|field| entry[field].as_str().unwrap_or("-"));
-    cluster.world.note(source, format_args!("{level} [{event}] {message}"));
+    if !["audit", "login_failed"].contains(&event) {
+        cluster.world.note(source, format_args!("{level} [{event}] {message}"));
+    }
     cluster.report.reach(&format!("event {event}"));
     if event.contains("panicked") {
         cluster.report.violation("panic", format!("{source}: {message}"));

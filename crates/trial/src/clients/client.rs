@@ -56,7 +56,7 @@ pub(crate) struct Client<'c> {
 
 impl<'c> Client<'c> {
     pub(crate) fn new(cluster: &'c Cluster, name: &str, namespace: &str) -> Client<'c> {
-        let mut rng = rng_for(cluster.plan.seed, name);
+        let mut rng = rng_for(cluster.setup.seed, name);
         Client {
             cluster,
             name: name.to_owned(),
@@ -116,7 +116,7 @@ impl<'c> Client<'c> {
         let is_fresh = !self.connections.contains_key(&node.number);
         let outcome = world.timeout(self.timeout, self.exchange(commands)).await;
         let outcome = outcome.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
-        if self.cluster.plan.choices.requests {
+        if self.cluster.report.has_requests {
             let (since, request, outcome) = (start.as_secs_f64(), brief(&commands), brief(&outcome));
             world.note(&self.name, format_args!("{} since {since:.6}: {request} -> {outcome}", node.name));
         }

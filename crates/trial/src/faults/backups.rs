@@ -1,14 +1,13 @@
 //! Takes backups under load, and later restores them for the workloads to check.
 
 use crate::cluster::{BACKUPS_MAX, Backup, Cluster};
-use crate::node::{HTTP_PORT, Role};
+use crate::node::Role;
 use fastrand::Rng;
 
 pub(super) async fn backup(cluster: &Cluster, mut rng: Rng) {
     let start = cluster.world.now();
     let path = format!("operator/backup-{}", start.as_millis());
-    let address = cluster.any_node(&mut rng).address(HTTP_PORT);
-    match cluster.operate(None, &format!("backup {path} --http {address}")).await {
+    match cluster.operate(cluster.any_node(&mut rng), &format!("backup {path}")).await {
         Ok(()) => cluster.backups.borrow_mut().push(Backup { path, start, end: cluster.world.now() }),
         Err(reason) if cluster.expectations.is_calm_since(start) => {
             cluster.report.violation("backup", format!("a whole cluster cannot be backed up: {reason}"));
@@ -25,7 +24,7 @@ pub(crate) async fn restore_all(cluster: &Cluster) {
     for backup in &backups {
         let node = cluster.take_spare(Role::Restored);
         let line = format!("restore {} --data {}", backup.path, node.data_flag());
-        if let Err(reason) = cluster.operate(Some(&node.machine), &line).await {
+        if let Err(reason) = cluster.run(&node.machine, &line, std::future::pending()).await {
             return cluster
                 .report
                 .fail("backup", format!("{} cannot be restored: {reason}", backup.path))

@@ -138,7 +138,7 @@ pub(super) async fn rollback(cluster: &Cluster, mut rng: Rng) {
     let data = node.synced_data();
     let snapshot = data.with_file_name("snapshot");
     copy_tree(&data, &snapshot).expect(OWN_FILES);
-    let age = rng.seconds(2.0, 6.0);
+    let age = rng.seconds(2.0, 4.0);
     cluster.world.sleep(age).await;
     let _impaired = cluster.expectations.impair(&[node]);
     cluster.report.note(&format!("roll {} back by {age:.3?}", node.name));

@@ -23,7 +23,7 @@ pub(super) async fn slow_sync(cluster: &Cluster, mut rng: Rng) {
     let _impaired = cluster.expectations.impair(&nodes);
     nodes.iter().for_each(|node| node.machine.change(|conditions| conditions.sync_time = time));
     hold(cluster, &mut rng, &format!("the syncs of {} take {time:?}", names(&nodes))).await;
-    let usual = cluster.plan.conditions.sync_time;
+    let usual = cluster.setup.hardware.conditions.sync_time;
     nodes.iter().for_each(|node| node.machine.change(|conditions| conditions.sync_time = usual));
 }
 

@@ -22,18 +22,18 @@ pub(super) fn start_newcomer<'c>(cluster: &'c Cluster, through: &Node) -> &'c No
 
 /// Lets the other nodes join the founder, which is under load.
 pub(crate) async fn grow(cluster: &Cluster, founder: &Node) {
-    let mut rng = rng_for(cluster.plan.seed, "growth");
+    let mut rng = rng_for(cluster.setup.seed, "growth");
     let mut impairments = Vec::new();
-    for _ in 1..cluster.plan.setup.nodes {
+    for _ in 1..cluster.setup.nodes {
         cluster.world.sleep(rng.seconds(0.0, 1.0)).await;
         impairments.push(cluster.expectations.impair(&[start_newcomer(cluster, founder)]));
     }
-    cluster.wanted_groups.set(cluster.plan.setup.groups.parse().ok());
+    cluster.wanted_groups.set(cluster.setup.groups.parse().ok());
     await_whole(cluster).await;
 }
 
 pub(super) async fn join(cluster: &Cluster, mut rng: Rng) {
-    if cluster.members().len() < cluster.plan.setup.nodes + SPARE_NODES {
+    if cluster.members().len() < cluster.setup.nodes + SPARE_NODES {
         add_one(cluster, &mut rng).await;
     } else {
         remove_one(cluster, &mut rng).await;

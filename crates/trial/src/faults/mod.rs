@@ -61,6 +61,7 @@ const NO_WRITES: &[&str] = &[
     "compaction_failed",
     "replica_halted",
     "checkpoint_failed",
+    "map_not_followed",
     "failed",
 ];
 /// A node that is restarted after its removal refuses to start.
@@ -88,7 +89,7 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "partition" Transient [OUTAGE], network::partition, "Separates a minority from the other nodes.";
     "broken-link" Transient [OUTAGE], network::broken_link, "Cuts the link between two nodes.";
     "one-way" Transient [OUTAGE], network::one_way, "Holds back the packets from or to a node.";
-    "flapping" Transient [OUTAGE], network::flapping, "Cuts and mends the links of a node in quick succession.";
+    "flapping" Transient [OUTAGE], network::flapping, "Cuts and repairs the links of a node in quick succession.";
     "resets" Transient [OUTAGE], network::resets, "Resets the connections between nodes again and again.";
     "slow-link" Transient [OUTAGE], network::slow_link, "Delays all packets from and to a node.";
     "slow-sync" Transient [OUTAGE], machines::slow_sync, "Delays every sync of one, most or all nodes.";

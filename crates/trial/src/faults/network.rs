@@ -28,7 +28,7 @@ impl<'n> Cut<'n> {
 
 impl Drop for Cut<'_> {
     fn drop(&mut self) {
-        self.0.iter().for_each(|[from, to]| from.machine.mend(&to.machine));
+        self.0.iter().for_each(|[from, to]| from.machine.repair(&to.machine));
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn flapping(cluster: &Cluster, mut rng: Rng) {
         cluster.report.note(&format!("cut the links of {}", node.name));
         cluster.world.sleep(rng.seconds(0.1, 1.6)).await;
         drop(cut);
-        cluster.report.note(&format!("mend the links of {}", node.name));
+        cluster.report.note(&format!("repair the links of {}", node.name));
         cluster.world.sleep(rng.seconds(0.05, 0.8)).await;
     }
 }

@@ -38,7 +38,7 @@ pub(super) async fn regroup(cluster: &Cluster, mut rng: Rng) {
         cluster
             .report
             .note(&format!("groups {groups} for the namespace {namespace}; accepted: {is_accepted}"));
-        cluster.world.sleep(rng.seconds(0.0, 2.5)).await;
+        cluster.world.sleep(rng.seconds(0.0, 1.5)).await;
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) async fn power_loss(cluster: &Cluster, mut rng: Rng) {
     let reserved = Reservation::of(&victims(cluster, &mut rng).await);
     // Little is unsynced at a random moment, so the power usually fails just after a node has begun to write.
     super::traps::await_sync(cluster, &reserved.0).await;
-    cluster.world.sleep(cluster.plan.conditions.sync_time.mul_f64(2.0 * rng.f64())).await;
+    cluster.world.sleep(cluster.setup.hardware.conditions.sync_time.mul_f64(2.0 * rng.f64())).await;
     switch_off_and_on(cluster, &mut rng, &reserved).await;
 }
 

@@ -8,7 +8,7 @@ use crate::checks::health::{await_clean, await_whole};
 use crate::clients::{Client, words};
 use crate::cluster::{BOUND, Cluster};
 use crate::dice::Dice;
-use crate::node::{HTTP_PORT, Node, names};
+use crate::node::{Node, names};
 use fastrand::Rng;
 use futures::future::join;
 use kvorum_world::Notice;
@@ -62,20 +62,17 @@ pub(super) async fn recover(cluster: &Cluster, mut rng: Rng) {
 
 /// Runs the command. It must succeed at once, unless a survivor crashes meanwhile.
 async fn run_recovery(cluster: &Cluster, rng: &mut Rng, survivors: &[&Node], lost: &[&Node]) {
-    let line = format!(
-        "cluster recover --http {} {}",
-        rng.pick(survivors).address(HTTP_PORT),
-        names(lost).replace(',', " ")
-    );
+    let line = format!("cluster recover {}", names(lost).replace(',', " "));
+    let through = rng.pick(survivors);
     if rng.chance(0.5) {
-        if let Err(reason) = cluster.operate(None, &line).await {
+        if let Err(reason) = cluster.operate(through, &line).await {
             cluster.report.fail("recover", reason).await
         }
         return;
     }
-    let (outcome, ()) = join(cluster.operate(None, &line), crash_survivor(cluster, rng)).await;
+    let (outcome, ()) = join(cluster.operate(through, &line), crash_survivor(cluster, rng)).await;
     if outcome.is_err() {
-        let again = async || cluster.operate(None, &line).await;
+        let again = async || cluster.operate(through, &line).await;
         cluster.report.until("the repeated recovery succeeds", BOUND, Duration::from_secs(3), again).await;
     }
 }

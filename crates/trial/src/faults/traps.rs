@@ -12,7 +12,7 @@ use kvorum_world::Notice;
 use std::time::Duration;
 
 /// Other faults, or the workloads, may keep a step from ever being reached.
-const PATIENCE: Duration = Duration::from_secs(4);
+const WAIT_MAX: Duration = Duration::from_secs(2);
 
 const COMMIT_STEPS: [&str; 11] = [
     "locked",
@@ -34,7 +34,7 @@ pub(super) async fn await_notice(
     count: usize,
     is_wanted: impl Fn(&Node, &Notice) -> bool,
 ) -> Option<(&Node, Notice)> {
-    let mut notices = cluster.world.notices();
+    let mut notices = cluster.world.exact_notices();
     let found = async {
         let mut seen = 0;
         loop {
@@ -46,7 +46,7 @@ pub(super) async fn await_notice(
             }
         }
     };
-    cluster.world.timeout(PATIENCE, found).await?
+    cluster.world.timeout(WAIT_MAX, found).await?
 }
 
 pub(super) async fn await_sync(cluster: &Cluster, nodes: &[&Node]) {

@@ -1,6 +1,6 @@
 //! The workloads that record appends and reads for the checker of serializability.
 
-use super::{SECOND_DATABASE, Workload};
+use super::workload::{SECOND_DATABASE, Workload};
 use crate::checks::serializability::{self, Fate, Lists, Transaction};
 use crate::clients::resp::{Command, Reply};
 use crate::clients::{Client, transaction, words};
@@ -85,7 +85,7 @@ impl History {
             match value {
                 Some(value) => transaction.appends.push((log.key.clone(), value.clone())),
                 None if transaction.fate == Fate::Committed => {
-                    transaction.reads.push((log.key.clone(), values(&results[index])))
+                    transaction.reads.push((log.key.clone(), values(&results[index])));
                 }
                 None => {}
             }
@@ -219,7 +219,7 @@ impl Workload for Order {
     async fn step(&self, client: &mut Client<'_>, _: usize) {
         // A wrong order shows only while two pipelines are in flight, so all actors send theirs at the same times.
         let period = Duration::from_millis(200);
-        let jitter = client.cluster.plan.network.latency.mul_f64(4.0 * client.rng.f64());
+        let jitter = client.cluster.setup.hardware.network.latency.mul_f64(4.0 * client.rng.f64());
         client
             .sleep(
                 period - Duration::from_nanos((client.now().as_nanos() % period.as_nanos()) as u64) + jitter,

@@ -1,6 +1,6 @@
 //! Single commands over many keys.
 
-use super::Workload;
+use super::workload::Workload;
 use crate::clients::resp::Reply;
 use crate::clients::{Client, words};
 use crate::cluster::Backup;
@@ -20,7 +20,7 @@ impl Workload for Atomic {
 
     async fn prepare(client: &mut Client<'_>) -> Atomic {
         client
-            .retry(&[words!["NAMESPACE", "SET", Self::NAMESPACE, "groups", client.cluster.plan.setup.groups]])
+            .retry(&[words!["NAMESPACE", "SET", Self::NAMESPACE, "groups", client.cluster.setup.groups]])
             .await;
         Atomic { keys: (0..KEYS).map(|number| format!("atomic:{number}")).collect() }
     }

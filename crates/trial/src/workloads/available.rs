@@ -1,6 +1,6 @@
 //! The workloads for available namespaces.
 
-use super::Workload;
+use super::workload::Workload;
 use crate::clients::http::{self, TIMEOUT};
 use crate::clients::resp::Reply;
 use crate::clients::{Client, words};
@@ -106,7 +106,7 @@ async fn request(client: &mut Client<'_>, method: &str, key: &str, body: &str) -
         return Some((response.status, response.body));
     }
     // A cluster that is still growing rejects the quorum.
-    let is_growing = response.status == 400 && cluster.plan.setup.grows;
+    let is_growing = response.status == 400 && cluster.setup.grows;
     let is_explained =
         [0, 503, 504, 507].contains(&response.status) && !cluster.expectations.is_calm_since(start);
     client.require(is_explained || is_growing, || format!("{method} {key} returned {response}"));

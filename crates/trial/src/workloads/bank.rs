@@ -1,6 +1,6 @@
 //! Moves money between accounts.
 
-use super::Workload;
+use super::workload::Workload;
 use crate::clients::resp::{Command, Reply};
 use crate::clients::{Client, words};
 use crate::cluster::Backup;

@@ -1,6 +1,6 @@
 //! A transaction races the expiry of its keys.
 
-use super::Workload;
+use super::workload::Workload;
 use crate::clients::resp::Reply;
 use crate::clients::{Client, words};
 use crate::dice::Dice;

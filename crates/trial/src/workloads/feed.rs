@@ -1,7 +1,7 @@
 //! Follows the change feed.
 
-use super::Workload;
 use super::past::{current_cursor, read_at, start_history};
+use super::workload::Workload;
 use crate::checks::serializability::Fate;
 use crate::clients::http::{Exchange, TIMEOUT};
 use crate::clients::resp::{Command, Reply, is_refusal};
@@ -64,7 +64,7 @@ impl Consumer {
         self.received
     }
 
-    /// Reads some events, and then drops the connection, usually with further ones under way.
+    /// Reads some events, and then drops the connection, usually with further ones in flight.
     async fn stream(&mut self, client: &mut Client<'_>) -> io::Result<()> {
         client.node = client.any_node();
         let world = &client.cluster.world;
@@ -88,7 +88,7 @@ impl Consumer {
             let text = |name: &str| data[name].as_str().map(str::to_owned);
             match field("event") {
                 Some("error") => {
-                    client.require(text("error").is_some_and(|error| is_refusal(&error)), || event.clone())
+                    client.require(text("error").is_some_and(|error| is_refusal(&error)), || event.clone());
                 }
                 None if data.is_object() => {
                     self.received.push(Change {
@@ -171,7 +171,7 @@ impl Feed {
         for change in feed {
             let (Some(key), Some(value)) = (&change.key, &change.value) else { continue };
             let Some(&index) = by_value.get(value).filter(|&&index| writes[index].keys.contains(key)) else {
-                client.require(value.is_empty(), || format!("nobody has written {change:?}"));
+                client.require(value.is_empty(), || format!("no client has written {change:?}"));
                 continue;
             };
             client.require(latest.insert(key, index) < Some(index), || {
@@ -220,7 +220,7 @@ impl Workload for Feed {
 
     async fn prepare(client: &mut Client<'_>) -> Feed {
         client
-            .retry(&[words!["NAMESPACE", "SET", Self::NAMESPACE, "groups", client.cluster.plan.setup.groups]])
+            .retry(&[words!["NAMESPACE", "SET", Self::NAMESPACE, "groups", client.cluster.setup.groups]])
             .await;
         let cursor = start_history(client).await;
         let keys = |writer| {

@@ -1,6 +1,6 @@
 //! `FLUSHALL` against the first uses of databases.
 
-use super::Workload;
+use super::workload::Workload;
 use crate::clients::{Client, words};
 use crate::dice::Dice;
 use std::cell::Cell;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const DATABASES: usize = 16;
 /// Longer than any pause, so that a request to a paused node is answered when it resumes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct FlushAll {
     /// The number of databases that are in use.
@@ -36,7 +36,7 @@ impl Workload for FlushAll {
         client.namespace = database.to_string();
         client.write_once(&[words!["SET", key, 1]]).await;
         let mut flusher = Client::new(cluster, &format!("{key}-flush"), "0");
-        flusher.timeout = PATIENCE;
+        flusher.timeout = WAIT_MAX;
         flusher.only_node = lagging.filter(|_| client.rng.chance(0.8));
         if flusher.succeed(&[words!["FLUSHALL"]]).await.is_some() {
             let exists = client.retry(&[words!["EXISTS", key]]).await;

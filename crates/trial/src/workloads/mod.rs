@@ -1,4 +1,4 @@
-//! The table of workloads, and how each of them runs.
+//! The table of workloads.
 
 mod append;
 mod atomic;
@@ -13,41 +13,12 @@ mod past;
 mod pipelines;
 mod queues;
 mod sessions;
+mod workload;
 
-use crate::clients::Client;
-use crate::cluster::{BOUND, Backup, Cluster};
-use crate::dice::Dice;
-use crate::node::Role;
-use crate::trial::all;
+use crate::cluster::Cluster;
+use crate::progress::Progress;
 use futures::future::LocalBoxFuture;
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-/// Most workloads use database 0. Some combine it with this one.
-const SECOND_DATABASE: &str = "1";
-
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Several clients, and a model of what they may see.
-trait Workload: Sized {
-    const ACTORS: usize;
-    /// The shortest and the longest pause of an actor between two steps, in seconds.
-    const PAUSE: [f64; 2];
-    const NAMESPACE: &str = "0";
-
-    /// Creates the data, before any fault.
-    async fn prepare(client: &mut Client<'_>) -> Self;
-
-    /// Performs and checks one operation of an actor.
-    async fn step(&self, client: &mut Client<'_>, actor: usize);
-
-    /// Checks a restored backup, to which `client` is connected. This precedes `check`.
-    async fn check_backup(&self, _client: &mut Client<'_>, _backup: &Backup) {}
-
-    /// Checks the final state, after the actors have stopped and the cluster has recovered.
-    async fn check(&self, client: &mut Client<'_>);
-}
+use workload::{Workload, run};
 
 pub(crate) struct WorkloadEntry {
     pub(crate) name: &'static str,
@@ -134,85 +105,3 @@ pub(crate) const WORKLOADS: &[WorkloadEntry] = &[
         )
     },
 ];
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Phase {
-    Preparing,
-    Running,
-    /// The actors complete their last steps.
-    Stopping,
-    Stopped,
-    Checking,
-    Done,
-}
-
-/// Keeps the workloads and the faults in step.
-pub(crate) struct Progress {
-    phase: Cell<Phase>,
-    /// The latest phase for which each workload is ready.
-    ready_for: RefCell<BTreeMap<&'static str, Phase>>,
-}
-
-impl Progress {
-    pub(crate) fn new(workloads: &[&WorkloadEntry]) -> Progress {
-        let ready_for = workloads.iter().map(|workload| (workload.name, Phase::Preparing)).collect();
-        Progress { phase: Cell::new(Phase::Preparing), ready_for: RefCell::new(ready_for) }
-    }
-
-    /// Begins a phase as soon as all workloads are ready for it.
-    pub(crate) async fn enter(&self, cluster: &Cluster, phase: Phase) {
-        let attempt = async || match self.ready_for.borrow().iter().find(|(_, ready_for)| **ready_for < phase)
-        {
-            Some((name, _)) => Err(format!("{name} still waits for a request to succeed")),
-            None => Ok(()),
-        };
-        cluster.report.until(&format!("the workloads are {phase:?}"), BOUND, POLL_INTERVAL, attempt).await;
-        self.phase.set(phase);
-    }
-
-    pub(crate) async fn await_phase(&self, cluster: &Cluster, phase: Phase) {
-        while self.phase.get() < phase {
-            cluster.world.sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    fn set_ready(&self, name: &'static str, phase: Phase) {
-        self.ready_for.borrow_mut().insert(name, phase);
-    }
-}
-
-async fn run<W: Workload>(cluster: &Cluster, name: &'static str, progress: &Progress) {
-    let client = |role: &str| {
-        let mut client = Client::new(cluster, &format!("{name}-{role}"), W::NAMESPACE);
-        client.workload = name;
-        client
-    };
-    let mut checker = client("check");
-    let workload = &W::prepare(&mut checker).await;
-    progress.set_ready(name, Phase::Stopping);
-    progress.await_phase(cluster, Phase::Running).await;
-    let successes = &Cell::new(0);
-    all((0..W::ACTORS).map(|actor| async move {
-        let mut client = client(&actor.to_string());
-        while progress.phase.get() == Phase::Running {
-            workload.step(&mut client, actor).await;
-            cluster.world.sleep(client.rng.seconds(W::PAUSE[0], W::PAUSE[1])).await;
-        }
-        successes.update(|sum| sum + client.successes);
-    }))
-    .await;
-    cluster.report.note(&format!("{name}: {} requests have succeeded", successes.get()));
-    checker.require(successes.get() > 0, || "no request has succeeded, so nothing was checked".to_owned());
-    progress.set_ready(name, Phase::Checking);
-    progress.await_phase(cluster, Phase::Checking).await;
-    let backups = cluster.backups.borrow().clone();
-    for (backup, node) in
-        backups.iter().zip(cluster.nodes.iter().filter(|node| node.role.get() == Role::Restored))
-    {
-        let mut reader = client(&backup.path);
-        reader.only_node = Some(node);
-        workload.check_backup(&mut reader, backup).await;
-    }
-    workload.check(&mut checker).await;
-    progress.set_ready(name, Phase::Done);
-}

@@ -1,6 +1,6 @@
 //! Compares every reply with an exact model. Each key has one writer.
 
-use super::Workload;
+use super::workload::Workload;
 use crate::clients::resp::{Command, Reply};
 use crate::clients::{Client, words};
 use crate::dice::Dice;
@@ -220,7 +220,7 @@ pub(super) struct Exact(Vec<RefCell<Vec<Model>>>);
 
 impl Workload for Exact {
     const ACTORS: usize = 2;
-    const PAUSE: [f64; 2] = [0.0, 0.1];
+    const PAUSE: [f64; 2] = [0.0, 0.15];
 
     async fn prepare(_: &mut Client<'_>) -> Exact {
         let of_actor = |actor: usize| {

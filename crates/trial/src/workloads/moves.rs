@@ -1,6 +1,6 @@
 //! Moves whole collections between keys and databases.
 
-use super::{SECOND_DATABASE, Workload};
+use super::workload::{SECOND_DATABASE, Workload};
 use crate::clients::resp::{Command, Reply};
 use crate::clients::{Client, words};
 use crate::cluster::Backup;

@@ -1,7 +1,7 @@
 //! The workloads that read earlier states.
 
-use super::Workload;
 use super::bank::Bank;
+use super::workload::Workload;
 use crate::clients::resp::{Command, Reply};
 use crate::clients::{Client, words};
 use crate::cluster::Backup;
@@ -89,7 +89,7 @@ impl Workload for Past {
 
     async fn prepare(client: &mut Client<'_>) -> Past {
         client
-            .retry(&[words!["NAMESPACE", "SET", Self::NAMESPACE, "groups", client.cluster.plan.setup.groups]])
+            .retry(&[words!["NAMESPACE", "SET", Self::NAMESPACE, "groups", client.cluster.setup.groups]])
             .await;
         start_history(client).await;
         let bank = Bank::open(client).await;
@@ -119,7 +119,7 @@ impl Workload for Past {
 /// The databases that get a history during the faults.
 const DATABASES: [&str; 5] = ["5", "6", "7", "8", "9"];
 /// Longer than any pause, so that a request to a paused node is answered when it resumes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The cursor from the start of each history so far, at which a key has the value `first`.
 pub(super) struct NewHistories(RefCell<Vec<String>>);
@@ -154,7 +154,7 @@ impl Workload for NewHistories {
         let started = self.0.borrow().len();
         if actor > 0 {
             client.only_node = lagging.filter(|_| actor == 1);
-            client.timeout = PATIENCE;
+            client.timeout = WAIT_MAX;
             if started > 0 {
                 let index = if client.rng.chance(0.7) { started - 1 } else { client.rng.usize(..started) };
                 self.verify(client, index).await;

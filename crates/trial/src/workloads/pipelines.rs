@@ -1,6 +1,6 @@
 //! The workloads that send several writes in one pipeline.
 
-use super::Workload;
+use super::workload::Workload;
 use crate::checks::serializability::Fate;
 use crate::clients::resp::Reply;
 use crate::clients::{Client, words};
@@ -39,7 +39,7 @@ pub(super) struct Registers(Vec<RefCell<Vec<Register>>>);
 
 impl Workload for Registers {
     const ACTORS: usize = 2;
-    const PAUSE: [f64; 2] = [0.0, 0.08];
+    const PAUSE: [f64; 2] = [0.0, 0.15];
 
     async fn prepare(_: &mut Client<'_>) -> Registers {
         let register = |key| Register { key, acknowledged: Reply::Nil, uncertain: BTreeSet::new() };
@@ -101,7 +101,7 @@ pub(super) struct Increments(Vec<RefCell<Tally>>);
 
 impl Workload for Increments {
     const ACTORS: usize = 2;
-    const PAUSE: [f64; 2] = [0.0, 0.15];
+    const PAUSE: [f64; 2] = [0.0, 0.3];
 
     async fn prepare(_: &mut Client<'_>) -> Increments {
         Increments(vec![RefCell::default(); Self::ACTORS])

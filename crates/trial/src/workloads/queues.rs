@@ -1,6 +1,6 @@
 //! The workloads that use lists as job queues.
 
-use super::Workload;
+use super::workload::Workload;
 use crate::clients::http::TIMEOUT;
 use crate::clients::resp::{Connection, Reply};
 use crate::clients::{Client, words};
@@ -91,7 +91,7 @@ impl Worker {
 
 impl Workload for Worker {
     const ACTORS: usize = 1;
-    const PAUSE: [f64; 2] = [0.0, 0.08];
+    const PAUSE: [f64; 2] = [0.0, 0.15];
 
     async fn prepare(_: &mut Client<'_>) -> Worker {
         Worker { last_delivered: Cell::new(0), uncertain: Cell::new(0) }
@@ -112,12 +112,9 @@ impl Workload for Worker {
                 Some(reply) if reply.is_refusal() => {}
                 None | Some(Reply::Error(_)) => self.uncertain.update(|count| count + 1),
                 Some(reply) => {
-                    _ = reply
-                        .items()
-                        .last()
-                        .unwrap_or(reply)
-                        .number()
-                        .inspect(|&job| self.deliver(client, job))
+                    if let Some(job) = reply.items().last().unwrap_or(reply).number() {
+                        self.deliver(client, job);
+                    }
                 }
             }
         }
@@ -168,13 +165,13 @@ impl Workload for Abandoned {
             return client.sleep(Duration::from_secs(8)).await;
         }
         let (key, node, connected) = (client.unique(), client.any_node(), client.now());
-        let patience_max = client.rng.pick(&[0.05, 0.05, 2.0]);
-        let patience = client.rng.seconds(0.0, patience_max);
+        let stay_max = client.rng.pick(&[0.05, 0.05, 2.0]);
+        let stay = client.rng.seconds(0.0, stay_max);
         let world = &client.cluster.world;
         let consumer = async {
             let mut connection = Connection::open(world, node.address(RESP_PORT)).await?;
             connection.send(&[words!["BRPOP", key, 0]]).await?;
-            world.sleep(patience).await;
+            world.sleep(stay).await;
             std::io::Result::Ok(())
         };
         world.timeout(TIMEOUT, consumer).await;

@@ -1,6 +1,6 @@
 //! The workloads for state that nodes keep about their clients.
 
-use super::Workload;
+use super::workload::Workload;
 use crate::clients::http::TIMEOUT;
 use crate::clients::resp::{Command, Connection, Reply};
 use crate::clients::{Client, words};
@@ -11,8 +11,12 @@ use std::time::Duration;
 
 /// Longer than any pause or partition.
 const INVALIDATION_MAX: Duration = Duration::from_secs(60);
+/// The time within which all nodes of a whole cluster have a change of the users.
+const PROPAGATION_MAX: Duration = Duration::from_secs(1);
 /// The time after which a node that is cut off refuses the users that it may no longer know.
 const REVOCATION_MAX: Duration = Duration::from_secs(20);
+
+const PASSWORD: &str = "a password that is long enough to cause no warning";
 
 /// Opens a connection and sends a pipeline. Returns the connection unless anything fails.
 async fn open_with(client: &Client<'_>, node: &Node, commands: &[Command]) -> Option<Connection> {
@@ -78,19 +82,26 @@ pub(super) struct Users(RefCell<Vec<Revocation>>);
 
 impl Users {
     async fn create_and_revoke(&self, client: &mut Client<'_>) {
-        let (user, lifetime) = (client.unique(), client.rng.seconds(0.2, 2.0));
+        let (user, lifetime) = (client.unique(), client.rng.seconds(0.0, 1.0));
         let start = client.now();
         // The creation is not retried, because a delayed attempt could legally undo the revocation.
-        if client.succeed(&[words!["ACL", "SETUSER", user, "on", ">first", "~*", "+@all"]]).await.is_none() {
+        if client
+            .succeed(&[words!["ACL", "SETUSER", user, "on", format!(">{PASSWORD}"), "~*", "+@all"]])
+            .await
+            .is_none()
+        {
             return;
         }
+        client.sleep(PROPAGATION_MAX).await;
         let node = client.any_node();
         let is_served = is_served(client, node, &user).await;
         let is_calm = client.cluster.expectations.is_calm_since(start);
         client.require(is_served || !is_calm, || format!("{} refuses the new user {user}", node.name));
         client.sleep(lifetime).await;
-        let revocations =
-            [words!["ACL", "DELUSER", user], words!["ACL", "SETUSER", user, "resetpass", ">second"]];
+        let revocations = [
+            words!["ACL", "DELUSER", user],
+            words!["ACL", "SETUSER", user, "resetpass", format!(">another {PASSWORD}")],
+        ];
         let revocation = client.rng.pick(&revocations);
         client.retry(&[revocation]).await;
         self.0.borrow_mut().push(Revocation { user, acknowledged: client.now() });
@@ -101,7 +112,8 @@ impl Users {
         let expectations = &client.cluster.expectations;
         let start = client.now();
         let is_due = |each: &&Revocation| {
-            expectations.is_calm_since(each.acknowledged) || each.acknowledged + REVOCATION_MAX < start
+            let is_calm = expectations.is_calm_since(each.acknowledged);
+            each.acknowledged + if is_calm { PROPAGATION_MAX } else { REVOCATION_MAX } < start
         };
         let due: Vec<_> = self.0.borrow().iter().rev().filter(is_due).take(count).cloned().collect();
         for revocation in due {
@@ -114,7 +126,7 @@ impl Users {
 }
 
 async fn is_served(client: &Client<'_>, node: &Node, user: &str) -> bool {
-    open_with(client, node, &[words!["AUTH", user, "first"], words!["GET", "users:probe"]]).await.is_some()
+    open_with(client, node, &[words!["AUTH", user, PASSWORD], words!["GET", "users:probe"]]).await.is_some()
 }
 
 impl Workload for Users {

@@ -105,7 +105,7 @@ fn check_groups(cluster: &Cluster) -> (Vec<(ShardRange, Repair)>, Totals) {
 
 /// Makes one attempt at a repair. If it fails, the next check finds it again.
 async fn run(router: Router<'_>, shards: ShardRange, repair: Repair) -> Option<()> {
-    reach!("commit/recovered");
+    reach!("commit/repair-attempted");
     match repair {
         Repair::Recover => read_records(router, shards).await,
         Repair::Inquire(batch) => {

@@ -4,7 +4,6 @@ use super::batch::start_batches;
 use super::queue::{Attempted, GroupItems, Obstacle, Queued, SLOW_MICROS, Scopes, Sharing};
 use crate::base::request::TransactionMode;
 use crate::execute::across::task::{Deferral, Task, TaskResult, replace_version};
-use crate::execute::disk::prefetch::dropped;
 use crate::execute::idempotency_record_key;
 use crate::namespaces::SPACE_WAIT_MAX;
 use crate::route::databases::is_flush_all;
@@ -160,7 +159,7 @@ impl Router<'_> {
         match namespace.mode() {
             Mode::Available => Err(ErrorReply::needs_strong()),
             Mode::Strong if self.node.has(namespace) => Ok(()),
-            Mode::Strong => Err(dropped(&self.node.inner, namespace).error_reply()),
+            Mode::Strong => Err(self.node.absence_of(namespace)),
         }
     }
 

@@ -1,6 +1,5 @@
 //! Sends requests about the history to the nodes that have the shards.
 
-use crate::execute::disk::prefetch::dropped;
 use crate::history::answer::no_history;
 use crate::history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
 use crate::history::standalone;
@@ -14,7 +13,7 @@ use crate::route::wire::forward_codec::{ForwardReply, Work};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Error, ShardRange, is_planted};
+use kvorum_catalog::{Error, ShardRange, is_mutated};
 use kvorum_history::Stamp;
 use kvorum_model::ErrorReply;
 
@@ -37,14 +36,14 @@ impl Node {
     /// have reached this node yet.
     fn check_history(&self, namespace: NamespaceId) -> Result<(), ErrorReply> {
         let known = self.inner.namespaces.get(namespace.id()).filter(|known| !known.is_dropped());
-        let known = known.ok_or_else(|| dropped(&self.inner, namespace).error_reply())?;
+        let known = known.ok_or_else(|| self.absence_of(namespace))?;
         let name = known.name();
         if namespace.mode() == Mode::Available {
             return Err(ErrorReply::new(format!(
                 "ERR {name} is an available namespace, which has no history"
             )));
         }
-        if is_planted!("history-by-old-map") && known.settings().history_ms == 0 {
+        if is_mutated!("history-by-old-map") && known.settings().history_ms == 0 {
             return Err(no_history(&name));
         }
         Feature::History.check(self.inner.cluster_version()).map_err(|error| error.error_reply())

@@ -2,6 +2,7 @@
 
 use crate::history::answer::gone;
 use crate::history::messages::Extent;
+use crate::namespaces::standalone::ReplicationMode;
 use crate::node::Node;
 use kvorum_catalog::Error;
 use kvorum_catalog::namespace::NamespaceId;
@@ -53,6 +54,11 @@ impl Node {
     pub fn parse_cursor(&self, namespace: NamespaceId, cursor: &[u8]) -> Result<Position, ErrorReply> {
         Position::from_cursor(cursor, self.cursor_origin(namespace)).map_err(|error| match error {
             CursorError::Malformed => ErrorReply::new("ERR invalid cursor"),
+            // `HISTORYGONE` makes a consumer start again, so it must not come from a node that cannot know.
+            CursorError::Foreign if self.is_joining() => {
+                ErrorReply::new("TRYAGAIN this node does not know its cluster yet: nothing was executed")
+            }
+            CursorError::Foreign if !self.has(namespace) => self.absence_of(namespace),
             CursorError::Foreign => foreign_cursor(),
         })
     }
@@ -73,6 +79,14 @@ impl Node {
             )));
         }
         Ok(HistoryPoint::Time(time_ms.min(now_ms)))
+    }
+
+    /// Returns whether the node belongs to a cluster, but has not applied a map yet.
+    fn is_joining(&self) -> bool {
+        self.inner
+            .cluster
+            .get()
+            .is_some_and(|cluster| cluster.standalone.replication_mode() == ReplicationMode::Unknown)
     }
 
     /// Identifies a namespace of this cluster, or of this store if it has no cluster. A restore changes both.

@@ -18,7 +18,6 @@ use crate::runtime::now;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::Boxed;
-use kvorum_model::Invariant;
 use kvorum_sync::{Confirmation, Epoch, Moment, StoreId};
 use kvorum_transport::gather;
 use std::future::poll_fn;
@@ -217,7 +216,7 @@ async fn resume_blocked<'w>(
 ) -> (PartReplies, u64) {
     debug_assert!(first <= stuck.commands.len(), "the blocked command is within its batch");
     let list = stuck.commands.get(first..).unwrap_or_default();
-    let done = here.finish(list, stuck.marks.get(first..).expect_or_default(), begun).await;
+    let done = here.finish(list, stuck.marks.get(first..).unwrap_or_default(), begun).await;
     let (mut last, mut all) = told.await.unwrap_or_default();
     let mut read = 0;
     // If the earlier outcomes never arrived, they are unknown.

@@ -40,7 +40,10 @@ impl LeaderExecutor<'_> {
         let until = now().after_micros(LOCKS_WAIT_MICROS);
         let shards = loop {
             let unlocked = self.cluster.unlocked.notified();
-            let (shards, extent) = self.close(request).await?;
+            let (shards, extent) = match self.close(request).await {
+                Err(refusal @ NotExecuted::Refused(_)) => return Err(self.confirm_refusal(refusal).await),
+                closed => closed?,
+            };
             match request.work {
                 HistoryWork::Start => return Ok(HistoryReply::Done),
                 HistoryWork::Extent { .. } => return Ok(HistoryReply::Extent { extent }),
@@ -57,6 +60,14 @@ impl LeaderExecutor<'_> {
         reply.map_err(
             |error| if is_damaged() { NotExecuted::Capacity } else { NotExecuted::Refused(error.resp()) },
         )
+    }
+
+    /// Returns the refusal of a namespace without a history if the current map agrees. This node may have been cut
+    /// off while the history began, and not know yet that it no longer leads.
+    async fn confirm_refusal(&self, refusal: NotExecuted) -> NotExecuted {
+        let is_current = Box::pin(self.cluster.current_map()).await.is_ok();
+        let is_confirmed = is_current && self.node.inner.wanted_history_ms(self.shard.namespace) == 0;
+        if is_confirmed { refusal } else { NotExecuted::Capacity }
     }
 
     async fn stop_history(&self, shards: ShardRange) -> Result<(), NotExecuted> {

@@ -11,7 +11,7 @@ use crate::route::retry::TIMEOUT_MS;
 use crate::route::wire::forward_codec::CommandOutcome;
 use crate::runtime::{Completion, now};
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{ShardId, ShardRange, SpareBatch, is_planted};
+use kvorum_catalog::{ShardId, ShardRange, SpareBatch, is_mutated};
 use kvorum_engine::{Attributes, Durability};
 use kvorum_replica::{Done, Draft, Outbox, ShardReplica, WriteSet};
 use kvorum_sync::{Moment, OpId, ShortList};
@@ -233,7 +233,7 @@ impl LeaderExecutor<'_> {
         // A deposed leader drops its waiting reads, but the next epoch may keep its items. That epoch then began after
         // the reads, and has kept what they saw. Retrying them would fail, because later writes have overtaken them.
         let is_kept = whole && !fates.is_empty() && fates.iter().all(|fate| *fate == ItemOutcome::Confirmed);
-        let reads = if is_kept && !is_planted!("read-dropped-by-epoch") {
+        let reads = if is_kept && !is_mutated!("read-dropped-by-epoch") {
             ItemOutcome::Confirmed
         } else {
             asked.unwrap_or(none)

@@ -10,7 +10,6 @@ use crate::execute::leader::{Command, Evaluated};
 use crate::route::calls::record::CallRecorder;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
-use kvorum_model::Invariant;
 use kvorum_sync::OpId;
 
 /// Commands that were executed, and what their replies wait for.
@@ -145,7 +144,7 @@ impl LeaderExecutor<'_> {
     ) -> Result<(), NotExecuted> {
         while let Some(rest) = list.get(begun.done..).filter(|rest| !rest.is_empty()) {
             let from = begun.done;
-            let marks = marks.get(from..).expect_or_default();
+            let marks = marks.get(from..).unwrap_or_default();
             let end_of = |at: usize| end_of(from + at) - from;
             let before = (begun.after, begun.reply_bytes);
             let round = match self.round(rest, marks, before, &mut begun.recorder, &begun.prefetched, &end_of)

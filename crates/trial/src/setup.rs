@@ -1,0 +1,82 @@
+//! Derives the settings of the cluster and its hardware from a seed.
+
+use crate::dice::{Dice, rng_for};
+use fastrand::Rng;
+use kvorum_world::NetworkSettings;
+use kvorum_world::protocol::{Conditions, Scheduling};
+use std::time::Duration;
+
+/// The settings of the cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct Setup {
+    pub(crate) seed: u64,
+    pub(crate) nodes: usize,
+    /// Whether the first node starts alone and the others join it. Otherwise all know each other from the start.
+    pub(crate) grows: bool,
+    pub(crate) has_zones: bool,
+    /// Whether the cluster begins with an upgrade that is not finalized.
+    pub(crate) is_upgrading: bool,
+    /// The number of replica groups of database 0, or `auto`.
+    pub(crate) groups: &'static str,
+    pub(crate) flags: Vec<&'static str>,
+    pub(crate) hardware: Hardware,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Hardware {
+    pub(crate) network: NetworkSettings,
+    pub(crate) scheduling: Scheduling,
+    pub(crate) conditions: Conditions,
+}
+
+pub(crate) fn draw_setup(seed: u64) -> Setup {
+    let mut rng = rng_for(seed, "setup");
+    let groups = rng.pick(&["1", "1", "2", "2", "3", "4", "8", "auto"]);
+    let mut flags =
+        vec!["--memory", rng.pick(&["64MiB", "256MiB"]), "--threads", rng.pick(&["1", "1", "2", "0"])];
+    flags.extend([
+        "--database-shards",
+        rng.pick(&["8", "16"]),
+        "--durability",
+        rng.pick(&["synced", "written"]),
+    ]);
+    let switches = [
+        (0.7, &["--stress"][..]),
+        (0.5, &["--cluster-secret", "the secret of a simulated cluster"]),
+        (if groups == "auto" { 0.8 } else { 0.0 }, &["--eager-planner"]),
+    ];
+    flags.extend(
+        switches.into_iter().filter(|(probability, _)| rng.chance(*probability)).flat_map(|(_, words)| words),
+    );
+    Setup {
+        seed,
+        nodes: rng.pick(&[3, 3, 3, 3, 4, 5]),
+        grows: rng.chance(0.35),
+        has_zones: rng.chance(0.2),
+        is_upgrading: rng.chance(0.5),
+        groups,
+        flags,
+        hardware: draw_hardware(&mut rng_for(seed, "hardware")),
+    }
+}
+
+fn draw_hardware(rng: &mut Rng) -> Hardware {
+    let network = NetworkSettings {
+        latency: Duration::from_micros(rng.pick(&[40, 200, 200, 1_000, 4_000])),
+        loss: rng.pick(&[0.0, 0.0, 0.0003]),
+        fragmentation: rng.pick(&[0.0, 0.02]),
+        window_bytes: rng.pick(&[32 << 10, 256 << 10, 4 << 20]),
+    };
+    let scheduling = Scheduling {
+        cores: rng.pick(&[1, 2, 3]),
+        preemption: rng.pick(&[0.0, 0.01, 0.1]),
+        stall: rng.pick(&[0.0, 0.0002, 0.002]),
+        stall_max: Duration::from_millis(rng.pick(&[2, 30])),
+    };
+    let conditions = Conditions {
+        sync_time: Duration::from_micros(rng.pick(&[60, 500, 500, 3_000, 8_000])),
+        cache_miss: rng.pick(&[0.0, 0.1, 0.7]),
+        ..Conditions::default()
+    };
+    Hardware { network, scheduling, conditions }
+}

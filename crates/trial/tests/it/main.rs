@@ -1,0 +1,35 @@
+//! Tests of the command line. Those that run nodes are in the crate `kvorum`, which builds that program.
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
+
+use std::process::Command;
+
+/// Returns the exit status and the output. The program under test is an empty file, which is never started.
+fn trial(arguments: &str) -> (Option<i32>, String) {
+    let program = tempfile::NamedTempFile::new().expect("a temporary file");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum-trial"));
+    let output = command.arg("--program").arg(program.path()).args(arguments.split(' ')).output();
+    let output = output.expect("the program starts");
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn the_list_names_the_workloads_and_the_faults() {
+    let (status, text) = trial("--list");
+    assert_eq!(status, Some(0), "{text}");
+    assert!(text.contains("  bank ") && text.contains("  power-loss "), "{text}");
+}
+
+/// A mistyped name must not give a search that passes because it tests nothing.
+#[test]
+fn unknown_names_and_empty_ranges_are_refused() {
+    for (arguments, reason) in [
+        ("--seed 1 --workloads bnak", "bnak is unknown"),
+        ("--seeds 0..2 --faults kil", "kil is unknown"),
+        ("--mutations absent", "this build has no bug absent"),
+        ("--seeds 5..5", "the range is empty"),
+    ] {
+        let (status, text) = trial(arguments);
+        assert_eq!(status, Some(2), "{arguments}: {text}");
+        assert!(text.contains(reason), "{arguments}: {text}");
+    }
+}
