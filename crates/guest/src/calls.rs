@@ -183,6 +183,12 @@ pub(crate) fn reach(name: &str) {
     if with(|kernel| kernel.stops_at_points) {
         end_turn();
     }
+    let stall = with(|kernel| {
+        let stalled = kernel.conditions.stalled_points.as_ref();
+        let &(_, time_max) = stalled.filter(|(prefix, _)| name.starts_with(prefix))?;
+        Some(time_max.mul_f64(kernel.rng.f64()))
+    });
+    stall.inspect(|&time| sleep(time));
 }
 
 /// Returns whether a read of a file finds its data in the page cache.

@@ -136,11 +136,7 @@ impl ShardReplica {
         };
         let send = Send { to, lane, message: ShardMessage { message, payload, origin: self.group.origin } };
         match after {
-            After::Durable(record)
-                if !self.records.is_durable(record) && !is_mutated!("answer-before-durable") =>
-            {
-                self.records.hold(record, send);
-            }
+            After::Durable(record) if !self.records.is_durable(record) => self.records.hold(record, send),
             _ => out.sends.push(send),
         }
     }

@@ -127,7 +127,7 @@ impl ShardReplica {
                 && let Some(mut note) = self.note_of(*op)
             {
                 if is_mutated!("retraction-omits-a-tree") {
-                    note.keys.retain(|(shard, _)| *shard != 1);
+                    note.keys.retain(|(shard, _)| shard % 2 == 0);
                 }
                 note.retract(batch, &self.trees);
             }

@@ -164,7 +164,7 @@ impl ShardReplica {
     /// Returns whether `version`, found in the tree, belongs to an uncommitted log item and may still be
     /// rolled back. A reply that observed such a version must wait for that item to commit.
     pub fn is_pending(&self, version: u64) -> bool {
-        !self.replica.is_committed(OpId::from_version(version)) && !is_mutated!("pending-read-does-not-wait")
+        !self.replica.is_committed(OpId::from_version(version))
     }
 
     /// Returns the op id up to which the tree may lack tombstones, because they were purged before the last

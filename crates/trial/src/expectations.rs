@@ -24,6 +24,8 @@ pub(crate) struct Expectations {
     whole_at: Cell<Duration>,
     /// The last time at which a clock was wrong.
     pub(crate) wrong_clock_until: Cell<Duration>,
+    /// The last time at which the clocks differed within the allowed bound.
+    pub(crate) skewed_clocks_until: Cell<Duration>,
     /// The events that the faults so far explain when they are logged as errors.
     pub(crate) explained_errors: RefCell<BTreeSet<&'static str>>,
 }
@@ -53,6 +55,7 @@ impl Expectations {
             decisive_since: Cell::default(),
             whole_at: Cell::default(),
             wrong_clock_until: Cell::default(),
+            skewed_clocks_until: Cell::default(),
             explained_errors: RefCell::default(),
         }
     }

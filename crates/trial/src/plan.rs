@@ -106,8 +106,8 @@ impl Plan {
         setup.is_upgrading &= faults.iter().any(|fault| fault.name == "upgrade");
         let mut rounds = draw_rounds(&mut rng, &faults);
         let is_only_choice = rounds.is_empty();
-        let finale =
-            faults.iter().find(|fault| fault.kind == Kind::Finale && (is_only_choice || rng.chance(0.4)));
+        let finales = Vec::from_iter(faults.iter().filter(|fault| fault.kind == Kind::Finale));
+        let finale = rng.choice(finales).filter(|_| is_only_choice || rng.chance(0.4));
         let count: usize = rounds.iter().map(|round| round.injections.len()).sum();
         let mut finale = finale.map(|&fault| Injection { number: count + 1, fault, delay: Duration::ZERO });
         if let Some(keep) = &choices.keep {

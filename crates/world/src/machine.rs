@@ -157,4 +157,13 @@ impl Machine {
     pub fn set_delay(&self, delay: Duration) {
         self.world.state().network.delays.insert(self.address, delay);
     }
+
+    /// Limits the bytes that each connection from or to this machine carries in a second, or ends the limit.
+    pub fn set_bandwidth(&self, bytes: Option<u32>) {
+        let bandwidths = &mut self.world.state().network.bandwidths;
+        match bytes {
+            Some(bytes) => bandwidths.insert(self.address, bytes),
+            None => bandwidths.remove(&self.address),
+        };
+    }
 }

@@ -62,6 +62,8 @@ pub(crate) struct Network {
     cuts: BTreeMap<(Ipv4Addr, Ipv4Addr), usize>,
     /// The additional latency of packets from and to a machine.
     pub(crate) delays: BTreeMap<Ipv4Addr, Duration>,
+    /// The bytes that each connection from or to a machine carries in a second, if that is limited.
+    pub(crate) bandwidths: BTreeMap<Ipv4Addr, u32>,
     switched_off: BTreeSet<Ipv4Addr>,
     /// The directions whose link is cut, with the time since which they wait.
     held: BTreeMap<Direction, Duration>,
@@ -76,6 +78,7 @@ impl Network {
             listeners: BTreeMap::new(),
             cuts: BTreeMap::new(),
             delays: BTreeMap::new(),
+            bandwidths: BTreeMap::new(),
             switched_off: BTreeSet::new(),
             held: BTreeMap::new(),
         }
@@ -105,7 +108,13 @@ impl Network {
         if self.rng.f64() < self.settings.loss {
             arrival += LOSS_DELAY;
         }
+        let bandwidth = ends.iter().filter_map(|end| self.bandwidths.get(&end.address)).min();
         let end = &mut ends[direction.receiver];
+        if let Some(&bandwidth) = bandwidth {
+            let bytes = if let Packet::Data(data) = &packet { data.len() as u64 } else { 0 };
+            let previous = end.incoming.back().map_or(arrival, |(time, _)| *time);
+            arrival = arrival.max(previous) + Duration::from_secs(bytes) / bandwidth;
+        }
         if !std::mem::replace(&mut end.is_scheduled, true) {
             timeline.schedule(arrival, Event::Arrival(direction));
         }

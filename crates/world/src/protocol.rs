@@ -85,6 +85,8 @@ pub struct Conditions {
     pub hung_syncs: Option<String>,
     /// Syncs of the files whose path contains this text fail with `EIO`.
     pub failing_syncs: Option<String>,
+    /// A thread that reaches a point whose name begins with this text is suspended for up to this long.
+    pub stalled_points: Option<(String, Duration)>,
 }
 
 /// Lets a process run.

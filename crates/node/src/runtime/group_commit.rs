@@ -7,6 +7,7 @@
 
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
+use kvorum_catalog::is_mutated;
 use kvorum_engine::{Durability, Sequence, Store};
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
@@ -135,6 +136,11 @@ impl GroupCommit {
         tell: &mut dyn FnMut(Committed<'_>),
     ) {
         let begun = boot_time::now();
+        if is_mutated!("sync-skipped") && store.commit_at(target, Durability::Written).wait().is_ok() {
+            shards.clear();
+            self.take(target, shards);
+            return tell(Committed::Durable(shards, target));
+        }
         let done = store.commit_at(target, Durability::Synced).wait();
         self.took(boot_time::now().micros_since(begun));
         shards.clear();

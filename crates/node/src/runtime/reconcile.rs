@@ -8,6 +8,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::namespace::database_number;
+use kvorum_catalog::reach;
 use kvorum_control::{GroupRow, Map, NamespaceRow, Report};
 use kvorum_replica::ReplicaInput;
 use kvorum_sync::{Epoch, Members, Moment};
@@ -90,6 +91,7 @@ impl Cluster {
 
     /// Installs namespaces and opens and closes replicas as the map requires. Blocks.
     pub(super) fn apply_map_blocking(self: &Arc<Self>, local: &LocalStore, map: &Map) -> Result<()> {
+        reach!("map/being-applied");
         self.write_known_peers(map);
         if self.control.is_displaced() {
             self.standalone.end();

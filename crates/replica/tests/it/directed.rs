@@ -11,7 +11,8 @@ use kvorum_replica::{
     Done, Draft, Outbox, ReplicaInput, ReplicaParts, ReplicaRole, ShardMessage, ShardReplica, WriteSet,
 };
 use kvorum_sync::{
-    Epoch, Fetch, Holders, Membership, Message, Moment, OpId, StoreId, Token, TransferId, Want,
+    Epoch, Fetch, Gather, Holders, Membership, Message, Moment, OpId, Promise, StoreId, Token, TransferId,
+    Want,
 };
 
 pub(crate) fn epoch(number: u32) -> Epoch {
@@ -173,6 +174,25 @@ fn a_replica_halts_when_the_store_refuses_its_promise() {
     process.member.step(Moment(9), ReplicaInput::Nominate { epoch: epoch(2), membership }, &mut out);
     assert_eq!(process.member.role(), ReplicaRole::Halted);
     assert!(out.halted.is_some() && out.sends.is_empty());
+}
+
+/// A member that lost its promise in a power failure could also follow an earlier epoch.
+#[test]
+fn a_promise_is_sent_only_when_it_is_durable() {
+    let mut node = Node::new(StoreId(5), 3);
+    let mut out = Outbox::default();
+    node.start(1, 7, &mut out);
+    let process = node.process.as_mut().unwrap();
+    let promise = Promise { epoch: epoch(1), manager: StoreId(6), nonce: 1 };
+    let gather = Gather { promise, membership: Membership::steady(&[node.id, StoreId(6)]) };
+    let message = ShardMessage::of(Message::Gather(Box::new(gather)));
+    process.member.step(Moment(2), ReplicaInput::Message { from: StoreId(6), message }, &mut out);
+    let has_promised =
+        |out: &Outbox| out.sends.iter().any(|send| matches!(send.message.message, Message::Promised(_)));
+    assert!(!has_promised(&out));
+    let synced = process.sync();
+    process.member.step(Moment(3), ReplicaInput::Durable(synced), &mut out);
+    assert!(has_promised(&out));
 }
 
 /// The node that pauses a shard for a backup may crash before it resumes the shard, and writers must not wait

@@ -53,7 +53,7 @@ async fn probe_node(cluster: &Cluster, node: &Node) {
         if has_served || !is_member || !has_majority || impaired.contains(&node.number) {
             since.owed = client.now();
         }
-        if has_served || !is_member || !lists_no_error(node).await {
+        if has_served || !is_member || !lists_no_error(cluster, node).await {
             since.concealed = client.now();
         }
         let is_due = start > since.denied + SILENCE_MAX / 4;
@@ -74,7 +74,7 @@ async fn probe_node(cluster: &Cluster, node: &Node) {
 }
 
 /// Returns whether a node answers, and lists no problem that is worse than a warning.
-async fn lists_no_error(node: &Node) -> bool {
-    let status = node.get("/v1/status").await;
-    status.is_ok_and(|status| rows(&status["problems"]).all(|problem| problem["severity"] == "warning"))
+async fn lists_no_error(cluster: &Cluster, node: &Node) -> bool {
+    let status = cluster.world.timeout(PROBE_TIMEOUT, node.get("/v1/status")).await.and_then(Result::ok);
+    status.is_some_and(|status| rows(&status["problems"]).all(|problem| problem["severity"] == "warning"))
 }

@@ -5,10 +5,17 @@ use futures::StreamExt;
 use kvorum_world::Notice;
 use serde_json::Value;
 
-/// Points that most requests pass. They would drown out everything else in a trace.
+const FREQUENT_POINTS: [&str; 5] = [
+    "call/waits-for-locks",
+    "available/hint-delivered",
+    "transfer/piece-received",
+    "map/being-applied",
+    "remove/entries-handed-off",
+];
+
+/// Returns whether a point is reached so often that it would drown out everything else in a trace.
 pub(crate) fn is_frequent(point: &str) -> bool {
-    point.starts_with("commit/")
-        || ["call/waits-for-locks", "available/hint-delivered", "transfer/piece-received"].contains(&point)
+    point.starts_with("commit/") || FREQUENT_POINTS.contains(&point)
 }
 
 pub(crate) async fn watch(cluster: &Cluster) {

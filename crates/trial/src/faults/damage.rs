@@ -17,13 +17,14 @@ const SEGMENT_HEADER_BYTES: usize = 4096;
 const OWN_FILES: &str = "the files belong to the simulation";
 
 /// Restarts a node with an empty disk after a moment.
-async fn replace_disk(cluster: &Cluster, rng: &mut Rng, node: &Node, bootstrap: Vec<String>) {
+pub(super) async fn replace_disk(cluster: &Cluster, rng: &mut Rng, node: &Node, bootstrap: Vec<String>) {
     let _reserved = Reservation::wait_for(cluster, node).await;
     cluster.report.note(&format!("wipe {}, and restart it with {bootstrap:?}", node.name));
     node.kill();
     node.erase();
     node.bootstrap.replace(bootstrap);
-    cluster.world.sleep(rng.seconds(0.0, 2.0)).await;
+    let pause_max = rng.pick(&[0.1, 2.0]);
+    cluster.world.sleep(rng.seconds(0.0, pause_max)).await;
     cluster.start(node);
 }
 
@@ -43,18 +44,21 @@ pub(super) async fn wipe_founder(cluster: &Cluster, mut rng: Rng) {
 
 pub(super) async fn rolling_wipe(cluster: &Cluster, mut rng: Rng) {
     // On a fast network a node would have all its data before anyone could ask whether it is ready.
-    let delay = Duration::from_millis(rng.pick(&[0, 5, 20]));
-    for node in rng.sample(&cluster.members(), usize::MAX) {
-        let _impaired = cluster.expectations.impair(&[node]);
-        node.machine.set_delay(delay);
+    let bandwidth = rng.pick(&[None, Some(100_000), Some(200_000)]);
+    let nodes = rng.sample(&cluster.members(), usize::MAX);
+    let mut impairments = Vec::new();
+    for node in &nodes {
+        impairments.push(cluster.expectations.impair(&[node]));
+        node.machine.set_bandwidth(bandwidth);
         replace_disk(cluster, &mut rng, node, cluster.peers_flags()).await;
         let goal = format!("{} is ready", node.name);
         cluster
             .report
             .until(&goal, BOUND, Duration::from_millis(50), async || node.check_ready().await)
             .await;
-        node.machine.set_delay(Duration::ZERO);
     }
+    nodes.iter().for_each(|node| node.machine.set_bandwidth(None));
+    drop(impairments);
     await_whole(cluster).await;
 }
 

@@ -1,13 +1,15 @@
 //! The table of faults, and what they share.
 
 pub(crate) mod backups;
+mod clocks;
 mod damage;
-mod machines;
+mod disks;
 pub(crate) mod membership;
 mod network;
 mod operations;
 mod processes;
 mod recovery;
+mod second_cluster;
 mod targets;
 mod traps;
 
@@ -64,6 +66,7 @@ const NO_WRITES: &[&str] = &[
     "map_not_followed",
     "failed",
 ];
+const SECOND_CLUSTER: &[&str] = &["second_cluster"];
 /// A node that is restarted after its removal refuses to start.
 const REMOVAL: &[&str] = &["failed"];
 
@@ -86,17 +89,20 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "power-loss" Transient [OUTAGE], processes::power_loss, "Cuts the power of nodes, which lose what they have not synced.";
     "crash-at-commit" Transient [OUTAGE], traps::crash_at_commit, "Ends a node at a step of a transaction across groups.";
     "crash-at-step" Trap [OUTAGE], traps::crash_at_step, "Ends a node at a step of the operation in its round.";
+    "stall-at-step" Transient [OUTAGE, STALL], traps::stall_at_step, "Suspends the threads that reach one kind of step.";
     "partition" Transient [OUTAGE], network::partition, "Separates a minority from the other nodes.";
     "broken-link" Transient [OUTAGE], network::broken_link, "Cuts the link between two nodes.";
     "one-way" Transient [OUTAGE], network::one_way, "Holds back the packets from or to a node.";
     "flapping" Transient [OUTAGE], network::flapping, "Cuts and repairs the links of a node in quick succession.";
     "resets" Transient [OUTAGE], network::resets, "Resets the connections between nodes again and again.";
     "slow-link" Transient [OUTAGE], network::slow_link, "Delays all packets from and to a node.";
-    "slow-sync" Transient [OUTAGE], machines::slow_sync, "Delays every sync of one, most or all nodes.";
-    "hung-sync" Transient [OUTAGE, STALL], machines::hung_sync, "Blocks the syncs of a node's log, its tables or all its files.";
-    "failed-sync" Transient [OUTAGE, NO_WRITES], machines::failed_sync, "Fails the syncs of a node, and restarts it later.";
-    "full-disk" Transient [OUTAGE, NO_WRITES], machines::full_disk, "Fills the disk of a node.";
-    "clock" Transient [], machines::clock, "Sets the wall clock of a node ahead or back.";
+    "narrow-link" Transient [OUTAGE], network::narrow_link, "Limits the bandwidth of a node.";
+    "slow-sync" Transient [OUTAGE], disks::slow_sync, "Delays every sync of one, most or all nodes.";
+    "hung-sync" Transient [OUTAGE, STALL], disks::hung_sync, "Blocks the syncs of a node's log, its tables or all its files.";
+    "failed-sync" Transient [OUTAGE, NO_WRITES], disks::failed_sync, "Fails the syncs of a node, and restarts it later.";
+    "full-disk" Transient [OUTAGE, NO_WRITES], disks::full_disk, "Fills the disk of a node.";
+    "clock" Transient [], clocks::clock, "Sets the wall clock of a node ahead or back.";
+    "skew" Transient [], clocks::skew, "Lets the clocks differ by almost as much as is allowed.";
     "drain" Operation [], operations::drain, "Drains a node, and ends the drain.";
     "regroup" Operation [], operations::regroup, "Splits and merges replica groups.";
     "upgrade" Operation [], operations::upgrade, "Finalizes an upgrade, if the cluster has begun at the previous version.";
@@ -110,5 +116,7 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "rollback" Exclusive [OUTAGE, DAMAGE, STALL], damage::rollback, "Restarts a node from an old snapshot of its disk.";
     "wipe-founder" Exclusive [OUTAGE], damage::wipe_founder, "Restarts a node with an empty disk and only --peer.";
     "rolling-wipe" Exclusive [OUTAGE], damage::rolling_wipe, "Gives each node an empty disk in turn, and waits only for /readyz.";
+    "isolated-founder" Finale [OUTAGE, SECOND_CLUSTER], second_cluster::isolated_founder, "Lets an emptied node found a cluster and accept writes before the others reach it.";
+    "clocks-ahead" Finale [OUTAGE], clocks::all_ahead, "Sets all clocks far ahead, and corrects them.";
     "recover" Finale [OUTAGE], recovery::recover, "Loses a majority for good, and recovers with the survivors.";
 };

@@ -11,7 +11,7 @@ use std::time::Duration;
 const ALONE_MAX: Duration = Duration::from_secs(10);
 
 /// Holds back the packets from some nodes to others, until it is dropped.
-struct Cut<'n>(Vec<[&'n Node; 2]>);
+pub(super) struct Cut<'n>(Vec<[&'n Node; 2]>);
 
 impl<'n> Cut<'n> {
     fn one_way(senders: &[&'n Node], receivers: &[&'n Node]) -> Cut<'n> {
@@ -21,7 +21,7 @@ impl<'n> Cut<'n> {
         Cut(links)
     }
 
-    fn between(some: &[&'n Node], others: &[&'n Node]) -> [Cut<'n>; 2] {
+    pub(super) fn between(some: &[&'n Node], others: &[&'n Node]) -> [Cut<'n>; 2] {
         [Cut::one_way(some, others), Cut::one_way(others, some)]
     }
 }
@@ -33,7 +33,7 @@ impl Drop for Cut<'_> {
 }
 
 /// Returns all machines but these, including those of nodes that may still join.
-fn all_but<'c>(cluster: &'c Cluster, nodes: &[&Node]) -> Vec<&'c Node> {
+pub(super) fn all_but<'c>(cluster: &'c Cluster, nodes: &[&Node]) -> Vec<&'c Node> {
     cluster.nodes.iter().filter(|node| !nodes.contains(node)).collect()
 }
 
@@ -109,4 +109,13 @@ pub(super) async fn slow_link(cluster: &Cluster, mut rng: Rng) {
     node.machine.set_delay(delay);
     hold(cluster, &mut rng, &format!("delay the packets of {} by {delay:?}", node.name)).await;
     node.machine.set_delay(Duration::ZERO);
+}
+
+pub(super) async fn narrow_link(cluster: &Cluster, mut rng: Rng) {
+    let node = targets(cluster, &mut rng).await[0];
+    let bytes = rng.pick(&[20_000, 200_000]);
+    let _impaired = cluster.expectations.impair(&[node]);
+    node.machine.set_bandwidth(Some(bytes));
+    hold(cluster, &mut rng, &format!("the connections of {} carry {bytes} bytes a second", node.name)).await;
+    node.machine.set_bandwidth(None);
 }

@@ -1,11 +1,11 @@
-//! Faults that end a node at an exact step.
+//! Faults that end or delay a node at an exact step.
 
 use super::processes::{kill_and_restart, switch_off_and_on};
-use super::targets::Reservation;
+use super::targets::{Reservation, hold, victims};
 use crate::checks::logs::is_frequent;
 use crate::cluster::Cluster;
 use crate::dice::Dice;
-use crate::node::Node;
+use crate::node::{Node, names};
 use fastrand::Rng;
 use futures::StreamExt;
 use kvorum_world::Notice;
@@ -27,6 +27,9 @@ const COMMIT_STEPS: [&str; 11] = [
     "resolve-proposed",
     "resolve-committed",
 ];
+
+const STALLED_STEPS: [&str; 8] =
+    ["map/", "map/", "map/", "commit/", "call/", "regroup/", "transfer/", "backup/"];
 
 /// Waits for the `count`th notice of a member that `is_wanted` accepts. That node runs no further until the caller waits.
 pub(super) async fn await_notice(
@@ -91,4 +94,20 @@ async fn crash(cluster: &Cluster, rng: &mut Rng, node: &Node, step: &Notice) {
     } else {
         switch_off_and_on(cluster, rng, &reserved).await;
     }
+}
+
+/// Widens the races of one kind of step, by suspending the threads that reach it while the others run on.
+pub(super) async fn stall_at_step(cluster: &Cluster, mut rng: Rng) {
+    let nodes = victims(cluster, &mut rng).await;
+    let (prefix, time_max) =
+        (rng.pick(&STALLED_STEPS), Duration::from_millis(rng.pick(&[100, 1_000, 7_000])));
+    let _impaired = cluster.expectations.impair(&nodes);
+    let set = |stalled: Option<&str>| {
+        let stalled = stalled.map(|prefix| (prefix.to_owned(), time_max));
+        nodes.iter().for_each(|node| node.machine.change(|now| now.stalled_points.clone_from(&stalled)));
+    };
+    set(Some(prefix));
+    hold(cluster, &mut rng, &format!("{} stall for up to {time_max:?} at {prefix}*", names(&nodes))).await;
+    set(None);
+    cluster.world.sleep(time_max).await;
 }

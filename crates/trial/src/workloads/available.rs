@@ -122,9 +122,9 @@ impl Entity {
             self.uncertain.insert(value);
             return;
         }
-        if start > self.written + WRITE_DISTANCE_MIN
-            && self.written > client.cluster.expectations.wrong_clock_until.get()
-        {
+        let expectations = &client.cluster.expectations;
+        let exact_since = expectations.wrong_clock_until.get().max(expectations.skewed_clocks_until.get());
+        if start > self.written + WRITE_DISTANCE_MIN && self.written > exact_since {
             self.possible.clear();
         }
         self.possible.insert(value);

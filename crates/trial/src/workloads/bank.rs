@@ -9,8 +9,9 @@ use crate::dice::Dice;
 const ACCOUNTS: usize = 6;
 const OPENING_BALANCE: i64 = 100;
 
-const TRANSFER: &str = "if tonumber(redis.call('GET', KEYS[1])) < tonumber(ARGV[1]) then return 0 end \
-    redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1]) return 1";
+/// Each reading of the clock takes simulated time, so the loop can make this a long-running script.
+const TRANSFER: &str = "local balance = redis.call('GET', KEYS[1]) - ARGV[1] if balance < 0 then return 0 end \
+    for _ = 1, ARGV[2] do os.clock() end redis.call('SET', KEYS[1], balance) redis.call('INCRBY', KEYS[2], ARGV[1]) return 1";
 
 /// The payee depends on the balances, so a repeated evaluation may need other keys than the first one.
 const UNDECLARED_TRANSFER: &str = "local balance = tonumber(redis.call('GET', ARGV[2])) \
@@ -59,7 +60,10 @@ impl Bank {
         let [payer, payee] = &client.rng.sample(&self.accounts, 2)[..] else { return };
         let amount = client.rng.i64(1..=40);
         match client.rng.u8(..3) {
-            0 => _ = client.attempt(&[words!["EVAL", TRANSFER, 2, payer, payee, amount]]).await,
+            0 => {
+                let readings = if client.rng.chance(0.1) { 1_500 } else { 0 };
+                client.attempt(&[words!["EVAL", TRANSFER, 2, payer, payee, amount, readings]]).await;
+            }
             1 => {
                 let keys = if client.rng.bool() { words![0] } else { words![1, payer] };
                 let script = [words!["EVAL", UNDECLARED_TRANSFER], keys, words![amount, payer]].concat();

@@ -6,6 +6,7 @@ use crate::clients::{Client, words};
 use crate::dice::Dice;
 use kvorum_world::protocol::EPOCH;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const LIFETIME: Duration = Duration::from_millis(400);
@@ -23,8 +24,9 @@ struct Race {
     is_persisted: bool,
     /// Expired keys may legally reappear when a wrong clock is corrected.
     had_wrong_clock: bool,
-    /// Whether a read has not found one of the keys.
-    was_missed: bool,
+    created: Duration,
+    /// The keys that a read has not found.
+    missed: BTreeSet<String>,
 }
 
 pub(super) struct Expiry {
@@ -49,7 +51,8 @@ impl Expiry {
             keys,
             is_persisted: false,
             had_wrong_clock: false,
-            was_missed: false,
+            created: start,
+            missed: BTreeSet::new(),
         });
         self.is_racing.set(true);
         // The counter makes the transaction a write even if it comes too late, so that its id is remembered.
@@ -69,10 +72,16 @@ impl Expiry {
     }
 
     async fn observe(&self, client: &mut Client<'_>) {
-        let index = self.races.borrow().len() - 1;
-        let key = client.rng.pick(&self.races.borrow()[index].keys);
-        if client.succeed(&[words!["EXISTS", key]]).await == Some(vec![0.into()]) {
-            self.races.borrow_mut()[index].was_missed = true;
+        let Some(index) = self.races.borrow().len().checked_sub(1) else { return };
+        let race = self.races.borrow()[index].clone();
+        let key = client.rng.pick(&race.keys);
+        let Some(replies) = client.succeed(&[words!["EXISTS", key]]).await else { return };
+        if replies == [0.into()] {
+            self.races.borrow_mut()[index].missed.insert(key);
+        } else {
+            let had_wrong_clock = race.created < client.cluster.expectations.wrong_clock_until.get();
+            let is_revived = race.missed.contains(&key) && !had_wrong_clock;
+            client.require(!is_revived, || format!("{key} has reappeared after its expiry: {race:?}"));
         }
     }
 }
@@ -92,14 +101,14 @@ impl Workload for Expiry {
     async fn step(&self, client: &mut Client<'_>, actor: usize) {
         if actor == 0 {
             self.race(client).await;
-        } else if self.is_racing.get() {
+        } else if self.is_racing.get() || client.rng.chance(0.1) {
             self.observe(client).await;
         }
     }
 
     async fn check(&self, client: &mut Client<'_>) {
         for race in self.races.take().into_iter().filter(|race| race.is_persisted || !race.had_wrong_clock) {
-            let is_revived = race.is_persisted && race.was_missed && !race.had_wrong_clock;
+            let is_revived = race.is_persisted && !race.missed.is_empty() && !race.had_wrong_clock;
             client.require(!is_revived, || {
                 format!("PERSIST has revived a key that had been read as expired: {race:?}")
             });

@@ -2,6 +2,7 @@
 
 use super::bank::Bank;
 use super::workload::Workload;
+use crate::checks::health::rows;
 use crate::clients::resp::{Command, Reply};
 use crate::clients::{Client, words};
 use crate::cluster::Backup;
@@ -136,6 +137,19 @@ impl NewHistories {
     }
 }
 
+/// Drains the leader of the client's namespace for a while, so that a lagging node may have to take over.
+async fn move_leader(client: &mut Client<'_>) {
+    let view = client.node.get("/v1/cluster").await.unwrap_or_default();
+    let group = rows(&view["groups"]).find(|group| group["namespace"] == client.namespace);
+    let path = format!(
+        "/v1/cluster/nodes/{}/drain",
+        group.and_then(|group| group["leader"].as_str()).unwrap_or("-")
+    );
+    client.node.request("POST", &path).await;
+    client.sleep(Duration::from_secs(3)).await;
+    client.any_node().request("DELETE", &path).await;
+}
+
 impl Workload for NewHistories {
     const ACTORS: usize = 3;
     const PAUSE: [f64; 2] = [0.0, 0.4];
@@ -165,7 +179,7 @@ impl Workload for NewHistories {
             let cursor = start_history(client).await;
             self.0.borrow_mut().push(cursor);
             client.write_once(&[words!["SET", "key", "second"]]).await;
-            client.sleep(Duration::from_secs(3)).await;
+            move_leader(client).await;
         }
     }
 

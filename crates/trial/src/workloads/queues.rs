@@ -134,14 +134,17 @@ const NOTICE_TIME: Duration = Duration::from_millis(600);
 /// The time that it gets to put back a job that it has popped.
 const PUT_BACK_TIME: Duration = Duration::from_secs(6);
 
-/// Takes about two simulated seconds. With several groups, its undeclared keys lock the whole namespace meanwhile.
+/// Takes about two simulated seconds, because each reading of the clock takes time. With several groups, its
+/// undeclared keys lock the whole namespace meanwhile.
 const BLOCKER: &str =
-    "for key = 1, 8 do redis.call('INCR', 'abandoned:lock:' .. key) end for _ = 1, ARGV[1] do end";
-const BLOCKER_ITERATIONS: u64 = 12_000_000;
+    "for key = 1, 8 do redis.call('INCR', 'abandoned:lock:' .. key) end for _ = 1, ARGV[1] do os.clock() end";
+const BLOCKER_ITERATIONS: u64 = 12_000;
 
 #[derive(Debug)]
 struct AbandonedQueue {
     key: String,
+    /// The list to which its consumer moves jobs. Unlike a pop, a move is never undone.
+    target: Option<String>,
     /// The node of its consumer.
     node: usize,
     connected: Duration,
@@ -167,26 +170,48 @@ impl Workload for Abandoned {
         let (key, node, connected) = (client.unique(), client.any_node(), client.now());
         let stay_max = client.rng.pick(&[0.05, 0.05, 2.0]);
         let stay = client.rng.seconds(0.0, stay_max);
+        let has_job = client.rng.chance(0.15);
+        if has_job {
+            client.write_once(&[words!["LPUSH", key, "early"]]).await;
+        }
+        let target = (!has_job && client.rng.bool()).then(|| format!("{{{key}}}:taken"));
+        let pop =
+            target.as_ref().map_or_else(|| words!["BRPOP", key, 0], |to| words!["BRPOPLPUSH", key, to, 0]);
         let world = &client.cluster.world;
         let consumer = async {
             let mut connection = Connection::open(world, node.address(RESP_PORT)).await?;
-            connection.send(&[words!["BRPOP", key, 0]]).await?;
+            connection.send(&[pop]).await?;
             world.sleep(stay).await;
             std::io::Result::Ok(())
         };
         world.timeout(TIMEOUT, consumer).await;
         client.sleep(NOTICE_TIME).await;
         client.write_once(&[words!["LPUSH", key, "job"]]).await;
-        self.0.borrow_mut().push(AbandonedQueue { key, node: node.number, connected, pushed: client.now() });
+        self.0.borrow_mut().push(AbandonedQueue {
+            key,
+            target,
+            node: node.number,
+            connected,
+            pushed: client.now(),
+        });
     }
 
     async fn check(&self, client: &mut Client<'_>) {
         for queue in self.0.take() {
-            let jobs = client.retry(&[words!["LRANGE", queue.key, 0, -1]]).await.texts();
+            let mut jobs = client.retry(&[words!["LRANGE", queue.key, 0, -1]]).await.texts();
+            // A job that was there before the consumer was either delivered to it, or stays at its place.
+            jobs.pop_if(|job| job == "early");
             // As in Redis, a popped job is lost if the consumer's own node fails.
             let impaired =
                 client.cluster.expectations.impaired_between(queue.connected, queue.pushed + PUT_BACK_TIME);
-            let is_valid = jobs == ["job"] || jobs.is_empty() && impaired.contains(&queue.node);
+            let may_be_gone = match &queue.target {
+                // Any fault can delay the cancellation until the move has run.
+                Some(target) => {
+                    !impaired.is_empty() && client.retry(&[words!["LLEN", target]]).await == 1.into()
+                }
+                None => impaired.contains(&queue.node),
+            };
+            let is_valid = jobs == ["job"] || jobs.is_empty() && may_be_gone;
             client.require(is_valid, || format!("{queue:?} holds {jobs:?}"));
         }
     }

@@ -16,6 +16,7 @@ use crate::execute::site::{Read, Site};
 use crate::execute::view::BufferView;
 use crate::namespaces::pending_reads::PendingReads;
 use crate::session::Request;
+use kvorum_catalog::is_mutated;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, ShardId, ShardRange};
@@ -245,6 +246,7 @@ impl Site for LeaderSite<'_, '_> {
         // depends on that clear.
         let absence = || leader.pending_clear().into_iter().for_each(|clear| known.add(clear, leader));
         match read {
+            Read::Entry { .. } if is_mutated!("pending-read-does-not-wait") => {}
             Read::Entry { version, is_value, .. } => {
                 known.add(OpId::from_version(version), leader);
                 if !is_value {

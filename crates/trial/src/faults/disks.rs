@@ -1,4 +1,4 @@
-//! Faults of disks and clocks that destroy nothing durable.
+//! Faults of disks that destroy nothing durable.
 
 use super::processes::{kill_and_restart, switch_off_and_on};
 use super::targets::{Reservation, hold, targets, victims};
@@ -10,9 +10,6 @@ use std::time::Duration;
 
 /// Parts of the paths of a node's log, its tables, and all its files.
 const FILES: [&str; 4] = ["/wal/", "/tables/", "/data", "/data"];
-
-/// The time that the nodes get to notice that a clock is right again.
-const CLOCK_RECOVERY: Duration = Duration::from_secs(5);
 
 /// The time for which a node may still fail to start after its disk has been repaired.
 const DISK_RECOVERY: Duration = Duration::from_millis(500);
@@ -64,16 +61,4 @@ pub(super) async fn full_disk(cluster: &Cluster, mut rng: Rng) {
     node.machine.set_free_bytes(None);
     cluster.world.sleep(DISK_RECOVERY).await;
     node.broken_disks.update(|count| count - 1);
-}
-
-pub(super) async fn clock(cluster: &Cluster, mut rng: Rng) {
-    let node = targets(cluster, &mut rng).await[0];
-    // Request ids expire after ten minutes by the wall clock, so a larger step could legally repeat a write.
-    let seconds: i64 = rng.pick(&[-1, 1]) * rng.pick(&[1, 5, 60, 240]);
-    let _impaired = cluster.expectations.impair(&[node]);
-    cluster.expectations.wrong_clock_until.set(Duration::MAX);
-    node.machine.change(|conditions| conditions.clock_offset_millis = seconds * 1_000);
-    hold(cluster, &mut rng, &format!("the clock of {} is off by {seconds} s", node.name)).await;
-    node.machine.change(|conditions| conditions.clock_offset_millis = 0);
-    cluster.expectations.wrong_clock_until.set(cluster.world.now() + CLOCK_RECOVERY);
 }
