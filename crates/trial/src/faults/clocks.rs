@@ -54,8 +54,8 @@ pub(super) async fn all_ahead(cluster: &Cluster, mut rng: Rng) {
     let (nodes, millis) = (cluster.members(), rng.pick(&[120, 3_600, 400 * 86_400]) * 1_000);
     let impaired = cluster.expectations.impair(&nodes);
     nodes.iter().for_each(|node| step(node, millis));
-    client.retry(&[words!["SET", "kept", "early"], words!["SET", "changed", "early"]]).await;
     hold(cluster, &mut rng, &format!("all clocks are {millis} ms ahead")).await;
+    client.retry(&[words!["SET", "kept", "early"], words!["SET", "changed", "early"]]).await;
     nodes.iter().for_each(|node| step(node, -millis));
     cluster.world.sleep(CLOCK_RECOVERY).await;
     drop(impaired);

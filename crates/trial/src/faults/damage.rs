@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// A segment of the log without its header cannot be told from an unused one.
 const SEGMENT_HEADER_BYTES: usize = 4096;
+/// Some workloads write more than a narrow link carries, so a node might never catch up.
+const NARROW_MAX: Duration = Duration::from_secs(5);
 const OWN_FILES: &str = "the files belong to the simulation";
 
 /// Restarts a node with an empty disk after a moment.
@@ -46,18 +48,25 @@ pub(super) async fn rolling_wipe(cluster: &Cluster, mut rng: Rng) {
     // On a fast network a node would have all its data before anyone could ask whether it is ready.
     let bandwidth = rng.pick(&[None, Some(100_000), Some(200_000)]);
     let nodes = rng.sample(&cluster.members(), usize::MAX);
+    let widen = || nodes.iter().for_each(|node| node.machine.set_bandwidth(None));
     let mut impairments = Vec::new();
     for node in &nodes {
         impairments.push(cluster.expectations.impair(&[node]));
         node.machine.set_bandwidth(bandwidth);
         replace_disk(cluster, &mut rng, node, cluster.peers_flags()).await;
-        let goal = format!("{} is ready", node.name);
+        let narrow_until = cluster.world.now() + NARROW_MAX;
+        let attempt = async || {
+            if cluster.world.now() > narrow_until {
+                widen();
+            }
+            node.check_ready().await
+        };
         cluster
             .report
-            .until(&goal, BOUND, Duration::from_millis(50), async || node.check_ready().await)
+            .until(&format!("{} is ready", node.name), BOUND, Duration::from_millis(50), attempt)
             .await;
     }
-    nodes.iter().for_each(|node| node.machine.set_bandwidth(None));
+    widen();
     drop(impairments);
     await_whole(cluster).await;
 }
