@@ -106,6 +106,8 @@ pub(crate) struct LeaderlessReplica {
     keeps_siblings: AtomicBool,
     /// Versions above this one were issued by a clock that was wrongly ahead, so any new write replaces them.
     wrong_above: AtomicU64,
+    /// See [`LeaderlessReplica::take_highest_written`].
+    highest_written: AtomicU64,
     stripes: Vec<Mutex<()>>,
 }
 
@@ -137,6 +139,7 @@ impl LeaderlessReplica {
             coverage,
             keeps_siblings,
             wrong_above: AtomicU64::new(u64::MAX),
+            highest_written: AtomicU64::new(0),
             stripes,
         }
     }
@@ -263,9 +266,9 @@ impl LeaderlessReplica {
         }
     }
 
-    /// Returns the response to a completed write: `answer`, or `Rebuilding` if this replica is still being
-    /// rebuilt and must not count towards the client's write quorum (`ack`) yet.
-    fn counted(
+    /// Records a completed write, and returns its response: `answer`, or `Rebuilding` if this replica is still
+    /// being rebuilt and must not count towards the client's write quorum (`ack`) yet.
+    fn complete_write(
         &self,
         key: &[u8],
         entry: &Entry,
@@ -273,6 +276,7 @@ impl LeaderlessReplica {
         placement: &Placement,
         answer: ReplicaResponse,
     ) -> ReplicaResponse {
+        self.highest_written.fetch_max(entry.version, Release);
         let WriteReason::Client { ack } = reason else { return answer };
         // Cap the number of copies at the number of nodes, because the quorum `ack` refers to the replicas
         // that exist.
@@ -308,7 +312,7 @@ impl LeaderlessReplica {
                 } else {
                     self.write(key, entry, *reason, placement)?
                 };
-                Ok((self.counted(key, entry, *reason, placement, answer), sequence))
+                Ok((self.complete_write(key, entry, *reason, placement, answer), sequence))
             }
             ReplicaRequest::Read { key, .. } => self.read(key),
             ReplicaRequest::Siblings { key, .. } => self.conflicts(key),
@@ -382,7 +386,7 @@ impl LeaderlessReplica {
                 };
                 let kept = self.keep(key, entry, *reason, placement, found, Batch::new());
                 Some(kept.map(|(answer, sequence)| {
-                    (self.counted(key, entry, *reason, placement, answer), sequence)
+                    (self.complete_write(key, entry, *reason, placement, answer), sequence)
                 }))
             }
             ReplicaRequest::Read { key, .. } => {

@@ -139,6 +139,29 @@ fn a_deletion_by_a_clock_that_was_ahead_is_moved_back() {
     assert_eq!(replica.entry(&key).unwrap(), Some(entry(6, Some("later"), 1)));
 }
 
+/// Regression test: an entry that a repair stored just after a correction kept its future version for good, because
+/// nothing showed that another correction was needed.
+#[test]
+fn a_repair_after_a_correction_is_noticed() {
+    let (replica, key) = (replica(ONE), key_of(ONE));
+    replica.restamp(VersionShift { above: 100, back: 1_000 }).unwrap();
+    let ask =
+        ReplicaRequest::Write { key, entry: entry(1_005, Some("late"), 1), reason: WriteReason::Repair };
+    replica.handle(TWO, &ask, &placement(), 2_000).unwrap();
+    assert_eq!([(); 2].map(|()| replica.take_highest_written()), [1_005, 0]);
+}
+
+/// Regression test: correcting the newest version of a key uncovered an older one, which was still in the future.
+#[test]
+fn all_versions_of_a_key_are_moved_back() {
+    let (replica, key) = (replica(ONE), key_of(ONE));
+    for (version, value) in [(1_003, "first"), (1_004, "second"), (1_005, "third")] {
+        write(&replica, &key, &entry(version, Some(value), 1));
+    }
+    replica.restamp(VersionShift { above: 100, back: 1_000 }).unwrap();
+    assert_eq!(replica.entry(&key).unwrap(), Some(entry(5, Some("third"), 1)));
+}
+
 #[test]
 fn clocks_too_far_ahead_are_refused() {
     let (replica, key) = (replica(ONE), key_of(ONE));

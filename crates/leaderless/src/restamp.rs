@@ -20,7 +20,14 @@ impl LeaderlessService {
     pub async fn run_restamping(self: Arc<Self>) {
         loop {
             tokio::time::sleep(POLL_EVERY).await;
-            let Some(host) = self.host().filter(|host| self.has_wrong_stamps(host)) else { continue };
+            let Some(host) = self.host() else { continue };
+            // A version from the future may have been stored after the last correction had passed its key.
+            for (_, replica) in self.opened() {
+                host.hybrid_clock().observe(replica.take_highest_written());
+            }
+            if !self.has_wrong_stamps(&host) {
+                continue;
+            }
             let service = Arc::clone(&self);
             if let Err(error) = blocking(move || service.move_back(&host)).await {
                 tracing::warn!("could not correct the versions issued by a wrong clock; will retry: {error}");

@@ -21,6 +21,11 @@ impl LeaderlessReplica {
         self.wrong_above.store(version, Release);
     }
 
+    /// Returns the highest version that was written since the last call, or 0.
+    pub(crate) fn take_highest_written(&self) -> u64 {
+        self.highest_written.swap(0, Acquire)
+    }
+
     /// Returns `found`, unless its version comes from a wrong clock. In that case, adds its retraction to
     /// `batch` and returns `None`.
     pub(super) fn without_wrong_version(
@@ -62,18 +67,17 @@ impl LeaderlessReplica {
                 }
                 let Some(last) = wrong.last() else { break };
                 from = Bound::Excluded(last.to_vec());
-                self.move_back(tree, &wrong, shift)?;
+                wrong.iter().try_for_each(|key| self.move_back(tree, key, shift))?;
                 self.changed(index);
             }
         }
         Ok(highest)
     }
 
-    fn move_back(&self, tree: &Tree, keys: &[Bytes], shift: VersionShift) -> Result<(), Refusal> {
-        for key in keys {
-            // Read each entry again individually, so that only one large value is in memory at a time.
-            let found = tree.get(key, &View::newest())?.filter(|found| found.version > shift.above);
-            let Some(found) = found else { continue };
+    /// Corrects one key. It is read again, so that only one large value is in memory at a time.
+    fn move_back(&self, tree: &Tree, key: &[u8], shift: VersionShift) -> Result<(), Refusal> {
+        // Retracting a version can uncover an older one that is in the future too.
+        while let Some(found) = tree.get(key, &View::newest())?.filter(|found| found.version > shift.above) {
             let (is_value, version) = (found.is_value(), found.version - shift.back);
             let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
             let mut batch = Batch::new();

@@ -55,7 +55,9 @@ pub(super) async fn all_ahead(cluster: &Cluster, mut rng: Rng) {
     let impaired = cluster.expectations.impair(&nodes);
     nodes.iter().for_each(|node| step(node, millis));
     hold(cluster, &mut rng, &format!("all clocks are {millis} ms ahead")).await;
-    client.retry(&[words!["SET", "kept", "early"], words!["SET", "changed", "early"]]).await;
+    for value in ["first", "second", "third", "early"] {
+        client.retry(&[words!["SET", "kept", value], words!["SET", "changed", value]]).await;
+    }
     nodes.iter().for_each(|node| step(node, -millis));
     cluster.world.sleep(CLOCK_RECOVERY).await;
     drop(impaired);
