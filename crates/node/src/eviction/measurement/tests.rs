@@ -177,12 +177,14 @@ fn evict(node: &mut TestNode, evictor: &mut Evictor) {
 /// Regression: only the first was evicted, and ordinary keys made up for the size of the second.
 #[test]
 fn several_oversized_keys_are_evicted_alone() {
-    let (mut node, _) = cache(1, Eviction::AllKeysLru, 2 << 20);
-    (0..900).for_each(|key| _ = node.call(&format!("SET {key} {}", "v".repeat(1_000))));
-    node.call(&format!("MSET first {0} second {0}", "v".repeat(1_950_000)));
+    let (mut node, _) = cache(1, Eviction::AllKeysLru, 1 << 20);
+    (0..450).for_each(|key| _ = node.call(&format!("SET {key} {}", "v".repeat(1_000))));
+    for key in ["first", "second"] {
+        assert_eq!(node.call(&format!("SET {key} {}", "v".repeat(1_000_000))), Reply::Ok);
+    }
     let mut evictor = node.node.evictor(NamespaceId::ZERO);
     evict(&mut node, &mut evictor);
-    assert_eq!(node.call("DBSIZE"), Reply::Integer(900));
+    assert_eq!(node.call("DBSIZE"), Reply::Integer(450));
 }
 
 /// Regression: without a key to evict, nothing was measured when overwrites had used up the balance.
