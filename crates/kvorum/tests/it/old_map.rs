@@ -149,17 +149,3 @@ fn a_leader_that_was_paused_does_not_deny_a_new_history() {
     let reply = client.read().expect("a reply");
     assert!(!matches!(&reply, Reply::Error(text) if text.contains("history")), "{reply:?}");
 }
-
-/// Regression test: a node without a map answered `HISTORYGONE`, which makes a consumer start again.
-#[test]
-fn a_node_that_is_joining_does_not_condemn_a_cursor() {
-    let cluster = Cluster::new(2);
-    let founder = cluster.start_with(0, &[]);
-    let mut client = founder.connect();
-    until("it is set", || client.call(&["NAMESPACE", "SET", "0", "history", "1h"]) == Reply::ok());
-    let Reply::Array(position) = call_with_retry(&mut client, &["CHANGES", "$"]) else { panic!("no cursor") };
-    let Reply::Bulk(cursor) = &position[0] else { panic!("no cursor in {position:?}") };
-    founder.kill();
-    let reply = cluster.join(1, 0).connect().call(&["CHANGES", &String::from_utf8_lossy(cursor)]);
-    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("TRYAGAIN")), "{reply:?}");
-}

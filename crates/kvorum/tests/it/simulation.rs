@@ -12,11 +12,11 @@ fn names(text: &str) -> Vec<String> {
 
 /// Runs seeds until one fails. Returns `None` if they are to be repeated, but this machine cannot replay them.
 fn simulate(seeds: Range<u64>, choices: &Choices, repeats: bool) -> Option<Summary> {
-    let programs = Programs::find(Some(Path::new(env!("CARGO_BIN_EXE_kvorum")))).unwrap();
+    let programs = Programs::find(Some(Path::new(env!("CARGO_BIN_EXE_kvorum")))).expect("the built programs");
     let extent = Extent { seeds, time_max: None, failures_max: 1, jobs: 1, repeats };
     match search(&programs, choices, &extent, |_, _| {}) {
         Err(error) if error.kind() == ErrorKind::Unsupported => None,
-        summary => Some(summary.unwrap()),
+        summary => Some(summary.expect("a search")),
     }
 }
 

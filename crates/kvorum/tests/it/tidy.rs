@@ -204,8 +204,9 @@ fn files_are_small_and_hold_no_unfinished_work() {
 /// Regression: `ACL SAVE` and `CONFIG REWRITE` renamed their files without syncing the directory.
 #[test]
 fn files_are_replaced_only_through_the_engine() {
-    // `transfer` cannot depend on the engine, and has a function of its own. `world` undoes renames.
-    let allowed = ["engine/src/fs/std.rs", "transfer", "world"].map(|path| root().join("crates").join(path));
+    // `transfer` cannot depend on the engine, and has a function of its own. The simulation acts as the disk.
+    let allowed =
+        ["engine/src/fs/std.rs", "transfer", "trial", "world"].map(|path| root().join("crates").join(path));
     let is_product = |file: &PathBuf| {
         let name = file.strip_prefix(root()).expect("a file of the workspace");
         !name.to_string_lossy().contains("test") && !allowed.iter().any(|path| file.starts_with(path))

@@ -3,6 +3,7 @@
 
 use crate::cluster::{count, number_at};
 use crate::world::{Client, TIMEOUT, World, code, list, run, text};
+use kvorum_history::{Position, Stamp};
 use kvorum_model::{Args, Reply, resolve};
 use kvorum_node::{
     Bootstrap, ClusterStatus, Durability, Held, Mode, NamespaceSettings, Node, PeerListener, Request,
@@ -309,5 +310,19 @@ fn a_watch_on_an_absent_key_survives_the_join_of_a_second_node() {
         let outcome = client.exec("SET a 1", &untouched).await;
         assert!(matches!(outcome, TransactionOutcome::Done(_)), "{outcome:?}");
         assert!(matches!(client.exec("SET b 2", &touched).await, TransactionOutcome::Changed));
+    });
+}
+
+/// Regression test: a node without a map answered `HISTORYGONE`, which makes a consumer start again.
+#[test]
+fn a_node_that_is_joining_does_not_condemn_a_cursor() {
+    run(async {
+        let world = World::of(1).await;
+        let cursor = world.node(0).cursors_of(NamespaceId::ZERO)(Position::end_of(Stamp::default()));
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = PeerListener::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let joining = world.open_with(1, listener, Bootstrap::Join(silent.local_addr().unwrap().to_string()));
+        let refusal = joining.parse_cursor(NamespaceId::ZERO, cursor.as_bytes()).unwrap_err();
+        assert_eq!(refusal.code(), "TRYAGAIN");
     });
 }

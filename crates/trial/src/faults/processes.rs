@@ -82,7 +82,10 @@ pub(super) async fn shut_down(cluster: &Cluster, node: &Node) {
         Some(Exit::Status(0) | Exit::Signal(SIGTERM) | Exit::Restart) => {}
         Some(Exit::Status(1)) if could_fail || may_fail() => {}
         exit => {
-            cluster.report.fail("exit", format!("after SIGTERM, {} has ended as {exit:?}", node.name)).await
+            cluster
+                .report
+                .fail::<()>("exit", format!("after SIGTERM, {} has ended as {exit:?}", node.name))
+                .await;
         }
     }
 }

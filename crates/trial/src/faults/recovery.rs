@@ -66,7 +66,7 @@ async fn run_recovery(cluster: &Cluster, rng: &mut Rng, survivors: &[&Node], los
     let through = rng.pick(survivors);
     if rng.chance(0.5) {
         if let Err(reason) = cluster.operate(through, &line).await {
-            cluster.report.fail("recover", reason).await
+            cluster.report.fail::<()>("recover", reason).await;
         }
         return;
     }
