@@ -69,6 +69,8 @@ impl LeaderlessService {
         let highest = restamp()?;
         replicas.iter().for_each(|(_, replica)| replica.set_wrong_above(shift.above));
         host.hybrid_clock().go_back(highest, now_ms);
+        // The second pass covers all writes so far. If they were observed later, the corrections would never end.
+        replicas.iter().for_each(|(_, replica)| _ = replica.take_highest_written());
         let done = restamp().and_then(|_| self.hints.lock().remove_above(shift.above));
         replicas.iter().for_each(|(_, replica)| replica.set_wrong_above(u64::MAX));
         done?;

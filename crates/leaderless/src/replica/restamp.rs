@@ -76,23 +76,30 @@ impl LeaderlessReplica {
 
     /// Corrects one key. It is read again, so that only one large value is in memory at a time.
     fn move_back(&self, tree: &Tree, key: &[u8], shift: VersionShift) -> Result<(), Refusal> {
-        // Retracting a version can uncover an older one that is in the future too.
-        while let Some(found) = tree.get(key, &View::newest())?.filter(|found| found.version > shift.above) {
-            let (is_value, version) = (found.is_value(), found.version - shift.back);
-            let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
-            let mut batch = Batch::new();
-            // The entry was not deleted, so accept it even if its corrected version is older than purged
-            // tombstones.
-            batch.take_over();
-            batch.retract(tree, key, found.version);
-            if is_value {
-                batch.put(tree, key, version, &found.value, attributes);
-            } else {
-                batch.delete(tree, key, version, attributes);
-            }
-            // If this write is lost, the wrong version is found and corrected again.
-            drop(self.store.write_waiting(&batch, SUBMIT_DURABILITY)?);
+        let mut wrong = Vec::new();
+        let mut newest = None;
+        // Retracting only the newest version could uncover an older one that is in the future too.
+        while let Some(found) =
+            tree.get(key, &View::newest().hiding(&wrong))?.filter(|found| found.version > shift.above)
+        {
+            wrong.insert(0, found.version);
+            newest.get_or_insert(found);
         }
+        let Some(found) = newest else { return Ok(()) };
+        let version = found.version - shift.back;
+        let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
+        let mut batch = Batch::new();
+        // The entry was not deleted, so accept it even if its corrected version is older than purged
+        // tombstones.
+        batch.take_over();
+        wrong.into_iter().for_each(|version| batch.retract(tree, key, version));
+        if found.is_value() {
+            batch.put(tree, key, version, &found.value, attributes);
+        } else {
+            batch.delete(tree, key, version, attributes);
+        }
+        // If this write is lost, the wrong version is found and corrected again.
+        drop(self.store.write_waiting(&batch, SUBMIT_DURABILITY)?);
         Ok(())
     }
 }
