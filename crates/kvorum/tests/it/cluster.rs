@@ -8,7 +8,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
@@ -252,22 +253,49 @@ fn a_cluster_backup_is_complete_through_any_node() {
     }
 }
 
-/// Regression test: the other nodes kept their parts of the backup, and refused all further ones for six minutes.
-#[test]
-fn a_backup_whose_coordinator_has_restarted_is_given_up() {
-    let cluster = Cluster::new(3);
-    let mut nodes = cluster.start_all();
-    let mut client = nodes[0].connect();
+/// Begins a backup through `node`, and returns the connection with its unread stream.
+fn stalled_backup(node: &Node) -> TcpStream {
+    let mut client = node.connect();
     // The backup must not fit into the buffers of the socket.
     let noise = |number: u64| format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let value: String = (0..1 << 16).map(noise).collect();
     for key in 0..24 {
         assert_eq!(call_with_retry(&mut client, &["SET", &key.to_string(), &value]), Reply::ok());
     }
-    let mut stalled = Client::connect(nodes[0].http);
-    let request = format!("POST /v1/backup HTTP/1.1\r\nHost: {}\r\nContent-Length: 0\r\n\r\n", nodes[0].http);
-    stalled.send(request.as_bytes()).unwrap();
-    assert!(stalled.line().unwrap().contains("200"));
+    let mut stream = TcpStream::connect(node.http).expect("a connection");
+    let headers = format!("Host: {}\r\nContent-Length: 0\r\nConnection: close", node.http);
+    write!(stream, "POST /v1/backup HTTP/1.1\r\n{headers}\r\n\r\n").expect("a connection");
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).expect("a response");
+    assert_eq!(&status, b"HTTP/1.1 200");
+    stream
+}
+
+/// Regression test: a node took its own pause for the silence of the coordinator, and gave up the backup.
+#[test]
+fn a_backup_survives_a_pause_of_the_node_that_it_reads_from() {
+    let cluster = Cluster::new(3);
+    let nodes = cluster.start_all();
+    assert_eq!(call_with_retry(&mut nodes[0].connect(), &["SET", "first", "1"]), Reply::ok());
+    let leader = get(&nodes[0], "/v1/cluster")["groups"][0]["leader"].take();
+    let coordinator = (0..3).find(|number| leader != format!("n{number}")).expect("a follower");
+    let mut stream = stalled_backup(&nodes[coordinator]);
+    // The injected fault is the duration of the pause. Afterwards, the nodes get a few rounds of upkeep.
+    for (signal, seconds) in [("STOP", 11), ("CONT", 2)] {
+        nodes.iter().for_each(|node| node.signal(signal));
+        let start = tokio::time::Instant::now();
+        until("the time has passed", || start.elapsed().as_secs() >= seconds);
+    }
+    wait_formed(&nodes);
+    assert!(std::io::copy(&mut stream, &mut std::io::sink()).unwrap() > 20 << 20);
+}
+
+/// Regression test: the other nodes kept their parts of the backup, and refused all further ones for six minutes.
+#[test]
+fn a_backup_whose_coordinator_has_restarted_is_given_up() {
+    let cluster = Cluster::new(3);
+    let mut nodes = cluster.start_all();
+    let _stream = stalled_backup(&nodes[0]);
     nodes.remove(0).kill();
     nodes.push(cluster.start(0));
     wait_formed(&nodes);

@@ -8,7 +8,7 @@
 use super::checkpoint::checkpoint;
 use super::folder::{BACKUP_RUNS, PAGE};
 use super::parts::TreePart;
-use super::signs_of_life::SILENCE_MAX;
+use super::signs_of_life::SILENT_ROUNDS_MAX;
 use super::stream_slot::{Participation, StreamSlot};
 use crate::node::{Inner, Node};
 use crate::runtime::Cluster;
@@ -108,7 +108,7 @@ pub(super) async fn handle_request(
     if !matches!(ask, BackupRequest::Begin | BackupRequest::End) {
         let now = inner.clock.monotonic();
         inner.part(backup, |part| {
-            part.heard = part.heard.map(|_| now);
+            part.silent_rounds = part.silent_rounds.and(Some(0));
             if !matches!(ask, BackupRequest::Alive) {
                 part.touched = now;
             }
@@ -170,9 +170,15 @@ impl Inner {
         let index = StreamSlot::take(&self.saves);
         let index = index.ok_or_else(|| Error::NotNow(BACKUP_RUNS.to_owned()))?;
         let touched = self.clock.monotonic();
-        let heard = (sends_signs_of_life && taker != cluster.me).then_some(touched);
-        let part =
-            Participation { backup, taker, index: Arc::new(index), marks: BTreeMap::new(), touched, heard };
+        let silent_rounds = (sends_signs_of_life && taker != cluster.me).then_some(0);
+        let part = Participation {
+            backup,
+            taker,
+            index: Arc::new(index),
+            marks: BTreeMap::new(),
+            touched,
+            silent_rounds,
+        };
         *self.part.lock() = Some(part);
         Ok(())
     }
@@ -193,9 +199,13 @@ impl Inner {
     /// Releases this node's checkpoint if the coordinator has stopped sending requests.
     pub(crate) fn release_abandoned_backup(&self) {
         let now = self.clock.monotonic();
+        let Some(cluster) = self.cluster.get() else { return };
         let is_abandoned = |part: &mut Participation| {
-            now >= part.touched + FORGOTTEN_AFTER
-                || part.heard.is_some_and(|heard| now >= heard + SILENCE_MAX)
+            // An unreachable coordinator may still be running. Its part yields only to another backup.
+            if cluster.transport.is_up(part.taker) || cluster.control.map().has_left(part.taker) {
+                part.silent_rounds = part.silent_rounds.map(|rounds| rounds + 1);
+            }
+            now >= part.touched + FORGOTTEN_AFTER || part.silent_rounds > Some(SILENT_ROUNDS_MAX)
         };
         let forgotten = self.part.lock().take_if(is_abandoned);
         if forgotten.is_some() {

@@ -12,8 +12,9 @@ use tokio::task::JoinSet;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node gives up its part of a backup after this time without a sign of life.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// A node gives up its part of a backup after this many rounds of upkeep without a sign of life. A round takes a
+/// second, but unlike time, rounds do not pass while the node itself is suspended.
+pub(super) const SILENT_ROUNDS_MAX: u32 = 10;
 
 /// Sends signs of life until it is dropped. They come from a thread of their own, because the backup's thread may
 /// wait for a flush or for its client.

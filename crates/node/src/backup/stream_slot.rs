@@ -22,8 +22,9 @@ pub(crate) struct Participation {
     pub(super) marks: BTreeMap<ShardId, OpId>,
     /// The time of the last request by which the backup has made progress.
     pub(super) touched: Duration,
-    /// The time of the last request of any kind, if the coordinator is another node that sends signs of life.
-    pub(super) heard: Option<Duration>,
+    /// The rounds of upkeep in which the coordinator could have sent a request, since it last did. `None` unless it
+    /// is another node that sends signs of life.
+    pub(super) silent_rounds: Option<u32>,
 }
 
 /// The exclusive right to stream a backup from this node, and the directory of its checkpoint.
