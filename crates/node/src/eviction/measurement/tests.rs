@@ -11,6 +11,11 @@ use kvorum_model::Reply;
 fn cache(seed: u64, eviction: Eviction, bytes_max: u64) -> (TestNode, Scope) {
     let mut node = TestNode::with_packed_limit(seed, 4);
     node.call("SET first 1");
+    let scope = limit(&node, eviction, bytes_max);
+    (node, scope)
+}
+
+fn limit(node: &TestNode, eviction: Eviction, bytes_max: u64) -> Scope {
     let local = &node.node.inner.local;
     let settings = local.namespaces.get(0).unwrap().settings();
     local
@@ -18,8 +23,7 @@ fn cache(seed: u64, eviction: Eviction, bytes_max: u64) -> (TestNode, Scope) {
         .add(0, "0", &NamespaceSettings { bytes_max: Some(bytes_max), eviction, ..settings }, 1)
         .unwrap();
     local.reserve_last_uses();
-    let scope = Scope::of(local, local.namespaces.get(0).unwrap()).unwrap();
-    (node, scope)
+    Scope::of(local, local.namespaces.get(0).unwrap()).unwrap()
 }
 
 /// Completes a measurement, calling `between` between its steps. Returns their number.
@@ -177,11 +181,13 @@ fn evict(node: &mut TestNode, evictor: &mut Evictor) {
 /// Regression: only the first was evicted, and ordinary keys made up for the size of the second.
 #[test]
 fn several_oversized_keys_are_evicted_alone() {
-    let (mut node, _) = cache(1, Eviction::AllKeysLru, 1 << 20);
+    let (mut node, _) = cache(1, Eviction::AllKeysLru, 1 << 30);
     (0..450).for_each(|key| _ = node.call(&format!("SET {key} {}", "v".repeat(1_000))));
     for key in ["first", "second"] {
         assert_eq!(node.call(&format!("SET {key} {}", "v".repeat(1_000_000))), Reply::Ok);
+        node.node.run_background().unwrap();
     }
+    limit(&node, Eviction::AllKeysLru, 1 << 20);
     let mut evictor = node.node.evictor(NamespaceId::ZERO);
     evict(&mut node, &mut evictor);
     assert_eq!(node.call("DBSIZE"), Reply::Integer(450));
