@@ -49,6 +49,9 @@ pub(crate) struct Cluster {
     pub(crate) backups: RefCell<Vec<Backup>>,
     /// Whether the cluster still runs at the version of the previous release.
     pub(crate) is_upgrading: Cell<bool>,
+    pub(crate) running_faults: RefCell<Vec<&'static str>>,
+    /// Whether a node is being added only so that one can be removed.
+    pub(crate) is_preparing_removal: Cell<bool>,
     /// The number of groups that database 0 must reach, if that is known.
     pub(crate) wanted_groups: Cell<Option<usize>>,
 }
@@ -70,6 +73,8 @@ impl Cluster {
             operator: Machine::new(world, "operator", Ipv4Addr::new(10, 0, 0, 100))?,
             backups: RefCell::default(),
             is_upgrading: Cell::new(setup.is_upgrading),
+            running_faults: RefCell::default(),
+            is_preparing_removal: Cell::default(),
             wanted_groups: Cell::default(),
             setup,
         })

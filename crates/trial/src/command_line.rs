@@ -4,6 +4,7 @@ use clap::Parser;
 use kvorum_trial::{Choices, Extent, Outcome, Plan, Programs, Summary, catalogue, run, search, shrink};
 use kvorum_world::{Host, usable_cores};
 use std::io::{self, Write};
+use std::num::NonZero;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,20 +15,20 @@ use std::time::Duration;
 #[command(name = "scripts/simulate")]
 struct Arguments {
     /// Run one seed, and print its trace
-    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "minutes", "twice", "coverage"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "minutes", "coverage"])]
     seed: Option<u64>,
     /// Run these seeds; the end may be left out
     #[arg(long, value_name = "FIRST..END", value_parser = range, default_value = "0..100")]
     seeds: Range<u64>,
     /// Begin no further seed after this time
     #[arg(long, value_name = "N")]
-    minutes: Option<u32>,
+    minutes: Option<NonZero<u32>>,
     /// Begin no further seed after this many have failed
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    failures: usize,
+    #[arg(long, value_name = "N", default_value = "1")]
+    failures: NonZero<usize>,
     /// Run this many seeds at once [default: one for each core]
     #[arg(long, value_name = "N")]
-    jobs: Option<std::num::NonZero<usize>>,
+    jobs: Option<NonZero<usize>>,
     /// Run each seed twice, and require the same trace
     #[arg(long)]
     twice: bool,
@@ -48,6 +49,14 @@ struct Arguments {
     list: bool,
     #[command(flatten)]
     choices: Choices,
+}
+
+impl Arguments {
+    /// Returns the arguments that repeat a run. They name the program, because another build has other timing.
+    fn to_replay(&self, plan: &Plan) -> String {
+        let program = self.program.as_ref().map(|path| format!(" --program {}", path.display()));
+        plan.arguments() + &program.unwrap_or_default()
+    }
 }
 
 fn range(text: &str) -> Result<Range<u64>, String> {
@@ -85,8 +94,8 @@ fn execute(arguments: &Arguments) -> io::Result<bool> {
         eprintln!("address randomization cannot be switched off here, so a seed may not replay");
     }
     match arguments.seed {
-        Some(seed) => replay(arguments, &programs, seed),
-        None => run_seeds(arguments, &programs),
+        Some(seed) if !arguments.twice => replay(arguments, &programs, seed),
+        _ => run_seeds(arguments, &programs),
     }
 }
 
@@ -94,7 +103,7 @@ fn list(programs: &Programs) -> io::Result<()> {
     let mut out = io::stdout();
     for (title, entries) in ["workloads", "faults"].into_iter().zip(catalogue()) {
         writeln!(out, "{title}:")?;
-        entries.iter().try_for_each(|(name, description)| writeln!(out, "  {name:20}{description}"))?;
+        entries.iter().try_for_each(|(name, description)| writeln!(out, "  {name:28}{description}"))?;
     }
     writeln!(out, "mutations:")?;
     programs.mutations()?.iter().try_for_each(|name| writeln!(out, "  {name}"))
@@ -104,7 +113,10 @@ fn replay(arguments: &Arguments, programs: &Programs, seed: u64) -> io::Result<b
     let plan = Plan::new(seed, &arguments.choices).map_err(io::Error::other)?;
     Host::prepare(fastrand::choice(usable_cores()));
     let temporary = tempfile::tempdir()?;
-    arguments.directory.as_ref().map(std::fs::create_dir).transpose()?;
+    if let Some(path) = &arguments.directory {
+        std::fs::create_dir(path)
+            .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
+    }
     let directory = arguments.directory.as_deref().unwrap_or(temporary.path()).canonicalize()?;
     let Outcome { violation, trace, .. } = run(&plan, programs, &directory)?;
     let verdict =
@@ -113,28 +125,40 @@ fn replay(arguments: &Arguments, programs: &Programs, seed: u64) -> io::Result<b
     writeln!(
         io::stdout(),
         "{plan}\n\n{text}\n{turns} turns, digest {digest:016x}\n{} {verdict}",
-        plan.arguments()
+        arguments.to_replay(&plan)
     )?;
     Ok(violation.is_none())
 }
 
 fn run_seeds(arguments: &Arguments, programs: &Programs) -> io::Result<bool> {
     let extent = Extent {
-        seeds: arguments.seeds.clone(),
-        time_max: arguments.minutes.map(|minutes| Duration::from_mins(minutes.into())),
-        failures_max: arguments.failures,
+        seeds: arguments.seed.map_or_else(|| arguments.seeds.clone(), |seed| seed..seed.saturating_add(1)),
+        time_max: arguments.minutes.map(|minutes| Duration::from_mins(minutes.get().into())),
+        failures_max: arguments.failures.get(),
         jobs: arguments.jobs.map_or_else(|| usable_cores().len().max(1), usize::from),
         repeats: arguments.twice,
     };
     let summary = search(programs, &arguments.choices, &extent, |plan, outcome| {
-        outcome.violation.iter().for_each(|violation| println!("{} FAILED: {violation}", plan.arguments()));
+        outcome
+            .violation
+            .iter()
+            .for_each(|violation| println!("{} FAILED: {violation}", arguments.to_replay(plan)));
     })?;
     print_summary(&summary, programs, arguments.coverage)?;
     if let Some((plan, violation)) =
         summary.failures.first().filter(|_| !arguments.no_shrink && !arguments.twice)
     {
-        let (plan, violation) = shrink(programs, plan, violation)?;
-        println!("\n{plan}\n{violation}\nto replay this smaller run: scripts/simulate {}", plan.arguments());
+        println!("shrinking the first failure, with up to three runs for each fault and workload");
+        let (smaller, violation) = shrink(programs, plan, violation)?;
+        let result = if smaller.arguments() == plan.arguments() {
+            "nothing could be removed"
+        } else {
+            "it is smaller now"
+        };
+        println!(
+            "\n{smaller}\n{violation}\n{result}; to replay it: scripts/simulate {}",
+            arguments.to_replay(&smaller)
+        );
     }
     Ok(summary.failures.is_empty())
 }

@@ -3,8 +3,11 @@
 use crate::node::Node;
 use kvorum_world::World;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// A node logs the repetitions of an event up to ten seconds later.
+const LOG_DELAY_MAX: Duration = Duration::from_secs(12);
 
 /// A period in which a node need not serve clients or take part in replication.
 struct Period {
@@ -26,8 +29,8 @@ pub(crate) struct Expectations {
     pub(crate) wrong_clock_until: Cell<Duration>,
     /// The last time at which the clocks differed within the allowed bound.
     pub(crate) skewed_clocks_until: Cell<Duration>,
-    /// The events that the faults so far explain when they are logged as errors.
-    pub(crate) explained_errors: RefCell<BTreeSet<&'static str>>,
+    /// The events that may be logged as errors, each with the time until which a fault explains that.
+    explained_errors: RefCell<BTreeMap<&'static str, Duration>>,
 }
 
 /// Counts nodes as impaired until it is dropped.
@@ -79,6 +82,20 @@ impl Expectations {
         let impairment = self.impair(nodes);
         self.decisive_since.set(since);
         impairment
+    }
+
+    pub(crate) fn explain(&self, events: impl Iterator<Item = &'static str>) {
+        self.explained_errors.borrow_mut().extend(events.map(|event| (event, Duration::MAX)));
+    }
+
+    /// Records that the cluster has recovered from all faults so far.
+    pub(crate) fn end_explanations(&self) {
+        let end = self.world.now() + LOG_DELAY_MAX;
+        self.explained_errors.borrow_mut().values_mut().for_each(|until| *until = end.min(*until));
+    }
+
+    pub(crate) fn explains(&self, event: &str) -> bool {
+        self.explained_errors.borrow().get(event).is_some_and(|until| self.world.now() <= *until)
     }
 
     /// Records that the cluster has been seen whole from `time` until now.

@@ -5,6 +5,7 @@ use crate::faults::{FAULTS, Fault, Kind};
 use crate::setup::{Setup, draw_setup};
 use crate::workloads::{WORKLOADS, WorkloadEntry};
 use fastrand::Rng;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -96,14 +97,24 @@ impl Plan {
         {
             return Err(format!("{} cannot run together with other workloads", solitary.name));
         }
+        if workloads.iter().map(|workload| workload.name).collect::<BTreeSet<_>>().len() < workloads.len() {
+            return Err("a workload is named twice".to_owned());
+        }
         let mut rng = rng_for(seed, "faults");
-        let faults = match &choices.faults {
+        let mut faults = match &choices.faults {
             Some(names) => select(FAULTS, names, |fault| fault.name)?,
             // With few kinds in each run, each of them gets the chance to matter.
             None => FAULTS.iter().filter(|_| rng.chance(0.4)).collect(),
         };
+        if !faults.is_empty()
+            && choices.faults.is_some()
+            && faults.iter().all(|fault| fault.kind == Kind::Trap)
+        {
+            return Err("crash-at-step needs an operation, such as join or backup".to_owned());
+        }
         let mut setup = draw_setup(seed);
         setup.is_upgrading &= faults.iter().any(|fault| fault.name == "upgrade");
+        faults.retain(|fault| fault.name != "upgrade" || setup.is_upgrading);
         let mut rounds = draw_rounds(&mut rng, &faults);
         let is_only_choice = rounds.is_empty();
         let finales = Vec::from_iter(faults.iter().filter(|fault| fault.kind == Kind::Finale));
@@ -111,6 +122,10 @@ impl Plan {
         let count: usize = rounds.iter().map(|round| round.injections.len()).sum();
         let mut finale = finale.map(|&fault| Injection { number: count + 1, fault, delay: Duration::ZERO });
         if let Some(keep) = &choices.keep {
+            if let Some(absent) = keep.iter().find(|number| **number > count + usize::from(finale.is_some()))
+            {
+                return Err(format!("seed {seed} has no fault {absent}"));
+            }
             rounds.iter_mut().for_each(|round| round.injections.retain(|each| keep.contains(&each.number)));
             rounds.retain(|round| !round.injections.is_empty());
             finale.take_if(|finale| !keep.contains(&finale.number));

@@ -3,6 +3,7 @@
 use kvorum_world::protocol::{MUTATIONS, REACHED};
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 const GUEST: &str = "libkvorum_guest.so";
@@ -33,6 +34,9 @@ impl Programs {
                 .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?,
             None => beside("kvorum")?,
         };
+        if !kvorum.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0) {
+            return Err(io::Error::other(format!("{} is not an executable file", kvorum.display())));
+        }
         Ok(Programs { kvorum, guest: beside(GUEST)? })
     }
 

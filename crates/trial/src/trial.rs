@@ -139,6 +139,7 @@ async fn ensure_whole(cluster: &Cluster) {
     } else {
         health::await_whole(cluster).await;
     }
+    cluster.expectations.end_explanations();
 }
 
 async fn inject(cluster: &Cluster, injection: &Injection) {
@@ -146,7 +147,9 @@ async fn inject(cluster: &Cluster, injection: &Injection) {
     cluster.world.sleep(delay).await;
     cluster.report.reach(&format!("fault {}", fault.name));
     cluster.report.note(&format!("fault {number} ({}) begins", fault.name));
-    cluster.expectations.explained_errors.borrow_mut().extend(fault.errors.iter().copied().flatten());
+    cluster.expectations.explain(fault.errors.iter().copied().flatten().copied());
+    cluster.running_faults.borrow_mut().push(fault.name);
     (fault.inject)(cluster, rng_for(cluster.setup.seed, &format!("fault {number}"))).await;
+    cluster.running_faults.borrow_mut().retain(|name| *name != fault.name);
     cluster.report.note(&format!("fault {number} ({}) has ended", fault.name));
 }

@@ -11,6 +11,9 @@ use std::time::Duration;
 /// five seconds after which a disk counts as stalled, and the five for which a request waits.
 pub(crate) const FAILING_MAX: Duration = Duration::from_secs(12);
 
+/// The same if that node was killed or stopped, which the others notice at once. It allows one failed probe.
+const FAILING_AFTER_KILL_MAX: Duration = Duration::from_secs(4);
+
 /// A node whose requests have failed for this long must report that, and the other way round.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
@@ -60,8 +63,10 @@ async fn probe_node(cluster: &Cluster, node: &Node) {
         if !has_served || !impaired.is_empty() || is_due && node.check_ready().await.is_ok() {
             since.denied = client.now();
         }
+        let is_only_killed = cluster.expectations.is_decisive_since(since.owed);
+        let failing_max = if is_only_killed { FAILING_AFTER_KILL_MAX } else { FAILING_MAX };
         for (kind, since, limit, finding) in [
-            ("liveness", since.owed, FAILING_MAX, "has not served this key although a majority was healthy"),
+            ("liveness", since.owed, failing_max, "has not served this key although a majority was healthy"),
             ("status", since.concealed, SILENCE_MAX, "has not served this key but listed no error"),
             ("status", since.denied, SILENCE_MAX, "has served all keys without a fault but was not ready"),
         ] {

@@ -14,7 +14,7 @@ const FREQUENT_POINTS: [&str; 5] = [
 ];
 
 /// Returns whether a point is reached so often that it would drown out everything else in a trace.
-pub(crate) fn is_frequent(point: &str) -> bool {
+fn is_frequent(point: &str) -> bool {
     point.starts_with("commit/") || FREQUENT_POINTS.contains(&point)
 }
 
@@ -50,7 +50,7 @@ fn read_line(cluster: &Cluster, source: &str, line: &str) {
     cluster.report.reach(&format!("event {event}"));
     if event.contains("panicked") {
         cluster.report.violation("panic", format!("{source}: {message}"));
-    } else if level == "error" && !cluster.expectations.explained_errors.borrow().contains(event) {
+    } else if level == "error" && !cluster.expectations.explains(event) {
         cluster.report.violation("log", format!("{source} has logged the error [{event}] {message}"));
     }
 }

@@ -51,6 +51,8 @@ pub(crate) struct Client<'c> {
     pub(crate) successes: usize,
     /// The open connections by the numbers of their nodes, with the namespace that each has selected.
     connections: BTreeMap<usize, (Connection, String)>,
+    /// The time at which the last request to each node began.
+    last_uses: BTreeMap<usize, Duration>,
     serial: u64,
 }
 
@@ -71,6 +73,7 @@ impl<'c> Client<'c> {
             timeout: TIMEOUT,
             successes: 0,
             connections: BTreeMap::new(),
+            last_uses: BTreeMap::new(),
             serial: 0,
         }
     }
@@ -113,7 +116,9 @@ impl<'c> Client<'c> {
         let start = world.now();
         self.node = node;
         // A connection that was idle during a fault may be dead, which says nothing about the cluster now.
-        let is_fresh = !self.connections.contains_key(&node.number);
+        let last_use =
+            self.last_uses.insert(node.number, start).filter(|_| self.connections.contains_key(&node.number));
+        let is_fresh = last_use.is_none_or(|time| self.cluster.expectations.is_calm_since(time));
         let outcome = world.timeout(self.timeout, self.exchange(commands)).await;
         let outcome = outcome.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
         if self.cluster.report.has_requests {

@@ -59,7 +59,14 @@ pub(super) async fn all_ahead(cluster: &Cluster, mut rng: Rng) {
         client.retry(&[words!["SET", "kept", value], words!["SET", "changed", value]]).await;
     }
     nodes.iter().for_each(|node| step(node, -millis));
-    cluster.world.sleep(CLOCK_RECOVERY).await;
+    // Writes during a correction must not make another one necessary.
+    let writes = async {
+        loop {
+            client.attempt(&[words!["SET", "busy", 1]]).await;
+            client.sleep(Duration::from_millis(5)).await;
+        }
+    };
+    cluster.world.timeout(CLOCK_RECOVERY, writes).await;
     drop(impaired);
     await_whole(cluster).await;
     let rewrite = async {

@@ -135,6 +135,7 @@ pub(super) async fn truncate(cluster: &Cluster, mut rng: Rng) {
 
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
+    fs::set_permissions(to, fs::metadata(from)?.permissions())?;
     fs::read_dir(from)?.try_for_each(|entry| {
         let entry = entry?;
         let target = to.join(entry.file_name());

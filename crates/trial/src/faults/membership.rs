@@ -41,10 +41,16 @@ pub(super) async fn join(cluster: &Cluster, mut rng: Rng) {
 }
 
 pub(super) async fn remove(cluster: &Cluster, mut rng: Rng) {
-    if cluster.members().len() <= NODES_MIN {
-        add_one(cluster, &mut rng).await;
-    }
+    prepare_removal(cluster, &mut rng).await;
     remove_one(cluster, &mut rng).await;
+}
+
+async fn prepare_removal(cluster: &Cluster, rng: &mut Rng) {
+    if cluster.members().len() <= NODES_MIN {
+        cluster.is_preparing_removal.set(true);
+        add_one(cluster, rng).await;
+        cluster.is_preparing_removal.set(false);
+    }
 }
 
 async fn add_one(cluster: &Cluster, rng: &mut Rng) {
@@ -76,9 +82,7 @@ async fn request_removal(cluster: &Cluster, rng: &mut Rng, node: &Node, suffix: 
 }
 
 pub(super) async fn force_remove(cluster: &Cluster, mut rng: Rng) {
-    if cluster.members().len() <= NODES_MIN {
-        add_one(cluster, &mut rng).await;
-    }
+    prepare_removal(cluster, &mut rng).await;
     let node = targets(cluster, &mut rng).await[0];
     drop(Reservation::wait_for(cluster, node).await);
     let _impaired = cluster.expectations.impair(&[node]);

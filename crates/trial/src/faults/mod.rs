@@ -88,6 +88,7 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "pause" Transient [OUTAGE, STALL], processes::pause, "Suspends one, most or all nodes.";
     "power-loss" Transient [OUTAGE], processes::power_loss, "Cuts the power of nodes, which lose what they have not synced.";
     "crash-at-commit" Transient [OUTAGE], traps::crash_at_commit, "Ends a node at a step of a transaction across groups.";
+    "crash-at-every-commit-step" Exclusive [OUTAGE], traps::crash_at_every_commit_step, "Ends a node at each of these steps in turn.";
     "crash-at-step" Trap [OUTAGE], traps::crash_at_step, "Ends a node at a step of the operation in its round.";
     "stall-at-step" Transient [OUTAGE, STALL], traps::stall_at_step, "Suspends the threads that reach one kind of step.";
     "partition" Transient [OUTAGE], network::partition, "Separates a minority from the other nodes.";

@@ -47,9 +47,11 @@ pub(super) async fn victims<'c>(cluster: &'c Cluster, rng: &mut Rng) -> Vec<&'c 
 
 /// Announces a fault and waits for its duration, which is sometimes long enough to test the liveness of the others.
 pub(super) async fn hold(cluster: &Cluster, rng: &mut Rng, description: &str) {
+    let is_lone = cluster.running_faults.borrow().len() == 1
+        && cluster.expectations.impaired_since(cluster.world.now()).len() == 1;
     let duration = match rng.u8(..40) {
-        0 => FAILING_MAX + rng.seconds(2.0, 6.0),
-        1..6 => rng.seconds(3.0, 7.0),
+        0..5 if is_lone => FAILING_MAX + rng.seconds(2.0, 6.0),
+        0..6 => rng.seconds(3.0, 7.0),
         6..22 => rng.seconds(1.0, 3.0),
         _ => rng.seconds(0.0, 1.0),
     };

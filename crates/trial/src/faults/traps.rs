@@ -2,17 +2,22 @@
 
 use super::processes::{kill_and_restart, switch_off_and_on};
 use super::targets::{Reservation, hold, victims};
-use crate::checks::logs::is_frequent;
-use crate::cluster::Cluster;
+use crate::clients::{Client, words};
+use crate::cluster::{BOUND, Cluster};
 use crate::dice::Dice;
 use crate::node::{Node, names};
 use fastrand::Rng;
 use futures::StreamExt;
+use futures::future::{Either, select};
 use kvorum_world::Notice;
+use std::pin::pin;
 use std::time::Duration;
 
 /// Other faults, or the workloads, may keep a step from ever being reached.
 const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The longest wait for an operation, which may itself be waiting for its trap.
+const OPERATION_MAX: Duration = Duration::from_secs(15);
 
 const COMMIT_STEPS: [&str; 11] = [
     "locked",
@@ -28,6 +33,15 @@ const COMMIT_STEPS: [&str; 11] = [
     "resolve-committed",
 ];
 
+const REPLICA_MOVE_STEPS: [&str; 6] = [
+    "voters_changing",
+    "transfer/files-exported",
+    "transfer/piece-received",
+    "transfer/files-received",
+    "leader_changed",
+    "map/being-applied",
+];
+
 const STALLED_STEPS: [&str; 8] =
     ["map/", "map/", "map/", "commit/", "call/", "regroup/", "transfer/", "backup/"];
 
@@ -37,19 +51,24 @@ pub(super) async fn await_notice(
     count: usize,
     is_wanted: impl Fn(&Node, &Notice) -> bool,
 ) -> Option<(&Node, Notice)> {
+    cluster.world.timeout(WAIT_MAX, next_notice(cluster, count, is_wanted)).await?
+}
+
+async fn next_notice(
+    cluster: &Cluster,
+    count: usize,
+    is_wanted: impl Fn(&Node, &Notice) -> bool,
+) -> Option<(&Node, Notice)> {
     let mut notices = cluster.world.exact_notices();
-    let found = async {
-        let mut seen = 0;
-        loop {
-            let (address, notice) = notices.next().await?;
-            let node = cluster.node_at(address).filter(|node| node.is_member() && is_wanted(node, &notice));
-            seen += usize::from(node.is_some());
-            if seen == count {
-                return node.map(|node| (node, notice));
-            }
+    let mut seen = 0;
+    loop {
+        let (address, notice) = notices.next().await?;
+        let node = cluster.node_at(address).filter(|node| node.is_member() && is_wanted(node, &notice));
+        seen += usize::from(node.is_some());
+        if seen == count {
+            return node.map(|node| (node, notice));
         }
-    };
-    cluster.world.timeout(WAIT_MAX, found).await?
+    }
 }
 
 pub(super) async fn await_sync(cluster: &Cluster, nodes: &[&Node]) {
@@ -66,20 +85,108 @@ pub(super) async fn crash_at_commit(cluster: &Cluster, mut rng: Rng) {
     }
 }
 
-/// Every step of an operation is marked as a point, is logged, or ends with a sync soon after one of those.
+/// Returns the points and the log events that mark the steps of an operation.
+fn steps_of(operation: &str) -> Vec<&'static str> {
+    let own: &[&str] = match operation {
+        "join" | "wipe" => {
+            &["join/becomes-replicated", "control/snapshot-installed", "available/entries-fetched"]
+        }
+        "remove" => &["remove/entries-handed-off", "control/leader-yields"],
+        "flip" | "truncate" => &["repair/store-being-set-aside", "repair/store-set-aside"],
+        "force-remove" => &[],
+        "isolated-founder" => {
+            return vec!["repair/rejoin-requested", "repair/store-set-aside", "second_cluster"];
+        }
+        "drain" => return vec!["drain/begins", "leader_changed", "map/being-applied"],
+        "regroup" => {
+            return vec![
+                "regroup/seal-changed",
+                "regroup/replica-continued",
+                "regroup/replica-emptied",
+                "leader_changed",
+                "map/being-applied",
+            ];
+        }
+        "backup" => {
+            return vec![
+                "backup/part-begins",
+                "backup/marked",
+                "backup/part-taken",
+                "backup/merged",
+                "backup/part-ends",
+            ];
+        }
+        "upgrade" => return vec!["map/being-applied"],
+        _ => return Vec::new(),
+    };
+    [own, &REPLICA_MOVE_STEPS].concat()
+}
+
+/// Waits for a step of a running operation, and crashes its node there or at one of the next syncs.
 pub(super) async fn crash_at_step(cluster: &Cluster, mut rng: Rng) {
+    // The operation begins at the same time as this fault.
+    cluster.world.sleep(Duration::from_micros(1)).await;
+    let steps_with_operation =
+        |&operation: &&'static str| steps_of(operation).into_iter().map(move |step| (operation, step));
+    let steps: Vec<_> = cluster.running_faults.borrow().iter().flat_map(steps_with_operation).collect();
+    let Some((operation, step)) = rng.choice(steps) else { return };
+    let event = format!("\"event\":\"{step}\"");
     let is_step = |node: &Node, notice: &Notice| match notice {
-        _ if node.is_reserved.get() => false,
-        Notice::Reached(point) => !is_frequent(point) && !point.starts_with("call/"),
-        Notice::Line(_) => true,
+        _ if node.is_reserved.get() || cluster.is_preparing_removal.get() => false,
+        Notice::Reached(point) => point == step,
+        Notice::Line(line) => line.contains(&event),
         Notice::Synced => false,
     };
-    let steps_max = rng.pick(&[2, 6, 20]);
-    let Some((node, step)) = await_notice(cluster, rng.usize(1..=steps_max), is_step).await else { return };
+    // The cluster goes on working for a while after the request of some operations.
+    let end = async {
+        let deadline = cluster.world.now() + OPERATION_MAX;
+        while cluster.running_faults.borrow().contains(&operation) && cluster.world.now() < deadline {
+            cluster.world.sleep(Duration::from_millis(100)).await;
+        }
+        cluster.world.sleep(WAIT_MAX).await;
+    };
+    let count = rng.pick(&[1, 1, 1, 2, 3]);
+    let Either::Left((Some((node, step)), _)) =
+        select(pin!(next_notice(cluster, count, is_step)), pin!(end)).await
+    else {
+        return;
+    };
+    cluster.report.reach(&format!("crash during {operation}"));
     for _ in 0..rng.pick(&[0, 0, 1, 2, 4]) {
         await_sync(cluster, &[node]).await;
     }
     crash(cluster, &mut rng, node, &step).await;
+}
+
+/// Crashes a node at each step of a transaction in turn, so that none depends on luck.
+pub(super) async fn crash_at_every_commit_step(cluster: &Cluster, mut rng: Rng) {
+    if !cluster.report.reached.borrow().contains("map/being-applied") {
+        return cluster.report.note("this build marks no steps");
+    }
+    let mut client = Client::new(cluster, &format!("commits-{}", rng.u32(..)), "0");
+    cluster.wanted_groups.set(None);
+    client.retry(&[words!["NAMESPACE", "SET", 0, "groups", 4]]).await;
+    let write: Vec<_> = words!["MSET"]
+        .into_iter()
+        .chain((0..8).flat_map(|key| words![format!("commits:{key}"), 1]))
+        .collect();
+    let writes = async {
+        loop {
+            client.attempt(std::slice::from_ref(&write)).await;
+            client.sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let crashes = async {
+        for step in COMMIT_STEPS.map(|step| Notice::Reached(format!("commit/{step}"))) {
+            let found =
+                cluster.world.timeout(BOUND, next_notice(cluster, 1, |_, notice| *notice == step)).await;
+            let Some((node, _)) = found.flatten() else {
+                return cluster.report.violation("coverage", format!("no transaction has passed {step:?}"));
+            };
+            crash(cluster, &mut rng, node, &step).await;
+        }
+    };
+    select(pin!(writes), pin!(crashes)).await;
 }
 
 /// Kills a node or cuts its power, sometimes together with all others.

@@ -106,10 +106,13 @@ async fn request(client: &mut Client<'_>, method: &str, key: &str, body: &str) -
         return Some((response.status, response.body));
     }
     // A cluster that is still growing rejects the quorum.
-    let is_growing = response.status == 400 && cluster.setup.grows;
-    let is_explained =
-        [0, 503, 504, 507].contains(&response.status) && !cluster.expectations.is_calm_since(start);
-    client.require(is_explained || is_growing, || format!("{method} {key} returned {response}"));
+    let is_refusal =
+        [0, 503, 504, 507].contains(&response.status) || response.status == 400 && cluster.setup.grows;
+    // Two of three replicas remain if only one node was killed.
+    let has_quorum = cluster.expectations.is_decisive_since(start)
+        && !cluster.expectations.impaired_since(start).contains(&client.node.number)
+        && cluster.members().len() >= 3;
+    client.require(is_refusal && !has_quorum, || format!("{method} {key} returned {response}"));
     None
 }
 

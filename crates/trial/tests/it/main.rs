@@ -3,11 +3,10 @@
 
 use std::process::Command;
 
-/// Returns the exit status and the output. The program under test is an empty file, which is never started.
+/// Returns the exit status and the output. The program under test is never started.
 fn trial(arguments: &str) -> (Option<i32>, String) {
-    let program = tempfile::NamedTempFile::new().expect("a temporary file");
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum-trial"));
-    let output = command.arg("--program").arg(program.path()).args(arguments.split(' ')).output();
+    let output = command.arg("--program").arg("/bin/sh").args(arguments.split(' ')).output();
     let output = output.expect("the program starts");
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
@@ -26,6 +25,10 @@ fn unknown_names_and_empty_ranges_are_refused() {
         ("--seed 1 --workloads bnak", "bnak is unknown"),
         ("--seeds 0..2 --faults kil", "kil is unknown"),
         ("--mutations absent", "this build has no bug absent"),
+        ("--seed 1 --keep 99", "seed 1 has no fault 99"),
+        ("--seed 1 --workloads bank,bank", "named twice"),
+        ("--seed 1 --faults crash-at-step", "needs an operation"),
+        ("--failures 0", "zero"),
         ("--seeds 5..5", "the range is empty"),
     ] {
         let (status, text) = trial(arguments);
