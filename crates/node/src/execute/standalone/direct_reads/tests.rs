@@ -7,7 +7,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::testing::TestClock;
 use kvorum_engine::Parts;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_model::{Args, EventClasses, PackedLimits, Reply, resolve};
+use kvorum_model::{Args, EventClasses, PackedLimits, Reply, resolve_forwarded};
 use std::sync::Arc;
 
 pub(crate) const NOW: u64 = 1_780_000_000_000;
@@ -99,7 +99,7 @@ pub(crate) fn parse(text: &str) -> Words {
 
 pub(crate) fn request<'a>(namespace: NamespaceId, words: &'a [&'a [u8]]) -> Request<'a> {
     let args = Args::new(words);
-    Request { namespace, spec: resolve(args).unwrap(), args }
+    Request { namespace, spec: resolve_forwarded(args).unwrap(), args }
 }
 
 #[test]
