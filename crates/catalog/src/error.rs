@@ -129,6 +129,7 @@ impl From<kvorum_engine::Error> for Error {
         match error {
             Engine::Busy { retry_after } => Error::Busy { retry_after },
             Engine::DiskFull { .. } => Error::DiskFull(error.to_string()),
+            _ if error.is_full() => Error::DiskFull(format!("disk full: {error}")),
             Engine::Poisoned { .. } | Engine::Closed => Error::ReadOnly(error.to_string()),
             Engine::TooLarge { .. } => Error::TooLarge(error.to_string()),
             Engine::Invalid(message) => Error::Invalid(message),

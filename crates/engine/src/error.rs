@@ -126,7 +126,7 @@ impl Error {
     }
 
     /// Returns whether the error is a lack of disk space, which is a transient condition.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         let full = |kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         match self {
             Error::DiskFull { .. } => true,

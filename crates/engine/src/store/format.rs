@@ -18,7 +18,8 @@ impl Store {
     /// Blocks until the change is durable. Does nothing if the directory already has the format.
     ///
     /// # Errors
-    /// `Invalid` for an unknown format; `Io`, `Closed`, `Poisoned`. The format is then unchanged.
+    /// `Invalid` for an unknown format; `Io`, `Closed`, `Poisoned`. The format is then unchanged, until the
+    /// store is reopened. A failed sync poisons the store.
     pub fn raise_format(&self, format: u32) -> Result<()> {
         let shared = &*self.shared;
         if format <= self.format() {
@@ -35,7 +36,12 @@ impl Store {
             return Err(Error::Closed);
         }
         if format > self.format() {
-            write_format(&*shared.parts.fs, &shared.path, format)?;
+            write_format(&*shared.parts.fs, &shared.path, format).inspect_err(|error| {
+                // A second sync of the directory could report success without having written anything.
+                if matches!(error, Error::Io { action: "sync", .. }) && !error.is_full() {
+                    shared.log.poison(&error.to_string());
+                }
+            })?;
             shared.format.store(format, Release);
         }
         Ok(())

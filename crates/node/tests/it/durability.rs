@@ -1,7 +1,7 @@
 //! Tests of when replies are sent, and of the errors that clients get when the disk fails.
 
 use crate::support::{Client, TestClock, parse, request, show, try_open};
-use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
+use kvorum_engine::fs::sim::{Fault, FaultKind, Operation, SimFs};
 use kvorum_model::Reply;
 use kvorum_node::{Commit, Durability, Error, Node, NodeSettings};
 use std::sync::Arc;
@@ -87,6 +87,35 @@ fn a_failed_sync_gives_an_unknown_outcome_and_later_writes_are_refused() {
     drop((client, node));
     let value = Client::new(&node_on(&fs.after_kill())).text("GET a");
     assert!(["1", "2"].contains(&value.as_str()), "{value}");
+}
+
+/// The first stream raises the directory's format, which is not written through the log.
+#[test]
+fn a_failed_sync_of_the_format_is_final_and_refuses_the_write() {
+    for (operation, path) in [(Operation::Sync, "FORMAT"), (Operation::SyncDir, "")] {
+        let fs = SimFs::new(1);
+        let node = node_on(&fs);
+        let mut client = Client::new(&node);
+        client.run("SET a 1");
+        fs.inject(Fault::once(operation, path));
+        for write in ["XADD s 1-1 field value", "SET a 2"] {
+            let refused = client.text(write);
+            assert!(refused.starts_with("-MISCONF the store rejects writes until"), "{write}: {refused}");
+        }
+        drop((client, node));
+        assert_eq!(Client::new(&node_on(&fs.after_kill())).text("GET a; XADD s 1-1 field value"), "1 1-1");
+    }
+}
+
+#[test]
+fn a_full_disk_that_prevents_raising_the_format_is_reported_as_such() {
+    let fs = SimFs::new(1);
+    let node = node_on(&fs);
+    let mut client = Client::new(&node);
+    fs.inject(Fault { kind: FaultKind::Full, ..Fault::once(Operation::Write, "FORMAT") });
+    let refused = client.text("XADD s 1-1 field value");
+    assert!(refused.starts_with("-ERR disk full"), "{refused}");
+    assert_eq!(client.text("XADD s 1-1 field value"), "1-1");
 }
 
 #[test]

@@ -178,9 +178,9 @@ impl Prefetch {
                 fetched.latched = true;
                 Ok(())
             }
-            Work::Trees(namespace) => make_trees(&local, namespace),
+            Work::Trees(namespace) => make_trees(&local, namespace).map_err(|error| refusal(&local, error)),
             Work::Dropped(namespace) => Err(dropped(&local, namespace)),
-            Work::Format => local.prepare_for_elements(),
+            Work::Format => local.prepare_for_elements().map_err(|error| refusal(&local, error)),
             Work::StampBound => local.raise_stamp_bound(),
             Work::Capacity(time) => {
                 fetched.waited += time;
@@ -235,6 +235,15 @@ impl Prefetch {
     /// Returns whether the work is the evaluation of a long command.
     pub fn is_long_command(&self) -> bool {
         matches!(self.job.0, Work::Long(_))
+    }
+}
+
+/// Returns the error for a write whose preparation has failed. If that failure has made the store read-only, the
+/// write gets the same refusal as all later ones, which tells its client that it was not executed.
+fn refusal(local: &LocalStore, error: Error) -> Error {
+    match local.store.admission() {
+        Err(poisoned @ kvorum_engine::Error::Poisoned { .. }) => poisoned.into(),
+        _ => error,
     }
 }
 
