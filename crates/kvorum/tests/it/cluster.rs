@@ -280,9 +280,10 @@ fn a_backup_survives_a_pause_of_the_node_that_it_reads_from() {
     let leader = get(&nodes[0], "/v1/cluster")["groups"][0]["leader"].take();
     let coordinator = (0..3).find(|number| leader != format!("n{number}")).expect("a follower");
     let mut stream = stalled_backup(&nodes[coordinator]);
-    // The injected fault is the duration of the pause. Afterwards, the nodes get a few rounds of upkeep.
-    for (signal, seconds) in [("STOP", 11), ("CONT", 2)] {
-        nodes.iter().for_each(|node| node.signal(signal));
+    // The injected fault is the duration of the pause. The coordinator resumes last, so that the others run
+    // their upkeep before its next heartbeat.
+    for (signal, but, seconds) in [("STOP", None, 11), ("CONT", Some(coordinator), 2), ("CONT", None, 2)] {
+        (0..3).filter(|number| Some(*number) != but).for_each(|number| nodes[number].signal(signal));
         let start = tokio::time::Instant::now();
         until("the time has passed", || start.elapsed().as_secs() >= seconds);
     }

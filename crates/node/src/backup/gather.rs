@@ -2,10 +2,10 @@
 //! of the same moment. Available namespaces are copied from every node.
 
 use super::folder::{BACKUP_RUNS, PAGE};
+use super::heartbeats::Heartbeats;
 use super::page::{FILES, Page};
 use super::part::{BackupCall, BackupRequest, BeginResponse, TakeResponse, handle_request};
 use super::parts::{NodePart, Parts};
-use super::signs_of_life::SignsOfLife;
 use crate::node::Node;
 use crate::runtime::Cluster;
 use bytes::Bytes;
@@ -67,7 +67,7 @@ pub(super) struct ClusterBackup {
     /// The nodes that contribute files, in the order in which the backup manifest numbers them.
     contributors: Vec<StoreId>,
     told: Instant,
-    signs_of_life: Option<SignsOfLife>,
+    heartbeats: Option<Heartbeats>,
 }
 
 /// The reason why an attempt at a backup failed.
@@ -114,7 +114,7 @@ async fn gather_with_retries(
             stores: BTreeSet::new(),
             contributors: Vec::new(),
             told: Instant::now(),
-            signs_of_life: None,
+            heartbeats: None,
         };
         // A shard that is only electing a leader should not be left out, so the first attempts need all data.
         let is_partial = allow_partial && begun.elapsed() >= tried_for / 4;
@@ -185,8 +185,8 @@ impl ClusterBackup {
         let all: Vec<StoreId> = map.nodes.iter().filter_map(stays).collect();
         let (mut absent, mut namespaces) = (Vec::new(), BTreeSet::new());
         self.asked.clone_from(&all);
-        let signs_of_life = SignsOfLife::start(&self.cluster, self.backup, all.clone());
-        self.signs_of_life = Some(signs_of_life.map_err(AttemptFailure::Refused)?);
+        let heartbeats = Heartbeats::start(&self.cluster, self.backup, all.clone());
+        self.heartbeats = Some(heartbeats.map_err(AttemptFailure::Refused)?);
         let asked = all.into_iter().map(|store| (store, BackupRequest::Begin)).collect();
         for (store, heard) in self.ask_all(asked, BEGUN_WITHIN).await {
             match heard {

@@ -12,18 +12,18 @@ use tokio::task::JoinSet;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node gives up its part of a backup after this many rounds of upkeep without a sign of life. A round takes a
+/// A node gives up its part of a backup after this many rounds of upkeep without a heartbeat. A round takes a
 /// second, but unlike time, rounds do not pass while the node itself is suspended.
 pub(super) const SILENT_ROUNDS_MAX: u32 = 10;
 
-/// Sends signs of life until it is dropped. They come from a thread of their own, because the backup's thread may
+/// Sends heartbeats until it is dropped. They come from a thread of their own, because the backup's thread may
 /// wait for a flush or for its client.
-pub(super) struct SignsOfLife {
+pub(super) struct Heartbeats {
     _running: oneshot::Sender<()>,
 }
 
-impl SignsOfLife {
-    pub(super) fn start(cluster: &Arc<Cluster>, backup: u64, stores: Vec<StoreId>) -> Result<SignsOfLife> {
+impl Heartbeats {
+    pub(super) fn start(cluster: &Arc<Cluster>, backup: u64, stores: Vec<StoreId>) -> Result<Heartbeats> {
         let failed = |error| Error::Storage(format!("cannot start a thread for the backup: {error}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;
         let (running, mut ended) = oneshot::channel();
@@ -46,6 +46,6 @@ impl SignsOfLife {
         };
         let thread = std::thread::Builder::new().name("backup-alive".to_owned());
         thread.spawn(move || runtime.block_on(send)).map_err(failed)?;
-        Ok(SignsOfLife { _running: running })
+        Ok(Heartbeats { _running: running })
     }
 }

@@ -12,6 +12,7 @@
 mod checkpoint;
 mod folder;
 pub(crate) mod gather;
+mod heartbeats;
 mod merge;
 mod page;
 mod part;
@@ -21,7 +22,6 @@ mod restore;
 mod save;
 mod saves;
 mod scheduled;
-mod signs_of_life;
 mod stream;
 mod stream_slot;
 

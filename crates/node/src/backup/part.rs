@@ -7,8 +7,8 @@
 
 use super::checkpoint::checkpoint;
 use super::folder::{BACKUP_RUNS, PAGE};
+use super::heartbeats::SILENT_ROUNDS_MAX;
 use super::parts::TreePart;
-use super::signs_of_life::SILENT_ROUNDS_MAX;
 use super::stream_slot::{Participation, StreamSlot};
 use crate::node::{Inner, Node};
 use crate::runtime::Cluster;
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A node releases its checkpoint after this time without progress of the backup. A coordinator of release 0.3.0
-/// sends no signs of life, so its death is noticed only then.
+/// sends no heartbeats, so its death is noticed only then.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(360);
 
 /// A request to a node, with the id of the backup that it belongs to.
@@ -37,12 +37,12 @@ pub(super) struct BackupCall {
     ask: BackupRequest,
     /// Whether the coordinator sends [`BackupRequest::Alive`].
     #[serde(default)]
-    sends_signs_of_life: bool,
+    sends_heartbeats: bool,
 }
 
 impl BackupCall {
     pub(super) fn new(backup: u64, ask: BackupRequest) -> BackupCall {
-        BackupCall { backup, ask, sends_signs_of_life: true }
+        BackupCall { backup, ask, sends_heartbeats: true }
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -100,7 +100,7 @@ pub(crate) async fn answer(node: Node, from: StoreId, body: Bytes) -> Result<Byt
 pub(super) async fn handle_request(
     node: Node,
     from: StoreId,
-    BackupCall { backup, ask, sends_signs_of_life }: BackupCall,
+    BackupCall { backup, ask, sends_heartbeats }: BackupCall,
 ) -> Result<Bytes> {
     let inner = &node.inner;
     let cluster =
@@ -116,7 +116,7 @@ pub(super) async fn handle_request(
     }
     match ask {
         BackupRequest::Begin => {
-            inner.begin_part(cluster, backup, from, sends_signs_of_life)?;
+            inner.begin_part(cluster, backup, from, sends_heartbeats)?;
             let is_used =
                 |kept: &&crate::namespaces::Namespace| kept.id.mode() == Mode::Available && kept.has_trees();
             let namespaces = inner.namespaces.all().filter(is_used).map(|kept| kept.id.id()).collect();
@@ -160,7 +160,7 @@ impl Inner {
         cluster: &Cluster,
         backup: u64,
         taker: StoreId,
-        sends_signs_of_life: bool,
+        sends_heartbeats: bool,
     ) -> Result<()> {
         reach!("backup/part-begins");
         let is_gone =
@@ -170,7 +170,7 @@ impl Inner {
         let index = StreamSlot::take(&self.saves);
         let index = index.ok_or_else(|| Error::NotNow(BACKUP_RUNS.to_owned()))?;
         let touched = self.clock.monotonic();
-        let silent_rounds = (sends_signs_of_life && taker != cluster.me).then_some(0);
+        let silent_rounds = (sends_heartbeats && taker != cluster.me).then_some(0);
         let part = Participation {
             backup,
             taker,

@@ -23,7 +23,7 @@ pub(crate) struct Participation {
     /// The time of the last request by which the backup has made progress.
     pub(super) touched: Duration,
     /// The rounds of upkeep in which the coordinator could have sent a request, since it last did. `None` unless it
-    /// is another node that sends signs of life.
+    /// is another node that sends heartbeats.
     pub(super) silent_rounds: Option<u32>,
 }
 
