@@ -49,6 +49,7 @@ impl Inner {
             }
             VoterStep::Vote(stores) => {
                 let voters: BTreeSet<u64> = stores.iter().map(|store| store.0).collect();
+                reach!("control/voters-chosen");
                 // The change takes two log entries. After an election or a recovery in between, the choice is
                 // outdated, and `next_voters` resolves whatever the first entry has left.
                 tokio::select! {

@@ -3,6 +3,7 @@
 use crate::attachment::Attachment;
 use crate::outbox::{Done, Outbox};
 use crate::replica::ShardReplica;
+use kvorum_catalog::is_mutated;
 use kvorum_sync::{Applied, Confirmation, Input, Moment, OpId, ShortList, Token};
 
 impl ShardReplica {
@@ -12,6 +13,10 @@ impl ShardReplica {
     pub fn read(&mut self, now: Moment, token: Token, depends_on: &[OpId], out: &mut Outbox) {
         if self.halted.is_some() {
             out.done.push((token, Done::Again));
+            return;
+        }
+        if is_mutated!("read-not-confirmed") && depends_on.is_empty() {
+            out.done.push((token, Done::ReadReady));
             return;
         }
         self.feed(

@@ -126,6 +126,7 @@ impl Cluster {
         if node.role.get() == Role::Spare {
             return;
         }
+        node.refuses_to_start.set(false);
         let setup = &self.setup;
         let mut line = format!(
             "serve --data {} --resp {} --http {} --protected-mode no --log-format json",
@@ -135,7 +136,7 @@ impl Cluster {
         );
         if node.is_member() {
             line += &format!(" --name {} --peer {}", node.name, node.peer_address());
-            line.extend(setup.has_zones.then(|| format!(" --zone z{}", node.number % 3)));
+            line.extend(setup.has_zones.then(|| format!(" --zone z{}", node.zone())));
             line.extend(setup.is_upgrading.then(|| format!(" --initial-version {PREVIOUS_VERSION}")));
         }
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
@@ -201,8 +202,9 @@ impl Cluster {
         match exit {
             Exit::Restart => self.start(node),
             Exit::Status(1) if node.broken_disks.get() > 0 => self.start(node),
-            // Status 1 is the refusal to start of a node that was restarted after its removal.
-            Exit::Status(0 | 1) if node.role.get() == Role::Leaving => {
+            Exit::Status(status)
+                if node.role.get() == Role::Leaving && status == i32::from(node.refuses_to_start.get()) =>
+            {
                 self.report.note(&format!("{} has left", node.name));
                 self.retire(node);
             }

@@ -15,7 +15,7 @@ use std::time::Duration;
 #[command(name = "scripts/simulate")]
 struct Arguments {
     /// Run one seed, and print its trace
-    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "minutes", "coverage"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "minutes", "coverage", "reach_all"])]
     seed: Option<u64>,
     /// Run these seeds; the end may be left out
     #[arg(long, value_name = "FIRST..END", value_parser = range, default_value = "0..100")]
@@ -38,6 +38,9 @@ struct Arguments {
     /// List in how many seeds each point, log event and fault has occurred
     #[arg(long)]
     coverage: bool,
+    /// Fail if there is a point that no seed has reached
+    #[arg(long)]
+    reach_all: bool,
     /// Keep the nodes' files in this new directory
     #[arg(long, value_name = "DIR", requires = "seed")]
     directory: Option<PathBuf>,
@@ -144,7 +147,9 @@ fn run_seeds(arguments: &Arguments, programs: &Programs) -> io::Result<bool> {
             .iter()
             .for_each(|violation| println!("{} FAILED: {violation}", arguments.to_replay(plan)));
     })?;
-    print_summary(&summary, programs, arguments.coverage)?;
+    let mut unreached = Vec::from_iter(programs.points()?);
+    unreached.retain(|point| !summary.reached.contains_key(point));
+    print_summary(&summary, &unreached, arguments.coverage);
     if let Some((plan, violation)) =
         summary.failures.first().filter(|_| !arguments.no_shrink && !arguments.twice)
     {
@@ -160,15 +165,13 @@ fn run_seeds(arguments: &Arguments, programs: &Programs) -> io::Result<bool> {
             arguments.to_replay(&smaller)
         );
     }
-    Ok(summary.failures.is_empty())
+    Ok(summary.failures.is_empty() && (unreached.is_empty() || !arguments.reach_all))
 }
 
-fn print_summary(summary: &Summary, programs: &Programs, with_counts: bool) -> io::Result<()> {
+fn print_summary(summary: &Summary, unreached: &[String], with_counts: bool) {
     if with_counts {
         summary.reached.iter().for_each(|(name, seeds)| println!("{seeds:7} {name}"));
     }
-    let unreached: Vec<_> =
-        programs.points()?.into_iter().filter(|point| !summary.reached.contains_key(point)).collect();
     if !unreached.is_empty() {
         println!("points that no seed has reached: {}", unreached.join(", "));
     }
@@ -182,5 +185,4 @@ fn print_summary(summary: &Summary, programs: &Programs, with_counts: bool) -> i
         per_minute(faults)
     );
     println!("checks: {} passed, {} failed", seeds - summary.failures.len(), summary.failures.len());
-    Ok(())
 }

@@ -19,9 +19,9 @@ struct Period {
 pub(crate) struct Expectations {
     world: World,
     periods: RefCell<Vec<Period>>,
-    /// The time since which the cluster has been whole and no node was impaired.
+    /// The time since which the cluster has been whole, except for nodes that joined or left.
     calm_since: Cell<Option<Duration>>,
-    /// The same, except that one node may have been killed.
+    /// The time since which the cluster has been whole, except that one node may have been killed.
     decisive_since: Cell<Option<Duration>>,
     /// The last time at which the cluster was found whole.
     whole_at: Cell<Duration>,
@@ -29,8 +29,8 @@ pub(crate) struct Expectations {
     pub(crate) wrong_clock_until: Cell<Duration>,
     /// The last time at which the clocks differed within the allowed bound.
     pub(crate) skewed_clocks_until: Cell<Duration>,
-    /// The events that may be logged as errors, each with the time until which a fault explains that.
-    explained_errors: RefCell<BTreeMap<&'static str, Duration>>,
+    /// The events that a node, or any node, may log as errors, each with the time until which that is allowed.
+    allowed_errors: RefCell<BTreeMap<(Option<usize>, &'static str), Duration>>,
 }
 
 /// Counts nodes as impaired until it is dropped.
@@ -59,12 +59,17 @@ impl Expectations {
             whole_at: Cell::default(),
             wrong_clock_until: Cell::default(),
             skewed_clocks_until: Cell::default(),
-            explained_errors: RefCell::default(),
+            allowed_errors: RefCell::default(),
         }
     }
 
     pub(crate) fn impair(&self, nodes: &[&Node]) -> Impairment<'_> {
         self.calm_since.set(None);
+        self.impair_by_request(nodes)
+    }
+
+    /// Like [`Expectations::impair`], for nodes that join or leave. The clients of the others must not notice that.
+    pub(crate) fn impair_by_request(&self, nodes: &[&Node]) -> Impairment<'_> {
         self.decisive_since.set(None);
         let mut periods = self.periods.borrow_mut();
         let first = periods.len();
@@ -78,32 +83,40 @@ impl Expectations {
 
     /// Like [`Expectations::impair`]. If only one node of a whole cluster is killed, outcomes must stay known.
     pub(crate) fn impair_by_kill(&self, nodes: &[&Node]) -> Impairment<'_> {
-        let since = self.calm_since.get().filter(|_| nodes.len() == 1);
+        let since = self.calm_since.get().and(self.decisive_since.get()).filter(|_| nodes.len() == 1);
         let impairment = self.impair(nodes);
         self.decisive_since.set(since);
         impairment
     }
 
-    pub(crate) fn explain(&self, events: impl Iterator<Item = &'static str>) {
-        self.explained_errors.borrow_mut().extend(events.map(|event| (event, Duration::MAX)));
+    /// Allows a node, or with `None` every node, to log these events as errors.
+    pub(crate) fn allow_errors(&self, node: Option<&Node>, events: &[&'static str]) {
+        let node = node.map(|node| node.number);
+        self.allowed_errors.borrow_mut().extend(events.iter().map(|&event| ((node, event), Duration::MAX)));
     }
 
     /// Records that the cluster has recovered from all faults so far.
-    pub(crate) fn end_explanations(&self) {
+    pub(crate) fn end_allowed_errors(&self) {
         let end = self.world.now() + LOG_DELAY_MAX;
-        self.explained_errors.borrow_mut().values_mut().for_each(|until| *until = end.min(*until));
+        self.allowed_errors.borrow_mut().values_mut().for_each(|until| *until = end.min(*until));
     }
 
-    pub(crate) fn explains(&self, event: &str) -> bool {
-        self.explained_errors.borrow().get(event).is_some_and(|until| self.world.now() <= *until)
+    pub(crate) fn allows_error(&self, node: Option<&Node>, event: &str) -> bool {
+        let allowed = self.allowed_errors.borrow();
+        [None, node.map(|node| node.number)]
+            .iter()
+            .any(|&node| allowed.get(&(node, event)).is_some_and(|until| self.world.now() <= *until))
     }
 
     /// Records that the cluster has been seen whole from `time` until now.
     pub(crate) fn note_whole(&self, time: Duration) {
-        self.whole_at.set(self.world.now());
-        if self.calm_since.get().is_none() && self.impaired_since(time).is_empty() {
-            self.calm_since.set(Some(self.world.now()));
-            self.decisive_since.set(Some(self.world.now()));
+        let now = self.world.now();
+        self.whole_at.set(now);
+        if self.impaired_since(time).is_empty() {
+            if self.calm_since.get().is_none() || self.decisive_since.get().is_none() {
+                self.decisive_since.set(Some(now));
+            }
+            self.calm_since.update(|since| since.or(Some(now)));
         }
     }
 
@@ -112,9 +125,15 @@ impl Expectations {
         self.whole_at.get() == self.world.now()
     }
 
-    /// Returns whether a request that began at `start` must have succeeded.
+    /// Returns whether the cluster has been whole since `start`.
     pub(crate) fn is_calm_since(&self, start: Duration) -> bool {
+        self.calm_since.get().is_some_and(|since| since <= start) && self.impaired_since(start).is_empty()
+    }
+
+    /// Returns whether a request to this node that began at `start` must have succeeded.
+    pub(crate) fn is_calm_at(&self, node: &Node, start: Duration) -> bool {
         self.calm_since.get().is_some_and(|since| since <= start)
+            && !self.impaired_since(start).contains(&node.number)
     }
 
     /// Returns whether the outcome of a request that began at `start` must be known.

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 pub(crate) const RESP_PORT: u16 = 6379;
 pub(crate) const HTTP_PORT: u16 = 8379;
 const PEER_PORT: u16 = 7379;
+pub(crate) const ZONES: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -36,6 +37,8 @@ pub(crate) struct Node {
     /// Whether a fault has stopped or paused the process, so that other faults leave it alone.
     pub(crate) is_reserved: Cell<bool>,
     pub(crate) is_paused: Cell<bool>,
+    /// Whether it was restarted after its removal, and has logged that it cannot start for that reason.
+    pub(crate) refuses_to_start: Cell<bool>,
     /// The number of faults under which the process may fail to start. It is then started again.
     pub(crate) broken_disks: Cell<usize>,
 }
@@ -64,6 +67,7 @@ impl Node {
             process: RefCell::default(),
             is_reserved: Cell::default(),
             is_paused: Cell::default(),
+            refuses_to_start: Cell::default(),
             broken_disks: Cell::default(),
         })
     }
@@ -74,6 +78,10 @@ impl Node {
 
     pub(crate) fn peer_address(&self) -> SocketAddrV4 {
         self.address(PEER_PORT)
+    }
+
+    pub(crate) fn zone(&self) -> usize {
+        self.number % ZONES
     }
 
     pub(crate) fn is_member(&self) -> bool {

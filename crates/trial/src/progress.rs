@@ -18,7 +18,7 @@ pub(crate) enum Phase {
     Done,
 }
 
-/// Keeps the workloads and the faults in step.
+/// Makes the workloads and the faults pass through the phases together.
 pub(crate) struct Progress {
     phase: Cell<Phase>,
     /// The latest phase for which each workload is ready.

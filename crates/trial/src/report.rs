@@ -2,7 +2,7 @@
 
 use futures::channel::oneshot;
 use kvorum_world::World;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
@@ -31,6 +31,8 @@ pub(crate) struct Report {
     pub(crate) has_requests: bool,
     /// Ends the run.
     first_violation: RefCell<Option<oneshot::Sender<Violation>>>,
+    /// The number of faults that have begun, except those that turned out to have no effect.
+    pub(crate) faults: Cell<usize>,
     /// The points, log events and faults that have occurred.
     pub(crate) reached: RefCell<BTreeSet<String>>,
 }
@@ -54,12 +56,19 @@ impl Report {
             world: world.clone(),
             has_requests,
             first_violation: RefCell::new(Some(first_violation)),
+            faults: Cell::default(),
             reached: RefCell::default(),
         }
     }
 
     pub(crate) fn note(&self, text: &str) {
         self.world.note("trial", format_args!("{text}"));
+    }
+
+    /// Records that the running fault has no effect.
+    pub(crate) fn note_miss(&self, reason: &str) {
+        self.faults.update(|count| count - 1);
+        self.note(&format!("the fault has no effect: {reason}"));
     }
 
     pub(crate) fn reach(&self, name: &str) {

@@ -35,7 +35,7 @@ pub struct Extent {
 pub struct Summary {
     /// The number of seeds that have run.
     pub seeds: usize,
-    /// The number of faults in their plans.
+    /// The number of faults that have had an effect.
     pub faults: usize,
     /// Their total simulated time.
     pub simulated: Duration,
@@ -124,7 +124,7 @@ pub fn search(
 impl Summary {
     fn add(&mut self, plan: Plan, outcome: Outcome) {
         self.seeds += 1;
-        self.faults += plan.injections().count();
+        self.faults += outcome.faults;
         self.simulated += outcome.duration;
         outcome.reached.into_iter().for_each(|name| *self.reached.entry(name).or_default() += 1);
         self.failures.extend(outcome.violation.map(|violation| (plan, violation)));

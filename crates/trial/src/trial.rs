@@ -27,6 +27,8 @@ pub struct Outcome {
     pub trace: Trace,
     /// The simulated time that has passed.
     pub duration: Duration,
+    /// The number of faults that have had an effect.
+    pub faults: usize,
     /// The points, log events and faults that have occurred.
     pub reached: BTreeSet<String>,
 }
@@ -55,10 +57,10 @@ pub fn run(plan: &Plan, programs: &Programs, directory: &Path) -> io::Result<Out
             Either::Left((violation, _)) => violation.ok(),
             Either::Right((_, mut late)) => late.try_recv().ok().flatten(),
         };
-        io::Result::Ok((violation, world.now(), cluster.report.reached.take()))
+        io::Result::Ok((violation, world.now(), cluster.report.faults.get(), cluster.report.reached.take()))
     })?;
-    let (violation, duration, reached) = outcome?;
-    Ok(Outcome { violation, trace, duration, reached })
+    let (violation, duration, faults, reached) = outcome?;
+    Ok(Outcome { violation, trace, duration, faults, reached })
 }
 
 async fn exercise(cluster: &Cluster, plan: &Plan) {
@@ -139,7 +141,7 @@ async fn ensure_whole(cluster: &Cluster) {
     } else {
         health::await_whole(cluster).await;
     }
-    cluster.expectations.end_explanations();
+    cluster.expectations.end_allowed_errors();
 }
 
 async fn inject(cluster: &Cluster, injection: &Injection) {
@@ -147,7 +149,8 @@ async fn inject(cluster: &Cluster, injection: &Injection) {
     cluster.world.sleep(delay).await;
     cluster.report.reach(&format!("fault {}", fault.name));
     cluster.report.note(&format!("fault {number} ({}) begins", fault.name));
-    cluster.expectations.explain(fault.errors.iter().copied().flatten().copied());
+    cluster.report.faults.update(|count| count + 1);
+    fault.errors.iter().for_each(|events| cluster.expectations.allow_errors(None, events));
     cluster.running_faults.borrow_mut().push(fault.name);
     (fault.inject)(cluster, rng_for(cluster.setup.seed, &format!("fault {number}"))).await;
     cluster.running_faults.borrow_mut().retain(|name| *name != fault.name);

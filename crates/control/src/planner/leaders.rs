@@ -17,6 +17,7 @@ use super::super::detector::DEAD_AFTER_MICROS;
 use super::super::map::{GroupRow, LeaderChange, NodeState, Nomination, ShardId};
 use super::super::placement;
 use super::{Change, Round, ShardProgress};
+use kvorum_catalog::is_mutated;
 use kvorum_sync::{Ask, Epoch, Members, StepDown, StoreId};
 
 /// A nominated replica (the manager) that has not become leader after this long is replaced. Normally it asks
@@ -69,7 +70,9 @@ impl Round<'_> {
             None => NominationReason::First,
             Some(last) => self.why(shard, last, watched)?,
         };
-        if self.is_backing_off(watched) {
+        if self.is_backing_off(watched)
+            || is_mutated!("no-failover") && matches!(why, NominationReason::Another(_))
+        {
             return None;
         }
         let before = row.manager().map(|(_, manager)| manager);

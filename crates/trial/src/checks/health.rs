@@ -2,7 +2,7 @@
 
 use crate::clients::http;
 use crate::cluster::{BOUND, Cluster};
-use crate::node::{HTTP_PORT, Node, Role};
+use crate::node::{HTTP_PORT, Node, Role, ZONES};
 use crate::report::brief;
 use serde_json::Value;
 use std::time::Duration;
@@ -70,9 +70,9 @@ async fn check_whole(cluster: &Cluster) -> Result<(), String> {
     }
     for node in &members {
         let problems = node.get("/v1/status").await?["problems"].take();
-        // Some settings leave the peer port open, and a spare node may be the second of its zone.
         let is_chosen = |problem: &&Value| {
-            ["no_cluster_secret", "zone_holds_majority"].iter().any(|code| problem["code"] == *code)
+            problem["code"] == "no_cluster_secret"
+                || problem["code"] == "zone_holds_majority" && !can_spread_over_zones(cluster, &members)
         };
         if let Some(problem) = rows(&problems).find(|problem| !is_chosen(problem)) {
             return Err(format!("{} lists {problem}", node.name));
@@ -90,6 +90,12 @@ async fn check_whole(cluster: &Cluster) -> Result<(), String> {
         complete.map_err(|obstacle| format!("according to {}, {obstacle}", node.name))?;
     }
     Ok(())
+}
+
+/// Returns whether replicas and voters can be placed so that no zone has a majority.
+fn can_spread_over_zones(cluster: &Cluster, members: &[&Node]) -> bool {
+    let count = |zone| members.iter().filter(|node| node.zone() == zone).count();
+    !cluster.is_upgrading.get() && (0..ZONES).all(|zone| count(zone) > 0 && 2 * count(zone) < members.len())
 }
 
 fn is_member(name: &Value, members: &[&Node]) -> bool {

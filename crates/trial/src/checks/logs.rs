@@ -1,6 +1,7 @@
-//! Copies the output of all processes into the trace, and looks for errors that no fault explains.
+//! Copies the output of all processes into the trace, and looks for errors that no fault has caused.
 
 use crate::cluster::Cluster;
+use crate::node::{Node, Role};
 use futures::StreamExt;
 use kvorum_world::Notice;
 use serde_json::Value;
@@ -21,9 +22,10 @@ fn is_frequent(point: &str) -> bool {
 pub(crate) async fn watch(cluster: &Cluster) {
     let mut notices = cluster.world.notices();
     while let Some((address, notice)) = notices.next().await {
-        let source = cluster.node_at(address).map_or("operator", |node| &node.name);
+        let node = cluster.node_at(address);
+        let source = node.map_or("operator", |node| &node.name);
         match notice {
-            Notice::Line(line) => read_line(cluster, source, &line),
+            Notice::Line(line) => read_line(cluster, node, source, &line),
             Notice::Reached(point) => {
                 cluster.report.reach(&point);
                 if !is_frequent(&point) {
@@ -35,7 +37,7 @@ pub(crate) async fn watch(cluster: &Cluster) {
     }
 }
 
-fn read_line(cluster: &Cluster, source: &str, line: &str) {
+fn read_line(cluster: &Cluster, node: Option<&Node>, source: &str, line: &str) {
     let Ok(entry @ Value::Object(_)) = serde_json::from_str(line) else {
         cluster.world.note(source, format_args!("{line}"));
         if line.contains("panicked") {
@@ -48,9 +50,12 @@ fn read_line(cluster: &Cluster, source: &str, line: &str) {
         cluster.world.note(source, format_args!("{level} [{event}] {message}"));
     }
     cluster.report.reach(&format!("event {event}"));
-    if event.contains("panicked") {
+    let is_refusal_to_start = event == "failed" && message.contains("was removed from its cluster");
+    if let Some(node) = node.filter(|node| is_refusal_to_start && node.role.get() == Role::Leaving) {
+        node.refuses_to_start.set(true);
+    } else if event.contains("panicked") {
         cluster.report.violation("panic", format!("{source}: {message}"));
-    } else if level == "error" && !cluster.expectations.explains(event) {
+    } else if level == "error" && !cluster.expectations.allows_error(node, event) {
         cluster.report.violation("log", format!("{source} has logged the error [{event}] {message}"));
     }
 }

@@ -118,7 +118,7 @@ impl<'c> Client<'c> {
         // A connection that was idle during a fault may be dead, which says nothing about the cluster now.
         let last_use =
             self.last_uses.insert(node.number, start).filter(|_| self.connections.contains_key(&node.number));
-        let is_fresh = last_use.is_none_or(|time| self.cluster.expectations.is_calm_since(time));
+        let is_fresh = last_use.is_none_or(|time| self.cluster.expectations.is_calm_at(node, time));
         let outcome = world.timeout(self.timeout, self.exchange(commands)).await;
         let outcome = outcome.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
         if self.cluster.report.has_requests {
@@ -166,7 +166,7 @@ impl<'c> Client<'c> {
         Ok(replies)
     }
 
-    /// Reports an error that the faults since `start` do not explain.
+    /// Reports an error that the faults since `start` cannot have caused.
     fn judge(&self, error: &str, start: Duration, commands: &[Command]) {
         let expectations = &self.cluster.expectations;
         let is_decisive = expectations.is_decisive_since(start)
@@ -174,11 +174,11 @@ impl<'c> Client<'c> {
             && !self.cluster.is_upgrading.get();
         let (kind, circumstance) = match error {
             _ if self.tolerated.iter().any(|start| error.starts_with(start)) => return,
-            _ if !is_refusal(error) && !is_unknown(error) => ("reply", "no fault explains"),
-            _ if expectations.is_calm_since(start) && self.node.is_member() => {
+            _ if !is_refusal(error) && !is_unknown(error) => ("reply", "no fault can cause"),
+            _ if expectations.is_calm_at(self.node, start) && self.node.is_member() => {
                 ("calm", "a whole cluster must not return")
             }
-            _ if is_unknown(error) && is_decisive => ("unknown", "one killed node does not explain"),
+            _ if is_unknown(error) && is_decisive => ("unknown", "one killed node cannot cause"),
             _ => return,
         };
         let (client, node, request) = (&self.name, &self.node.name, brief(&commands));

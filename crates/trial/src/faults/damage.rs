@@ -16,6 +16,8 @@ use std::time::Duration;
 const SEGMENT_HEADER_BYTES: usize = 4096;
 /// Some workloads write more than a narrow link carries, so a node might never catch up.
 const NARROW_MAX: Duration = Duration::from_secs(5);
+/// The errors that a node with damaged files may log.
+const DAMAGE: &[&str] = &["file_damaged", "store_damaged", "replica_halted"];
 const OWN_FILES: &str = "the files belong to the simulation";
 
 /// Restarts a node with an empty disk after a moment.
@@ -34,6 +36,16 @@ pub(super) async fn wipe(cluster: &Cluster, mut rng: Rng) {
     let node = targets(cluster, &mut rng).await[0];
     let _impaired = cluster.expectations.impair(&[node]);
     replace_disk(cluster, &mut rng, node, cluster.peers_flags()).await;
+    await_whole(cluster).await;
+}
+
+pub(super) async fn failed_transfer(cluster: &Cluster, mut rng: Rng) {
+    let node = targets(cluster, &mut rng).await[0];
+    let _impaired = cluster.expectations.impair(&[node]);
+    replace_disk(cluster, &mut rng, node, cluster.peers_flags()).await;
+    node.machine.change(|conditions| conditions.failing_syncs = Some("/transfers/".to_owned()));
+    cluster.world.sleep(rng.seconds(1.0, 5.0)).await;
+    node.machine.change(|conditions| conditions.failing_syncs = None);
     await_whole(cluster).await;
 }
 
@@ -83,6 +95,7 @@ pub(super) async fn flip(cluster: &Cluster, mut rng: Rng) {
     let node = targets(cluster, &mut rng).await[0];
     let reserved = Reservation::wait_for(cluster, node).await;
     let _impaired = cluster.expectations.impair(&[node]);
+    cluster.expectations.allow_errors(Some(node), DAMAGE);
     shut_down(cluster, node).await;
     let tables = files_in(&node.synced_data().join("tables"));
     let damaged = rng.choice(tables).and_then(|table| {
@@ -103,6 +116,8 @@ pub(super) async fn flip(cluster: &Cluster, mut rng: Rng) {
             .report
             .until("the damaged file is replaced", BOUND, Duration::from_millis(500), is_gone)
             .await;
+    } else {
+        cluster.report.note_miss("the node has no table");
     }
     await_whole(cluster).await;
 }
@@ -111,6 +126,7 @@ pub(super) async fn truncate(cluster: &Cluster, mut rng: Rng) {
     let node = targets(cluster, &mut rng).await[0];
     let reserved = Reservation::wait_for(cluster, node).await;
     let _impaired = cluster.expectations.impair(&[node]);
+    cluster.expectations.allow_errors(Some(node), DAMAGE);
     node.kill();
     let segments = files_in(&node.synced_data().join("wal")).into_iter().rev();
     let mut used =
@@ -155,6 +171,7 @@ pub(super) async fn rollback(cluster: &Cluster, mut rng: Rng) {
     let age = rng.seconds(2.0, 4.0);
     cluster.world.sleep(age).await;
     let _impaired = cluster.expectations.impair(&[node]);
+    cluster.expectations.allow_errors(Some(node), DAMAGE);
     cluster.report.note(&format!("roll {} back by {age:.3?}", node.name));
     node.kill();
     node.erase();

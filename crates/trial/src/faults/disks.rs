@@ -11,6 +11,18 @@ use std::time::Duration;
 /// Parts of the paths of a node's log, its tables, and all its files.
 const FILES: [&str; 4] = ["/wal/", "/tables/", "/data", "/data"];
 
+/// The errors that a node may log if it cannot write.
+const NO_WRITES: &[&str] = &[
+    "read_only",
+    "disk_full",
+    "flush_failed",
+    "compaction_failed",
+    "replica_halted",
+    "checkpoint_failed",
+    "map_not_followed",
+    "failed",
+];
+
 /// The time for which a node may still fail to start after its disk has been repaired.
 const DISK_RECOVERY: Duration = Duration::from_millis(500);
 
@@ -37,6 +49,7 @@ pub(super) async fn failed_sync(cluster: &Cluster, mut rng: Rng) {
     let node = targets(cluster, &mut rng).await[0];
     let files = rng.pick(&FILES);
     let _impaired = cluster.expectations.impair(&[node]);
+    cluster.expectations.allow_errors(Some(node), NO_WRITES);
     node.broken_disks.update(|count| count + 1);
     node.machine.change(|conditions| conditions.failing_syncs = Some(files.to_owned()));
     hold(cluster, &mut rng, &format!("the syncs of {files} fail on {}", node.name)).await;
@@ -55,6 +68,7 @@ pub(super) async fn full_disk(cluster: &Cluster, mut rng: Rng) {
     let node = targets(cluster, &mut rng).await[0];
     let free_bytes = rng.pick(&[0, 100 << 10, 10 << 20]);
     let _impaired = cluster.expectations.impair(&[node]);
+    cluster.expectations.allow_errors(Some(node), NO_WRITES);
     node.broken_disks.update(|count| count + 1);
     node.machine.set_free_bytes(Some(free_bytes));
     hold(cluster, &mut rng, &format!("the disk of {} has {free_bytes} free bytes", node.name)).await;

@@ -54,13 +54,14 @@ async fn prepare_removal(cluster: &Cluster, rng: &mut Rng) {
 }
 
 async fn add_one(cluster: &Cluster, rng: &mut Rng) {
-    let _impaired = cluster.expectations.impair(&[start_newcomer(cluster, rng.pick(&cluster.members()))]);
+    let node = start_newcomer(cluster, rng.pick(&cluster.members()));
+    let _impaired = cluster.expectations.impair_by_request(&[node]);
     await_whole(cluster).await;
 }
 
 async fn remove_one(cluster: &Cluster, rng: &mut Rng) {
     let node = targets(cluster, rng).await[0];
-    let _impaired = cluster.expectations.impair(&[node]);
+    let _impaired = cluster.expectations.impair_by_request(&[node]);
     node.role.set(Role::Leaving);
     request_removal(cluster, rng, node, "").await;
     await_whole(cluster).await;

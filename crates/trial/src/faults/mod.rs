@@ -38,7 +38,7 @@ pub(crate) struct Fault {
     pub(crate) name: &'static str,
     pub(crate) description: &'static str,
     pub(crate) kind: Kind,
-    /// The events that nodes may log as errors after it.
+    /// The events that any node may log as errors after it.
     pub(crate) errors: &'static [&'static [&'static str]],
     pub(crate) inject: for<'c> fn(&'c Cluster, Rng) -> LocalBoxFuture<'c, ()>,
 }
@@ -55,20 +55,7 @@ const OUTAGE: &[&str] = &[
     "link_broken",
 ];
 const STALL: &[&str] = &["disk_stalled"];
-const DAMAGE: &[&str] = &["file_damaged", "store_damaged", "replica_halted"];
-const NO_WRITES: &[&str] = &[
-    "read_only",
-    "disk_full",
-    "flush_failed",
-    "compaction_failed",
-    "replica_halted",
-    "checkpoint_failed",
-    "map_not_followed",
-    "failed",
-];
 const SECOND_CLUSTER: &[&str] = &["second_cluster"];
-/// A node that is restarted after its removal refuses to start.
-const REMOVAL: &[&str] = &["failed"];
 
 macro_rules! faults {
     ($($name:literal $kind:ident $errors:expr, $inject:path, $description:literal;)*) => {
@@ -100,21 +87,23 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "narrow-link" Transient [OUTAGE], network::narrow_link, "Limits the bandwidth of a node.";
     "slow-sync" Transient [OUTAGE], disks::slow_sync, "Delays every sync of one, most or all nodes.";
     "hung-sync" Transient [OUTAGE, STALL], disks::hung_sync, "Blocks the syncs of a node's log, its tables or all its files.";
-    "failed-sync" Transient [OUTAGE, NO_WRITES], disks::failed_sync, "Fails the syncs of a node, and restarts it later.";
-    "full-disk" Transient [OUTAGE, NO_WRITES], disks::full_disk, "Fills the disk of a node.";
+    "failed-sync" Transient [OUTAGE], disks::failed_sync, "Fails the syncs of a node, and restarts it later.";
+    "full-disk" Transient [OUTAGE], disks::full_disk, "Fills the disk of a node.";
     "clock" Transient [], clocks::clock, "Sets the wall clock of a node ahead or back.";
     "skew" Transient [], clocks::skew, "Lets the clocks differ by almost as much as is allowed.";
     "drain" Operation [], operations::drain, "Drains a node, and ends the drain.";
     "regroup" Operation [], operations::regroup, "Splits and merges replica groups.";
     "upgrade" Operation [], operations::upgrade, "Finalizes an upgrade, if the cluster has begun at the previous version.";
     "backup" Operation [], backups::backup, "Takes a backup, which is restored and checked after the faults.";
-    "join" Structural [OUTAGE, REMOVAL], membership::join, "Adds a node.";
-    "remove" Structural [OUTAGE, REMOVAL], membership::remove, "Removes a node.";
+    "join" Structural [OUTAGE], membership::join, "Adds a node.";
+    "remove" Structural [OUTAGE], membership::remove, "Removes a node.";
     "force-remove" Structural [OUTAGE], membership::force_remove, "Loses a node for good, and removes it by force.";
     "wipe" Structural [OUTAGE], damage::wipe, "Restarts a node with an empty disk.";
-    "flip" Structural [OUTAGE, DAMAGE], damage::flip, "Flips a bit in a table file.";
-    "truncate" Structural [OUTAGE, DAMAGE], damage::truncate, "Cuts off the end of a node's log.";
-    "rollback" Exclusive [OUTAGE, DAMAGE, STALL], damage::rollback, "Restarts a node from an old snapshot of its disk.";
+    "failed-transfer" Structural [OUTAGE], damage::failed_transfer, "Restarts a node with an empty disk that cannot store received files at first.";
+    "voter-change" Structural [OUTAGE], traps::crash_in_voter_change, "Replaces a node's disk, and ends the control plane's leader while it changes the voters.";
+    "flip" Structural [OUTAGE], damage::flip, "Flips a bit in a table file.";
+    "truncate" Structural [OUTAGE], damage::truncate, "Cuts off the end of a node's log.";
+    "rollback" Exclusive [OUTAGE, STALL], damage::rollback, "Restarts a node from an old snapshot of its disk.";
     "wipe-founder" Exclusive [OUTAGE], damage::wipe_founder, "Restarts a node with an empty disk and only --peer.";
     "rolling-wipe" Exclusive [OUTAGE], damage::rolling_wipe, "Gives each node an empty disk in turn, and waits only for /readyz.";
     "isolated-founder" Finale [OUTAGE, SECOND_CLUSTER], second_cluster::isolated_founder, "Lets an emptied node found a cluster and accept writes before the others reach it.";

@@ -44,7 +44,7 @@ pub(super) async fn regroup(cluster: &Cluster, mut rng: Rng) {
 
 pub(super) async fn upgrade(cluster: &Cluster, mut rng: Rng) {
     if !cluster.is_upgrading.get() {
-        return;
+        return cluster.report.note_miss("there is nothing to upgrade");
     }
     // The request is refused while other faults keep a node away.
     let attempt = async || {

@@ -1,5 +1,6 @@
 //! Faults that end or delay a node at an exact step.
 
+use super::damage::wipe;
 use super::processes::{kill_and_restart, switch_off_and_on};
 use super::targets::{Reservation, hold, victims};
 use crate::clients::{Client, words};
@@ -8,7 +9,7 @@ use crate::dice::Dice;
 use crate::node::{Node, names};
 use fastrand::Rng;
 use futures::StreamExt;
-use futures::future::{Either, select};
+use futures::future::{Either, join, select};
 use kvorum_world::Notice;
 use std::pin::pin;
 use std::time::Duration;
@@ -80,15 +81,32 @@ pub(super) async fn crash_at_commit(cluster: &Cluster, mut rng: Rng) {
     let found =
         await_notice(cluster, rng.usize(1..4), |node, notice| !node.is_reserved.get() && *notice == step)
             .await;
-    if let Some((node, step)) = found {
+    let Some((node, step)) = found else { return cluster.report.note_miss("the step was not reached") };
+    crash(cluster, &mut rng, node, &step).await;
+}
+
+/// Ends the leader between the two log entries of a change of the voters, or shortly before or after.
+pub(super) async fn crash_in_voter_change(cluster: &Cluster, mut rng: Rng) {
+    let wipe = wipe(cluster, rng.fork());
+    let trap = async {
+        let is_step = |node: &Node, notice: &Notice| {
+            !node.is_reserved.get()
+                && matches!(notice, Notice::Reached(point) if point == "control/voters-chosen")
+        };
+        let found = cluster.world.timeout(OPERATION_MAX, next_notice(cluster, 1, is_step)).await;
+        let Some((node, step)) = found.flatten() else { return };
+        for _ in 0..rng.usize(1..=2) {
+            await_sync(cluster, &[node]).await;
+        }
         crash(cluster, &mut rng, node, &step).await;
-    }
+    };
+    join(wipe, trap).await;
 }
 
 /// Returns the points and the log events that mark the steps of an operation.
 fn steps_of(operation: &str) -> Vec<&'static str> {
     let own: &[&str] = match operation {
-        "join" | "wipe" => {
+        "join" | "wipe" | "failed-transfer" => {
             &["join/becomes-replicated", "control/snapshot-installed", "available/entries-fetched"]
         }
         "remove" => &["remove/entries-handed-off", "control/leader-yields"],
@@ -129,7 +147,9 @@ pub(super) async fn crash_at_step(cluster: &Cluster, mut rng: Rng) {
     let steps_with_operation =
         |&operation: &&'static str| steps_of(operation).into_iter().map(move |step| (operation, step));
     let steps: Vec<_> = cluster.running_faults.borrow().iter().flat_map(steps_with_operation).collect();
-    let Some((operation, step)) = rng.choice(steps) else { return };
+    let Some((operation, step)) = rng.choice(steps) else {
+        return cluster.report.note_miss("no operation runs");
+    };
     let event = format!("\"event\":\"{step}\"");
     let is_step = |node: &Node, notice: &Notice| match notice {
         _ if node.is_reserved.get() || cluster.is_preparing_removal.get() => false,
@@ -149,7 +169,7 @@ pub(super) async fn crash_at_step(cluster: &Cluster, mut rng: Rng) {
     let Either::Left((Some((node, step)), _)) =
         select(pin!(next_notice(cluster, count, is_step)), pin!(end)).await
     else {
-        return;
+        return cluster.report.note_miss("the step was not reached");
     };
     cluster.report.reach(&format!("crash during {operation}"));
     for _ in 0..rng.pick(&[0, 0, 1, 2, 4]) {
@@ -161,7 +181,7 @@ pub(super) async fn crash_at_step(cluster: &Cluster, mut rng: Rng) {
 /// Crashes a node at each step of a transaction in turn, so that none depends on luck.
 pub(super) async fn crash_at_every_commit_step(cluster: &Cluster, mut rng: Rng) {
     if !cluster.report.reached.borrow().contains("map/being-applied") {
-        return cluster.report.note("this build marks no steps");
+        return cluster.report.note_miss("this build marks no steps");
     }
     let mut client = Client::new(cluster, &format!("commits-{}", rng.u32(..)), "0");
     cluster.wanted_groups.set(None);

@@ -64,7 +64,10 @@ impl Node {
 
     /// Returns the problem that keeps this node from serving reads or writes, if there is one.
     pub fn unready(&self) -> Option<Problem> {
-        self.problems().into_iter().find(Problem::is_unready)
+        self.problems()
+            .into_iter()
+            .find(Problem::is_unready)
+            .filter(|_| !kvorum_catalog::is_mutated!("always-ready"))
     }
 }
 

@@ -10,9 +10,9 @@ use crate::execute::seed_of;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use bytes::Bytes;
-use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{ShardRange, is_mutated};
 use kvorum_engine::{Cached, Found, FoundKind};
 use kvorum_model::{
     Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Label, Record, Reply, Run, Stop, TAG_HASH,
@@ -243,7 +243,7 @@ impl View for FollowerView<'_> {
             if snapshot.labelled && state.pending != OpId::ZERO {
                 self.label.set(Label::Old);
             }
-            if state.committed != OpId::ZERO {
+            if state.committed != OpId::ZERO && !is_mutated!("follower-reads-old-version") {
                 at = state.committed;
             }
         }

@@ -187,6 +187,9 @@ impl LeaderExecutor<'_> {
         let mut effects: SmallVec<[_; 32]> =
             item.effects.iter().map(|effect| (offset_of(effect.key()), effect)).collect();
         effects.sort_unstable_by_key(|(offset, _)| *offset);
+        if is_mutated!("write-omits-a-key") && effects.len() > 1 {
+            effects.pop();
+        }
         for (offset, effect) in effects {
             add_effect(writes.in_shard(offset), effect);
         }
