@@ -146,6 +146,12 @@ impl View {
         self.dead.contains_key(&store)
     }
 
+    /// Returns whether a node's first heartbeat is still expected. A node that has left is neither alive nor
+    /// dead, because its heartbeats are no longer watched.
+    pub(crate) fn is_awaited(&self, map: &Map, store: StoreId) -> bool {
+        !self.is_alive(store) && !self.is_dead(store) && map.state(store) != NodeState::Left
+    }
+
     /// Returns whether a node's heartbeats reach this node, or reach another live node.
     pub(crate) fn is_running(&self, store: StoreId) -> bool {
         self.is_alive(store) || self.hears.values().any(|heard| heard.contains(&store))

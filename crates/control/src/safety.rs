@@ -126,12 +126,9 @@ pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
     // Only a group's leader knows how far behind a replica is, so the node cannot count as caught up while
     // the first heartbeat of some leader is still expected.
     let managers = map.groups.values().filter_map(GroupRow::manager);
-    let is_awaited = |manager: StoreId| {
-        !view.is_alive(manager) && !view.is_dead(manager) && map.state(manager) != NodeState::Left
-    };
     map.nodes.contains_key(&store)
         && !awaits_vote
-        && !managers.into_iter().any(|(_, manager)| is_awaited(manager))
+        && !managers.into_iter().any(|(_, manager)| view.is_awaited(map, manager))
         && !view.lagging().contains(&store)
         && missing_replicas(map, view, store) == 0
         && (AvailableReplicas::of(map, view).has_fetched(store) || is_mutated!("ready-without-entries"))

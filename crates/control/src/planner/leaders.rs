@@ -110,15 +110,11 @@ impl Round<'_> {
     fn is_starting(&self, store: StoreId, members: &Members) -> bool {
         let since = self.view.alive.get(&store);
         let is_young = since.is_some_and(|since| self.view.now.saturating_sub(*since) < DEAD_AFTER_MICROS);
-        self.is_awaited(store) || is_young && !self.hears_majority(store, members)
+        self.view.is_awaited(self.map, store) || is_young && !self.hears_majority(store, members)
     }
 
     fn hears_majority(&self, store: StoreId, members: &Members) -> bool {
         members.is_majority(members.as_slice().iter().copied().filter(|other| self.view.hears(store, *other)))
-    }
-
-    fn is_awaited(&self, store: StoreId) -> bool {
-        !self.view.is_alive(store) && !self.view.is_dead(store)
     }
 
     fn is_backing_off(&self, watched: &ShardProgress) -> bool {
@@ -182,7 +178,7 @@ impl Round<'_> {
                 return !self.view.is_dead(*member)
                     || others.into_iter().any(|other| self.hears(*other, *member));
             }
-            self.is_awaited(*member)
+            self.view.is_awaited(self.map, *member)
                 || self.hears(*member, last.manager) && !self.misses(shard, last, *member)
         });
         members.is_majority(hearing)

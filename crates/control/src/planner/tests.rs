@@ -233,6 +233,16 @@ fn the_first_nomination_briefly_waits_for_starting_members() {
     assert!(case.nominated().is_some_and(|(manager, _)| manager != C), "it had its time");
 }
 
+/// Regression test: a database that was first used while a node was being replaced never got a leader, because the
+/// old store is neither alive nor dead.
+#[test]
+fn the_first_nomination_does_not_wait_for_a_member_that_has_left() {
+    let mut case = Case::new(&[A, B, C]);
+    case.map.nodes.get_mut(&C).unwrap().state = NodeState::Left;
+    case.view.alive.remove(&C);
+    assert!(case.nominated().is_some_and(|(manager, _)| manager != C));
+}
+
 /// Regression test: half a minute after it had transferred its last shard, a node with a failed disk was
 /// nominated again, because it led the fewest shards.
 #[test]

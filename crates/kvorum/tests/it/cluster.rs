@@ -301,7 +301,8 @@ fn a_backup_whose_coordinator_has_restarted_is_given_up() {
     nodes.push(cluster.start(0));
     wait_formed(&nodes);
     let target = cluster.dir.path().join("backup");
-    until("another backup succeeds", || backup(&nodes[0], &target, &[]).status.success());
+    // The second attempt is for a busy machine, on which the nodes need longer to notice the silence.
+    assert!((0..2).any(|_| backup(&nodes[0], &target, &[]).status.success()));
 }
 
 // Regression: one shard without a leader prevented any backup of the data that was still reachable.

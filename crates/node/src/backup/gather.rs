@@ -25,8 +25,8 @@ use tokio::time::Instant;
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// How long a backup is retried while another one runs. Two backups that start simultaneously block each
-/// other, and one of them wins on a retry.
-const CONFLICT_RETRY_FOR: Duration = Duration::from_secs(2);
+/// other, and one of them wins on a retry. It also takes up to four seconds until an abandoned backup yields.
+const CONFLICT_RETRY_FOR: Duration = Duration::from_secs(5);
 
 /// A node that does not respond to the first request within this time counts as absent.
 const BEGUN_WITHIN: Duration = Duration::from_secs(3);

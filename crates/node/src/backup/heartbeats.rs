@@ -16,6 +16,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// second, but unlike time, rounds do not pass while the node itself is suspended.
 pub(super) const SILENT_ROUNDS_MAX: u32 = 10;
 
+/// After this many such rounds, the part yields to another backup. The request that ends a backup may have been lost.
+pub(super) const SILENT_ROUNDS_TO_YIELD: u32 = 3;
+
 /// Sends heartbeats until it is dropped. They come from a thread of their own, because the backup's thread may
 /// wait for a flush or for its client.
 pub(super) struct Heartbeats {

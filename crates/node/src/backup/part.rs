@@ -7,7 +7,7 @@
 
 use super::checkpoint::checkpoint;
 use super::folder::{BACKUP_RUNS, PAGE};
-use super::heartbeats::SILENT_ROUNDS_MAX;
+use super::heartbeats::{SILENT_ROUNDS_MAX, SILENT_ROUNDS_TO_YIELD};
 use super::parts::TreePart;
 use super::stream_slot::{Participation, StreamSlot};
 use crate::node::{Inner, Node};
@@ -163,9 +163,11 @@ impl Inner {
         sends_heartbeats: bool,
     ) -> Result<()> {
         reach!("backup/part-begins");
-        let is_gone =
-            |part: &mut Participation| part.taker != cluster.me && !cluster.transport.is_up(part.taker);
-        // Abandon an earlier backup whose coordinator is unreachable, instead of waiting for its end.
+        let is_gone = |part: &mut Participation| {
+            part.taker != cluster.me && !cluster.transport.is_up(part.taker)
+                || part.silent_rounds >= Some(SILENT_ROUNDS_TO_YIELD)
+        };
+        // Abandon an earlier backup whose coordinator is unreachable or silent, instead of waiting for its end.
         drop(self.part.lock().take_if(is_gone));
         let index = StreamSlot::take(&self.saves);
         let index = index.ok_or_else(|| Error::NotNow(BACKUP_RUNS.to_owned()))?;
