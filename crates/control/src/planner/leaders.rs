@@ -222,9 +222,15 @@ impl Round<'_> {
     }
 
     /// Like [`Round::transfer_target`], but returns only a member with a healthy store and clock.
+    ///
+    /// Normally it must have been fit for a while. A leader with a broken link serves some nodes not at all, so
+    /// then it is enough that the member is fit now.
     fn fit_target(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
+        let is_urgent = before.is_some_and(|before| self.view.has_broken_link(before));
+        let is_fit =
+            |store: &StoreId| self.unfit.get(store).is_none_or(|at| is_urgent && *at < self.view.now);
         self.transfer_target(shard, row, before)
-            .filter(|best| !self.unfit.contains_key(best) && self.view.is_sound(shard, *best))
+            .filter(|best| is_fit(best) && self.view.is_sound(shard, *best))
     }
 
     /// Returns the best candidate for leader among the reachable members. Prefers one on a node that stays,
@@ -246,7 +252,7 @@ impl Round<'_> {
                 self.map.state(store).leader_rank(),
                 self.view.is_receiving(shard, store),
                 self.view.off.contains(&store),
-                self.unfit.contains_key(&store),
+                self.unfit.get(&store).map(|at| *at == self.view.now),
                 !self.hears_majority(store, members),
                 std::cmp::Reverse(ahead(store)),
                 managed,

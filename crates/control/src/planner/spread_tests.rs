@@ -174,6 +174,20 @@ fn leaders_move_to_the_node_that_all_others_reach() {
     assert_eq!(case.map.managed()[&B], 6);
 }
 
+/// Regression test: for half a minute, no leader moved to the only node that all could reach, because that node had
+/// been unfit for a moment.
+#[test]
+fn leaders_leave_a_broken_link_for_a_node_that_has_just_recovered() {
+    let mut case = Case::with_shards(&[A, B, C], 6);
+    run(&mut case, 30);
+    case.view.halted.insert(B);
+    run(&mut case, 1);
+    case.view.halted.clear();
+    case.view.broken_links.insert((A, C));
+    run(&mut case, 3);
+    assert_eq!(case.map.managed()[&B], 6);
+}
+
 /// Regression test: the planner kept nominating new leaders for a shard that was waiting for a data transfer.
 /// Each nomination restarted the transfer, so one that took over eight seconds never finished.
 #[test]
