@@ -223,10 +223,11 @@ impl Round<'_> {
 
     /// Like [`Round::transfer_target`], but returns only a member with a healthy store and clock.
     ///
-    /// Normally it must have been fit for a while. A leader with a broken link serves some nodes not at all, so
-    /// then it is enough that the member is fit now.
+    /// Normally it must have been fit for a while. But requests fail for as long as a leader has a broken link
+    /// or a damaged replica, so then it is enough that the member is fit now.
     fn fit_target(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
-        let is_urgent = before.is_some_and(|before| self.view.has_broken_link(before));
+        let is_urgent = before
+            .is_some_and(|before| self.view.has_broken_link(before) || self.view.is_damaged(shard, before));
         let is_fit =
             |store: &StoreId| self.unfit.get(store).is_none_or(|at| is_urgent && *at < self.view.now);
         self.transfer_target(shard, row, before)

@@ -188,6 +188,20 @@ fn leaders_leave_a_broken_link_for_a_node_that_has_just_recovered() {
     assert_eq!(case.map.managed()[&B], 6);
 }
 
+/// Regression test: commands waited for half a minute for a successor of the damaged leader.
+#[test]
+fn a_damaged_leader_yields_to_a_node_that_has_just_recovered() {
+    let mut case = Case::with_shards(&[A, B, C], 1);
+    run(&mut case, 30);
+    let (_, leader) = case.map.groups[&SHARD].manager().unwrap();
+    case.view.halted.extend([A, B, C].into_iter().filter(|store| *store != leader));
+    run(&mut case, 1);
+    case.view.halted.clear();
+    case.view.replicas.entry(leader).or_default().damaged.insert(SHARD);
+    run(&mut case, 3);
+    assert_ne!(case.map.groups[&SHARD].manager().unwrap().1, leader);
+}
+
 /// Regression test: the planner kept nominating new leaders for a shard that was waiting for a data transfer.
 /// Each nomination restarted the transfer, so one that took over eight seconds never finished.
 #[test]
