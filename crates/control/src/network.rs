@@ -98,7 +98,10 @@ impl Connection {
     ) -> Result<T, CallError<E>> {
         let failed = |error: io::Error| RPCError::Unreachable(Unreachable::new(&error));
         let body = encode_call(&mut call).map_err(|text| failed(io::Error::other(text)))?;
-        let answer = self.links.call(StoreId(self.to), body, pace::time_limit(deadline)).await;
+        let to = StoreId(self.to);
+        let deadline =
+            pace::time_limit(deadline) + pace::link_time(body.len(), self.links.round_trip_micros(to));
+        let answer = self.links.call(to, body, deadline).await;
         let answer = answer.map_err(|error| failed(io::Error::other(error)))?;
         decode(&answer).map_err(|text| failed(io::Error::other(text)))
     }

@@ -6,7 +6,7 @@
 //! ```text
 //! need                 max(local sync time, sync + round-trip time of the fastest majority)
 //! election timeout     if need > 75 ms: multiplied by need / 75 ms, and by a random factor of 1 to 3
-//! reply timeout        extended by 2.5 × need
+//! reply timeout        extended by 2.5 × need, and by the time that the call needs on its own link
 //! heartbeat interval   unchanged
 //! ```
 
@@ -25,6 +25,12 @@ const QUORUM_LATENCY_MICROS_MAX: u64 = 10_000_000;
 /// The largest random factor applied to a Raft election timeout that was extended for slow disks. If two
 /// candidates vote for themselves, one must reach the other before the other times out.
 const SPREAD: f64 = 3.0;
+
+/// The bandwidth of the slowest link over which a node must still receive the log.
+const LINK_BYTES_PER_SECOND_MIN: u32 = 20_000;
+
+/// The cap on [`link_time`].
+const LINK_TIME_MAX: Duration = Duration::from_secs(10);
 
 thread_local! {
     /// The extension of Raft timeouts for the current disk and network latencies. It is set on the control
@@ -78,6 +84,14 @@ impl Pace {
 /// control plane's thread.
 pub(super) fn time_limit(at_most: Duration) -> Duration {
     Pace::kept().time_limit(at_most)
+}
+
+/// Returns the additional time that a call of this size gets on a link with this round-trip time. openraft allows
+/// one heartbeat interval for any number of entries, and repeats the same ones after a timeout, so a distant node
+/// or one behind a narrow link would never catch up.
+pub(super) fn link_time(bytes: usize, round_trip_micros: u64) -> Duration {
+    let sending = Duration::from_secs(bytes as u64) / LINK_BYTES_PER_SECOND_MIN;
+    (sending + 2 * Duration::from_micros(round_trip_micros)).min(LINK_TIME_MAX)
 }
 
 /// Returns the time that a node needs to get a durable acknowledgement from a majority. `own` is its sync
@@ -171,7 +185,8 @@ impl AsyncRuntime for PacedRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + Send>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(time_limit(duration), future)
+        // openraft puts these around its calls, each of which has a deadline that includes its link's time.
+        TokioRuntime::timeout(time_limit(duration) + LINK_TIME_MAX, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(deadline: PacedInstant, future: F) -> Self::Timeout<R, F> {

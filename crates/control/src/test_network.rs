@@ -57,6 +57,9 @@ struct Wires {
     only: Option<&'static str>,
     /// The source of random delays and losses, while fault injection is on.
     dice: Option<fastrand::Rng>,
+    /// The time that each call takes, and what each of its bytes adds to that.
+    round_trip: Duration,
+    byte_time: Duration,
 }
 
 /// The delays and losses that apply to one question or call.
@@ -153,6 +156,12 @@ impl TestNetwork {
                 wires.cut.remove(&pair);
             }
         }
+    }
+
+    /// Sets the round-trip time and the bandwidth for calls.
+    pub(super) fn set_links(&self, round_trip: Duration, bytes_per_second: u32) {
+        let mut wires = self.wires.lock();
+        (wires.round_trip, wires.byte_time) = (round_trip, Duration::from_secs(1) / bytes_per_second);
     }
 
     /// Starts delaying and dropping messages at random; `None` stops that.
@@ -384,8 +393,13 @@ impl Links for TestLinks {
     fn call(&self, to: StoreId, body: Bytes, deadline: Duration) -> Pending<Result<Bytes, LinkError>> {
         let (from, network) = (self.me, self.network.clone());
         let peer = self.peer(to);
+        let Wires { round_trip, byte_time, .. } = *network.wires.lock();
+        let delay = round_trip + byte_time * body.len() as u32;
         Box::pin(async move {
             let answer = async {
+                if !delay.is_zero() {
+                    tokio::time::sleep(delay).await;
+                }
                 let running = peer.filter(|_| network.lets_pass(&body));
                 let Running { control, ends, .. } =
                     running.ok_or_else(|| LinkError::NotSent("there is no way".into()))?;
@@ -413,7 +427,7 @@ impl Links for TestLinks {
     }
 
     fn round_trip_micros(&self, _: StoreId) -> u64 {
-        0
+        self.network.wires.lock().round_trip.as_micros() as u64
     }
 
     fn set_peers(&self, peers: &[(StoreId, String)]) {

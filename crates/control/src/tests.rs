@@ -117,6 +117,25 @@ async fn a_node_joins_and_replaces_its_old_store_after_a_wipe() {
     a.stop().await;
 }
 
+/// Regression test: a call had to be answered within one heartbeat interval, so the log never reached such a node.
+#[tokio::test(start_paused = true)]
+async fn a_node_joins_over_a_long_or_a_narrow_link() {
+    for (round_trip_ms, bytes_per_second) in [(300, u32::MAX), (0, 30_000)] {
+        let network = TestNetwork::new();
+        network.set_links(std::time::Duration::from_millis(round_trip_ms), bytes_per_second);
+        let (mut a, mut b) = (network.machine("a", 1), network.machine("b", 2));
+        a.start(Bootstrap::Alone).await;
+        a.sees("itself", |map| map.nodes.len() == 1).await;
+        for number in 0..20 {
+            a.control().change(create(&format!("namespace-{number}"))).await.unwrap();
+        }
+        b.start(Bootstrap::Join(a.address())).await;
+        b.sees("itself", |map| map.nodes.len() == 2).await;
+        b.stop().await;
+        a.stop().await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_name_is_reusable_at_another_address_only_after_a_long_silence() {
     let network = TestNetwork::new();
