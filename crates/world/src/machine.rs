@@ -160,10 +160,10 @@ impl Machine {
 
     /// Limits the bytes that each connection from or to this machine carries in a second, or ends the limit.
     pub fn set_bandwidth(&self, bytes: Option<u32>) {
-        let bandwidths = &mut self.world.state().network.bandwidths;
+        let state = &mut *self.world.state();
         match bytes {
-            Some(bytes) => bandwidths.insert(self.address, bytes),
-            None => bandwidths.remove(&self.address),
-        };
+            Some(bytes) => _ = state.network.bandwidths.insert(self.address, bytes),
+            None => state.network.widen(self.address, &mut state.timeline),
+        }
     }
 }

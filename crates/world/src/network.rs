@@ -5,7 +5,7 @@
 
 use crate::protocol::ConnectionId;
 use crate::stream::Packet;
-use crate::timeline::{Event, Timeline};
+use crate::timeline::{Event, Slot, Timeline};
 use fastrand::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -45,6 +45,8 @@ struct End {
     incoming: VecDeque<(Duration, Packet)>,
     /// Whether an arrival is on the timeline, or waits for a link.
     is_scheduled: bool,
+    /// The place of that arrival on the timeline, unless its link was cut.
+    slot: Option<Slot>,
 }
 
 /// What an arrival means for a process.
@@ -86,7 +88,13 @@ impl Network {
 
     /// Adds a connection. Its opener must then send [`Packet::Open`].
     pub(crate) fn add(&mut self, connection: ConnectionId, from: Ipv4Addr, to: Ipv4Addr) {
-        let end = |address, owner| End { address, owner, incoming: VecDeque::new(), is_scheduled: false };
+        let end = |address, owner| End {
+            address,
+            owner,
+            incoming: VecDeque::new(),
+            is_scheduled: false,
+            slot: None,
+        };
         self.connections.insert(connection, [end(from, Some(connection.process)), end(to, None)]);
     }
 
@@ -116,7 +124,7 @@ impl Network {
             arrival = arrival.max(previous) + Duration::from_secs(bytes) / bandwidth;
         }
         if !std::mem::replace(&mut end.is_scheduled, true) {
-            timeline.schedule(arrival, Event::Arrival(direction));
+            end.slot = Some(timeline.schedule(arrival, Event::Arrival(direction)));
         }
         match packet {
             Packet::Data(mut first) if first.len() > 1 && self.rng.f64() < self.settings.fragmentation => {
@@ -136,6 +144,7 @@ impl Network {
     ) -> Option<(u32, ConnectionId, Delivery)> {
         let Direction { connection, receiver } = direction;
         let now = timeline.now();
+        self.connections.get_mut(&connection)?[receiver].slot = None;
         if self.is_cut(direction) {
             self.held.insert(direction, now);
             return None;
@@ -146,7 +155,7 @@ impl Network {
         let packet = end.incoming.pop_front().map(|(_, packet)| packet);
         end.is_scheduled = !end.incoming.is_empty();
         if let Some(&(next, _)) = end.incoming.front() {
-            timeline.schedule(next, Event::Arrival(direction));
+            end.slot = Some(timeline.schedule(next, Event::Arrival(direction)));
         }
         let (delivery, answer) = match packet {
             Some(Packet::Open(port)) => {
@@ -163,6 +172,24 @@ impl Network {
         }
         self.forget_if_unused(connection);
         Some((owner?, connection, delivery?))
+    }
+
+    /// Ends the limit on a machine's bandwidth, also for the packets that are queued behind it.
+    pub(crate) fn widen(&mut self, machine: Ipv4Addr, timeline: &mut Timeline) {
+        self.bandwidths.remove(&machine);
+        let latest = timeline.now() + self.settings.latency;
+        for direction in self.directions_from(|end, to| end.address == machine || to == machine) {
+            let Some(ends) = self.connections.get_mut(&direction.connection) else { continue };
+            if ends.iter().any(|end| self.bandwidths.contains_key(&end.address)) {
+                continue;
+            }
+            let end = &mut ends[direction.receiver];
+            end.incoming.iter_mut().for_each(|(arrival, _)| *arrival = latest.min(*arrival));
+            if let Some(slot) = end.slot.filter(|slot| slot.at > latest) {
+                timeline.cancel(slot);
+                end.slot = Some(timeline.schedule(latest, Event::Arrival(direction)));
+            }
+        }
     }
 
     fn is_cut(&self, direction: Direction) -> bool {

@@ -8,8 +8,17 @@ use std::net::SocketAddrV4;
 pub(crate) type Command = Vec<String>;
 
 /// The codes of the errors by which the cluster says that it has not executed a command.
-const REFUSALS: [&str; 8] =
-    ["TRYAGAIN", "UNAVAILABLE", "CLUSTERDOWN", "NOREPLICAS", "BUSY", "LOADING", "MASTERDOWN", "READONLY"];
+const REFUSALS: [&str; 9] = [
+    "TRYAGAIN",
+    "UNAVAILABLE",
+    "CLUSTERDOWN",
+    "NOREPLICAS",
+    "BUSY",
+    "LOADING",
+    "MASTERDOWN",
+    "READONLY",
+    "MISCONF",
+];
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reply {

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// A segment of the log without its header cannot be told from an unused one.
 const SEGMENT_HEADER_BYTES: usize = 4096;
 /// Some workloads write more than a narrow link carries, so a node might never catch up.
-const NARROW_MAX: Duration = Duration::from_secs(5);
+const NARROW_MAX: Duration = Duration::from_secs(30);
 /// The errors that a node with damaged files may log.
 const DAMAGE: &[&str] = &["file_damaged", "store_damaged", "replica_halted"];
 const OWN_FILES: &str = "the files belong to the simulation";
