@@ -37,6 +37,8 @@ pub(crate) struct Node {
     /// Whether a fault has stopped or paused the process, so that other faults leave it alone.
     pub(crate) is_reserved: Cell<bool>,
     pub(crate) is_paused: Cell<bool>,
+    /// Whether its bandwidth is limited.
+    pub(crate) has_narrow_link: Cell<bool>,
     /// Whether it was restarted after its removal, and has logged that it cannot start for that reason.
     pub(crate) refuses_to_start: Cell<bool>,
     /// The number of faults under which the process may fail to start. It is then started again.
@@ -67,6 +69,7 @@ impl Node {
             process: RefCell::default(),
             is_reserved: Cell::default(),
             is_paused: Cell::default(),
+            has_narrow_link: Cell::default(),
             refuses_to_start: Cell::default(),
             broken_disks: Cell::default(),
         })
@@ -78,6 +81,11 @@ impl Node {
 
     pub(crate) fn peer_address(&self) -> SocketAddrV4 {
         self.address(PEER_PORT)
+    }
+
+    pub(crate) fn set_bandwidth(&self, bytes_per_second: Option<u32>) {
+        self.has_narrow_link.set(bytes_per_second.is_some());
+        self.machine.set_bandwidth(bytes_per_second);
     }
 
     pub(crate) fn zone(&self) -> usize {

@@ -56,7 +56,8 @@ async fn probe_node(cluster: &Cluster, node: &Node) {
         if has_served || !is_member || !has_majority || impaired.contains(&node.number) {
             since.owed = client.now();
         }
-        if has_served || !is_member || !lists_no_error(cluster, node).await {
+        // Behind a saturated link, requests are slow rather than impossible, and a node lists no problem for that.
+        if has_served || !is_member || node.has_narrow_link.get() || !lists_no_error(cluster, node).await {
             since.concealed = client.now();
         }
         let is_due = start > since.denied + SILENCE_MAX / 4;

@@ -60,11 +60,11 @@ pub(super) async fn rolling_wipe(cluster: &Cluster, mut rng: Rng) {
     // On a fast network a node would have all its data before anyone could ask whether it is ready.
     let bandwidth = rng.pick(&[None, Some(100_000), Some(200_000)]);
     let nodes = rng.sample(&cluster.members(), usize::MAX);
-    let widen = || nodes.iter().for_each(|node| node.machine.set_bandwidth(None));
+    let widen = || nodes.iter().for_each(|node| node.set_bandwidth(None));
     let mut impairments = Vec::new();
     for node in &nodes {
         impairments.push(cluster.expectations.impair(&[node]));
-        node.machine.set_bandwidth(bandwidth);
+        node.set_bandwidth(bandwidth);
         replace_disk(cluster, &mut rng, node, cluster.peers_flags()).await;
         let narrow_until = cluster.world.now() + NARROW_MAX;
         let attempt = async || {

@@ -115,7 +115,7 @@ pub(super) async fn narrow_link(cluster: &Cluster, mut rng: Rng) {
     let node = targets(cluster, &mut rng).await[0];
     let bytes = rng.pick(&[20_000, 200_000]);
     let _impaired = cluster.expectations.impair(&[node]);
-    node.machine.set_bandwidth(Some(bytes));
+    node.set_bandwidth(Some(bytes));
     hold(cluster, &mut rng, &format!("the connections of {} carry {bytes} bytes a second", node.name)).await;
-    node.machine.set_bandwidth(None);
+    node.set_bandwidth(None);
 }
