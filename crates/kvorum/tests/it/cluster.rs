@@ -271,7 +271,8 @@ fn stalled_backup(node: &Node) -> TcpStream {
     stream
 }
 
-/// Regression test: a node took its own pause for the silence of the coordinator, and gave up the backup.
+/// Regression test: a node took its own pause for the silence of the coordinator, and gave up the backup. A
+/// read of a file that was in flight during the pause also ended it.
 #[test]
 fn a_backup_survives_a_pause_of_the_node_that_it_reads_from() {
     let cluster = Cluster::new(3);

@@ -389,6 +389,17 @@ impl ClusterBackup {
         }
     }
 
+    /// Repeats an idempotent request for up to [`READ_WITHIN`], so that a lost session does not end the backup.
+    async fn ask_until_answered(&self, store: StoreId, ask: BackupRequest) -> CallResult {
+        let deadline = Instant::now() + READ_WITHIN;
+        loop {
+            match self.ask(store, ask.clone(), READ_WITHIN).await {
+                CallResult::Silent if Instant::now() < deadline => tokio::time::sleep(AGAIN_AFTER).await,
+                result => return result,
+            }
+        }
+    }
+
     /// Reads a piece of one of the backup's files from the node that holds it. Blocks.
     pub(super) fn read(&mut self, name: &str, offset: u64) -> Result<Bytes> {
         let of_giver = name.split_once('/').and_then(|(number, name)| Some((number.parse().ok()?, name)));
@@ -403,7 +414,7 @@ impl ClusterBackup {
             }
             let ask = BackupRequest::Read { name: format!("{FILES}/{inside}"), offset };
             let node = || self::name(&self.cluster.control.map(), store);
-            match self.ask(store, ask, READ_WITHIN).await {
+            match self.ask_until_answered(store, ask).await {
                 CallResult::Answer(piece) => Ok(piece),
                 CallResult::Refused(why) => {
                     Err(Error::Storage(format!("{} cannot send {inside}: {why}", node())))
