@@ -146,8 +146,8 @@ impl View {
         self.dead.contains_key(&store)
     }
 
-    /// Returns whether a node's first heartbeat is still expected. A node that has left is neither alive nor
-    /// dead, because its heartbeats are no longer watched.
+    /// Returns whether a node's first heartbeat is still expected. The map is needed to exclude removed nodes,
+    /// which the detector no longer tracks and therefore reports as neither alive nor dead.
     pub(crate) fn is_awaited(&self, map: &Map, store: StoreId) -> bool {
         !self.is_alive(store) && !self.is_dead(store) && map.state(store) != NodeState::Left
     }

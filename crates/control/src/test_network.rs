@@ -397,6 +397,7 @@ impl Links for TestLinks {
         let delay = round_trip + byte_time * body.len() as u32;
         Box::pin(async move {
             let answer = async {
+                // The delay is the simulated link. It passes on the paused clock, and takes no real time.
                 if !delay.is_zero() {
                     tokio::time::sleep(delay).await;
                 }

@@ -19,7 +19,7 @@ struct Period {
 pub(crate) struct Expectations {
     world: World,
     periods: RefCell<Vec<Period>>,
-    /// The time since which the cluster has been whole, except for nodes that joined or left.
+    /// The time since which the cluster has been healthy and free of faults. Joins and removals do not reset it.
     calm_since: Cell<Option<Duration>>,
     /// The time since which the cluster has been whole, except that one node may have been killed.
     decisive_since: Cell<Option<Duration>>,
@@ -68,7 +68,7 @@ impl Expectations {
         self.impair_by_request(nodes)
     }
 
-    /// Like [`Expectations::impair`], for nodes that join or leave. The clients of the others must not notice that.
+    /// Like [`Expectations::impair`], for nodes that join or leave. Requests to the other nodes must still succeed.
     pub(crate) fn impair_by_request(&self, nodes: &[&Node]) -> Impairment<'_> {
         self.decisive_since.set(None);
         let mut periods = self.periods.borrow_mut();

@@ -89,7 +89,7 @@ fn a_failed_sync_gives_an_unknown_outcome_and_later_writes_are_refused() {
     assert!(["1", "2"].contains(&value.as_str()), "{value}");
 }
 
-/// The first stream raises the directory's format, which is not written through the log.
+/// The first `XADD` upgrades the file `FORMAT`, which is synced separately from the write-ahead log.
 #[test]
 fn a_failed_sync_of_the_format_is_final_and_refuses_the_write() {
     for (operation, path) in [(Operation::Sync, "FORMAT"), (Operation::SyncDir, "")] {

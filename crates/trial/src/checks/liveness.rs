@@ -56,7 +56,7 @@ async fn probe_node(cluster: &Cluster, node: &Node) {
         if has_served || !is_member || !has_majority || impaired.contains(&node.number) {
             since.owed = client.now();
         }
-        // Behind a saturated link, requests are slow rather than impossible, and a node lists no problem for that.
+        // A node does not report a saturated link, although its probes may time out, so that case is exempt.
         if has_served || !is_member || node.has_narrow_link.get() || !lists_no_error(cluster, node).await {
             since.concealed = client.now();
         }
