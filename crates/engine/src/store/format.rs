@@ -38,7 +38,7 @@ impl Store {
         if format > self.format() {
             write_format(&*shared.parts.fs, &shared.path, format).inspect_err(|error| {
                 // A second sync of the directory could report success without having written anything.
-                if matches!(error, Error::Io { action: "sync", .. }) && !error.is_full() {
+                if matches!(error, Error::Io { action: "sync", .. }) {
                     shared.log.poison(&error.to_string());
                 }
             })?;

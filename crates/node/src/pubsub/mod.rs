@@ -3,6 +3,8 @@
 //!
 //! - A subscription is confirmed once all reachable nodes know it. Later messages then arrive, on
 //!   whichever node they are published.
+//! - A message does not overtake the subscriptions that its node has received before it, even unconfirmed
+//!   ones.
 //! - Messages from one publisher to one channel stay in order, because the channel name determines which
 //!   connection carries them to another node.
 //! - Delivery is at most once: a message is dropped if there is no subscriber, no connection or no room in
@@ -12,6 +14,7 @@ mod enabled_events;
 mod expiring;
 mod expiry_queue;
 mod group_streams;
+mod held_messages;
 mod names;
 mod node;
 mod notifications;
@@ -25,6 +28,7 @@ pub(crate) use propagation::ListPart;
 
 use bytes::Bytes;
 use enabled_events::EnabledEvents;
+use held_messages::Message;
 use kvorum_model::{Audience, Publication};
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{CallError, NotSent};
@@ -104,10 +108,10 @@ impl PubSub {
         let mut subscriptions = self.subscriptions.write();
         let of_name = subscriptions.own.of_mut(topic).entry(name.clone()).or_default();
         if of_name.insert(id, subscriber).is_none() {
-            self.propagation.change(topic, name);
+            self.propagation.change(topic, name, of_name.len() == 1 && !topic.is_internal());
         }
         drop(subscriptions);
-        if matches!(topic, Topic::Written | Topic::Awaited) {
+        if topic.is_internal() {
             self.review();
         }
     }
@@ -121,10 +125,10 @@ impl PubSub {
             if of_name.is_empty() {
                 names.remove(name);
             }
-            self.propagation.change(topic, name);
+            self.propagation.change(topic, name, false);
         }
         drop(subscriptions);
-        if matches!(topic, Topic::Written | Topic::Awaited) {
+        if topic.is_internal() {
             self.review();
         }
     }
@@ -211,14 +215,27 @@ impl PubSub {
             }
             let body = told.get_or_insert_with(|| wire::encode_message(publication)).clone();
             let lane = Lane::Data((xxh3_64(&publication.channel) % LANES) as u8);
-            if let Err(reason) = send(*store, lane, body) {
-                self.lost.fetch_add(1, Relaxed);
-                tracing::debug!(%reason, "a message for subscribers of another node is lost");
-                if publication.audience == Audience::Caches {
-                    self.missed.lock().insert(*store);
-                }
+            let message = Message { lane, body };
+            if publication.audience != Audience::Caches {
+                let send = |message| _ = self.send_counted(*store, message, &send);
+                self.propagation.send_after_subscriptions(*store, message, send);
+            } else if !self.send_counted(*store, message, &send) {
+                self.missed.lock().insert(*store);
             }
         }
+    }
+
+    /// Sends a message to another node, or counts it as lost. Returns whether it was sent.
+    fn send_counted(
+        &self,
+        to: StoreId,
+        message: Message,
+        send: impl Fn(StoreId, Lane, Bytes) -> Result<(), NotSent>,
+    ) -> bool {
+        let Err(reason) = send(to, message.lane, message.body) else { return true };
+        self.lost.fetch_add(1, Relaxed);
+        tracing::debug!(%reason, "a message for subscribers of another node is lost");
+        false
     }
 
     /// Takes the nodes that missed invalidations, and returns them with a message that invalidates all cached
@@ -274,7 +291,8 @@ impl PubSub {
         if let Some(other) = subscriptions.others.get_mut(&store) {
             other.is_up = up;
         }
-        self.propagation.reach(store, up, subscriptions.own.all());
+        let lost = self.propagation.reach(store, up, subscriptions.own.all());
+        self.lost.fetch_add(lost as u64, Relaxed);
         drop(subscriptions);
         self.review();
         // Invalidations from `store` may have been lost along with its connection, so the caches of this
@@ -299,9 +317,16 @@ impl PubSub {
         self.propagation.parts(|topic, name| subscribers(topic, name) as u64)
     }
 
-    /// Handles another node's reply to a part of this node's subscription list.
-    pub(crate) fn confirm(&self, part: &ListPart, answer: &Result<Bytes, CallError>) {
-        self.propagation.done(part, answer, self.subscriptions.read().own.all());
+    /// Handles another node's reply to a part of this node's subscription list, and sends the messages
+    /// that have waited for it.
+    pub(crate) fn confirm(
+        &self,
+        part: &ListPart,
+        answer: &Result<Bytes, CallError>,
+        send: impl Fn(StoreId, Lane, Bytes) -> Result<(), NotSent>,
+    ) {
+        let send = |message| _ = self.send_counted(part.to, message, &send);
+        self.propagation.done(part, answer, self.subscriptions.read().own.all(), send);
         if part.is_first && answer.is_ok() {
             // The other node has only now learned of this node's subscriptions, so it sent no invalidations
             // for earlier writes.

@@ -24,6 +24,11 @@ pub enum Topic {
 impl Topic {
     pub(super) const ALL: [Topic; 5] =
         [Topic::Channel, Topic::Pattern, Topic::ShardChannel, Topic::Written, Topic::Awaited];
+
+    /// Returns whether only nodes subscribe to this topic, and no clients.
+    pub(super) fn is_internal(self) -> bool {
+        matches!(self, Topic::Written | Topic::Awaited)
+    }
 }
 
 /// A value per name. The names come from clients, so the maps use the standard hasher, which

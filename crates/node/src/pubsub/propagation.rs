@@ -3,6 +3,7 @@
 //! A peer that becomes reachable gets a complete list of the subscriptions, in one or more messages, and from
 //! then on only the changes. If it refuses a message, the complete list is sent again.
 
+use super::held_messages::{HeldMessages, Message};
 use super::names::Topic;
 use super::wire::{Entry, List};
 use bytes::Bytes;
@@ -36,6 +37,8 @@ pub(super) struct Propagation {
 struct PropagationState {
     /// The number of changes to this node's subscriptions so far.
     changes: u64,
+    /// The number of the last change that gave a channel or pattern its first subscriber on this node.
+    last_new_name: u64,
     /// The number of the last subscription list that was started. Each number is used once.
     lists: u64,
     peers: BTreeMap<StoreId, Peer>,
@@ -56,6 +59,7 @@ struct Peer {
     /// Set from the peer's refusal of a subscription update until the next retry. No subscriber waits for
     /// such a peer: nodes of earlier releases refuse every update.
     is_resting: bool,
+    held: HeldMessages,
 }
 
 /// One message of this node's subscription list, to be sent to a peer.
@@ -78,10 +82,13 @@ impl Propagation {
     }
 
     /// Records a change in the number of subscribers of a channel or pattern, which must be sent to all
-    /// peers.
-    pub(super) fn change(&self, topic: Topic, name: &Bytes) {
+    /// peers. Later messages wait for the change if it `is_new_name`.
+    pub(super) fn change(&self, topic: Topic, name: &Bytes, is_new_name: bool) {
         let mut state = self.state.lock();
         state.changes += 1;
+        if is_new_name {
+            state.last_new_name = state.changes;
+        }
         for peer in state.peers.values_mut() {
             peer.unknown.insert((topic, name.clone()));
         }
@@ -91,10 +98,16 @@ impl Propagation {
     }
 
     /// Records that a node has become reachable or unreachable. A node that becomes reachable is sent a
-    /// complete list of this node's subscriptions, whose channels and patterns `all` yields.
-    pub(super) fn reach<'n>(&self, store: StoreId, up: bool, all: impl Iterator<Item = (Topic, &'n Bytes)>) {
+    /// complete list of this node's subscriptions, whose channels and patterns `all` yields. Returns the number
+    /// of held messages that are lost.
+    pub(super) fn reach<'n>(
+        &self,
+        store: StoreId,
+        up: bool,
+        all: impl Iterator<Item = (Topic, &'n Bytes)>,
+    ) -> usize {
         let mut state = self.state.lock();
-        state.peers.remove(&store);
+        let mut held = state.peers.remove(&store).map(|peer| peer.held).unwrap_or_default();
         if up {
             state.lists += 1;
             let peer = Peer {
@@ -104,12 +117,28 @@ impl Propagation {
                 knows: 0,
                 is_asked: false,
                 is_resting: false,
+                held: std::mem::take(&mut held),
             };
             state.peers.insert(store, peer);
             self.some.notify_one();
         }
         drop(state);
         self.told.notify_waiters();
+        held.len()
+    }
+
+    /// Passes a message to `send` if its node knows all names to which this node has subscribed so far.
+    /// Otherwise [`done`](Self::done) sends it later.
+    pub(super) fn send_after_subscriptions(&self, to: StoreId, message: Message, send: impl Fn(Message)) {
+        let mut state = self.state.lock();
+        let awaits = state.last_new_name;
+        match state.peers.get_mut(&to).filter(|peer| peer.lacks(awaits)) {
+            Some(peer) => peer.held.hold(awaits, message, send),
+            None => {
+                drop(state);
+                send(message);
+            }
+        }
     }
 
     /// Resolves when there may be changes to send.
@@ -139,12 +168,13 @@ impl Propagation {
     }
 
     /// Handles a peer's reply to a subscription update. After a refusal the whole list is sent again, with
-    /// the names that `all` yields.
+    /// the names that `all` yields. Passes the messages to `send` that no longer wait for the peer.
     pub(super) fn done<'n>(
         &self,
         part: &ListPart,
         answer: &Result<Bytes, CallError>,
         all: impl Iterator<Item = (Topic, &'n Bytes)>,
+        send: impl Fn(Message),
     ) {
         let mut state = self.state.lock();
         let PropagationState { lists, peers, .. } = &mut *state;
@@ -159,6 +189,8 @@ impl Propagation {
             (peer.list, peer.has_begun, peer.is_resting) = (*lists, false, true);
             peer.unknown = all.map(|(topic, name)| (topic, name.clone())).collect();
         }
+        // These are sent under the lock, so that no later message overtakes them.
+        peer.held.release(if peer.is_resting { u64::MAX } else { peer.knows }, send);
         drop(state);
         self.told.notify_waiters();
     }
@@ -166,11 +198,10 @@ impl Propagation {
     /// Waits until all reachable nodes have confirmed the changes so far, for a limited time.
     pub(super) async fn known(&self) {
         let wanted = self.state.lock().changes;
-        let lacks = |peer: &Peer| !peer.is_resting && peer.knows < wanted;
         let known = async {
             loop {
                 let told = self.told.notified();
-                if !self.state.lock().peers.values().any(lacks) {
+                if !self.state.lock().peers.values().any(|peer| peer.lacks(wanted)) {
                     return;
                 }
                 told.await;
@@ -183,6 +214,11 @@ impl Propagation {
 }
 
 impl Peer {
+    /// Returns whether the peer is expected to confirm the change with this number, but has not yet.
+    fn lacks(&self, change: u64) -> bool {
+        !self.is_resting && self.knows < change
+    }
+
     fn wants_more(&self) -> bool {
         !self.is_asked && !self.is_resting && (!self.has_begun || !self.unknown.is_empty())
     }

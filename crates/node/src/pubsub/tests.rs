@@ -54,10 +54,17 @@ impl Pair {
                 }
                 for part in parts {
                     let answer = self.nodes[1 - at].receive_list(STORES[at], part.body.clone());
-                    node.confirm(&part, &answer.map_err(CallError::Refused));
+                    node.confirm(&part, &answer.map_err(CallError::Refused), |_, _, body| {
+                        self.carry(at, &body)
+                    });
                 }
             }
         }
+    }
+
+    /// Delivers a message from node `at` to the other node.
+    fn carry(&self, at: usize, body: &Bytes) -> Result<(), NotSent> {
+        self.nodes[1 - at].receive_message(body).map_err(|reason| panic!("{reason}"))
     }
 
     /// Publishes on node `at`. Returns the number of other nodes that the message was sent to.
@@ -65,8 +72,7 @@ impl Pair {
         let sent = Mutex::new(0);
         self.nodes[at].publish(&publication, None, |_, _, body| {
             *sent.lock() += 1;
-            self.nodes[1 - at].receive_message(&body).unwrap();
-            Ok(())
+            self.carry(at, &body)
         });
         self.nodes[at].deliver(publication);
         sent.into_inner()
@@ -148,7 +154,7 @@ async fn no_subscriber_waits_for_a_node_of_an_earlier_release() {
     let begun = tokio::time::Instant::now();
     let refuses = async {
         for part in pubsub.parts() {
-            pubsub.confirm(&part, &Err(CallError::Refused("version 3 is unknown".into())));
+            pubsub.confirm(&part, &Err(CallError::Refused("version 3 is unknown".into())), |_, _, _| Ok(()));
         }
     };
     tokio::join!(pubsub.known(), refuses);
@@ -168,4 +174,71 @@ async fn a_subscription_waits_for_the_other_nodes_with_a_timeout() {
     assert_eq!(begun.elapsed().as_secs(), 1, "the other one hears nothing");
     tokio::join!(pair.nodes[0].known(), async { pair.exchange_lists() });
     assert_eq!(begun.elapsed().as_secs(), 1);
+}
+
+/// Returns two nodes. The second one listens to `requests`, and the first one has just subscribed to `replies`.
+fn with_unconfirmed_subscription() -> (Pair, Arc<Recorder>) {
+    let (pair, server) = (Pair::new(), Arc::new(Recorder::default()));
+    pair.nodes[1].subscribe(Topic::Channel, &"requests".into(), 1, Arc::clone(&server) as _);
+    pair.exchange_lists();
+    pair.nodes[0].subscribe(Topic::Channel, &"replies".into(), 1, Arc::new(Recorder::default()));
+    (pair, server)
+}
+
+/// Regression: socket.io announces that a client has joined a room without waiting for its subscription to
+/// the room's channel. The announcement arrived first, and the next message to the room was dropped.
+#[test]
+fn a_message_does_not_overtake_an_earlier_subscription_of_its_node() {
+    let (pair, server) = with_unconfirmed_subscription();
+    pair.publish(0, publication("requests", "1"));
+    let [part] = &pair.nodes[0].parts()[..] else { panic!("one update is due") };
+    pair.nodes[0].subscribe(Topic::Pattern, &"other*".into(), 1, Arc::new(Recorder::default()));
+    pair.publish(0, publication("requests", "2"));
+    assert!(server.take_messages().is_empty());
+
+    let answer = pair.nodes[1].receive_list(STORES[0], part.body.clone()).map_err(CallError::Refused);
+    pair.nodes[0].confirm(part, &answer, |_, _, body| pair.carry(0, &body));
+    pair.publish(0, publication("requests", "3"));
+    assert_eq!(server.take_messages(), ["1"], "a message does not wait for later subscriptions");
+    pair.exchange_lists();
+    assert_eq!(server.take_messages(), ["2", "3"]);
+
+    pair.nodes[0].subscribe(Topic::Channel, &"replies".into(), 2, Arc::new(Recorder::default()));
+    pair.nodes[0].unsubscribe(Topic::Pattern, &"other*".into(), 1);
+    assert_eq!(pair.publish(0, publication("requests", "4")), 1, "only a new name delays messages");
+}
+
+#[test]
+fn held_messages_are_sent_if_the_subscription_is_not_confirmed() {
+    let (pair, server) = with_unconfirmed_subscription();
+    pair.publish(0, publication("requests", "1"));
+    for part in pair.nodes[0].parts() {
+        pair.nodes[0]
+            .confirm(&part, &Err(CallError::Refused("no".into())), |_, _, body| pair.carry(0, &body));
+    }
+    pair.publish(0, publication("requests", "2"));
+    assert_eq!(server.take_messages(), ["1", "2"]);
+}
+
+#[test]
+fn held_messages_are_sent_in_order_when_they_exceed_their_limit() {
+    let (pair, server) = with_unconfirmed_subscription();
+    let large = "x".repeat(1 << 20);
+    pair.publish(0, publication("requests", "small"));
+    pair.publish(0, Publication { message: large.clone().into(), ..publication("requests", "") });
+    assert!(server.take_messages() == ["small", &large]);
+}
+
+#[test]
+fn held_messages_are_lost_only_with_their_connection() {
+    let (pair, server) = with_unconfirmed_subscription();
+    pair.publish(0, publication("requests", "1"));
+    pair.reach(true);
+    pair.exchange_lists();
+    assert_eq!((server.take_messages(), pair.nodes[0].stats().lost), (vec!["1".to_owned()], 0));
+
+    pair.nodes[0].subscribe(Topic::Channel, &"other".into(), 1, Arc::new(Recorder::default()));
+    pair.publish(0, publication("requests", "2"));
+    pair.reach(false);
+    assert_eq!(pair.nodes[0].stats().lost, 1);
 }

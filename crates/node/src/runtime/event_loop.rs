@@ -151,7 +151,9 @@ async fn propagate_subscriptions(cluster: &Arc<Cluster>) {
                     }
                 }
             }
-            Some(Ok((part, answer))) = calls.join_next() => pubsub.confirm(&part, &answer),
+            Some(Ok((part, answer))) = calls.join_next() => {
+                pubsub.confirm(&part, &answer, |to, lane, body| transport.send(to, lane, Channel::Forward, body));
+            }
         }
         for part in pubsub.parts() {
             let body = part.body.clone();
