@@ -185,7 +185,7 @@ fn draw_rounds(rng: &mut Rng, faults: &[&'static Fault]) -> Vec<Round> {
     let first_choices = of_kinds(&[Kind::Transient, Kind::Operation, Kind::Structural, Kind::Exclusive]);
     let overlapping = of_kinds(&[Kind::Transient, Kind::Operation]);
     let mut number = 0;
-    let count = if first_choices.is_empty() { 0 } else { rng.usize(3..=5) };
+    let count = if first_choices.is_empty() { 0 } else { rng.usize(4..=7) };
     let round = |_| {
         let first = rng.pick(&first_choices);
         let is_alone = first.kind == Kind::Exclusive || rng.chance(0.2);

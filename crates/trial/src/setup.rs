@@ -19,6 +19,9 @@ pub(crate) struct Setup {
     /// The number of replica groups of database 0, or `auto`.
     pub(crate) groups: &'static str,
     pub(crate) flags: Vec<&'static str>,
+    /// The factor for the pauses of the clients. Under a light load groups become idle between requests, and a
+    /// fault takes less real time.
+    pub(crate) pause_factor: u32,
     pub(crate) hardware: Hardware,
 }
 
@@ -56,6 +59,7 @@ pub(crate) fn draw_setup(seed: u64) -> Setup {
         is_upgrading: rng.chance(0.5),
         groups,
         flags,
+        pause_factor: rng.pick(&[1, 2, 4, 8]),
         hardware: draw_hardware(&mut rng_for(seed, "hardware")),
     }
 }

@@ -46,7 +46,8 @@ pub(super) async fn run<W: Workload>(cluster: &Cluster, name: &'static str, prog
         let mut client = client(&actor.to_string());
         while progress.phase() == Phase::Running {
             workload.step(&mut client, actor).await;
-            cluster.world.sleep(client.rng.seconds(W::PAUSE[0], W::PAUSE[1])).await;
+            let pause = client.rng.seconds(W::PAUSE[0], W::PAUSE[1]);
+            cluster.world.sleep(pause * cluster.setup.pause_factor).await;
         }
         successes.update(|sum| sum + client.successes);
     }))
