@@ -55,8 +55,15 @@ pub(super) async fn all_ahead(cluster: &Cluster, mut rng: Rng) {
     let impaired = cluster.expectations.impair(&nodes);
     nodes.iter().for_each(|node| step(node, millis));
     hold(cluster, &mut rng, &format!("all clocks are {millis} ms ahead")).await;
-    for value in ["first", "second", "third", "early"] {
+    let mut survivors = &["first", "second", "third", "early"][..];
+    for value in survivors {
         client.retry(&[words!["SET", "kept", value], words!["SET", "changed", value]]).await;
+    }
+    // Each node chooses the size of its correction, so a replica that has missed the last write may move an
+    // earlier one above it.
+    if rng.bool() {
+        await_clean(cluster).await;
+        survivors = &["early"];
     }
     nodes.iter().for_each(|node| step(node, -millis));
     // Writes during a correction must not make another one necessary.
@@ -75,5 +82,6 @@ pub(super) async fn all_ahead(cluster: &Cluster, mut rng: Rng) {
         client.retry_all(&[words!["GET", "kept"], words!["GET", "changed"]]).await
     };
     let found = cluster.world.timeout(BOUND, rewrite).await;
-    client.require(found == Some(vec!["early".into(), "late".into()]), || format!("the keys are {found:?}"));
+    let is_legal = survivors.iter().any(|&kept| found == Some(vec![kept.into(), "late".into()]));
+    client.require(is_legal, || format!("the keys are {found:?}"));
 }
