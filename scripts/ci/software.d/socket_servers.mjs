@@ -34,6 +34,9 @@ async function talk(adapter) {
   // One server adds a client of the other server to a room, and sends a message to that room only.
   here.server.in(there.client.id).socketsJoin("room");
   while ((await here.server.in("room").fetchSockets()).length < 1);
+  // The sharded adapter does not wait for its subscription to the room, which another thread of the node may
+  // not have read yet. The reply to a later command on that connection shows that it is confirmed.
+  await there.redis[1].ping();
   const heard = [];
   here.client.on("secret", (word) => heard.push(word));
   const secret = told(there.client, "secret");
