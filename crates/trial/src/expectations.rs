@@ -29,6 +29,8 @@ pub(crate) struct Expectations {
     pub(crate) wrong_clock_until: Cell<Duration>,
     /// The last time at which the clocks differed within the allowed bound.
     pub(crate) skewed_clocks_until: Cell<Duration>,
+    /// The last time at which a node may have refused writes for lack of space.
+    pub(crate) full_disk_until: Cell<Duration>,
     /// The events that a node, or any node, may log as errors, each with the time until which that is allowed.
     allowed_errors: RefCell<BTreeMap<(Option<usize>, &'static str), Duration>>,
 }
@@ -59,6 +61,7 @@ impl Expectations {
             whole_at: Cell::default(),
             wrong_clock_until: Cell::default(),
             skewed_clocks_until: Cell::default(),
+            full_disk_until: Cell::default(),
             allowed_errors: RefCell::default(),
         }
     }

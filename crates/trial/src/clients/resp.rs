@@ -78,7 +78,11 @@ impl<T: Into<Reply>> FromIterator<T> for Reply {
 pub(crate) fn is_refusal(error: &str) -> bool {
     // The errors that have caused an `EXECABORT` are judged by themselves.
     error.split(' ').next().is_some_and(|code| REFUSALS.contains(&code) || code == "EXECABORT")
-        || error.starts_with("ERR disk full")
+        || is_disk_full(error)
+}
+
+pub(crate) fn is_disk_full(error: &str) -> bool {
+    error.starts_with("ERR disk full")
 }
 
 pub(crate) fn is_unknown(error: &str) -> bool {

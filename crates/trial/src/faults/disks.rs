@@ -70,9 +70,11 @@ pub(super) async fn full_disk(cluster: &Cluster, mut rng: Rng) {
     let _impaired = cluster.expectations.impair(&[node]);
     cluster.expectations.allow_errors(Some(node), NO_WRITES);
     node.broken_disks.update(|count| count + 1);
+    cluster.expectations.full_disk_until.set(Duration::MAX);
     node.machine.set_free_bytes(Some(free_bytes));
     hold(cluster, &mut rng, &format!("the disk of {} has {free_bytes} free bytes", node.name)).await;
     node.machine.set_free_bytes(None);
     cluster.world.sleep(DISK_RECOVERY).await;
+    cluster.expectations.full_disk_until.set(cluster.world.now());
     node.broken_disks.update(|count| count - 1);
 }

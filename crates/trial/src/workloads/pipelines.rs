@@ -2,7 +2,7 @@
 
 use super::workload::Workload;
 use crate::checks::serializability::Fate;
-use crate::clients::resp::Reply;
+use crate::clients::resp::{Reply, is_disk_full};
 use crate::clients::{Client, words};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -162,7 +162,16 @@ impl Workload for Prefix {
             if client.rng.bool() { words!["SET", key, 1] } else { words!["HSET", key, "field", 1] }
         };
         let commands: Vec<_> = keys.iter().map(write).collect();
-        if client.succeed(&commands).await.is_none() {
+        let start = client.now();
+        // A write for which there is no space interrupts nothing, so that reads and deletions behind it still run.
+        let needs_check = match client.attempt(&commands).await {
+            Some(replies) => {
+                let errors = Vec::from_iter(replies.iter().flat_map(Reply::errors));
+                !errors.is_empty() && !errors.into_iter().any(is_disk_full)
+            }
+            None => client.cluster.expectations.full_disk_until.get() < start,
+        };
+        if needs_check {
             self.0.borrow_mut().push(keys);
         }
     }
