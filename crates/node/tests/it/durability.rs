@@ -92,12 +92,13 @@ fn a_failed_sync_gives_an_unknown_outcome_and_later_writes_are_refused() {
 /// The first `XADD` upgrades the file `FORMAT`, which is synced separately from the write-ahead log.
 #[test]
 fn a_failed_sync_of_the_format_is_final_and_refuses_the_write() {
-    for (operation, path) in [(Operation::Sync, "FORMAT"), (Operation::SyncDir, "")] {
+    let full = Fault { kind: FaultKind::Full, ..Fault::once(Operation::SyncDir, "") };
+    for fault in [Fault::once(Operation::Sync, "FORMAT"), Fault::once(Operation::SyncDir, ""), full] {
         let fs = SimFs::new(1);
         let node = node_on(&fs);
         let mut client = Client::new(&node);
         client.run("SET a 1");
-        fs.inject(Fault::once(operation, path));
+        fs.inject(fault);
         for write in ["XADD s 1-1 field value", "SET a 2"] {
             let refused = client.text(write);
             assert!(refused.starts_with("-MISCONF the store rejects writes until"), "{write}: {refused}");
