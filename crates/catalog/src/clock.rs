@@ -185,13 +185,22 @@ pub const BASE_UNIX_MS: u64 = 1_577_836_800_000;
 /// The 42 bits of milliseconds end in the year 2159.
 const MS_MAX: u64 = (1 << 42) - 1;
 
-/// How far ahead of the current time the durable upper bound on hybrid timestamps is set. This limits how far
-/// the hybrid clock can be ahead of the wall clock after a crash.
-const BOUND_AHEAD_MS: u64 = 10_000;
+/// How far the durable upper bound on hybrid timestamps is above the wall clock, and above the last timestamp.
+struct Headroom {
+    wall_ms: u64,
+    last_ms: u64,
+}
 
-/// A timestamp is issued only if it is at least this far below the durable upper bound on timestamps. The
-/// margin is far more than other threads can advance the clock between the check and the use of its result.
-const BOUND_MARGIN_MS: u64 = 1000;
+/// The headroom of a new bound. After a crash the clock resumes at the bound, and then advances by only a
+/// millisecond for each 4,096 timestamps. `last_ms` is small so that the leads of successive crashes do not add up.
+const NEW_HEADROOM: Headroom = Headroom { wall_ms: 10_000, last_ms: 100 };
+
+/// The headroom below which the bound is raised.
+const LOW_HEADROOM: Headroom = Headroom { wall_ms: 5_000, last_ms: 50 };
+
+/// The headroom below which no timestamp is issued. It covers the timestamps that other threads issue between the
+/// check and the use of its result.
+const HEADROOM_MIN: Headroom = Headroom { wall_ms: 1_000, last_ms: 25 };
 
 /// The limit on how far the time used for key expiry may run ahead of the wall clock because of timestamps
 /// observed from other nodes.
@@ -274,7 +283,7 @@ impl HybridClock {
     /// after [`HybridClock::go_back`].
     pub fn lower<E>(&self, unix_ms: u64, persist: impl FnOnce(u64) -> Result<(), E>) -> Result<(), E> {
         let _one = self.raising.lock();
-        let bound = self.now_ms(unix_ms).saturating_sub(BASE_UNIX_MS) + BOUND_AHEAD_MS;
+        let bound = self.bound_with(&NEW_HEADROOM, unix_ms);
         persist(bound)?;
         self.bound.store(bound, Release);
         Ok(())
@@ -289,23 +298,23 @@ impl HybridClock {
     /// Returns whether hybrid timestamps may be issued now. They must stay safely below the upper bound that
     /// is persisted in the store, above which the clock resumes after a restart.
     pub fn is_bounded(&self, unix_ms: u64) -> bool {
-        self.ahead(unix_ms) >= BOUND_MARGIN_MS
+        self.has(&HEADROOM_MIN, unix_ms)
     }
 
     /// Returns whether the clock is in use and will soon reach the durable upper bound on its timestamps.
     pub fn wants_raise(&self, unix_ms: u64) -> bool {
-        let used = BASE_UNIX_MS + (self.last.load(Acquire) >> COUNTER_BITS) + BOUND_AHEAD_MS / 2 > unix_ms;
-        used && self.ahead(unix_ms) < BOUND_AHEAD_MS / 2
+        let used = BASE_UNIX_MS + (self.last.load(Acquire) >> COUNTER_BITS) + LOW_HEADROOM.wall_ms > unix_ms;
+        used && !self.has(&LOW_HEADROOM, unix_ms)
     }
 
     /// Raises the durable upper bound on timestamps. `persist` receives the new bound and must make it
     /// durable. Blocks.
     pub fn raise<E>(&self, unix_ms: u64, persist: impl FnOnce(u64) -> Result<(), E>) -> Result<(), E> {
         let _one = self.raising.lock();
-        if self.ahead(unix_ms) > BOUND_AHEAD_MS / 2 {
+        if self.has(&LOW_HEADROOM, unix_ms) {
             return Ok(());
         }
-        let bound = self.now_ms(unix_ms).saturating_sub(BASE_UNIX_MS) + BOUND_AHEAD_MS;
+        let bound = self.bound_with(&NEW_HEADROOM, unix_ms);
         persist(bound)?;
         self.bound.fetch_max(bound, AcqRel);
         Ok(())
@@ -327,9 +336,13 @@ impl HybridClock {
         unix_ms.saturating_sub(BASE_UNIX_MS).min(MS_MAX) << (COUNTER_BITS + NODE_BITS)
     }
 
-    fn ahead(&self, unix_ms: u64) -> u64 {
-        let now = self.now_ms(unix_ms).saturating_sub(BASE_UNIX_MS);
-        self.bound.load(Acquire).saturating_sub(now)
+    fn bound_with(&self, headroom: &Headroom, unix_ms: u64) -> u64 {
+        let by_last = (self.last.load(Acquire) >> COUNTER_BITS) + headroom.last_ms;
+        by_last.max(unix_ms.saturating_sub(BASE_UNIX_MS) + headroom.wall_ms)
+    }
+
+    fn has(&self, headroom: &Headroom, unix_ms: u64) -> bool {
+        self.bound.load(Acquire) >= self.bound_with(headroom, unix_ms)
     }
 }
 
@@ -394,7 +407,7 @@ mod tests {
             Ok::<_, ()>(())
         };
         hybrid.raise(wall, persist).unwrap();
-        assert!(hybrid.is_bounded(wall) && persisted == 1_000_000 + BOUND_AHEAD_MS);
+        assert!(hybrid.is_bounded(wall) && persisted == 1_000_000 + NEW_HEADROOM.wall_ms);
         let mut last = 0;
         for step in 0..10_000 {
             // Timestamps increase even while the wall clock goes backwards.
@@ -405,6 +418,27 @@ mod tests {
         let again = HybridClock::new(5, persisted);
         assert!(again.stamp(wall - 50_000) > last);
         assert!(!again.is_bounded(wall), "no timestamp is given before a new bound is durable");
+    }
+
+    /// Regression test: each crash added ten seconds to the lead. After seven, the nodes took their clocks to be
+    /// wrong, and moved acknowledged writes behind earlier ones.
+    #[test]
+    fn the_leads_of_successive_crashes_do_not_add_up() {
+        let mut persisted = 0;
+        let mut last = 0;
+        for crash in 0..100 {
+            let wall = BASE_UNIX_MS + 1_000_000 + crash * 200;
+            let hybrid = HybridClock::new(5, persisted);
+            let persist = |bound| {
+                persisted = bound;
+                Ok::<_, ()>(())
+            };
+            hybrid.raise(wall, persist).unwrap();
+            assert!(hybrid.is_bounded(wall));
+            let stamp = hybrid.stamp(wall);
+            assert!(stamp > std::mem::replace(&mut last, stamp));
+            assert!(hybrid.ahead_ms(wall) <= 10_000, "after {crash} crashes");
+        }
     }
 
     #[test]
@@ -424,7 +458,7 @@ mod tests {
             Ok::<_, ()>(())
         };
         hybrid.lower(wall, persist).unwrap();
-        assert_eq!(persisted, 1_000_020 + BOUND_AHEAD_MS);
+        assert_eq!(persisted, 1_000_000 + NEW_HEADROOM.wall_ms);
         assert!(hybrid.is_bounded(wall));
         hybrid.stamp(wall + 8_000);
         assert!(hybrid.wants_raise(wall + 8_000));
