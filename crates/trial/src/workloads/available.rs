@@ -19,6 +19,11 @@ fn value_of(key: &str) -> String {
     format!("{key:500}")
 }
 
+/// The models allow no loss, but with the nodes' default of `written` a power loss may take the last writes.
+async fn require_syncs(client: &mut Client<'_>, namespace: &str) {
+    client.retry(&[words!["NAMESPACE", "SET", namespace, "durability", "synced"]]).await;
+}
+
 pub(super) struct Available {
     /// Written before the faults and read only after them, so that no read repairs what a node has missed.
     resting: Vec<String>,
@@ -55,6 +60,7 @@ impl Workload for Available {
     async fn prepare(client: &mut Client<'_>) -> Available {
         let mut creator = Client::new(client.cluster, "available-creator", "0");
         creator.retry(&[words!["NAMESPACE", "CREATE", Self::NAMESPACE, "mode", "available"]]).await;
+        require_syncs(client, Self::NAMESPACE).await;
         let resting: Vec<_> = (0..RESTING_KEYS).map(|number| format!("resting:{number}")).collect();
         for keys in resting.chunks(PIPELINE) {
             client.retry(&Vec::from_iter(keys.iter().map(|key| words!["SET", key, value_of(key)]))).await;
@@ -149,7 +155,8 @@ impl Workload for Entities {
     const ACTORS: usize = 2;
     const PAUSE: [f64; 2] = [0.01, 0.2];
 
-    async fn prepare(_: &mut Client<'_>) -> Entities {
+    async fn prepare(client: &mut Client<'_>) -> Entities {
+        require_syncs(client, "entity").await;
         Entities(vec![RefCell::default(); Self::ACTORS])
     }
 
