@@ -53,9 +53,10 @@ pub(crate) async fn await_whole(cluster: &Cluster) {
 }
 
 /// Adds the view of each node to the trace, for the reader of a run that is stuck.
-async fn describe(cluster: &Cluster) {
+pub(super) async fn describe(cluster: &Cluster) {
     for node in cluster.members() {
         let view = node.get("/v1/cluster").await.map_or_else(|failure| failure, |view| view.to_string());
+        node.check_ready().await.unwrap_or_else(|reason| cluster.report.note(&reason));
         cluster.report.note(&format!("the view of {}: {view}", node.name));
     }
 }

@@ -1,6 +1,6 @@
 //! Checks that requests succeed while a majority is healthy, and that each node's status agrees with its replies.
 
-use super::health::rows;
+use super::health::{describe, rows};
 use crate::clients::{Client, words};
 use crate::cluster::Cluster;
 use crate::concurrency::all;
@@ -61,7 +61,7 @@ async fn probe_node(cluster: &Cluster, node: &Node) {
             since.concealed = client.now();
         }
         let is_due = start > since.denied + SILENCE_MAX / 4;
-        if !has_served || !impaired.is_empty() || is_due && node.check_ready().await.is_ok() {
+        if !has_served || !impaired.is_empty() || is_due && is_ready_or_receiving(node).await {
             since.denied = client.now();
         }
         let is_only_killed = cluster.expectations.is_decisive_since(since.owed);
@@ -72,11 +72,22 @@ async fn probe_node(cluster: &Cluster, node: &Node) {
             ("status", since.denied, SILENCE_MAX, "has served all keys without a fault but was not ready"),
         ] {
             if client.now() > since + limit {
+                describe(cluster).await;
                 cluster.report.violation(kind, format!("{key}: since {since:.3?}, {} {finding}", node.name));
             }
         }
         client.sleep(PROBE_INTERVAL).await;
     }
+}
+
+/// A node that has started is not ready until it has its replicas, although it forwards requests meanwhile. That
+/// excuses it only while another node reports a transfer to it.
+async fn is_ready_or_receiving(node: &Node) -> bool {
+    node.check_ready().await.is_ok()
+        || node.get("/v1/cluster").await.is_ok_and(|view| {
+            !view["catching_up"].is_null()
+                && rows(&view["transfers"]).any(|transfer| transfer["to"] == node.name)
+        })
 }
 
 /// Returns whether a node answers, and lists no problem that is worse than a warning.
