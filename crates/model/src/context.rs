@@ -223,11 +223,6 @@ impl<'r> Context<'_, 'r> {
         Ok(found.filter(|meta| expired_since(meta.expires_at, self.expiry_ms).is_none()))
     }
 
-    /// Returns whether `key` has a record that has expired but is still stored.
-    pub(crate) fn is_due(&self, key: &[u8]) -> Result<bool, Stop> {
-        self.view.is_due(key)
-    }
-
     /// The key's record, which must be a string.
     pub(crate) fn string(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         match self.whole_record(key)? {
@@ -271,7 +266,7 @@ impl<'r> Context<'_, 'r> {
 
     /// Limit for the values in one reply, in bytes.
     pub(crate) fn reply_bytes_max(&self) -> u64 {
-        self.view.reply_bytes_max()
+        self.view.settings().reply_bytes_max
     }
 
     /// Whether keys of any slot may be read.

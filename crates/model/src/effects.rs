@@ -251,7 +251,7 @@ impl<'r> Effects<'r> {
 
     /// Appends the effects of a later command. The indexes of its new collection ids (incarnations) must
     /// continue after those requested here: see
-    /// [`View::requested_incarnations`](crate::View::requested_incarnations).
+    /// [`ViewSettings::requested_incarnations`](crate::ViewSettings::requested_incarnations).
     pub fn extend(&mut self, later: Effects<'r>) {
         if later.clears {
             self.clear_all();

@@ -22,6 +22,7 @@ mod float;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod glob;
+mod hints;
 mod hyperloglog;
 mod invariant;
 mod long_double;
@@ -36,6 +37,7 @@ mod reply;
 mod room;
 mod slot;
 mod spec;
+mod string_view;
 mod table;
 mod view;
 mod write_limits;
@@ -60,6 +62,7 @@ pub use error::{Cause, ErrorReply, Stop};
 pub use event::EventClasses;
 pub use float::{decimal_text, double_text};
 pub use glob::{Case, glob_match, literal_prefix};
+pub use hints::{Hints, WholeRead, Window};
 pub use invariant::Invariant;
 pub use notice::{Listeners, NotificationSettings};
 pub use number::{parse_i64, parse_u64};
@@ -78,9 +81,10 @@ pub use spec::{
     AnswerFn, Available, CommandSpec, DataFn, KeyAccessFn, Keyspace, Run, SessionCommand, StringWrite,
     StringWriteFn,
 };
+pub use string_view::StringView;
 pub use table::{find, lookup, place, resolve, resolve_forwarded, table};
 pub use view::{
     Label, Meta, Record, ScriptCall, ScriptName, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_SET, TAG_SORTED_SET,
-    TAG_STREAM, TAG_STRING, View, WholeRead, Window, expired_since, type_name,
+    TAG_STREAM, TAG_STRING, View, ViewSettings, expired_since, no_scripts, type_name,
 };
 pub use write_limits::{WRITE_OVERHEAD_BYTES, WriteLimits};

@@ -106,7 +106,7 @@ impl<'r> Context<'_, 'r> {
         let Pace::Long(staging) = self.pace else { return false };
         let is_large_share = changed.saturating_mul(REBUILT_FROM_ONE_IN) >= count;
         changed > staging.short_elements_max() as u64 && is_large_share
-            || self.view().write_limits().check_batch(bytes).is_err()
+            || self.view().settings().write_limits.check_batch(bytes).is_err()
     }
 
     /// Begins to stage a collection for `key`, if the command is long.

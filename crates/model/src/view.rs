@@ -1,8 +1,9 @@
 //! The state of the keys that a command reads.
 
 use crate::effects::Effects;
-use crate::element::{Anchor, ElementKey, ElementRange, TreeKey, Visit};
+use crate::element::{ElementKey, ElementRange, Visit};
 use crate::error::{ErrorReply, Stop};
+use crate::hints::Hints;
 use crate::packed::PackedLimits;
 use crate::reply::Reply;
 use crate::write_limits::WriteLimits;
@@ -44,6 +45,13 @@ pub struct Record {
     pub expires_at: Option<u64>,
     /// Data type; [`TAG_STRING`] for strings.
     pub tag: u8,
+}
+
+impl Record {
+    /// Returns everything but the value.
+    pub fn meta(&self) -> Meta {
+        Meta { version: self.version, expires_at: self.expires_at, tag: self.tag }
+    }
 }
 
 /// A key's metadata, without the value.
@@ -91,15 +99,17 @@ impl Label {
 /// A command reads the keys that [`keys_of`](crate::CommandSpec::keys_of) names, and, if it [makes
 /// keys](crate::CommandSpec::makes_keys), others in the slot of the first one. It asks for all of
 /// the latter before it stops with [`Stop::WouldRead`], so that the view can fetch them together.
-pub trait View {
+///
+/// No method has a default, so that a view cannot forget one.
+pub trait View: Hints {
+    /// Returns the limits of the command, and what is known about its caller.
+    fn settings(&self) -> ViewSettings;
+
     /// The key's record. `Err(Stop::WouldRead)` if it must be read from the disk.
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop>;
 
     /// The key's metadata, which is often cheaper to get than the whole record.
-    fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
-        let record = self.get(key)?;
-        Ok(record.map(|found| Meta { version: found.version, expires_at: found.expires_at, tag: found.tag }))
-    }
+    fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop>;
 
     /// Returns the version that the current command's write of `key` will get: the id of the next entry in
     /// the log of the key's shard.
@@ -107,100 +117,65 @@ pub trait View {
 
     /// Announces a command that reports or compares versions. From then on, a view must not give one version to
     /// several values of a key that clients can tell apart.
-    fn expose_versions(&self) {}
-
-    /// Limit for the values in one reply, in bytes.
-    fn reply_bytes_max(&self) -> u64 {
-        u64::MAX
-    }
-
-    /// Returns the limits for the command's writes. Commands check them only to avoid large allocations, so the
-    /// caller must still check the effects.
-    fn write_limits(&self) -> WriteLimits {
-        WriteLimits::NONE
-    }
+    fn expose_versions(&self);
 
     /// Returns whether the command may read keys of any hash slot. [`Stop::WouldRead`] means that it will be
     /// allowed to when it is evaluated again.
-    fn has_all_slots(&self) -> Result<bool, Stop> {
-        Ok(false)
-    }
-
-    /// Returns whether a script has called the command.
-    fn is_script(&self) -> bool {
-        false
-    }
+    fn has_all_slots(&self) -> Result<bool, Stop>;
 
     /// The seed for random choices (`SPOP`, `HRANDFIELD`). It must stay the same while a command is
-    /// evaluated, however often that takes, and differ between commands. Views for real clients
-    /// must override this.
-    fn seed(&self) -> u64 {
-        0
-    }
+    /// evaluated, however often that takes, and differ between commands.
+    fn seed(&self) -> u64;
 
-    /// Returns whether the key has a record that has expired but is still stored.
-    fn is_due(&self, _key: &[u8]) -> Result<bool, Stop> {
-        Ok(false)
-    }
+    /// Returns the key's record if it has expired but is still stored. Only a hash comes with its value.
+    fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop>;
 
-    /// The record of a hash that has expired and is still stored.
-    fn due_hash(&self, _key: &[u8]) -> Result<Option<Record>, Stop> {
-        Ok(None)
-    }
-
-    /// Records that the reply depends on the time `_last_ms` having passed, because a hash field expired
+    /// Records that the reply depends on the time `last_ms` having passed, because a hash field expired
     /// then. Expired keys need no such call: the view detects them itself.
-    fn note_expired(&self, _last_ms: u64) {}
+    fn note_expired(&self, last_ms: u64);
 
     /// Returns the time against which expiry is checked at `now_ms`. It is earlier while the namespace holds
     /// expiry.
-    fn expiry_time(&self, now_ms: u64) -> u64 {
-        now_ms
-    }
+    fn expiry_time(&self, now_ms: u64) -> u64;
 
     /// Returns the value of an element of a collection that is stored with one entry per element. The
     /// collection's metadata entry, under the collection's own key, must have been read first.
-    fn element(&self, _key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
-        Err(no_elements())
-    }
-
-    /// Notifies the view that one of the next commands will probably read and write this element. This is
-    /// only a hint.
-    fn expect_write(&self, _key: &ElementKey<'_>) {}
+    fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop>;
 
     /// Visits a range of a collection's elements, including the changes of earlier commands. `each` receives
     /// each element's storage key without the common prefix, and its value; it can end the visit by returning
     /// `Break`. `each` may already have been called when [`Stop::WouldRead`] is returned.
-    fn elements(&self, _range: &ElementRange<'_>, _each: Visit<'_>) -> Result<(), Stop> {
-        Err(no_elements())
-    }
+    fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop>;
 
-    /// Returns the bounds of a part of this element range that an earlier command of the same pipeline has
-    /// read. Its elements are available without I/O.
-    fn read_part(&self, _range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
-        None
-    }
+    /// Returns the number of the shard that contains `key`. Elements can be transferred between keys of the
+    /// same shard.
+    fn shard(&self, key: &[u8]) -> u16;
 
-    /// Returns the tree key of a random member of a large set, for a command that will remove it. Only
-    /// members with short names are returned. With `None`, the command has to find a member itself. `_window`
-    /// chooses a random key range to pick from; the view may cache the other members of that range for later
-    /// commands.
-    fn candidate(&self, _all: &ElementRange<'_>, _window: Window<'_, '_>) -> Result<Option<TreeKey>, Stop> {
-        Ok(None)
-    }
+    /// Whether a write of the key is in flight, for `GETV`.
+    fn label(&self, key: &[u8]) -> Label;
 
-    /// Returns the progress of the background disk read, if any, that loads all elements of this range.
-    fn whole_read(&self, _all: &ElementRange<'_>) -> WholeRead {
-        WholeRead::None
-    }
+    /// Returns how often the key was accessed recently, as far as known. Returns 0 for keys that are not
+    /// among the most frequently accessed.
+    fn accesses(&self, key: &[u8]) -> Result<u64, Stop>;
 
-    /// Returns the number of deleted elements that commands have skipped so far while scanning ranges.
-    fn crossed(&self) -> u64 {
-        0
-    }
+    /// Runs a script, whose commands read from this view, and adds its changes to `effects`. After
+    /// [`Stop::WouldRead`] it must be run again from the start.
+    ///
+    /// This crate contains no Lua interpreter. A view without one returns [`no_scripts`].
+    fn run_script(
+        &self,
+        script: &ScriptCall<'_>,
+        now_ms: u64,
+        effects: &mut Effects<'_>,
+    ) -> Result<Reply, Stop>;
+}
 
+impl dyn View + '_ {
     /// Returns the number of elements in a range, such as members of a sorted set by score.
-    fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
+    pub fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
+        if let Some(count) = self.quick_count(range)? {
+            return Ok(count);
+        }
         let mut count = 0;
         self.elements(range, &mut |_, _| {
             count += 1;
@@ -208,80 +183,41 @@ pub trait View {
         })?;
         Ok(count)
     }
-
-    /// Returns an element at or before `rank` in `range`, which covers all members of a sorted set by score.
-    /// Returns `None` if no such element is known.
-    fn anchor(&self, _range: &ElementRange<'_>, _rank: u64) -> Result<Option<Anchor>, Stop> {
-        Ok(None)
-    }
-
-    /// Returns `n` if the view can find every `n`th member of a large sorted set by its rank, or `None` if it
-    /// has no rank index.
-    fn anchored_every(&self) -> Option<usize> {
-        None
-    }
-
-    /// Returns the size limits up to which a collection is packed, that is, stored as a single value instead
-    /// of one entry per element. With `None`, all collections are packed, up to
-    /// [`PACKED_BYTES_MAX`](crate::PACKED_BYTES_MAX).
-    fn packed_limits(&self) -> Option<PackedLimits> {
-        None
-    }
-
-    /// Returns the number of new collection ids (incarnations) requested by earlier commands whose effects
-    /// have not been assigned a position in the log yet.
-    fn requested_incarnations(&self) -> u16 {
-        0
-    }
-
-    /// Returns the number of the shard that contains `key`. Elements can be transferred between keys of the
-    /// same shard.
-    fn shard(&self, _key: &[u8]) -> u16 {
-        0
-    }
-
-    /// Whether a write of the key is in flight, for `GETV`.
-    fn label(&self, _key: &[u8]) -> Label {
-        Label::Stable
-    }
-
-    /// Returns how often the key was accessed recently, as far as known. Returns 0 for keys that are not
-    /// among the most frequently accessed.
-    fn accesses(&self, _key: &[u8]) -> Result<u64, Stop> {
-        Ok(0)
-    }
-
-    /// Runs a script, whose commands read from this view, and adds its changes to `effects`. After
-    /// [`Stop::WouldRead`] it must be run again from the start.
-    ///
-    /// This crate contains no Lua interpreter; a view that has one overrides this method.
-    fn run_script(
-        &self,
-        _script: &ScriptCall<'_>,
-        _now_ms: u64,
-        _effects: &mut Effects<'_>,
-    ) -> Result<Reply, Stop> {
-        Err(ErrorReply::new("ERR scripts cannot be run here").into())
-    }
 }
 
-fn no_elements() -> Stop {
-    ErrorReply::new("ERR the elements of large collections cannot be read here").into()
+/// The limits of a command, and what is known about its caller.
+#[derive(Debug, Clone, Copy)]
+pub struct ViewSettings {
+    /// The limit for the values in one reply, in bytes.
+    pub reply_bytes_max: u64,
+    /// The limits for the command's writes. Commands check them only to avoid large allocations, so the
+    /// caller must still check the effects.
+    pub write_limits: WriteLimits,
+    /// The size limits up to which a collection is packed, that is, stored as a single value instead of one entry
+    /// per element. With `None`, all collections are packed, up to [`PACKED_BYTES_MAX`](crate::PACKED_BYTES_MAX).
+    pub packed_limits: Option<PackedLimits>,
+    /// Whether a script has called the command.
+    pub is_script: bool,
+    /// The number of new collection ids (incarnations) requested by earlier commands whose effects have not been
+    /// assigned a position in the log yet.
+    pub requested_incarnations: u16,
 }
 
-/// The progress of reading a whole collection. See [`View::whole_read`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WholeRead {
-    /// No part of the collection is being read.
-    None,
-    /// A command is waiting for a read of the collection, possibly of all its elements.
-    Awaited,
-    /// All elements were read for this command and have not changed since.
-    Done,
+impl ViewSettings {
+    /// The settings of a command that a client has sent by itself, without any limits.
+    pub const UNLIMITED: ViewSettings = ViewSettings {
+        reply_bytes_max: u64::MAX,
+        write_limits: WriteLimits::NONE,
+        packed_limits: None,
+        is_script: false,
+        requested_incarnations: 0,
+    };
 }
 
-/// A function that returns a random range of a set that is expected to contain the given number of members.
-pub type Window<'w, 'k> = &'w dyn Fn(usize) -> ElementRange<'k>;
+/// Returns the error of a view that cannot run scripts.
+pub fn no_scripts() -> Stop {
+    ErrorReply::new("ERR scripts cannot be run here").into()
+}
 
 /// One execution of a script.
 #[derive(Debug, Clone, Copy)]

@@ -96,7 +96,7 @@ fn combine(context: &Context<'_, '_>, operation: Operation, sources: &[&[u8]]) -
     for key in sources {
         length = length.max(context.text(key)?.length);
     }
-    context.view().write_limits().check_value(length as u64)?;
+    context.view().settings().write_limits.check_value(length as u64)?;
     let mut result =
         vec![if matches!(operation, Operation::And | Operation::Not) { u8::MAX } else { 0 }; length];
     // For `ONE`, the bits that are set in more than one source.

@@ -126,7 +126,7 @@ fn load(context: &Context<'_, '_>, payload: &[u8]) -> Result<Loaded, Stop> {
     if !is_string(payload) {
         context.expect_work(payload.len() / PAYLOAD_BYTES_PER_ELEMENT)?;
     }
-    let (bytes_max, mut limits) = (context.reply_bytes_max(), context.view().write_limits());
+    let (bytes_max, mut limits) = (context.reply_bytes_max(), context.view().settings().write_limits);
     if context.is_long() {
         // The elements are staged, so only the memory for validating them limits their number. That is less
         // than half of their size in a batch.

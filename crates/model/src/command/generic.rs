@@ -9,7 +9,7 @@ use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, KEYS};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run, SessionCommand};
-use crate::view::type_name;
+use crate::view::{TAG_HASH, type_name};
 
 const SUM_OF_SHARDS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
 const READ: Flags = Flags::READONLY.with(Flags::FAST);
@@ -94,8 +94,10 @@ fn del<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop>
 fn reap<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut freed = 0;
     for key in args.from(1) {
-        if !context.has_changed(key) && context.is_due(key)? {
-            if context.has_ended_with_fields(key)? {
+        if !context.has_changed(key)
+            && let Some(expired) = context.view().expired(key)?
+        {
+            if expired.tag == TAG_HASH && context.has_ended_with_fields(key, &expired)? {
                 context.record_event(key, "hexpired");
             }
             context.delete(key);

@@ -48,7 +48,7 @@ impl<'r> Context<'_, 'r> {
         let incarnation = match self.begin_staging(key)? {
             Some(staged) => staged,
             None => {
-                let before = self.view().requested_incarnations();
+                let before = self.view().settings().requested_incarnations;
                 let index = self.effects_mut().request_incarnation(before);
                 let too_many = || ErrorReply::new("ERR too many large collections are written at once");
                 Incarnation::requested(index.ok_or_else(too_many)?)
@@ -73,7 +73,7 @@ impl<'r> Context<'_, 'r> {
     pub(super) fn check_written(&self, more_bytes: u64) -> Result<(), Stop> {
         self.check_staging()?;
         let bytes = self.changed_elements().batch_bytes() + more_bytes;
-        self.view().write_limits().check_batch(bytes).map_err(|error| self.over_limit(error))
+        self.view().settings().write_limits.check_batch(bytes).map_err(|error| self.over_limit(error))
     }
 
     /// Deletes an element.

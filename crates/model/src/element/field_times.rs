@@ -312,8 +312,7 @@ impl<'r> Context<'_, 'r> {
 
     /// Returns whether a hash that has expired but is still stored expired with its last field, rather than
     /// through the key's own time to live.
-    pub(crate) fn has_ended_with_fields(&self, key: &[u8]) -> Result<bool, Stop> {
-        let Some(record) = self.view().due_hash(key)? else { return Ok(false) };
+    pub(crate) fn has_ended_with_fields(&self, key: &[u8], record: &Record) -> Result<bool, Stop> {
         let Some(all) = Expanded::read(&record.value, record.expires_at) else { return Ok(false) };
         let times = self.field_times(key, &all)?;
         Ok(times.is_some_and(|times| times.key_expires_at.is_none_or(|own| all.expires_at < Some(own))))

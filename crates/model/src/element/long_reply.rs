@@ -174,7 +174,7 @@ impl LongReply {
     /// returns their size in bytes, which is below `bytes_max` if the range is exhausted.
     fn read(&mut self, view: &dyn View, bytes_max: u64) -> Result<(Vec<(Bytes, Bytes)>, u64), Stop> {
         let (mut found, mut bytes, mut last) = (Vec::new(), 0, Vec::new());
-        let reply_bytes_max = view.reply_bytes_max();
+        let reply_bytes_max = view.settings().reply_bytes_max;
         // Expired hash fields are still stored but do not count towards the reply's remaining elements, so
         // that number cannot limit the read.
         let most = if self.timed.is_some() { usize::MAX } else { self.left };

@@ -153,10 +153,11 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<(T, usize), Stop> {
         let length = text.length.max(bytes.end);
         if length > text.length {
-            self.view().write_limits().check_value(length as u64)?;
+            self.view().settings().write_limits.check_value(length as u64)?;
         }
         let gap = bytes.start.saturating_sub(text.length);
-        let is_short = text.length.max(gap) <= WHOLE_BYTES_MAX || self.view().packed_limits().is_none();
+        let is_short =
+            text.length.max(gap) <= WHOLE_BYTES_MAX || self.view().settings().packed_limits.is_none();
         // A short string is read whole. Of a long one, read only the pages that contain the byte range, up to
         // the end of the string.
         let window = match &text.kept {

@@ -53,7 +53,7 @@ impl Context<'_, '_> {
     /// `limits.bytes_max`, because only the packed encoding keeps the insertion order.
     pub(super) fn is_small_hash(&self, hash: &Packer, limits: PackedLimits) -> bool {
         hash.len() / 2 <= limits.elements_max
-            && hash.bytes() as u64 <= self.view().write_limits().value_bytes_max
+            && hash.bytes() as u64 <= self.view().settings().write_limits.value_bytes_max
             && hash.elements().all(|string| string.len() <= SHORT_BYTES_MAX)
     }
 }

@@ -91,7 +91,7 @@ impl<'r> Context<'_, 'r> {
             let new = elements.into_packed(expires_at)?;
             return self.put_part((key, shape, tag), (&old, incarnation, count), &new);
         }
-        let limits = self.view().packed_limits().filter(|_| is_expandable(tag));
+        let limits = self.view().settings().packed_limits.filter(|_| is_expandable(tag));
         let width = Shape::of(tag).map_or(1, Shape::width);
         let is_large = limits.is_some_and(|limits| {
             elements.exceeds(limits, width) && !(tag == TAG_HASH && self.is_small_hash(&elements, limits))

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kvorum_model::{
-    Effect, Effects, ElementChanges, ElementKey, ElementRange, Label, Meta, PackedLimits, Record, Stop, View,
-    Visit, merge_changes,
+    Effect, Effects, ElementChanges, ElementKey, ElementRange, Hints, Label, Meta, Record, Reply, ScriptCall,
+    Stop, View, ViewSettings, Visit, merge_changes, no_scripts,
 };
 use std::collections::HashMap;
 
@@ -33,6 +33,10 @@ impl<'v, 'r> Overlay<'v, 'r> {
 }
 
 impl View for Overlay<'_, '_> {
+    fn settings(&self) -> ViewSettings {
+        self.base.settings()
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         match self.changed.get(key) {
             None => self.base.get(key),
@@ -73,16 +77,8 @@ impl View for Overlay<'_, '_> {
         self.base.shard(key)
     }
 
-    fn packed_limits(&self) -> Option<PackedLimits> {
-        self.base.packed_limits()
-    }
-
     fn next_version(&self, key: &[u8]) -> u64 {
         self.base.next_version(key)
-    }
-
-    fn reply_bytes_max(&self) -> u64 {
-        self.base.reply_bytes_max()
     }
 
     fn seed(&self) -> u64 {
@@ -92,4 +88,30 @@ impl View for Overlay<'_, '_> {
     fn label(&self, key: &[u8]) -> Label {
         self.base.label(key)
     }
+
+    fn expose_versions(&self) {}
+
+    fn has_all_slots(&self) -> Result<bool, Stop> {
+        Ok(false)
+    }
+
+    fn expired(&self, _key: &[u8]) -> Result<Option<Record>, Stop> {
+        Ok(None)
+    }
+
+    fn note_expired(&self, _last_ms: u64) {}
+
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        now_ms
+    }
+
+    fn accesses(&self, _key: &[u8]) -> Result<u64, Stop> {
+        Ok(0)
+    }
+
+    fn run_script(&self, _: &ScriptCall<'_>, _: u64, _: &mut Effects<'_>) -> Result<Reply, Stop> {
+        Err(no_scripts())
+    }
 }
+
+impl Hints for Overlay<'_, '_> {}

@@ -3,9 +3,9 @@
 use crate::elements::Elements;
 use crate::overlay::Overlay;
 use kvorum_model::{
-    Args, DataFn, Effect, Effects, ElementKey, ElementRange, LongReply, LongReplyFn, PackedLimits, Record,
-    Reply, Run, Stop, StringWrite, TAG_STRING, Value, View, Visit, WRITE_OVERHEAD_BYTES, WriteLimits,
-    evaluate, resolve, slot,
+    Args, DataFn, Effect, Effects, ElementKey, ElementRange, Hints, Label, LongReply, LongReplyFn, Meta,
+    PackedLimits, Record, Reply, Run, ScriptCall, Stop, StringWrite, TAG_STRING, Value, View, ViewSettings,
+    Visit, WRITE_OVERHEAD_BYTES, WriteLimits, evaluate, no_scripts, resolve, slot,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +37,15 @@ pub(crate) struct Store {
 }
 
 impl View for Store {
+    fn settings(&self) -> ViewSettings {
+        ViewSettings {
+            reply_bytes_max: 1 << 26,
+            write_limits: self.write_limits.unwrap_or(WriteLimits::NONE),
+            packed_limits: self.limits,
+            ..ViewSettings::UNLIMITED
+        }
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         self.read.borrow_mut().insert(key.to_vec());
         if self.cold.borrow_mut().remove(key) {
@@ -59,26 +68,48 @@ impl View for Store {
         slot(key)
     }
 
-    fn packed_limits(&self) -> Option<PackedLimits> {
-        self.limits
-    }
-
     fn next_version(&self, _key: &[u8]) -> u64 {
         self.last_version + 1
-    }
-
-    fn reply_bytes_max(&self) -> u64 {
-        1 << 26
-    }
-
-    fn write_limits(&self) -> WriteLimits {
-        self.write_limits.unwrap_or(WriteLimits::NONE)
     }
 
     fn seed(&self) -> u64 {
         self.commands.get()
     }
+
+    fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
+        Ok(self.get(key)?.as_ref().map(Record::meta))
+    }
+
+    fn expose_versions(&self) {}
+
+    fn has_all_slots(&self) -> Result<bool, Stop> {
+        Ok(false)
+    }
+
+    fn expired(&self, _key: &[u8]) -> Result<Option<Record>, Stop> {
+        Ok(None)
+    }
+
+    fn note_expired(&self, _last_ms: u64) {}
+
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        now_ms
+    }
+
+    fn label(&self, _key: &[u8]) -> Label {
+        Label::Stable
+    }
+
+    fn accesses(&self, _key: &[u8]) -> Result<u64, Stop> {
+        Ok(0)
+    }
+
+    fn run_script(&self, _: &ScriptCall<'_>, _: u64, _: &mut Effects<'_>) -> Result<Reply, Stop> {
+        Err(no_scripts())
+    }
 }
+
+impl Hints for Store {}
 
 /// The reply of a command, and its effects as text.
 #[derive(Debug, PartialEq)]

@@ -13,10 +13,10 @@ use kvorum_catalog::{Error, Result};
 use kvorum_engine::Durability;
 use kvorum_leaderless::{COPIES_MAX, ClientRequest, Entry, LeaderlessService, Operation, Outcome, TRIES};
 use kvorum_model::{
-    Args, DataFn, Effect, Effects, ErrorReply, Invariant, Meta, Record, Reply, Run, Stop, TAG_STRING, View,
+    Args, DataFn, Effect, Effects, ErrorReply, Invariant, Record, Reply, Run, Stop, StringView, TAG_STRING,
     evaluate, expired_since,
 };
-use std::cell::Cell;
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -203,7 +203,17 @@ impl<'n> QuorumRequest<'n> {
     ) -> Result<(Reply, Vec<(Bytes, Entry)>), Stop> {
         let inner = &*self.node.inner;
         let now_ms = inner.hybrid.expiry_ms(inner.time.now());
-        let view = QuorumView { node: self.node, known, namespace: self.namespace, stamp: Cell::new(None) };
+        let stamp = LazyCell::new(|| inner.hybrid.stamp(inner.time.now()));
+        let record = |entry: &Entry| {
+            let Entry { version, expires_at, .. } = *entry;
+            Some(Record { version, value: entry.value.clone()?, expires_at, tag: TAG_STRING })
+        };
+        let view = StringView {
+            settings: inner.limits.view_settings(),
+            get: &|key| Ok(known.get(key).ok_or(Stop::WouldRead)?.as_ref().and_then(record)),
+            next_version: &|| *stamp,
+            accesses: &|key| inner.accesses.of(inner.time.now(), self.namespace, key),
+        };
         let mut effects = Effects::new();
         let reply = evaluate(run, args, &view, now_ms, &mut effects)?;
         check_size(&inner.limits, &effects)?;
@@ -213,7 +223,7 @@ impl<'n> QuorumRequest<'n> {
                 Effect::Delete { .. } => (None, None),
             };
             let entry = Entry {
-                version: view.stamp(),
+                version: *stamp,
                 value,
                 expires_at,
                 from: self.stored_from,
@@ -330,49 +340,6 @@ pub(crate) fn copies(
 /// has not chosen one and the cluster has fewer nodes than the namespace's replication factor.
 pub(super) fn stored_from(node: &Node, namespace: NamespaceId, quorum: Quorum, from: u8) -> u8 {
     if quorum.from.is_some() { from } else { node.inner.default_copies(namespace) }
-}
-
-/// A view of the entries that were read from the replicas for one command.
-struct QuorumView<'a> {
-    node: &'a Node,
-    known: &'a HashMap<&'a [u8], Option<Entry>>,
-    namespace: NamespaceId,
-    /// The command's hybrid timestamp (the version of its writes), assigned on first use.
-    stamp: Cell<Option<u64>>,
-}
-
-impl QuorumView<'_> {
-    fn stamp(&self) -> u64 {
-        let inner = &*self.node.inner;
-        let stamp = self.stamp.get().unwrap_or_else(|| inner.hybrid.stamp(inner.time.now()));
-        self.stamp.set(Some(stamp));
-        stamp
-    }
-}
-
-impl View for QuorumView<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        let found = self.known.get(key).ok_or(Stop::WouldRead)?;
-        Ok(found.as_ref().and_then(|entry| {
-            let Entry { version, expires_at, .. } = *entry;
-            Some(Record { version, value: entry.value.clone()?, expires_at, tag: TAG_STRING })
-        }))
-    }
-
-    fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
-        let found = self.known.get(key).ok_or(Stop::WouldRead)?;
-        let meta =
-            |entry: &Entry| Meta { version: entry.version, expires_at: entry.expires_at, tag: TAG_STRING };
-        Ok(found.as_ref().filter(|entry| entry.value.is_some()).map(meta))
-    }
-
-    fn next_version(&self, _: &[u8]) -> u64 {
-        self.stamp()
-    }
-
-    fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
-        Ok(self.node.inner.accesses.of(self.node.inner.time.now(), self.namespace, key))
-    }
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use crate::settings::NodeSettings;
 use kvorum_catalog::Error;
 use kvorum_catalog::keys::USER_KEY_BYTES_MAX;
 use kvorum_model::{
-    Effect, Effects, ElementChanges, ErrorReply, PackedLimits, Reply, Stop, WRITE_OVERHEAD_BYTES,
-    WriteLimits, string_bytes,
+    Effect, Effects, ElementChanges, ErrorReply, PackedLimits, Reply, Stop, ViewSettings,
+    WRITE_OVERHEAD_BYTES, WriteLimits, string_bytes,
 };
 use kvorum_replica::{STAGED_BYTES_MAX, WINDOW_BYTES_MAX};
 use kvorum_transport::FRAME_BYTES_MAX;
@@ -109,6 +109,17 @@ impl Limits {
     /// Returns the limits for the writes of one command.
     pub(crate) fn of_writes(&self) -> WriteLimits {
         WriteLimits { value_bytes_max: self.value_bytes_max, batch_bytes_max: self.batch_bytes_max }
+    }
+
+    /// Returns the settings of a command that a client has sent by itself.
+    pub(crate) fn view_settings(&self) -> ViewSettings {
+        ViewSettings {
+            reply_bytes_max: self.reply_bytes_max,
+            write_limits: self.of_writes(),
+            packed_limits: self.packed,
+            is_script: false,
+            requested_incarnations: 0,
+        }
     }
 
     /// Returns the size of a string and its key in a batch, or `None` if a limit is exceeded.

@@ -7,8 +7,8 @@ use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::{Direction, Found, FoundKind, FoundVersion, Sequence, Snapshot, Tree, View as TreeView};
 use kvorum_model::{
-    ElementKey, ElementRange, ErrorReply, Meta, PackedLimits, Record, Stop, View, Visit, expired_since,
-    rest_of,
+    Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Record, Reply, ScriptCall, Stop, View,
+    ViewSettings, Visit, expired_since, no_scripts, rest_of,
 };
 use std::cell::Cell;
 
@@ -77,6 +77,10 @@ fn failed(error: kvorum_engine::Error) -> ErrorReply {
 }
 
 impl View for SnapshotView<'_> {
+    fn settings(&self) -> ViewSettings {
+        self.local.limits.view_settings()
+    }
+
     fn expiry_time(&self, now_ms: u64) -> u64 {
         now_ms.min(self.now_ms)
     }
@@ -124,10 +128,6 @@ impl View for SnapshotView<'_> {
         Ok(())
     }
 
-    fn packed_limits(&self) -> Option<PackedLimits> {
-        self.local.limits.packed
-    }
-
     fn shard(&self, key: &[u8]) -> u16 {
         shard_of(self.namespace, key).index
     }
@@ -138,7 +138,32 @@ impl View for SnapshotView<'_> {
         0
     }
 
-    fn reply_bytes_max(&self) -> u64 {
-        self.local.limits.reply_bytes_max
+    fn expose_versions(&self) {}
+
+    fn has_all_slots(&self) -> Result<bool, Stop> {
+        Ok(false)
+    }
+
+    /// Paged replies make no random choices, and a script has a seed of its own.
+    fn seed(&self) -> u64 {
+        0
+    }
+
+    fn expired(&self, _key: &[u8]) -> Result<Option<Record>, Stop> {
+        Ok(None)
+    }
+
+    fn label(&self, _key: &[u8]) -> Label {
+        Label::Stable
+    }
+
+    fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
+        Ok(self.local.accesses.of(self.local.time.now(), self.namespace, key))
+    }
+
+    fn run_script(&self, _: &ScriptCall<'_>, _: u64, _: &mut Effects<'_>) -> Result<Reply, Stop> {
+        Err(no_scripts())
     }
 }
+
+impl Hints for SnapshotView<'_> {}

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kvorum_model::{
-    Anchor, Effect, Effects, ElementKey, ElementRange, ErrorReply, Label, Meta, PackedLimits, Record, Reply,
-    ScriptCall, Stop, Value, View, Visit, WriteLimits, merge_changes,
+    Anchor, Effect, Effects, ElementKey, ElementRange, Hints, Label, Meta, Record, Reply, ScriptCall, Stop,
+    Value, View, ViewSettings, Visit, merge_changes, no_scripts,
 };
 
 /// Runs a script on a view, and adds its changes to the effects.
@@ -21,11 +21,19 @@ pub(super) struct StagedView<'s, 'r> {
 impl StagedView<'_, '_> {
     /// Returns whether the command may see an expired record that is still stored under `key`.
     fn shows_expired(&self, key: &[u8]) -> bool {
-        !self.is_script() && !self.effects.clears_all() && !self.effects.contains(key)
+        self.scripts.is_some() && !self.effects.clears_all() && !self.effects.contains(key)
     }
 }
 
 impl View for StagedView<'_, '_> {
+    fn settings(&self) -> ViewSettings {
+        ViewSettings {
+            is_script: self.scripts.is_none(),
+            requested_incarnations: self.effects.requested_incarnations(),
+            ..self.below.settings()
+        }
+    }
+
     fn expiry_time(&self, now_ms: u64) -> u64 {
         self.below.expiry_time(now_ms)
     }
@@ -76,33 +84,6 @@ impl View for StagedView<'_, '_> {
         })
     }
 
-    fn crossed(&self) -> u64 {
-        self.below.crossed()
-    }
-
-    fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
-        let before = if range.is_requested() { 0 } else { self.below.count(range)? };
-        Ok(self.effects.elements().count_after((self.shard(range.owner()), range), before))
-    }
-
-    fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
-        self.effects.elements().anchor_after((self.shard(range.owner()), range), rank, |rank| {
-            if range.is_requested() { Ok(None) } else { self.below.anchor(range, rank) }
-        })
-    }
-
-    fn anchored_every(&self) -> Option<usize> {
-        self.below.anchored_every()
-    }
-
-    fn packed_limits(&self) -> Option<PackedLimits> {
-        self.below.packed_limits()
-    }
-
-    fn requested_incarnations(&self) -> u16 {
-        self.effects.requested_incarnations()
-    }
-
     fn shard(&self, key: &[u8]) -> u16 {
         self.below.shard(key)
     }
@@ -115,28 +96,8 @@ impl View for StagedView<'_, '_> {
         self.below.expose_versions();
     }
 
-    fn write_limits(&self) -> WriteLimits {
-        self.below.write_limits()
-    }
-
-    fn reply_bytes_max(&self) -> u64 {
-        self.below.reply_bytes_max()
-    }
-
     fn has_all_slots(&self) -> Result<bool, Stop> {
         self.below.has_all_slots()
-    }
-
-    fn is_script(&self) -> bool {
-        self.scripts.is_none()
-    }
-
-    fn is_due(&self, key: &[u8]) -> Result<bool, Stop> {
-        Ok(self.shows_expired(key) && self.below.is_due(key)?)
-    }
-
-    fn due_hash(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        if self.shows_expired(key) { self.below.due_hash(key) } else { Ok(None) }
     }
 
     fn run_script(
@@ -145,7 +106,7 @@ impl View for StagedView<'_, '_> {
         _now_ms: u64,
         effects: &mut Effects<'_>,
     ) -> Result<Reply, Stop> {
-        self.scripts.ok_or_else(|| ErrorReply::new("ERR scripts cannot be run here"))?(self, call, effects)
+        self.scripts.ok_or_else(no_scripts)?(self, call, effects)
     }
 
     fn seed(&self) -> u64 {
@@ -158,5 +119,30 @@ impl View for StagedView<'_, '_> {
 
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
         self.below.accesses(key)
+    }
+
+    fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        if self.shows_expired(key) { self.below.expired(key) } else { Ok(None) }
+    }
+}
+
+impl Hints for StagedView<'_, '_> {
+    fn crossed(&self) -> u64 {
+        self.below.crossed()
+    }
+
+    fn quick_count(&self, range: &ElementRange<'_>) -> Result<Option<u64>, Stop> {
+        let before = if range.is_requested() { 0 } else { self.below.count(range)? };
+        Ok(Some(self.effects.elements().count_after((self.shard(range.owner()), range), before)))
+    }
+
+    fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
+        self.effects.elements().anchor_after((self.shard(range.owner()), range), rank, |rank| {
+            if range.is_requested() { Ok(None) } else { self.below.anchor(range, rank) }
+        })
+    }
+
+    fn anchored_every(&self) -> Option<usize> {
+        self.below.anchored_every()
     }
 }

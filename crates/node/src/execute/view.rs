@@ -19,9 +19,9 @@ use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Error};
 use kvorum_engine::{Cached, Found, FoundKind, FoundVersion, Tree, View as TreeView};
 use kvorum_model::{
-    Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Label, Meta, PackedLimits,
-    Record, Reply, ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, Visit, WholeRead, Window,
-    WriteLimits, expired_since,
+    Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Record,
+    Reply, ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, ViewSettings, Visit, WholeRead,
+    Window, expired_since,
 };
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -309,6 +309,10 @@ pub(super) fn stop(error: kvorum_engine::Error) -> Stop {
 }
 
 impl<S: Site> View for BufferView<'_, '_, S> {
+    fn settings(&self) -> ViewSettings {
+        self.services.limits.view_settings()
+    }
+
     fn expiry_time(&self, now_ms: u64) -> u64 {
         self.services.namespaces.expiry_time(self.namespace.id(), now_ms)
     }
@@ -340,59 +344,12 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         self.stored_element(key)
     }
 
-    fn expect_write(&self, key: &ElementKey<'_>) {
-        self.site
-            .tree(self.namespace, key.owner())
-            .into_iter()
-            .for_each(|tree| tree.prefetch_to_write(key.tree_key()));
-    }
-
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         self.stored_elements(range, each)
     }
 
-    fn read_part(&self, range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
-        self.kept_part(range)
-    }
-
-    fn candidate(&self, all: &ElementRange<'_>, window: Window<'_, '_>) -> Result<Option<TreeKey>, Stop> {
-        self.next_candidate(all, window)
-    }
-
-    fn whole_read(&self, all: &ElementRange<'_>) -> WholeRead {
-        self.fetched_whole(all)
-    }
-
-    fn crossed(&self) -> u64 {
-        self.crossed.get()
-    }
-
-    fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
-        self.count_stored(range)
-    }
-
-    fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
-        self.anchor_stored(range, rank)
-    }
-
-    fn anchored_every(&self) -> Option<usize> {
-        usize::try_from(self.services.ranks.every()?).ok()
-    }
-
-    fn packed_limits(&self) -> Option<PackedLimits> {
-        self.services.limits.packed
-    }
-
     fn shard(&self, key: &[u8]) -> u16 {
         self.site.shard(self.namespace, key)
-    }
-
-    fn write_limits(&self) -> WriteLimits {
-        self.services.limits.of_writes()
-    }
-
-    fn reply_bytes_max(&self) -> u64 {
-        self.services.limits.reply_bytes_max
     }
 
     fn has_all_slots(&self) -> Result<bool, Stop> {
@@ -422,29 +379,6 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         Ok(self.services.accesses.of(self.now_ms, self.namespace, key))
     }
 
-    fn is_due(&self, key: &[u8]) -> Result<bool, Stop> {
-        if !matches!(self.overlay.get(self.namespace, key), OverlayLookup::Nothing) {
-            return Ok(false);
-        }
-        let found = self.newest::<FoundVersion>(key)?.filter(|found| found.kind == FoundKind::Value);
-        Ok(found.is_some_and(|found| self.has_expired(key, found.version, found.expires_at)))
-    }
-
-    fn due_hash(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        // Check the type first, to avoid reading a possibly large value of another type.
-        let is_hash = |found: &FoundVersion| found.tag == TAG_HASH;
-        if !self.is_due(key)? || !self.newest::<FoundVersion>(key)?.as_ref().is_some_and(is_hash) {
-            return Ok(None);
-        }
-        let found = self.newest::<Found>(key)?;
-        Ok(found.map(|Found { version, value, expires_at, tag, .. }| Record {
-            version,
-            value,
-            expires_at,
-            tag,
-        }))
-    }
-
     fn run_script(
         &self,
         script: &ScriptCall<'_>,
@@ -468,5 +402,57 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             blocks: Cell::new(false),
         };
         self.attempt_script(&env, script, effects).inspect(|_| sample.finish())
+    }
+
+    fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        if !matches!(self.overlay.get(self.namespace, key), OverlayLookup::Nothing) {
+            return Ok(None);
+        }
+        let found = self.newest::<FoundVersion>(key)?.filter(|found| {
+            found.kind == FoundKind::Value && self.has_expired(key, found.version, found.expires_at)
+        });
+        let Some(FoundVersion { version, expires_at, tag, .. }) = found else { return Ok(None) };
+        let value = match tag {
+            TAG_HASH => self.newest::<Found>(key)?.map(|hash| hash.value),
+            _ => Some(Bytes::new()),
+        };
+        Ok(value.map(|value| Record { version, value, expires_at, tag }))
+    }
+}
+
+impl<S: Site> Hints for BufferView<'_, '_, S> {
+    fn expect_write(&self, key: &ElementKey<'_>) {
+        self.site
+            .tree(self.namespace, key.owner())
+            .into_iter()
+            .for_each(|tree| tree.prefetch_to_write(key.tree_key()));
+    }
+
+    fn read_part(&self, range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
+        self.kept_part(range)
+    }
+
+    fn candidate(&self, all: &ElementRange<'_>, window: Window<'_, '_>) -> Result<Option<TreeKey>, Stop> {
+        self.next_candidate(all, window)
+    }
+
+    fn whole_read(&self, all: &ElementRange<'_>) -> WholeRead {
+        self.fetched_whole(all)
+    }
+
+    fn crossed(&self) -> u64 {
+        self.crossed.get()
+    }
+
+    fn quick_count(&self, range: &ElementRange<'_>) -> Result<Option<u64>, Stop> {
+        self.count_stored(range).map(Some)
+    }
+
+    fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
+        self.anchor_stored(range, rank)
+    }
+
+    fn anchored_every(&self) -> Option<usize> {
+        usize::try_from(self.services.ranks.every()?).ok()
     }
 }

@@ -7,7 +7,7 @@ use crate::session::Request;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_model::{
-    Args, CommandSpec, Effects, ErrorReply, Publication, Record, Reply, Run, Stop, View, evaluate,
+    Args, CommandSpec, Effects, ErrorReply, Publication, Reply, Run, Stop, StringView, evaluate,
 };
 use smallvec::SmallVec;
 
@@ -325,7 +325,7 @@ impl Slot {
 pub(crate) fn without_key(request: &Request<'_>) -> Reply {
     let (mut effects, now_ms) = (Effects::new(), 0);
     let reply = match request.spec.run {
-        Run::Data(run) => evaluate(run, request.args, &NoKeys, now_ms, &mut effects),
+        Run::Data(run) => evaluate(run, request.args, &StringView::UNREADABLE, now_ms, &mut effects),
         Run::Answer(answer) => answer(request.args).map_err(Stop::Error),
         _ => Err(Stop::WouldRead),
     };
@@ -336,19 +336,6 @@ pub(crate) fn without_key(request: &Request<'_>) -> Reply {
             let text = format!("ERR {} names no key, so no shard can execute it", request.spec.name);
             Reply::Error(ErrorReply::new(text))
         }
-    }
-}
-
-/// The view of a command that has no shard.
-struct NoKeys;
-
-impl View for NoKeys {
-    fn get(&self, _: &[u8]) -> Result<Option<Record>, Stop> {
-        Err(Stop::WouldRead)
-    }
-
-    fn next_version(&self, _: &[u8]) -> u64 {
-        0
     }
 }
 

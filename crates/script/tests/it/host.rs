@@ -1,7 +1,8 @@
 //! A host that keeps strings in memory, and helpers to run scripts with it.
 
 use kvorum_model::{
-    Args, CommandSpec, Effect, Effects, ErrorReply, Record, Reply, Run, Stop, TAG_STRING, View, evaluate,
+    Args, CommandSpec, Effect, Effects, ErrorReply, Record, Reply, Run, Stop, StringView, TAG_STRING,
+    evaluate,
 };
 use kvorum_script::{Call, Ended, Host, Interpreter, Limits, LogLevel, Script};
 use std::cell::Cell;
@@ -21,21 +22,6 @@ pub(crate) struct Store {
     pub(crate) lines: Vec<(LogLevel, String)>,
 }
 
-impl View for Store {
-    fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        Ok(self.keys.get(key).map(|value| Record {
-            version: 1,
-            value: value.clone().into(),
-            expires_at: None,
-            tag: TAG_STRING,
-        }))
-    }
-
-    fn next_version(&self, _key: &[u8]) -> u64 {
-        1
-    }
-}
-
 impl Host for Store {
     fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Stop> {
         self.calls += 1;
@@ -49,7 +35,18 @@ impl Host for Store {
             _ => return Err(ErrorReply::new("ERR not in this test").into()),
         };
         let mut effects = Effects::new();
-        let reply = evaluate(run, words, self, NOW_MS, &mut effects)?;
+        let record = |value: &Vec<u8>| Record {
+            version: 1,
+            value: value.clone().into(),
+            expires_at: None,
+            tag: TAG_STRING,
+        };
+        let view = StringView {
+            get: &|key| Ok(self.keys.get(key).map(record)),
+            next_version: &|| 1,
+            ..StringView::UNREADABLE
+        };
+        let reply = evaluate(run, words, &view, NOW_MS, &mut effects)?;
         for effect in effects.as_slice() {
             match effect {
                 Effect::Put { key, value, .. } => {

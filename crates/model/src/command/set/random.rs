@@ -6,10 +6,11 @@ use crate::args::Args;
 use crate::context::Context;
 use crate::element::{INDEPENDENT_POPS_MEMBERS_MAX, Part};
 use crate::error::{ErrorReply, Stop};
+use crate::hints::WholeRead;
 use crate::number::at_least;
 use crate::packed::Packed;
 use crate::reply::Reply;
-use crate::view::{TAG_SET, WholeRead};
+use crate::view::TAG_SET;
 
 /// The maximum size of a set that `SPOP` rewrites in order to get rid of its tombstones.
 const REWRITTEN_MAX: u64 = INDEPENDENT_POPS_MEMBERS_MAX;

@@ -20,7 +20,7 @@ pub(super) fn ordered<'l>(
 ) -> Result<Vec<&'l [u8]>, Stop> {
     let is_descending = options.is_descending;
     if options.keeps_order {
-        if tag == TAG_SET && (options.store.is_some() || context.view().is_script()) {
+        if tag == TAG_SET && (options.store.is_some() || context.view().settings().is_script) {
             // A set has no order of its own, so it is sorted where the result must be deterministic.
             sort(&mut elements, is_descending, Ord::cmp);
         } else if tag == TAG_SET {

@@ -116,7 +116,7 @@ impl LongHost for CommandState<'_> {
 
     fn accept<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Option<Reply>, Stop> {
         let groups = self.stored.groups;
-        if call.view.is_script() && (call.spec.uses_version)(call.args) {
+        if call.view.settings().is_script && (call.spec.uses_version)(call.args) {
             self.check_version_is_known(call)?;
         }
         let mut evaluate = |pace| evaluate_at(pace, call.run, call.args, call.view, groups.now_ms, effects);

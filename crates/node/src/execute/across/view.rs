@@ -11,8 +11,8 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::{shard_of, user_key};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
-    ElementChanges, ElementKey, ElementRange, Incarnation, Meta, PackedLimits, Record, Staging, Stop,
-    TAG_HASH, View, Visit, WriteLimits, rest_of,
+    Effects, ElementChanges, ElementKey, ElementRange, Hints, Incarnation, Label, Meta, Record, Reply,
+    ScriptCall, Staging, Stop, TAG_HASH, View, ViewSettings, Visit, no_scripts, rest_of,
 };
 use std::cell::RefCell;
 
@@ -118,13 +118,17 @@ impl Staging for GroupsView<'_> {
     }
 
     fn write(&self, owner: &[u8], piece: &ElementChanges<'_>) -> Result<(), Stop> {
-        self.write_limits().check_batch(piece.batch_bytes())?;
+        self.settings().write_limits.check_batch(piece.batch_bytes())?;
         self.memory.staged(piece.batch_bytes());
         self.stage(owner, piece.iter().map(element_write).collect()).map(drop)
     }
 }
 
 impl View for GroupsView<'_> {
+    fn settings(&self) -> ViewSettings {
+        self.groups.local.limits.view_settings()
+    }
+
     fn expiry_time(&self, now_ms: u64) -> u64 {
         self.groups.local.namespaces.expiry_time(self.namespace.id(), now_ms)
     }
@@ -142,15 +146,6 @@ impl View for GroupsView<'_> {
         }))
     }
 
-    fn is_due(&self, key: &[u8]) -> Result<bool, Stop> {
-        Ok(self.groups.is_expired_in(self.namespace, self.entry(key, false)?.expires_at))
-    }
-
-    fn due_hash(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        let is_due = self.is_due(key)? && self.entry(key, false)?.tag == TAG_HASH;
-        is_due.then(|| self.entry(key, true).map(record)).transpose()
-    }
-
     fn note_expired(&self, last_ms: u64) {
         self.groups.is_expired(Some(last_ms));
     }
@@ -163,16 +158,6 @@ impl View for GroupsView<'_> {
         self.visit(range, &mut self.memory.counting(each))
     }
 
-    fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
-        let (low, high) = bounds(range);
-        let count = if low < high { self.number(range.owner(), Query::Count { low, high })? } else { 0 };
-        Ok(count.min(range.elements_max() as u64))
-    }
-
-    fn packed_limits(&self) -> Option<PackedLimits> {
-        self.groups.local.limits.packed
-    }
-
     fn shard(&self, key: &[u8]) -> u16 {
         self.shard_of(key).index
     }
@@ -182,19 +167,40 @@ impl View for GroupsView<'_> {
         self.groups.of(self.shard_of(key)).map_or(0, |(_, group)| group.grant.version())
     }
 
-    fn write_limits(&self) -> WriteLimits {
-        self.groups.local.limits.of_writes()
-    }
-
-    fn reply_bytes_max(&self) -> u64 {
-        self.groups.local.limits.reply_bytes_max
-    }
-
     fn has_all_slots(&self) -> Result<bool, Stop> {
         self.groups.check_all_locked(self.namespace).map(|()| true)
     }
 
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
         Ok(self.groups.local.accesses.of(self.groups.local.time.now(), self.namespace, key))
+    }
+
+    fn expose_versions(&self) {}
+
+    /// Each command has a view on top of this one, with its own seed.
+    fn seed(&self) -> u64 {
+        0
+    }
+
+    fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        let entry = self.entry(key, false)?;
+        let is_expired = self.groups.is_expired_in(self.namespace, entry.expires_at);
+        is_expired.then(|| self.entry(key, entry.tag == TAG_HASH).map(record)).transpose()
+    }
+
+    fn label(&self, _key: &[u8]) -> Label {
+        Label::Stable
+    }
+
+    fn run_script(&self, _: &ScriptCall<'_>, _: u64, _: &mut Effects<'_>) -> Result<Reply, Stop> {
+        Err(no_scripts())
+    }
+}
+
+impl Hints for GroupsView<'_> {
+    fn quick_count(&self, range: &ElementRange<'_>) -> Result<Option<u64>, Stop> {
+        let (low, high) = bounds(range);
+        let count = if low < high { self.number(range.owner(), Query::Count { low, high })? } else { 0 };
+        Ok(Some(count.min(range.elements_max() as u64)))
     }
 }

@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 const WINDOWS_MAX: usize = 6;
 
 impl<S: Site> BufferView<'_, '_, S> {
-    /// Returns the next random candidate for a pop from a large set. See [`View::candidate`].
+    /// Returns the next random candidate for a pop from a large set. See [`kvorum_model::Hints::candidate`].
     pub(crate) fn next_candidate(
         &self,
         all: &ElementRange<'_>,

@@ -70,7 +70,8 @@ impl<S: Site> LongHost for BufferView<'_, '_, S> {
         let must_hold = is_write || replaces.is_some() || state.outdated > 0;
         let hold = if must_hold { self.take_hold(keys())? } else { None };
         let Call { run, spec, args, view, .. } = *call;
-        let (words, now_ms, seed, is_script) = (Words::of(args), self.now_ms, view.seed(), view.is_script());
+        let (words, now_ms, seed, is_script) =
+            (Words::of(args), self.now_ms, view.seed(), view.settings().is_script);
         let call = LongCall { run, spec, namespace, words, input, now_ms, seed, is_script, hold, replaces };
         Err(self.lacks(Needs::Long(Box::new(call))))
     }

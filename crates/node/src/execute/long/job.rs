@@ -13,8 +13,9 @@ use kvorum_catalog::Error;
 use kvorum_catalog::keys::shard_of;
 use kvorum_engine::{Direction, Found, Tree, View as TreeView};
 use kvorum_model::{
-    Args, Effects, ElementChanges, ElementKey, ElementRange, ErrorReply, Incarnation, Pace, PackedLimits,
-    Record, Staging, Stop, Value, View, Visit, WriteLimits, merge_changes, rest_of,
+    Args, Effects, ElementChanges, ElementKey, ElementRange, ErrorReply, Hints, Incarnation, Label, Meta,
+    Pace, Record, Reply, ScriptCall, Staging, Stop, Value, View, ViewSettings, Visit, merge_changes,
+    no_scripts, rest_of,
 };
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
@@ -162,7 +163,7 @@ impl Staging for JobView<'_> {
     fn write(&self, owner: &[u8], piece: &ElementChanges<'_>) -> Result<(), Stop> {
         let LongCall { namespace, spec, .. } = *self.call;
         // One element can make a piece larger than any batch may be.
-        self.write_limits().check_batch(piece.batch_bytes())?;
+        self.settings().write_limits.check_batch(piece.batch_bytes())?;
         let space = self.local.namespaces.take_space(namespace, spec, || piece.batch_bytes());
         space.map_err(|full| full.error_reply())?;
         self.memory.staged(piece.batch_bytes());
@@ -171,6 +172,10 @@ impl Staging for JobView<'_> {
 }
 
 impl View for JobView<'_> {
+    fn settings(&self) -> ViewSettings {
+        ViewSettings { is_script: self.call.is_script, ..self.local.limits.view_settings() }
+    }
+
     fn expiry_time(&self, now_ms: u64) -> u64 {
         self.local.namespaces.expiry_time(self.call.namespace.id(), now_ms)
     }
@@ -197,19 +202,6 @@ impl View for JobView<'_> {
         self.visit(range, &mut self.memory.counting(each))
     }
 
-    fn count(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
-        let mut count = 0;
-        self.visit(range, &mut |_, _| {
-            count += 1;
-            ControlFlow::Continue(())
-        })?;
-        Ok(count)
-    }
-
-    fn packed_limits(&self) -> Option<PackedLimits> {
-        self.local.limits.packed
-    }
-
     fn shard(&self, key: &[u8]) -> u16 {
         shard_of(self.call.namespace, key).index
     }
@@ -219,19 +211,44 @@ impl View for JobView<'_> {
         0
     }
 
-    fn write_limits(&self) -> WriteLimits {
-        self.local.limits.of_writes()
-    }
-
-    fn reply_bytes_max(&self) -> u64 {
-        self.local.limits.reply_bytes_max
-    }
-
-    fn is_script(&self) -> bool {
-        self.call.is_script
-    }
-
     fn seed(&self) -> u64 {
         self.call.seed
+    }
+
+    fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
+        Ok(self.get(key)?.as_ref().map(Record::meta))
+    }
+
+    fn expose_versions(&self) {}
+
+    fn has_all_slots(&self) -> Result<bool, Stop> {
+        Ok(false)
+    }
+
+    fn expired(&self, _key: &[u8]) -> Result<Option<Record>, Stop> {
+        Ok(None)
+    }
+
+    fn label(&self, _key: &[u8]) -> Label {
+        Label::Stable
+    }
+
+    fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
+        Ok(self.local.accesses.of(self.call.now_ms, self.call.namespace, key))
+    }
+
+    fn run_script(&self, _: &ScriptCall<'_>, _: u64, _: &mut Effects<'_>) -> Result<Reply, Stop> {
+        Err(no_scripts())
+    }
+}
+
+impl Hints for JobView<'_> {
+    fn quick_count(&self, range: &ElementRange<'_>) -> Result<Option<u64>, Stop> {
+        let mut count = 0;
+        self.visit(range, &mut |_, _| {
+            count += 1;
+            ControlFlow::Continue(())
+        })?;
+        Ok(Some(count))
     }
 }

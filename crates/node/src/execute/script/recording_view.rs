@@ -8,8 +8,8 @@ use crate::local_store::LocalStore;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use kvorum_model::{
-    Effect, ElementKey, ElementRange, Meta, PackedLimits, Record, Stop, TAG_STRING, View, Visit, WriteLimits,
-    incarnation_in,
+    Effect, Effects, ElementKey, ElementRange, Hints, Label, Meta, Record, Reply, ScriptCall, Stop,
+    TAG_STRING, View, ViewSettings, Visit, incarnation_in, no_scripts,
 };
 use std::cell::{Cell, RefCell};
 
@@ -95,6 +95,10 @@ impl<'s> RecordingView<'s> {
 }
 
 impl View for RecordingView<'_> {
+    fn settings(&self) -> ViewSettings {
+        self.state.settings()
+    }
+
     fn expiry_time(&self, now_ms: u64) -> u64 {
         self.state.expiry_time(now_ms)
     }
@@ -123,10 +127,6 @@ impl View for RecordingView<'_> {
         self.state.below.elements(range, each)
     }
 
-    fn packed_limits(&self) -> Option<PackedLimits> {
-        self.state.packed_limits()
-    }
-
     fn shard(&self, key: &[u8]) -> u16 {
         self.state.shard(key)
     }
@@ -137,14 +137,6 @@ impl View for RecordingView<'_> {
 
     fn expose_versions(&self) {
         self.needs_latches.set(true);
-    }
-
-    fn write_limits(&self) -> WriteLimits {
-        self.local.limits.of_writes()
-    }
-
-    fn reply_bytes_max(&self) -> u64 {
-        self.state.reply_bytes_max()
     }
 
     fn has_all_slots(&self) -> Result<bool, Stop> {
@@ -160,6 +152,20 @@ impl View for RecordingView<'_> {
     }
 
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
-        Ok(self.local.accesses.of(self.script.now_ms, self.script.namespace, key))
+        self.state.accesses(key)
+    }
+
+    fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        self.state.expired(key)
+    }
+
+    fn label(&self, key: &[u8]) -> Label {
+        self.state.label(key)
+    }
+
+    fn run_script(&self, _: &ScriptCall<'_>, _: u64, _: &mut Effects<'_>) -> Result<Reply, Stop> {
+        Err(no_scripts())
     }
 }
+
+impl Hints for RecordingView<'_> {}

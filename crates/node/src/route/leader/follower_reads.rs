@@ -15,8 +15,8 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{ShardRange, is_mutated};
 use kvorum_engine::{Cached, Found, FoundKind};
 use kvorum_model::{
-    Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Label, Record, Reply, Run, Stop, TAG_HASH,
-    View, Visit, earliest_field_expiry,
+    Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Hints, Label, Meta, Record, Reply, Run,
+    ScriptCall, Stop, TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, no_scripts,
 };
 use kvorum_replica::{Group, ShardReplica, Trees, key_hash};
 use kvorum_sync::{KeyState, OpId};
@@ -235,6 +235,10 @@ impl FollowerView<'_> {
 }
 
 impl View for FollowerView<'_> {
+    fn settings(&self) -> ViewSettings {
+        ViewSettings { reply_bytes_max: self.snapshot.reply_bytes_max, ..ViewSettings::UNLIMITED }
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let snapshot = self.snapshot;
         let mut at = snapshot.checkpoint;
@@ -282,10 +286,6 @@ impl View for FollowerView<'_> {
         self.seed
     }
 
-    fn reply_bytes_max(&self) -> u64 {
-        self.snapshot.reply_bytes_max
-    }
-
     fn label(&self, _key: &[u8]) -> Label {
         self.label.get()
     }
@@ -295,4 +295,34 @@ impl View for FollowerView<'_> {
         // meaningful.
         Err(self.lose())
     }
+
+    fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
+        Ok(self.get(key)?.as_ref().map(Record::meta))
+    }
+
+    fn expose_versions(&self) {}
+
+    fn has_all_slots(&self) -> Result<bool, Stop> {
+        Ok(false)
+    }
+
+    fn expired(&self, _key: &[u8]) -> Result<Option<Record>, Stop> {
+        Ok(None)
+    }
+
+    fn note_expired(&self, _last_ms: u64) {}
+
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        now_ms
+    }
+
+    fn shard(&self, key: &[u8]) -> u16 {
+        shard_of(self.snapshot.namespace, key).index
+    }
+
+    fn run_script(&self, _: &ScriptCall<'_>, _: u64, _: &mut Effects<'_>) -> Result<Reply, Stop> {
+        Err(no_scripts())
+    }
 }
+
+impl Hints for FollowerView<'_> {}
