@@ -220,6 +220,7 @@ impl Closer {
     fn close(&self) -> Result<()> {
         let shared = &self.shared;
         {
+            let _naming = shared.naming.lock();
             let _writer = shared.writer.lock();
             if shared.closed.swap(true, AcqRel) {
                 return Ok(());

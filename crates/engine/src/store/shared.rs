@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub(crate) log: Arc<Log>,
     pub(crate) versions: VersionSet,
     /// The writer lock. It is held while sequences are assigned, so that batches are logged, inserted and
-    /// published in the same order.
+    /// published in the same order. It is never held during a sync, because writers may hold latches.
     pub(crate) writer: Mutex<()>,
     /// Everything up to this sequence is in the memtables of all trees.
     pub(crate) published: AtomicU64,
@@ -51,6 +51,8 @@ pub(crate) struct Shared {
     pub(crate) warming: Warming,
     /// Ensures that only one flush runs at a time.
     pub(crate) flushing: Mutex<()>,
+    /// Serializes the creation, dropping and renaming of trees.
+    pub(super) naming: Mutex<()>,
     pub(crate) closed: AtomicBool,
     /// Whether the log holds records that are not in memory yet.
     pub(super) replaying: AtomicBool,
@@ -121,6 +123,7 @@ impl Shared {
             rows,
             warming: Warming::default(),
             flushing: Mutex::default(),
+            naming: Mutex::default(),
             closed: AtomicBool::new(false),
             replaying: AtomicBool::new(false),
             compactions: Compactions::default(),

@@ -36,19 +36,18 @@ impl Store {
         if let Some(trees) = found() {
             return Ok(trees);
         }
+        let _naming = self.shared.naming.lock();
         self.shared.check_open()?;
-        let _writer = self.shared.writer.lock();
         let missing: BTreeSet<&str> =
             names.iter().copied().filter(|name| self.find_tree(name).is_none()).collect();
         if !missing.is_empty() {
             self.create_trees(&missing, settings)?;
         }
-        // The writer lock keeps other threads from dropping the new trees.
+        // The lock keeps other threads from dropping the new trees.
         Ok(found().unwrap_or_default())
     }
 
-    /// Creates trees that do not exist yet. The caller must hold the writer lock, which serializes tree
-    /// creation.
+    /// Creates trees that do not exist yet. The caller must hold the lock `naming`.
     fn create_trees(&self, names: &BTreeSet<&str>, settings: TreeSettings) -> Result<()> {
         let shared = &self.shared;
         if shared.trees.read().by_name.len() + names.len() > TREES_MAX {
@@ -67,10 +66,11 @@ impl Store {
             states.push(Arc::new(TreeState::new(tree, &record, &shared.files)?));
             changes.push(Change::TreeCreated { tree, name, newest_only });
         }
-        shared.edit(changes, || {
-            let mut trees = shared.trees.write();
-            states.into_iter().for_each(|state| trees.insert(state));
-        })
+        // Writers may find the trees only after the whole edit, which also stores their names beside a retained log.
+        shared.edit(changes, || ())?;
+        let mut trees = shared.trees.write();
+        states.into_iter().for_each(|state| trees.insert(state));
+        Ok(())
     }
 
     /// Returns the tree with this name, if there is one.
@@ -99,10 +99,10 @@ impl Store {
     /// As [`Store::drop_tree`].
     pub fn drop_trees(&self, names: &[&str]) -> Result<usize> {
         let shared = &self.shared;
-        shared.check_open()?;
         // Keep a concurrent flush from adding a table to a dropped tree.
         let _flushing = shared.flushing.lock();
-        let _writer = shared.writer.lock();
+        let _naming = shared.naming.lock();
+        shared.check_open()?;
         let states: BTreeMap<&str, Arc<TreeState>> = {
             let trees = shared.trees.read();
             names.iter().filter_map(|name| Some((*name, Arc::clone(trees.by_name.get(*name)?)))).collect()
@@ -111,7 +111,10 @@ impl Store {
             return Ok(0);
         }
         let changes = states.values().map(|state| Change::TreeDropped { tree: state.id }).collect();
-        shared.edit(changes, || states.iter().for_each(|(name, state)| shared.forget_tree(name, state)))?;
+        shared.edit(changes, || {
+            let _writer = shared.writer.lock();
+            states.iter().for_each(|(name, state)| shared.forget_tree(name, state));
+        })?;
         Ok(states.len())
     }
 
@@ -121,8 +124,8 @@ impl Store {
     /// `Invalid` if either does not exist; `Poisoned` and `Io` if the change cannot be made durable.
     pub fn swap_trees(&self, one: &str, other: &str) -> Result<()> {
         let shared = &self.shared;
+        let _naming = shared.naming.lock();
         shared.check_open()?;
-        let _writer = shared.writer.lock();
         let find = |name: &str| {
             let state = shared.trees.read().by_name.get(name).cloned();
             state.ok_or_else(|| Error::Invalid(format!("there is no tree {name} to swap")))
@@ -130,13 +133,13 @@ impl Store {
         let (a, b) = (find(one)?, find(other)?);
         let named =
             |state: &TreeState, name: &str| Change::TreeNamed { tree: state.id, name: name.to_owned() };
-        shared.edit(vec![named(&a, other), named(&b, one)], || {
-            let mut trees = shared.trees.write();
-            *a.name.write() = other.into();
-            *b.name.write() = one.into();
-            trees.by_name.insert(other.into(), Arc::clone(&a));
-            trees.by_name.insert(one.into(), Arc::clone(&b));
-        })
+        shared.edit(vec![named(&a, other), named(&b, one)], || ())?;
+        let mut trees = shared.trees.write();
+        *a.name.write() = other.into();
+        *b.name.write() = one.into();
+        trees.by_name.insert(other.into(), Arc::clone(&a));
+        trees.by_name.insert(one.into(), Arc::clone(&b));
+        Ok(())
     }
 
     pub(super) fn handle(&self, state: &Arc<TreeState>) -> Tree {

@@ -9,6 +9,7 @@ use kvorum_engine::{
     Attributes, Batch, Durability, Found, Result, Settings, Store, Tree, TreeSettings, View, WalRetention,
 };
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const OPERATIONS: [Operation; 6] = [
     Operation::Create,
@@ -165,4 +166,29 @@ fn files_stay_until_the_edit_that_removes_them_is_durable() {
         let store = open(&fs.after_power_loss()).expect("nothing is missing");
         assert_eq!(versions(&store, "t", 9), [10, 2, 3, 4, 5, 6, 7, 8, 10]);
     }
+}
+
+/// Regression: these changes held the writer lock while they synced the manifest. If that sync hung, so did every
+/// thread that wrote, together with the latches that it held.
+#[test]
+fn writes_continue_while_a_tree_is_created_swapped_or_dropped() {
+    let fs = SimFs::new(1);
+    let store = Store::open("/store", settings(WalRetention::Freed), parts(&fs)).unwrap();
+    let tree = store.tree("busy", TreeSettings::newest_only()).unwrap();
+    let changes: [&dyn Fn() -> Result<()>; 3] = [
+        &|| store.trees(&["one", "other"], TreeSettings::newest_only()).map(drop),
+        &|| store.swap_trees("one", "other"),
+        &|| store.drop_tree("one").map(drop),
+    ];
+    for (version, change) in (1..).zip(changes) {
+        let (store, tree) = (store.clone(), tree.clone());
+        fs.slow_sync("MANIFEST", Duration::ZERO, move || {
+            let (sender, written) = std::sync::mpsc::channel();
+            std::thread::spawn(move || sender.send(put(&store, &tree, version).is_ok()));
+            // The limit only ends a hang.
+            assert_eq!(written.recv_timeout(Duration::from_secs(60)), Ok(true), "change {version}");
+        });
+        change().unwrap();
+    }
+    assert_eq!(versions(&store, "busy", 3), [1, 2, 3]);
 }
