@@ -127,6 +127,9 @@ pub(crate) struct Heartbeat {
     pub load: Option<LoadReport>,
 }
 
+/// The age at which a [`Report::StoreState`] is overdue. A node renews it several times a second.
+const STORE_REPORT_DUE_MICROS: u64 = 1_000_000;
+
 /// The reports of this node that the map does not reflect yet.
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
@@ -135,6 +138,8 @@ pub(crate) struct Reports {
     wants: BTreeMap<ShardId, (Epoch, Ask, u64)>,
     missing: BTreeMap<ShardId, (Epoch, OpId, u64)>,
     sync_micros: u64,
+    /// The time of the last [`Report::StoreState`].
+    store_reported_at: Option<u64>,
     halted: bool,
     remaining: Option<Remaining>,
     behind: bool,
@@ -168,6 +173,7 @@ impl Reports {
             }
             Report::StoreState { sync_micros, halted } => {
                 self.sync_micros = sync_micros;
+                self.store_reported_at = Some(now);
                 std::mem::replace(&mut self.halted, halted) != halted
             }
             Report::Remaining(ref remaining) => {
@@ -197,9 +203,11 @@ impl Reports {
         }
     }
 
-    /// The sync latency of the local disk, as last reported.
-    pub(crate) fn sync_micros(&self) -> u64 {
-        self.sync_micros
+    /// The sync latency of the local disk, as last reported. The age of an overdue report counts as a latency,
+    /// because the thread that reports also drives the replicas. Whatever blocks it, the node should not lead.
+    pub(crate) fn sync_micros(&self, now: u64) -> u64 {
+        let age = self.store_reported_at.map_or(0, |reported_at| now.saturating_sub(reported_at));
+        if age < STORE_REPORT_DUE_MICROS { self.sync_micros } else { self.sync_micros.max(age) }
     }
 
     /// Whether the local store rejects writes, as last reported.
@@ -387,6 +395,16 @@ mod tests {
         let list = reports.list();
         assert_eq!(list.len(), HEARTBEAT_REPORTS_MAX);
         assert!(matches!(list[0], Report::Wants { .. }));
-        assert_eq!(reports.sync_micros(), 70);
+        assert_eq!(reports.sync_micros(0), 70);
+    }
+
+    /// Regression: a node whose health checks waited for a hung disk kept sending its last good latency.
+    #[test]
+    fn an_overdue_report_of_the_store_counts_as_a_slow_sync() {
+        let mut reports = Reports::default();
+        assert_eq!(reports.sync_micros(9_000_000), 0, "the checks have not begun");
+        reports.add(&Report::StoreState { sync_micros: 70, halted: false }, 9_000_000);
+        assert_eq!(reports.sync_micros(9_900_000), 70);
+        assert_eq!(reports.sync_micros(12_000_000), 3_000_000);
     }
 }

@@ -9,16 +9,20 @@
 //! removed                        set once this store has permanently left its cluster, as JSON
 //! lives                          the id of the data directory and its recent starts, as JSON
 //! diverged                       whether this node has committed data that the majority has lost, as JSON
+//! probe                          never present; it is deleted to measure a sync
 //! ```
 
+use crate::pace::QUICK_MICROS;
 use kvorum_engine::{
     Attributes, Batch, Commit, Direction, Durability, Error, Store, Tree, TreeSettings, View,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub(crate) use kvorum_catalog::keys::CONTROL_TREE as TREE;
@@ -35,6 +39,9 @@ const LOG: &[u8] = b"log/";
 /// The delay before a write is retried after the disk was full.
 const DISK_FULL_WAIT: Duration = Duration::from_millis(200);
 
+/// The pause before a disk that was slow is measured again.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+
 /// The control plane's tree, and the store that contains it.
 pub(crate) struct LogTree {
     store: Store,
@@ -44,6 +51,7 @@ pub(crate) struct LogTree {
     version: AtomicU64,
     /// The recent sync latency, in microseconds.
     sync_micros: AtomicU64,
+    slow_sync: Notify,
 }
 
 /// Returns whether the store belongs to a cluster, or is about to. May block on disk I/O.
@@ -78,7 +86,13 @@ impl LogTree {
         // Continue far above the highest version found, because deleted keys may have had higher versions.
         // One run of the process never uses enough versions to close this gap.
         let version = AtomicU64::new(version + VERSION_GAP);
-        Ok(LogTree { store: store.clone(), tree, version, sync_micros: AtomicU64::new(0) })
+        Ok(LogTree {
+            store: store.clone(),
+            tree,
+            version,
+            sync_micros: AtomicU64::new(0),
+            slow_sync: Notify::new(),
+        })
     }
 
     pub(crate) fn put(&self, batch: &mut Batch, key: &[u8], value: &[u8]) {
@@ -168,16 +182,42 @@ impl LogTree {
     pub(crate) fn synced(&self, began: Instant) {
         let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         // A slow sync raises the estimate at once, while fast ones lower it gradually.
-        let seen = |before: u64| Some(took.max(before / 4 * 3));
+        let seen = |before: u64| Some(took.max(lowered(before)));
         let _ = self.sync_micros.fetch_update(Relaxed, Relaxed, seen);
+        if took > QUICK_MICROS {
+            self.slow_sync.notify_one();
+        }
     }
 
-    /// Returns the estimated sync latency. Call this about ten times per second: an idle log does not show
-    /// whether the disk is still slow, so each call decays the value, which fades within minutes.
+    /// Returns the estimated sync latency.
     pub(crate) fn sync_micros(&self) -> u64 {
-        let faded = |before: u64| Some(before - before / 256);
-        self.sync_micros.fetch_update(Relaxed, Relaxed, faded).unwrap_or_default()
+        self.sync_micros.load(Relaxed)
     }
+
+    /// Measures syncs for as long as the estimate delays elections, because an idle log does not show that its disk
+    /// has recovered. Ends when the store fails.
+    pub(crate) async fn probe_while_slow(self: Arc<Self>) {
+        loop {
+            self.slow_sync.notified().await;
+            tokio::time::sleep(PROBE_PAUSE).await;
+            while self.sync_micros() > QUICK_MICROS {
+                let before = self.sync_micros();
+                let mut batch = Batch::new();
+                self.delete(&mut batch, b"probe");
+                if self.write_synced(&batch).await.is_err() {
+                    return;
+                }
+                if self.sync_micros() > lowered(before) {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// Returns the estimate of the sync latency after a sync that was much faster.
+fn lowered(estimate: u64) -> u64 {
+    estimate / 4 * 3
 }
 
 /// The gap between the highest version found at startup and the first one used. It exceeds the number of
@@ -197,4 +237,25 @@ fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> io::Result<T> {
 pub(crate) fn damaged(key: &[u8], expected: &str) -> io::Error {
     let key = key.escape_ascii();
     io::Error::new(io::ErrorKind::InvalidData, format!("the entry `{key}` of the tree {TREE}: {expected}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_catalog::testing::store_on;
+    use kvorum_engine::fs::sim::SimFs;
+
+    /// Regression: after one sync of 14 s, the control plane waited about a minute before it replaced its leader.
+    #[tokio::test(start_paused = true)]
+    async fn a_disk_that_has_recovered_stops_delaying_elections() {
+        let (store, _) = store_on(&SimFs::new(1), TreeSettings::newest_only());
+        let log_tree = Arc::new(LogTree::open(&store).unwrap());
+        let began = Instant::now();
+        tokio::time::advance(Duration::from_secs(14)).await;
+        log_tree.synced(began);
+        assert_eq!(log_tree.sync_micros(), 14_000_000);
+        tokio::time::timeout(2 * PROBE_PAUSE, Arc::clone(&log_tree).probe_while_slow()).await.unwrap_err();
+        assert!(log_tree.sync_micros() <= QUICK_MICROS);
+        assert!(!has_cluster_state(&store).unwrap());
+    }
 }

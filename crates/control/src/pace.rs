@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Up to this latency of a durable majority acknowledgement, the configured Raft timeouts apply unchanged. A
 /// vote takes at most four times as long, when each sync has to wait for another one.
-const QUICK_MICROS: u64 = 75_000;
+pub(super) const QUICK_MICROS: u64 = 75_000;
 
 /// The cap on the latency by which Raft timeouts are extended. A slower disk is as bad as a failed one.
 const QUORUM_LATENCY_MICROS_MAX: u64 = 10_000_000;
