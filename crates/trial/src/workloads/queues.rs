@@ -76,16 +76,24 @@ pub(super) struct Worker {
     last_delivered: Cell<i64>,
     /// The number of pops with an unknown outcome that no gap has been attributed to.
     uncertain: Cell<i64>,
+    /// The jobs in those gaps.
+    skipped: RefCell<BTreeSet<i64>>,
+    /// The number of blocking pops with an unknown outcome. The node may later push back the job of each.
+    returnable: Cell<usize>,
 }
 
 impl Worker {
     fn deliver(&self, client: &Client<'_>, job: i64) {
+        if self.returnable.get() > 0 && self.skipped.borrow_mut().remove(&job) {
+            return self.returnable.update(|count| count - 1);
+        }
         let (last, uncertain) = (self.last_delivered.replace(job), self.uncertain.get());
         let gap = job - last - 1;
         client.require((0..=uncertain).contains(&gap), || {
             format!("job {job} follows {last} after {uncertain} uncertain pops")
         });
         self.uncertain.set(uncertain - gap);
+        self.skipped.borrow_mut().extend(last + 1..job);
     }
 }
 
@@ -94,7 +102,12 @@ impl Workload for Worker {
     const PAUSE: [f64; 2] = [0.0, 0.15];
 
     async fn prepare(_: &mut Client<'_>) -> Worker {
-        Worker { last_delivered: Cell::new(0), uncertain: Cell::new(0) }
+        Worker {
+            last_delivered: Cell::new(0),
+            uncertain: Cell::new(0),
+            skipped: RefCell::default(),
+            returnable: Cell::new(0),
+        }
     }
 
     async fn step(&self, client: &mut Client<'_>, _: usize) {
@@ -107,10 +120,13 @@ impl Workload for Worker {
         let draw = |_| if client.rng.bool() { push.clone() } else { client.rng.pick(&pops) };
         let commands: Vec<_> = (0..8).map(draw).collect();
         let replies = client.attempt(&commands).await;
-        for (index, _) in commands.iter().enumerate().filter(|(_, command)| **command != push) {
+        for (index, command) in commands.iter().enumerate().filter(|(_, command)| **command != push) {
             match replies.as_ref().map(|replies| &replies[index]) {
                 Some(reply) if reply.is_refusal() => {}
-                None | Some(Reply::Error(_)) => self.uncertain.update(|count| count + 1),
+                None | Some(Reply::Error(_)) => {
+                    self.uncertain.update(|count| count + 1);
+                    self.returnable.update(|count| count + usize::from(command[0] == "BRPOP"));
+                }
                 Some(reply) => {
                     if let Some(job) = reply.items().last().unwrap_or(reply).number() {
                         self.deliver(client, job);
