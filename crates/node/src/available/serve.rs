@@ -2,7 +2,7 @@
 //! replicas and writes its effects to them. Commands with disjoint keys run concurrently.
 
 use crate::base::consistency::{Consistency, Quorum};
-use crate::base::limits::{ReplySizeCounter, check_size};
+use crate::base::limits::ReplySizeCounter;
 use crate::node::Node;
 use crate::session::Request;
 use bytes::Bytes;
@@ -13,8 +13,8 @@ use kvorum_catalog::{Error, Result};
 use kvorum_engine::Durability;
 use kvorum_leaderless::{COPIES_MAX, ClientRequest, Entry, LeaderlessService, Operation, Outcome, TRIES};
 use kvorum_model::{
-    Args, DataFn, Effect, Effects, ErrorReply, Invariant, Record, Reply, Run, Stop, StringView, TAG_STRING,
-    evaluate, expired_since,
+    DataFn, Effect, Effects, ErrorReply, Invariant, Record, Reply, Run, Stop, StringView, TAG_STRING,
+    expired_since,
 };
 use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
@@ -103,6 +103,8 @@ impl<'n> QuorumRequest<'n> {
     async fn run(self, request: &Request<'_>) -> Reply {
         let done = match request.spec.run {
             Run::Data(_) if request.spec.name.eq_ignore_ascii_case("conflicts") => {
+                let inner = &*self.node.inner;
+                inner.accesses.note(inner.time.now(), (request.namespace, request.spec, request.args), || 0);
                 self.conflicts(request.args.at(1)).await
             }
             Run::Data(run) => match request.spec.check_available(request.args) {
@@ -115,13 +117,7 @@ impl<'n> QuorumRequest<'n> {
                 Err(ErrorReply::new(format!("ERR {name} is a connection command, not a data command")))
             }
         };
-        let reply = done.unwrap_or_else(Reply::Error);
-        self.node.inner.accesses.note(
-            self.node.inner.time.now(),
-            (request.namespace, request.spec, request.args),
-            || reply.value_bytes(),
-        );
-        reply
+        done.unwrap_or_else(Reply::Error)
     }
 
     /// Executes a command. An error after a write was sent becomes `UNKNOWN`: it must not claim that nothing
@@ -172,16 +168,8 @@ impl<'n> QuorumRequest<'n> {
             self.read(request, &mut known).await?;
         }
         loop {
-            match self.evaluate(run, request.args, &known) {
+            match self.evaluate(run, request, &known) {
                 Ok((reply, mut writes)) => {
-                    if !writes.is_empty() {
-                        let size = |entry: &Entry| entry.value.as_ref().map_or(0, Bytes::len);
-                        let bytes =
-                            || writes.iter().map(|(key, entry)| (key.len() + size(entry)) as u64).sum();
-                        let namespaces = &self.node.inner.namespaces;
-                        let fits = namespaces.take_space(self.namespace, request.spec, bytes);
-                        fits.map_err(|full| full.error_reply())?;
-                    }
                     for (key, entry) in writes.iter_mut().filter(|_| keeps_siblings) {
                         let seen = known.get(&key[..]).and_then(Option::as_ref);
                         let seen = seen.map_or(0, |seen: &Entry| seen.version);
@@ -198,7 +186,7 @@ impl<'n> QuorumRequest<'n> {
     fn evaluate(
         self,
         run: DataFn,
-        args: Args<'_>,
+        request: &Request<'_>,
         known: &HashMap<&[u8], Option<Entry>>,
     ) -> Result<(Reply, Vec<(Bytes, Entry)>), Stop> {
         let inner = &*self.node.inner;
@@ -215,8 +203,7 @@ impl<'n> QuorumRequest<'n> {
             accesses: &|key| inner.accesses.of(inner.time.now(), self.namespace, key),
         };
         let mut effects = Effects::new();
-        let reply = evaluate(run, args, &view, now_ms, &mut effects)?;
-        check_size(&inner.limits, &effects)?;
+        let reply = inner.evaluate(run, request, &view, now_ms, None, &mut effects)?;
         let entry = |effect: &Effect<'_>| {
             let (value, expires_at) = match effect {
                 Effect::Put { value, expires_at, .. } => (Some(value.to_bytes()), *expires_at),
@@ -345,7 +332,7 @@ pub(super) fn stored_from(node: &Node, namespace: NamespaceId, quorum: Quorum, f
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_model::resolve;
+    use kvorum_model::{Args, resolve};
 
     #[test]
     fn commands_with_a_key_in_common_run_one_after_the_other() {

@@ -4,11 +4,13 @@ use super::long::call::{Call, LongHost};
 use super::seeds::seed_of;
 use super::staged_view::StagedView;
 use crate::base::limits::{Limits, check_size, check_totals, effects_bytes};
+use crate::base::request::Request;
+use crate::local_store::LocalStore;
 use crate::namespaces::Table;
 use crate::pubsub::PubSub;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
-    Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, Stop, View, commands_of_block,
+    DataFn, Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, Stop, View, commands_of_block,
 };
 
 /// The state of the node that a data command depends on, apart from the data.
@@ -20,6 +22,26 @@ pub(super) struct CommandEnv<'e> {
     pub(super) limits: &'e Limits,
     /// Set if a command that needs much work can be executed as a long command.
     pub(super) long: Option<&'e dyn LongHost>,
+}
+
+impl LocalStore {
+    /// Evaluates a client's data command on any view, and counts it as an access to its keys.
+    pub(crate) fn evaluate<'r>(
+        &self,
+        run: DataFn,
+        request: &Request<'r>,
+        view: &dyn View,
+        now_ms: u64,
+        long: Option<&dyn LongHost>,
+        effects: &mut Effects<'r>,
+    ) -> Result<Reply, Stop> {
+        let Request { namespace, spec, args } = *request;
+        let LocalStore { pubsub, namespaces, limits, .. } = self;
+        let env = CommandEnv { namespace, now_ms, pubsub, namespaces, limits, long };
+        let reply = env.evaluate(&Call { run, spec, args, view, script_effects: None }, effects)?;
+        self.accesses.note(self.time.now(), (namespace, spec, args), || reply.value_bytes());
+        Ok(reply)
+    }
 }
 
 impl CommandEnv<'_> {

@@ -4,7 +4,6 @@ use super::keyspace::read_all;
 use super::task::Deferral;
 use super::view::GroupsView;
 use crate::base::request::Request;
-use crate::execute::command::CommandEnv;
 use crate::execute::long::call::{Call, LongHost};
 use crate::execute::script::{self, ScriptEnv};
 use crate::execute::staged_view::StagedView;
@@ -28,21 +27,16 @@ impl CommandState<'_> {
         request: &Request<'r>,
         effects: &mut Effects<'r>,
     ) -> Result<Reply, Stop> {
-        let (Request { namespace, spec, args }, groups) = (*request, self.stored.groups);
-        spec.keys_of(args).try_for_each(|key| self.stored.use_key(key))?;
-        let (local, now_ms) = (groups.local, groups.now_ms);
-        let seed = local.cursors.lock().draw();
+        let groups = self.stored.groups;
+        request.spec.keys_of(request.args).try_for_each(|key| self.stored.use_key(key))?;
+        let seed = groups.local.cursors.lock().draw();
         let scripts = |view: &dyn View, call: &ScriptCall<'_>, effects: &mut Effects<'_>| {
             self.run_script(view, call, effects)
         };
         let earlier =
             StagedView { below: &self.stored, effects: self.layers[0], seed, scripts: Some(&scripts) };
         let view = StagedView { below: &earlier, effects: self.layers[1], ..earlier };
-        let (pubsub, namespaces, limits) = (&*local.pubsub, &*local.namespaces, &local.limits);
-        let env = CommandEnv { namespace, now_ms, pubsub, namespaces, limits, long: Some(self) };
-        let reply = env.evaluate(&Call { run, spec, args, view: &view, script_effects: None }, effects)?;
-        local.accesses.note(local.time.now(), (namespace, spec, args), || reply.value_bytes());
-        Ok(reply)
+        groups.local.evaluate(run, request, &view, groups.now_ms, Some(self), effects)
     }
 
     fn run_script(

@@ -5,8 +5,10 @@ use super::leader_executor::LeaderExecutor;
 use super::waiting::KeyStates;
 use crate::base::commit_records::may_have_prepares;
 use crate::base::limits::REPLIES_BYTES;
+use crate::base::request::Request;
 use crate::execute::leader::Command;
 use crate::execute::seed_of;
+use crate::local_store::LocalStore;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use bytes::Bytes;
@@ -41,7 +43,7 @@ struct FollowerSnapshot {
     /// For a stale read, an upper bound on its age in milliseconds.
     stale: Option<u64>,
     labelled: bool,
-    reply_bytes_max: u64,
+    local: Arc<LocalStore>,
     /// The base of the commands' random seeds.
     first_seed: u64,
 }
@@ -108,19 +110,17 @@ impl LeaderExecutor<'_> {
             ))
         });
         let (shards, trees, checkpoint, time_ms, age_ms) = seen??;
-        let (states, reply_bytes_max) = (None, self.reply_bytes_max());
-        let (stale, labelled, first_seed) = (Some(age_ms), false, self.draw());
         Some(FollowerSnapshot {
             namespace: self.namespace,
             shards,
             trees,
             checkpoint,
             time_ms,
-            states,
-            stale,
-            labelled,
-            reply_bytes_max,
-            first_seed,
+            states: None,
+            stale: Some(age_ms),
+            labelled: false,
+            local: Arc::clone(&self.node.inner.local),
+            first_seed: self.draw(),
         })
     }
 
@@ -137,7 +137,6 @@ impl LeaderExecutor<'_> {
         if keys().nth(1).is_some() && trees.as_slice().iter().any(has_prepares) {
             return None;
         }
-        let (stale, reply_bytes_max, first_seed) = (None, self.reply_bytes_max(), self.draw());
         Some(FollowerSnapshot {
             namespace: self.namespace,
             shards,
@@ -145,26 +144,22 @@ impl LeaderExecutor<'_> {
             checkpoint,
             time_ms,
             states,
-            stale,
+            stale: None,
             labelled,
-            reply_bytes_max,
-            first_seed,
+            local: Arc::clone(&self.node.inner.local),
+            first_seed: self.draw(),
         })
     }
 
     fn draw(&self) -> u64 {
         self.node.inner.cursors.lock().draw()
     }
-
-    fn reply_bytes_max(&self) -> u64 {
-        self.node.inner.limits.reply_bytes_max
-    }
 }
 
 impl FollowerSnapshot {
     fn evaluate(
         &self,
-        spec: &CommandSpec,
+        spec: &'static CommandSpec,
         args: Args<'_>,
         seed: u64,
         may_block: bool,
@@ -172,7 +167,8 @@ impl FollowerSnapshot {
         let Run::Data(run) = spec.run else { return Err(AtLeader) };
         let label = self.stale.map_or(Label::Stable, Label::Stale);
         let view = FollowerView { snapshot: self, may_block, seed, lost: false.into(), label: label.into() };
-        let reply = kvorum_model::evaluate(run, args, &view, self.time_ms, &mut Effects::new());
+        let request = Request { namespace: self.namespace, spec, args };
+        let reply = self.local.evaluate(run, &request, &view, self.time_ms, None, &mut Effects::new());
         if view.lost.get() { Err(AtLeader) } else { Ok(reply) }
     }
 
@@ -236,7 +232,7 @@ impl FollowerView<'_> {
 
 impl View for FollowerView<'_> {
     fn settings(&self) -> ViewSettings {
-        ViewSettings { reply_bytes_max: self.snapshot.reply_bytes_max, ..ViewSettings::UNLIMITED }
+        self.snapshot.local.limits.view_settings()
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
@@ -302,8 +298,9 @@ impl View for FollowerView<'_> {
 
     fn expose_versions(&self) {}
 
+    /// Leaves the command to the leader, which can reach the keys of other groups.
     fn has_all_slots(&self) -> Result<bool, Stop> {
-        Ok(false)
+        Err(self.lose())
     }
 
     fn expired(&self, _key: &[u8]) -> Result<Option<Record>, Stop> {
