@@ -193,7 +193,11 @@ impl Client {
     pub(crate) fn bytes(&mut self) -> Vec<u8> {
         let mut line = String::new();
         self.stream.read_line(&mut line).unwrap();
-        let length: usize = line.strip_prefix('$').unwrap().trim_end().parse().unwrap();
+        self.bulk_content(line.strip_prefix('$').unwrap().trim_end().parse().unwrap())
+    }
+
+    /// Reads the content of a bulk string whose first line has been read.
+    pub(crate) fn bulk_content(&mut self, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length + 2];
         self.stream.read_exact(&mut bytes).unwrap();
         bytes.truncate(length);

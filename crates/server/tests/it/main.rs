@@ -12,6 +12,7 @@ mod acl_requests;
 mod acl_visibility;
 mod across_groups;
 mod admin;
+mod agreement;
 mod all_or_nothing;
 mod available_cluster;
 mod blocking;

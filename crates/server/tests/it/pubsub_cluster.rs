@@ -13,16 +13,22 @@ pub(crate) struct Cluster {
     folder: Arc<TempDir>,
     peers: Vec<SocketAddr>,
     servers: Vec<Option<TestServer>>,
+    change: fn(&mut NodeSettings),
 }
 
 impl Cluster {
     pub(crate) fn new() -> Cluster {
+        Cluster::with_settings(|_| {})
+    }
+
+    pub(crate) fn with_settings(change: fn(&mut NodeSettings)) -> Cluster {
         let listeners: Vec<_> =
             (0..3).map(|_| PeerListener::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap()).collect();
         let mut cluster = Cluster {
             folder: Arc::new(tempfile::tempdir().unwrap()),
             peers: listeners.iter().map(PeerListener::address).collect(),
             servers: Vec::new(),
+            change,
         };
         let nodes: Vec<Node> =
             listeners.into_iter().enumerate().map(|(at, listener)| cluster.open(at, listener)).collect();
@@ -50,6 +56,7 @@ impl Cluster {
         // The real port is not known yet, and no test follows a redirection.
         cluster.resp_cluster = format!("n{at}.invalid:1");
         settings.cluster = Some(cluster);
+        (self.change)(&mut settings);
         loop {
             match Node::open(settings.clone()) {
                 // Retry while a thread of the stopped node that used this directory still holds its lock.
@@ -120,7 +127,7 @@ pub(crate) fn wait_for_leaders(node: &Node) {
 }
 
 /// Waits until the node's status meets a condition. The limit only ends a hang.
-fn wait_until(node: &Node, condition: impl Fn(&ClusterStatus) -> bool) {
+pub(crate) fn wait_until(node: &Node, condition: impl Fn(&ClusterStatus) -> bool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let met = async { tokio::time::timeout(Duration::from_secs(180), node.cluster_until(condition)).await };
     assert!(runtime.block_on(met).is_ok(), "{:#?}", node.cluster_status());

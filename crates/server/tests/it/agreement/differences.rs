@@ -1,0 +1,33 @@
+//! The intended differences between paths. The manual lists them in `docs/consistency.md`.
+
+use super::cases::Case;
+use super::outcomes::Outcome;
+use super::places::{AVAILABLE, Path, Place};
+use super::ways::Way;
+use kvorum_model::{Flags, Group};
+
+/// Returns whether a path accepts a call.
+pub(super) fn is_accepted(path: Path, case: &Case) -> bool {
+    let spec = case.spec;
+    let is_available = case.with_args(|args| spec.check_available(args)).is_ok()
+        && case.fixtures.iter().all(|fixture| fixture.group.is_none_or(|group| group == Group::String));
+    let refusals = [
+        path.way.is_for_reads() && spec.is_write(),
+        path.way.is_script() && spec.flags.has(Flags::NOSCRIPT),
+        // The version of a write across groups is known only after its commit.
+        path.way.is_script() && path.place == Place::Groups && spec.reports_version && spec.is_write(),
+        path.settings == AVAILABLE && !is_available,
+    ];
+    !refusals.contains(&true)
+}
+
+/// Removes from an outcome, or from that of the reference, what is meant to differ on a path.
+pub(super) fn remove_differences(path: Path, case: &Case, outcome: &mut Outcome) {
+    // A key that was absent in the past causes no notification now.
+    if !path.has_events() || path.way == Way::AsOf {
+        outcome.events.clear();
+    }
+    if path.way == Way::StaleRead && case.spec.flags.has(Flags::LABELLED) {
+        outcome.reply.retain(|label| label != "stable" && !label.starts_with("stale:"));
+    }
+}
