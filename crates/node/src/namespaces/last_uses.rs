@@ -74,11 +74,14 @@ impl LastUses {
         self.slots.fetch_max(count * SEGMENT_SLOTS, Release);
     }
 
-    /// Records that a key is used at `now_ms`.
+    /// Records that a key is used at `now_ms`, unless it has a later use: the time of a stale read is in the past.
     pub(crate) fn note(&self, namespace: u16, key: &[u8], now_ms: u64) {
         let time = (now_ms as u32).max(1);
         // Skipping an equal store keeps the cache line of a hot key shared between cores.
-        if let Some(slot) = self.slot(KeyHash::of(namespace, key)).filter(|slot| slot.load(Relaxed) != time) {
+        let is_earlier = |stored: u32| stored == 0 || stored.wrapping_sub(time) > AHEAD_MS_MAX;
+        if let Some(slot) =
+            self.slot(KeyHash::of(namespace, key)).filter(|slot| is_earlier(slot.load(Relaxed)))
+        {
             slot.store(time, Relaxed);
         }
     }
@@ -119,6 +122,16 @@ mod tests {
             .zip(&keys)
             .for_each(|(at, key)| assert_eq!(uses.idle_ms(KeyHash::of(1, key.as_bytes()), NOW_MS), at));
         assert_eq!(uses.idle_ms(KeyHash::of(2, b"0"), NOW_MS), NEVER_USED);
+    }
+
+    /// Regression: a stale read made a hot key look idle, so that it was evicted first.
+    #[test]
+    fn a_use_with_an_earlier_time_does_not_make_a_key_idle() {
+        let uses = LastUses::default();
+        uses.reserve(1, 64 << 20);
+        uses.note(1, b"key", NOW_MS);
+        uses.note(1, b"key", NOW_MS - 10_000);
+        assert_eq!(uses.idle_ms(KeyHash::of(1, b"key"), NOW_MS), 0);
     }
 
     #[test]

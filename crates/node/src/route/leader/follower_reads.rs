@@ -18,7 +18,7 @@ use kvorum_catalog::{ShardRange, is_mutated};
 use kvorum_engine::{Cached, Found, FoundKind};
 use kvorum_model::{
     Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Hints, Label, Meta, Record, Reply, Run,
-    ScriptCall, Stop, TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, no_scripts,
+    ScriptCall, Stop, TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts,
 };
 use kvorum_replica::{Group, ShardReplica, Trees, key_hash};
 use kvorum_sync::{KeyState, OpId};
@@ -89,8 +89,8 @@ impl LeaderExecutor<'_> {
         Some(ForwardReply::CommandOutcome { last: 0, all })
     }
 
-    /// Returns the time against which a replica checks expiry: the group's time at the applied index, capped
-    /// at this node's time in case it came from a wrong clock.
+    /// Returns the group's time at the applied index, capped at this node's time in case it came from a wrong
+    /// clock.
     fn time_of(&self, replica: &ShardReplica) -> u64 {
         replica.applied().time.min(self.node.inner.time.now())
     }
@@ -166,9 +166,12 @@ impl FollowerSnapshot {
     ) -> Result<Result<Reply, Stop>, AtLeader> {
         let Run::Data(run) = spec.run else { return Err(AtLeader) };
         let label = self.stale.map_or(Label::Stable, Label::Stale);
-        let view = FollowerView { snapshot: self, may_block, seed, lost: false.into(), label: label.into() };
+        // The group's time advances only with writes, so it is far behind in an idle group.
+        let now_ms = self.time_ms.max(self.local.time.now().saturating_sub(self.stale.unwrap_or(0)));
+        let view =
+            FollowerView { snapshot: self, now_ms, may_block, seed, lost: false.into(), label: label.into() };
         let request = Request { namespace: self.namespace, spec, args };
-        let reply = self.local.evaluate(run, &request, &view, self.time_ms, None, &mut Effects::new());
+        let reply = self.local.evaluate(run, &request, &view, now_ms, None, &mut Effects::new());
         if view.lost.get() { Err(AtLeader) } else { Ok(reply) }
     }
 
@@ -200,6 +203,8 @@ impl FollowerSnapshot {
 
 struct FollowerView<'s> {
     snapshot: &'s FollowerSnapshot,
+    /// The last time at which the snapshot is known to have been current.
+    now_ms: u64,
     may_block: bool,
     seed: u64,
     /// Set when the follower finds that it cannot serve the read, which must then go to the leader.
@@ -254,8 +259,12 @@ impl View for FollowerView<'_> {
             return Err(self.lose());
         }
         let Some(found) = found.filter(|found| found.kind == FoundKind::Value) else { return Ok(None) };
-        let has_due_times = found.tag == TAG_HASH && earliest_field_expiry(&found.value).is_some();
-        if (found.expires_at.is_some() || has_due_times) && snapshot.stale.is_none() {
+        let field_expiry = if found.tag == TAG_HASH { earliest_field_expiry(&found.value) } else { None };
+        let is_undecided = |last_ms: u64| {
+            let is_expired = |time_ms| expired_since(Some(last_ms), time_ms).is_some();
+            snapshot.stale.is_none() || is_expired(self.now_ms) != is_expired(snapshot.time_ms)
+        };
+        if found.expires_at.into_iter().chain(field_expiry).any(is_undecided) {
             // Only the leader knows its clock, and whether a transaction across groups is about to extend the
             // life of the key or of a hash field.
             return Err(self.lose());

@@ -101,3 +101,26 @@ fn a_follower_leaves_the_patterns_of_sort_to_the_leader() {
     client.call("CONSISTENCY READ follower");
     client.script(&[("SORT_RO ids BY age:*", "*2|$1|2|$1|1|")]);
 }
+
+/// Regression: stale reads checked expiry against the time of the group's last write.
+#[test]
+fn a_stale_read_of_an_idle_group_is_no_older_than_its_label() {
+    let nodes = Nodes::start(Place::Follower);
+    let server =
+        nodes.create("idle", Path { place: Place::Follower, settings: SETTINGS[0], ..Path::REFERENCE });
+    let mut client = server.connect();
+    let expires_ms = server.node.now_ms() + 500;
+    client.script(&[("SELECT idle", "+OK|"), (&format!("SET token 1 PXAT {expires_ms}"), "+OK|")]);
+    client.call("CONSISTENCY READ stale");
+    for sent_ms in
+        std::iter::repeat_with(|| server.node.now_ms()).take_while(|now_ms| *now_ms < expires_ms + 1_500)
+    {
+        let reply = values::pipeline(&mut client, &[grammar::words("GETV token")]).concat();
+        let age_ms = reply.last().unwrap().strip_prefix("stale:").map_or(0, |age| age.parse().unwrap());
+        // The nodes read the same clock, so the value cannot have been current after its expiry.
+        assert!(
+            reply[0] != "1" || sent_ms - age_ms <= expires_ms,
+            "{reply:?} at {sent_ms}, after {expires_ms}"
+        );
+    }
+}
