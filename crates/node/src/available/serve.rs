@@ -138,12 +138,13 @@ impl<'n> QuorumRequest<'n> {
         let inner = &*self.node.inner;
         let (mut left, mut bases) = (TRIES, HashMap::new());
         loop {
-            if request.spec.is_write() && !inner.hybrid.is_bounded(inner.time.now()) {
+            let (reply, writes) = self.evaluate_reading(run, request, &mut bases).await?;
+            // The reads may have advanced the clock, so its bound is checked after the writes have their versions.
+            if !writes.is_empty() && !inner.hybrid.is_bounded(inner.time.now()) {
                 let node = self.node.clone();
                 let raised = blocking(move || node.inner.raise_stamp_bound()).await;
                 raised.map_err(|error| error.error_reply())?;
             }
-            let (reply, writes) = self.evaluate_reading(run, request, &mut bases).await?;
             left -= 1;
             *has_written |= !writes.is_empty();
             // If a replica had a newer version, the reply may be different, so execute the command again.
