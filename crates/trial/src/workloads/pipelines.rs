@@ -157,7 +157,7 @@ impl Workload for Prefix {
     }
 
     async fn step(&self, client: &mut Client<'_>, _: usize) {
-        let keys: Vec<_> = (0..client.rng.usize(2..=4)).map(|_| client.unique()).collect();
+        let mut keys: Vec<_> = (0..client.rng.usize(2..=4)).map(|_| client.unique()).collect();
         let write = |key: &String| {
             if client.rng.bool() { words!["SET", key, 1] } else { words!["HSET", key, "field", 1] }
         };
@@ -166,8 +166,9 @@ impl Workload for Prefix {
         // A write for which there is no space interrupts nothing, so that reads and deletions behind it still run.
         let needs_check = match client.attempt(&commands).await {
             Some(replies) => {
-                let errors = Vec::from_iter(replies.iter().flat_map(Reply::errors));
-                !errors.is_empty() && !errors.into_iter().any(is_disk_full)
+                let had_space = |(_, reply): &(String, &Reply)| !reply.errors().into_iter().any(is_disk_full);
+                keys = keys.into_iter().zip(&replies).filter(had_space).map(|(key, _)| key).collect();
+                keys.len() > 1 && replies.iter().any(Reply::is_error)
             }
             None => client.cluster.expectations.full_disk_until.get() < start,
         };
