@@ -1,6 +1,6 @@
 //! The shortcuts that a view may offer.
 
-use crate::element::{Anchor, ElementKey, ElementRange, TreeKey};
+use crate::element::{ElementKey, ElementRange, TreeKey};
 use crate::error::Stop;
 
 /// Indexes and caches that make commands on large collections faster. A command is also correct with the defaults.
@@ -50,6 +50,10 @@ pub trait Hints {
         None
     }
 }
+
+/// A collection element at which a scan can start instead of at the beginning of a range: its storage key
+/// without the common prefix, and the number of elements before it.
+pub type Anchor = (TreeKey, u64);
 
 /// The progress of reading a whole collection. See [`Hints::whole_read`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

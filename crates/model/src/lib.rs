@@ -53,7 +53,7 @@ pub use command::script::{script_name, with_caller_rules};
 pub use context::{Context, evaluate, evaluate_at};
 pub use effects::{Effect, Effects, Value};
 pub use element::{
-    Anchor, ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
+    ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
     LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, earliest_field_expiry,
     incarnation_in, incarnation_of, is_by_score, is_named_by_key, key_expiry, merge_changes, rest_of,
     string_bytes,
@@ -62,7 +62,7 @@ pub use error::{Cause, ErrorReply, Stop};
 pub use event::EventClasses;
 pub use float::{decimal_text, double_text};
 pub use glob::{Case, glob_match, literal_prefix};
-pub use hints::{Hints, WholeRead, Window};
+pub use hints::{Anchor, Hints, WholeRead, Window};
 pub use invariant::Invariant;
 pub use notice::{Listeners, NotificationSettings};
 pub use number::{parse_i64, parse_u64};

@@ -5,6 +5,7 @@ use super::expanded::varint;
 use super::{ELEMENT_KIND, ElementRange, Incarnation, PURGE_KIND, Space, TreeKey, first_key, incarnation_of};
 use crate::effects::Value;
 use crate::error::Stop;
+use crate::hints::Anchor;
 use crate::invariant::Invariant;
 use crate::write_limits::WRITE_OVERHEAD_BYTES;
 use smallvec::SmallVec;
@@ -35,10 +36,6 @@ impl ElementChange<'_> {
         (key_bytes + value_bytes) as u64 + WRITE_OVERHEAD_BYTES
     }
 }
-
-/// A collection element at which a scan can start instead of at the beginning of a range: its storage key
-/// without the common prefix, and the number of elements before it.
-pub type Anchor = (TreeKey, u64);
 
 /// The size of a shard number in bytes.
 const SHARD_BYTES: usize = 2;

@@ -37,7 +37,7 @@ mod sparse;
 mod whole;
 
 pub(crate) use builder::Builder;
-pub use changes::{Anchor, ElementChange, ElementChanges, covered};
+pub use changes::{ElementChange, ElementChanges, covered};
 pub(crate) use entry_size::expanded_bytes_min;
 pub(crate) use expanded::{Expanded, put_varint, varint};
 pub(crate) use field_times::{Due, DueTimes, FIELD_TIME_MAX};
