@@ -5,7 +5,10 @@ use crate::client::{Client, encode};
 use crate::pubsub_cluster::Cluster;
 
 fn four_groups() -> (Cluster, Client) {
-    let cluster = Cluster::new();
+    in_four_groups(Cluster::new())
+}
+
+fn in_four_groups(cluster: Cluster) -> (Cluster, Client) {
     let mut client = cluster.server(1).connect();
     client.script(&[("DEL a", ":0|")]);
     cluster.regroup(4);
@@ -109,21 +112,24 @@ fn replies_have_the_versions_under_which_the_writes_are_stored() {
 
 #[test]
 fn long_commands_and_scripts_work_across_groups() {
-    let (_cluster, mut client) = four_groups();
-    for first in (0..12_000).step_by(3_000) {
-        let members: String = (first..first + 3_000).map(|number| format!(" {number} m{number}")).collect();
-        client.script(&[(&format!("ZADD a{members}"), ":3000|")]);
+    let (_cluster, mut client) =
+        in_four_groups(Cluster::with_settings(|settings| settings.short_elements_max = 1_024));
+    // On a busy machine, a debug build can need more than two seconds to commit thousands of members at once. The
+    // group then begins a new epoch.
+    for first in (0..2_400).step_by(200) {
+        let members: String = (first..first + 200).map(|number| format!(" {number} m{number}")).collect();
+        client.script(&[(&format!("ZADD a{members}"), ":200|")]);
     }
     client.script(&[
         ("RENAME a b", "+OK|"),
-        ("ZUNIONSTORE c 2 b b", ":12000|"),
-        ("ZSCORE c m11999", "$5|23998|"),
-        ("EVAL redis.call('COPY','c','d');return(redis.call('ZRANK','d','m7000')) 0", ":7000|"),
+        ("ZUNIONSTORE c 2 b b", ":2400|"),
+        ("ZSCORE c m2399", "$4|4798|"),
+        ("EVAL redis.call('COPY','c','d');return(redis.call('ZRANK','d','m1700')) 0", ":1700|"),
         ("EXISTS a b c d", ":3|"),
     ]);
     let long = "for i = 1, 500000 do end redis.call('DEL', 'b') return redis.pcall('ZCARD', 'd')";
     client.send(&encode(&[b"EVAL", long.as_bytes(), b"1", b"b"]));
-    assert_eq!(client.reply(), ":12000|");
+    assert_eq!(client.reply(), ":2400|");
     client.script(&[
         ("RPUSH b 1 2", ":2|"),
         ("MSET w1 9 w2 8", "+OK|"),
