@@ -245,7 +245,7 @@ mod tests {
     use kvorum_catalog::testing::store_on;
     use kvorum_engine::fs::sim::SimFs;
 
-    /// Regression: after one sync of 14 s, the control plane waited about a minute before it replaced its leader.
+    /// Regression: after one sync of 14 s, election timeouts stayed stretched although the disk was fast again.
     #[tokio::test(start_paused = true)]
     async fn a_disk_that_has_recovered_stops_delaying_elections() {
         let (store, _) = store_on(&SimFs::new(1), TreeSettings::newest_only());

@@ -168,7 +168,7 @@ fn files_stay_until_the_edit_that_removes_them_is_durable() {
     }
 }
 
-/// Regression: these changes held the writer lock while they synced the manifest. If that sync hung, so did every
+/// Regression: the writer lock was held during the sync of the manifest. If that sync hung, so did every
 /// thread that wrote, together with the latches that it held.
 #[test]
 fn writes_continue_while_a_tree_is_created_swapped_or_dropped() {

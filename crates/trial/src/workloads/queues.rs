@@ -76,7 +76,7 @@ pub(super) struct Worker {
     last_delivered: Cell<i64>,
     /// The number of pops with an unknown outcome that no gap has been attributed to.
     uncertain: Cell<i64>,
-    /// The jobs in those gaps.
+    /// The jobs that were never delivered, and so must have been taken by pops with an unknown outcome.
     skipped: RefCell<BTreeSet<i64>>,
     /// The number of blocking pops with an unknown outcome. The node may later push back the job of each.
     returnable: Cell<usize>,

@@ -46,7 +46,7 @@ impl Case {
         let name = if rng.bool() { format!("{{{name}}}") } else { name };
         let keys = [1, 2].map(|number| format!("{name}:{number}"));
         let call = match spec.run {
-            // Where a page ends is not specified.
+            // One page must hold all keys, because paths may end their pages at different keys.
             Run::Keyspace(Keyspace::Scan) => words("scan 0 COUNT 10000"),
             _ => Grammar { spec, computed, keys: &keys, rng }.call(),
         };

@@ -15,14 +15,14 @@ const TYPES: [Group; 6] =
 #[derive(Debug)]
 pub(super) struct Fixture {
     pub(super) key: String,
-    /// The commands that work on the key, or `None` if it is absent.
+    /// The key's data type, named by its command group, or `None` if the key is absent.
     pub(super) group: Option<Group>,
     elements: usize,
     expires: bool,
 }
 
 impl Fixture {
-    /// Draws data that usually has the type which the commands of `group` expect.
+    /// Returns a random fixture. Most have the data type of `group`, and the rest are absent or of a random type.
     pub(super) fn draw(key: String, group: Group, rng: &mut Rng) -> Fixture {
         let group = match (rng.u8(..10), group) {
             (0..2, _) => None,

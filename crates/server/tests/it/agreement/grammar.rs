@@ -18,7 +18,7 @@ pub(super) fn words(line: &str) -> Words {
     line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// The arguments that only a server can compute.
+/// The arguments of `EVALSHA` and `RESTORE`, as `SCRIPT LOAD` and `DUMP` have returned them.
 pub(super) struct Computed {
     pub(super) script_digest: Vec<u8>,
     pub(super) dumped_value: Vec<u8>,
@@ -33,7 +33,7 @@ pub(super) struct Grammar<'g> {
 }
 
 impl Grammar<'_> {
-    /// Returns a call that is often valid.
+    /// Returns a random call. It follows the grammar, but the command may still reject its values.
     pub(super) fn call(&mut self) -> Words {
         let mut call = words(&self.spec.name.replace('|', " "));
         // All lists of a call have one length, because many must match a count or each other.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
-    /// A standalone node on which no command is long.
+    /// A standalone node that never takes the path for long commands. It provides the expected outcomes.
     Reference,
     Standalone,
     /// The leader of a namespace with one replica group.
@@ -28,7 +28,7 @@ pub(super) const AVAILABLE: &str = "mode available";
 pub(super) const SETTINGS: [&str; 5] =
     ["mode strong", EVENTS, "max-size 1GiB", "max-size 1GiB eviction allkeys-lru", HISTORY];
 
-/// Everything that must make no difference to a command.
+/// Where and how commands are sent. None of these choices may change their outcome.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Path {
     pub(super) place: Place,
@@ -47,7 +47,7 @@ impl Path {
     }
 }
 
-/// The nodes of one place.
+/// The standalone node, or the cluster of three, on which a test runs.
 pub(super) enum Nodes {
     One(Box<TestServer>),
     Three(Cluster),

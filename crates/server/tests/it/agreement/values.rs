@@ -62,7 +62,7 @@ fn from_json(reply: &Value) -> Values {
     }]
 }
 
-/// Fractions are rounded, because JSON writes them with other digits.
+/// Returns a value as text. Floating-point numbers are rounded, because RESP and JSON format them differently.
 fn text(bytes: &[u8]) -> String {
     let text = bytes.escape_ascii().to_string();
     match text.parse::<f64>() {

@@ -10,7 +10,7 @@ const SCRIPT: &str = "return redis.pcall(unpack(ARGV))";
 const LONG_SCRIPT: &str = "for i = 1, 120000 do end return redis.pcall(unpack(ARGV))";
 const PIPELINE_DEPTH: usize = 16;
 
-/// One key in each of four replica groups. They are written after all fixtures.
+/// One key in each of four replica groups. They are written last, to show that a replica has all fixtures.
 pub(super) const MARKERS: [&str; 4] = ["a", "b", "c", "d"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
