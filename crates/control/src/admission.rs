@@ -57,6 +57,8 @@ pub(super) struct Admission<'a> {
     pub(super) lives: &'a Lives,
     /// The store's last durable write-ahead log sequence when it was opened.
     pub(super) synced: u64,
+    /// The index of the last committed entry in the store's log of the control plane.
+    pub(super) committed: Option<u64>,
     /// The cluster map found in the store.
     pub(super) map: &'a Map,
     /// Whether an operator has declared that this data directory, if it is a copy, replaces the directory
@@ -91,19 +93,19 @@ pub(super) enum Verdict {
 pub struct RolledBack(pub(super) String);
 
 impl Admission<'_> {
-    /// Queries the other nodes until the outcome is certain. The error is the reason why the node must not
-    /// start: any verdict but `Enter` and `Wait`.
-    pub(super) async fn ask(&self) -> Result<(), Verdict> {
+    /// Queries the other nodes until the outcome is certain, and returns their last replies. The error is the
+    /// reason why the node must not start: any verdict but `Enter` and `Wait`.
+    pub(super) async fn ask(&self) -> Result<Vec<StoreUsage>, Verdict> {
         let addresses = self.addresses();
         if addresses.is_empty() {
             // There is no node to ask: no other node ever belonged to this store's cluster.
-            return Ok(());
+            return Ok(Vec::new());
         }
         let (began, mut told) = (self.now(), String::new());
         loop {
             let answers = self.round(&addresses).await;
             match self.judge(&answers, self.now().saturating_sub(began)) {
-                Verdict::Enter => return Ok(()),
+                Verdict::Enter => return Ok(answers),
                 Verdict::Wait(why) => {
                     if why != told {
                         tracing::info!(event = "waiting", "{why}");
@@ -131,8 +133,12 @@ impl Admission<'_> {
     }
 
     async fn round(&self, addresses: &BTreeSet<String>) -> Vec<StoreUsage> {
-        let question =
-            Question::InUse { store: self.me, cluster: self.map.cluster, lives: self.lives.all().to_vec() };
+        let question = Question::InUse {
+            store: self.me,
+            cluster: self.map.cluster,
+            lives: self.lives.all().to_vec(),
+            committed: self.committed,
+        };
         let Ok(body) = encode(&question) else { return Vec::new() };
         let ask = |address: &String| tokio::spawn(self.links.ask(address, body.clone(), REPLY_TIMEOUT));
         let asked: Vec<_> = addresses.iter().map(ask).collect();

@@ -61,6 +61,7 @@ fn judged(lives: &Lives, answers: &[StoreUsage], waited: u64) -> Verdict {
     };
     let admission = Admission {
         synced: 0,
+        committed: None,
         me: ME,
         peer: "n1:1",
         lives,

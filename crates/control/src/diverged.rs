@@ -3,10 +3,33 @@
 //! until an operator decides which history to keep.
 
 use super::{Control, Inner};
-use crate::log_tree::DIVERGED;
-use crate::message::Call;
+use crate::log_store::LogStore;
+use crate::log_tree::{DIVERGED, LogTree};
+use crate::map::Map;
+use crate::message::{Call, StoreUsage};
 use kvorum_engine::Batch;
 use std::sync::atomic::Ordering::Relaxed;
+
+/// Returns whether the replies to a starting node show that most voters have committed other entries than it
+/// has. The node must learn this before it takes part, or its own calls would make the majority diverge.
+pub(super) fn is_contradicted_by_majority(log: &LogStore, map: &Map, answers: &[StoreUsage]) -> bool {
+    let contradicts =
+        |answer: &StoreUsage| answer.committed.is_some_and(|entry| log.has_committed_instead_of(entry));
+    let voters = map
+        .voters
+        .iter()
+        .filter(|voter| answers.iter().any(|answer| answer.by == **voter && contradicts(answer)));
+    voters.count() > map.voters.len() / 2
+}
+
+/// Stores whether this node has diverged.
+pub(super) fn record(log_tree: &LogTree, diverged: bool) {
+    let mut batch = Batch::new();
+    let stored = log_tree.put_json(&mut batch, DIVERGED, &diverged);
+    if let Err(error) = stored.and_then(|()| log_tree.write_once(&batch)) {
+        tracing::warn!("could not record whether this node has diverged from its cluster: {error}");
+    }
+}
 
 impl Control {
     /// Whether this node holds committed data that the other nodes have forgotten.
@@ -30,11 +53,7 @@ impl Inner {
             return;
         }
         self.take_part_in_elections(!diverged);
-        let mut batch = Batch::new();
-        let stored = self.log_tree.put_json(&mut batch, DIVERGED, &diverged);
-        if let Err(error) = stored.and_then(|()| self.log_tree.write_once(&batch)) {
-            tracing::warn!("could not record whether this node has diverged from its cluster: {error}");
-        }
+        record(&self.log_tree, diverged);
     }
 
     pub(super) fn take_part_in_elections(&self, takes_part: bool) {

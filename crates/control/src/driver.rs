@@ -7,6 +7,7 @@ use crate::bootstrap::{Bootstrap, BootstrapProgress, JoinRecord};
 use crate::change::Change;
 use crate::clocks::LocalClock;
 use crate::detector::{Detector, HEARTBEAT_EVERY_MICROS};
+use crate::diverged;
 use crate::heartbeat::{Heartbeat, Reports};
 use crate::lives::Lives;
 use crate::log_store::LogStore;
@@ -77,7 +78,7 @@ fn open(
 impl LoadedState {
     /// Waits until no other process or copied data directory is known to be using this store's id, then
     /// records this run of the process in the data directory.
-    async fn enter(&self, parts: &ControlParts, given: &[String]) -> io::Result<()> {
+    async fn enter(&mut self, parts: &ControlParts, given: &[String]) -> io::Result<()> {
         let name = &parts.info.name;
         let map = &self.map;
         let admission = Admission {
@@ -86,13 +87,20 @@ impl LoadedState {
             lives: &self.lives,
             map,
             synced: parts.synced_at_open,
+            committed: self.log.committed_index(),
             replaces: parts.replaces,
             given,
             links: &parts.links,
             clock: &parts.clock,
         };
         let why = match admission.ask().await {
-            Ok(()) => return self.lives.note(&self.log_tree).await,
+            Ok(answers) => {
+                if diverged::is_contradicted_by_majority(&self.log, map, &answers) {
+                    self.diverged = true;
+                    diverged::record(&self.log_tree, true);
+                }
+                return self.lives.note(&self.log_tree).await;
+            }
             Err(Verdict::RolledBack(witness)) => return Err(io::Error::other(RolledBack(witness))),
             Err(Verdict::InUse(by)) if !self.lives.is_copy => format!("its store is in use by {by}"),
             Err(verdict) => {
@@ -121,12 +129,13 @@ impl Control {
         let (sender, maps) = watch::channel(Arc::new(Map::default()));
         let (store, me, boot, told) = (parts.store.clone(), parts.me, parts.boot, sender.clone());
         let opened = tokio::task::spawn_blocking(move || open(&store, me, boot, sender)).await;
-        let opened = opened.map_err(io::Error::other)??;
+        let mut opened = opened.map_err(io::Error::other)??;
         let given = parts.bootstrap.addresses();
         opened.enter(&parts, &given).await?;
         let LoadedState { log_tree, log, machine, joined, lives, diverged, map } = opened;
         let begun = log.has_begun();
-        let network = Network(parts.links.clone());
+        let diverged = Arc::new(AtomicBool::new(diverged));
+        let network = Network { links: parts.links.clone(), diverged: diverged.clone() };
         let raft = Raft::new(parts.me.0, raft::config(parts.stress), network, log.clone(), machine).await;
         let raft = raft.map_err(io::Error::other)?;
         let mut peers = match &parts.bootstrap {
@@ -159,7 +168,7 @@ impl Control {
             planner_config: PlannerConfig::new(parts.stress, parts.eager_planner),
             store: parts.store,
             log,
-            diverged: AtomicBool::new(diverged),
+            diverged,
             claims,
             map_reads: MapReads::default(),
             ahead: watch::Sender::new(None),

@@ -142,7 +142,7 @@ impl Inner {
                 return self.mark_removed(false).await;
             }
             let lives = self.lives.all().to_vec();
-            let question = Question::InUse { store: self.me, cluster: map.cluster, lives };
+            let question = Question::InUse { store: self.me, cluster: map.cluster, lives, committed: None };
             let usage = self.ask::<StoreUsage>(address, &question, REPLY_TIMEOUT).await;
             if usage.is_ok_and(|usage| usage.is_overtaken && self.lives.is_recent(usage.epoch)) {
                 return self.mark_removed(true).await;
@@ -151,7 +151,13 @@ impl Inner {
     }
 
     /// Returns what this node knows about whether the store of a starting node is in use.
-    pub(super) fn usage(&self, store: StoreId, lives: &[u64], map: &Map) -> StoreUsage {
+    pub(super) fn usage(
+        &self,
+        store: StoreId,
+        lives: &[u64],
+        committed: Option<u64>,
+        map: &Map,
+    ) -> StoreUsage {
         let Some(row) = map.nodes.get(&store) else {
             return StoreUsage::unknown(self.me);
         };
@@ -170,6 +176,7 @@ impl Inner {
             epoch: Some(row.info.epoch),
             synced: liveness.synced,
             has_left: map.has_left(store),
+            committed: committed.and_then(|index| self.log.committed_up_to(index)),
         }
     }
 

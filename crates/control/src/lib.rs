@@ -191,7 +191,7 @@ struct Inner {
     planner_config: planner::PlannerConfig,
     store: Store,
     log: log_store::LogStore,
-    diverged: AtomicBool,
+    diverged: Arc<AtomicBool>,
     claims: received_claims::ReceivedClaims,
     map_reads: MapReads,
     /// The last node that announced a newer cluster map than this node had, and the version of that map.
@@ -431,11 +431,11 @@ impl Control {
                 let is_ours = map.is_founded() && map.cluster == cluster;
                 encode(&if is_ours { self.0.known(store, &map) } else { Known::Unknown })
             }
-            Question::InUse { store, cluster, lives } => {
+            Question::InUse { store, cluster, lives, committed } => {
                 let map = self.map();
                 let of_others = StoreUsage::unknown(self.0.me);
                 let is_ours = map.is_founded() && map.cluster == cluster;
-                encode(&if is_ours { self.0.usage(store, &lives, &map) } else { of_others })
+                encode(&if is_ours { self.0.usage(store, &lives, committed, &map) } else { of_others })
             }
         }
     }

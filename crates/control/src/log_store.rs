@@ -1,13 +1,14 @@
 //! openraft's storage for the log and the vote. Writes go to the engine, and reads are served from memory.
 //! The log stays short, because it is purged after each snapshot.
 
-use crate::change::Change;
+use crate::change::{Change, RequestId};
 use crate::log_tree::{COMMITTED, LogTree, PURGED, VOTE, damaged, log_key};
 use crate::raft::{Entry, LogId, StorageError, Types, Vote};
 use kvorum_engine::{Batch, Durability};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
@@ -34,6 +35,22 @@ struct Log {
     purged: Option<LogId>,
     vote: Option<Vote>,
     committed: Option<LogId>,
+}
+
+impl Log {
+    /// Returns the id of the last committed entry, but only if the log holds that very entry: entries that a
+    /// snapshot is replacing need not be committed ones.
+    fn last_committed(&self) -> Option<LogId> {
+        self.committed.filter(|id| self.entries.get(&id.index).is_some_and(|entry| entry.log_id == *id))
+    }
+}
+
+/// Identifies a log entry even after a rollback. The log id alone does not, because a leader whose disk was
+/// rolled back resumes its term and assigns the same ids again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EntryId {
+    log_id: LogId,
+    proposal: Option<RequestId>,
 }
 
 impl LogStore {
@@ -68,6 +85,26 @@ impl LogStore {
         log.entries.last_key_value().map(|(_, entry)| entry.log_id).or(log.purged)
     }
 
+    /// Returns the index of the last committed entry.
+    pub(crate) fn committed_index(&self) -> Option<u64> {
+        self.log.lock().last_committed().map(|id| id.index)
+    }
+
+    /// Returns the last committed entry at or below `index`, unless it has been purged.
+    pub(crate) fn committed_up_to(&self, index: u64) -> Option<EntryId> {
+        let log = self.log.lock();
+        let entry = log.entries.get(&index.min(log.last_committed()?.index))?;
+        let proposal =
+            if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal.id) } else { None };
+        Some(EntryId { log_id: entry.log_id, proposal })
+    }
+
+    /// Returns whether another entry is committed at the index of `other`.
+    pub(crate) fn has_committed_instead_of(&self, other: EntryId) -> bool {
+        let index = other.log_id.index;
+        self.committed_up_to(index).is_some_and(|own| own.log_id.index == index && own != other)
+    }
+
     /// Returns whether a leader whose log contains `id` lacks an entry that is committed on this node.
     /// `committed_there` is the last entry that the leader knows to be committed.
     pub(crate) fn contradicts_committed(
@@ -83,10 +120,7 @@ impl LogStore {
         // The uncommitted entries of a deposed leader may legitimately differ. Raft refuses its calls anyway,
         // because its vote is outdated.
         let counts = log.vote.is_none_or(|own| *vote >= own) || covers(committed_there);
-        // Trust the committed log id only if the log holds that very entry: entries that a snapshot is
-        // replacing need not be committed ones.
-        let committed = log.committed.filter(|committed| at(committed.index) == Some(*committed));
-        counts && covers(committed) && at(id.index).is_some_and(|own| own != *id)
+        counts && covers(log.last_committed()) && at(id.index).is_some_and(|own| own != *id)
     }
 
     /// Returns whether the log was ever initialized, by this node or another.

@@ -7,6 +7,7 @@
 //! ```
 
 use crate::change::{Answers, Proposal};
+use crate::log_store::EntryId;
 use crate::map::{ClusterId, NodeInfo};
 use crate::network::Links;
 use crate::raft::Types;
@@ -104,8 +105,14 @@ pub(crate) enum Question {
     /// heartbeats.
     Known { store: StoreId, cluster: ClusterId },
     /// Asks whether the store is in use elsewhere. Sent by a starting node, with the ids of the process runs
-    /// (lives) that its directory has recorded.
-    InUse { store: StoreId, cluster: ClusterId, lives: Vec<u64> },
+    /// (lives) that its directory has recorded, and the index of its last committed log entry.
+    InUse {
+        store: StoreId,
+        cluster: ClusterId,
+        lives: Vec<u64>,
+        #[serde(default)]
+        committed: Option<u64>,
+    },
 }
 
 /// The state of a node before it has a map.
@@ -163,12 +170,23 @@ pub(crate) struct StoreUsage {
     /// Whether the store was permanently removed from the cluster.
     #[serde(default)]
     pub has_left: bool,
+    /// The replying node's entry at the last log index that is committed on both nodes.
+    #[serde(default)]
+    pub committed: Option<EntryId>,
 }
 
 impl StoreUsage {
     /// Returns the reply of the node `by` to a starting node whose store it knows nothing about.
     pub(crate) fn unknown(by: StoreId) -> StoreUsage {
-        StoreUsage { by, is_overtaken: false, heard: None, epoch: None, synced: 0, has_left: false }
+        StoreUsage {
+            by,
+            is_overtaken: false,
+            heard: None,
+            epoch: None,
+            synced: 0,
+            has_left: false,
+            committed: None,
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 /// A pending reply.
@@ -72,11 +73,15 @@ const RETRY_AFTER: Duration = Duration::from_millis(150);
 
 /// Makes openraft's connections.
 #[derive(Clone)]
-pub(crate) struct Network(pub(crate) Arc<dyn Links>);
+pub(crate) struct Network {
+    pub(crate) links: Arc<dyn Links>,
+    /// Whether this node has diverged. It then makes no calls, even if openraft still considers it the leader.
+    pub(crate) diverged: Arc<AtomicBool>,
+}
 
 /// openraft's connection to one node.
 pub(crate) struct Connection {
-    links: Arc<dyn Links>,
+    network: Network,
     to: u64,
 }
 
@@ -84,7 +89,7 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, _node: &NodeInfo) -> Connection {
-        Connection { links: self.0.clone(), to: target }
+        Connection { network: self.clone(), to: target }
     }
 }
 
@@ -97,11 +102,14 @@ impl Connection {
         deadline: Duration,
     ) -> Result<T, CallError<E>> {
         let failed = |error: io::Error| RPCError::Unreachable(Unreachable::new(&error));
+        let Network { links, diverged } = &self.network;
+        if diverged.load(Relaxed) {
+            return Err(failed(io::Error::other("this node has diverged from its cluster")));
+        }
         let body = encode_call(&mut call).map_err(|text| failed(io::Error::other(text)))?;
         let to = StoreId(self.to);
-        let deadline =
-            pace::time_limit(deadline) + pace::link_time(body.len(), self.links.round_trip_micros(to));
-        let answer = self.links.call(to, body, deadline).await;
+        let deadline = pace::time_limit(deadline) + pace::link_time(body.len(), links.round_trip_micros(to));
+        let answer = links.call(to, body, deadline).await;
         let answer = answer.map_err(|error| failed(io::Error::other(error)))?;
         decode(&answer).map_err(|text| failed(io::Error::other(text)))
     }

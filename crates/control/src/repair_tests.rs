@@ -142,6 +142,39 @@ async fn start_again_after_stop(machine: &mut Machine) {
     start_again(machine).await;
 }
 
+/// Regression test: a rolled-back leader resumes its term and reuses log ids, so the returning node saw no
+/// difference. And a returning node that had been the leader made the majority consider itself diverged.
+#[tokio::test(start_paused = true)]
+async fn only_the_returning_node_diverges_whichever_node_was_the_leader() {
+    for offset in 0..3 {
+        let network = TestNetwork::new();
+        let mut machines = three(&network).await;
+        let [rolled_back, stale, witness] = [0, 1, 2].map(|role| (leader(&machines) + offset + role) % 3);
+        start_again_after_stop(&mut machines[rolled_back]).await;
+        let snapshot = machines[rolled_back].copy("snapshot");
+        machines[stale].stop().await;
+        machines[witness].control().change(create("forgotten")).await.unwrap();
+        machines[witness].sees("its change", has("forgotten")).await;
+        stop_all(&mut machines).await;
+        machines[rolled_back].roll_back(&snapshot);
+        machines[stale].start(Bootstrap::Alone).await;
+        machines[rolled_back].start(Bootstrap::Alone).await;
+        machines[stale].control().change(create("other")).await.unwrap();
+        for node in [rolled_back, stale] {
+            machines[node].sees("the other change", has("other")).await;
+        }
+
+        machines[witness].start(Bootstrap::Alone).await;
+        until("it notices", || machines[witness].control().is_diverged()).await;
+        // The time is simulated. It gives the calls of a former leader the chance to arrive.
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!(![rolled_back, stale].iter().any(|node| machines[*node].control().is_diverged()));
+        machines[stale].control().change(create("later")).await.unwrap();
+        assert!(has("forgotten")(&machines[witness].control().map()));
+        stop_all(&mut machines).await;
+    }
+}
+
 /// Regression test: the node let the new leader overwrite committed entries, and then panicked.
 #[tokio::test(start_paused = true)]
 async fn a_node_keeps_committed_entries_that_the_majority_has_forgotten() {
