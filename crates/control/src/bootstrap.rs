@@ -231,9 +231,7 @@ impl Inner {
                     }
                 }
                 DiscoveryStep::Ready { nodes, first } => {
-                    if let Some(why) = self.check_founder_releases(&nodes) {
-                        self.wait_for(&why);
-                    } else if first == Some(self.me) {
+                    if first == Some(self.me) {
                         self.begin(founders(&nodes, self.me)).await;
                     }
                 }

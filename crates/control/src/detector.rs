@@ -44,9 +44,7 @@ struct LastHeartbeat {
     problems: Vec<Problem>,
     remaining: Option<Remaining>,
     reports: Vec<Report>,
-    knows_users: bool,
     protocol: u16,
-    knows_max_size: bool,
     zone: String,
     sentinel: String,
     resp_replica: String,
@@ -229,9 +227,7 @@ impl Detector {
             problems: heartbeat.problems,
             remaining: heartbeat.remaining,
             reports: heartbeat.reports,
-            knows_users: heartbeat.knows_users,
             protocol: heartbeat.protocol.max(1),
-            knows_max_size: heartbeat.knows_max_size,
             zone: heartbeat.zone,
             sentinel: heartbeat.sentinel,
             resp_replica: heartbeat.resp_replica,
@@ -346,21 +342,6 @@ impl Detector {
             zone: heard.map(|heard| heard.zone.clone()).unwrap_or_default(),
             synced: heard.map_or(0, |heard| heard.synced),
         }
-    }
-
-    /// Returns a live node whose release cannot apply a map with users.
-    pub(crate) fn without_users(&self, now: u64) -> Option<StoreId> {
-        self.first_alive(now, |heard| !heard.knows_users)
-    }
-
-    /// Returns a live node whose release cannot apply a map in which a namespace has a maximum size.
-    pub(crate) fn without_max_size(&self, now: u64) -> Option<StoreId> {
-        self.first_alive(now, |heard| !heard.knows_max_size)
-    }
-
-    fn first_alive(&self, now: u64, is_so: impl Fn(&LastHeartbeat) -> bool) -> Option<StoreId> {
-        let alive = self.nodes.iter().filter(|(store, _)| self.is_alive(**store, now));
-        alive.filter(|(_, heard)| is_so(heard)).map(|(store, _)| *store).next()
     }
 
     /// Returns the protocol version of a live node.

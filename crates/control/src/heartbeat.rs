@@ -90,13 +90,13 @@ pub(crate) struct Heartbeat {
     #[serde(default)]
     pub clock: Option<ClockReport>,
     pub reports: Vec<Report>,
-    /// Whether the sender's release can apply a cluster map that contains ACL users.
+    /// Always set. Release 0.3.0 refuses to change users without it.
     #[serde(default)]
     pub knows_users: bool,
     /// The sender's protocol version. Nodes of version 1 omit it.
     #[serde(default)]
     pub protocol: u16,
-    /// Whether the sender's release can apply a map with namespaces that have a maximum size.
+    /// Always set. Release 0.3.0 refuses to set `max-size` without it.
     #[serde(default)]
     pub knows_max_size: bool,
     #[serde(default, skip_serializing_if = "String::is_empty")]

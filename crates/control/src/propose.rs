@@ -7,7 +7,6 @@ use crate::change::{Answers, Applied, Change, Proposal, RequestId};
 use crate::decommission::name_of;
 use crate::message::{Call, ProposeReply, decode, encode_call};
 use crate::raft::Raft;
-use kvorum_catalog::settings::NamespaceChange;
 use kvorum_sync::StoreId;
 use openraft::error::{ClientWriteError, RaftError};
 use std::sync::atomic::Ordering::Relaxed;
@@ -44,7 +43,11 @@ impl Control {
     /// [`ControlError::Refused`] if the change is invalid for the map at the time it is applied,
     /// [`ControlError::Unknown`] if no reply arrives in time.
     pub async fn change(&self, change: Change) -> Result<Applied, ControlError> {
-        self.0.check_releases(&change)?;
+        // A node of an earlier release could not read such a change from the log.
+        if let Some(Err(error)) = change.feature().map(|feature| feature.check(self.map().cluster_version()))
+        {
+            return Err(ControlError::Refused(error.to_string()));
+        }
         let Answers(answers) = self.0.propose(vec![change]).await?;
         let answer = answers.into_iter().next();
         let answer = answer.ok_or_else(|| ControlError::Unknown("empty reply".to_owned()))?;
@@ -53,27 +56,6 @@ impl Control {
 }
 
 impl Inner {
-    /// Refuses a change that a node of an earlier release could not read from the log.
-    fn check_releases(&self, change: &Change) -> Result<(), ControlError> {
-        if let Some(Err(error)) = change.feature().map(|feature| feature.check(self.map().cluster_version()))
-        {
-            return Err(ControlError::Refused(error.to_string()));
-        }
-        let is_size = |change: &NamespaceChange| matches!(change, NamespaceChange::BytesMax(_));
-        let has_size = match change {
-            Change::CreateNamespace { settings, .. } => settings.bytes_max.is_some(),
-            Change::SetNamespace { changes, .. } => changes.iter().any(is_size),
-            _ => false,
-        };
-        let ignorant = self.detector.lock().without_max_size(self.now()).filter(|_| has_size);
-        ignorant.map_or(Ok(()), |store| {
-            let name = name_of(&self.map(), store);
-            let text =
-                format!("the node `{name}` runs a release that does not support max-size: update it first");
-            Err(ControlError::Refused(text))
-        })
-    }
-
     fn proposal(&self, changes: Vec<Change>) -> Proposal {
         let number = self.proposals.fetch_add(1, Relaxed) + 1;
         Proposal { id: RequestId { store: self.me, boot: self.boot, number }, changes }

@@ -2,13 +2,12 @@
 //! earlier version does not support is refused until the last such node has been upgraded.
 //!
 //! Nodes of version 1 announce no version, and drop the field from what they pass on. So any node that
-//! receives a version missing from its map proposes it, once the Raft leader supports the field.
+//! receives a version missing from its map proposes it.
 
 use super::{Control, Inner};
 use crate::change::Change;
 use crate::map::{Map, NodeInfo, NodeState};
 use kvorum_sync::StoreId;
-use std::collections::BTreeMap;
 
 /// The protocol version of this build.
 ///
@@ -45,14 +44,12 @@ impl Map {
 }
 
 impl Control {
-    /// Returns the reason why a feature that needs this protocol version cannot be used yet; `None` once all
-    /// nodes support it.
-    pub fn needs_update(&self, protocol: u16) -> Option<String> {
+    /// Returns whether all nodes support this protocol version.
+    pub fn all_support(&self, protocol: u16) -> bool {
         let map = self.map();
-        let late = |store: &StoreId| self.0.protocol_of(*store, &map) < protocol;
-        let here = map.nodes.iter().filter(|(_, row)| row.state != NodeState::Left);
-        let (_, row) = here.into_iter().find(|(store, _)| late(store))?;
-        Some(format!("the node `{}` runs an earlier release: update it first", row.info.name))
+        map.nodes
+            .iter()
+            .all(|(store, row)| row.state == NodeState::Left || self.0.protocol_of(*store, &map) >= protocol)
     }
 }
 
@@ -66,23 +63,9 @@ impl Inner {
         heard.unwrap_or_else(|| map.nodes.get(&store).map_or(1, |row| row.info.protocol_version()))
     }
 
-    /// Returns an error message if one of `nodes` runs a release too old to found the cluster with this
-    /// node's namespaces.
-    pub(super) fn check_founder_releases(&self, nodes: &BTreeMap<StoreId, NodeInfo>) -> Option<String> {
-        let anew = self.namespaces.iter().any(|(id, row)| row.is_recreated_database(*id));
-        let late = nodes.values().find(|info| anew && info.protocol_version() < 2)?;
-        Some(format!(
-            "the node `{}` runs an earlier release, which cannot bootstrap a cluster with --database-shards: update it first",
-            late.name
-        ))
-    }
-
     /// Returns a change that records a node's protocol version, if the map has an outdated one.
     pub(super) fn protocol_version_update(&self, map: &Map) -> Option<Change> {
-        let leader = self.leader()?;
-        if self.protocol_of(leader, map) < 2 {
-            return None;
-        }
+        self.leader()?;
         let here = map.nodes.iter().filter(|(_, row)| row.state != NodeState::Left);
         here.into_iter().find_map(|(store, row)| {
             let protocol = self.protocol_of(*store, map);

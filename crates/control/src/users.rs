@@ -20,12 +20,6 @@ impl Control {
 
 impl Inner {
     async fn change_users(&self, change: UsersChange) -> Result<Option<u64>, ControlError> {
-        if let Some(store) = self.detector.lock().without_users(self.now()) {
-            let name = crate::decommission::name_of(&self.map(), store);
-            return Err(ControlError::Refused(format!(
-                "the node `{name}` runs a release that does not support users: update it first"
-            )));
-        }
         let text =
             serde_json::to_string(&change).map_err(|error| ControlError::Refused(error.to_string()))?;
         let change = if text.len() <= PIECE_BYTES {

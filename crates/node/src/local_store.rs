@@ -6,7 +6,6 @@ use crate::base::consistency::default_copies;
 use crate::base::known_users::UserCache;
 use crate::base::limits::{Limits, SCRIPTS_BYTES_MAX};
 use crate::base::node_parts::NodeParts;
-use crate::base::other_nodes::OtherNodes;
 use crate::cache::candidates::Candidates;
 use crate::cache::cursor::Cursors;
 use crate::cache::key_counts::KeyCounts;
@@ -60,7 +59,6 @@ pub(crate) struct LocalStore {
     pub(crate) users: UserCache,
     pub(crate) long_scripts: LongScripts,
     pub(crate) long_commands: LongCommands,
-    pub(crate) other_nodes: OtherNodes,
     pub(crate) pubsub: Arc<PubSub>,
     pub(crate) limits: Limits,
     pub(crate) accesses: AccessSampler,
@@ -122,7 +120,6 @@ impl LocalStore {
             users: UserCache::new(found.users),
             long_scripts: LongScripts::new(settings.max_script_time_ms),
             long_commands: LongCommands::default(),
-            other_nodes: OtherNodes::default(),
             pubsub: Arc::new(PubSub::new(epoch)),
             limits: Limits::of(&settings),
             ranks: Ranks::new(settings.ranks, settings.memory_bytes),
@@ -223,15 +220,6 @@ impl LocalStore {
     /// that would misread them refuse the directory from then on. Blocks on the disk.
     pub(crate) fn enable_elements(&self) -> Result<()> {
         Ok(self.store.raise_format(FORMAT_WITH_ELEMENTS)?)
-    }
-
-    /// Prepares for the first collection that this node stores with one entry per element. In a cluster all
-    /// other nodes must support that encoding, because any of them may lead the shard next.
-    pub(crate) fn prepare_for_elements(&self) -> Result<()> {
-        if self.store.format() < FORMAT_WITH_ELEMENTS {
-            self.other_nodes.check("large collections and streams", 2)?;
-        }
-        self.enable_elements()
     }
 
     /// Returns the current time for expiry checks in a namespace.

@@ -150,7 +150,6 @@ impl Node {
             let started = Cluster::start(&inner.local, cluster, synced_at_open, Arc::downgrade(&inner))?;
             inner.scripts.functions.follow(started.control.clone());
             inner.users.follow(started.control.clone());
-            inner.other_nodes.follow(started.control.clone());
             let _ = inner.cluster.set(started);
         }
         if background_threads {

@@ -66,9 +66,6 @@ impl Namespaces {
         settings: NamespaceSettings,
         also_used: bool,
     ) -> Result<NamespaceInfo> {
-        if let Some(why) = control.needs_update(2) {
-            return Err(Error::NotNow(format!("a database cannot be recreated yet: {why}")));
-        }
         let is_used = |map: &Map| {
             let id = map.namespace(name);
             id.and_then(|id| map.namespaces.get(&id)).is_some_and(|row| row.active)

@@ -43,7 +43,7 @@ impl Node {
         reach!("call/cancelled");
         Box::pin(async move {
             let control = self.inner.cluster.get().map(|cluster| &cluster.control);
-            if control.is_some_and(|control| control.needs_update(CANCELLATION_SINCE).is_some()) {
+            if control.is_some_and(|control| !control.all_support(CANCELLATION_SINCE)) {
                 return Ok(Cancellation::Unsupported);
             }
             // The record belongs to the shard of the first key, or else to that of the empty key.

@@ -71,7 +71,7 @@ impl Router<'_> {
             execute_here(self.node, *to, asked, self.waits).await
         } else {
             let Some(first) = of_node().next() else { return Vec::new() };
-            let body = self.encode_for(*to, of_node(), &calls);
+            let body = self.encode(of_node(), &calls);
             let replies = call_leader(self.cluster, (*to, first.shard), body, places.len()).await;
             self.waits.forwarded(begun);
             replies
@@ -88,24 +88,16 @@ impl Router<'_> {
 
     /// Encodes the commands of these groups as one request. For reads it includes the epoch that this node's
     /// replica follows, which confirms the leader.
-    fn encode_for<'p, 'r: 'p>(
+    fn encode<'p, 'r: 'p>(
         &self,
-        to: StoreId,
         parts: impl Iterator<Item = &'p ShardPart<'r>> + Clone,
         calls: &[Option<Call>],
     ) -> Bytes {
-        let map = self.cluster.control.map();
-        let knows_epochs = calls.iter().any(Option::is_some)
-            || map
-                .nodes
-                .get(&to)
-                .is_some_and(|row| row.info.protocol_version() >= forward_batch::EPOCHS_SINCE);
         let epoch_of = |part: &ShardPart<'_>| {
             let reads = part.pieces.iter().any(|piece| !piece.spec.is_write());
             if reads { confirmed_epoch(self.cluster, part.shard) } else { Epoch::ZERO }
         };
-        let epoch_of: &dyn Fn(&ShardPart<'_>) -> Epoch = &epoch_of;
-        forward_batch::encode(TIMEOUT_MS as u32, parts, knows_epochs.then_some(epoch_of), calls)
+        forward_batch::encode(TIMEOUT_MS as u32, parts, epoch_of, calls)
     }
 
     fn by_leader(

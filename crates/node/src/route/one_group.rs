@@ -66,9 +66,12 @@ impl Node {
             bytes += args.words().iter().map(|word| word.len()).sum::<usize>();
         }
         let is_for_leader = writes || self.read_mode(session, namespace) == ReadMode::Leader;
-        let knows_epochs = map.nodes.get(&leader)?.info.protocol_version() >= forward_batch::EPOCHS_SINCE;
-        (is_for_leader && knows_epochs && words <= ATOMIC_KEYS_MAX && bytes <= BYTES_MAX)
-            .then(|| ShortRoute { layout: Layout(map), shard, leader, writes })
+        (is_for_leader && words <= ATOMIC_KEYS_MAX && bytes <= BYTES_MAX).then(|| ShortRoute {
+            layout: Layout(map),
+            shard,
+            leader,
+            writes,
+        })
     }
 
     /// Sends the requests once. Returns their replies if all have one, and otherwise the outcome of this attempt.

@@ -180,7 +180,7 @@ impl Prefetch {
             }
             Work::Trees(namespace) => make_trees(&local, namespace).map_err(|error| refusal(&local, error)),
             Work::Dropped(namespace) => Err(dropped(&local, namespace)),
-            Work::Format => local.prepare_for_elements().map_err(|error| refusal(&local, error)),
+            Work::Format => local.enable_elements().map_err(|error| refusal(&local, error)),
             Work::StampBound => local.raise_stamp_bound(),
             Work::Capacity(time) => {
                 fetched.waited += time;

@@ -23,8 +23,8 @@ use kvorum_sync::Epoch;
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// The format version of a forwarded batch that includes no leader epochs. Version 1 is used for single-shard
-/// requests, version 3 for subscription lists.
+/// The format version of a forwarded batch that includes no leader epochs. Release 0.3.0 sends it to a node
+/// that its map lacks. Version 1 is used for single-shard requests, version 3 for subscription lists.
 const WITHOUT_EPOCHS: u8 = 2;
 
 /// The format version of a forwarded batch that includes the leader epoch for each replica group.
@@ -32,9 +32,6 @@ const WITH_EPOCHS: u8 = 4;
 
 /// The format version of a forwarded batch whose parts can also be calls.
 const WITH_CALLS: u8 = 7;
-
-/// The first peer protocol version that supports leader epochs in forwarded batches.
-pub(crate) const EPOCHS_SINCE: u16 = 3;
 
 /// Returns whether a body is a batch of commands for several groups.
 pub(crate) fn is_batch(body: &[u8]) -> bool {
@@ -131,29 +128,21 @@ fn copy_commands<'c>(
 }
 
 /// Encodes a batch of per-group command lists. `epoch_of` returns the epoch that this node confirms for a
-/// group, and is `None` if the recipient does not support epochs. `calls` has an entry for each part.
+/// group. `calls` has an entry for each part.
 pub(crate) fn encode<'p, 'r: 'p>(
     timeout_ms: u32,
     parts: impl Iterator<Item = &'p ShardPart<'r>> + Clone,
-    epoch_of: Option<&dyn Fn(&ShardPart<'_>) -> Epoch>,
+    epoch_of: impl Fn(&ShardPart<'_>) -> Epoch,
     calls: &[Option<Call>],
 ) -> Bytes {
     let bytes: usize =
         parts.clone().flat_map(|part| &part.pieces).map(|piece| command_bytes(piece.args())).sum();
     let mut to = BytesMut::with_capacity(bytes + calls.len() * PART_BYTES);
-    let version = match epoch_of {
-        Some(_) if calls.iter().any(Option::is_some) => WITH_CALLS,
-        Some(_) => WITH_EPOCHS,
-        None => WITHOUT_EPOCHS,
-    };
-    debug_assert!(
-        version == WITH_CALLS || calls.iter().all(Option::is_none),
-        "a node that knows calls knows epochs"
-    );
+    let version = if calls.iter().any(Option::is_some) { WITH_CALLS } else { WITH_EPOCHS };
     to.put_u8(version);
     to.put_u32_le(timeout_ms);
     for (part, call) in parts.zip(calls) {
-        put_group(part.shard, epoch_of.map(|epoch_of| epoch_of(part)), &mut to);
+        put_group(part.shard, epoch_of(part), &mut to);
         if version == WITH_CALLS {
             call.put(&mut to);
         }
@@ -189,7 +178,7 @@ pub(crate) fn encode_lists(timeout_ms: u32, shard: ShardId, epoch: Epoch, lists:
     to.put_u8(if has_calls { WITH_CALLS } else { WITH_EPOCHS });
     to.put_u32_le(timeout_ms);
     for (call, list) in lists {
-        put_group(shard, Some(epoch), &mut to);
+        put_group(shard, epoch, &mut to);
         if has_calls {
             call.put(&mut to);
         }
@@ -202,10 +191,10 @@ fn command_bytes(args: Args<'_>) -> usize {
     COMMAND_BYTES + args.words().iter().map(|word| word.len()).sum::<usize>()
 }
 
-fn put_group(shard: ShardId, epoch: Option<Epoch>, to: &mut BytesMut) {
+fn put_group(shard: ShardId, epoch: Epoch, to: &mut BytesMut) {
     to.put_u16_le(shard.namespace);
     to.put_u16_le(shard.index);
-    epoch.into_iter().for_each(|epoch| to.put_u32_le(epoch.into()));
+    to.put_u32_le(epoch.into());
 }
 
 fn put_commands<'c>(commands: impl ExactSizeIterator<Item = Command<'c>>, to: &mut BytesMut) {
@@ -385,13 +374,11 @@ mod tests {
             });
         }
         let epoch_of = |part: &ShardPart<'_>| Epoch::new(u32::from(part.shard.index % 3)).unwrap();
-        for (has_epochs, has_calls) in [(false, false), (true, false), (true, true)] {
+        for has_calls in [false, true] {
             let calls: Vec<_> = calls.iter().map(|call| call.filter(|_| has_calls)).collect();
-            let epochs = parts
-                .iter()
-                .map(|part| Some(epoch_of(part)).filter(|epoch| has_epochs && *epoch != Epoch::ZERO));
+            let epochs = parts.iter().map(|part| Some(epoch_of(part)).filter(|epoch| *epoch != Epoch::ZERO));
             let epochs: Vec<_> = epochs.collect();
-            let body = encode(77, parts.iter(), if has_epochs { Some(&epoch_of) } else { None }, &calls);
+            let body = encode(77, parts.iter(), epoch_of, &calls);
             let asks = decode(body.clone()).unwrap();
             assert_eq!((asks.timeout_ms, shown(&asks)), (77, expected.clone()));
             assert_eq!(asks.parts.iter().map(|part| part.epoch).collect::<Vec<_>>(), epochs);
