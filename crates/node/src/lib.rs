@@ -42,6 +42,10 @@ mod route;
 mod runtime;
 mod session;
 mod settings;
+#[cfg(test)]
+mod test_node;
+#[cfg(test)]
+mod test_store;
 
 pub use admin::census::Census;
 pub use admin::hot_keys_of_nodes::{HotKeyRow, HotKeys, SilentNode};

@@ -15,7 +15,7 @@ use crate::counters::timings::Timings;
 use crate::counters::traffic::Traffic;
 use crate::counters::transactions::TransactionCounters;
 use crate::execute::long::LongCommands;
-use crate::execute::{CodeRegistry, ExecutionServices, LongScripts};
+use crate::execute::{CodeRegistry, LongScripts};
 use crate::functions::Functions;
 use crate::namespaces::Table;
 use crate::namespaces::shard::Shard;
@@ -29,6 +29,7 @@ use kvorum_catalog::version::{self, Feature};
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Result, ShardId};
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Clock, Sequence, Store, Tree};
+use kvorum_engine::{Settings, WalRetention};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU16;
@@ -68,7 +69,7 @@ pub(crate) struct LocalStore {
     /// The caches for large sorted sets: their first members and empty ranges, which let reads skip
     /// tombstones, and the ranks of their members.
     pub(crate) ranks: Ranks,
-    candidates: Candidates,
+    pub(crate) candidates: Candidates,
     /// The bytes of the memory budget that are used outside the node. The caches shrink by this amount.
     lent_bytes: AtomicU64,
     /// The bytes of the memory budget that long commands use.
@@ -177,25 +178,14 @@ impl LocalStore {
         }
     }
 
-    /// Returns the services that commands need on every execution path.
-    pub(crate) fn services(&self) -> ExecutionServices<'_> {
-        ExecutionServices {
-            limits: &self.limits,
-            code: &self.scripts,
-            pubsub: &self.pubsub,
-            cursors: &self.cursors,
-            accesses: &self.accesses,
-            traffic: &self.traffic,
-            namespaces: &self.namespaces,
-            ranks: &self.ranks,
-            candidates: &self.candidates,
-            expired: &self.timings.expired,
-            supports_elements: self.store.format() >= FORMAT_WITH_ELEMENTS,
-            has_long_commands: Feature::LongCommands.is_in(self.version()),
-            can_cross_groups: Feature::CrossGroupTransactions.is_in(self.version()),
-            holds: &self.long_commands.holds,
-            long_scripts: &self.long_scripts,
-        }
+    /// Returns whether the cluster version allows a feature.
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        feature.is_in(self.version())
+    }
+
+    /// Returns whether the data directory's format supports storing each element of a collection as an entry.
+    pub(crate) fn supports_elements(&self) -> bool {
+        self.store.format() >= FORMAT_WITH_ELEMENTS
     }
 
     /// Shrinks the caches by `bytes` used outside the node, plus the memory of the sorted set caches.
@@ -356,4 +346,20 @@ impl LocalStore {
         }
         Ok(())
     }
+}
+
+/// Returns the settings of a node's storage engine.
+pub(crate) fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
+    let mut store = kvorum_catalog::keys::store_settings();
+    store.memory_bytes = settings.memory_bytes;
+    store.max_value_bytes = settings.max_value_bytes;
+    store.background_bytes_per_second = settings.background_bytes_per_second;
+    store.open_files_max = settings.open_files_max.unwrap_or(store.open_files_max);
+    // Log segments are preallocated in full, and a node with little memory should not reserve much disk.
+    store.wal_segment_bytes = (settings.memory_bytes / 4).clamp(1 << 20, 64 << 20);
+    store.wal_dir = settings.wal_dir.clone();
+    store.wal_retention = if settings.keep_whole_wal { WalRetention::All } else { WalRetention::Freed };
+    store.memtable_bytes = settings.stress.then_some(32 << 10);
+    store.background_threads = parts.background_threads;
+    store
 }

@@ -11,7 +11,7 @@ use crate::execute::disk::fetched::Fetched;
 use crate::execute::disk::long_pages::OpenReads;
 use crate::execute::standalone::transaction;
 use crate::execute::{RestrictedRequests, StringEncoding, StringsRead};
-use crate::local_store::LocalStore;
+use crate::local_store::{LocalStore, store_settings};
 use crate::orphans::OrphanSweep;
 use crate::repair::{Replacement, rejoin};
 use crate::route::Batcher;
@@ -22,7 +22,7 @@ use crate::settings::{Durability, NodeSettings};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
 use kvorum_control as control;
-use kvorum_engine::{Batch, Settings, Store, WalRetention};
+use kvorum_engine::{Batch, Store};
 use kvorum_model::Reply;
 use parking_lot::Mutex;
 use std::ops::Deref;
@@ -376,19 +376,4 @@ impl Drop for Inner {
             cluster.stop();
         }
     }
-}
-
-fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
-    let mut store = kvorum_catalog::keys::store_settings();
-    store.memory_bytes = settings.memory_bytes;
-    store.max_value_bytes = settings.max_value_bytes;
-    store.background_bytes_per_second = settings.background_bytes_per_second;
-    store.open_files_max = settings.open_files_max.unwrap_or(store.open_files_max);
-    // Log segments are preallocated in full, and a node with little memory should not reserve much disk.
-    store.wal_segment_bytes = (settings.memory_bytes / 4).clamp(1 << 20, 64 << 20);
-    store.wal_dir = settings.wal_dir.clone();
-    store.wal_retention = if settings.keep_whole_wal { WalRetention::All } else { WalRetention::Freed };
-    store.memtable_bytes = settings.stress.then_some(32 << 10);
-    store.background_threads = parts.background_threads;
-    store
 }

@@ -3,11 +3,9 @@
 use super::long::call::{Call, LongHost};
 use super::seeds::seed_of;
 use super::staged_view::StagedView;
-use crate::base::limits::{Limits, check_size, check_totals, effects_bytes};
+use crate::base::limits::{check_size, check_totals, effects_bytes};
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
-use crate::namespaces::Table;
-use crate::pubsub::PubSub;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
     DataFn, Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, Stop, View, commands_of_block,
@@ -17,9 +15,7 @@ use kvorum_model::{
 pub(super) struct CommandEnv<'e> {
     pub(super) namespace: NamespaceId,
     pub(super) now_ms: u64,
-    pub(super) pubsub: &'e PubSub,
-    pub(super) namespaces: &'e Table,
-    pub(super) limits: &'e Limits,
+    pub(super) local: &'e LocalStore,
     /// Set if a command that needs much work can be executed as a long command.
     pub(super) long: Option<&'e dyn LongHost>,
 }
@@ -36,8 +32,7 @@ impl LocalStore {
         effects: &mut Effects<'r>,
     ) -> Result<Reply, Stop> {
         let Request { namespace, spec, args } = *request;
-        let LocalStore { pubsub, namespaces, limits, .. } = self;
-        let env = CommandEnv { namespace, now_ms, pubsub, namespaces, limits, long };
+        let env = CommandEnv { local: self, namespace, now_ms, long };
         let reply = env.evaluate(&Call { run, spec, args, view, script_effects: None }, effects)?;
         self.accesses.note(self.time.now(), (namespace, spec, args), || reply.value_bytes());
         Ok(reply)
@@ -56,24 +51,24 @@ impl CommandEnv<'_> {
         if (spec.uses_version)(args) {
             view.expose_versions();
         }
-        self.namespaces.note_command(self.namespace, spec, args, self.now_ms);
+        self.local.namespaces.note_command(self.namespace, spec, args, self.now_ms);
         let mut reply = self.evaluate_short_or_long(call, effects)?;
         if spec.flags.has(Flags::BLOCKING) && spec.group == Group::Stream && spec.is_write() {
-            spec.keys_of(args).for_each(|key| self.pubsub.group_streams.insert(key));
+            spec.keys_of(args).for_each(|key| self.local.pubsub.group_streams.insert(key));
         }
-        if let Some(notices) = self.pubsub.notices(self.namespace, !effects.is_empty()) {
+        if let Some(notices) = self.local.pubsub.notices(self.namespace, !effects.is_empty()) {
             reply = notices.add_to(reply, (spec, args), view, self.now_ms, effects)?;
         }
         if !effects.is_empty() {
-            let fits = self.namespaces.take_space(self.namespace, spec, || effects_bytes(effects));
+            let fits = self.local.namespaces.take_space(self.namespace, spec, || effects_bytes(effects));
             fits.map_err(|full| Stop::Error(full.error_reply()))?;
-            self.namespaces.note_writes(
+            self.local.namespaces.note_writes(
                 self.namespace,
                 effects.as_slice().iter().filter_map(put),
                 self.now_ms,
             );
         }
-        check_size(self.limits, effects)?;
+        check_size(&self.local.limits, effects)?;
         Ok(reply)
     }
 
@@ -98,7 +93,7 @@ impl CommandEnv<'_> {
                 Err(stop) => return Err(stop),
             };
             reply_bytes += reply.value_bytes();
-            check_totals(self.limits, effects_bytes(effects), reply_bytes)
+            check_totals(&self.local.limits, effects_bytes(effects), reply_bytes)
                 .map_err(|error| error.error_reply())?;
             replies.push(reply);
             if kvorum_model::ends_block(block.spec, reply_bytes) {
@@ -121,7 +116,7 @@ impl CommandEnv<'_> {
             {
                 return Ok(reply);
             }
-            let pace = Pace::Short(self.limits.short_elements_max);
+            let pace = Pace::Short(self.local.limits.short_elements_max);
             match kvorum_model::evaluate_at(pace, run, args, view, self.now_ms, effects) {
                 Err(Stop::TooLong) => long.postpone(call)?,
                 Err(Stop::WouldRead) if long.has_read_too_much() => long.postpone(call)?,

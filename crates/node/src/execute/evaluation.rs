@@ -7,7 +7,7 @@ use super::idempotency::{IdempotencyRecord, with_record_namespace};
 use super::lock_contacts::LockContacts;
 use super::long::call::Call;
 use super::overlay::Change;
-use super::site::{ExecutionServices, Isolation, Site};
+use super::site::{Isolation, Site};
 use super::view::BufferView;
 use crate::session::Request;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
@@ -149,7 +149,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     ) -> Result<Reply, Stop> {
         match run {
             Run::Keyspace(kind) if has_idempotency_key && request.spec.is_write() => {
-                let identity = [with_record_namespace(self.view.services.namespaces.databases(), request)];
+                let identity = [with_record_namespace(self.view.local.namespaces.databases(), request)];
                 if let Some(reply) = self.remembered(&identity, &[])? {
                     return Ok(reply);
                 }
@@ -190,17 +190,20 @@ fn evaluate<'a, S: Site>(
     if request.namespace.mode() == Mode::Available {
         request.spec.check_available(request.args)?;
     }
-    let ExecutionServices { pubsub, namespaces, limits, .. } = view.services;
     view.check_hold_on_all(request.spec)?;
     view.check_space(request.spec)?;
-    let (namespace, now_ms, long) = (view.namespace, view.now_ms, view.long_host());
-    let env = CommandEnv { namespace, now_ms, pubsub, namespaces, limits, long };
+    let env = CommandEnv {
+        local: view.local,
+        namespace: view.namespace,
+        now_ms: view.now_ms,
+        long: view.long_host(),
+    };
     let call = Call { run, spec: request.spec, args: request.args, view, script_effects: None };
     let reply = env.evaluate(&call, effects)?;
     view.check_holds(effects)?;
     view.settle_incarnations(effects)?;
     let command = (request.namespace, request.spec, request.args);
-    view.services.accesses.note(view.now_ms, command, || reply.value_bytes());
+    view.local.accesses.note(view.now_ms, command, || reply.value_bytes());
     Ok(reply)
 }
 

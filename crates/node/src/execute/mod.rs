@@ -3,10 +3,8 @@
 
 mod abort_rule;
 pub(crate) mod across;
-mod collections;
+pub(crate) mod collections;
 mod command;
-#[cfg(test)]
-mod counted_node;
 pub(crate) mod disk;
 mod evaluation;
 mod idempotency;
@@ -44,7 +42,7 @@ pub(crate) use script::long_scripts::LongScripts;
 pub use script::long_scripts::RunningCode;
 pub(crate) use script::speculation::{LongScript, SpeculationResult};
 pub(crate) use seeds::{Seeds, seed_of};
-pub(crate) use site::{ExecutionServices, Isolation, KeyspaceSnapshot};
+pub(crate) use site::{Isolation, KeyspaceSnapshot};
 pub(crate) use snapshot_view::SnapshotView;
 pub(crate) use standalone::chunk_progress::ChunkProgress;
 pub(crate) use standalone::local::LocalEvaluation;

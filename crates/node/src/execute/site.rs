@@ -2,26 +2,12 @@
 //! it has written. The leader of a shard also reads items that may still be cancelled, and must track which.
 
 use super::lock_contacts::LockContacts;
-use super::long::holds::KeyHolds;
-use super::script::code::CodeRegistry;
-use super::script::long_scripts::LongScripts;
-use crate::base::limits::Limits;
-use crate::cache::candidates::Candidates;
-use crate::cache::cursor::Cursors;
-use crate::cache::ranks::Ranks;
-use crate::counters::expired::ExpiredKeys;
-use crate::counters::hot_keys::AccessSampler;
-use crate::counters::traffic::Traffic;
-use crate::namespaces::Table;
 use crate::namespaces::pending_reads::PendingReads;
-use crate::pubsub::PubSub;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::{Sequence, Tree};
 use kvorum_model::Label;
 use kvorum_sync::OpId;
-use parking_lot::Mutex;
-use std::sync::Arc;
 
 /// Whether requests are executed individually or as a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,30 +16,6 @@ pub(crate) enum Isolation {
     Each,
     /// The requests are executed as one transaction. Nothing that they touch may change meanwhile.
     All,
-}
-
-/// The services that commands need on every execution path.
-#[derive(Clone, Copy)]
-pub(crate) struct ExecutionServices<'n> {
-    pub(crate) limits: &'n Limits,
-    pub(crate) code: &'n CodeRegistry,
-    pub(crate) pubsub: &'n PubSub,
-    /// The node's cache of `SCAN` cursors, which also holds the random generator for the commands' seeds.
-    pub(crate) cursors: &'n Mutex<Cursors>,
-    pub(crate) accesses: &'n AccessSampler,
-    pub(crate) traffic: &'n Traffic,
-    pub(crate) namespaces: &'n Table,
-    pub(crate) ranks: &'n Ranks,
-    pub(crate) candidates: &'n Candidates,
-    pub(crate) expired: &'n ExpiredKeys,
-    /// Whether the data directory's format supports storing each element of a collection as a separate entry.
-    pub(crate) supports_elements: bool,
-    /// Whether the cluster version allows long commands.
-    pub(crate) has_long_commands: bool,
-    /// Whether the cluster version allows transactions across replica groups.
-    pub(crate) can_cross_groups: bool,
-    pub(crate) holds: &'n Arc<KeyHolds>,
-    pub(crate) long_scripts: &'n LongScripts,
 }
 
 /// The state of a namespace at the moment when a command read all of its keys.

@@ -4,10 +4,10 @@ use super::abort_rule::AbortRule;
 use super::disk::cache_miss::{Capacity, Needs};
 use super::evaluation::{CommitSite, Evaluation};
 use super::idempotency::{CANCELLED_MS, IdempotencyRecord};
-use super::site::ExecutionServices;
 use super::transaction_steps::{Conclusion, TransactionSteps, run_transaction};
 use crate::base::request::TransactionMode;
 use crate::base::watched::{Presence, Watch};
+use crate::local_store::LocalStore;
 use crate::session::Request;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, ShardId};
@@ -44,7 +44,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             // The request to cancel may be part of a batch across groups that is still being evaluated.
             self.view.site.lock_contacts().inspect(|contacts| contacts.note_write());
         }
-        let ExecutionServices { namespaces, limits, .. } = self.view.services;
+        let LocalStore { namespaces, limits, .. } = self.view.local;
         let mut steps = Steps { evaluation: self, requests, watched, mode };
         let outcome = match run_transaction(&mut steps, requests, watched, mode, limits, namespaces) {
             Ok(Conclusion::Executed(replies)) => return TransactionResult::Done(replies),

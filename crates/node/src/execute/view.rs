@@ -8,9 +8,10 @@ use super::overlay::{Overlay, OverlayLookup};
 use super::script::script_keys::multi_shard_error;
 use super::script::{self, ScriptEnv};
 use super::seeds::Seeds;
-use super::site::{ExecutionServices, Isolation, KeyspaceSnapshot, Read, Site};
+use super::site::{Isolation, KeyspaceSnapshot, Read, Site};
 use crate::base::watched::Presence;
 use crate::execute::disk::fetched::{Fetched, FetchedKey, version_of};
+use crate::local_store::LocalStore;
 use crate::namespaces::SPACE_WAIT_MAX;
 use crate::session::Request;
 use bytes::Bytes;
@@ -29,7 +30,7 @@ use std::time::Duration;
 /// The view of the command under evaluation.
 pub(crate) struct BufferView<'f, 'r, S> {
     pub(crate) site: S,
-    pub(super) services: ExecutionServices<'f>,
+    pub(super) local: &'f LocalStore,
     pub(super) isolation: Isolation,
     /// The changes of the preceding commands.
     pub(super) overlay: Overlay<'r>,
@@ -151,7 +152,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
         if self.has_expired(key, version, expires_at) {
             // A long script under the latches began before the expiry, and may still extend the time to live.
-            if !self.services.holds.is_empty() && self.namespace.mode() == Mode::Strong {
+            if !self.local.long_commands.holds.is_empty() && self.namespace.mode() == Mode::Strong {
                 self.check_latched(key)?;
             }
             return Ok(None);
@@ -194,7 +195,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     fn has_expired(&self, key: &[u8], version: u64, expires_at: Option<u64>) -> bool {
         let has_expired = self.is_expired(expires_at);
         if has_expired {
-            self.services.expired.found(shard_of(self.namespace, key), key, version);
+            self.local.timings.expired.found(shard_of(self.namespace, key), key, version);
         }
         has_expired
     }
@@ -270,7 +271,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// before its first write, because each evaluation charges its writes again.
     #[inline]
     pub(super) fn check_space(&self, spec: &CommandSpec) -> Result<(), Stop> {
-        let must_wait = self.services.namespaces.awaited_by(self.namespace, spec).is_some()
+        let must_wait = self.local.namespaces.awaited_by(self.namespace, spec).is_some()
             && self.fetched.awaited_space < SPACE_WAIT_MAX
             && (self.isolation == Isolation::Each || self.overlay.is_empty());
         if must_wait { Err(self.lacks(Needs::Space(self.namespace))) } else { Ok(()) }
@@ -310,11 +311,11 @@ pub(super) fn stop(error: kvorum_engine::Error) -> Stop {
 
 impl<S: Site> View for BufferView<'_, '_, S> {
     fn settings(&self) -> ViewSettings {
-        self.services.limits.view_settings()
+        self.local.limits.view_settings()
     }
 
     fn expiry_time(&self, now_ms: u64) -> u64 {
-        self.services.namespaces.expiry_time(self.namespace.id(), now_ms)
+        self.local.namespaces.expiry_time(self.namespace.id(), now_ms)
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
@@ -360,7 +361,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn seed(&self) -> u64 {
-        self.seeds.of(self.index, self.services.cursors)
+        self.seeds.of(self.index, &self.local.cursors)
     }
 
     fn next_version(&self, key: &[u8]) -> u64 {
@@ -376,7 +377,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
-        Ok(self.services.accesses.of(self.now_ms, self.namespace, key))
+        Ok(self.local.accesses.of(self.now_ms, self.namespace, key))
     }
 
     fn run_script(
@@ -386,16 +387,13 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         effects: &mut Effects<'_>,
     ) -> Result<Reply, Stop> {
         let is_replicated = self.site.led_group().is_some();
-        let sample = self.services.traffic.sample_script(self.namespace, is_replicated, script.keys);
+        let sample = self.local.traffic.sample_script(self.namespace, is_replicated, script.keys);
         let env = ScriptEnv {
             view: self,
             reaches: &|key| self.reaches(Some(key)).inspect(|()| sample.add(key)),
             reaches_all: &|| self.reaches(None),
-            code: self.services.code,
-            pubsub: self.services.pubsub,
+            local: self.local,
             namespace: self.namespace,
-            limits: *self.services.limits,
-            namespaces: self.services.namespaces,
             all_keys: None,
             long: self.long_host(),
             clock_ms: self.script_clock_ms(),
@@ -453,6 +451,6 @@ impl<S: Site> Hints for BufferView<'_, '_, S> {
     }
 
     fn anchored_every(&self) -> Option<usize> {
-        usize::try_from(self.services.ranks.every()?).ok()
+        usize::try_from(self.local.ranks.every()?).ok()
     }
 }

@@ -91,7 +91,7 @@ impl OrphanSweep {
     pub(crate) fn step(&self, local: &LocalStore, cluster: Option<&Arc<Cluster>>) -> Result<()> {
         // This node may have received large collections through replication without ever creating one. They
         // require the same on-disk format version as locally written ones, so raise it now.
-        if !local.services().supports_elements && collections(local).next().is_some() {
+        if !local.supports_elements() && collections(local).next().is_some() {
             local.enable_elements()?;
         }
         let now = local.clock.monotonic();

@@ -2,13 +2,13 @@
 //! overwritten or has expired. The tests write entries like those that commands on large collections write.
 
 use super::entries::{OWNER, key};
-use crate::session::{Request, Session};
+use crate::test_node::run;
 use crate::{Node, NodeParts, NodeSettings};
 use bytes::Bytes;
 use kvorum_catalog::keys::{KeyKind, PURGE_KEYS, shard_of, user_key};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::{Attributes, Batch, Direction, Durability, PurgeKeys, View};
-use kvorum_model::{Args, Reply, TAG_SET, TAG_STRING, resolve};
+use kvorum_model::{Reply, TAG_SET, TAG_STRING};
 use tempfile::TempDir;
 
 const ELEMENTS: u8 = 200;
@@ -19,18 +19,6 @@ fn open() -> (TempDir, Node) {
     let node = Node::open_with(NodeSettings::new(dir.path().join("data")), parts).unwrap();
     run(&node, "SET first 1");
     (dir, node)
-}
-
-fn run(node: &Node, line: &str) -> Reply {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    let args = Args::new(&words);
-    let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
-    let (mut session, mut replies) = (Session::new(), Vec::new());
-    while replies.is_empty() {
-        let progress = node.execute(&mut session, &[request], &mut replies);
-        progress.blocked.into_iter().for_each(|prefetch| session.resume(prefetch.run()));
-    }
-    replies.pop().unwrap()
 }
 
 fn incarnation(number: u8) -> [u8; 10] {

@@ -37,7 +37,7 @@ impl KeyList {
     /// The result of a `KEYS` command on a standalone node, as of now.
     pub(super) fn new(node: &Node, request: &Request<'_>) -> Result<KeyList, ErrorReply> {
         let reading = KeyspaceCommand::parse(
-            &node.inner.services(),
+            &node.inner,
             Keyspace::Keys,
             request,
             node.inner.expiry_now(request.namespace),

@@ -61,7 +61,7 @@ impl Node {
         let begun = blocking(move || LongRead::begin(&local, snapshot, &asked, durability)).await??;
         if begun.is_some() {
             let command = (request.namespace, request.spec, request.args);
-            self.inner.services().accesses.note(self.now_ms(), command, || 0);
+            self.inner.accesses.note(self.now_ms(), command, || 0);
         }
         Ok(begun)
     }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::eviction::{EvictionStep, Evictor};
-use crate::execute::standalone::direct_reads::tests::{NOW, TestNode};
+use crate::test_node::{NOW, TestNode};
 use fastrand::Rng;
 use kvorum_catalog::eviction::Eviction;
 use kvorum_catalog::namespace::NamespaceId;
@@ -9,7 +9,7 @@ use kvorum_model::Reply;
 
 /// Returns a node whose database 0 is a cache, and its scope. Collections of more than four elements are expanded.
 fn cache(seed: u64, eviction: Eviction, bytes_max: u64) -> (TestNode, Scope) {
-    let mut node = TestNode::with_packed_limit(seed, 4);
+    let mut node = TestNode::new(seed);
     node.call("SET first 1");
     let scope = limit(&node, eviction, bytes_max);
     (node, scope)

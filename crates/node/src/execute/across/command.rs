@@ -54,17 +54,14 @@ impl CommandState<'_> {
             view,
             reaches: &|key| self.stored.use_key(key).inspect(|()| sample.add(key)),
             reaches_all: &|| groups.use_all(namespace),
-            code: &groups.local.scripts,
-            pubsub: &groups.local.pubsub,
+            local: groups.local,
             namespace,
-            limits: groups.local.limits,
-            namespaces: &groups.local.namespaces,
             all_keys: Some(&all_keys),
             long: Some(self),
             clock_ms: groups.now_ms,
             blocks: Cell::new(false),
         };
-        let code = env.code.find(call.name)?;
+        let code = env.local.scripts.find(call.name)?;
         if let Some(reply) = script::run_briefly(&env, &code, call, groups.now_ms, effects)? {
             sample.finish();
             return Ok(reply);
@@ -73,8 +70,7 @@ impl CommandState<'_> {
         // The script that has the turn may be waiting for this memory.
         self.stored.memory.drop_elements();
         let _turn = groups.local.long_scripts.turn.lock();
-        script::run_to_end(&groups.local.services(), &env, &code, call, groups.now_ms, effects)?
-            .ok_or(Stop::WouldRead)
+        script::run_to_end(&env, &code, call, groups.now_ms, effects)?.ok_or(Stop::WouldRead)
     }
 
     /// Refuses to show a script the version of a write of its batch, which is not assigned until the batch commits.

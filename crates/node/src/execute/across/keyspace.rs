@@ -17,7 +17,7 @@ pub(super) fn read_all(
     request: &Request<'_>,
     layers: &[&Effects<'_>],
 ) -> Result<Reply, Stop> {
-    let command = KeyspaceCommand::parse(&groups.local.services(), kind, request, groups.now_ms)?;
+    let command = KeyspaceCommand::parse(groups.local, kind, request, groups.now_ms)?;
     groups.use_all(request.namespace)?;
     let last_clear = layers.iter().rposition(|layer| layer.clears_all());
     let effects = layers.iter().skip(last_clear.unwrap_or(0)).flat_map(|layer| layer.as_slice());

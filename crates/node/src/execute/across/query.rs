@@ -178,8 +178,7 @@ pub(crate) fn scan_group(
     let spec = resolve_forwarded(args).map_err(invalid)?;
     let Run::Keyspace(kind) = spec.run else { return Err(invalid(ErrorReply::syntax())) };
     let mut command =
-        KeyspaceCommand::parse(&local.services(), kind, &Request { namespace, spec, args }, now_ms)
-            .map_err(invalid)?;
+        KeyspaceCommand::parse(local, kind, &Request { namespace, spec, args }, now_ms).map_err(invalid)?;
     (command.group, command.hidden) = (Some(shards), hidden.iter().map(|key| key.to_vec()).collect());
     let result = command.run_on(local, past)?;
     let (number, keys) = match result.answer {

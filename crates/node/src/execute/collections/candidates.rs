@@ -28,7 +28,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.check_latched(all.owner())?;
         let (set, waits, mut reads) = ((tree.id(), all.bounds().0), self.fetched.window_scans, 0);
         loop {
-            match self.services.candidates.next(set, self.now_ms) {
+            match self.local.candidates.next(set, self.now_ms) {
                 Next::Key(key) if self.is_member(tree, all.owner(), &key) => return Ok(Some(key)),
                 Next::Key(_) => {}
                 Next::Read(members) if reads < WINDOWS_MAX => {
@@ -42,7 +42,7 @@ impl<S: Site> BufferView<'_, '_, S> {
                             false => Ok(None),
                         };
                     }
-                    self.services.candidates.keep(set, self.now_ms, keys);
+                    self.local.candidates.keep(set, self.now_ms, keys);
                     reads += 1;
                 }
                 Next::Read(_) | Next::NoRecentPop => return Ok(None),

@@ -202,7 +202,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Assigns unique ids (incarnations) to the large collections that a command creates. The id prefixes the
     /// keys of a collection's elements.
     pub(crate) fn settle_incarnations(&self, effects: &mut Effects<'_>) -> Result<(), Stop> {
-        if effects.requested_incarnations() > 0 && !self.services.supports_elements {
+        if effects.requested_incarnations() > 0 && !self.local.supports_elements() {
             return Err(self.lacks(Needs::Format));
         }
         let before = self.incarnations.get();

@@ -18,7 +18,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Visits a range of a sorted set's members from the cache, if the range is at the start of a set that is
     /// being popped or all members are cached. Returns whether it did.
     pub(crate) fn visit_front(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<bool, Stop> {
-        let ranks = self.services.ranks;
+        let ranks = &self.local.ranks;
         if !range.is_by_score() || ranks.is_empty() {
             return Ok(false);
         }
@@ -38,7 +38,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         (tree, set): (&Tree, VersionedSet<'_>),
         range: &ElementRange<'_>,
     ) -> Result<bool, Stop> {
-        let (ranks, whole) = (self.services.ranks, range.whole());
+        let (ranks, whole) = (&self.local.ranks, range.whole());
         let ((low, _), (first, last)) = (range.bounds(), whole.bounds());
         let Some(end) = ranks.front_end(set) else { return Ok(false) };
         let from = if end.is_empty() { first } else { &end };

@@ -1,7 +1,7 @@
 //! Reads and writes of expanded collections, whose elements are stored under separate keys.
 
 pub(super) mod candidates;
-pub(super) mod elements;
+pub(crate) mod elements;
 pub(super) mod front;
 pub(super) mod rank_scan;
 pub(super) mod ranks;

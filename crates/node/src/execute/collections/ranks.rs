@@ -33,7 +33,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Returns the id and stored version of a range's set, or `None` if its metadata is not in memory or the
     /// caches are disabled.
     pub(crate) fn set_now<'k>(&self, tree: &Tree, range: &ElementRange<'k>) -> Option<VersionedSet<'k>> {
-        self.services.ranks.every()?;
+        self.local.ranks.every()?;
         let (incarnation, owner) = (incarnation_of(range.bounds().0)?, range.owner());
         Some(VersionedSet {
             id: SetId { tree: tree.id(), incarnation },
@@ -49,7 +49,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         range: &ElementRange<'_>,
         wanted: WantedRanks,
     ) -> Stop {
-        self.services.ranks.begin_scan(set, matches!(wanted, WantedRanks::Whole));
+        self.local.ranks.begin_scan(set, matches!(wanted, WantedRanks::Whole));
         let (shard, owner) = (shard_of(self.namespace, set.owner), set.owner.to_vec());
         let (low, high) = range.bounds();
         let (low, high) = (low.into(), high.into());
@@ -69,7 +69,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         range: &ElementRange<'_>,
         each: Visit<'_>,
     ) -> Result<(), Stop> {
-        let (ranks, is_backward) = (self.services.ranks, range.is_backward());
+        let (ranks, is_backward) = (&self.local.ranks, range.is_backward());
         let set = if ranks.is_empty() { None } else { self.set_now(tree, range) };
         let set_now = || set.or_else(|| self.set_now(tree, range));
         let mut rest = range.clone();
@@ -128,7 +128,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         range: &ElementRange<'_>,
         cost: u64,
     ) -> Result<(), Stop> {
-        let ranks = self.services.ranks;
+        let ranks = &self.local.ranks;
         let worthwhile = ranks.note_read(set, cost);
         if worthwhile < ranks.every().unwrap_or(0) * WHOLE_COST_EVERY_MIN || !self.may_scan() {
             return Ok(());
@@ -156,7 +156,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(0) };
         let set = self.set_now(tree, range).filter(|_| range.is_by_score());
         let Some(set) = set else { return self.count_each(range) };
-        let ranks = self.services.ranks;
+        let ranks = &self.local.ranks;
         if let Some(count) = ranks.count_in_whole(set, low, high) {
             return Ok(count);
         }
@@ -201,7 +201,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let (low, high) = whole.bounds();
         let from = if place.from.is_empty() { low } else { &place.from };
         let bucket = whole.within(from, place.to.as_deref().unwrap_or(high));
-        let size_max = self.services.ranks.every().unwrap_or(0).saturating_mul(BUCKET_SIZES_MAX);
+        let size_max = self.local.ranks.every().unwrap_or(0).saturating_mul(BUCKET_SIZES_MAX);
         if place.count > size_max && self.may_scan() {
             let wanted = WantedRanks::Counted { from: place.from.clone(), to: place.to.clone() };
             return Err(self.needs_scan(set, &bucket, wanted));
@@ -216,7 +216,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         range: &ElementRange<'_>,
         key: &[u8],
     ) -> Result<u64, Stop> {
-        let (ranks, whole) = (self.services.ranks, range.whole());
+        let (ranks, whole) = (&self.local.ranks, range.whole());
         let Some(place) = ranks.of_key(set, key) else {
             return self.count_each(&whole.within(whole.bounds().0, key));
         };
@@ -253,7 +253,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         if !parts.is_empty() {
             part.count += place.count.saturating_sub(count);
             parts.push(part);
-            self.services.ranks.split(set, &place.from, parts);
+            self.local.ranks.split(set, &place.from, parts);
         }
         Ok(count)
     }
@@ -271,10 +271,10 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(None) };
         let Some(set) = self.set_now(tree, range) else { return Ok(None) };
-        if let Some(anchor) = self.services.ranks.anchor_in_whole(set, rank) {
+        if let Some(anchor) = self.local.ranks.anchor_in_whole(set, rank) {
             return Ok(anchor);
         }
-        match self.services.ranks.of_rank(set, rank) {
+        match self.local.ranks.of_rank(set, rank) {
             Some(mut place) => {
                 let mut bucket = self.bucket((tree, set), range, &place)?;
                 let inside = rank.saturating_sub(place.before);
@@ -283,7 +283,7 @@ impl<S: Site> BufferView<'_, '_, S> {
                     // members closer to the wanted rank.
                     let first = bucket.clone().limit(usize::try_from(inside + 1).unwrap_or(usize::MAX));
                     self.count_in_bucket(set, &first, &place)?;
-                    place = self.services.ranks.of_rank(set, rank).unwrap_or(place);
+                    place = self.local.ranks.of_rank(set, rank).unwrap_or(place);
                     bucket = self.bucket((tree, set), range, &place)?;
                 }
                 Ok(Some((rest_of(bucket.bounds().0).into(), place.before)))

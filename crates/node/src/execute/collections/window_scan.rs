@@ -37,7 +37,7 @@ impl WindowScan {
             keys.push(TreeKey::from_slice(&key));
         }
         fastrand::Rng::with_seed(self.seed).shuffle(&mut keys);
-        local.services().candidates.keep((self.tree.id(), &self.prefix), local.time.now(), keys);
+        local.candidates.keep((self.tree.id(), &self.prefix), local.time.now(), keys);
         Ok(())
     }
 }

@@ -8,6 +8,7 @@ use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result, ShardId};
 use kvorum_engine::{Cached, Found, FoundVersion, Tree, View};
 use kvorum_sync::OpId;
@@ -263,7 +264,7 @@ impl Fetched {
         }
         // The first read that is too large for a short command is abandoned, so that the command can become a
         // long one. If it cannot, it asks again.
-        let may_become_long = local.services().has_long_commands && !self.long.has_read_too_much;
+        let may_become_long = local.has(Feature::LongCommands) && !self.long.has_read_too_much;
         let bytes_max = if may_become_long { bytes_max.min(bytes + SHORT_READ_BYTES_MAX) } else { bytes_max };
         let (mut is_given_up, mut is_lost, mut new) = (false, false, Vec::with_capacity(all.len()));
         for (wanted, (tree, pending_read)) in all {

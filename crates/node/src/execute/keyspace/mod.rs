@@ -7,9 +7,9 @@ pub(crate) mod visible_keys;
 pub(crate) mod walk;
 
 use crate::cache::cursor::{Cursor, ScanPosition};
+use crate::execute::KeyspaceSnapshot;
 use crate::execute::keyspace::visible_keys::VisibleKeys;
 use crate::execute::keyspace::walk::{Page, PastTrees, Walk};
-use crate::execute::{ExecutionServices, KeyspaceSnapshot};
 use crate::local_store::LocalStore;
 use crate::session::Request;
 use bytes::Bytes;
@@ -94,7 +94,7 @@ impl Answer {
 impl KeyspaceCommand {
     /// Parses a request. Expiry is checked against `now_ms`.
     pub(crate) fn parse(
-        services: &ExecutionServices<'_>,
+        local: &LocalStore,
         kind: Keyspace,
         request: &Request<'_>,
         now_ms: u64,
@@ -102,15 +102,15 @@ impl KeyspaceCommand {
         let (namespace, args) = (request.namespace, request.args);
         let kind = match kind {
             Keyspace::Keys => Kind::Keys { pattern: args.at(1).to_vec() },
-            Keyspace::RandomKey => Kind::RandomKey { seed: services.cursors.lock().draw() },
+            Keyspace::RandomKey => Kind::RandomKey { seed: local.cursors.lock().draw() },
             Keyspace::Scan => {
                 let options = ScanOptions::parse(args)?;
-                let cursor = services.cursors.lock().read(namespace, options.cursor)?;
+                let cursor = local.cursors.lock().read(namespace, options.cursor)?;
                 scan(cursor, options)
             }
             _ => Kind::DbSize,
         };
-        let visible = VisibleKeys::of(&services.code.guards, request)?;
+        let visible = VisibleKeys::of(&local.scripts.guards, request)?;
         Ok(KeyspaceCommand {
             namespace,
             kind,

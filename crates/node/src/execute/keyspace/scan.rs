@@ -26,14 +26,14 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
                 return Err(single_shard_error(request.spec.name));
             }
             Keyspace::FlushAll => {
-                let databases: Vec<_> = self.view.services.namespaces.databases().all().collect();
+                let databases: Vec<_> = self.view.local.namespaces.databases().all().collect();
                 return self.flush(request, &databases);
             }
             Keyspace::FlushDb => return self.flush(request, &[request.namespace]),
             _ => {}
         }
         let view = &self.view;
-        let mut reading = KeyspaceCommand::parse(&view.services, kind, request, view.now_ms)?;
+        let mut reading = KeyspaceCommand::parse(view.local, kind, request, view.now_ms)?;
         reading.next = next;
         reading.write_count = view.site.write_count(request.namespace);
         // Outside a transaction, execution resumes with the blocked request, so its index is then 0.
@@ -62,7 +62,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             }
             answer = scanned.answer.clone();
         }
-        let expiry_ms = view.services.namespaces.expiry_time(request.namespace.id(), view.now_ms);
+        let expiry_ms = view.local.namespaces.expiry_time(request.namespace.id(), view.now_ms);
         for change in view.overlay.changes().iter().filter(|change| change.namespace == request.namespace) {
             if let Effect::Put { key, tag, expires_at, .. } = &change.effect
                 && expired_since(*expires_at, expiry_ms).is_none()
@@ -77,7 +77,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     fn flush(&mut self, request: &Request<'r>, namespaces: &[NamespaceId]) -> Result<Reply, Stop> {
         check_flush(request.args)?;
         let has_any = |namespace: &NamespaceId| {
-            self.view.services.namespaces.get(namespace.id()).is_some_and(has_any_records)
+            self.view.local.namespaces.get(namespace.id()).is_some_and(has_any_records)
         };
         if !self.view.fetched.has_loaded_records && namespaces.iter().any(has_any) {
             return Err(self.view.lacks(Needs::AllRecords(namespaces.to_vec())));

@@ -49,25 +49,25 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
 
     /// Returns what evaluating the commands would return, or `None` if that involves more than storing them.
     pub(crate) fn accept(self, context: &EvalContext<'_>) -> Option<EvaluatedBatch<'r>> {
-        let EvalContext { namespace, services, now_ms, .. } = *context;
-        let limited = services.namespaces.get(namespace.id()).filter(|namespace| !namespace.is_unlimited());
+        let EvalContext { namespace, local, now_ms, .. } = *context;
+        let limited = local.namespaces.get(namespace.id()).filter(|namespace| !namespace.is_unlimited());
         let is_plain = context.full.is_none()
             && context.locks.is_none()
-            && services.holds.is_empty()
+            && local.long_commands.holds.is_empty()
             && limited.is_none_or(|namespace| namespace.has_space_for(|| self.item.bytes as u64))
-            && services.pubsub.notices(namespace, true).is_none()
+            && local.pubsub.notices(namespace, true).is_none()
             && self.time_ms.is_none_or(|time_ms| time_ms == now_ms);
         if !is_plain {
             return None;
         }
         if let Some(limited) = limited {
             limited.charge(self.item.bytes as u64);
-            services.namespaces.note_writes(namespace, self.item.effects.iter().filter_map(put), now_ms);
+            local.namespaces.note_writes(namespace, self.item.effects.iter().filter_map(put), now_ms);
         }
         let count = self.commands.len() as u64;
-        if !services.accesses.passes(now_ms, count) {
+        if !local.accesses.passes(now_ms, count) {
             for &(spec, args) in self.commands {
-                services.accesses.note(now_ms, (namespace, spec, args), || 0);
+                local.accesses.note(now_ms, (namespace, spec, args), || 0);
             }
         }
         let done = self.commands.iter().map(|_| Evaluated { reply: Reply::Ok, item: Some(0) }).collect();

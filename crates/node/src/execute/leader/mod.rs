@@ -18,13 +18,14 @@ use super::evaluation::Evaluation;
 use super::idempotency::IdempotencyRecord;
 use super::overlay::Overlay;
 use super::seeds::Seeds;
-use super::site::{ExecutionServices, Isolation};
+use super::site::Isolation;
 use super::transaction::TransactionResult;
 use super::view::BufferView;
 use crate::base::commit_records::RecordKey;
 use crate::base::request::TransactionMode;
 use crate::base::watched::Watch;
 use crate::execute::disk::fetched::Fetched;
+use crate::local_store::LocalStore;
 use crate::namespaces::pending_reads::PendingReads;
 use crate::session::Request;
 use bytes::Bytes;
@@ -99,7 +100,7 @@ pub(crate) struct EvalContext<'g> {
     pub(crate) locks: Option<&'g Locks>,
     pub(crate) fetched: &'g Fetched,
     pub(crate) seeds: &'g Seeds,
-    pub(crate) services: ExecutionServices<'g>,
+    pub(crate) local: &'g LocalStore,
     /// If set, only deletes are accepted, and other writes fail with this error.
     pub(crate) full: Option<&'g Error>,
     /// The size of the replies to the preceding commands, in bytes.
@@ -195,7 +196,7 @@ impl<'g> EvalContext<'g> {
     ) -> Evaluation<'g, 'r, LeaderSite<'g, 'r>> {
         let view = BufferView {
             site: LeaderSite::new(self),
-            services: self.services,
+            local: self.local,
             isolation,
             overlay: Overlay::default(),
             fetched: self.fetched,

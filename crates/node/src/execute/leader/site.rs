@@ -19,6 +19,7 @@ use crate::session::Request;
 use kvorum_catalog::is_mutated;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, ShardId, ShardRange};
 use kvorum_engine::Tree;
 use kvorum_model::{Effect, Effects, ElementChanges, Flags, Label, Reply, Stop};
@@ -81,7 +82,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
     /// key absent depend on its item, which the next batch sees in the tree.
     pub(super) fn is_full(&self) -> bool {
         let has_cleared = self.items.last().is_some_and(|item| !item.clears.is_empty());
-        has_cleared || self.effect_bytes >= self.context.services.limits.batch_bytes_max
+        has_cleared || self.effect_bytes >= self.context.local.limits.batch_bytes_max
     }
 
     /// Returns the index of the log entry that holds the writes of the last command, if it wrote anything.
@@ -296,7 +297,7 @@ impl Site for LeaderSite<'_, '_> {
     }
 
     fn can_hold_all(&self) -> bool {
-        self.context.services.can_cross_groups
+        self.context.local.has(Feature::CrossGroupTransactions)
     }
 
     fn write_count(&self, _namespace: NamespaceId) -> Option<u64> {

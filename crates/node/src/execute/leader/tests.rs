@@ -2,27 +2,15 @@ mod shared_items;
 
 use super::*;
 use crate::base::limits::Limits;
-use crate::cache::candidates::Candidates;
-use crate::cache::cursor::Cursors;
-use crate::cache::ranks::{RankSettings, Ranks};
-use crate::counters::expired::ExpiredKeys;
-use crate::counters::hot_keys::AccessSampler;
-use crate::counters::traffic::Traffic;
-use crate::execute::CodeRegistry;
 use crate::execute::idempotency::{IDEMPOTENCY_MS, idempotency_record_key};
-use crate::functions::Functions;
-use crate::namespaces::Table;
-use crate::pubsub::PubSub;
-use kvorum_catalog::keys::store_settings;
+use crate::test_store::open_store;
 use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::testing::TestClock;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_engine::{Attributes, Batch, Durability, Parts, Store, TreeSettings};
+use kvorum_engine::{Attributes, Batch, Durability, TreeSettings};
 use kvorum_model::{Args, CommandSpec, resolve};
 use kvorum_sync::Epoch;
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 const NOW_MS: u64 = 1_780_000_000_000;
 
@@ -77,24 +65,12 @@ fn op_at(serial: u64) -> OpId {
 /// A shard whose next item gets serial 100.
 struct World {
     leader: FakeLeader,
-    store: Store,
+    local: LocalStore,
     tree: Tree,
     pending_reads: PendingReads,
     fetched: Fetched,
     full: Option<Error>,
     seeds: Seeds,
-    cursors: Mutex<Cursors>,
-    limits: Limits,
-    code: CodeRegistry,
-    pubsub: PubSub,
-    accesses: AccessSampler,
-    traffic: Traffic,
-    namespaces: Table,
-    ranks: Ranks,
-    candidates: Candidates,
-    expired: ExpiredKeys,
-    holds: Arc<crate::execute::long::holds::KeyHolds>,
-    long_scripts: crate::execute::LongScripts,
 }
 
 impl World {
@@ -103,39 +79,20 @@ impl World {
     }
 
     fn on(fs: &SimFs) -> World {
-        let parts = Parts::new(Arc::new(fs.clone()), TestClock::at(NOW_MS));
-        let mut settings = store_settings();
-        (settings.background_threads, settings.memory_bytes) = (false, 8 << 20);
-        let store = Store::open("/data", settings, parts).unwrap();
-        let tree = store.tree("t", TreeSettings::with_history()).unwrap();
-        let namespaces = Table::open(&store, &BTreeMap::new(), 1).unwrap();
+        let mut local =
+            open_store(fs, &TestClock::at(NOW_MS), |settings| settings.short_elements_max = usize::MAX);
+        local.limits.reply_bytes_max = 1 << 20;
+        local.enable_elements().unwrap();
+        let tree = local.store.tree("t", TreeSettings::with_history()).unwrap();
         let leader = FakeLeader { last_time_ms: NOW_MS, ..FakeLeader::default() };
         World {
             leader,
-            store,
+            local,
             tree,
             pending_reads: PendingReads::default(),
             fetched: Fetched::default(),
             full: None,
-            holds: Arc::default(),
-            long_scripts: crate::execute::LongScripts::new(5_000),
             seeds: Seeds::default(),
-            cursors: Mutex::new(Cursors::new(1, kvorum_catalog::version::NEWEST)),
-            limits: Limits {
-                short_elements_max: usize::MAX,
-                value_bytes_max: 1 << 20,
-                batch_bytes_max: 1 << 20,
-                reply_bytes_max: 1 << 20,
-                packed: None,
-            },
-            code: CodeRegistry::new(0, Functions::default()),
-            pubsub: PubSub::default(),
-            accesses: AccessSampler::new(NOW_MS),
-            traffic: Traffic::default(),
-            namespaces,
-            ranks: Ranks::new(RankSettings::default(), 1 << 20),
-            candidates: Candidates::default(),
-            expired: ExpiredKeys::default(),
         }
     }
 
@@ -146,7 +103,7 @@ impl World {
         with_user_key(key.as_bytes(), |key| {
             batch.put(&self.tree, key, op_at(serial).version(), value.as_bytes(), attributes);
         });
-        self.store.write_admitted(&batch, Durability::Written).unwrap().wait().unwrap();
+        self.local.store.write_admitted(&batch, Durability::Written).unwrap().wait().unwrap();
     }
 
     fn mark_pending(&mut self, serial: u64) {
@@ -166,23 +123,7 @@ impl World {
             pending_reads: &self.pending_reads,
             fetched: &self.fetched,
             seeds: &self.seeds,
-            services: ExecutionServices {
-                limits: &self.limits,
-                code: &self.code,
-                pubsub: &self.pubsub,
-                cursors: &self.cursors,
-                accesses: &self.accesses,
-                traffic: &self.traffic,
-                namespaces: &self.namespaces,
-                ranks: &self.ranks,
-                candidates: &self.candidates,
-                expired: &self.expired,
-                supports_elements: true,
-                can_cross_groups: true,
-                has_long_commands: false,
-                holds: &self.holds,
-                long_scripts: &self.long_scripts,
-            },
+            local: &self.local,
             full: self.full.as_ref(),
             locks: None,
             replied_bytes: 0,
@@ -405,7 +346,7 @@ fn a_request_with_an_id_is_executed_once() {
     let mut batch = Batch::new();
     let attributes = Attributes { expires_at: Some(record.expires_at), tag: 0 };
     batch.put(&world.tree, &record.key, op_at(99).version(), &record.value, attributes);
-    world.store.write(&batch, Durability::Written).unwrap().wait().unwrap();
+    world.local.store.write(&batch, Durability::Written).unwrap().wait().unwrap();
     world.store_value("n", "1", 99, None);
     world.mark_pending(99);
     let again = commands(&world.context(), text.list().into_iter(), idempotency_key);
@@ -492,15 +433,14 @@ fn a_command_too_large_to_forward_is_refused_before_anything_is_done() {
     let whole = transaction(&world.context(), &text.list(), &[], None, TransactionMode::Multi);
     assert!(matches!(whole, (TransactionResult::Refused(_), None, _)), "its replies are too long");
     // The limits of a leader with a large memory budget.
-    let limits = Limits {
+    world.local.limits = Limits {
         short_elements_max: usize::MAX,
         value_bytes_max: 1 << 30,
         batch_bytes_max: 1 << 30,
         reply_bytes_max: 1 << 30,
         packed: None,
     };
-    let services = ExecutionServices { limits: &limits, ..world.context().services };
-    let context = EvalContext { services, ..world.context() };
+    let context = world.context();
     let text = lines("SET a 1 · APPEND k y");
     assert_eq!(commands(&context, text.list().into_iter(), None).items[0].effects.len(), 2);
     let value = value.as_bytes();
@@ -528,8 +468,8 @@ fn a_cache_miss_stops_the_following_commands() {
     let fs = SimFs::new(1);
     let mut world = World::on(&fs);
     world.store_value("k", "v", 10, None);
-    world.store.flush().unwrap();
-    world.store.close().unwrap();
+    world.local.store.flush().unwrap();
+    world.local.store.close().unwrap();
     let fs = fs.after_kill();
     let world = World::on(&fs);
     fs.set_cold_reads(1);
@@ -552,8 +492,8 @@ fn all_keys_that_a_command_needs_from_disk_are_reported_together() {
     for key in ["{k}", "{k}1", "{k}2"] {
         world.store_value(key, "v", 10, None);
     }
-    world.store.flush().unwrap();
-    world.store.close().unwrap();
+    world.local.store.flush().unwrap();
+    world.local.store.close().unwrap();
     let fs = fs.after_kill();
     let world = World::on(&fs);
     fs.set_cold_reads(1);

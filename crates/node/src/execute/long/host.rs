@@ -7,6 +7,7 @@ use crate::execute::overlay::OverlayLookup;
 use crate::execute::site::{Isolation, Site};
 use crate::execute::view::BufferView;
 use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::version::Feature;
 use kvorum_model::{
     Effect, Effects, ElementChange, ElementChanges, Incarnation, Reply, Stop, TAG_HASH, TAG_STRING, Value,
     earliest_field_expiry, incarnation_in,
@@ -61,7 +62,7 @@ impl<S: Site> LongHost for BufferView<'_, '_, S> {
         }
         let Some(input) = self.input(call)? else { return Ok(()) };
         let is_write = call.spec.is_write();
-        if is_write && !self.services.supports_elements {
+        if is_write && !self.local.supports_elements() {
             return Err(self.lacks(Needs::Format));
         }
         let namespace = self.namespace;
@@ -85,7 +86,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Returns this view as the host of long commands, if they can be executed here.
     pub(crate) fn long_host(&self) -> Option<&dyn LongHost> {
         let can_stage = self.site.led_group().is_some() || self.site.can_hold_all();
-        (self.services.has_long_commands && can_stage).then_some(self)
+        (self.local.has(Feature::LongCommands) && can_stage).then_some(self)
     }
 
     /// Returns the request's results for the same command that no earlier command has accepted.
@@ -148,7 +149,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         for (tree_key, change) in
             layers.into_iter().flatten().flat_map(|all| all.of_collection(shard, incarnation))
         {
-            if changes.len() >= self.services.limits.short_elements_max {
+            if changes.len() >= self.local.limits.short_elements_max {
                 return false;
             }
             let (owner, value) =
@@ -181,7 +182,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let hash = state.record.as_ref().filter(|record| record.tag == TAG_HASH);
         let Some(hash) = hash.filter(|hash| {
             earliest_field_expiry(&hash.value)
-                .is_some_and(|at| at < self.services.namespaces.expiry_time(self.namespace.id(), self.now_ms))
+                .is_some_and(|at| at < self.local.namespaces.expiry_time(self.namespace.id(), self.now_ms))
         }) else {
             return false;
         };

@@ -13,7 +13,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// eviction, which that hold delays too.
     #[inline]
     pub(crate) fn check_hold_on_all(&self, spec: &CommandSpec) -> Result<(), Stop> {
-        let holds = self.services.holds;
+        let holds = &self.local.long_commands.holds;
         if holds.is_empty() || !spec.is_write() || !holds.blocks_shards(self.fetched.long.turn, self.shards())
         {
             return Ok(());
@@ -23,7 +23,8 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     /// Stops the evaluation if another request holds a key that `effects` change.
     pub(crate) fn check_holds(&self, effects: &Effects<'_>) -> Result<(), Stop> {
-        let (holds, namespace, turn) = (self.services.holds, self.namespace, self.fetched.long.turn);
+        let (holds, namespace, turn) =
+            (&self.local.long_commands.holds, self.namespace, self.fetched.long.turn);
         let keys = || effects.as_slice().iter().map(Effect::key);
         if holds.is_empty() || !keys().any(|key| holds.blocks(turn, namespace, key)) {
             return Ok(());
@@ -34,7 +35,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Holds `keys` for the request, and stops the evaluation if an earlier request holds some of them. Returns the new
     /// hold unless the request has one already. The caller must pass it on to the request.
     pub(super) fn take_hold(&self, keys: KeySet) -> Result<Option<Hold>, Stop> {
-        let (holds, turn, keys) = (self.services.holds, self.turn(), Arc::new(keys));
+        let (holds, turn, keys) = (&self.local.long_commands.holds, self.turn(), Arc::new(keys));
         let is_held = self.fetched.long.holds.iter().any(|hold| hold.covers(&keys));
         let hold = (!is_held).then(|| holds.hold(turn, &keys));
         if holds.blocks_set(turn, &keys) { Err(self.wait_for(turn, keys, hold)) } else { Ok(hold) }
@@ -55,7 +56,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     fn turn(&self) -> u64 {
-        self.fetched.long.turn.unwrap_or_else(|| self.services.holds.next_turn())
+        self.fetched.long.turn.unwrap_or_else(|| self.local.long_commands.holds.next_turn())
     }
 
     fn wait_for(&self, turn: u64, keys: Arc<KeySet>, hold: Option<Hold>) -> Stop {

@@ -48,11 +48,11 @@ impl<S: Site> BufferView<'_, '_, S> {
             Some(Err(loss)) => Some(loss),
             None => None,
         };
-        let code = env.code.find(call.name)?;
+        let code = env.local.scripts.find(call.name)?;
         let finished = match last.zip(loss) {
             None => run_briefly(env, &code, call, self.now_ms, effects)?,
             Some((last, loss)) if self.prepare_retry(last, loss)? => {
-                match run_to_end(&self.services, env, &code, call, self.now_ms, effects)? {
+                match run_to_end(env, &code, call, self.now_ms, effects)? {
                     None if last.needs_latches => return Err(cannot_run()),
                     finished => finished,
                 }

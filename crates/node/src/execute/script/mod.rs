@@ -15,12 +15,10 @@ use super::command::CommandEnv;
 use super::keyspace::visible_keys::scan_with_rules;
 use super::long::call::{Call as CommandCall, LongHost};
 use super::seeds::seed_of;
-use super::site::ExecutionServices;
 use super::staged_view::StagedView;
 use crate::base::limits::{Limits, effect_bytes};
-use crate::namespaces::Table;
-use crate::pubsub::PubSub;
-use code::{Code, CodeRegistry, INTERPRETER};
+use crate::local_store::LocalStore;
+use code::{Code, INTERPRETER};
 use cpu_time::CpuTimer;
 use guard::ScriptGuard;
 use kvorum_catalog::namespace::NamespaceId;
@@ -56,13 +54,9 @@ pub(crate) struct ScriptEnv<'s> {
     /// Checks that the script may access all keys, which requires that all shards of the namespace are
     /// reserved for the script.
     pub(super) reaches_all: &'s dyn Fn() -> Result<(), Stop>,
-    pub(super) code: &'s CodeRegistry,
-    /// Supplies the number of subscribers for messages that the script publishes.
-    pub(super) pubsub: &'s PubSub,
+    pub(super) local: &'s LocalStore,
     /// The namespace of the script's keys.
     pub(super) namespace: NamespaceId,
-    pub(super) limits: Limits,
-    pub(super) namespaces: &'s Table,
     /// Runs keyspace commands. Set only when running without latches.
     pub(super) all_keys: Option<ReadAll<'s>>,
     /// Set if the script's commands can be executed as long commands.
@@ -116,22 +110,21 @@ pub(super) fn run_briefly(
 
 /// Runs a script with the limits for long scripts. Returns `None` if it must run again without the latches.
 pub(super) fn run_to_end(
-    services: &ExecutionServices<'_>,
     env: &ScriptEnv<'_>,
     code: &Code,
     call: &ScriptCall<'_>,
     now_ms: u64,
     effects: &mut Effects<'_>,
 ) -> Result<Option<Reply>, Stop> {
-    let limit_ms = services.long_scripts.time_max_ms;
-    let shown = services.long_scripts.begin(RunningCode::of(code, call));
+    let limit_ms = env.local.long_scripts.time_max_ms;
+    let shown = env.local.long_scripts.begin(RunningCode::of(code, call));
     let bounds = ScriptBudget {
         instructions_max: u64::MAX,
         cpu_time_max: Duration::from_millis(limit_ms),
         is_killed: &|| shown.is_killed(),
     };
     let running = Running::new(env, effects, (now_ms, env.view.seed()), &bounds);
-    match running.execute(&mut Interpreter::new(lua_limits(&env.limits)), code, call) {
+    match running.execute(&mut Interpreter::new(lua_limits(&env.local.limits)), code, call) {
         Ok(reply) => Ok(Some(reply)),
         Err(Ended::WouldRead) if env.must_leave_latches() => Ok(None),
         Err(Ended::WouldRead) => Err(Stop::WouldRead),
@@ -206,7 +199,7 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
         call: &ScriptCall<'s>,
     ) -> Result<Reply, Ended> {
         self.rules = call.rules;
-        let guards = &self.env.code.guards;
+        let guards = &self.env.local.scripts.guards;
         self.guard = guards.of(call.rules, self.env.namespace).map_err(Ended::Interrupted)?;
         let call = Call {
             keys: call.keys,
@@ -245,7 +238,7 @@ impl Running<'_, '_, '_> {
         if effects.is_empty() {
             return Ok(());
         }
-        let limits = self.env.limits;
+        let limits = self.env.local.limits;
         let bytes = |effects: &Effects<'_>, key: &[u8]| effects.get(key).map_or(0, effect_bytes);
         let mut sum = self.bytes;
         for effect in effects.as_slice() {
@@ -280,7 +273,8 @@ impl Running<'_, '_, '_> {
             SessionCommand::SlowlogLen if self.guard.is_some() => Ok(None),
             _ => Ok(self
                 .env
-                .code
+                .local
+                .scripts
                 .server_commands
                 .get()
                 .and_then(|execute| execute(self.env.namespace, command, words))),
@@ -289,7 +283,7 @@ impl Running<'_, '_, '_> {
 
     /// `SELECT`: accepts only the script's own namespace, because its writes form one entry of one log.
     fn select(&self, name: &[u8]) -> Result<Reply, Stop> {
-        let own = self.env.namespaces.get(self.env.namespace.id());
+        let own = self.env.local.namespaces.get(self.env.namespace.id());
         if own.is_some_and(|own| own.name().as_bytes() == name) {
             return Ok(Reply::Ok);
         }
@@ -299,13 +293,13 @@ impl Running<'_, '_, '_> {
     /// `PUBLISH`: the message waits for the end of the script, and for its writes.
     fn publish(&mut self, command: SessionCommand, words: Args<'_>) -> Result<Reply, Stop> {
         let publication = Publication::of(command, words)?;
-        let receivers = self.env.pubsub.receivers(&publication);
+        let receivers = self.env.local.pubsub.receivers(&publication);
         self.add_message(publication)?;
         Ok(Reply::Integer(receivers))
     }
 
     pub(super) fn add_message(&mut self, publication: Publication) -> Result<(), Stop> {
-        let limit = self.env.limits.batch_bytes_max;
+        let limit = self.env.local.limits.batch_bytes_max;
         self.message_bytes += publication.bytes();
         if self.message_bytes > limit {
             let text = format!(
@@ -346,9 +340,8 @@ impl Host for Running<'_, '_, '_> {
         let seed = seed_of(self.seed, self.calls);
         let view = StagedView { below: self.env.view, effects: self.effects, seed, scripts: None };
         let mut effects = Effects::new();
-        let ScriptEnv { namespace, namespaces, pubsub, ref limits, .. } = *self.env;
-        let long = self.env.long;
-        let env = CommandEnv { namespace, now_ms: self.now_ms, pubsub, namespaces, limits, long };
+        let ScriptEnv { local, namespace, long, .. } = *self.env;
+        let env = CommandEnv { local, namespace, now_ms: self.now_ms, long };
         let call =
             CommandCall { run, spec: command, args: words, view: &view, script_effects: Some(self.effects) };
         let mut reply = env.evaluate(&call, &mut effects)?;

@@ -7,6 +7,7 @@ use crate::execute::staged_view::StagedView;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use hashbrown::HashMap;
+use kvorum_catalog::version::Feature;
 use kvorum_model::{
     Effect, Effects, ElementKey, ElementRange, Hints, Label, Meta, Record, Reply, ScriptCall, Stop,
     TAG_STRING, View, ViewSettings, Visit, incarnation_in, no_scripts,
@@ -140,7 +141,7 @@ impl View for RecordingView<'_> {
     }
 
     fn has_all_slots(&self) -> Result<bool, Stop> {
-        if self.script.has_all_shards() || !self.local.services().can_cross_groups {
+        if self.script.has_all_shards() || !self.local.has(Feature::CrossGroupTransactions) {
             Ok(self.script.has_all_shards())
         } else {
             Err(Stop::WouldRead)

@@ -32,7 +32,7 @@ impl Running<'_, '_, '_> {
                 (self.env.reaches_all)()?;
                 self.effects.clear_all();
                 self.bytes = 0;
-                if self.env.pubsub.publishes_writes() {
+                if self.env.local.pubsub.publishes_writes() {
                     self.add_message(Publication::any_written())?;
                 }
                 return Ok(Reply::Ok);
@@ -64,7 +64,7 @@ impl LongScript {
         effects: &Effects<'_>,
     ) -> Result<Reply, Stop> {
         let request = Request { namespace: self.namespace, spec, args };
-        let parse = || KeyspaceCommand::parse(&local.services(), kind, &request, self.now_ms);
+        let parse = || KeyspaceCommand::parse(local, kind, &request, self.now_ms);
         let (own, mut reading) = (parse()?, parse()?);
         reading.next = seen.get().next;
         let with_earlier = (!self.earlier.is_empty()).then(|| {

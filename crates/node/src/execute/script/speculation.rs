@@ -11,6 +11,7 @@ use crate::local_store::LocalStore;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::version::Feature;
 use kvorum_model::{
     Args, Effect, Effects, Reply, ScriptCall, ScriptName, Stop, TAG_HASH, View, earliest_field_expiry,
 };
@@ -91,11 +92,13 @@ impl LongScript {
     /// Runs the script. May block for seconds.
     pub(crate) fn speculate(self: Arc<Self>, local: &LocalStore) -> SpeculationResult {
         let _turn = local.long_scripts.turn.lock();
-        let (snapshot, services, namespace) = (local.store.snapshot(), local.services(), self.namespace);
+        let snapshot = local.store.snapshot();
+        let namespace = self.namespace;
         let stored = SnapshotView::new(local, (&snapshot, None), namespace, self.now_ms);
         let view = RecordingView::new(local, &self, &stored);
         // Stopping the script makes the gateway node run it again across groups.
-        let leaves = |error: Stop| if services.can_cross_groups { Stop::WouldRead } else { error };
+        let leaves =
+            |error: Stop| if local.has(Feature::CrossGroupTransactions) { Stop::WouldRead } else { error };
         let reaches = |key: &[u8]| {
             let is_own = self.led_group.is_none_or(|(shards, _)| shards.contains(shard_of(namespace, key)));
             if is_own { Ok(()) } else { Err(leaves(elsewhere(key))) }
@@ -117,18 +120,15 @@ impl LongScript {
             view: &view,
             reaches: &reaches,
             reaches_all: &reaches_all,
-            code: services.code,
-            pubsub: services.pubsub,
+            local,
             namespace,
-            limits: local.limits,
-            namespaces: services.namespaces,
             all_keys: Some(&all_keys),
             long: None,
             clock_ms: self.clock_ms,
             blocks: Cell::new(false),
         };
         let mut effects = Effects::new();
-        let reply = self.run(local, &env, &mut effects);
+        let reply = self.run(&env, &mut effects);
         let (reply, revives_after_ms) = match earliest_revival(&stored, &effects) {
             Ok(last_ms) => (reply, last_ms),
             Err(error) => (Err(error), None),
@@ -147,14 +147,14 @@ impl LongScript {
         }
     }
 
-    fn run(&self, local: &LocalStore, env: &ScriptEnv<'_>, effects: &mut Effects<'_>) -> Result<Reply, Stop> {
+    fn run(&self, env: &ScriptEnv<'_>, effects: &mut Effects<'_>) -> Result<Reply, Stop> {
         let OwnedCall { keys, args, read_only, rules } = &self.call;
         let [keys, args] = [keys, args].map(|words| words.iter().map(Vec::as_slice).collect::<Vec<_>>());
         // The name is unused, because the code has already been resolved.
         let name = ScriptName::Text(&[]);
         let call =
             ScriptCall { name, keys: &keys, args: &args, read_only: *read_only, rules: rules.as_deref() };
-        run_to_end(&local.services(), env, &self.code, &call, self.now_ms, effects)?.ok_or(Stop::WouldRead)
+        run_to_end(env, &self.code, &call, self.now_ms, effects)?.ok_or(Stop::WouldRead)
     }
 }
 

@@ -118,39 +118,28 @@ pub(crate) fn execute_chunk(
 mod tests {
     use super::*;
     use crate::namespaces::shard::{Latches, ShardSet};
-    use crate::node::{Node, NodeParts};
-    use crate::settings::NodeSettings;
+    use crate::test_store::TestStore;
     use kvorum_catalog::namespace::NamespaceId;
-    use kvorum_model::resolve;
 
     /// Runs a command to completion and returns its reply and the number of times it yielded.
-    fn run(node: &Node, words: &[&[u8]]) -> (Reply, usize) {
-        let args = Args::new(words);
-        let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
-        let (mut session, mut replies, mut turns) = (Session::new(), Vec::new(), 0);
-        while replies.is_empty() {
-            if let Some(prefetch) = node.execute(&mut session, &[request], &mut replies).blocked {
-                turns += 1;
-                session.resume(prefetch.run());
-                // This would deadlock if a latch were still held.
-                drop(Latches::take(&node.inner.namespaces, &all()));
-            }
-        }
-        (replies.remove(0), turns)
-    }
-
-    fn all() -> ShardSet {
-        let mut all = ShardSet::default();
+    fn run(node: &TestStore, words: &[&[u8]]) -> (Reply, usize) {
+        let (mut session, mut all, mut turns) = (Session::new(), ShardSet::default(), 0);
         all.insert_namespace(NamespaceId::ZERO);
-        all
+        loop {
+            match node.begin(&mut session, words) {
+                Ok(reply) => return (reply, turns),
+                Err(prefetch) => session.resume(prefetch.run()),
+            }
+            turns += 1;
+            // This would deadlock if a latch were still held.
+            drop(Latches::take(&node.local.namespaces, &all));
+        }
     }
 
     // Regression test: a command with very many keys held all shard latches until it finished.
     #[test]
     fn a_long_command_yields_between_its_chunks() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let parts = NodeParts { background_threads: false, ..NodeParts::real().unwrap() };
-        let node = Node::open_with(NodeSettings::new(dir.path().join("data")), parts).unwrap();
+        let node = TestStore::with_memory(1 << 30);
         let keys: Vec<String> = (0..=ATOMIC_KEYS_MAX).map(|key| key.to_string()).collect();
         let of = |name: &'static str, step: usize, keys: &[String]| -> Vec<Vec<u8>> {
             let mut words = vec![name.as_bytes().to_vec()];
@@ -175,11 +164,7 @@ mod tests {
     // Regression test: a command was limited to an eighth of memory, however small its values were.
     #[test]
     fn a_command_may_write_more_than_fits_in_one_batch() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let parts = NodeParts { background_threads: false, ..NodeParts::real().unwrap() };
-        let mut settings = NodeSettings::new(dir.path().join("data"));
-        settings.memory_bytes = 32 << 20;
-        let node = Node::open_with(settings, parts).unwrap();
+        let node = TestStore::with_memory(32 << 20);
         let (keys, value) = ((0..700).map(|key| key.to_string()).collect::<Vec<_>>(), vec![b'v'; 10_000]);
         let pairs = || keys.iter().flat_map(|key| [key.as_bytes(), value.as_slice()]);
         let words = |name: &'static [u8]| std::iter::once(name).chain(pairs()).collect::<Vec<_>>();

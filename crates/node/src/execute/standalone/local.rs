@@ -143,7 +143,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                     changes: has_history.then(BTreeMap::new),
                     cleared: BTreeSet::new(),
                 },
-                services: local.services(),
+                local,
                 isolation,
                 overlay: Overlay::default(),
                 fetched,
@@ -393,7 +393,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
             let LocalSite { batch, waiting_bytes, changes, .. } = &evaluation.view.site;
             let earlier_bytes = batch.bytes() as u64 + waiting_bytes;
             if earlier_bytes + effects_bytes(&evaluation.effects)
-                > evaluation.view.services.limits.batch_bytes_max
+                > evaluation.view.local.limits.batch_bytes_max
             {
                 if changes.is_some() && earlier_bytes > 0 {
                     // Change records end their versions, and the command has been promised one of those.

@@ -65,7 +65,7 @@ pub(crate) fn read_strings(
 
 /// Like [`execute`]. With `is_direct`, the leading requests use the fast paths for [reads](direct_reads) and
 /// [writes](direct_writes) where possible.
-fn execute_by(
+pub(crate) fn execute_by(
     local: &Arc<LocalStore>,
     session: &mut Session,
     requests: &[Request<'_>],
@@ -237,125 +237,64 @@ pub(crate) fn commit(local: &LocalStore, sequence: Sequence, durability: Durabil
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{Node, NodeParts};
-    use crate::settings::NodeSettings;
+    use crate::test_store::TestStore;
     use kvorum_catalog::keys::shard_of;
     use kvorum_catalog::namespace::NamespaceId;
     use kvorum_catalog::op_id::{epoch_of, serial_of};
-    use kvorum_catalog::testing::TestClock;
-    use kvorum_engine::Parts;
-    use kvorum_engine::fs::sim::SimFs;
-    use kvorum_model::{Args, resolve};
-    use std::sync::Arc;
 
-    fn version_after_set(node: &Node, session: &mut Session) -> u64 {
-        let args = Args::new(&[b"SETV", b"key", b"value"]);
-        let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
-        let mut replies = Vec::new();
-        while replies.is_empty() {
-            if let Some(prefetch) = node.execute(session, &[request], &mut replies).blocked {
-                session.resume(prefetch.run());
-            }
-        }
-        let [Reply::Bulk(version)] = &replies[..] else { panic!("{replies:?}") };
-        std::str::from_utf8(version).unwrap().parse().unwrap()
+    fn version_after_set(store: &mut TestStore) -> u64 {
+        let Reply::Bulk(version) = store.run("SETV key value") else { panic!("no version") };
+        std::str::from_utf8(&version).unwrap().parse().unwrap()
     }
 
     #[test]
     fn a_shard_out_of_serials_takes_the_next_epoch() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let open = || {
-            let parts = NodeParts { background_threads: false, ..NodeParts::real().unwrap() };
-            Node::open_with(NodeSettings::new(dir.path().join("data")), parts).unwrap()
-        };
-        let node = open();
-        let mut session = Session::new();
-        let first = version_after_set(&node, &mut session);
-        let shard = shard_of(NamespaceId::ZERO, b"key");
-        node.inner.shard(shard).unwrap().latch().exhaust();
-        let next = version_after_set(&node, &mut session);
+        let mut store = TestStore::new(1);
+        let first = version_after_set(&mut store);
+        store.local.shard(shard_of(NamespaceId::ZERO, b"key")).unwrap().latch().exhaust();
+        let next = version_after_set(&mut store);
         assert_eq!((epoch_of(next), serial_of(next)), (epoch_of(first) + 1, 1));
-        assert_eq!(version_after_set(&node, &mut session), next + 1);
-        node.shutdown().unwrap();
-        drop(node);
-        let again = version_after_set(&open(), &mut session);
+        assert_eq!(version_after_set(&mut store), next + 1);
+        let again = version_after_set(&mut store.restart());
         assert_eq!(epoch_of(again), epoch_of(first) + 2, "no epoch comes twice");
     }
 
     #[test]
     fn a_request_with_an_id_is_executed_once_also_after_a_restart() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let open = || {
-            let parts = NodeParts { background_threads: false, ..NodeParts::real().unwrap() };
-            Node::open_with(NodeSettings::new(dir.path().join("data")), parts).unwrap()
-        };
-        let run = |node: &Node, id: Option<&'static str>, lines: &[&[&[u8]]]| {
-            let mut session = Session::new();
-            session.request_id = id.map(bytes::Bytes::from);
-            let requests: Vec<Request<'_>> = lines
-                .iter()
-                .map(|words| {
-                    let args = Args::new(words);
-                    Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
-                })
-                .collect();
-            let mut replies = Vec::new();
-            while replies.len() < requests.len() {
-                let progress = node.execute(&mut session, &requests[replies.len()..], &mut replies);
-                if let Some(prefetch) = progress.blocked {
-                    session.resume(prefetch.run());
-                }
-                if let Some(commit) = progress.commit {
-                    commit.wait().unwrap();
-                }
-            }
-            assert!(session.request_id.is_none(), "it names one request");
+        let run = |store: &mut TestStore, id: &'static str, lines: &[&str]| {
+            store.session.request_id = Some(id.into());
+            let (replies, _) = store.execute(NamespaceId::ZERO, lines, true, true);
+            assert!(store.session.request_id.is_none(), "it names one request");
             replies
         };
-        let incr: &[&[u8]] = &[b"INCR", b"n"];
         let number = Reply::Integer;
-        let node = open();
-        assert_eq!(run(&node, Some("a"), &[&[b"GET", b"n"], incr, incr]), [Reply::Nil, number(1), number(2)]);
-        assert_eq!(run(&node, Some("a"), &[incr]), [number(1)]);
-        assert!(run(&node, Some("a"), &[&[b"INCRBY", b"n", b"1"]])[0].is_error());
-        node.shutdown().unwrap();
-        drop(node);
-        let node = open();
-        assert_eq!(run(&node, Some("a"), &[incr, incr]), [number(1), number(3)]);
-        assert_eq!(run(&node, Some("b"), &[incr]), [number(4)]);
+        let mut store = TestStore::new(1);
+        assert_eq!(run(&mut store, "a", &["GET n", "INCR n", "INCR n"]), [Reply::Nil, number(1), number(2)]);
+        assert_eq!(run(&mut store, "a", &["INCR n"]), [number(1)]);
+        assert!(run(&mut store, "a", &["INCRBY n 1"])[0].is_error());
+        let mut store = store.restart();
+        assert_eq!(run(&mut store, "a", &["INCR n", "INCR n"]), [number(1), number(3)]);
+        assert_eq!(run(&mut store, "b", &["INCR n"]), [number(4)]);
     }
 
     #[test]
     fn a_pending_read_ends_with_its_request() {
-        let open = |fs: &SimFs| {
-            let mut settings = NodeSettings::new("/data");
-            settings.memory_bytes = 8 << 20;
-            let storage = Parts::new(Arc::new(fs.clone()), TestClock::at(1_780_000_000_000));
-            Node::open_with(settings, NodeParts { storage, seed: 1, background_threads: false }).unwrap()
-        };
-        let fs = SimFs::new(1);
-        let node = open(&fs);
-        version_after_set(&node, &mut Session::new());
-        node.flush().unwrap();
-        node.shutdown().unwrap();
-        // Restart the node to empty its cache.
-        let fs = fs.after_kill();
-        let node = open(&fs);
-        fs.set_cold_reads(1);
-        let shard = node.inner.shard(shard_of(NamespaceId::ZERO, b"key")).unwrap();
-        let block = |session: &mut Session| {
-            let args = Args::new(&[b"APPEND", b"key", b"!"]);
-            let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
-            let blocked = node.execute(session, &[request], &mut Vec::new()).blocked;
+        let mut store = TestStore::new(1);
+        version_after_set(&mut store);
+        store.local.store.flush().unwrap();
+        let mut store = store.restart();
+        store.fs.set_cold_reads(1);
+        let local = Arc::clone(&store.local);
+        let shard = local.shard(shard_of(NamespaceId::ZERO, b"key")).unwrap();
+        let block = || {
+            let blocked = store.begin(&mut Session::new(), &[b"APPEND", b"key", b"!"]);
             assert!(!shard.latch().pending_reads.is_empty());
-            blocked.expect("the key is not in memory")
+            blocked.expect_err("the key is not in memory")
         };
-        drop(block(&mut Session::new()));
+        drop(block());
         assert!(shard.latch().pending_reads.is_empty(), "dropped before it ran");
-        let mut session = Session::new();
-        let prefetch = block(&mut session);
-        session.resume(prefetch.run());
-        version_after_set(&node, &mut session);
+        store.session.resume(block().run());
+        version_after_set(&mut store);
         assert!(shard.latch().pending_reads.is_empty(), "used, or of no use");
     }
 }

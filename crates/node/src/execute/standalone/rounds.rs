@@ -66,21 +66,20 @@ fn concerns_collection(request: &Request<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::execute::standalone::direct_reads::tests::{TestNode, parse, request};
+    use crate::test_store::{TestStore, with_requests};
     use kvorum_catalog::namespace::NamespaceId;
     use kvorum_model::Reply;
 
     /// Returns the lengths of the rounds of a pipeline.
     fn rounds(lines: &[&str]) -> Vec<usize> {
-        let words: Vec<Vec<&[u8]>> =
-            lines.iter().map(|line| line.split(' ').map(str::as_bytes).collect()).collect();
-        let requests: Vec<_> = words.iter().map(|words| request(NamespaceId::ZERO, words)).collect();
-        let (mut rest, mut lengths) = (&requests[..], Vec::new());
-        while !rest.is_empty() {
-            lengths.push(around_script(rest).len());
-            rest = &rest[around_script(rest).len()..];
-        }
-        lengths
+        with_requests(NamespaceId::ZERO, lines, |mut rest| {
+            let mut lengths = Vec::new();
+            while !rest.is_empty() {
+                lengths.push(around_script(rest).len());
+                rest = &rest[around_script(rest).len()..];
+            }
+            lengths
+        })
     }
 
     /// Regression: a pipeline held the latches of all its keys while each of its scripts ran.
@@ -98,12 +97,12 @@ mod tests {
     /// Regression: every script of a job queue that derives its keys ran twice.
     #[test]
     fn scripts_take_all_latches_for_a_while_after_one_has_used_an_undeclared_key() {
-        let mut node = TestNode::new(1);
-        let script = |text: &str| [parse(&format!("EVAL return(redis.call('INCR',{text})) 1 a"))];
-        assert_eq!(node.run(NamespaceId::ZERO, &script("'b'"), true, true).0, [Reply::Integer(1)]);
-        assert_eq!(node.run(NamespaceId::ZERO, &script("'b'"), true, true).0, [Reply::Integer(2)]);
+        let mut node = TestStore::new(1);
+        let script = |text: &str| format!("EVAL return(redis.call('INCR',{text})) 1 a");
+        assert_eq!(node.run(&script("'b'")), Reply::Integer(1));
+        assert_eq!(node.run(&script("'b'")), Reply::Integer(2));
         assert_eq!(node.session.wide_rounds, WIDE_ROUNDS - 2, "the second script has not asked for latches");
-        (0..WIDE_ROUNDS).for_each(|_| drop(node.run(NamespaceId::ZERO, &script("KEYS[1]"), true, true)));
+        (0..WIDE_ROUNDS).for_each(|_| drop(node.run(&script("KEYS[1]"))));
         assert_eq!(node.session.wide_rounds, 0);
     }
 }

@@ -414,7 +414,7 @@ impl<'n> LeaderExecutor<'n> {
             locks: replica.transactions().map(|all| &all.locks).filter(|locks| !locks.is_empty()),
             fetched,
             seeds: &prefetched.seeds,
-            services: inner.services(),
+            local: inner,
             full: turn.full,
             replied_bytes: 0,
         })

@@ -1,17 +1,26 @@
 use super::LOOKED_AT;
-use crate::execute::counted_node::Side;
 use crate::session::Session;
+use crate::test_store::TestStore;
+use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::Reply;
 use std::collections::BTreeSet;
 
+/// Returns a store that evaluates every command under the latches, however many elements it needs.
+fn without_long_commands(memory_bytes: u64) -> TestStore {
+    TestStore::on(SimFs::new(1), |settings| {
+        settings.memory_bytes = memory_bytes;
+        settings.short_elements_max = usize::MAX;
+    })
+}
+
 /// Creates a node with a set of `thousands` × 1,000 members.
-fn filled(thousands: usize) -> Side {
-    let mut side = Side::new();
+fn filled(thousands: usize) -> TestStore {
+    let mut side = TestStore::with_memory(64 << 20);
     fill(&mut side, thousands);
     side
 }
 
-fn fill(side: &mut Side, thousands: usize) {
+fn fill(side: &mut TestStore, thousands: usize) {
     for from in (0..thousands).map(|thousand| thousand * 1_000) {
         let members: Vec<_> = (from..from + 1_000).map(|number| format!("m{number:06}")).collect();
         assert_eq!(side.run(&format!("SADD s {}", members.join(" "))), Reply::Integer(1_000));
@@ -78,7 +87,7 @@ fn a_mostly_popped_set_is_rewritten() {
 #[test]
 fn the_last_members_of_a_set_are_prefetched_once_for_all_popping_clients() {
     // As a long command, this pop would build a new set, which has no tombstones.
-    let mut side = Side::without_long_commands(64 << 20);
+    let mut side = without_long_commands(64 << 20);
     fill(&mut side, 100);
     side.run("SPOP s 99800");
     // This read makes the memtable sort the tombstones.
@@ -126,7 +135,7 @@ fn consecutive_pops_share_a_window_and_skip_removed_members() {
 // the choice towards the start of each run.
 #[test]
 fn random_members_of_a_sparse_set_are_not_biased_by_its_gaps() {
-    let mut side = Side::with_memory(1 << 30);
+    let mut side = TestStore::with_memory(1 << 30);
     fill(&mut side, 150);
     for _ in 0..145_000 / 250 {
         side.run_together(&["SPOP s"; 250]);
@@ -139,7 +148,7 @@ fn random_members_of_a_sparse_set_are_not_biased_by_its_gaps() {
 // across it for a single member, and another client's pop then invalidated the result.
 #[test]
 fn clients_that_pop_a_sparse_set_share_prefetches() {
-    let mut side = Side::with_memory(1 << 30);
+    let mut side = TestStore::with_memory(1 << 30);
     fill(&mut side, 150);
     // A scan returns members in hash order, so removing these leaves a single gap.
     for _ in 0..145 {
@@ -175,7 +184,7 @@ fn clients_that_pop_a_sparse_set_share_prefetches() {
 fn a_latched_command_finishes_although_its_collection_is_written_during_each_prefetch() {
     for (words, writes) in [("SINTERCARD 1 s", 1), ("SINTERCARD 1 s", 3), ("SUNIONSTORE t s", 1)] {
         let words: Vec<_> = words.split(' ').map(str::as_bytes).collect();
-        let (mut side, mut session) = (Side::without_long_commands(1 << 30), Session::new());
+        let (mut side, mut session) = (without_long_commands(1 << 30), Session::new());
         fill(&mut side, 20);
         let (mut members, mut reads) = (20_000, 0);
         let reply = loop {
@@ -199,7 +208,8 @@ fn a_latched_command_finishes_although_its_collection_is_written_during_each_pre
 // had already been evicted from the caches by then, it prefetched them again forever.
 #[test]
 fn a_latched_command_is_refused_if_its_busy_collection_never_stays_in_the_caches() {
-    let (mut side, mut session) = (Side::cold(1 << 20), Session::new());
+    let (mut side, mut session) = (TestStore::with_memory(1 << 20), Session::new());
+    side.fs.set_cold_reads(1);
     let elements = vec!["e".repeat(1_000); 40].join(" ");
     for _ in 0..100 {
         assert!(!side.run(&format!("RPUSH l {elements}")).is_error());
@@ -224,7 +234,7 @@ fn a_latched_command_is_refused_if_its_busy_collection_never_stays_in_the_caches
 // Regression: after 128 pops, each further one began a scan of its own, because its range started later.
 #[test]
 fn a_long_run_of_pops_examines_each_member_about_once() {
-    let mut side = Side::new();
+    let mut side = TestStore::with_memory(64 << 20);
     let members: Vec<_> = (0..2_000).map(|number| format!("{number} m{number:04}")).collect();
     side.run(&format!("ZADD z {}", members.join(" ")));
     for command in ["ZPOPMAX z", "ZPOPMIN z"] {

@@ -1,9 +1,10 @@
-use crate::execute::counted_node::Side;
+use crate::test_store::TestStore;
+use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::Reply;
 use std::collections::BTreeSet;
 
 /// Adds members whose scores are their numbers.
-fn add(side: &mut Side, numbers: std::ops::Range<usize>) {
+fn add(side: &mut TestStore, numbers: std::ops::Range<usize>) {
     for part in numbers.collect::<Vec<_>>().chunks(1_000) {
         let pairs: Vec<_> = part.iter().map(|number| format!("{number} m{number:06}")).collect();
         assert_eq!(side.run(&format!("ZADD q {}", pairs.join(" "))), Reply::count(part.len()));
@@ -15,13 +16,13 @@ fn add(side: &mut Side, numbers: std::ops::Range<usize>) {
 #[test]
 fn a_delayed_queue_is_as_fast_after_many_pops_as_at_first() {
     const JOBS: usize = 12_000;
-    let mut side = Side::with_rank_memory(256 << 10);
+    let mut side = with_rank_memory(256 << 10);
     add(&mut side, 0..JOBS + 1_000);
     let commands =
         ["ZPOPMIN q", "ZRANGE q 0 0", "BZPOPMIN q 1", "ZRANGEBYSCORE q 0 99999 LIMIT 0 1", "ZPOPMAX q"];
     for round in 0..JOBS / 3 {
         if round == JOBS / 6 {
-            side.node.flush().unwrap();
+            side.local.store.flush().unwrap();
         }
         for command in commands {
             let (reply, looked_at) = side.counted(command);
@@ -43,7 +44,7 @@ fn a_delayed_queue_is_as_fast_after_many_pops_as_at_first() {
 #[test]
 fn ranks_are_found_without_scanning_the_preceding_members() {
     const MEMBERS: usize = 30_000;
-    let mut side = Side::with_rank_memory(1 << 20);
+    let mut side = with_rank_memory(1 << 20);
     add(&mut side, 0..MEMBERS);
     assert_eq!(side.run("ZRANK q m015000"), Reply::Integer(15_000), "makes the index");
     // The bound on the entries examined allows for several buckets (key ranges) of the rank index, because
@@ -80,11 +81,11 @@ fn ranks_are_found_without_scanning_the_preceding_members() {
 // Regression: each rank lookup visited half of a bucket of 512 members.
 #[test]
 fn a_rank_lookup_visits_few_members_wherever_the_set_has_grown() {
-    let mut side = Side::with_rank_memory(256 << 10);
+    let mut side = with_rank_memory(256 << 10);
     add(&mut side, 0..5_000);
     side.run("ZRANK q m002500");
     let mut dice = fastrand::Rng::with_seed(5);
-    let mut few = |side: &mut Side, added: usize| {
+    let mut few = |side: &mut TestStore, added: usize| {
         for _ in 0..20 {
             let rank = dice.usize(2_000..3_000);
             // The added members, which all have the score 2000.5, shift the higher ranks.
@@ -113,7 +114,7 @@ fn a_rank_lookup_visits_few_members_wherever_the_set_has_grown() {
 // Regression: each pop searched for the first member by scanning the tombstones of recent pops.
 #[test]
 fn pops_use_the_boundary_cache_while_members_are_added_and_removed() {
-    let (mut side, mut dice) = (Side::with_rank_memory(64 << 10), fastrand::Rng::with_seed(9));
+    let (mut side, mut dice) = (with_rank_memory(64 << 10), fastrand::Rng::with_seed(9));
     add(&mut side, 0..4_000);
     let mut members: BTreeSet<_> = (0..4_000_i32).map(|number| (number, format!("m{number:06}"))).collect();
     let (mut pops, mut scans) = (0, 0);
@@ -122,7 +123,7 @@ fn pops_use_the_boundary_cache_while_members_are_added_and_removed() {
         let name = format!("n{round}{}", "g".repeat(if round % 500 == 0 { 300 } else { 0 }));
         match dice.u8(..8) {
             0 => {
-                side.run_together(&[&format!("ZADD q {} {name}", near.0 - 20), "ZRANGE q 0 3"]);
+                side.run_together(&[format!("ZADD q {} {name}", near.0 - 20).as_str(), "ZRANGE q 0 3"]);
                 members.insert((near.0 - 20, name));
             }
             1 => {
@@ -149,7 +150,7 @@ fn pops_use_the_boundary_cache_while_members_are_added_and_removed() {
 // tombstone for each score change.
 #[test]
 fn a_leaderboard_is_read_without_scanning_tombstones_of_old_scores() {
-    let (mut side, mut dice) = (Side::new(), fastrand::Rng::with_seed(2));
+    let (mut side, mut dice) = (TestStore::with_memory(64 << 20), fastrand::Rng::with_seed(2));
     add(&mut side, 0..600);
     let mut members: Vec<_> = (0..600).map(|number| (number, format!("m{number:06}"))).collect();
     for round in 0..1_500 {
@@ -186,16 +187,16 @@ fn a_leaderboard_is_read_without_scanning_tombstones_of_old_scores() {
 // Regression: only sets of up to 8,192 members were cached whole, so a large leaderboard sorted memtables for each read.
 #[test]
 fn a_large_set_that_is_read_often_is_cached_whole_until_it_outgrows_the_memory() {
-    let mut side = Side::with_rank_memory(2 << 20);
+    let mut side = with_rank_memory(2 << 20);
     add(&mut side, 0..20_000);
-    let top = |side: &mut Side| side.counted("ZREVRANGE q 0 9").1;
+    let top = |side: &mut TestStore| side.counted("ZREVRANGE q 0 9").1;
     assert!(top(&mut side) > 0, "one read does not load the set");
     (0..1_000).for_each(|_| _ = top(&mut side));
     side.run("ZINCRBY q 99999 m000007");
     assert_eq!(side.counted("ZREVRANGE q 0 0"), (Reply::Array(vec![Reply::bulk("m000007")]), 0));
     assert_eq!(side.counted("ZRANK q m015000"), (Reply::Integer(14_999), 0));
     add(&mut side, 20_000..60_000);
-    assert!(top(&mut side) > 0 && side.node.inner.ranks.bytes() <= 2 << 20);
+    assert!(top(&mut side) > 0 && side.local.ranks.bytes() <= 2 << 20);
     let (reply, looked_at) = side.counted("ZRANK q m055003");
     assert!(reply == Reply::Integer(55_002) && looked_at < 100, "{reply:?}, {looked_at} entries");
 }
@@ -203,7 +204,8 @@ fn a_large_set_that_is_read_often_is_cached_whole_until_it_outgrows_the_memory()
 // Regression: each read of a group's pending entries scanned the tombstones of all acknowledged entries.
 #[test]
 fn pending_entries_are_found_without_scanning_acknowledged_ones() {
-    let (mut side, mut dice, mut pending) = (Side::new(), fastrand::Rng::with_seed(6), BTreeSet::new());
+    let (mut side, mut dice, mut pending) =
+        (TestStore::with_memory(64 << 20), fastrand::Rng::with_seed(6), BTreeSet::new());
     side.run("XGROUP CREATE q g 0 MKSTREAM");
     let ids = |reply: Reply| -> Vec<Reply> {
         let Reply::Array(all) = reply else { panic!("{reply:?}") };
@@ -212,7 +214,7 @@ fn pending_entries_are_found_without_scanning_acknowledged_ones() {
             .collect()
     };
     for id in 1..4_000 {
-        side.run_together(&[&format!("XADD q {id} f v"), "XREADGROUP GROUP g c STREAMS q >"]);
+        side.run_together(&[format!("XADD q {id} f v").as_str(), "XREADGROUP GROUP g c STREAMS q >"]);
         pending.insert(id);
         if id % 500 == 0 {
             // Make an entry that was acknowledged long ago pending again.
@@ -231,4 +233,12 @@ fn pending_entries_are_found_without_scanning_acknowledged_ones() {
             assert!(looked_at < 100, "{line} looks at {looked_at} entries behind {id}");
         }
     }
+}
+
+/// Returns a store whose caches of sorted sets may use this much memory.
+fn with_rank_memory(bytes: u64) -> TestStore {
+    TestStore::on(SimFs::new(1), |settings| {
+        settings.memory_bytes = 64 << 20;
+        settings.ranks.bytes_max = Some(bytes);
+    })
 }

@@ -1,6 +1,7 @@
-use super::super::direct_reads::tests::{NOW, TestNode, Words, assert_paths_agree, parse, request};
+use super::super::direct_reads::tests::assert_paths_agree;
 use super::*;
 use crate::namespaces::shard::Writer;
+use crate::test_store::{NOW, TestStore, with_requests};
 use fastrand::Rng;
 use kvorum_catalog::keys::{shard_of, user_key};
 use kvorum_catalog::settings::NamespaceSettings;
@@ -11,29 +12,27 @@ const ZERO: NamespaceId = NamespaceId::ZERO;
 
 /// Runs the requests through the direct write path. Returns how many it wrote, the sequence that their
 /// replies depend on, and the durability that this sequence must reach.
-fn write_in(side: &TestNode, namespace: NamespaceId, lines: &[&str]) -> (usize, Sequence, Durability) {
-    let words: Vec<Words> = lines.iter().map(|line| parse(line)).collect();
-    let words: Vec<Vec<&[u8]>> =
-        words.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
-    let requests: Vec<_> = words.iter().map(|words| request(namespace, words)).collect();
-    let (mut replies, guard) = (Vec::new(), side.node.inner.standalone().unwrap());
-    let written = write(&side.node.inner.local, &side.session, &requests, &mut replies, &guard);
+fn write_in(side: &TestStore, namespace: NamespaceId, lines: &[&str]) -> (usize, Sequence, Durability) {
+    let (mut replies, guard) = (Vec::new(), side.local.standalone().unwrap());
+    let written = with_requests(namespace, lines, |requests| {
+        write(&side.local, &side.session, requests, &mut replies, &guard)
+    });
     assert_eq!(replies, vec![Reply::Ok; written.0]);
     written
 }
 
-fn count(side: &TestNode, lines: &[&str]) -> usize {
+fn count(side: &TestStore, lines: &[&str]) -> usize {
     write_in(side, ZERO, lines).0
 }
 
-fn writer_of<T>(side: &TestNode, key: &str, look: impl FnOnce(&mut Writer) -> T) -> T {
-    look(&mut side.node.inner.shard(shard_of(ZERO, key.as_bytes())).unwrap().latch())
+fn writer_of<T>(side: &TestStore, key: &str, look: impl FnOnce(&mut Writer) -> T) -> T {
+    look(&mut side.local.shard(shard_of(ZERO, key.as_bytes())).unwrap().latch())
 }
 
 /// Creates a node on which database 0 already has its trees and the current time has been recorded.
-fn initialized_node(seed: u64) -> TestNode {
-    let mut side = TestNode::new(seed);
-    side.call("RPUSH list x");
+fn initialized_node(seed: u64) -> TestStore {
+    let mut side = TestStore::new(seed);
+    side.run("RPUSH list x");
     side
 }
 
@@ -43,7 +42,7 @@ fn direct_writes_stop_at_the_first_request_that_needs_the_general_path() {
     let plain = ["SET a 1", "set b 2 EX 10", "SETEX c 10 3", "PSETEX d 10 4", "SET list 5", "SET a 6"];
     assert_eq!(count(&side, &plain), 6);
     assert_eq!(
-        side.call("MGET a b c d list"),
+        side.run("MGET a b c d list"),
         Reply::Array(["6", "2", "3", "4", "5"].map(Reply::bulk).into())
     );
     assert_eq!(count(&side, &["SET a 1"]), 1);
@@ -82,7 +81,7 @@ fn writes_that_need_extra_work_take_the_general_path() {
     side.session.request_id = None;
     side.clock.set(NOW + 1_000);
     assert_eq!(count(&side, &["SET a 1"]), 0, "a batch notes the time each second");
-    side.call("SET a 1");
+    side.run("SET a 1");
     assert_eq!(count(&side, &["SET a 1"]), 1);
     writer_of(&side, "a", Writer::exhaust);
     assert_eq!(
@@ -90,10 +89,10 @@ fn writes_that_need_extra_work_take_the_general_path() {
         (0, 1),
         "its shard needs another epoch"
     );
-    side.node.inner.pubsub.describe(ZERO, "0", EventClasses::parse("K$").unwrap());
+    side.local.pubsub.describe(ZERO, "0", EventClasses::parse("K$").unwrap());
     assert_eq!(count(&side, &["SET b 1"]), 0, "clients may want to know");
-    side.node.inner.pubsub.describe(ZERO, "0", EventClasses::default());
-    let namespaces = &side.node.inner.namespaces;
+    side.local.pubsub.describe(ZERO, "0", EventClasses::default());
+    let namespaces = &side.local.namespaces;
     let settings = namespaces.get(ZERO.id()).unwrap().settings();
     let limited = NamespaceSettings { bytes_max: Some(1 << 20), ..settings };
     namespaces.add(ZERO.id(), "0", &limited, 1).unwrap();
@@ -110,7 +109,7 @@ fn a_key_that_is_written_twice_has_two_versions() {
     let side = initialized_node(3);
     assert_eq!(count(&side, &["SET a 1", "SET b 2", "SET a 3", "SET a 4"]), 4);
     let (shard, key) = (shard_of(ZERO, b"a"), user_key(b"a"));
-    let tree = side.node.inner.tree(shard).unwrap();
+    let tree = side.local.tree(shard).unwrap();
     let mut view = View::newest();
     for value in ["4", "3", "1"] {
         let found = tree.get(&key, &view).unwrap().unwrap();
@@ -125,7 +124,7 @@ fn direct_writes_invalidate_pending_reads_and_advance_the_shard_sequence() {
     let mark = writer_of(&side, "a", |writer| writer.pending_reads.begin(b"a"));
     side.session.consistency.durability = Some(Durability::Synced);
     let written = write_in(&side, ZERO, &["SET a 1"]);
-    assert_eq!(written, (1, side.node.inner.store.visible(), Durability::Synced));
+    assert_eq!(written, (1, side.local.store.visible(), Durability::Synced));
     assert!(!writer_of(&side, "a", |writer| writer.pending_reads.is_newest(b"a", mark)));
     assert_eq!(writer_of(&side, "a", |writer| writer.sequence()), written.1);
 }
@@ -141,15 +140,15 @@ fn a_refused_write_consumes_no_op_id() {
         })
     };
     let before = next();
-    side.node.shutdown().unwrap();
+    side.local.store.close().unwrap();
     assert_eq!(count(&side, &["SET a 2"]), 0);
     assert_eq!(next(), before, "its op id comes again");
 }
 
-fn line(dice: &mut Rng) -> Words {
+fn line(dice: &mut Rng) -> String {
     let key = ["a", "b", "c", "d", "{a}e", ""][dice.usize(..6)];
     let value = "v".repeat([0, 1, 7, 100, 2_000, 9_000][dice.usize(..6)]);
-    let text = match dice.u32(..40) {
+    match dice.u32(..40) {
         0..=21 => format!("SET {key} {value}"),
         22 => format!("SET {key} {value} PX {}", dice.u32(0..60)),
         23 => format!("PSETEX {key} {} {value}", dice.u32(0..60)),
@@ -164,8 +163,7 @@ fn line(dice: &mut Rng) -> Words {
         32 => format!("PTTL {key}"),
         33 if dice.u32(..4) == 0 => "FLUSHDB".into(),
         _ => format!("GET {key}"),
-    };
-    parse(&text)
+    }
 }
 
 #[test]
