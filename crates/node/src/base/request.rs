@@ -40,3 +40,11 @@ pub(crate) fn is_composite(requests: &[Request<'_>]) -> bool {
         matches!(first.spec.run, Run::Answer(_)) && first.args.at(1).starts_with(COMPOSITE_PREFIX)
     })
 }
+
+impl<'r> Request<'r> {
+    /// Returns the command without its namespace.
+    #[inline]
+    pub fn command(&self) -> (&'static CommandSpec, Args<'r>) {
+        (self.spec, self.args)
+    }
+}

@@ -1,4 +1,5 @@
 //! The steps that every data command goes through, whether a client or a script has called it.
+//! A new step also needs a rule in [`fast_paths`](super::fast_paths).
 
 use super::long::call::{Call, LongHost};
 use super::seeds::seed_of;
@@ -128,7 +129,7 @@ impl CommandEnv<'_> {
 }
 
 /// Returns the key and the expiry time that an effect writes, unless it is a delete.
-pub(super) fn put<'e>(effect: &'e Effect<'_>) -> Option<(&'e [u8], Option<u64>)> {
+fn put<'e>(effect: &'e Effect<'_>) -> Option<(&'e [u8], Option<u64>)> {
     match effect {
         Effect::Put { expires_at, .. } => Some((effect.key(), *expires_at)),
         Effect::Delete { .. } => None,

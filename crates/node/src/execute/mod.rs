@@ -7,6 +7,7 @@ pub(crate) mod collections;
 mod command;
 pub(crate) mod disk;
 mod evaluation;
+mod fast_paths;
 mod idempotency;
 pub(crate) mod kept_records;
 pub(crate) mod keyspace;

@@ -3,7 +3,6 @@
 
 use super::{Command, EvalContext, Evaluated, EvaluatedBatch, ITEM_BYTES_MAX, ITEM_KEYS_MAX, Item};
 use crate::base::limits::Limits;
-use crate::execute::command::put;
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
 use kvorum_model::{Effect, Reply, StringWrite, TAG_STRING, Value};
@@ -50,26 +49,19 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
     /// Returns what evaluating the commands would return, or `None` if that involves more than storing them.
     pub(crate) fn accept(self, context: &EvalContext<'_>) -> Option<EvaluatedBatch<'r>> {
         let EvalContext { namespace, local, now_ms, .. } = *context;
-        let limited = local.namespaces.get(namespace.id()).filter(|namespace| !namespace.is_unlimited());
-        let is_plain = context.full.is_none()
-            && context.locks.is_none()
-            && local.long_commands.holds.is_empty()
-            && limited.is_none_or(|namespace| namespace.has_space_for(|| self.item.bytes as u64))
-            && local.pubsub.notices(namespace, true).is_none()
-            && self.time_ms.is_none_or(|time_ms| time_ms == now_ms);
-        if !is_plain {
+        if context.full.is_some()
+            || context.locks.is_some()
+            || self.time_ms.is_some_and(|time_ms| time_ms != now_ms)
+        {
             return None;
         }
-        if let Some(limited) = limited {
-            limited.charge(self.item.bytes as u64);
-            local.namespaces.note_writes(namespace, self.item.effects.iter().filter_map(put), now_ms);
-        }
+        let commands = self.commands.iter().copied();
+        local.note_plain_writes(
+            local.for_plain_writes(namespace, commands.clone(), now_ms)?,
+            commands,
+            now_ms,
+        );
         let count = self.commands.len() as u64;
-        if !local.accesses.passes(now_ms, count) {
-            for &(spec, args) in self.commands {
-                local.accesses.note(now_ms, (namespace, spec, args), || 0);
-            }
-        }
         let done = self.commands.iter().map(|_| Evaluated { reply: Reply::Ok, item: Some(0) }).collect();
         Some(EvaluatedBatch { done, items: vec![self.item], reply_bytes: count, ..EvaluatedBatch::default() })
     }

@@ -8,10 +8,10 @@
 use super::early_loads;
 use super::strings::StringSink;
 use crate::local_store::LocalStore;
+use crate::namespaces::Namespace;
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Request, Session};
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_catalog::namespace::Mode;
 use kvorum_engine::{Cached, Durability, FoundKind, FoundVersion, Sequence, Tree};
 use kvorum_model::{Invariant, TAG_STRING, expired_since};
 use smallvec::SmallVec;
@@ -29,17 +29,9 @@ pub(crate) fn answer(
     let none = (0, 0, Durability::Buffered);
     let Some(first) = requests.first().filter(|first| first.spec.reads_string) else { return none };
     let namespace = first.namespace;
-    let namespace_entry = local.namespaces.get(namespace.id());
-    let namespace_entry = namespace_entry.filter(|namespace_entry| {
-        namespace.mode() == Mode::Strong && !namespace_entry.is_dropped() && guard.covers(namespace_entry)
-    });
-    let Some(namespace_entry) = namespace_entry else { return none };
-    // Leave two cases to the general path: the session holds data that was prefetched for the first request,
-    // or reads of missing keys may have to publish keyspace notifications.
-    if !session.fetched.is_empty() || local.pubsub.notices(namespace, false).is_some() {
+    let Some(durability) = durability(local, session, local.for_plain_reads(namespace), guard) else {
         return none;
-    }
-    let durability = namespace_entry.durability(session.consistency.durability, local.durability());
+    };
     let is_alike = |request: &&Request<'_>| request.spec.reads_string && request.namespace == namespace;
     let alike = requests.get(..requests.iter().take_while(is_alike).count()).expect_or_default();
     let mut depends_on = 0;
@@ -48,9 +40,21 @@ pub(crate) fn answer(
         depends_on = depends_on.max(found.sequence);
     });
     if !lengths.is_empty() {
-        note(local, local.time.now(), requests, &lengths);
+        local.note_plain_reads(namespace, alike.iter().map(Request::command), &lengths, local.time.now());
     }
     (lengths.len(), depends_on, durability)
+}
+
+/// Returns the durability class of the session in a namespace, unless the namespace is replicated or the session
+/// holds data that was prefetched for its next request.
+pub(super) fn durability(
+    local: &LocalStore,
+    session: &Session,
+    namespace: Option<&Namespace>,
+    guard: &StandaloneGuard<'_>,
+) -> Option<Durability> {
+    let namespace = namespace.filter(|namespace| guard.covers(namespace) && session.fetched.is_empty())?;
+    Some(namespace.durability(session.consistency.durability, local.durability()))
 }
 
 /// Reads the strings of the leading requests, until one needs the general path or their size reaches `capacity`.
@@ -96,20 +100,6 @@ pub(crate) fn read<'t>(
         }
     }
     lengths
-}
-
-/// Records the key accesses of executed requests on one string each, in one namespace.
-/// `lengths` holds the size of each reply's value.
-pub(crate) fn note(local: &LocalStore, now_ms: u64, requests: &[Request<'_>], lengths: &[u64]) {
-    if let Some(first) = requests.first() {
-        let keys = requests.iter().take(lengths.len()).map(|request| request.args.at(1));
-        local.namespaces.note_uses(first.namespace, keys, now_ms);
-    }
-    if !local.accesses.passes(now_ms, lengths.len() as u64) {
-        for (request, length) in requests.iter().zip(lengths) {
-            local.accesses.note(now_ms, (request.namespace, request.spec, request.args), || *length);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -6,16 +6,14 @@
 //! over if a write depends on the previous value, triggers notifications or has an idempotency key, if the
 //! namespace is nearly full, or if the store refuses the batch.
 
-use super::direct_reads::note;
+use super::direct_reads::durability;
 use crate::local_store::LocalStore;
-use crate::namespaces::Namespace;
 use crate::namespaces::shard::{Latches, ShardSet};
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Request, Session};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::SpareBatch;
 use kvorum_catalog::keys::with_user_key;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence};
 use kvorum_model::{Reply, StringWrite, TAG_STRING, slot};
 use smallvec::SmallVec;
@@ -27,10 +25,6 @@ const WRITES_MAX: usize = 512;
 /// The minimum number of writes for the fast path. Fewer are executed together with the commands after them,
 /// because a separate write batch costs as much as evaluating several commands.
 const WRITES_MIN: usize = 4;
-
-/// The sizes of the values in the replies, for the access statistics. All are zero, because these writes
-/// reply only with `OK`.
-static NO_VALUES: [u64; WRITES_MAX] = [0; WRITES_MAX];
 
 /// Executes as many leading writes as possible. Returns their number, the sequence that the replies depend
 /// on, and the durability that it must reach.
@@ -44,12 +38,11 @@ pub(crate) fn write(
     let none = (0, 0, Durability::Buffered);
     let Some(first) = requests.first().filter(|first| plain(first, 0).is_some()) else { return none };
     let namespace = first.namespace;
-    let Some((namespace_entry, durability)) = standalone_namespace(local, session, namespace, guard) else {
+    let stored = local.strong_namespace(namespace).filter(|namespace| namespace.has_trees());
+    let Some(durability) = durability(local, session, stored, guard).filter(|_| session.request_id.is_none())
+    else {
         return none;
     };
-    if session.request_id.is_some() || !namespace_entry.has_trees() {
-        return none;
-    }
     let is_alike =
         |request: &&Request<'_>| request.spec.writes_string.is_some() && request.namespace == namespace;
     let writes = || requests.iter().take_while(is_alike).take(WRITES_MAX);
@@ -63,24 +56,18 @@ pub(crate) fn write(
     // Read the clock after taking the latches, so that the time is not earlier than that of any visible
     // write.
     let now_ms = local.time.now();
-    let is_told = local.pubsub.notices(namespace, true).is_some();
-    // Leave the writes to the general path if there is more to do than storing them: waiting for holds, publishing
-    // notifications, recording the history, persisting the current time (once a second), or starting a new epoch because a shard's
-    // serial numbers for writes have run out, which takes years.
-    if is_told
-        || !local.long_commands.holds.is_empty()
-        || local.time.is_stale(now_ms)
+    let commands = requests.iter().take(slots.len()).map(Request::command);
+    let Some(stored) = local.for_plain_writes(namespace, commands.clone(), now_ms) else { return none };
+    // The general path persists the current time (once a second), records the history, and starts a new epoch when
+    // a shard's serial numbers have run out, which takes years.
+    if local.time.is_stale(now_ms)
         || latches.writers().any(|writer| writer.is_exhausted() || writer.window.is_some())
     {
         return none;
     }
     let mut batch = SpareBatch::take();
     let count = fill(&mut batch, local, &mut latches, writes().zip(&slots), now_ms);
-    let written =
-        || writes().take(count).filter_map(|request| Some((request.args.at(1), plain(request, now_ms)?)));
-    let bytes = || written().filter_map(|(key, write)| local.limits.string_bytes(key, write.value)).sum();
-    let fits = count > 0 && namespace_entry.has_space_for(bytes);
-    let taken = if fits { local.store.write(&*batch, durability).ok() } else { None };
+    let taken = if count > 0 { local.store.write(&*batch, durability).ok() } else { None };
     let Some(taken) = taken else {
         // Nothing was written. Fall back to the general path, which determines the cause and whether waiting
         // helps.
@@ -90,41 +77,14 @@ pub(crate) fn write(
     let sequence = taken.sequence();
     latches.writers().for_each(|writer| writer.taken(sequence));
     drop(latches);
-    if !namespace_entry.is_unlimited() {
-        namespace_entry.charge(bytes());
-        local.namespaces.note_writes(
-            namespace,
-            written().map(|(key, write)| (key, write.expires_at)),
-            now_ms,
-        );
-    }
+    local.note_plain_writes(stored, commands.take(count), now_ms);
     replies.extend(std::iter::repeat_n(Reply::Ok, count));
-    debug_assert!(count <= WRITES_MAX, "every write has a value size");
-    note(local, now_ms, requests, NO_VALUES.get(..count).unwrap_or_default());
     (count, sequence, durability)
 }
 
 /// Returns the blind write that a request makes at `now_ms`, if the command table defines one.
 fn plain<'r>(request: &Request<'r>, now_ms: u64) -> Option<StringWrite<'r>> {
     request.spec.writes_string.and_then(|write| write(request.args, now_ms))
-}
-
-/// Returns the namespace and its durability class, if it is served in standalone mode and nothing was
-/// prefetched for the next request.
-pub(crate) fn standalone_namespace<'l>(
-    local: &'l LocalStore,
-    session: &Session,
-    namespace: NamespaceId,
-    guard: &StandaloneGuard<'_>,
-) -> Option<(&'l Namespace, Durability)> {
-    if namespace.mode() != Mode::Strong || !session.fetched.is_empty() {
-        return None;
-    }
-    let namespace_entry = local
-        .namespaces
-        .get(namespace.id())
-        .filter(|namespace_entry| !namespace_entry.is_dropped() && guard.covers(namespace_entry))?;
-    Some((namespace_entry, namespace_entry.durability(session.consistency.durability, local.durability())))
 }
 
 /// Adds writes to the batch, up to the first that needs the general path or does not fit, and returns their

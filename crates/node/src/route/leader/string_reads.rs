@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::runtime::now;
 use crate::session::{Request, Session};
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_replica::{ShardReplica, Trees};
@@ -70,7 +70,7 @@ impl Node {
         }
         self.count_for_leader(session, requests.get(..lengths.len()).unwrap_or(requests), None);
         session.waits.committed(read_at, 0);
-        direct_reads::note(local, time_ms, requests, &lengths);
+        local.note_plain_reads(namespace, requests.iter().map(Request::command), &lengths, time_ms);
         StringsRead { answered: lengths.len(), found: strings.found, commit: None }
     }
 
@@ -78,7 +78,7 @@ impl Node {
     fn leadership(&self, session: &Session, requests: &[Request<'_>]) -> Option<Leadership> {
         let first = requests.first()?;
         let namespace = first.namespace;
-        if namespace.mode() != Mode::Strong || session.has_partial_replies() {
+        if self.inner.for_plain_reads(namespace).is_none() || session.has_partial_replies() {
             return None;
         }
         let shard = |request: &Request<'_>| shard_of(namespace, request.args.at(1));
@@ -94,10 +94,8 @@ impl Node {
                 && request.namespace == namespace
                 && (has_all_keys || leadership.shards.contains(shard(request)))
         };
-        let is_plain = self.has(namespace)
-            && self.read_mode(session, namespace) != ReadMode::Stale
-            && self.pubsub().notices(namespace, false).is_none();
-        (is_plain && requests.iter().all(is_alike)).then_some(leadership)
+        (self.read_mode(session, namespace) != ReadMode::Stale && requests.iter().all(is_alike))
+            .then_some(leadership)
     }
 }
 

@@ -4,6 +4,7 @@ use crate::namespaces::shard::Writer;
 use crate::test_store::{NOW, TestStore, with_requests};
 use fastrand::Rng;
 use kvorum_catalog::keys::{shard_of, user_key};
+use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_engine::View;
 use kvorum_model::EventClasses;
