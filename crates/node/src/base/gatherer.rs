@@ -2,13 +2,12 @@
 
 use kvorum_transport::gather;
 use parking_lot::Mutex;
-use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 
 /// The number of independent per-thread queues.
-pub(crate) const STRIPES: usize = 64;
+const STRIPES: usize = 64;
 
 /// The maximum number of requests that share an operation. The callers limit the size of each.
 pub(crate) const MEMBERS_MAX: usize = 128;
@@ -38,8 +37,26 @@ impl<K: Copy + PartialEq + Send + 'static, I: Send + 'static, O: Send + 'static>
         input: I,
         run: fn(C, K, Vec<I>) -> F,
     ) -> oneshot::Receiver<O> {
+        self.join_with_senders(context, key, input, move |context, inputs, senders| async move {
+            for (sender, output) in senders.into_iter().zip(run(context, key, inputs).await) {
+                // A request whose client has disconnected no longer waits.
+                let _ = sender.send(output);
+            }
+        })
+    }
+
+    /// Like [`Gatherer::join`], but `run` sends each output as soon as it has it.
+    pub(crate) fn join_with_senders<C: Clone + Send + 'static, F: Future<Output = ()> + Send + 'static>(
+        &self,
+        context: &C,
+        key: K,
+        input: I,
+        run: impl FnOnce(C, Vec<I>, Vec<oneshot::Sender<O>>) -> F + Send + 'static,
+    ) -> oneshot::Receiver<O> {
         let (sender, receiver) = oneshot::channel();
-        let Some(mut open) = self.0.get(stripe()).map(Mutex::lock) else { return receiver };
+        let Some(mut open) = self.0.get(STRIPE.with(|stripe| *stripe)).map(Mutex::lock) else {
+            return receiver;
+        };
         if let Some(members) =
             open.iter().rfind(|(other, _)| *other == key).and_then(|(_, last)| last.upgrade())
         {
@@ -57,27 +74,17 @@ impl<K: Copy + PartialEq + Send + 'static, I: Send + 'static, O: Send + 'static>
             gather(|| members.lock().len()).await;
             let (inputs, senders): (Vec<_>, Vec<_>) = members.lock().drain(..).unzip();
             drop(members);
-            for (sender, output) in senders.into_iter().zip(run(context, key, inputs).await) {
-                // A request whose client has disconnected no longer waits.
-                let _ = sender.send(output);
-            }
+            run(context, inputs, senders).await;
         });
         receiver
     }
 }
 
-thread_local! {
-    static STRIPE: Cell<Option<usize>> = const { Cell::new(None) };
-}
+static THREADS: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns the index of the current thread's queue.
-pub(crate) fn stripe() -> usize {
-    static THREADS: AtomicUsize = AtomicUsize::new(0);
-    STRIPE.get().unwrap_or_else(|| {
-        let stripe = THREADS.fetch_add(1, Relaxed) % STRIPES;
-        STRIPE.set(Some(stripe));
-        stripe
-    })
+thread_local! {
+    /// The index of this thread's queue.
+    static STRIPE: usize = THREADS.fetch_add(1, Relaxed) % STRIPES;
 }
 
 #[cfg(test)]

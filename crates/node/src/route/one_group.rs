@@ -111,7 +111,7 @@ impl Node {
         session: &mut Session,
         requests: &[Request<'_>],
     ) -> Result<ForwardReply, RetryReason> {
-        let commands = || requests.iter().map(|request| (request.spec, request.args));
+        let commands = || requests.iter().map(Request::command);
         let open = writes
             .then(|| self.begin_call(&layout.0, shard, requests.len(), None, TIMEOUT_MS * 1000))
             .flatten();

@@ -46,8 +46,7 @@ impl Node {
         session: &mut Session,
         requests: &[Request<'_>],
     ) -> Result<ForwardReply, RetryReason> {
-        let encoded =
-            forward_batch::encode_commands(requests.iter().map(|request| (request.spec, request.args)));
+        let encoded = forward_batch::encode_commands(requests.iter().map(Request::command));
         let begun = now();
         let outcome = self.inner.batcher.writes.join(self, (leader, shard), encoded, call).await;
         if leader == cluster.me {

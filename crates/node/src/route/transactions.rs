@@ -40,7 +40,7 @@ impl Node {
             return TransactionOutcome::Error(ErrorReply::new("ERR this node is not part of a cluster"));
         };
         if let Some(namespace) = self.namespace_of_block(session, requests).filter(|_| watched.is_empty()) {
-            let (spec, words) = as_block(&requests.iter().map(|request| (request.spec, request.args)));
+            let (spec, words) = as_block(&requests.iter().map(Request::command));
             let block = [Request { namespace, spec, args: Args::new(&words) }];
             let serving: Boxed<'_, _> = Box::pin(self.serve(session, &block));
             let reply = serving.await.pop().unwrap_or(Reply::Nil);
@@ -72,7 +72,7 @@ impl Node {
             && self.forwards_in_calls()
             && requests.iter().all(|request| request.namespace == namespace)
             && requests.iter().any(|request| request.spec.is_write())
-            && can_be_block(requests.iter().map(|request| (request.spec, request.args)));
+            && can_be_block(requests.iter().map(Request::command));
         is_possible.then_some(namespace)
     }
 

@@ -6,7 +6,6 @@ use super::leader_executor::LeaderExecutor;
 use super::marks::{Mark, add_marks};
 use super::pipeline::{BatchProgress, BatchResult, Rounds};
 use super::waiting::{BatchReplies, QueuedBatch};
-use crate::base::gatherer::stripe;
 use crate::execute::idempotency_record_key;
 use crate::execute::leader::Command;
 use crate::execute::standalone::early_loads;
@@ -19,12 +18,10 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::{Confirmation, Epoch, Moment, StoreId};
-use kvorum_transport::gather;
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 
 /// The maximum size of commands with an idempotency key that are copied into a batch.
 const COPIED_BYTES_MAX: usize = 128 << 10;
@@ -67,40 +64,17 @@ pub(crate) async fn execute_list(
 /// Executes commands on this node's replicas, together with whatever else is ready on this thread. `from` is
 /// the gateway node of their connection. Returns `None` if the node shuts down meanwhile.
 pub(crate) async fn execute(node: &Node, from: StoreId, asks: ForwardBatch) -> Option<BatchReplies> {
-    let (answers, done) = oneshot::channel();
     let until = now().after_micros(u64::from(asks.timeout_ms).saturating_mul(1000));
-    let at = stripe();
-    {
-        let mut stripe = node.inner.batcher.stripes.get(at)?.lock();
-        stripe.waiting.push(QueuedBatch { from, asks, until, answers });
-        // A finished executor that is still registered belonged to a runtime that has shut down.
-        if stripe.executor.as_ref().is_none_or(JoinHandle::is_finished) {
-            stripe.executor = Some(tokio::spawn(execute_all(node.clone(), at)));
-        }
-    }
-    done.await.ok()
+    let queued = QueuedBatch { from, asks, until };
+    node.inner.batcher.commands.join_with_senders(node, (), queued, execute_all).await.ok()
 }
 
-async fn execute_all(node: Node, at: usize) {
+async fn execute_all(node: Node, queued: Vec<QueuedBatch>, senders: Vec<oneshot::Sender<BatchReplies>>) {
     let Some(cluster) = node.inner.cluster.get() else { return };
-    let Some(stripe) = node.inner.batcher.stripes.get(at) else { return };
-    gather(|| stripe.lock().waiting.len()).await;
-    let waiting = {
-        let mut stripe = stripe.lock();
-        stripe.executor = None;
-        std::mem::take(&mut stripe.waiting)
-    };
-    let (asks, mut replies): (Vec<_>, Vec<_>) = waiting
-        .into_iter()
-        .map(|QueuedBatch { from, asks, until, answers }| ((from, asks, until), answers))
-        .unzip();
-    let mut replies: Vec<Replies> = asks
-        .iter()
-        .zip(replies.drain(..))
-        .map(|((_, asks, _), to)| Replies::new(asks.parts.len(), to))
-        .collect();
-    let words: Vec<Words<'_>> = asks.iter().map(|(_, asks, _)| asks.words()).collect();
-    let batches = batches_of(&node, &asks, &words, &mut replies);
+    let mut replies: Vec<Replies> =
+        queued.iter().zip(senders).map(|(queued, to)| Replies::new(queued.asks.parts.len(), to)).collect();
+    let words: Vec<Words<'_>> = queued.iter().map(|queued| queued.asks.words()).collect();
+    let batches = batches_of(&node, &queued, &words, &mut replies);
     let reads = || batches.iter().filter(|batch| !batch.writes).flat_map(|batch| &batch.commands);
     early_loads::load(&node.inner.store, || reads().flat_map(|(spec, args)| spec.keys_of(*args)));
     let mut running = Running::new();
@@ -126,12 +100,12 @@ type Running<'w> = Vec<Option<Boxed<'w, (PartReplies, u64)>>>;
 /// Polls all unfinished batches and delivers their replies.
 fn poll_all(context: &mut Context<'_>, running: &mut Running<'_>, replies: &mut [Replies]) -> Poll<()> {
     let mut done = Poll::Ready(());
-    for index in running {
-        let Some(future) = index else { continue };
+    for slot in running {
+        let Some(future) = slot else { continue };
         match future.as_mut().poll(context) {
             Poll::Pending => done = Poll::Pending,
             Poll::Ready((answered, read_micros)) => {
-                *index = None;
+                *slot = None;
                 deliver_replies(answered, read_micros, replies);
             }
         }
@@ -277,8 +251,8 @@ impl Replies {
     }
 
     fn set(&mut self, part: usize, answer: ForwardReply) {
-        let Some(index @ None) = self.answers.get_mut(part) else { return };
-        *index = Some(answer);
+        let Some(slot @ None) = self.answers.get_mut(part) else { return };
+        *slot = Some(answer);
         self.missing -= 1;
         if self.missing == 0
             && let Some(to) = self.to.take()
@@ -356,12 +330,14 @@ impl<'w> CommandBatch<'w> {
 /// that need a quorum round.
 fn batches_of<'w>(
     node: &Node,
-    asks: &'w [(StoreId, ForwardBatch, Moment)],
+    queued: &'w [QueuedBatch],
     words: &'w [Words<'_>],
     replies: &mut [Replies],
 ) -> Vec<CommandBatch<'w>> {
     let mut batches: Vec<CommandBatch<'w>> = Vec::new();
-    for (at, (((from, asks, until), words), replies)) in asks.iter().zip(words).zip(replies).enumerate() {
+    for (at, ((QueuedBatch { from, asks, until }, words), replies)) in
+        queued.iter().zip(words).zip(replies).enumerate()
+    {
         for (number, part) in asks.parts.iter().enumerate() {
             let commands = asks.resolved(part, words);
             let commands = commands.map_err(|error| ForwardReply::Refused(error.text().to_owned()));

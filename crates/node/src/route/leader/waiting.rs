@@ -1,7 +1,7 @@
 //! Queues the commands for this node's replicas until their thread has processed all ready input.
 
 use super::cancellations::Cancellations;
-use crate::base::gatherer::{Gatherer, STRIPES};
+use crate::base::gatherer::Gatherer;
 use crate::execute::leader::Ops;
 use crate::route::calls::closed::ClosedCalls;
 use crate::route::calls::slots::CallSlots;
@@ -13,14 +13,13 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_replica::Group;
 use kvorum_sync::{Epoch, KeyHash, KeyState, Moment, OpId, ShortList, StoreId};
-use parking_lot::Mutex;
 use std::sync::Arc;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 
 /// The queued commands of each thread.
+#[derive(Default)]
 pub(crate) struct Batcher {
-    pub(crate) stripes: [Mutex<Stripe>; STRIPES],
+    /// The commands for this node's replicas.
+    pub(crate) commands: Gatherer<(), QueuedBatch, BatchReplies>,
     /// The questions of follower reads to the leaders of their groups.
     pub(crate) inquiries: Gatherer<(NamespaceId, ShardId), Vec<KeyHash>, Arc<KeyStates>>,
     /// The confirmations of string reads at a leader, with the uncommitted entries that each has read.
@@ -32,15 +31,6 @@ pub(crate) struct Batcher {
     pub(crate) slots: CallSlots,
     pub(super) closed: ClosedCalls,
     pub(super) cancellations: Cancellations,
-}
-
-#[derive(Default)]
-pub(crate) struct Stripe {
-    /// The command batches that wait to be executed. Their number is bounded by the connections and calls
-    /// served concurrently.
-    pub(crate) waiting: Vec<QueuedBatch>,
-    /// The task that executes the queue once this thread has processed all ready input.
-    pub(crate) executor: Option<JoinHandle<()>>,
 }
 
 /// The leader's report on the writes of some keys after a follower's applied index.
@@ -65,13 +55,12 @@ pub(crate) struct SharedOutcome {
     pub(crate) was_lost: bool,
 }
 
-/// One connection's batch, and the channel for its replies, one per group.
+/// One connection's batch of commands.
 pub(crate) struct QueuedBatch {
     /// The connection's gateway node.
     pub(crate) from: StoreId,
     pub(crate) asks: ForwardBatch,
     pub(crate) until: Moment,
-    pub(crate) answers: oneshot::Sender<BatchReplies>,
 }
 
 /// The replies to one connection's batch, and their wait times.
@@ -82,19 +71,4 @@ pub(crate) struct BatchReplies {
     pub(crate) executed_at: Option<Moment>,
     /// The time that the batch's commands spent waiting for disk reads, in microseconds.
     pub(crate) read_micros: u64,
-}
-
-impl Default for Batcher {
-    fn default() -> Batcher {
-        Batcher {
-            stripes: std::array::from_fn(|_| Mutex::default()),
-            inquiries: Gatherer::default(),
-            read_rounds: Gatherer::default(),
-            calls: Gatherer::default(),
-            writes: Gatherer::default(),
-            slots: CallSlots::default(),
-            closed: ClosedCalls::default(),
-            cancellations: Cancellations::default(),
-        }
-    }
 }
