@@ -16,6 +16,7 @@ pub mod offload;
 pub mod op_id;
 pub mod problem;
 pub mod random_key;
+pub mod scan_cursors;
 pub mod settings;
 mod shard_id;
 pub mod simulation;

@@ -35,7 +35,6 @@ mod request;
 mod request_handler;
 mod restamp;
 mod roster;
-mod scan_cursors;
 mod service;
 mod siblings;
 #[cfg(test)]
@@ -52,6 +51,5 @@ pub use merged_range::{KeyRange, MergedRange};
 pub use preference_list::Placement;
 pub use replica::{KEYS_MAX, is_shadow};
 pub use request::{ClientRequest, RequestContext};
-pub use scan_cursors::{CURSOR_BITS, ScanCursors};
 pub use service::LeaderlessService;
 pub use wire::{KeyVersion, ReplicaRequest, ReplicaResponse, ReplicaStatus, WriteReason};

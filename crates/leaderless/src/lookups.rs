@@ -2,11 +2,11 @@
 //! based on, and the key that a scan cursor refers to.
 
 use super::request::{ClientRequest, RequestContext};
-use super::scan_cursors::is_cursor_of;
 use super::service::{LeaderlessService, keeps_siblings};
 use super::siblings::Siblings;
 use super::{Entry, Operation, Outcome, ReplicaRequest, ReplicaResponse};
 use bytes::Bytes;
+use kvorum_catalog::scan_cursors::is_cursor_of;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::{Error, Result};
 use kvorum_model::{ErrorReply, slot};

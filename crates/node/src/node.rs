@@ -3,6 +3,7 @@
 use crate::admin::census::Censuses;
 use crate::admin::problems::ProblemTracker;
 use crate::admin::servers::ServerAnswers;
+use crate::available::host::LocalHost;
 use crate::backup::{self, CheckpointTracker};
 use crate::base::worker::Worker;
 use crate::counters::timings::Timings;
@@ -23,6 +24,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
 use kvorum_control as control;
 use kvorum_engine::{Batch, Store};
+use kvorum_leaderless::Host;
 use kvorum_model::Reply;
 use parking_lot::Mutex;
 use std::ops::Deref;
@@ -46,6 +48,8 @@ pub struct Node {
 pub(crate) struct Inner {
     /// The state that is independent of other nodes. Its fields and methods are available through `Deref`.
     pub(crate) local: Arc<LocalStore>,
+    /// The same state for the leaderless service, which holds it weakly.
+    pub(crate) host: Arc<dyn Host>,
     pub(crate) censuses: Censuses,
     pub(crate) upkeep: Worker,
     pub(crate) orphans: OrphanSweep,
@@ -128,8 +132,10 @@ impl Node {
             )));
         }
         let background_threads = parts.background_threads;
+        let local = Arc::new(LocalStore::open(settings, store, parts, timings)?);
         let inner = Arc::new(Inner {
-            local: Arc::new(LocalStore::open(settings, store, parts, timings)?),
+            host: Arc::new(LocalHost(Arc::clone(&local))),
+            local,
             censuses: Censuses::default(),
             upkeep: Worker::default(),
             orphans: OrphanSweep::default(),
@@ -147,15 +153,23 @@ impl Node {
             cluster: OnceLock::new(),
         });
         if let Some(cluster) = &inner.settings.cluster {
-            let started = Cluster::start(&inner.local, cluster, synced_at_open, Arc::downgrade(&inner))?;
-            inner.scripts.functions.follow(started.control.clone());
-            inner.users.follow(started.control.clone());
+            let started =
+                Cluster::start(&inner.local, &inner.host, cluster, synced_at_open, Arc::downgrade(&inner))?;
+            let control = started.control.clone();
+            inner.scripts.functions.follow(Box::new(move |known| {
+                Some(&control.map().functions).filter(|agreed| agreed.version > known).cloned()
+            }));
             let _ = inner.cluster.set(started);
         }
         if background_threads {
             inner.start_workers()?;
         }
         Ok(Node { inner })
+    }
+
+    /// Returns the control plane, or `None` for a node without a cluster.
+    pub(crate) fn control(&self) -> Option<&control::Control> {
+        self.inner.cluster.get().map(|cluster| &cluster.control)
     }
 
     /// Returns this node's view of the cluster, or `None` for a node without a cluster.

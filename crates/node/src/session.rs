@@ -8,7 +8,6 @@ use crate::execute::ChunkProgress;
 use crate::execute::disk::fetched::Fetched;
 use crate::execute::disk::prefetch::Prefetch;
 use crate::history::moment::PastMoment;
-use crate::route::PartialReplies;
 use bytes::Bytes;
 use kvorum_catalog::Commit;
 use kvorum_catalog::ShardId;
@@ -16,6 +15,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::Sequence;
 use kvorum_model::{ErrorReply, Reply};
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -57,7 +57,7 @@ pub struct Session {
     /// The progress of a request that is executed in chunks.
     pub(crate) chunk_progress: Option<ChunkProgress>,
     /// Requests that other nodes have partially executed.
-    pub(crate) partial_replies: Option<PartialReplies>,
+    pub(crate) partial_replies: Option<Box<dyn HeldReplies>>,
     /// The log positions of the connection's writes, for `WAIT`.
     pub(crate) written: Written,
     /// Whether a reply from another node was lost since the last call of [`Session::lost_answer`].
@@ -65,6 +65,14 @@ pub struct Session {
     /// The total wait times of the connection's requests, and the part that [`Session::waited`] has reported.
     pub(crate) waits: Arc<Waits>,
     told: Waited,
+}
+
+/// The state that routing keeps for requests whose replies have not all been returned.
+pub(crate) trait HeldReplies: Any + Send + Sync {
+    /// Returns the number of requests without a reply.
+    fn requests(&self) -> usize;
+    /// Returns the size of the buffered replies, in bytes.
+    fn bytes(&self) -> u64;
 }
 
 /// The position of a connection's writes whose outcome is known. `WAIT` checks which replicas have reached
@@ -95,7 +103,7 @@ impl Session {
 
     /// Returns the size in bytes of the replies that are buffered until earlier ones arrive.
     pub fn held_bytes(&self) -> usize {
-        let bytes = self.partial_replies.as_ref().map_or(0, PartialReplies::bytes);
+        let bytes = self.partial_replies.as_ref().map_or(0, |held| held.bytes());
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 

@@ -1,11 +1,11 @@
 //! Reads a replica's entries in key order across all of its shards, for cluster-wide ranges and scans.
 
 use super::{FETCHED_BYTES, LISTED_MAX, LeaderlessReplica, Refusal, entry_of};
-use crate::scan_cursors::is_cursor_of;
 use crate::wire::ReplicaResponse;
 use bytes::Bytes;
 use kvorum_catalog::keys::{USER_KEYS_END, keys_estimate, user_key};
 use kvorum_catalog::random_key::{random_key, weighted_start};
+use kvorum_catalog::scan_cursors::is_cursor_of;
 use kvorum_engine::{Direction, Sequence, Tree, View};
 use std::collections::BTreeMap;
 use std::ops::Bound;

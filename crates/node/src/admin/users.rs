@@ -3,17 +3,14 @@
 //! backups. The server interprets their rules.
 
 use crate::execute::ScriptGuard;
-use crate::local_store::LocalStore;
 use crate::node::Node;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::users::{Users, UsersChange};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Control, ControlError};
-use kvorum_engine::{Batch, Durability};
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How long a change waits to appear in this node's copy of the cluster map.
@@ -22,32 +19,24 @@ const FOLLOW_WITHIN: Duration = Duration::from_secs(2);
 impl Node {
     /// Returns the newest version of the user accounts that this node knows.
     pub fn users(&self) -> Arc<Users> {
-        self.inner.users.newest()
+        self.inner.users.newest(self.control().map(Control::map).as_ref().map(|map| &map.users))
     }
 
     /// Returns whether the node started with its own copy of the user accounts, which may be out of date. A
     /// node that joins a cluster has none.
     pub fn started_with_users(&self) -> bool {
-        self.inner.users.control.get().is_none_or(Control::was_member_at_start)
+        self.control().is_none_or(Control::was_member_at_start)
     }
 
     /// Returns whether the node has every change to users that the nodes in its reach have announced, and
     /// those nodes are a majority.
     pub fn has_current_users(&self) -> bool {
-        self.inner
-            .users
-            .control
-            .get()
-            .is_none_or(|control| control.has_current_map() && !control.is_diverged())
+        self.control().is_none_or(|control| control.has_current_map() && !control.is_diverged())
     }
 
     /// Returns whether changes to users reach this node: it has no cluster, or it reaches a majority.
     pub fn reaches_majority(&self) -> bool {
-        self.inner
-            .users
-            .control
-            .get()
-            .is_none_or(|control| control.reaches_majority() && !control.is_diverged())
+        self.control().is_none_or(|control| control.reaches_majority() && !control.is_diverged())
     }
 
     /// Sets the compiler for the access rules that accompany scripts. Without one, such scripts are refused.
@@ -73,13 +62,13 @@ impl Node {
     pub async fn users_after(&self, version: u64) -> Arc<Users> {
         let known = &self.inner.users;
         let mut local_changes = known.changed.subscribe();
-        let mut maps = known.control.get().map(Control::changes);
+        let mut maps = self.control().map(Control::changes);
         loop {
             local_changes.borrow_and_update();
             if let Some(maps) = &mut maps {
                 maps.borrow_and_update();
             }
-            let users = known.newest();
+            let users = self.users();
             if users.version != version {
                 return users;
             }
@@ -96,7 +85,7 @@ impl Node {
     /// Changes the users durably. In a cluster the other nodes follow within a second. Returns whether the
     /// change was applied, which requires that it was based on the current users.
     pub async fn change_users(&self, change: UsersChange) -> Result<bool> {
-        let Some(control) = self.inner.users.control.get() else {
+        let Some(control) = self.control() else {
             let node = self.clone();
             return blocking(move || node.inner.local.change_users(&change)).await;
         };
@@ -114,34 +103,5 @@ impl Node {
         // Ignore a timeout: the control plane has decided, whether or not this node's map shows it in time.
         let _ = tokio::time::timeout(FOLLOW_WITHIN, follow).await;
         Ok(is_made)
-    }
-}
-
-impl LocalStore {
-    /// Changes the users of a node without a cluster. Blocks.
-    fn change_users(&self, change: &UsersChange) -> Result<bool> {
-        let _one = self.users.changing.lock();
-        let mut users = Users::clone(&self.users.known.read());
-        if !users.apply(change).map_err(Error::Invalid)? {
-            return Ok(false);
-        }
-        self.store_users(&users)?;
-        let version = users.version;
-        *self.users.known.write() = Arc::new(users);
-        self.users.changed.send_replace(version);
-        Ok(true)
-    }
-
-    /// Copies the users of the cluster's map to the store, if they are not there yet. Blocks.
-    pub(crate) fn follow_users(&self, map: &Users) -> Result<()> {
-        if self.users.is_stored(map.version) { Ok(()) } else { self.store_users(map) }
-    }
-
-    fn store_users(&self, users: &Users) -> Result<()> {
-        let mut batch = Batch::new();
-        self.system.put_users(&mut batch, users);
-        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
-        self.users.stored.fetch_max(users.version, Relaxed);
-        Ok(())
     }
 }

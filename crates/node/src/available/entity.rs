@@ -116,7 +116,7 @@ impl Entity {
         let copies = copies(&self.node, service, namespace, quorum)?;
         let (from, end) = (Bytes::copy_from_slice(start), end.map(Bytes::copy_from_slice));
         let range = KeyRange { namespace, from, is_first: true, end, keys: None };
-        let mut merged = MergedRange::begin(&self.node.host(), service, copies, range);
+        let mut merged = MergedRange::begin(&self.node.inner.host, service, copies, range);
         let ahead = merged.next().await?.into_iter();
         let source = (ahead.len() > 0).then_some(Source::Cluster(merged));
         Ok(Range { entity: self.clone(), source, ahead })

@@ -40,7 +40,7 @@ pub(crate) async fn folders(
         }
         let range =
             KeyRange { namespace: namespace.id(), from, is_first: true, end: end.clone(), keys: Some(keys) };
-        let merged = MergedRange::begin(&node.host(), service, copies, range);
+        let merged = MergedRange::begin(&node.inner.host, service, copies, range);
         if add_until_folder(merged, query, &mut page).await? {
             break;
         }

@@ -3,7 +3,6 @@
 use crate::execute::disk::fetched::Fetched;
 use crate::execute::disk::prefetch::{Prefetch, Work};
 use crate::local_store::LocalStore;
-use crate::node::Node;
 use crate::repair::replica_digest::replica_digest;
 use kvorum_catalog::clock::HybridClock;
 use kvorum_catalog::namespace::NamespaceId;
@@ -13,27 +12,23 @@ use kvorum_leaderless::{Host, NamespaceState};
 use std::sync::Arc;
 use std::time::Duration;
 
-impl Node {
-    pub(crate) fn host(&self) -> Arc<dyn Host> {
-        Arc::clone(&self.inner.local) as _
-    }
-}
+pub(crate) struct LocalHost(pub(crate) Arc<LocalStore>);
 
-impl Host for LocalStore {
+impl Host for LocalHost {
     fn store(&self) -> &Store {
-        &self.store
+        &self.0.store
     }
 
     fn hybrid_clock(&self) -> &HybridClock {
-        &self.hybrid
+        &self.0.hybrid
     }
 
     fn now_ms(&self) -> u64 {
-        self.time.now()
+        self.0.time.now()
     }
 
     fn namespace(&self, id: u16) -> Option<NamespaceState> {
-        let namespace = self.namespaces.get(id)?;
+        let namespace = self.0.namespaces.get(id)?;
         Some(NamespaceState {
             id: namespace.id,
             is_dropped: namespace.is_dropped(),
@@ -43,7 +38,8 @@ impl Host for LocalStore {
     }
 
     fn namespaces_with_trees(&self) -> Vec<u16> {
-        self.namespaces
+        self.0
+            .namespaces
             .all()
             .filter(|namespace| namespace.has_trees())
             .map(|namespace| namespace.id.id())
@@ -51,32 +47,31 @@ impl Host for LocalStore {
     }
 
     fn grace_ms(&self, namespace: u16) -> Option<u64> {
-        Some(self.namespaces.get(namespace)?.settings().grace_ms)
+        Some(self.0.namespaces.get(namespace)?.settings().grace_ms)
     }
 
     fn durability(&self, namespace: u16, asked: Option<Durability>) -> Durability {
-        let namespace = self.namespaces.get(namespace);
-        namespace
-            .map_or(Durability::Synced, |namespace| namespace.durability(asked, LocalStore::durability(self)))
+        let namespace = self.0.namespaces.get(namespace);
+        namespace.map_or(Durability::Synced, |namespace| namespace.durability(asked, self.0.durability()))
     }
 
     fn trees(self: Arc<Self>, namespace: NamespaceId) -> Result<Vec<Tree>> {
-        if !self.has_trees(namespace) {
-            let made = Prefetch::new(&self, Work::Trees(namespace), Fetched::default()).run();
+        if !self.0.has_trees(namespace) {
+            let made = Prefetch::new(&self.0, Work::Trees(namespace), Fetched::default()).run();
             made.error.map_or(Ok(()), Err)?;
         }
-        Ok(LocalStore::trees(&self, namespace).map(|(_, tree)| tree.clone()).collect())
+        Ok(self.0.trees(namespace).map(|(_, tree)| tree.clone()).collect())
     }
 
     fn wait_for_capacity(&self, time: Duration) -> Result<()> {
-        self.pause_for_capacity(time)
+        self.0.pause_for_capacity(time)
     }
 
     fn lower_stamp_bound(&self) -> Result<()> {
-        LocalStore::lower_stamp_bound(self)
+        self.0.lower_stamp_bound()
     }
 
     fn strong_digest(&self, shard: ShardId, at: Option<u64>, expired_ms: u64) -> Result<(u64, Option<u64>)> {
-        replica_digest(self, shard, at, expired_ms)
+        replica_digest(&self.0, shard, at, expired_ms)
     }
 }

@@ -67,7 +67,7 @@ impl Keys<'_> {
             if prefix > &from[..] { (Bytes::copy_from_slice(prefix), true) } else { (from, is_first) };
         let end = end_of_prefix(prefix).map(Bytes::from);
         let range = KeyRange { namespace: self.namespace, from, is_first, end, keys: Some(most) };
-        MergedRange::begin(&self.node.host(), self.service, self.copies, range)
+        MergedRange::begin(&self.node.inner.host, self.service, self.copies, range)
     }
 
     async fn scan(&self, request: &Request<'_>) -> Done {

@@ -3,7 +3,7 @@
 
 pub(crate) mod entity;
 mod folders;
-mod host;
+pub(crate) mod host;
 mod keyspace;
 mod serve;
 

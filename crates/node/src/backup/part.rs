@@ -274,7 +274,7 @@ fn add_available(
     let mut whole = Vec::new();
     for namespace in namespaces {
         // Skip a stale replica, because it may still hold entries that the other replicas have deleted.
-        let Some(is_whole) = cluster.available.is_complete(&node.host(), *namespace)? else { continue };
+        let Some(is_whole) = cluster.available.is_complete(&node.inner.host, *namespace)? else { continue };
         whole.extend(Some(*namespace).filter(|_| is_whole));
         let Some(kept) = node.inner.namespaces.get(*namespace) else { continue };
         trees.extend(node.inner.trees(kept.id).map(|(shard, tree)| {

@@ -1,23 +1,23 @@
 //! A node's cached copy of the user accounts.
 
-use kvorum_catalog::users::Users;
-use kvorum_control::Control;
+use crate::local_store::LocalStore;
+use kvorum_catalog::users::{Users, UsersChange};
+use kvorum_catalog::{Error, Result};
+use kvorum_engine::{Batch, Durability};
 use parking_lot::{Mutex, RwLock};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 /// The users that a node knows.
 pub(crate) struct UserCache {
-    pub(crate) known: RwLock<Arc<Users>>,
+    known: RwLock<Arc<Users>>,
     /// Held while the users are being changed.
-    pub(crate) changing: Mutex<()>,
+    changing: Mutex<()>,
     /// The version of the user accounts that is persisted in the store.
-    pub(crate) stored: AtomicU64,
+    stored: AtomicU64,
     /// Notifies waiters when the user accounts change on a node without a cluster.
     pub(crate) changed: watch::Sender<u64>,
-    /// Set on a node of a cluster, whose map has the users.
-    pub(crate) control: OnceLock<Control>,
 }
 
 impl UserCache {
@@ -28,33 +28,51 @@ impl UserCache {
             changed: watch::Sender::new(users.version),
             known: RwLock::new(Arc::new(users)),
             changing: Mutex::default(),
-            control: OnceLock::new(),
         }
     }
 
-    /// Makes the cluster map the source of users.
-    pub(crate) fn follow(&self, control: Control) {
-        let _ = self.control.set(control);
-    }
-
-    /// Returns the newest version of the user accounts that this node knows.
-    pub(crate) fn newest(&self) -> Arc<Users> {
+    /// Returns the newest version of the user accounts that this node knows. `agreed` are those of the cluster map.
+    pub(crate) fn newest(&self, agreed: Option<&Users>) -> Arc<Users> {
         let known = Arc::clone(&self.known.read());
-        let Some(map) = self.control.get().map(Control::map) else { return known };
+        let Some(agreed) = agreed else { return known };
         // Never go back to an older version: after a restart, the cluster map may briefly have older user
         // accounts than the local store.
-        if map.users.version <= known.version {
+        if agreed.version <= known.version {
             return known;
         }
         let mut known = self.known.write();
-        if map.users.version > known.version {
-            *known = Arc::new(map.users.clone());
+        if agreed.version > known.version {
+            *known = Arc::new(agreed.clone());
         }
         Arc::clone(&known)
     }
+}
 
-    /// Returns whether this version of the user accounts, or a newer one, is persisted in the store.
-    pub(crate) fn is_stored(&self, version: u64) -> bool {
-        self.stored.load(Relaxed) >= version
+impl LocalStore {
+    /// Changes the users of a node without a cluster. Blocks.
+    pub(crate) fn change_users(&self, change: &UsersChange) -> Result<bool> {
+        let _one = self.users.changing.lock();
+        let mut users = Users::clone(&self.users.known.read());
+        if !users.apply(change).map_err(Error::Invalid)? {
+            return Ok(false);
+        }
+        self.store_users(&users)?;
+        let version = users.version;
+        *self.users.known.write() = Arc::new(users);
+        self.users.changed.send_replace(version);
+        Ok(true)
+    }
+
+    /// Copies the users of the cluster's map to the store, if they are not there yet. Blocks.
+    pub(crate) fn follow_users(&self, map: &Users) -> Result<()> {
+        if self.users.stored.load(Relaxed) >= map.version { Ok(()) } else { self.store_users(map) }
+    }
+
+    fn store_users(&self, users: &Users) -> Result<()> {
+        let mut batch = Batch::new();
+        self.system.put_users(&mut batch, users);
+        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        self.users.stored.fetch_max(users.version, Relaxed);
+        Ok(())
     }
 }

@@ -11,7 +11,9 @@ use kvorum_model::{
     WRITE_OVERHEAD_BYTES, WriteLimits, string_bytes,
 };
 use kvorum_replica::{STAGED_BYTES_MAX, WINDOW_BYTES_MAX};
-use kvorum_transport::FRAME_BYTES_MAX;
+
+/// The maximum size of a message between nodes. The node asserts that the transport has the same limit.
+pub(crate) const FRAME_BYTES_MAX: usize = 64 << 20;
 
 /// The room in a peer message for everything but keys and values: its fields, the ids of other log entries,
 /// and preceding messages.

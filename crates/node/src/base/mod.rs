@@ -4,7 +4,6 @@ pub(crate) mod codec;
 pub(crate) mod commit_records;
 pub(crate) mod consistency;
 pub(crate) mod durations;
-pub(crate) mod gatherer;
 pub(crate) mod known_users;
 pub(crate) mod limits;
 pub(crate) mod node_parts;

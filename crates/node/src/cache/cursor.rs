@@ -15,9 +15,9 @@ use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::namespace::{NamespaceId, SHARDS_MAX};
+use kvorum_catalog::scan_cursors::{CURSOR_BITS, ScanCursors};
 use kvorum_catalog::version::Feature;
 use kvorum_engine::{Direction, Tree, View};
-use kvorum_leaderless::{CURSOR_BITS, ScanCursors};
 use kvorum_model::ErrorReply;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -2,12 +2,14 @@
 
 use super::broadcast::Unacknowledged;
 use kvorum_catalog::functions::{FunctionsChange, Libraries};
-use kvorum_control::Control;
 use kvorum_script::FunctionLibrary;
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+
+/// Returns the libraries of the cluster map if their version is higher than the given one.
+type NewerLibraries = Box<dyn Fn(u64) -> Option<Libraries> + Send + Sync>;
 
 /// The function libraries of a node.
 #[derive(Default)]
@@ -18,7 +20,7 @@ pub(crate) struct Functions {
     /// The version of the function libraries that is persisted in the store.
     noted: AtomicU64,
     /// Set on a node of a cluster, where the cluster map is the source of truth.
-    control: OnceLock<Control>,
+    agreed: OnceLock<NewerLibraries>,
     unacknowledged: Mutex<Unacknowledged>,
 }
 
@@ -69,29 +71,28 @@ impl Functions {
     }
 
     /// Makes the cluster map the source of the libraries from now on.
-    pub(crate) fn follow(&self, control: Control) {
-        let _ = self.control.set(control);
+    pub(crate) fn follow(&self, agreed: NewerLibraries) {
+        let _ = self.agreed.set(agreed);
     }
 
     /// Returns the newest libraries that this node knows.
     pub(crate) fn newest(&self) -> Arc<LibrarySnapshot> {
         let known = Arc::clone(&self.known.read());
-        let Some(map) = self.control.get().map(Control::map) else { return known };
         // Keep the cached libraries unless the cluster map has newer ones. Just after a start, the map may be
         // older than the libraries loaded from the store.
-        if map.functions.version <= known.libraries.version {
+        let Some(agreed) = self.agreed.get().and_then(|newer| newer(known.libraries.version)) else {
             return known;
-        }
+        };
         let mut known = self.known.write();
-        if map.functions.version > known.libraries.version {
-            self.unacknowledged.lock().add_differences(&known.libraries, &map.functions);
-            *known = Arc::new(LibrarySnapshot::of(map.functions.clone()));
+        if agreed.version > known.libraries.version {
+            self.unacknowledged.lock().add_differences(&known.libraries, &agreed);
+            *known = Arc::new(LibrarySnapshot::of(agreed));
         }
         Arc::clone(&known)
     }
 
     /// Calls [`Unacknowledged::acknowledge`] with the newest libraries.
-    pub(super) fn acknowledge(&self, change: &FunctionsChange) -> bool {
+    pub(crate) fn acknowledge(&self, change: &FunctionsChange) -> bool {
         let known = self.newest();
         self.unacknowledged.lock().acknowledge(change, &known.libraries)
     }

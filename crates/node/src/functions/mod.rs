@@ -1,5 +1,4 @@
-//! The `FUNCTION` commands. A node without a cluster keeps the function libraries in its store. In a cluster
-//! they are in the cluster map, and each node copies them to its store so that its checkpoints include them.
+//! The function libraries that a node knows and stores.
 
 mod broadcast;
 mod known;
@@ -8,145 +7,13 @@ pub use broadcast::SentTo;
 pub(crate) use known::Functions;
 
 use crate::local_store::LocalStore;
-use crate::node::Node;
-use bytes::Bytes;
-use kvorum_catalog::Error;
-use kvorum_catalog::functions::{
-    FunctionRow, FunctionsChange, LIBRARIES_BYTES_MAX, Libraries, LibraryRow, RestorePolicy,
-};
-use kvorum_catalog::tasks::blocking;
-use kvorum_control::{Control, ControlError};
+use kvorum_catalog::functions::{FunctionsChange, Libraries};
+use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Batch, Durability};
-use kvorum_model::{ErrorReply, dumped_libraries, restored_libraries};
-use kvorum_script::{FunctionInfo, FunctionLibrary, Interpreter, Limits as LuaLimits};
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-/// How long to wait for the other nodes to learn of a change that has already been committed.
-const FOLLOW_WITHIN: Duration = Duration::from_secs(2);
-
-/// How often to check whether all nodes have learned of a change to the function libraries.
-const CHECK_EVERY: Duration = Duration::from_millis(10);
-
-impl Node {
-    /// Loads a library durably on all nodes, and returns its name.
-    ///
-    /// # Errors
-    /// Fails with Redis' error text if the source is invalid, or if the name of the library or of one of its
-    /// functions is already in use.
-    pub async fn load_library(
-        &self,
-        text: Bytes,
-        replaces: bool,
-        sent_to: SentTo,
-    ) -> Result<String, ErrorReply> {
-        let loaded = blocking(move || Ok(load(text))).await;
-        let (name, library) = loaded.map_err(|error| error.error_reply())??;
-        let change = FunctionsChange::Load { name: name.clone(), library, replaces };
-        self.change_libraries(change, sent_to).await.map(|()| name)
-    }
-
-    /// Deletes the library with this name.
-    ///
-    /// # Errors
-    /// Fails if there is no such library.
-    pub async fn delete_library(&self, name: &[u8], sent_to: SentTo) -> Result<(), ErrorReply> {
-        // A name that is not valid UTF-8 matches no library.
-        let name = String::from_utf8_lossy(name).into_owned();
-        self.change_libraries(FunctionsChange::Delete { name }, sent_to).await
-    }
-
-    /// Deletes all libraries.
-    ///
-    /// # Errors
-    /// Fails if the store or the control plane refuses the change.
-    pub async fn flush_libraries(&self, sent_to: SentTo) -> Result<(), ErrorReply> {
-        self.change_libraries(FunctionsChange::Flush, sent_to).await
-    }
-
-    /// Atomically loads a payload from [`dump_libraries`](Node::dump_libraries) or from Redis' `FUNCTION
-    /// DUMP`.
-    ///
-    /// # Errors
-    /// Fails with Redis' error text if the payload or one of its libraries is invalid.
-    pub async fn restore_libraries(
-        &self,
-        payload: Bytes,
-        policy: RestorePolicy,
-        sent_to: SentTo,
-    ) -> Result<(), ErrorReply> {
-        let read = blocking(move || Ok(read_payload(&payload))).await;
-        let libraries = read.map_err(|error| error.error_reply())??;
-        self.change_libraries(FunctionsChange::Restore { libraries, policy }, sent_to).await
-    }
-
-    /// Returns all libraries in Redis' dump format.
-    pub fn dump_libraries(&self) -> Bytes {
-        let known = self.inner.scripts.functions.newest();
-        dumped_libraries(known.libraries().rows.values().map(|row| &row.text[..]))
-    }
-
-    /// Calls `show` with the current libraries.
-    pub fn libraries<T>(&self, show: impl FnOnce(&Libraries) -> T) -> T {
-        show(self.inner.scripts.functions.newest().libraries())
-    }
-
-    async fn change_libraries(&self, change: FunctionsChange, sent_to: SentTo) -> Result<(), ErrorReply> {
-        if let Some(cluster) = self.inner.cluster.get() {
-            return self.agree_on_libraries(&cluster.control, change, sent_to).await;
-        }
-        let node = self.clone();
-        let changed = blocking(move || node.inner.change_libraries(&change)).await;
-        changed.map_err(|error| error.error_reply())
-    }
-
-    /// Returns whether a refused change is this node's copy of one that another node has already made.
-    async fn is_broadcast_copy(&self, control: &Control, change: &FunctionsChange) -> bool {
-        // This node's map may not yet contain the change that caused the refusal.
-        let mut maps = control.changes();
-        let caught_up = maps.wait_for(|map| map.functions.clone().apply(change).is_err());
-        let has_caught_up = tokio::time::timeout(FOLLOW_WITHIN, caught_up).await.is_ok();
-        has_caught_up && self.inner.scripts.functions.acknowledge(change)
-    }
-
-    async fn agree_on_libraries(
-        &self,
-        control: &Control,
-        change: FunctionsChange,
-        sent_to: SentTo,
-    ) -> Result<(), ErrorReply> {
-        let version = match control.change_functions(change.clone()).await {
-            Ok(version) => version,
-            Err(ControlError::Refused(text)) => {
-                let is_copy =
-                    sent_to == SentTo::AllPrimaries && self.is_broadcast_copy(control, &change).await;
-                return if is_copy { Ok(()) } else { Err(ErrorReply::new(format!("ERR {text}"))) };
-            }
-            Err(ControlError::Unknown(text)) => return Err(Error::Unknown(text).error_reply()),
-        };
-        let follow = async {
-            let mut maps = control.changes();
-            let map_version = match maps.wait_for(|map| map.functions.version >= version).await {
-                Ok(map) => map.version,
-                // The node is shutting down.
-                Err(_) => return,
-            };
-            let mut looks = tokio::time::interval(CHECK_EVERY);
-            while !control.all_have_map_version(map_version) {
-                looks.tick().await;
-            }
-        };
-        // The change is committed. A node that does not respond now will learn of it before it leads any
-        // shard.
-        let _ = tokio::time::timeout(FOLLOW_WITHIN, follow).await;
-        self.inner.scripts.functions.acknowledge(&change);
-        Ok(())
-    }
-}
 
 impl LocalStore {
     /// Changes the libraries of a node without a cluster. Blocks.
-    fn change_libraries(&self, change: &FunctionsChange) -> kvorum_catalog::Result<()> {
+    pub(crate) fn change_libraries(&self, change: &FunctionsChange) -> Result<()> {
         self.scripts.functions.change(|libraries| {
             let mut libraries = libraries.clone();
             libraries.apply(change).map_err(Error::Invalid)?;
@@ -156,7 +23,7 @@ impl LocalStore {
     }
 
     /// Persists the libraries of the cluster map, unless the store already has them. Blocks.
-    pub(crate) fn follow_libraries(&self, map: &Libraries) -> kvorum_catalog::Result<()> {
+    pub(crate) fn follow_libraries(&self, map: &Libraries) -> Result<()> {
         if self.scripts.functions.is_stored(map.version) {
             return Ok(());
         }
@@ -167,37 +34,9 @@ impl LocalStore {
         Ok(())
     }
 
-    fn store_libraries(&self, libraries: &Libraries) -> kvorum_catalog::Result<()> {
+    fn store_libraries(&self, libraries: &Libraries) -> Result<()> {
         let mut batch = Batch::new();
         self.system.put_functions(&mut batch, libraries);
         Ok(self.write_with_retry(&batch, Durability::Synced)?.wait()?)
     }
-}
-
-/// Runs the source of a library to find the functions that it registers. Takes up to a second.
-fn load(text: Bytes) -> Result<(String, LibraryRow), ErrorReply> {
-    if text.len() > LIBRARIES_BYTES_MAX {
-        let text = format!("ERR the library is over the limit of {LIBRARIES_BYTES_MAX} bytes");
-        return Err(ErrorReply::new(text).because_of(kvorum_model::Cause::TooLarge));
-    }
-    let library = FunctionLibrary::new(text)?;
-    let functions = Interpreter::new(LuaLimits::default()).functions(&library)?;
-    let functions = functions.into_iter().map(row_of).collect();
-    Ok((library.name().to_owned(), LibraryRow { text: library.text().clone(), functions }))
-}
-
-fn row_of(function: FunctionInfo) -> FunctionRow {
-    let flags = function.flags.names().map(str::to_owned).collect();
-    FunctionRow { name: function.name, description: function.description, flags }
-}
-
-fn read_payload(payload: &[u8]) -> Result<BTreeMap<String, LibraryRow>, ErrorReply> {
-    let mut libraries = BTreeMap::new();
-    for text in restored_libraries(payload, LIBRARIES_BYTES_MAX)? {
-        let (name, library) = load(text)?;
-        if libraries.insert(name.clone(), library).is_some() {
-            return Err(ErrorReply::new(format!("ERR Library {name} already exists")));
-        }
-    }
-    Ok(libraries)
 }

@@ -1,10 +1,8 @@
-//! Creates, changes and drops namespaces.
+//! The namespaces of a node and their shards, and the changes to them in its store.
 
-mod agreed;
 mod databases;
 mod eviction;
 mod eviction_hooks;
-mod founding;
 pub(crate) mod last_uses;
 pub(crate) mod pending_reads;
 pub(crate) mod shard;
@@ -15,21 +13,15 @@ mod usage;
 
 pub(crate) use databases::Databases;
 pub(crate) use eviction::{SPACE_WAIT_MAX, active_eviction};
-pub(crate) use founding::founding_rows;
 pub(crate) use table::{Namespace, Table};
 pub(crate) use usage::LocalShare;
 
-use crate::base::consistency::{Consistency, EffectiveConsistency, NODES, Quorum};
 use crate::local_store::LocalStore;
-use crate::node::Node;
-use kvorum_catalog::namespace::{DATABASES_MAX, Mode, NamespaceId, database_number};
+use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::namespace_row::Row;
-use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, check_name};
-use kvorum_catalog::tasks::blocking;
-use kvorum_catalog::version::Feature;
+use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Batch, Durability};
-use std::ops::Range;
 
 /// The description of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,223 +35,14 @@ pub struct NamespaceInfo {
     pub settings: NamespaceSettings,
 }
 
-/// A handle for managing a node's namespaces, returned by [`Node::namespaces`](crate::Node::namespaces).
-#[derive(Clone)]
-pub struct Namespaces {
-    node: Node,
-}
-
-impl Node {
-    /// Returns the namespace that currently has the same database number, which changes when a database is
-    /// recreated. A namespace without a number is returned unchanged.
-    pub fn current(&self, namespace: NamespaceId) -> NamespaceId {
-        self.inner.namespaces.databases().current(namespace)
-    }
-
-    /// Returns a handle to list, create, change and drop namespaces.
-    pub fn namespaces(&self) -> Namespaces {
-        Namespaces { node: self.clone() }
-    }
-
-    /// Returns the effective consistency settings in a namespace for a connection that has requested `asked`.
-    ///
-    /// # Errors
-    /// [`Error::NoNamespace`]; [`Error::Invalid`] if the quorum needs more replicas than there are.
-    pub fn effective_consistency(
-        &self,
-        namespace: NamespaceId,
-        asked: &Consistency,
-    ) -> Result<EffectiveConsistency> {
-        let kept = self.inner.namespaces.get(namespace.id()).filter(|kept| !kept.is_dropped());
-        let kept =
-            kept.ok_or_else(|| Error::NoNamespace(format!("with the id {} any more", namespace.id())))?;
-        let settings = kept.settings();
-        // Validate the quorum in strong namespaces too, because the connection may switch to an available
-        // one.
-        let nodes = self.inner.cluster.get().map_or(NODES, |cluster| cluster.available.nodes().max(NODES));
-        let quorum = Quorum { ack: asked.ack, from: asked.from }.resolve(nodes, settings.replication)?;
-        let (read, quorum) = match namespace.mode() {
-            Mode::Strong => (Some(asked.read.unwrap_or(settings.read)), None),
-            Mode::Available => (None, Some(quorum)),
-        };
-        Ok(EffectiveConsistency {
-            read,
-            quorum,
-            durability: kept.durability(asked.durability, self.durability()),
-        })
-    }
-}
-
-impl Namespaces {
-    /// Returns all namespaces: the numbered databases first, then the others in order of creation.
-    pub fn list(&self) -> Vec<NamespaceInfo> {
-        self.node.inner.namespaces.all().map(info).collect()
-    }
-
-    /// Returns the namespace with this name.
-    pub fn get(&self, name: &[u8]) -> Option<NamespaceInfo> {
-        self.node.inner.namespaces.named(name).map(info)
-    }
-
-    /// Returns the namespace with this handle, unless it was dropped.
-    pub fn by_id(&self, id: NamespaceId) -> Option<NamespaceInfo> {
-        self.node.inner.namespaces.get(id.id()).filter(|namespace| !namespace.is_dropped()).map(info)
-    }
-
-    /// Returns the bytes that counted towards a namespace's `max-size` at the last measurement on this node, or
-    /// 0 if it has no limit.
-    pub fn used_bytes(&self, id: NamespaceId) -> u64 {
-        self.node.inner.namespaces.get(id.id()).map_or(0, Namespace::used_bytes)
-    }
-
-    /// Creates a namespace durably. A numbered database that exists but is unused is recreated with these
-    /// settings, which allows a different number of shards.
-    ///
-    /// # Errors
-    /// [`Error::Exists`]; [`Error::Invalid`] if the name or the settings are invalid, or a limit is reached.
-    pub async fn create(&self, name: &str, settings: NamespaceSettings) -> Result<NamespaceInfo> {
-        self.refresh_for_change().await?;
-        self.follow_history(self.store_new(name, settings).await?, false).await
-    }
-
-    /// Waits until a namespace has a history, or none, as its new settings say.
-    async fn follow_history(&self, info: NamespaceInfo, had_history: bool) -> Result<NamespaceInfo> {
-        if had_history || info.settings.history_ms > 0 {
-            Box::pin(self.node.apply_history_setting(info.id)).await?;
-        }
-        Ok(info)
-    }
-
-    async fn store_new(&self, name: &str, mut settings: NamespaceSettings) -> Result<NamespaceInfo> {
-        settings.expiry_held_since = settings.expiry_held_since.map(|_| self.node.now_ms());
-        settings.check()?;
-        if name.bytes().all(|byte| byte.is_ascii_digit()) && !name.is_empty() {
-            return self.create_database(name, settings, false).await;
-        }
-        check_name(name)?;
-        self.add(name, settings).await
-    }
-
-    /// Creates a namespace whose name and settings are valid.
-    async fn add(&self, name: &str, settings: NamespaceSettings) -> Result<NamespaceInfo> {
-        if let Some(cluster) = self.node.inner.cluster.get() {
-            return self.agree_on_new(&cluster.control, name, settings).await;
-        }
-        let (node, name) = (self.node.clone(), name.to_owned());
-        blocking(move || node.inner.create_namespace(&name, &settings)).await
-    }
-
-    /// Changes the settings of a namespace durably.
-    ///
-    /// # Errors
-    /// [`Error::NoNamespace`]; [`Error::Invalid`] if the settings are invalid.
-    pub async fn set(&self, name: &str, changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
-        self.refresh_for_change().await?;
-        let sets_history = changes.iter().any(|change| matches!(change, NamespaceChange::HistoryMs(_)));
-        let had_history = self.get(name.as_bytes()).is_some_and(|info| info.settings.history_ms > 0);
-        let info = self.store_changes(name, changes).await?;
-        if sets_history { self.follow_history(info, had_history).await } else { Ok(info) }
-    }
-
-    async fn store_changes(&self, name: &str, mut changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
-        for change in &mut changes {
-            if let NamespaceChange::ExpiryHeldSince(Some(since)) = change {
-                *since = self.node.now_ms();
-            }
-        }
-        if let Some(cluster) = self.node.inner.cluster.get() {
-            return self.agree_on_settings(&cluster.control, name, changes).await;
-        }
-        let (node, name) = (self.node.clone(), name.to_owned());
-        blocking(move || node.inner.change_namespace(&name, &changes)).await
-    }
-
-    /// Creates the databases with these numbers, unless they exist. They get the shard count of the node's settings.
-    ///
-    /// # Errors
-    /// As [`Namespaces::create`].
-    pub async fn add_databases(&self, numbers: Range<u16>) -> Result<()> {
-        let shards = self.node.settings().database_shards;
-        for name in
-            numbers.map(|number| number.to_string()).filter(|name| self.get(name.as_bytes()).is_none())
-        {
-            self.refresh_for_change().await?;
-            Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
-            let added =
-                self.add(&name, NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) }).await;
-            if let Err(error) = added {
-                // Another node or connection may have been faster.
-                self.refresh_for_change().await?;
-                self.get(name.as_bytes()).ok_or(error)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the numbered databases in order.
-    pub fn databases(&self) -> Vec<NamespaceId> {
-        self.node.inner.namespaces.databases().all().collect()
-    }
-
-    /// Creates or recreates a numbered database. With `also_used`, a database that has been used is recreated too, which
-    /// deletes its keys.
-    async fn create_database(
-        &self,
-        name: &str,
-        settings: NamespaceSettings,
-        also_used: bool,
-    ) -> Result<NamespaceInfo> {
-        if database_number(name).is_none() {
-            let last = DATABASES_MAX - 1;
-            return Err(Error::Invalid(format!(
-                "{name:?} is not a valid namespace name: numbers are reserved for the databases 0 to {last}"
-            )));
-        }
-        if settings.mode != Mode::Strong {
-            return Err(Error::Invalid(format!("{name} is a numbered database, which must be strong")));
-        }
-        if self.get(name.as_bytes()).is_none() {
-            Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
-            return self.add(name, settings).await;
-        }
-        if !also_used && self.get(name.as_bytes()).is_some_and(|info| info.settings == settings) {
-            return Err(Error::Exists(name.to_owned()));
-        }
-        if let Some(cluster) = self.node.inner.cluster.get() {
-            return self.agree_on_database(&cluster.control, name, settings, also_used).await;
-        }
-        let (node, name) = (self.node.clone(), name.to_owned());
-        blocking(move || node.inner.create_database(&name, &settings, also_used)).await
-    }
-
-    /// Durably drops a namespace and all its data. The name can be reused, and connections that have selected
-    /// the namespace find it gone. A numbered database is emptied instead: it keeps its name and settings,
-    /// and can be recreated with other settings.
-    ///
-    /// # Errors
-    /// [`Error::NoNamespace`]; [`Error::Invalid`] for the built-in available namespace.
-    pub async fn drop(&self, name: &str) -> Result<()> {
-        self.refresh_for_change().await?;
-        if let Some(database) = self.get(name.as_bytes()).filter(|info| info.id.number().is_some()) {
-            let emptied = self.create_database(name, database.settings, true).await?;
-            return self.follow_history(emptied, false).await.map(drop);
-        }
-        if let Some(cluster) = self.node.inner.cluster.get() {
-            return self.agree_on_drop(&cluster.control, name).await;
-        }
-        let (node, name) = (self.node.clone(), name.to_owned());
-        blocking(move || node.inner.drop_namespace(&name)).await
-    }
-}
-
-fn info(namespace: &Namespace) -> NamespaceInfo {
+pub(crate) fn info(namespace: &Namespace) -> NamespaceInfo {
     NamespaceInfo { id: namespace.id, name: namespace.name(), settings: namespace.settings() }
 }
 
 /// A node without a cluster changes namespaces directly. In a cluster the control plane decides, and the
 /// nodes apply its map with `install` and `remove`.
 impl LocalStore {
-    fn create_namespace(&self, name: &str, settings: &NamespaceSettings) -> Result<NamespaceInfo> {
+    pub(crate) fn create_namespace(&self, name: &str, settings: &NamespaceSettings) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
         if self.namespaces.named(name.as_bytes()).is_some() {
             return Err(Error::Exists(name.to_owned()));
@@ -270,7 +53,7 @@ impl LocalStore {
         self.install(id, name, settings).map(info)
     }
 
-    fn create_database(
+    pub(crate) fn create_database(
         &self,
         name: &str,
         settings: &NamespaceSettings,
@@ -288,7 +71,7 @@ impl LocalStore {
         self.replace(before.id.id(), id, name, settings).map(info)
     }
 
-    fn change_namespace(&self, name: &str, changes: &[NamespaceChange]) -> Result<NamespaceInfo> {
+    pub(crate) fn change_namespace(&self, name: &str, changes: &[NamespaceChange]) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
         let namespace = self.find_namespace(name)?;
         let settings = namespace.settings().with(changes)?;
@@ -296,7 +79,7 @@ impl LocalStore {
         self.install(namespace.id.id(), name, &settings).map(info)
     }
 
-    fn drop_namespace(&self, name: &str) -> Result<()> {
+    pub(crate) fn drop_namespace(&self, name: &str) -> Result<()> {
         let _one = self.changing_namespaces.lock();
         let id = self.find_namespace(name)?.id;
         if id.is_built_in() {
@@ -306,11 +89,11 @@ impl LocalStore {
     }
 
     /// Fails if the version of a store without a cluster does not allow these settings.
-    fn check_version(&self, settings: &NamespaceSettings) -> Result<()> {
+    pub(crate) fn check_version(&self, settings: &NamespaceSettings) -> Result<()> {
         settings.feature().map_or(Ok(()), |feature| feature.check(self.version()))
     }
 
-    fn find_namespace(&self, name: &str) -> Result<&Namespace> {
+    pub(crate) fn find_namespace(&self, name: &str) -> Result<&Namespace> {
         self.namespaces.named(name.as_bytes()).ok_or_else(|| Error::NoNamespace(name.to_owned()))
     }
 
@@ -369,7 +152,7 @@ impl LocalStore {
 }
 
 /// Returns the error text for an attempt to recreate a database that has been used.
-fn used_database(name: &str) -> String {
+pub(crate) fn used_database(name: &str) -> String {
     format!(
         "database {name} has been used, and cannot be recreated while it may hold keys: `NAMESPACE DROP {name}` deletes all its data"
     )

@@ -16,7 +16,6 @@ mod expiry_queue;
 mod group_streams;
 mod held_messages;
 mod names;
-mod node;
 mod notifications;
 mod propagation;
 #[cfg(test)]
@@ -31,11 +30,11 @@ use enabled_events::EnabledEvents;
 use held_messages::Message;
 use kvorum_model::{Audience, Publication};
 use kvorum_sync::{Lane, StoreId};
-use kvorum_transport::{CallError, NotSent};
 use names::Names;
 use parking_lot::{Mutex, RwLock};
 use propagation::Propagation;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use wire::List;
@@ -201,11 +200,11 @@ impl PubSub {
     }
 
     /// Sends a message to all nodes with subscribers, other than `except`.
-    fn publish(
+    pub(crate) fn publish<E: Display>(
         &self,
         publication: &Publication,
         except: Option<StoreId>,
-        send: impl Fn(StoreId, Lane, Bytes) -> Result<(), NotSent>,
+        send: impl Fn(StoreId, Lane, Bytes) -> Result<(), E>,
     ) {
         let subscriptions = self.subscriptions.read();
         let mut told = None;
@@ -226,11 +225,11 @@ impl PubSub {
     }
 
     /// Sends a message to another node, or counts it as lost. Returns whether it was sent.
-    fn send_counted(
+    fn send_counted<E: Display>(
         &self,
         to: StoreId,
         message: Message,
-        send: impl Fn(StoreId, Lane, Bytes) -> Result<(), NotSent>,
+        send: impl Fn(StoreId, Lane, Bytes) -> Result<(), E>,
     ) -> bool {
         let Err(reason) = send(to, message.lane, message.body) else { return true };
         self.lost.fetch_add(1, Relaxed);
@@ -319,15 +318,15 @@ impl PubSub {
 
     /// Handles another node's reply to a part of this node's subscription list, and sends the messages
     /// that have waited for it.
-    pub(crate) fn confirm(
+    pub(crate) fn confirm<E: Display>(
         &self,
         part: &ListPart,
-        answer: &Result<Bytes, CallError>,
-        send: impl Fn(StoreId, Lane, Bytes) -> Result<(), NotSent>,
+        is_confirmed: bool,
+        send: impl Fn(StoreId, Lane, Bytes) -> Result<(), E>,
     ) {
         let send = |message| _ = self.send_counted(part.to, message, &send);
-        self.propagation.done(part, answer, self.subscriptions.read().own.all(), send);
-        if part.is_first && answer.is_ok() {
+        self.propagation.done(part, is_confirmed, self.subscriptions.read().own.all(), send);
+        if part.is_first && is_confirmed {
             // The other node has only now learned of this node's subscriptions, so it sent no invalidations
             // for earlier writes.
             self.invalidate_client_caches();

@@ -99,7 +99,7 @@ impl PubSub {
     }
 
     /// Returns whether changes of keys have to be published at all.
-    pub(super) fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.enabled.is_any.load(Relaxed)
     }
 

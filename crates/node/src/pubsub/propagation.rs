@@ -8,7 +8,6 @@ use super::names::Topic;
 use super::wire::{Entry, List};
 use bytes::Bytes;
 use kvorum_sync::StoreId;
-use kvorum_transport::CallError;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -172,7 +171,7 @@ impl Propagation {
     pub(super) fn done<'n>(
         &self,
         part: &ListPart,
-        answer: &Result<Bytes, CallError>,
+        is_confirmed: bool,
         all: impl Iterator<Item = (Topic, &'n Bytes)>,
         send: impl Fn(Message),
     ) {
@@ -181,7 +180,7 @@ impl Propagation {
         // Ignore the reply if this node has meanwhile started to send the peer a new subscription list.
         let Some(peer) = peers.get_mut(&part.to).filter(|peer| peer.list == part.list) else { return };
         peer.is_asked = false;
-        if answer.is_ok() {
+        if is_confirmed {
             peer.has_begun = true;
             peer.knows = peer.knows.max(part.knows.unwrap_or(0));
         } else {

@@ -54,16 +54,14 @@ impl Pair {
                 }
                 for part in parts {
                     let answer = self.nodes[1 - at].receive_list(STORES[at], part.body.clone());
-                    node.confirm(&part, &answer.map_err(CallError::Refused), |_, _, body| {
-                        self.carry(at, &body)
-                    });
+                    node.confirm(&part, answer.is_ok(), |_, _, body| self.carry(at, &body));
                 }
             }
         }
     }
 
     /// Delivers a message from node `at` to the other node.
-    fn carry(&self, at: usize, body: &Bytes) -> Result<(), NotSent> {
+    fn carry(&self, at: usize, body: &Bytes) -> Result<(), String> {
         self.nodes[1 - at].receive_message(body).map_err(|reason| panic!("{reason}"))
     }
 
@@ -154,7 +152,7 @@ async fn no_subscriber_waits_for_a_node_of_an_earlier_release() {
     let begun = tokio::time::Instant::now();
     let refuses = async {
         for part in pubsub.parts() {
-            pubsub.confirm(&part, &Err(CallError::Refused("version 3 is unknown".into())), |_, _, _| Ok(()));
+            pubsub.confirm(&part, false, |_, _, _| Ok::<(), String>(()));
         }
     };
     tokio::join!(pubsub.known(), refuses);
@@ -196,8 +194,8 @@ fn a_message_does_not_overtake_an_earlier_subscription_of_its_node() {
     pair.publish(0, publication("requests", "2"));
     assert!(server.take_messages().is_empty());
 
-    let answer = pair.nodes[1].receive_list(STORES[0], part.body.clone()).map_err(CallError::Refused);
-    pair.nodes[0].confirm(part, &answer, |_, _, body| pair.carry(0, &body));
+    let answer = pair.nodes[1].receive_list(STORES[0], part.body.clone()).is_ok();
+    pair.nodes[0].confirm(part, answer, |_, _, body| pair.carry(0, &body));
     pair.publish(0, publication("requests", "3"));
     assert_eq!(server.take_messages(), ["1"], "a message does not wait for later subscriptions");
     pair.exchange_lists();
@@ -213,8 +211,7 @@ fn held_messages_are_sent_if_the_subscription_is_not_confirmed() {
     let (pair, server) = with_unconfirmed_subscription();
     pair.publish(0, publication("requests", "1"));
     for part in pair.nodes[0].parts() {
-        pair.nodes[0]
-            .confirm(&part, &Err(CallError::Refused("no".into())), |_, _, body| pair.carry(0, &body));
+        pair.nodes[0].confirm(&part, false, |_, _, body| pair.carry(0, &body));
     }
     pair.publish(0, publication("requests", "2"));
     assert_eq!(server.take_messages(), ["1", "2"]);

@@ -42,8 +42,7 @@ impl Node {
     ) -> Boxed<'f, Result<Cancellation, ErrorReply>> {
         reach!("call/cancelled");
         Box::pin(async move {
-            let control = self.inner.cluster.get().map(|cluster| &cluster.control);
-            if control.is_some_and(|control| !control.all_support(CANCELLATION_SINCE)) {
+            if self.control().is_some_and(|control| !control.all_support(CANCELLATION_SINCE)) {
                 return Ok(Cancellation::Unsupported);
             }
             // The record belongs to the shard of the first key, or else to that of the empty key.

@@ -1,7 +1,6 @@
 //! The entry points through which connections execute commands on a cluster.
 
 use super::cancel::Losses;
-use super::partial_replies::PartialReplies;
 use super::router::{FirstAttempt, ReadOptions, Router};
 use super::single_member::{ExecutionSite, shards_of};
 use crate::available;
@@ -105,7 +104,7 @@ impl Node {
                 return replies;
             }
             let rest = requests.get(replies.len()..).expect_or_default();
-            if let Some(begun) = session.partial_replies.as_ref().map(PartialReplies::len) {
+            if let Some(begun) = session.partial_replies.as_ref().map(|held| held.requests()) {
                 replies
                     .extend(self.serve_keys(&router, session, rest.get(..begun).unwrap_or(rest), None).await);
                 continue;

@@ -5,9 +5,10 @@ use super::layout::Layout;
 use super::split::{ReplyMerger, ShardPart, SplitRequests};
 use super::wire::forward_codec::CommandOutcome;
 use crate::base::limits::REPLIES_BYTES;
-use crate::session::Request;
+use crate::session::{HeldReplies, Request, Session};
 use kvorum_catalog::ShardId;
 use kvorum_model::{Invariant, Reply};
+use std::any::Any;
 
 /// The state of the requests whose replies have not been returned yet. Groups progress independently, so some
 /// of these requests may have been executed before earlier ones.
@@ -21,15 +22,20 @@ pub(crate) struct PartialReplies {
     at_once: usize,
 }
 
-impl PartialReplies {
-    /// Returns the number of requests without a reply.
-    pub(super) fn len(&self) -> usize {
+impl HeldReplies for PartialReplies {
+    fn requests(&self) -> usize {
         self.merging.len()
     }
 
-    /// Returns the size of the buffered replies, in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
+    fn bytes(&self) -> u64 {
         self.merging.bytes()
+    }
+}
+
+impl PartialReplies {
+    pub(super) fn take_from(session: &mut Session) -> Option<PartialReplies> {
+        let held: Box<dyn Any> = session.partial_replies.take()?;
+        held.downcast().ok().map(|replies| *replies)
     }
 
     /// Returns the per-group command lists to execute next, with the replies and progress so far.
@@ -49,7 +55,7 @@ impl PartialReplies {
 
     /// Takes the leading replies that are known, and returns the remaining state if any. `mean_bytes` is the
     /// mean size of the latest replies.
-    pub(super) fn tell(
+    pub(super) fn take_ready(
         layout: Layout,
         requests: &[Request<'_>],
         mut merging: ReplyMerger,

@@ -106,7 +106,7 @@ impl Router<'_> {
             let recall: Boxed<'_, _> = Box::pin(self.recall_command(request, id));
             recalled = recall.await.map(|reply| (at, reply));
         }
-        let former = session.partial_replies.take();
+        let former = PartialReplies::take_from(session);
         let is_new = former.is_none();
         let layout = former.as_ref().map_or(layout, |former| former.layout.clone());
         let (parts, mut merging, mut done) = match former {
@@ -141,8 +141,8 @@ impl Router<'_> {
             return merging.into_replies();
         }
         let mean_bytes = options.replied.load(Relaxed) / pieces.max(1);
-        let (replies, rest) = PartialReplies::tell(layout, requests, merging, done, mean_bytes);
-        session.partial_replies = rest;
+        let (replies, rest) = PartialReplies::take_ready(layout, requests, merging, done, mean_bytes);
+        session.partial_replies = rest.map(|rest| Box::new(rest) as _);
         replies
     }
 

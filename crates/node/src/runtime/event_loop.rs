@@ -135,7 +135,7 @@ async fn propagate_subscriptions(cluster: &Arc<Cluster>) {
     let mut again = tokio::time::interval(RESEND_AFTER);
     again.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // Call the nodes concurrently, so that an unresponsive one delays no other.
-    let mut calls = JoinSet::new();
+    let mut calls: JoinSet<(_, Result<_, _>)> = JoinSet::new();
     loop {
         tokio::select! {
             () = pubsub.pending_changes() => {}
@@ -152,7 +152,7 @@ async fn propagate_subscriptions(cluster: &Arc<Cluster>) {
                 }
             }
             Some(Ok((part, answer))) = calls.join_next() => {
-                pubsub.confirm(&part, &answer, |to, lane, body| transport.send(to, lane, Channel::Forward, body));
+                pubsub.confirm(&part, answer.is_ok(), |to, lane, body| transport.send(to, lane, Channel::Forward, body));
             }
         }
         for part in pubsub.parts() {

@@ -20,6 +20,7 @@ mod current_map;
 mod drain;
 mod event_loop;
 mod exchanges;
+mod founding;
 mod group_commit;
 mod group_identity;
 mod group_status;

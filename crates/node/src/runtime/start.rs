@@ -1,6 +1,7 @@
 //! Starts and stops the cluster runtime of a node.
 
 use super::control_links::ControlLinks;
+use super::founding::founding_rows;
 use super::group_commit::Committed;
 use super::halt::Halt;
 use super::inbound::{Inbound, NodeHandler};
@@ -8,7 +9,6 @@ use super::jobs::Jobs;
 use super::own_thread::OWN_THREAD;
 use super::{Cluster, event_loop};
 use crate::local_store::LocalStore;
-use crate::namespaces::founding_rows;
 use crate::settings::{Bootstrap, ClusterSettings, PeerTls};
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
@@ -32,6 +32,8 @@ use tokio::sync::watch;
 /// The maximum number of data lanes to each node. Additional threads share lanes.
 const LANES_MAX: u8 = 16;
 
+const _: () = assert!(crate::base::limits::FRAME_BYTES_MAX == kvorum_transport::FRAME_BYTES_MAX);
+
 /// The number of threads for the replicas' disk-bound jobs.
 const JOB_THREADS: usize = 2;
 
@@ -49,7 +51,7 @@ fn inspect_store(local: &LocalStore, settings: &ClusterSettings) -> Result<(bool
     let own = [SYSTEM_TREE, CONTROL_TREE, HINTS_TREE];
     let has_trees = local.store.tree_names().iter().any(|name| !own.contains(&&**name));
     // Users count as data, because they would conflict with the cluster's users.
-    let has_data = has_trees || !local.users.newest().is_untouched();
+    let has_data = has_trees || !local.users.newest(None).is_untouched();
     if !begun && has_data && settings.bootstrap != Bootstrap::Alone {
         return Err(Error::Invalid(format!(
             "{} has data, so it cannot join other nodes: start it by itself with --peer and let them join, or start with an empty directory, which leaves this data out of the cluster",
@@ -83,6 +85,7 @@ impl Cluster {
     /// a map.
     pub(crate) fn start(
         local: &Arc<LocalStore>,
+        host: &Arc<dyn Host>,
         settings: &ClusterSettings,
         synced_at_open: u64,
         answering: impl NodeHandler,
@@ -119,7 +122,7 @@ impl Cluster {
             transport.stop();
             refused_start(local, &error)
         })?;
-        let cluster = Cluster::assemble(local, (transport, control), stopped, control_ended)?;
+        let cluster = Cluster::assemble(local, host, (transport, control), stopped, control_ended)?;
         inbound.open(&cluster);
         cluster.start_threads(local, inbound.answering.recover_transactions(Arc::clone(&cluster)))?;
         Ok(cluster)
@@ -127,13 +130,13 @@ impl Cluster {
 
     fn assemble(
         local: &Arc<LocalStore>,
+        host: &Arc<dyn Host>,
         (transport, control): (Transport, Control),
         stopped: watch::Sender<bool>,
         control_ended: mpsc::Receiver<()>,
     ) -> Result<Arc<Cluster>> {
-        let (me, host) = (store_id(local.store_id), Arc::clone(local) as Arc<dyn Host>);
-        let available =
-            LeaderlessService::open(&host, &local.system, me, control.clone(), transport.clone())?;
+        let me = store_id(local.store_id);
+        let available = LeaderlessService::open(host, &local.system, me, control.clone(), transport.clone())?;
         Ok(Arc::new(Cluster {
             me,
             standalone: Arc::clone(&local.standalone_mode),
@@ -347,7 +350,7 @@ fn control_parts(
         replaces: settings.replaces,
         namespaces,
         functions: local.scripts.functions.newest().libraries().clone(),
-        users: kvorum_catalog::users::Users::clone(&local.users.newest()),
+        users: kvorum_catalog::users::Users::clone(&local.users.newest(None)),
     }
 }
 

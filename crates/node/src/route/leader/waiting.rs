@@ -1,10 +1,10 @@
 //! Queues the commands for this node's replicas until their thread has processed all ready input.
 
 use super::cancellations::Cancellations;
-use crate::base::gatherer::Gatherer;
 use crate::execute::leader::Ops;
 use crate::route::calls::closed::ClosedCalls;
 use crate::route::calls::slots::CallSlots;
+use crate::route::gatherer::Gatherer;
 use crate::route::retry::RetryReason;
 use crate::route::wire::forward_batch::{EncodedList, ForwardBatch};
 use crate::route::wire::forward_codec::ForwardReply;

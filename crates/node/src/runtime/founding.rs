@@ -1,6 +1,6 @@
 //! The namespaces in the first map of a new cluster.
 
-use super::{Namespace, Table};
+use crate::namespaces::{Namespace, Table};
 use kvorum_catalog::namespace::{BUILT_IN, Mode, numbered};
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_control::NamespaceRow;

@@ -1,6 +1,8 @@
 //! Changes namespaces in a cluster: the control plane decides, and every node applies the resulting map.
 
-use super::{NamespaceChange, NamespaceInfo, NamespaceSettings, Namespaces, info, used_database};
+use super::namespaces::Namespaces;
+use crate::namespaces::{NamespaceInfo, info, used_database};
+use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Applied, Change, Control, ControlError, Map};
 use kvorum_sync::{Members, StoreId};

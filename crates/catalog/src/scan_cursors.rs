@@ -17,13 +17,13 @@ const CURSORS_MAX: usize = 16_384;
 const CURSORS_BYTES_MAX: usize = 16 << 20;
 
 /// Returns the cursor for a key. It is never zero.
-pub(super) fn cursor_of(namespace: u16, key: &[u8]) -> u64 {
+pub fn cursor_of(namespace: u16, key: &[u8]) -> u64 {
     (xxh3_64_with_seed(key, namespace.into()) >> (u64::BITS - CURSOR_BITS)).max(1)
 }
 
 /// Returns whether `cursor` refers to `key`. Also accepts the 63-bit cursors that nodes of the first release
 /// issue.
-pub(super) fn is_cursor_of(cursor: u64, namespace: u16, key: &[u8]) -> bool {
+pub fn is_cursor_of(cursor: u64, namespace: u16, key: &[u8]) -> bool {
     cursor == cursor_of(namespace, key) || cursor == xxh3_64_with_seed(key, namespace.into()) >> 1
 }
 
@@ -37,7 +37,7 @@ pub struct ScanCursors {
 
 impl ScanCursors {
     /// Caches a key and returns its cursor.
-    pub(super) fn add(&mut self, namespace: u16, key: &Bytes) -> u64 {
+    pub fn add(&mut self, namespace: u16, key: &Bytes) -> u64 {
         let cursor = cursor_of(namespace, key);
         self.remember(namespace, cursor, key);
         cursor

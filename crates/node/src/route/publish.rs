@@ -1,10 +1,14 @@
 //! Publishing from a node.
 
-use super::PubSub;
 use crate::node::Node;
+use crate::pubsub::PubSub;
+use bytes::Bytes;
+use kvorum_catalog::Result;
+use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{Audience, Publication};
 use kvorum_sync::StoreId;
 use kvorum_transport::{Channel, NotSent};
+use std::collections::BTreeSet;
 
 impl Node {
     /// Returns the node's subscription registry.
@@ -35,6 +39,32 @@ impl Node {
         } else if !publication.is_propagated() {
             self.send(&publication, None);
         }
+    }
+
+    /// Returns whether there are subscriptions for which [`expired_keys`](Node::expired_keys) has to be
+    /// called.
+    pub fn publishes_key_changes(&self) -> bool {
+        self.inner.pubsub.is_enabled()
+    }
+
+    /// Returns up to 1,000 keys that have expired and were not returned before. Keys are tracked only in
+    /// namespaces that have expiry events enabled, or while clients cache values. `REAP` deletes them and
+    /// publishes the events. Blocks if it has to scan all keys.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn expired_keys(&self) -> Result<Vec<(NamespaceId, Bytes)>> {
+        self.inner.expired_keys(&|| self.led_shards())
+    }
+
+    fn led_shards(&self) -> Option<BTreeSet<(String, u16)>> {
+        let shards = self.cluster_status()?.shards;
+        (!shards.is_empty()).then(|| {
+            let led = shards
+                .into_iter()
+                .filter(|shard| shard.here.as_ref().is_some_and(|here| here.role == "leader"));
+            led.map(|shard| (shard.namespace, shard.index)).collect()
+        })
     }
 
     fn send(&self, publication: &Publication, except: Option<StoreId>) {

@@ -1,0 +1,5 @@
+//! Changes namespaces and functions: in the store of a node without a cluster, and otherwise through the control plane.
+
+mod agreed_namespaces;
+mod functions;
+pub(crate) mod namespaces;
