@@ -1,9 +1,9 @@
 //! Fuzz targets for the decoders of peer messages, one per format. Decoders must return errors and never
 //! panic. `fuzz/` runs the targets with libFuzzer.
 
-use crate::pubsub::wire as pubsub;
 use crate::route;
 use bytes::Bytes;
+use kvorum_execute::pubsub::wire as pubsub;
 use kvorum_replica as shard;
 use kvorum_transport as transport;
 

@@ -13,9 +13,6 @@ extern crate self as kvorum_node;
 mod admin;
 mod available;
 pub mod backup;
-mod base;
-mod cache;
-mod counters;
 /// TLS configurations that reload when their files change, and readers for certificates and keys.
 pub mod certificates {
     pub use kvorum_transport::pem::{
@@ -27,26 +24,16 @@ pub mod certificates {
     };
 }
 mod eviction;
-mod execute;
-mod functions;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
-mod history;
-mod local_store;
 mod manage;
-mod namespaces;
 mod node;
 mod orphans;
-mod pubsub;
 mod repair;
 mod route;
 mod runtime;
-mod session;
-mod settings;
 #[cfg(test)]
 mod test_node;
-#[cfg(test)]
-mod test_store;
 
 pub use admin::census::Census;
 pub use admin::hot_keys_of_nodes::{HotKeyRow, HotKeys, SilentNode};
@@ -57,20 +44,7 @@ pub use admin::stats::{NamespaceStats, NodeStats};
 pub use admin::topology::{SlotRange, Topology, TopologyNode};
 pub use admin::verify::{Verified, VerifiedShard};
 pub use available::entity::{Entity, Entry, Range};
-pub use base::consistency::{Consistency, EffectiveConsistency, Quorum};
-pub use base::durations::{DurationCounter, Durations};
-pub use base::request::{COMPOSITE_PREFIX, TransactionMode};
-pub use base::waits::Waited;
-pub use cache::ranks::RankSettings;
-pub use counters::transactions::TransactionCounters;
 pub use eviction::{EvictionStep, Evictor, Victims};
-pub use execute::disk::fetched::Fetched;
-pub use execute::disk::long_pages::PAGE_BYTES;
-pub use execute::disk::prefetch::Prefetch;
-pub use execute::keyspace::folders::{FolderEntry, FolderPage, FolderQuery, KeyMetadata};
-pub use execute::{OWN_KEYS, RunningCode, ScriptGuard, StringEncoding, StringsRead};
-pub use functions::SentTo;
-pub use history::moment::PastMoment;
 pub use kvorum_catalog::eviction::Eviction;
 pub use kvorum_catalog::files::replace_settings_file;
 pub use kvorum_catalog::functions::{FunctionRow, Libraries, LibraryRow, RestorePolicy};
@@ -91,12 +65,31 @@ pub use kvorum_catalog::{offload, version};
 pub use kvorum_control::Recovery;
 pub use kvorum_control::{NodeRelease, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};
+pub use kvorum_execute::base::consistency::{Consistency, EffectiveConsistency, Quorum};
+pub use kvorum_execute::base::durations::{DurationCounter, Durations};
+pub use kvorum_execute::base::request::{COMPOSITE_PREFIX, TransactionMode};
+pub use kvorum_execute::base::waits::Waited;
+pub use kvorum_execute::cache::ranks::RankSettings;
+pub use kvorum_execute::counters::transactions::TransactionCounters;
+pub use kvorum_execute::evaluate::disk::fetched::Fetched;
+pub use kvorum_execute::evaluate::disk::long_pages::PAGE_BYTES;
+pub use kvorum_execute::evaluate::disk::prefetch::Prefetch;
+pub use kvorum_execute::evaluate::keyspace::folders::{FolderEntry, FolderPage, FolderQuery, KeyMetadata};
+pub use kvorum_execute::evaluate::{OWN_KEYS, RunningCode, ScriptGuard, StringEncoding, StringsRead};
+pub use kvorum_execute::functions::SentTo;
+pub use kvorum_execute::history::moment::PastMoment;
+pub use kvorum_execute::namespaces::NamespaceInfo;
+pub use kvorum_execute::pubsub::{PubSub, PubSubStats, Subscriber, Topic};
+pub use kvorum_execute::session::{
+    Progress, Request, Session, Step, Transaction, TransactionOutcome, Watched,
+};
+pub use kvorum_execute::settings::{
+    Bootstrap, ClusterSettings, Durability, NodeSettings, PeerListener, PeerTls,
+};
 pub use kvorum_history::{Change, ChangeKind, FeedPage, Position};
 pub use kvorum_transport::text_file;
 pub use manage::namespaces::Namespaces;
-pub use namespaces::NamespaceInfo;
 pub use node::{Node, NodeParts};
-pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic};
 pub use route::history::changes::ChangeOptions;
 pub use route::history::points::HistoryPoint;
 pub use route::long_read::LongRead;
@@ -106,5 +99,3 @@ pub use runtime::{
     ClusterStatus, DecisionCount, DecisionStatus, FetchingStatus, GroupStatus, LeavingStatus, NodeStatus,
     Nodes, PlannerStatus, Removal, ReplicaStatus, ShardStatus, TransferStatus,
 };
-pub use session::{Progress, Request, Session, Step, Transaction, TransactionOutcome, Watched};
-pub use settings::{Bootstrap, ClusterSettings, Durability, NodeSettings, PeerListener, PeerTls};

@@ -41,7 +41,9 @@ fn compares_a_name(line: &str) -> bool {
 /// Returns the lines outside tests that compare a name, each with its file's path below `crates`.
 fn comparisons() -> Vec<(String, String)> {
     let (crates, mut found) = (root().join("crates"), Vec::new());
-    for file in ["node/src", "server/src"].iter().flat_map(|folder| sources(&crates.join(folder))) {
+    for file in
+        ["execute/src", "node/src", "server/src"].iter().flat_map(|folder| sources(&crates.join(folder)))
+    {
         let path = file.strip_prefix(&crates).expect("a file of a crate").display().to_string();
         if path.ends_with("tests.rs") || path.contains("/tests/") {
             continue;

@@ -14,6 +14,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "kvorum-node",
         &[
+            "kvorum-execute",
             "kvorum-leaderless",
             "kvorum-commit",
             "kvorum-control",
@@ -33,6 +34,19 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kvorum-control",
             "kvorum-transport",
             "kvorum-catalog",
+            "kvorum-sync",
+            "kvorum-engine",
+            "kvorum-model",
+        ],
+    ),
+    (
+        "kvorum-execute",
+        &[
+            "kvorum-catalog",
+            "kvorum-commit",
+            "kvorum-history",
+            "kvorum-replica",
+            "kvorum-script",
             "kvorum-sync",
             "kvorum-engine",
             "kvorum-model",

@@ -1,12 +1,12 @@
 //! Counts a namespace's keys on this node, with the number and mean TTL of those that expire. Small
 //! namespaces are counted exactly; larger ones are estimated by sampling key ranges.
 
-use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_engine::{Direction, Snapshot, Tree, View};
+use kvorum_execute::local_store::LocalStore;
 use kvorum_model::{expired_since, key_expiry};
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -1,8 +1,5 @@
 //! Periodic background work of a running node.
 
-use crate::history::standalone::adjust_windows;
-use crate::namespaces::Namespace;
-use crate::namespaces::shard::Shard;
 use crate::node::{Inner, Node};
 use crate::repair::{self, Scrubber};
 use bytes::Bytes;
@@ -12,6 +9,9 @@ use kvorum_catalog::clock::Time;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::version::Feature;
 use kvorum_engine::{Sequence, Tree, Version};
+use kvorum_execute::history::standalone::adjust_windows;
+use kvorum_execute::namespaces::Namespace;
+use kvorum_execute::namespaces::shard::Shard;
 use kvorum_history::Retention;
 
 /// The time for which replicas keep overwritten versions for a member that is behind, and tombstones in any case.

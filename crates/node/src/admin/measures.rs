@@ -1,12 +1,12 @@
 //! The metrics that `/metrics` reports in addition to those of `INFO`: latencies, peers and replication lag.
 
-use crate::base::durations::{DurationCounter, Durations};
-use crate::counters::lag::LagSample;
-use crate::counters::transactions::TransactionCounters;
 use crate::node::{Inner, Node};
 use crate::runtime::Halt;
 use kvorum_control::LeaderChange;
 use kvorum_engine::StoreStats;
+use kvorum_execute::base::durations::{DurationCounter, Durations};
+use kvorum_execute::counters::lag::LagSample;
+use kvorum_execute::counters::transactions::TransactionCounters;
 use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
 use std::sync::Arc;

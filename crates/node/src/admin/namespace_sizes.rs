@@ -1,11 +1,11 @@
 //! Measures the namespaces that have a size limit, once a second. The tables of a full namespace are
 //! compacted early, so that deletes free space.
 
-use crate::namespaces::{LocalShare, Namespace};
 use crate::node::Inner;
 use kvorum_catalog::Result;
 use kvorum_catalog::namespace::Mode;
 use kvorum_engine::Tree;
+use kvorum_execute::namespaces::{LocalShare, Namespace};
 
 /// The default replication factor of an available namespace.
 const COPIES: u64 = 3;

@@ -1,7 +1,6 @@
 //! The mapping of hash slots to nodes for Redis Cluster clients. It covers namespace `0`, the only one that
 //! they use.
 
-use crate::execute::keyspace::keys_in_slot;
 use crate::node::Node;
 use crate::runtime::{Cluster, Nodes, store_id};
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::{SLOTS, ShardId};
 use kvorum_control::{GroupRow, Map, NodeState};
+use kvorum_execute::evaluate::keyspace::keys_in_slot;
 use kvorum_sync::StoreId;
 
 /// The nodes, and the slots that each leads.

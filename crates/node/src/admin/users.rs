@@ -2,13 +2,13 @@
 //! and each node copies them to its store, so that they are available right after a restart and included in
 //! backups. The server interprets their rules.
 
-use crate::execute::ScriptGuard;
 use crate::node::Node;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::users::{Users, UsersChange};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Control, ControlError};
+use kvorum_execute::evaluate::ScriptGuard;
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! Compares the replicas of every shard by digests of their keys and versions.
 
-use crate::namespaces::standalone::ReplicationMode;
 use crate::node::Node;
 use crate::runtime::Cluster;
 use kvorum_catalog::ShardId;
@@ -8,6 +7,7 @@ use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::Map;
+use kvorum_execute::namespaces::standalone::ReplicationMode;
 use kvorum_leaderless::{LeaderlessService, ReplicaRequest, ReplicaResponse, ReplicaStatus, RequestContext};
 use kvorum_sync::StoreId;
 use serde::Serialize;

@@ -3,10 +3,6 @@
 
 use super::serve::stored_from;
 use crate::available::copies;
-use crate::base::consistency::{NODES, Quorum};
-use crate::execute::commit;
-use crate::execute::disk::fetched::Fetched;
-use crate::execute::disk::prefetch::{Prefetch, Work};
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::keys::{USER_KEY_BYTES_MAX, USER_KEYS_END, shard_of, user_key, with_user_key};
@@ -15,6 +11,10 @@ use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Commit};
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Attributes, Batch, Cached, Direction, Found, FoundKind, Sequence, Tree, View};
+use kvorum_execute::base::consistency::{NODES, Quorum};
+use kvorum_execute::evaluate::commit;
+use kvorum_execute::evaluate::disk::fetched::Fetched;
+use kvorum_execute::evaluate::disk::prefetch::{Prefetch, Work};
 use kvorum_leaderless::{ClientRequest, KeyRange, LeaderlessService, MergedRange, Operation, Outcome, TRIES};
 use kvorum_model::expired_since;
 use std::ops::Bound;

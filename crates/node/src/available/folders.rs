@@ -2,13 +2,13 @@
 //! one round of requests to the nodes.
 
 use super::serve::copies;
-use crate::base::consistency::Quorum;
-use crate::execute::keyspace::folders::{FolderEntry, FolderPage, FolderQuery, behind};
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::end_of_prefix;
 use kvorum_catalog::namespace::NamespaceId;
+use kvorum_execute::base::consistency::Quorum;
+use kvorum_execute::evaluate::keyspace::folders::{FolderEntry, FolderPage, FolderQuery, behind};
 use kvorum_leaderless::{KEYS_MAX, KeyRange, LeaderlessService, MergedRange};
 use std::sync::Arc;
 

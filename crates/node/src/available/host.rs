@@ -1,13 +1,13 @@
 //! Implements the interface through which the leaderless service accesses this node.
 
-use crate::execute::disk::fetched::Fetched;
-use crate::execute::disk::prefetch::{Prefetch, Work};
-use crate::local_store::LocalStore;
 use crate::repair::replica_digest::replica_digest;
 use kvorum_catalog::clock::HybridClock;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Result, ShardId};
 use kvorum_engine::{Durability, Store, Tree};
+use kvorum_execute::evaluate::disk::fetched::Fetched;
+use kvorum_execute::evaluate::disk::prefetch::{Prefetch, Work};
+use kvorum_execute::local_store::LocalStore;
 use kvorum_leaderless::{Host, NamespaceState};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,14 +2,14 @@
 //! `ack` and `from`.
 
 use super::serve::copies;
-use crate::base::consistency::{Consistency, Quorum};
-use crate::execute::keyspace::SCAN_COUNT_MAX;
-use crate::execute::keyspace::visible_keys::VisibleKeys;
-use crate::execute::keyspace::walk::SCAN_BYTES_MAX;
 use crate::node::Node;
-use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::keys::end_of_prefix;
+use kvorum_execute::base::consistency::{Consistency, Quorum};
+use kvorum_execute::evaluate::keyspace::SCAN_COUNT_MAX;
+use kvorum_execute::evaluate::keyspace::visible_keys::VisibleKeys;
+use kvorum_execute::evaluate::keyspace::walk::SCAN_BYTES_MAX;
+use kvorum_execute::session::Request;
 use kvorum_leaderless::{
     KEYS_MAX, KeyRange, LeaderlessService, MergedRange, ReplicaRequest, ReplicaResponse, RequestContext,
 };

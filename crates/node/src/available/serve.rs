@@ -1,16 +1,16 @@
 //! Executes Redis commands in the available namespaces of a cluster. A command reads its keys from the
 //! replicas and writes its effects to them. Commands with disjoint keys run concurrently.
 
-use crate::base::consistency::{Consistency, Quorum};
-use crate::base::limits::ReplySizeCounter;
 use crate::node::Node;
-use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, blocking, join};
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::Durability;
+use kvorum_execute::base::consistency::{Consistency, Quorum};
+use kvorum_execute::base::limits::ReplySizeCounter;
+use kvorum_execute::session::Request;
 use kvorum_leaderless::{COPIES_MAX, ClientRequest, Entry, LeaderlessService, Operation, Outcome, TRIES};
 use kvorum_model::{
     DataFn, Effect, Effects, ErrorReply, Invariant, Record, Reply, Run, Stop, StringView, TAG_STRING,

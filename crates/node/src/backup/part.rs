@@ -117,8 +117,9 @@ pub(super) async fn handle_request(
     match ask {
         BackupRequest::Begin => {
             inner.begin_part(cluster, backup, from, sends_heartbeats)?;
-            let is_used =
-                |kept: &&crate::namespaces::Namespace| kept.id.mode() == Mode::Available && kept.has_trees();
+            let is_used = |kept: &&kvorum_execute::namespaces::Namespace| {
+                kept.id.mode() == Mode::Available && kept.has_trees()
+            };
             let namespaces = inner.namespaces.all().filter(is_used).map(|kept| kept.id.id()).collect();
             json(&BeginResponse { map: cluster.control.map().version, namespaces })
         }

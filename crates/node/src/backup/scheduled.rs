@@ -1,8 +1,8 @@
 //! The interface for a scheduler, which takes backups in this process and stores them elsewhere.
 
 use super::restore::id_text;
-use crate::namespaces::standalone::ReplicationMode;
 use crate::node::Node;
+use kvorum_execute::namespaces::standalone::ReplicationMode;
 
 impl Node {
     /// Returns the [`store_id`](super::Page::store_id) that a backup would have now, or `None` if the node

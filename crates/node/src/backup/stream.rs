@@ -6,11 +6,11 @@ use super::gather::{ClusterBackup, gather};
 use super::page::{FILES, Page};
 use super::saves::CheckpointTracker;
 use super::stream_slot::StreamSlot;
-use crate::namespaces::standalone::ReplicationMode;
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::files::damaged;
 use kvorum_catalog::{Error, Result};
+use kvorum_execute::namespaces::standalone::ReplicationMode;
 use std::collections::HashSet;
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@ use super::scope::Scope;
 use super::shard_count::ShardCount;
 use super::victims::Victims;
 use super::walk::Budget;
-use crate::local_store::LocalStore;
 use kvorum_catalog::{Result, ShardId};
+use kvorum_execute::local_store::LocalStore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -6,11 +6,11 @@ use super::element_sizes::ElementSizes;
 use super::scope::Scope;
 use super::tally::Tally;
 use super::walk::{Budget, KeyInfo, KeyLookup, Visitor, Walk};
-use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::user_key;
 use kvorum_engine::{Baseline, Tree, View};
+use kvorum_execute::local_store::LocalStore;
 use std::ops::ControlFlow;
 use std::time::Duration;
 

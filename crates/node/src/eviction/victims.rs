@@ -4,12 +4,12 @@
 
 use super::scope::Scope;
 use super::walk::{Budget, KeyInfo, Visitor, Walk};
-use crate::local_store::LocalStore;
-use crate::namespaces::Namespace;
-use crate::namespaces::last_uses::KeyHash;
 use kvorum_catalog::Result;
 use kvorum_catalog::eviction::Eviction;
 use kvorum_engine::View;
+use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::namespaces::Namespace;
+use kvorum_execute::namespaces::last_uses::KeyHash;
 use kvorum_model::{EVICT, EVICT_VOLATILE, Reply};
 use std::ops::ControlFlow;
 

@@ -1,10 +1,10 @@
 //! Changes namespaces in a cluster: the control plane decides, and every node applies the resulting map.
 
 use super::namespaces::Namespaces;
-use crate::namespaces::{NamespaceInfo, info, used_database};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Applied, Change, Control, ControlError, Map};
+use kvorum_execute::namespaces::{NamespaceInfo, info, used_database};
 use kvorum_sync::{Members, StoreId};
 use std::time::Duration;
 

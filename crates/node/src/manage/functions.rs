@@ -1,7 +1,6 @@
 //! The `FUNCTION` commands. A node without a cluster keeps the function libraries in its store. In a cluster
 //! they are in the cluster map, and each node copies them to its store so that its checkpoints include them.
 
-use crate::functions::SentTo;
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::Error;
@@ -10,6 +9,7 @@ use kvorum_catalog::functions::{
 };
 use kvorum_catalog::tasks::blocking;
 use kvorum_control::{Control, ControlError};
+use kvorum_execute::functions::SentTo;
 use kvorum_model::{ErrorReply, dumped_libraries, restored_libraries};
 use kvorum_script::{FunctionInfo, FunctionLibrary, Interpreter, Limits as LuaLimits};
 use std::collections::BTreeMap;

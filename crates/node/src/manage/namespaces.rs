@@ -1,13 +1,13 @@
 //! Creates, changes and drops namespaces.
 
-use crate::base::consistency::{Consistency, EffectiveConsistency, NODES, Quorum};
-use crate::namespaces::{Namespace, NamespaceInfo, info};
 use crate::node::Node;
 use kvorum_catalog::namespace::{DATABASES_MAX, Mode, NamespaceId, database_number};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, check_name};
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
+use kvorum_execute::base::consistency::{Consistency, EffectiveConsistency, NODES, Quorum};
+use kvorum_execute::namespaces::{Namespace, NamespaceInfo, info};
 use std::ops::Range;
 
 /// A handle for managing a node's namespaces, returned by [`Node::namespaces`](crate::Node::namespaces).

@@ -4,13 +4,13 @@
 
 use super::entries::key;
 use super::orphan::{Orphan, is_still_orphan};
-use crate::base::commit_records::user_lock;
-use crate::local_store::LocalStore;
 use crate::runtime::Cluster;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Result, ShardId};
 use kvorum_commit::Contact;
 use kvorum_engine::{Attributes, Batch, Error as EngineError, PurgeKeys, Tree};
+use kvorum_execute::base::commit_records::user_lock;
+use kvorum_execute::local_store::LocalStore;
 use kvorum_history::Window;
 use kvorum_replica::{Draft, WriteSet};
 use std::sync::Arc;

@@ -2,12 +2,12 @@
 //! aside, and a new store joins the cluster that has claimed the node.
 
 use super::set_aside::{SECOND_CLUSTER, StoreDirectory};
-use crate::local_store::LocalStore;
 use crate::runtime::known_peers;
-use crate::settings::NodeSettings;
 use kvorum_catalog::{Result, reach};
 use kvorum_control::Claim;
 use kvorum_engine::fs::Fs;
+use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::settings::NodeSettings;
 
 /// The file that asks the next start to set the store aside. It lists the addresses of the cluster to join.
 const REQUEST: &str = "REJOIN";

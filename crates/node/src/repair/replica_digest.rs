@@ -1,9 +1,9 @@
 //! The digest of a replica of a strong shard, which `kvorum cluster verify` compares.
 
-use crate::local_store::LocalStore;
 use crate::orphans::PurgeFilter;
 use kvorum_catalog::{Error, Result, ShardId};
 use kvorum_engine::{Direction, Found, FoundKind, Tree, View};
+use kvorum_execute::local_store::LocalStore;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// How long after a request the replica keeps its full history, because all replicas are read at one version.

@@ -2,10 +2,10 @@
 //! A move that is interrupted is finished at the next start.
 
 use crate::runtime::known_peers;
-use crate::settings::NodeSettings;
 use kvorum_catalog::files::{failed, list};
 use kvorum_catalog::{Result, reach};
 use kvorum_engine::fs::Fs;
+use kvorum_execute::settings::NodeSettings;
 use std::path::{Path, PathBuf, absolute};
 
 /// A subdirectory that keeps the last store that was set aside for some reason.

@@ -7,14 +7,14 @@
 use super::interruption::is_unknown;
 use super::router::{ReadOptions, Router};
 use super::split::{unknown, unknown_transaction};
-use crate::base::codec;
-use crate::base::request::TransactionMode;
-use crate::execute::{OWN_KEYS, REUSED_ID};
 use crate::node::Node;
-use crate::session::{Request, Session, TransactionOutcome, Watched};
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::reach;
 use kvorum_catalog::tasks::Boxed;
+use kvorum_execute::base::codec;
+use kvorum_execute::base::request::TransactionMode;
+use kvorum_execute::evaluate::{OWN_KEYS, REUSED_ID};
+use kvorum_execute::session::{Request, Session, TransactionOutcome, Watched};
 use kvorum_model::{Args, ErrorReply, Reply, resolve};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

@@ -2,9 +2,9 @@
 //! one at any time, so only a current map can tell.
 
 use super::router::Router;
-use crate::session::Request;
 use kvorum_catalog::is_mutated;
 use kvorum_catalog::namespace::NamespaceId;
+use kvorum_execute::session::Request;
 use kvorum_model::{ErrorReply, Keyspace, Run};
 
 pub(super) fn is_flush_all(request: &Request<'_>) -> bool {

@@ -1,9 +1,9 @@
 //! Routers for work that has no session to report wait times and lost replies to.
 
 use super::router::Router;
-use crate::base::waits::Waits;
 use crate::node::Node;
 use crate::runtime::Cluster;
+use kvorum_execute::base::waits::Waits;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

@@ -5,14 +5,14 @@
 //! inlines the same steps for speed. The driver returns the pending [`Commit`] and never awaits it, because a
 //! connection goes on with its next commands in the meantime.
 
-use crate::execute::disk::fetched::Fetched;
-use crate::execute::disk::prefetch::Prefetch;
 use crate::node::Node;
 use crate::runtime::now;
-use crate::session::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::offload;
 use kvorum_catalog::{Commit, Error};
+use kvorum_execute::evaluate::disk::fetched::Fetched;
+use kvorum_execute::evaluate::disk::prefetch::Prefetch;
+use kvorum_execute::session::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
 use kvorum_model::{ErrorReply, Reply};
 
 /// The parts of execution that differ between the driver's callers.

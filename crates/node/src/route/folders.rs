@@ -6,14 +6,14 @@ use super::scan::unexpected_reply;
 use super::single_member::ExecutionSite;
 use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use crate::available;
-use crate::execute::commit;
-use crate::execute::keyspace::folders::{FolderPage, FolderQuery, ShardListing};
-use crate::execute::keyspace::walk::Walk;
 use crate::node::Node;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::Map;
 use kvorum_engine::{Sequence, Snapshot};
+use kvorum_execute::evaluate::commit;
+use kvorum_execute::evaluate::keyspace::folders::{FolderPage, FolderQuery, ShardListing};
+use kvorum_execute::evaluate::keyspace::walk::Walk;
 use kvorum_model::{ErrorReply, Reply};
 use std::collections::BTreeSet;
 

@@ -1,18 +1,18 @@
 //! `KEYS` outside transactions. The reply starts with the number of keys, so they are first counted and then
 //! read page by page from the same snapshot. Only one page is in memory at a time.
 
-use crate::execute::commit;
-use crate::execute::disk::long_pages::PAGE_BYTES;
-use crate::execute::keyspace::KeyspaceCommand;
-use crate::execute::keyspace::walk::KEY_OVERHEAD_BYTES;
 use crate::node::Node;
-use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::Commit;
 use kvorum_catalog::Result;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::range;
 use kvorum_engine::{Sequence, Snapshot};
+use kvorum_execute::evaluate::commit;
+use kvorum_execute::evaluate::disk::long_pages::PAGE_BYTES;
+use kvorum_execute::evaluate::keyspace::KeyspaceCommand;
+use kvorum_execute::evaluate::keyspace::walk::KEY_OVERHEAD_BYTES;
+use kvorum_execute::session::Request;
 use kvorum_model::{ErrorReply, Invariant, Keyspace, literal_prefix, pattern_matches};
 use std::ops::ControlFlow;
 

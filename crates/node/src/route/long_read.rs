@@ -3,15 +3,15 @@
 //! page on request.
 
 use super::key_list::KeyList;
-use crate::execute::commit;
-use crate::execute::disk::long_pages::{LongRequest, Pages, State, blocking};
-use crate::local_store::LocalStore;
 use crate::node::Node;
 use crate::route::RemoteRead;
-use crate::session::{Request, Session};
 use bytes::Bytes;
 use kvorum_catalog::{Commit, Error, Result};
 use kvorum_engine::{Durability, Sequence, Snapshot};
+use kvorum_execute::evaluate::commit;
+use kvorum_execute::evaluate::disk::long_pages::{LongRequest, Pages, State, blocking};
+use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::session::{Request, Session};
 use kvorum_model::{Keyspace, Reply, Run};
 use std::sync::Arc;
 

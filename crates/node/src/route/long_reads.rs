@@ -5,12 +5,12 @@ use super::leader::pages::{RemotePage, next_page};
 use super::retry::{RetrySafety, TIMEOUT_MS};
 use super::router::ShardResponse;
 use super::wire::forward_codec::Work;
-use crate::execute::disk::long_pages::LongRequest;
 use crate::node::Node;
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{Error, Result, ShardId};
+use kvorum_execute::evaluate::disk::long_pages::LongRequest;
 use kvorum_model::Reply;
 use kvorum_sync::StoreId;
 

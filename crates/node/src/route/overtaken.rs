@@ -62,8 +62,8 @@ mod tests {
     use super::*;
     use crate::route::layout::Layout;
     use crate::route::split::SplitRequests;
-    use crate::session::Request;
     use kvorum_catalog::namespace::NamespaceId;
+    use kvorum_execute::session::Request;
     use kvorum_model::{Args, resolve};
 
     /// Regression test: a write that the leader had not begun was sent again after one whose commit had timed out.

@@ -4,9 +4,9 @@
 use super::layout::Layout;
 use super::split::{ReplyMerger, ShardPart, SplitRequests};
 use super::wire::forward_codec::CommandOutcome;
-use crate::base::limits::REPLIES_BYTES;
-use crate::session::{HeldReplies, Request, Session};
 use kvorum_catalog::ShardId;
+use kvorum_execute::base::limits::REPLIES_BYTES;
+use kvorum_execute::session::{HeldReplies, Request, Session};
 use kvorum_model::{Invariant, Reply};
 use std::any::Any;
 

@@ -1,10 +1,10 @@
 //! Publishing from a node.
 
 use crate::node::Node;
-use crate::pubsub::PubSub;
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::namespace::NamespaceId;
+use kvorum_execute::pubsub::PubSub;
 use kvorum_model::{Audience, Publication};
 use kvorum_sync::StoreId;
 use kvorum_transport::{Channel, NotSent};

@@ -3,11 +3,6 @@
 use super::retry::RetrySafety;
 use super::router::{Router, ShardResponse};
 use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
-use crate::cache::cursor::ScanPosition;
-use crate::execute::keyspace::SCAN_COUNT_MAX;
-use crate::execute::keyspace::visible_keys::VisibleKeys;
-use crate::execute::keyspace::walk::{KEY_OVERHEAD_BYTES, too_many_keys};
-use crate::session::{Request, Written};
 use bytes::Bytes;
 use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
@@ -15,6 +10,11 @@ use kvorum_catalog::random_key::weighted_start;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_execute::cache::cursor::ScanPosition;
+use kvorum_execute::evaluate::keyspace::SCAN_COUNT_MAX;
+use kvorum_execute::evaluate::keyspace::visible_keys::VisibleKeys;
+use kvorum_execute::evaluate::keyspace::walk::{KEY_OVERHEAD_BYTES, too_many_keys};
+use kvorum_execute::session::{Request, Written};
 use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, check_flush};
 use std::collections::VecDeque;
 

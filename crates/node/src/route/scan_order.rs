@@ -2,10 +2,10 @@
 
 use super::detached::DetachedRouting;
 use super::single_member::ExecutionSite;
-use crate::cache::cursor::ScanPosition;
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_execute::cache::cursor::ScanPosition;
 use kvorum_model::ErrorReply;
 
 /// The order in which `SCAN` returns the keys of a namespace.

@@ -1,8 +1,8 @@
 //! The node's script cache, and the rewriting of `EVALSHA` for the group that executes it.
 
-use crate::execute::{RunningCode, find_script};
 use crate::node::Node;
-use crate::session::Request;
+use kvorum_execute::evaluate::{RunningCode, find_script};
+use kvorum_execute::session::Request;
 use kvorum_model::{Args, CommandSpec, ErrorReply, ScriptName, lookup, script_name};
 use kvorum_script::{Digest, Script};
 use std::sync::Arc;

@@ -12,9 +12,9 @@ use super::wire::forward_codec::{COMMANDS_MAX, ForwardReply};
 use crate::node::Node;
 use crate::route::gatherer::MEMBERS_MAX;
 use crate::runtime::{Cluster, now};
-use crate::session::{Request, Session};
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
+use kvorum_execute::session::{Request, Session};
 use kvorum_sync::{Epoch, StoreId};
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -2,10 +2,10 @@
 
 use super::layout::{Layout, without_keys};
 use super::wire::forward_codec::CommandOutcome;
-use crate::base::limits::ATOMIC_KEYS_MAX;
-use crate::session::Request;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_execute::base::limits::ATOMIC_KEYS_MAX;
+use kvorum_execute::session::Request;
 use kvorum_model::{
     Args, CommandSpec, Effects, ErrorReply, Publication, Reply, Run, Stop, StringView, evaluate,
 };

@@ -2,9 +2,9 @@
 //! `docs/control-plane.md` lists the readers of the map, and which of them need this.
 
 use super::Cluster;
-use crate::namespaces::standalone::ReplicationMode;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::Map;
+use kvorum_execute::namespaces::standalone::ReplicationMode;
 use std::sync::Arc;
 use std::time::Duration;
 

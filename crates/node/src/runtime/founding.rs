@@ -1,9 +1,9 @@
 //! The namespaces in the first map of a new cluster.
 
-use crate::namespaces::{Namespace, Table};
 use kvorum_catalog::namespace::{BUILT_IN, Mode, numbered};
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_control::NamespaceRow;
+use kvorum_execute::namespaces::{Namespace, Table};
 use std::collections::BTreeMap;
 
 /// Returns the map rows for the namespaces of the founding node's store. If `database_shards` is set, the

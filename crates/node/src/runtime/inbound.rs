@@ -1,9 +1,9 @@
 //! Dispatches messages and calls from other nodes.
 
 use super::Cluster;
-use crate::pubsub::wire::is_list;
 use bytes::Bytes;
 use kvorum_engine::Error;
+use kvorum_execute::pubsub::wire::is_list;
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, Handler, Identity, Pending};
 use std::sync::{Arc, OnceLock, Weak};

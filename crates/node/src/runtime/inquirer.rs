@@ -3,9 +3,9 @@
 use super::control_links::ControlLinks;
 use super::inbound::refuse;
 use super::start::transport_settings;
-use crate::settings::ClusterSettings;
 use bytes::Bytes;
 use kvorum_catalog::{Error, Result};
+use kvorum_execute::settings::ClusterSettings;
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, Handler, Identity, Pending, Transport};
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! The addresses of the other nodes, in a text file beside the store. A node whose store cannot be
 //! opened needs them to find its cluster again.
 
-use crate::settings::{Bootstrap, ClusterSettings};
 use kvorum_catalog::Result;
 use kvorum_catalog::files::failed;
 use kvorum_engine::fs::{Fs, replace_file};
+use kvorum_execute::settings::{Bootstrap, ClusterSettings};
 use std::collections::BTreeSet;
 use std::path::Path;
 

@@ -62,9 +62,6 @@ pub use planner_status::{DecisionCount, DecisionStatus, PlannerStatus};
 pub(crate) use start::store_id;
 pub use status::{ClusterStatus, LeavingStatus, NodeStatus, ReplicaStatus, ShardStatus, TransferStatus};
 
-use crate::namespaces::Table;
-use crate::namespaces::standalone::StandaloneMode;
-use crate::pubsub::PubSub;
 use event_loop::PeerEvents;
 use group_commit::GroupCommit;
 use jobs::Jobs;
@@ -72,6 +69,9 @@ use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::Control;
 use kvorum_engine::Store;
 use kvorum_engine::fs::Fs;
+use kvorum_execute::namespaces::Table;
+use kvorum_execute::namespaces::standalone::StandaloneMode;
+use kvorum_execute::pubsub::PubSub;
 use kvorum_leaderless::LeaderlessService;
 use kvorum_replica::{Done, Group, HardStates, JobDone, ReplicaConfig, RunningJobs};
 use kvorum_sync::{OpId, StoreId};
@@ -139,8 +139,8 @@ pub(crate) struct Cluster {
     following: Mutex<()>,
     halt: Mutex<Option<Halt>>,
     clock: Arc<dyn kvorum_engine::Clock>,
-    running_syncs: Arc<crate::counters::measured_fs::RunningSyncs>,
-    traffic: Arc<crate::counters::traffic::Traffic>,
+    running_syncs: Arc<kvorum_execute::counters::measured_fs::RunningSyncs>,
+    traffic: Arc<kvorum_execute::counters::traffic::Traffic>,
     load_meter: Mutex<check_state::LoadMeter>,
     shard_sizes: Mutex<check_state::ShardSizes>,
     /// The addresses in the file of known peers.

@@ -2,14 +2,14 @@
 
 use super::Cluster;
 use super::group_identity::group_of;
-use crate::local_store::LocalStore;
-use crate::namespaces::standalone::ReplicationMode;
 use kvorum_catalog::Result;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::namespace::database_number;
 use kvorum_catalog::reach;
 use kvorum_control::{GroupRow, Map, NamespaceRow, Report};
+use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::namespaces::standalone::ReplicationMode;
 use kvorum_replica::ReplicaInput;
 use kvorum_sync::{Epoch, Members, Moment};
 use std::collections::{BTreeMap, BTreeSet};

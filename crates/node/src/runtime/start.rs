@@ -8,14 +8,14 @@ use super::inbound::{Inbound, NodeHandler};
 use super::jobs::Jobs;
 use super::own_thread::OWN_THREAD;
 use super::{Cluster, event_loop};
-use crate::local_store::LocalStore;
-use crate::settings::{Bootstrap, ClusterSettings, PeerTls};
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{
     Bootstrap as ControlBootstrap, Control, ControlParts, NamespaceRow, NodeInfo, PROTOCOL,
 };
+use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::settings::{Bootstrap, ClusterSettings, PeerTls};
 use kvorum_leaderless::{Host, LeaderlessService};
 use kvorum_replica::{HardStates, ReplicaConfig, ReplicaInput};
 use kvorum_sync::{Epoch, StoreId};
@@ -32,7 +32,7 @@ use tokio::sync::watch;
 /// The maximum number of data lanes to each node. Additional threads share lanes.
 const LANES_MAX: u8 = 16;
 
-const _: () = assert!(crate::base::limits::FRAME_BYTES_MAX == kvorum_transport::FRAME_BYTES_MAX);
+const _: () = assert!(kvorum_execute::base::limits::FRAME_BYTES_MAX == kvorum_transport::FRAME_BYTES_MAX);
 
 /// The number of threads for the replicas' disk-bound jobs.
 const JOB_THREADS: usize = 2;

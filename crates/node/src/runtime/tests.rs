@@ -24,8 +24,6 @@ mod unreached_writers;
 
 use crate::node::{Node, NodeParts};
 use crate::runtime::ClusterStatus;
-use crate::session::{Request, Session};
-use crate::settings::{Bootstrap, NodeSettings, PeerListener};
 use cluster_fixture::{World, settings, within, within_timeout};
 use kvorum_catalog::boot_time;
 use kvorum_catalog::keys::{shard_of, user_key};
@@ -33,6 +31,8 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::version::OLDEST;
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
 use kvorum_engine::{Attributes, Batch, Clock, Durability, SystemClock, View};
+use kvorum_execute::session::{Request, Session};
+use kvorum_execute::settings::{Bootstrap, NodeSettings, PeerListener};
 use kvorum_model::{Args, resolve};
 use kvorum_replica::{Done, Draft, Outbox, WriteSet};
 use kvorum_sync::Refusal;

@@ -2,10 +2,10 @@
 
 use super::{Finding, available};
 use crate::runtime::{ClusterStatus, NodeStatus, ShardStatus};
-use crate::settings::ClusterSettings;
 use kvorum_catalog::problem::Severity;
 use kvorum_catalog::version::NEWEST;
 use kvorum_control::Upgrade;
+use kvorum_execute::settings::ClusterSettings;
 use std::time::Duration;
 
 /// How long a problem that a failover can cause must last before it is logged. A cluster fails over within

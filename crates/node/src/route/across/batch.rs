@@ -3,9 +3,6 @@
 use super::calls::CallFailure;
 use super::evaluate::Input;
 use super::queue::{Attempted, GroupItems, Obstacle, Queued, Sharing};
-use crate::base::commit_records::ShardChanges;
-use crate::execute::across::groups::{Entries, LockedGroup};
-use crate::execute::across::task::TaskResult;
 use crate::node::Node;
 use crate::route::detached::DetachedRouting;
 use crate::route::layout::Layout;
@@ -17,6 +14,9 @@ use kvorum_catalog::{ShardId, ShardRange, offload, reach};
 use kvorum_commit::{
     Answer, BatchId, Coordinator, DECISION_KEPT_MICROS, GrantId, LEASE_MICROS, Outcome, Rules, Scope, Step,
 };
+use kvorum_execute::base::commit_records::ShardChanges;
+use kvorum_execute::evaluate::across::groups::{Entries, LockedGroup};
+use kvorum_execute::evaluate::across::task::TaskResult;
 use kvorum_history::Stamp;
 use kvorum_sync::{Moment, OpId};
 use parking_lot::Mutex;

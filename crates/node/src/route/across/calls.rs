@@ -1,6 +1,5 @@
 //! Sends the requests of the commit protocol to the leaders of groups.
 
-use crate::execute::across::query::Query;
 use crate::route::leader::leader_executor::LeaderExecutor;
 use crate::route::retry::{Attempt, LONG_TIMEOUT_MS, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
 use crate::route::router::{Router, millis};
@@ -10,6 +9,7 @@ use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId};
+use kvorum_execute::evaluate::across::query::Query;
 use kvorum_model::ErrorReply;
 use kvorum_sync::OpId;
 use std::time::Duration;

@@ -1,10 +1,6 @@
 //! Runs the evaluation of a batch on another thread, and sends its queries to the leaders meanwhile.
 
 use super::calls::CallFailure;
-use crate::execute::across::batch::{self, EvaluatedTasks};
-use crate::execute::across::groups::{Entries, Groups, LockedGroup, QueryError};
-use crate::execute::across::query::{Query, QueryResult};
-use crate::execute::across::task::Task;
 use crate::node::Node;
 use crate::route::leader::leader_executor::{LeaderExecutor, NotExecuted};
 use crate::route::retry::TIMEOUT_MS;
@@ -12,6 +8,10 @@ use crate::route::router::Router;
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest};
 use kvorum_catalog::ShardId;
 use kvorum_commit::GrantId;
+use kvorum_execute::evaluate::across::batch::{self, EvaluatedTasks};
+use kvorum_execute::evaluate::across::groups::{Entries, Groups, LockedGroup, QueryError};
+use kvorum_execute::evaluate::across::query::{Query, QueryResult};
+use kvorum_execute::evaluate::across::task::Task;
 use kvorum_model::ErrorReply;
 use kvorum_replica::ShardReplica;
 use std::sync::{Arc, LazyLock};

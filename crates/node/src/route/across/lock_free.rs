@@ -3,18 +3,18 @@
 //! The first round watches all keys, and the second reads each group on condition that its keys are unchanged. All
 //! values were then current between the two rounds.
 
-use crate::base::watched::decode_versions;
 use crate::route::layout::{Layout, shards_used};
 use crate::route::retry::RetrySafety;
 use crate::route::router::{Router, ShardResponse};
 use crate::route::split::{ShardPart, SplitRequests, is_divisible};
 use crate::route::transactions::transaction_replies;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
-use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_execute::base::watched::decode_versions;
+use kvorum_execute::session::Request;
 use kvorum_model::Reply;
 use std::collections::BTreeSet;
 

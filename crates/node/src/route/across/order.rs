@@ -1,15 +1,15 @@
 //! Divides a pipeline into steps, so that its commands take effect in order whatever their groups.
 
 use super::queue::{BYTES_MAX, TASKS_MAX};
-use crate::base::limits::ATOMIC_KEYS_MAX;
-use crate::execute::across::task::request_bytes;
 use crate::route::layout::{Layout, shards_used};
 use crate::route::router::{FirstAttempt, ReadOptions, Router};
 use crate::route::split::is_divisible;
-use crate::session::{Request, Session};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_execute::base::limits::ATOMIC_KEYS_MAX;
+use kvorum_execute::evaluate::across::task::request_bytes;
+use kvorum_execute::session::{Request, Session};
 use kvorum_model::Reply;
 use std::sync::atomic::Ordering::Relaxed;
 

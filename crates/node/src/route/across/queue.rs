@@ -3,12 +3,12 @@
 //! Tasks that conflict with a running batch wait here and form the next one, so any number of them on the same keys
 //! share one commit. The queue holds at most one task for each connection.
 
-use crate::base::request::Request;
-use crate::execute::across::task::{Task, TaskResult};
 use crate::runtime::now;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::Scope;
+use kvorum_execute::base::request::Request;
+use kvorum_execute::evaluate::across::task::{Task, TaskResult};
 use kvorum_model::ErrorReply;
 use kvorum_sync::{Moment, OpId};
 use parking_lot::Mutex;

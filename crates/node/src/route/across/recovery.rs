@@ -1,7 +1,5 @@
 //! Completes the transactions across groups that a failure has interrupted, in the groups that this node leads.
 
-use crate::base::codec::Field;
-use crate::base::commit_records::{DecisionContent, lowest_prepared, recover};
 use crate::node::{Inner, Node};
 use crate::route::detached::DetachedRouting;
 use crate::route::leader::leader_executor::LeaderExecutor;
@@ -11,6 +9,8 @@ use crate::runtime::{Cluster, now};
 use bytes::Bytes;
 use kvorum_catalog::{Error, ShardId, ShardRange, offload, reach};
 use kvorum_commit::BatchId;
+use kvorum_execute::base::codec::Field;
+use kvorum_execute::base::commit_records::{DecisionContent, lowest_prepared, recover};
 use kvorum_replica::RecoveredHistory;
 use kvorum_sync::OpId;
 use std::collections::BTreeMap;

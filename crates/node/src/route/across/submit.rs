@@ -2,19 +2,19 @@
 
 use super::batch::start_batches;
 use super::queue::{Attempted, GroupItems, Obstacle, Queued, SLOW_MICROS, Scopes, Sharing};
-use crate::base::request::TransactionMode;
-use crate::execute::across::task::{Deferral, Task, TaskResult, replace_version};
-use crate::execute::idempotency_record_key;
-use crate::namespaces::SPACE_WAIT_MAX;
 use crate::route::databases::is_flush_all;
 use crate::route::retry::{Attempt, LONG_TIMEOUT_MS, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
 use crate::route::router::{Router, millis};
 use crate::route::split::{unknown, unknown_transaction};
 use crate::runtime::now;
-use crate::session::{Request, TransactionOutcome, Watched, Written};
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_commit::Scope;
+use kvorum_execute::base::request::TransactionMode;
+use kvorum_execute::evaluate::across::task::{Deferral, Task, TaskResult, replace_version};
+use kvorum_execute::evaluate::idempotency_record_key;
+use kvorum_execute::namespaces::SPACE_WAIT_MAX;
+use kvorum_execute::session::{Request, TransactionOutcome, Watched, Written};
 use kvorum_model::{ErrorReply, Reply, Run};
 use kvorum_transport::gather;
 use std::sync::Arc;

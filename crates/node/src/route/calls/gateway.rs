@@ -1,8 +1,6 @@
 //! Begins calls on the gateway node, and finds out what they have executed if their outcome is lost.
 
 use super::Call;
-use crate::execute::{OWN_AGE_MS_MAX, OWN_KEYS};
-use crate::namespaces::standalone::ReplicationMode;
 use crate::node::Node;
 use crate::route::retry::{RetryReason, RetrySafety, TIMEOUT_MS, is_long_timeout};
 use crate::route::router::{Router, ShardResponse};
@@ -12,6 +10,8 @@ use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, reach};
 use kvorum_control::Map;
+use kvorum_execute::evaluate::{OWN_AGE_MS_MAX, OWN_KEYS};
+use kvorum_execute::namespaces::standalone::ReplicationMode;
 use kvorum_sync::{Epoch, Moment};
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -19,8 +19,8 @@ mod model_tests;
 pub(crate) mod record;
 pub(crate) mod slots;
 
-use crate::base::codec::{DecodeError, Field, Reader, fields};
 use bytes::BytesMut;
+use kvorum_execute::base::codec::{DecodeError, Field, Reader, fields};
 use kvorum_sync::Epoch;
 
 /// The identity of a call.

@@ -10,14 +10,14 @@
 //! depend on each other, so those that are committed are the first ones.
 
 use super::Call;
-use crate::base::codec::{DecodeError, Reader, reply, reply_bytes};
-use crate::base::limits::ITEM_BYTES_MAX;
-use crate::execute::leader::{Evaluated, Item};
-use crate::execute::{CALL_KEYS, IdempotencyRecord};
 use crate::route::wire::forward_codec::CommandOutcome;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::KeyKind;
+use kvorum_execute::base::codec::{DecodeError, Reader, reply, reply_bytes};
+use kvorum_execute::base::limits::ITEM_BYTES_MAX;
+use kvorum_execute::evaluate::leader::{Evaluated, Item};
+use kvorum_execute::evaluate::{CALL_KEYS, IdempotencyRecord};
 use kvorum_model::{ErrorReply, Reply};
 
 /// The size up to which a record also stores the replies to reads. More would be replicated only for the

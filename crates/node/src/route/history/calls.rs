@@ -1,8 +1,5 @@
 //! Sends requests about the history to the nodes that have the shards.
 
-use crate::history::answer::no_history;
-use crate::history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
-use crate::history::standalone;
 use crate::node::Node;
 use crate::route::detached::DetachedRouting;
 use crate::route::layout::Layout;
@@ -14,6 +11,9 @@ use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, ShardRange, is_mutated};
+use kvorum_execute::history::answer::no_history;
+use kvorum_execute::history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
+use kvorum_execute::history::standalone;
 use kvorum_history::Stamp;
 use kvorum_model::ErrorReply;
 

@@ -2,15 +2,15 @@
 
 use super::calls::{ANY_AGE, unexpected};
 use super::points::HistoryPoint;
-use crate::history::messages::{HistoryReply, HistoryRequest, HistoryWork};
-use crate::history::moment::PastMoment;
 use crate::node::Node;
-use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, first};
+use kvorum_execute::history::messages::{HistoryReply, HistoryRequest, HistoryWork};
+use kvorum_execute::history::moment::PastMoment;
+use kvorum_execute::session::Request;
 use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
 use kvorum_model::{Args, ErrorReply, Reply, TAG_PAGED, TAG_STRING, resolve};
 

@@ -1,25 +1,25 @@
 //! Executes read-only commands on the state of a namespace at a past moment.
 //!
 //! Nothing in that state can change, just as for a batch that has locked all keys of the namespace. So the commands
-//! are [evaluated](crate::execute::across) like such a batch, whose queries are answered from the history.
+//! are [evaluated](kvorum_execute::evaluate::across) like such a batch, whose queries are answered from the history.
 
 use super::calls::{ANY_AGE, ATTEMPTS_MAX, keeps_changing, unexpected};
 use super::points::HistoryPoint;
-use crate::execute::RestrictedRequests;
-use crate::execute::across::batch::{self, EvaluatedTasks};
-use crate::execute::across::groups::{Entries, Groups, LockedGroup, QueryError};
-use crate::execute::across::query::{Query, QueryResult};
-use crate::execute::across::task::{Task, TaskResult};
-use crate::history::messages::{HistoryReply, HistoryRequest, HistoryWork};
-use crate::history::moment::PastMoment;
 use crate::node::Node;
-use crate::session::{Request, TransactionOutcome};
 use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{GrantId, Scope};
+use kvorum_execute::evaluate::RestrictedRequests;
+use kvorum_execute::evaluate::across::batch::{self, EvaluatedTasks};
+use kvorum_execute::evaluate::across::groups::{Entries, Groups, LockedGroup, QueryError};
+use kvorum_execute::evaluate::across::query::{Query, QueryResult};
+use kvorum_execute::evaluate::across::task::{Task, TaskResult};
+use kvorum_execute::history::messages::{HistoryReply, HistoryRequest, HistoryWork};
+use kvorum_execute::history::moment::PastMoment;
+use kvorum_execute::session::{Request, TransactionOutcome};
 use kvorum_history::Stamp;
-use kvorum_model::{ErrorReply, Reply, Run};
+use kvorum_model::{ErrorReply, Reply};
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
@@ -33,20 +33,6 @@ const COMMANDS_MAX: usize = 256;
 static POOL: LazyLock<Option<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread().max_blocking_threads(THREADS_MAX).thread_name("past").build().ok()
 });
-
-impl PastMoment {
-    fn check(self, request: &Request<'_>) -> Result<(), ErrorReply> {
-        if request.spec.is_write() && !request.spec.runs_scripts() {
-            return Err(PastMoment::read_only());
-        }
-        if request.namespace != self.namespace && !matches!(request.spec.run, Run::Answer(_)) {
-            return Err(ErrorReply::new(
-                "ERR ASOF was set for another namespace: set it again, or use ASOF NOW",
-            ));
-        }
-        Ok(())
-    }
-}
 
 type Answer = Result<QueryResult, QueryError>;
 

@@ -3,16 +3,16 @@
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use super::marks::Mark;
 use super::shard_scan::pending;
-use crate::base::codec::DecodeError;
-use crate::execute::OWN_MS;
-use crate::execute::kept_records::incomplete_key;
-use crate::execute::leader::{Command, Evaluated, Item, ReadDependencies};
 use crate::route::calls::Call;
 use crate::route::calls::closed::CallRefusal;
 use crate::route::calls::record::{CallRecorder, RecordSettings, recorded_outcomes};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use kvorum_engine::{Found, Snapshot, Tree, View};
+use kvorum_execute::base::codec::DecodeError;
+use kvorum_execute::evaluate::OWN_MS;
+use kvorum_execute::evaluate::kept_records::incomplete_key;
+use kvorum_execute::evaluate::leader::{Command, Evaluated, Item, ReadDependencies};
 use kvorum_model::{Reply, expired_since};
 use kvorum_replica::ShardReplica;
 

@@ -3,12 +3,6 @@
 
 use super::leader_executor::LeaderExecutor;
 use super::waiting::KeyStates;
-use crate::base::commit_records::may_have_prepares;
-use crate::base::limits::REPLIES_BYTES;
-use crate::base::request::Request;
-use crate::execute::leader::Command;
-use crate::execute::seed_of;
-use crate::local_store::LocalStore;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use bytes::Bytes;
@@ -16,6 +10,12 @@ use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{ShardRange, is_mutated};
 use kvorum_engine::{Cached, Found, FoundKind};
+use kvorum_execute::base::commit_records::may_have_prepares;
+use kvorum_execute::base::limits::REPLIES_BYTES;
+use kvorum_execute::base::request::Request;
+use kvorum_execute::evaluate::leader::Command;
+use kvorum_execute::evaluate::seed_of;
+use kvorum_execute::local_store::LocalStore;
 use kvorum_model::{
     Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Hints, Label, Meta, Record, Reply, Run,
     ScriptCall, Stop, TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts,

@@ -1,18 +1,18 @@
 //! Tracks the items proposed and the reads submitted under a group's latch until their outcome is known.
 
 use super::leader_executor::{BatchContext, LeaderExecutor};
-use crate::base::commit_records::decision_key;
-use crate::cache::ranks::RankChanges;
-use crate::execute::leader::blind_writes::BlindWrites;
-use crate::execute::leader::{Command, Evaluated, Item, Ops, ReadDependencies};
-use crate::execute::{IdempotencyRecord, add_effect, add_element};
-use crate::namespaces::pending_reads::PendingReads;
 use crate::route::retry::TIMEOUT_MS;
 use crate::route::wire::forward_codec::CommandOutcome;
 use crate::runtime::{Completion, now};
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{ShardId, ShardRange, SpareBatch, is_mutated};
 use kvorum_engine::{Attributes, Durability};
+use kvorum_execute::base::commit_records::decision_key;
+use kvorum_execute::cache::ranks::RankChanges;
+use kvorum_execute::evaluate::leader::blind_writes::BlindWrites;
+use kvorum_execute::evaluate::leader::{Command, Evaluated, Item, Ops, ReadDependencies};
+use kvorum_execute::evaluate::{IdempotencyRecord, add_effect, add_element};
+use kvorum_execute::namespaces::pending_reads::PendingReads;
 use kvorum_replica::{Done, Draft, Outbox, ShardReplica, WriteSet};
 use kvorum_sync::{Moment, OpId, ShortList};
 use smallvec::SmallVec;

@@ -4,8 +4,6 @@ use super::batcher::{self, home};
 use super::leader_executor::LeaderExecutor;
 use super::waiting::BatchReplies;
 use super::work::{execute, execute_words};
-use crate::base::codec::DecodeError;
-use crate::base::limits::REPLIES_BYTES_MAX;
 use crate::node::Node;
 use crate::route::wire::forward_batch;
 use crate::route::wire::forward_codec::{
@@ -14,6 +12,8 @@ use crate::route::wire::forward_codec::{
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::{Error, offload};
+use kvorum_execute::base::codec::DecodeError;
+use kvorum_execute::base::limits::REPLIES_BYTES_MAX;
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_sync::{Confirmation, StoreId};
 use kvorum_transport::FRAME_BYTES_MAX;

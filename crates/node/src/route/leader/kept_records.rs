@@ -2,9 +2,9 @@
 
 use super::leader_executor::LeaderExecutor;
 use super::shard_scan::pending;
-use crate::execute::kept_records::{self, RecordKeeper, has_records};
-use crate::execute::leader::Item;
 use kvorum_catalog::ShardId;
+use kvorum_execute::evaluate::kept_records::{self, RecordKeeper, has_records};
+use kvorum_execute::evaluate::leader::Item;
 use kvorum_replica::ShardReplica;
 use std::sync::Arc;
 

@@ -4,29 +4,30 @@
 use super::in_flight::InFlight;
 use super::marks::Mark;
 use super::prefetched::{CacheMiss, Prefetched};
-use super::shard_scan::pending;
-use crate::base::request::TransactionMode;
-use crate::base::waits::Waits;
-use crate::base::watched::Watch;
-use crate::execute::disk::fetched::Fetched;
-use crate::execute::disk::pending_read::PendingRead;
-use crate::execute::disk::prefetch::Work;
-use crate::execute::leader::{self, Command, EvalContext, Evaluated, Item, Leader, ReadDependencies};
-use crate::execute::{Needs, TransactionResult, idempotency_record_key};
-use crate::namespaces::pending_reads::PendingReads;
-use crate::namespaces::shard::Writer;
 use crate::node::Node;
 use crate::route::calls::Call;
 use crate::route::calls::record::CallRecorder;
 use crate::route::layout::shards_used;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
-use crate::session::Request;
 use kvorum_catalog::Error;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::Scope;
+use kvorum_execute::base::request::TransactionMode;
+use kvorum_execute::base::waits::Waits;
+use kvorum_execute::base::watched::Watch;
+use kvorum_execute::evaluate::disk::fetched::Fetched;
+use kvorum_execute::evaluate::disk::pending_read::PendingRead;
+use kvorum_execute::evaluate::disk::prefetch::Work;
+use kvorum_execute::evaluate::leader::{
+    self, Command, EvalContext, Evaluated, Item, Leader, ReadDependencies,
+};
+use kvorum_execute::evaluate::{Needs, TransactionResult, idempotency_record_key};
+use kvorum_execute::namespaces::pending_reads::PendingReads;
+use kvorum_execute::namespaces::shard::Writer;
+use kvorum_execute::session::Request;
 use kvorum_model::{Invariant, Reply};
 use kvorum_replica::{Done, Outbox, ReplicaRole, ShardReplica};
 use kvorum_sync::{Confirmation, Epoch, Holders, Moment, OpId, StoreId};
@@ -94,33 +95,6 @@ pub(crate) struct Round {
     /// The size of the replies, and whether the response is too full for the next one.
     pub(crate) reply_bytes: u64,
     pub(crate) is_answer_full: bool,
-}
-
-impl Leader for ShardReplica {
-    fn is_committed(&self, op: OpId) -> bool {
-        ShardReplica::is_committed(self, op)
-    }
-
-    fn pending(&self) -> leader::Ops {
-        // `pending` fails only on a replica that does not lead, and this method is called only on the leader.
-        pending(self).unwrap_or_default()
-    }
-
-    fn pending_clear(&self) -> Option<OpId> {
-        ShardReplica::pending_clear(self)
-    }
-
-    fn last_time_ms(&self, now_ms: u64) -> u64 {
-        self.item_time_ms(now_ms)
-    }
-
-    fn has_history(&self) -> bool {
-        ShardReplica::has_history(self)
-    }
-
-    fn without_tombstones(&self) -> OpId {
-        ShardReplica::without_tombstones(self)
-    }
 }
 
 impl<'n> LeaderExecutor<'n> {

@@ -2,13 +2,13 @@
 
 use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted};
 use super::prefetched::Reservation;
-use crate::base::commit_records::user_lock;
-use crate::namespaces::pending_reads::PendingReads;
 use crate::route::wire::commit_messages::{CommitReply, LockRequest};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use kvorum_catalog::reach;
 use kvorum_commit::{GrantId, Locks, Scope};
+use kvorum_execute::base::commit_records::user_lock;
+use kvorum_execute::namespaces::pending_reads::PendingReads;
 use kvorum_replica::{Outbox, ShardReplica, Transactions};
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,10 +3,6 @@
 
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use super::pieces::ReplicatedWriter;
-use crate::base::commit_records::ElementWrite;
-use crate::execute::across::changes::add_elements;
-use crate::execute::across::query::{LockedTree, Query, QueryResult, scan_group};
-use crate::execute::long::pieces::{Piece, PieceError, PieceWriter};
 use crate::route::retry::TIMEOUT_MS;
 use crate::route::wire::commit_messages::CommitReply;
 use bytes::Bytes;
@@ -14,6 +10,10 @@ use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Error, ShardId, ShardRange, reach};
 use kvorum_commit::GrantId;
 use kvorum_engine::View;
+use kvorum_execute::base::commit_records::ElementWrite;
+use kvorum_execute::evaluate::across::changes::add_elements;
+use kvorum_execute::evaluate::across::query::{LockedTree, Query, QueryResult, scan_group};
+use kvorum_execute::evaluate::long::pieces::{Piece, PieceError, PieceWriter};
 use kvorum_model::ElementChanges;
 use kvorum_replica::Trees;
 

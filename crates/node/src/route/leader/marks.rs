@@ -1,8 +1,8 @@
 //! What a leader must store with each command of a list, so that a retry does not execute it again.
 
-use crate::execute::leader::Command;
 use crate::route::calls::Call;
 use crate::route::calls::record::CallPosition;
+use kvorum_execute::evaluate::leader::Command;
 
 /// The marks of one command. In a list of them, commands beyond its end have none.
 #[derive(Debug, Clone, Copy, Default)]

@@ -2,14 +2,14 @@
 
 use super::leader_executor::LeaderExecutor;
 use super::shard_scan::pending;
-use crate::base::commit_records::user_lock;
-use crate::execute::disk::long_pages::{LongRequest, Pages, State, blocking};
-use crate::execute::leader::ReadDependencies;
 use crate::node::Node;
 use crate::route::wire::forward_batch::resolved;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use bytes::Bytes;
 use kvorum_catalog::{Error, Result};
+use kvorum_execute::base::commit_records::user_lock;
+use kvorum_execute::evaluate::disk::long_pages::{LongRequest, Pages, State, blocking};
+use kvorum_execute::evaluate::leader::ReadDependencies;
 use kvorum_model::{Args, Reply};
 use kvorum_sync::StoreId;
 use std::sync::Arc;

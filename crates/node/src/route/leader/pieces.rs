@@ -1,12 +1,12 @@
 //! Replicates the pieces of the collections that a long command stages on a group's leader.
 
 use super::leader_executor::{LeaderExecutor, NotExecuted};
-use crate::execute::long::pieces::{Piece, PieceError, PieceWriter};
 use crate::node::Node;
 use crate::runtime::{Cluster, Completion, now};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::{Batch, Durability};
+use kvorum_execute::evaluate::long::pieces::{Piece, PieceError, PieceWriter};
 use kvorum_replica::{Done, Draft, WriteSet};
 use kvorum_sync::Epoch;
 use std::collections::VecDeque;

@@ -5,11 +5,11 @@ use super::in_flight::InFlight;
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use super::marks::{Mark, add_marks};
 use super::prefetched::{CacheMiss, Prefetched};
-use crate::execute::idempotency_record_key;
-use crate::execute::leader::{Command, Evaluated};
 use crate::route::calls::record::CallRecorder;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
+use kvorum_execute::evaluate::idempotency_record_key;
+use kvorum_execute::evaluate::leader::{Command, Evaluated};
 use kvorum_sync::OpId;
 
 /// Commands that were executed, and what their replies wait for.

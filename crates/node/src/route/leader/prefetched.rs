@@ -1,11 +1,11 @@
 //! What a request on a leader keeps between its evaluations.
 
-use crate::execute::Seeds;
-use crate::execute::disk::fetched::Fetched;
-use crate::execute::disk::prefetch::Work;
 use crate::runtime::Cluster;
 use kvorum_catalog::ShardId;
 use kvorum_commit::GrantId;
+use kvorum_execute::evaluate::Seeds;
+use kvorum_execute::evaluate::disk::fetched::Fetched;
+use kvorum_execute::evaluate::disk::prefetch::Work;
 use kvorum_sync::Epoch;
 use std::sync::Arc;
 

@@ -4,12 +4,6 @@
 
 use super::in_flight::InFlight;
 use super::leader_executor::{LeaderExecutor, NotExecuted, check_shards};
-use crate::cache::cursor::{Cursor, Cursors, ScanPosition};
-use crate::cache::key_counts::KeyCounts;
-use crate::execute::idempotency_record_key;
-use crate::execute::keyspace::folders::FolderQuery;
-use crate::execute::keyspace::walk::{Page, Walk};
-use crate::execute::leader::{Ops, ReadDependencies};
 use crate::route::retry::is_long_timeout;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
@@ -20,9 +14,14 @@ use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result, ShardRange};
 use kvorum_commit::Scope;
 use kvorum_engine::{Found, Snapshot, Tree, View};
+use kvorum_execute::cache::cursor::{Cursor, Cursors, ScanPosition};
+use kvorum_execute::cache::key_counts::KeyCounts;
+use kvorum_execute::evaluate::idempotency_record_key;
+use kvorum_execute::evaluate::keyspace::folders::FolderQuery;
+use kvorum_execute::evaluate::keyspace::walk::{Page, Walk};
+use kvorum_execute::evaluate::leader::{Leader, Ops, ReadDependencies};
 use kvorum_model::{ScanOptions, expired_since};
 use kvorum_replica::ShardReplica;
-use kvorum_sync::OpId;
 use std::collections::BTreeSet;
 
 /// The number of keys that a scan can be expected to read within the usual timeout, even from the disk.
@@ -167,11 +166,7 @@ impl LeaderExecutor<'_> {
 
 /// Returns the leader's log entries that are not committed yet and may still be cancelled.
 pub(crate) fn pending(replica: &ShardReplica) -> Result<Ops, NotExecuted> {
-    let next = replica.next_op().ok_or(NotExecuted::Capacity)?;
-    let point = replica.commit_index();
-    let first = if point.epoch() == next.epoch() { point.serial() + 1 } else { 1 };
-    let all = (first..next.serial()).map(|serial| OpId::new(next.epoch(), serial));
-    Ok(all.filter(|op| !replica.is_committed(*op)).collect())
+    replica.next_op().map(|_| replica.pending()).ok_or(NotExecuted::Capacity)
 }
 
 impl ShardSnapshot {

@@ -6,17 +6,17 @@
 //! committed. All connections that are ready on a thread share that confirmation.
 
 use super::leader_executor::{LeaderExecutor, NotExecuted};
-use crate::execute::leader::{Ops, ReadDependencies};
-use crate::execute::standalone::strings::BufferSink;
-use crate::execute::standalone::{STRINGS_BYTES, direct_reads};
-use crate::execute::{StringEncoding, StringsRead};
 use crate::node::Node;
 use crate::runtime::now;
-use crate::session::{Request, Session};
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_execute::evaluate::leader::{Ops, ReadDependencies};
+use kvorum_execute::evaluate::standalone::strings::BufferSink;
+use kvorum_execute::evaluate::standalone::{STRINGS_BYTES, direct_reads};
+use kvorum_execute::evaluate::{StringEncoding, StringsRead};
+use kvorum_execute::session::{Request, Session};
 use kvorum_replica::{ShardReplica, Trees};
 use kvorum_sync::{Epoch, OpId};
 

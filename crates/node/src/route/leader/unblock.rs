@@ -3,12 +3,12 @@
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use super::pieces::ReplicatedWriter;
 use super::prefetched::{CacheMiss, Prefetched};
-use crate::execute::disk::fetched::Fetched;
-use crate::execute::disk::prefetch::{Prefetch, Work};
 use crate::route::retry::is_long_timeout;
 use crate::route::wire::forward_codec::CommandOutcome;
 use crate::runtime::now;
 use kvorum_catalog::Error;
+use kvorum_execute::evaluate::disk::fetched::Fetched;
+use kvorum_execute::evaluate::disk::prefetch::{Prefetch, Work};
 use kvorum_model::Reply;
 use kvorum_replica::ShardReplica;
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! Queues the commands for this node's replicas until their thread has processed all ready input.
 
 use super::cancellations::Cancellations;
-use crate::execute::leader::Ops;
 use crate::route::calls::closed::ClosedCalls;
 use crate::route::calls::slots::CallSlots;
 use crate::route::gatherer::Gatherer;
@@ -11,6 +10,7 @@ use crate::route::wire::forward_codec::ForwardReply;
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::NamespaceId;
+use kvorum_execute::evaluate::leader::Ops;
 use kvorum_replica::Group;
 use kvorum_sync::{Epoch, KeyHash, KeyState, Moment, OpId, ShortList, StoreId};
 use std::sync::Arc;

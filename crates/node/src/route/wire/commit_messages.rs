@@ -1,11 +1,11 @@
 //! The messages between the coordinator of a batch and the leaders of its groups. See [`kvorum_commit::Step`].
 
-use crate::base::codec::{DecodeError, Field, Reader, fields};
-use crate::base::commit_records::ShardChanges;
-use crate::execute::across::query::{Query, QueryResult, StoredEntry};
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId, Scope};
+use kvorum_execute::base::codec::{DecodeError, Field, Reader, fields};
+use kvorum_execute::base::commit_records::ShardChanges;
+use kvorum_execute::evaluate::across::query::{Query, QueryResult, StoredEntry};
 use kvorum_history::Stamp;
 use kvorum_sync::OpId;
 

@@ -12,12 +12,12 @@
 //! With this confirmation from a follower, the leader needs no quorum round for the reads.
 
 use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
-use crate::base::codec::{DecodeError, Field, Reader, put_bytes, put_count};
-use crate::execute::leader::Command;
 use crate::route::calls::Call;
 use crate::route::split::ShardPart;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
+use kvorum_execute::base::codec::{DecodeError, Field, Reader, put_bytes, put_count};
+use kvorum_execute::evaluate::leader::Command;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Invariant, resolve_forwarded};
 use kvorum_sync::Epoch;
 use smallvec::SmallVec;
@@ -322,8 +322,8 @@ pub(crate) fn decode_replies(body: Bytes, parts: usize) -> Result<Vec<ForwardRep
 mod tests {
     use super::*;
     use crate::route::split::SplitRequests;
-    use crate::session::Request;
     use kvorum_catalog::namespace::NamespaceId;
+    use kvorum_execute::session::Request;
     use kvorum_model::{Args, resolve};
     use proptest::prelude::*;
 

@@ -11,13 +11,15 @@
 //! Numbers are little endian. Any other input is refused with an error that names what was expected.
 
 use super::commit_messages::{CommitReply, CommitRequest};
-use crate::base::codec::Field;
-use crate::base::codec::{DecodeError, Reader, Result, put_bytes, put_count, put_maybe, reply, reply_bytes};
-use crate::execute::keyspace::folders::FolderQuery;
-use crate::history::messages::{HistoryReply, HistoryRequest};
 use crate::route::calls::Call;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
+use kvorum_execute::base::codec::Field;
+use kvorum_execute::base::codec::{
+    DecodeError, Reader, Result, put_bytes, put_count, put_maybe, reply, reply_bytes,
+};
+use kvorum_execute::evaluate::keyspace::folders::FolderQuery;
+use kvorum_execute::history::messages::{HistoryReply, HistoryRequest};
 use kvorum_model::{Invariant, Reply};
 use kvorum_sync::{Epoch, Holders, StoreId};
 
@@ -61,7 +63,7 @@ pub(crate) enum Work<B> {
     /// Execute commands individually, in this order.
     Commands(Vec<Vec<B>>),
     /// Execute commands atomically, unless a watched key has changed. `watched` holds the state that each key
-    /// had when it was watched, as the wire form of a [`Watch`](crate::base::watched::Watch).
+    /// had when it was watched, as the wire form of a [`Watch`](kvorum_execute::base::watched::Watch).
     Transaction { watched: Vec<(B, u64)>, commands: Vec<Vec<B>> },
     /// Return the current versions of these keys, for `WATCH`.
     Versions(Vec<B>),

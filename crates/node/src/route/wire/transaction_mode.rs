@@ -1,8 +1,8 @@
 //! The mode of a forwarded transaction, which travels as a first command that no client can queue.
 
-use crate::base::request::TransactionMode;
 use bytes::Bytes;
 use kvorum_control::{Map, NodeState};
+use kvorum_execute::base::request::TransactionMode;
 
 /// The protocol version from which a leader understands that command.
 const MODES_SINCE: u16 = 5;

@@ -3,8 +3,8 @@
 use super::available::{end, local_value, quorum, until, value, wait_until_connected};
 use super::*;
 use crate::TransactionOutcome;
-use crate::session::Watched;
 use kvorum_engine::Clock;
+use kvorum_execute::session::Watched;
 use kvorum_model::Reply;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 

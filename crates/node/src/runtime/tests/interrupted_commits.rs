@@ -2,14 +2,14 @@
 
 use super::available::until;
 use super::*;
-use crate::base::commit_records::{KeyChange, ShardChanges, user_lock};
-use crate::execute::across::query::Query;
 use crate::route::{CommitReply, CommitRequest, GroupWrites, LockRequest};
 use crate::{ChangeOptions, HistoryPoint};
 use kvorum_catalog::settings::NamespaceChange;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId, Scope};
+use kvorum_execute::base::commit_records::{KeyChange, ShardChanges, user_lock};
+use kvorum_execute::evaluate::across::query::Query;
 use kvorum_history::Stamp;
 use kvorum_model::Reply;
 

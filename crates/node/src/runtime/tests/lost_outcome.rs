@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::TransactionOutcome;
-use crate::session::Watched;
+use kvorum_execute::session::Watched;
 use kvorum_model::Reply;
 
 fn requests<'w>(commands: &'w [Vec<&'w [u8]>]) -> Vec<Request<'w>> {

@@ -1,8 +1,8 @@
 //! Client tracking while a node is unreachable.
 
 use super::{World, run, within};
-use crate::pubsub::{Subscriber, Topic};
 use bytes::Bytes;
+use kvorum_execute::pubsub::{Subscriber, Topic};
 use kvorum_model::Publication;
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -1,0 +1,159 @@
+//! Counts the keys that have expired on this node. Expiry is lazy: an expired entry is ignored and removed
+//! much later. A key is therefore counted when a read or the storage engine's background work first
+//! encounters it.
+
+use crate::namespaces::Table;
+use bytes::Bytes;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::keys::{KeyKind, shard_of_tree};
+use kvorum_engine::{Cached, ExpiryListener, Version, View};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The capacity of the table of entries that reads have counted and the engine has not yet removed. Must be a
+/// power of two.
+const REMEMBERED: usize = 1 << 15;
+
+/// The associativity of the hash table that remembers which expired keys were already counted: the number of
+/// slots in which a given key may be stored.
+const PLACES: usize = 4;
+
+/// How many of the expired entries that the storage engine removes at once are looked up, to estimate the
+/// share that was overwritten before it expired.
+const LOOKED_UP_MAX: usize = 64;
+
+/// Counts keys that have expired, by namespace.
+#[derive(Default)]
+pub struct ExpiredKeys {
+    counts: Mutex<BTreeMap<u16, u64>>,
+    /// Digests of the entries that reads have counted. Allocated on first use.
+    remembered: OnceLock<Box<[AtomicU64]>>,
+    namespaces: OnceLock<Weak<Table>>,
+}
+
+/// Returns a nonzero hash that identifies one version of a key, so that its expiry is counted only once.
+fn digest(shard: ShardId, key: &[u8], version: Version) -> u64 {
+    let place = u64::from(shard.namespace) << 16 | u64::from(shard.index);
+    xxh3_64_with_seed(key, version.rotate_left(32) ^ place).max(1)
+}
+
+impl ExpiredKeys {
+    /// Sets the namespaces in whose trees expired keys are looked up, to check whether they have been
+    /// overwritten.
+    pub(crate) fn follow(&self, namespaces: &Arc<Table>) {
+        let _ = self.namespaces.set(Arc::downgrade(namespaces));
+    }
+
+    /// Records that a read found this entry of a user key expired.
+    pub fn found(&self, shard: ShardId, key: &[u8], version: Version) {
+        let all = self.remembered.get_or_init(|| (0..REMEMBERED).map(|_| AtomicU64::new(0)).collect());
+        let digest = digest(shard, key, version);
+        let places = places(all, digest);
+        if places.iter().any(|place| place.load(Relaxed) == digest) {
+            return;
+        }
+        let free = places.iter().find(|place| place.load(Relaxed) == 0);
+        // If no slot is free, evict another digest. The expired key that it stood for may then be counted
+        // twice.
+        if let Some(place) = free.or_else(|| places.get((digest >> 32) as usize % PLACES)) {
+            place.store(digest, Relaxed);
+        }
+        self.add(shard.namespace, 1);
+    }
+
+    /// Returns whether a read has counted the entry, and forgets it because it is being removed.
+    fn was_found(&self, digest: u64) -> bool {
+        let places = self.remembered.get().map(|all| places(all, digest)).unwrap_or_default();
+        places.iter().any(|place| place.compare_exchange(digest, 0, Relaxed, Relaxed).is_ok())
+    }
+
+    fn add(&self, namespace: u16, keys: u64) {
+        *self.counts.lock().entry(namespace).or_default() += keys;
+    }
+
+    /// Returns the number of expired keys of a namespace.
+    pub fn of(&self, namespace: u16) -> u64 {
+        self.counts.lock().get(&namespace).copied().unwrap_or(0)
+    }
+
+    /// Returns the number of expired keys of all namespaces, including dropped ones.
+    pub fn all(&self) -> u64 {
+        self.counts.lock().values().sum()
+    }
+
+    /// Resets the numbers of expired keys.
+    pub fn reset(&self) {
+        self.counts.lock().clear();
+    }
+
+    /// Returns whether the tree has a newer entry for the key, without reading the disk. An entry that would
+    /// need a disk read is in no memtable, and is therefore treated as older.
+    fn is_overwritten(&self, shard: ShardId, key: &[u8], version: Version) -> bool {
+        let namespaces = self.namespaces.get().and_then(Weak::upgrade);
+        let tree = namespaces.as_ref().and_then(|all| all.shard(shard)?.tree.get());
+        let newest = tree.and_then(|tree| tree.version_of_cached(key, &View::newest()).ok());
+        matches!(newest, Some(Cached::Ready(Some(found))) if found.version > version)
+    }
+}
+
+fn places(all: &[AtomicU64], digest: u64) -> &[AtomicU64] {
+    let first = digest as usize % (REMEMBERED / PLACES) * PLACES;
+    debug_assert!(first + PLACES <= all.len(), "the bucket is within the table");
+    all.get(first..first + PLACES).unwrap_or_default()
+}
+
+impl ExpiryListener for ExpiredKeys {
+    fn expired(&self, tree: &str, entries: u64, some: &[(Bytes, Version)]) {
+        let Some(shard) = shard_of_tree(tree) else { return };
+        let is_new = |(key, version): &&(Bytes, Version)| match key.split_first() {
+            Some((kind, key)) => {
+                *kind == KeyKind::User as u8 && !self.was_found(digest(shard, key, *version))
+            }
+            None => false,
+        };
+        let new: Vec<_> = some.iter().filter(is_new).collect();
+        let looked_up = new.iter().step_by(new.len().div_ceil(LOOKED_UP_MAX).max(1));
+        let (mut all, mut expired) = (0_u64, 0_u64);
+        for (key, version) in looked_up {
+            all += 1;
+            expired += u64::from(!self.is_overwritten(shard, key, *version));
+        }
+        let part = new.len() as f64 / some.len().max(1) as f64 * expired as f64 / all.max(1) as f64;
+        let keys = (entries as f64 * part).round() as u64;
+        if keys > 0 {
+            self.add(shard.namespace, keys);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_catalog::keys::{tree_name, user_key};
+    use kvorum_catalog::testing::shard_id;
+
+    #[test]
+    fn each_key_is_counted_once() {
+        let (expired, shard) = (ExpiredKeys::default(), shard_id(1));
+        let name = |number: u32| format!("key {number}");
+        for _ in 0..3 {
+            (0..1000).for_each(|number| expired.found(shard, name(number).as_bytes(), 7));
+        }
+        assert_eq!((expired.of(shard.namespace), expired.all()), (1000, 1000), "reads come again");
+        let removed: Vec<_> =
+            (500..1500).map(|number| (user_key(name(number).as_bytes()).into(), 7)).collect();
+        expired.expired(&tree_name(shard), 1000, &removed);
+        assert_eq!(expired.all(), 1500, "the engine meets what reads have counted");
+        let other = [(Bytes::from_static(&[KeyKind::Request as u8, 1]), 7)];
+        expired.expired(&tree_name(shard), 1, &other);
+        expired.expired("sys", 1, &[(user_key(b"k").into(), 7)]);
+        assert_eq!(expired.all(), 1500, "only users' keys count");
+        // A table that was dropped unread reports only a sample of its keys.
+        let some: Vec<_> = removed.iter().map(|(key, _)| (key.clone(), 8)).take(10).collect();
+        expired.expired(&tree_name(shard), 20_000, &some);
+        assert_eq!(expired.all(), 21_500);
+    }
+}

@@ -1,0 +1,353 @@
+//! Evaluates the tasks of a batch in order. Each sees the writes of those before it.
+
+use super::changes::{Writes, divide};
+use super::command::CommandState;
+use super::groups::Groups;
+use super::keyspace::read_all;
+use super::task::{Deferral, LockedKey, Task, TaskResult, replace_version};
+use super::view::GroupsView;
+use crate::base::commit_records::{KeyChange, ShardChanges};
+use crate::base::limits::{REPLIES_BYTES, check_item, effects_bytes};
+use crate::base::request::Request;
+use crate::base::watched::{Presence, Watch};
+use crate::evaluate::abort_rule::AbortRule;
+use crate::evaluate::idempotency::{IdempotencyRecord, recorded_reply, reused_id};
+use crate::evaluate::transaction_steps::{Conclusion, TransactionSteps, run_transaction};
+use bytes::Bytes;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::boot_time::now;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_model::{Args, Effect, Effects, ErrorReply, Flags, Keyspace, Reply, Run, Stop, View, check_flush};
+use kvorum_sync::Moment;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The size of the writes and replies, and the duration, at which a batch takes no further transactions.
+const BATCH_BYTES: u64 = 1 << 20;
+const BATCH_MICROS: u64 = 50_000;
+/// The room that a transaction leaves in an item for the rest of its batch, and for the lists of locked keys.
+const RESERVED_BYTES: u64 = 4 << 20;
+
+/// The result of a batch's evaluation.
+#[derive(Default)]
+pub struct EvaluatedTasks {
+    /// One result for each task.
+    pub results: Vec<TaskResult>,
+    /// For each group, the shards that the batch has used.
+    pub changes: Vec<Vec<ShardChanges>>,
+    /// The latest expiry time that the batch has treated as past.
+    pub expired_ms: u64,
+    /// The namespaces in which a command has written that `max-size` would refuse.
+    pub grown: Vec<NamespaceId>,
+}
+
+struct Evaluation<'e> {
+    groups: &'e Groups<'e>,
+    may_take_long: bool,
+    begun: Moment,
+    writes: Writes,
+    records: BTreeMap<(ShardId, Bytes), KeyChange>,
+    grown: Vec<NamespaceId>,
+    /// The size of the writes, and that of the replies.
+    bytes: u64,
+    reply_bytes: u64,
+    /// The number of collections that the batch has created.
+    incarnations: u16,
+}
+
+/// Evaluates `tasks`. Fails with the index of a group whose lock may have been lost. Blocks.
+pub fn evaluate(
+    groups: &Groups<'_>,
+    tasks: &[Arc<Task>],
+    may_take_long: bool,
+) -> Result<EvaluatedTasks, usize> {
+    let (writes, records, grown) = Default::default();
+    let mut batch = Evaluation {
+        groups,
+        may_take_long,
+        begun: now(),
+        writes,
+        records,
+        grown,
+        bytes: 0,
+        reply_bytes: 0,
+        incarnations: 0,
+    };
+    let mut results = Vec::with_capacity(tasks.len());
+    for task in tasks {
+        let result = match &task.watched {
+            _ if !results.is_empty() && batch.is_full() => Ok(TaskResult::Deferred(Deferral::Full)),
+            Some(watched) => task.with_requests(|requests| batch.transaction(task, requests, watched)),
+            None => task.with_requests(|requests| batch.pipeline(task, requests)),
+        };
+        groups.lost.get().map_or(Ok(()), Err)?;
+        results.push(result.unwrap_or_else(|stop| match stop {
+            Stop::Error(error) => TaskResult::Refused(error),
+            Stop::WouldRead | Stop::TooLong => {
+                TaskResult::Deferred(groups.deferral.take().unwrap_or(Deferral::Full))
+            }
+        }));
+    }
+    Ok(batch.finish(results))
+}
+
+impl Evaluation<'_> {
+    fn is_full(&self) -> bool {
+        self.bytes >= BATCH_BYTES
+            || self.reply_bytes >= REPLIES_BYTES
+            || now().micros_since(self.begun) >= BATCH_MICROS
+    }
+
+    /// Executes commands individually, until one must be deferred.
+    fn pipeline(&mut self, task: &Task, requests: &[Request<'_>]) -> Result<TaskResult, Stop> {
+        let mut replies = Vec::with_capacity(requests.len());
+        for (at, request) in requests.iter().enumerate() {
+            let record = task.record.as_ref().filter(|(of, _)| *of == at).map(|(_, key)| key);
+            let reply = match self.single(task, request, record) {
+                Ok(reply) => reply,
+                Err(Stop::Error(error)) => Reply::Error(error),
+                Err(stop) if replies.is_empty() => return Err(stop),
+                Err(_) => break,
+            };
+            self.reply_bytes += reply.value_bytes();
+            replies.push(reply);
+            if self.is_full() {
+                break;
+            }
+        }
+        Ok(TaskResult::Done(replies))
+    }
+
+    fn single(
+        &mut self,
+        task: &Task,
+        request: &Request<'_>,
+        record: Option<&LockedKey>,
+    ) -> Result<Reply, Stop> {
+        let (requests, mut own) = (std::slice::from_ref(request), Writes::new());
+        if let Some(reply) = self.remembered(record, requests)? {
+            return Ok(reply);
+        }
+        let (reply, _) = self.command(task, request, &mut own, None)?;
+        self.keep(own, record, requests, || reply.clone())?;
+        Ok(reply)
+    }
+
+    fn transaction(
+        &mut self,
+        task: &Task,
+        requests: &[Request<'_>],
+        watched: &[(NamespaceId, Bytes, Watch)],
+    ) -> Result<TaskResult, Stop> {
+        let local = self.groups.local;
+        let mut steps = Steps { batch: self, task, requests, own: Writes::new(), written_bytes: 0 };
+        match run_transaction(&mut steps, requests, watched, task.mode, &local.limits, &local.namespaces)? {
+            Conclusion::Executed(replies) | Conclusion::Recalled(replies) => {
+                self.reply_bytes += replies.iter().map(Reply::value_bytes).sum::<u64>();
+                Ok(TaskResult::Done(replies))
+            }
+            Conclusion::Changed => Ok(TaskResult::Changed),
+            Conclusion::Aborted(error) => Err(error.into()),
+            Conclusion::Refused(error) => Err(error.error_reply().into()),
+        }
+    }
+
+    /// Evaluates a command, and adds its writes to those of its transaction. Returns its reply and their size.
+    fn command(
+        &mut self,
+        task: &Task,
+        request: &Request<'_>,
+        own: &mut Writes,
+        rule: Option<&mut AbortRule<'_>>,
+    ) -> Result<(Reply, u64), Stop> {
+        let (namespace, none, mut effects) = (request.namespace, Effects::new(), Effects::new());
+        let layers = [&self.writes, &*own].map(|writes| writes.get(&namespace).unwrap_or(&none));
+        let run = match request.spec.run {
+            Run::Data(run) => run,
+            Run::Answer(answer) => return Ok((answer(request.args)?, 0)),
+            Run::Keyspace(Keyspace::FlushDb) => return self.flush(request, &[namespace], own),
+            Run::Keyspace(Keyspace::FlushAll) => return self.flush(request, &task.databases(), own),
+            Run::Keyspace(kind) => return Ok((read_all(self.groups, kind, request, &layers)?, 0)),
+            Run::Session(_) | Run::Container => {
+                return Err(crate::evaluate::evaluation::not_a_data_command(request));
+            }
+        };
+        let state = CommandState {
+            stored: GroupsView::new(self.groups, namespace),
+            layers,
+            may_take_long: self.may_take_long,
+        };
+        let reply = state.evaluate(run, request, &mut effects)?;
+        let after = self.incarnations.checked_add(effects.requested_incarnations());
+        let after =
+            after.ok_or_else(|| ErrorReply::new("ERR too many large collections are written at once"))?;
+        effects.settle_incarnations(std::mem::replace(&mut self.incarnations, after), |key| {
+            state.stored.next_version(key)
+        });
+        drop(state);
+        rule.into_iter().for_each(|rule| rule.note(request, &effects));
+        let bytes = effects_bytes(&effects);
+        if !effects.is_empty() {
+            if request.spec.flags.has(Flags::DENYOOM) && !self.grown.contains(&namespace) {
+                self.grown.push(namespace);
+            }
+            own.entry(namespace).or_default().extend(effects.into_owned());
+        }
+        Ok((reply, bytes))
+    }
+
+    fn flush(
+        &self,
+        request: &Request<'_>,
+        namespaces: &[NamespaceId],
+        own: &mut Writes,
+    ) -> Result<(Reply, u64), Stop> {
+        check_flush(request.args)?;
+        for namespace in namespaces {
+            self.groups.use_all(*namespace)?;
+            own.entry(*namespace).or_default().clear_all();
+        }
+        Ok((Reply::Ok, 0))
+    }
+
+    /// Returns the state of a watched key after the batch's earlier transactions.
+    fn presence(&self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {
+        let stored = GroupsView::new(self.groups, namespace);
+        let entry = stored.entry(key, false)?;
+        let (exists, version) =
+            match self.writes.get(&namespace).filter(|all| all.clears_all() || all.contains(key)) {
+                Some(all) => (matches!(all.get(key), Some(Effect::Put { .. })), stored.next_version(key)),
+                None => (stored.is_live(&entry), entry.version),
+            };
+        Ok(if exists { Presence::Version(version) } else { Presence::AbsentSince(version) })
+    }
+
+    /// Returns the reply of an earlier execution under the same idempotency key.
+    fn remembered(
+        &self,
+        record: Option<&LockedKey>,
+        requests: &[Request<'_>],
+    ) -> Result<Option<Reply>, Stop> {
+        let Some(key) = record else { return Ok(None) };
+        let place = (key.shard, key.tree_key.clone());
+        let value = match self.records.get(&place) {
+            Some(earlier) => earlier.value.clone(),
+            None => {
+                let entry = self.groups.locked_entry(key.namespace, place, true)?;
+                entry.value.filter(|_| !self.groups.is_expired(entry.expires_at))
+            }
+        };
+        value.map(|value| recorded_reply(&value, requests).ok_or_else(reused_id)).transpose()
+    }
+
+    /// Adds the writes of a finished transaction to the batch, together with its idempotency record.
+    fn keep(
+        &mut self,
+        own: Writes,
+        record: Option<&LockedKey>,
+        requests: &[Request<'_>],
+        reply: impl FnOnce() -> Reply,
+    ) -> Result<(), Stop> {
+        let record = record.filter(|_| !own.is_empty());
+        let record = record
+            .map(|key| (key, IdempotencyRecord::new(&key.tree_key, requests, &reply(), self.groups.now_ms)));
+        let record_bytes = record.as_ref().map_or(0, |(_, record)| record.value.len() as u64);
+        for effects in own.values() {
+            // A merge can bring all prepare records of a namespace into one group, which resolves them in one item.
+            // By then the namespace may have a history too.
+            check_item(effects.as_slice(), effects.elements(), record_bytes + RESERVED_BYTES, true)
+                .map_err(|error| error.error_reply())?;
+        }
+        self.bytes += record_bytes + own.values().map(effects_bytes).sum::<u64>();
+        own.into_iter()
+            .for_each(|(namespace, effects)| self.writes.entry(namespace).or_default().extend(effects));
+        if let Some((place, IdempotencyRecord { key, value, expires_at })) = record {
+            let change = KeyChange {
+                key: key.into(),
+                value: Some(value.into()),
+                expires_at: Some(expires_at),
+                tag: 0,
+            };
+            self.records.insert((place.shard, place.tree_key.clone()), change);
+        }
+        Ok(())
+    }
+
+    fn finish(self, results: Vec<TaskResult>) -> EvaluatedTasks {
+        let used = self.groups.used.take().into_iter();
+        let mut shards: BTreeMap<_, _> =
+            used.map(|(shard, used)| (shard, ShardChanges { used, ..ShardChanges::default() })).collect();
+        self.writes.iter().for_each(|(namespace, effects)| divide(*namespace, effects, &mut shards));
+        self.records
+            .into_iter()
+            .for_each(|((shard, _), record)| shards.entry(shard).or_default().requests.push(record));
+        let mut changes = vec![Vec::new(); self.groups.locked.len()];
+        for (shard, of_shard) in shards {
+            debug_assert!(!of_shard.used.is_empty(), "every key that is written has been locked");
+            let group = self.groups.of(shard).and_then(|(index, _)| changes.get_mut(index));
+            if let Some(group) = group {
+                group.push(ShardChanges { index: shard.index, ..of_shard });
+            }
+        }
+        EvaluatedTasks { results, changes, expired_ms: self.groups.expired_ms.get(), grown: self.grown }
+    }
+}
+
+/// A transaction of a batch, with the writes that it has made so far.
+struct Steps<'s, 'e> {
+    batch: &'s mut Evaluation<'e>,
+    task: &'s Task,
+    requests: &'s [Request<'s>],
+    own: Writes,
+    /// An upper bound on the size of `own`.
+    written_bytes: u64,
+}
+
+impl<'r> TransactionSteps<'r> for Steps<'_, '_> {
+    type Stop = Stop;
+
+    fn recall(&mut self) -> Result<Option<Reply>, Stop> {
+        self.batch.remembered(self.task.record.as_ref().map(|(_, key)| key), self.requests)
+    }
+
+    fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {
+        self.batch.presence(namespace, key)
+    }
+
+    fn execute(
+        &mut self,
+        _: usize,
+        request: &Request<'r>,
+        args: Option<Args<'_>>,
+        rule: &mut AbortRule<'_>,
+    ) -> Result<Reply, Stop> {
+        let request = &Request { args: args.unwrap_or(request.args), ..*request };
+        let (reply, bytes) = match self.batch.command(self.task, request, &mut self.own, Some(rule)) {
+            Err(Stop::Error(error)) => (Reply::Error(error), 0),
+            other => other?,
+        };
+        self.written_bytes += bytes;
+        Ok(reply)
+    }
+
+    fn written_bytes(&mut self) -> u64 {
+        if self.written_bytes > self.batch.groups.local.limits.batch_bytes_max {
+            // The sum includes the writes that later commands have replaced.
+            self.written_bytes = self.own.values().map(effects_bytes).sum();
+        }
+        self.written_bytes
+    }
+
+    fn keep(&mut self, replies: &[Reply]) -> Result<(), Stop> {
+        let (record, requests) = (self.task.record.as_ref().map(|(_, key)| key), self.requests);
+        self.batch.keep(std::mem::take(&mut self.own), record, requests, || {
+            // The record is written before the versions are known.
+            let mut stored = replies.to_vec();
+            requests
+                .iter()
+                .zip(&mut stored)
+                .for_each(|(request, reply)| replace_version(request, reply, |_| 0));
+            Reply::Array(stored)
+        })
+    }
+}

@@ -1,0 +1,85 @@
+//! Divides the effects of a batch among its shards, and turns them into a log item on each leader.
+
+use crate::base::commit_records::{ElementWrite, KeyChange, ShardChanges};
+use crate::evaluate::idempotency::IdempotencyRecord;
+use crate::evaluate::leader::Item;
+use bytes::Bytes;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_model::{Effect, Effects, ElementChange, ElementChanges, Value};
+use std::collections::BTreeMap;
+
+/// The effects of commands in each of their namespaces.
+pub(super) type Writes = BTreeMap<NamespaceId, Effects<'static>>;
+
+/// Adds a namespace's effects to the changes of its shards.
+pub(super) fn divide(
+    namespace: NamespaceId,
+    effects: &Effects<'_>,
+    shards: &mut BTreeMap<ShardId, ShardChanges>,
+) {
+    for shard in ShardId::all_of(namespace).filter(|_| effects.clears_all()) {
+        shards.entry(shard).or_default().clears = true;
+    }
+    for effect in effects.as_slice() {
+        shards.entry(shard_of(namespace, effect.key())).or_default().keys.push(match effect {
+            Effect::Put { key, value, expires_at, tag } => KeyChange {
+                key: key.to_bytes(),
+                value: Some(value.to_bytes()),
+                expires_at: *expires_at,
+                tag: *tag,
+            },
+            Effect::Delete { key } => {
+                KeyChange { key: key.to_bytes(), value: None, expires_at: None, tag: 0 }
+            }
+        });
+    }
+    // In descending order the purge markers come first. Added after the elements, they would remove those that the
+    // batch has written into a purged range.
+    for (key, change) in effects.elements().iter().rev() {
+        let runs = &mut shards.entry(shard_of(namespace, change.owner.as_slice())).or_default().elements;
+        match runs.last_mut().filter(|(owner, _)| owner == change.owner.as_slice()) {
+            Some((_, run)) => run.push(element_write((key, change))),
+            None => runs.push((change.owner.to_bytes(), vec![element_write((key, change))])),
+        }
+    }
+}
+
+pub(super) fn element_write((key, change): (&[u8], &ElementChange<'_>)) -> ElementWrite {
+    let value = change.value.as_ref().map(Value::to_bytes);
+    ElementWrite { key: Bytes::copy_from_slice(key), value, was_there: change.was_there }
+}
+
+/// Adds writes to the elements of the collection `owner` in the shard with this index.
+pub fn add_elements(to: &mut ElementChanges<'static>, (shard, owner): (u16, &Bytes), run: &[ElementWrite]) {
+    for ElementWrite { key, value, was_there } in run {
+        let (owner, value) = (Value::Owned(owner.clone()), value.clone().map(Value::Owned));
+        to.set(shard, key, ElementChange { owner, value, was_there: *was_there });
+    }
+}
+
+impl Item<'static> {
+    /// Adds the writes of a batch to one shard of a namespace.
+    pub fn add_changes(&mut self, namespace: NamespaceId, changes: &ShardChanges) {
+        let shard = ShardId { namespace: namespace.id(), index: changes.index };
+        (self.bytes, self.stamp) = (self.bytes + changes.bytes(), Some(changes.stamp));
+        self.clears.extend(changes.clears.then_some(shard));
+        self.effects.extend(changes.keys.iter().cloned().map(|KeyChange { key, value, expires_at, tag }| {
+            match value {
+                Some(value) => {
+                    Effect::Put { key: Value::Owned(key), value: Value::Owned(value), expires_at, tag }
+                }
+                None => Effect::Delete { key: Value::Owned(key) },
+            }
+        }));
+        for (owner, run) in &changes.elements {
+            add_elements(&mut self.elements, (shard.index, owner), run);
+        }
+        for KeyChange { key, value, expires_at, .. } in &changes.requests {
+            let (value, expires_at) =
+                (value.as_deref().unwrap_or_default().to_vec(), expires_at.unwrap_or(0));
+            self.records.push((shard, IdempotencyRecord { key: key.to_vec(), value, expires_at }));
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Evaluates one command or script of a batch, on top of the writes that precede it.
+
+use super::keyspace::read_all;
+use super::task::Deferral;
+use super::view::GroupsView;
+use crate::base::request::Request;
+use crate::evaluate::long::call::{Call, LongHost};
+use crate::evaluate::script::{self, ScriptEnv};
+use crate::evaluate::staged_view::StagedView;
+use kvorum_model::{Args, DataFn, Effects, ErrorReply, Pace, Reply, ScriptCall, Stop, View, evaluate_at};
+use std::cell::Cell;
+
+/// The state on which a command is evaluated.
+pub(super) struct CommandState<'c> {
+    pub(super) stored: GroupsView<'c>,
+    /// The writes of the batch's earlier transactions to the namespace, and those of the command's own.
+    pub(super) layers: [&'c Effects<'static>; 2],
+    /// Whether the command may take long, because no other task waits for it.
+    pub(super) may_take_long: bool,
+}
+
+impl CommandState<'_> {
+    /// Evaluates a data command into `effects`.
+    pub(super) fn evaluate<'r>(
+        &self,
+        run: DataFn,
+        request: &Request<'r>,
+        effects: &mut Effects<'r>,
+    ) -> Result<Reply, Stop> {
+        let groups = self.stored.groups;
+        request.spec.keys_of(request.args).try_for_each(|key| self.stored.use_key(key))?;
+        let seed = groups.local.cursors.lock().draw();
+        let scripts = |view: &dyn View, call: &ScriptCall<'_>, effects: &mut Effects<'_>| {
+            self.run_script(view, call, effects)
+        };
+        let earlier =
+            StagedView { below: &self.stored, effects: self.layers[0], seed, scripts: Some(&scripts) };
+        let view = StagedView { below: &earlier, effects: self.layers[1], ..earlier };
+        groups.local.evaluate(run, request, &view, groups.now_ms, Some(self), effects)
+    }
+
+    fn run_script(
+        &self,
+        view: &dyn View,
+        call: &ScriptCall<'_>,
+        effects: &mut Effects<'_>,
+    ) -> Result<Reply, Stop> {
+        let (groups, namespace) = (self.stored.groups, self.stored.namespace);
+        let all_keys = |kind, spec, args: Args<'_>, own: &Effects<'_>| {
+            read_all(groups, kind, &Request { namespace, spec, args }, &[self.layers[0], self.layers[1], own])
+        };
+        let sample = groups.local.traffic.sample_script(namespace, true, call.keys);
+        let env = ScriptEnv {
+            view,
+            reaches: &|key| self.stored.use_key(key).inspect(|()| sample.add(key)),
+            reaches_all: &|| groups.use_all(namespace),
+            local: groups.local,
+            namespace,
+            all_keys: Some(&all_keys),
+            long: Some(self),
+            clock_ms: groups.now_ms,
+            blocks: Cell::new(false),
+        };
+        let code = env.local.scripts.find(call.name)?;
+        if let Some(reply) = script::run_briefly(&env, &code, call, groups.now_ms, effects)? {
+            sample.finish();
+            return Ok(reply);
+        }
+        self.check_may_take_long()?;
+        // The script that has the turn may be waiting for this memory.
+        self.stored.memory.drop_elements();
+        let _turn = groups.local.long_scripts.turn.lock();
+        script::run_to_end(&env, &code, call, groups.now_ms, effects)?.ok_or(Stop::WouldRead)
+    }
+
+    /// Refuses to show a script the version of a write of its batch, which is not assigned until the batch commits.
+    fn check_version_is_known(&self, call: &Call<'_, '_>) -> Result<(), Stop> {
+        let key = call.args.at(1);
+        if self.layers[0].contains(key) {
+            return Err(self.stored.groups.defer(Deferral::Full));
+        }
+        let is_written =
+            self.layers[1].contains(key) || call.script_effects.is_some_and(|own| own.contains(key));
+        if call.spec.reports_version && (call.spec.is_write() || is_written) {
+            let text =
+                "ERR a script that uses several replica groups cannot read the version of its own write";
+            return Err(ErrorReply::new(text).into());
+        }
+        Ok(())
+    }
+
+    fn check_may_take_long(&self) -> Result<(), Stop> {
+        if self.may_take_long { Ok(()) } else { Err(self.stored.groups.defer(Deferral::Long)) }
+    }
+}
+
+/// The evaluation holds locks and may block, so the result of a long command is computed when it is asked for.
+impl LongHost for CommandState<'_> {
+    fn has_results(&self) -> bool {
+        true
+    }
+
+    fn has_read_too_much(&self) -> bool {
+        false
+    }
+
+    fn accept<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Option<Reply>, Stop> {
+        let groups = self.stored.groups;
+        if call.view.settings().is_script && (call.spec.uses_version)(call.args) {
+            self.check_version_is_known(call)?;
+        }
+        let mut evaluate = |pace| evaluate_at(pace, call.run, call.args, call.view, groups.now_ms, effects);
+        match evaluate(Pace::Short(groups.local.limits.short_elements_max)) {
+            Err(Stop::TooLong) => self.check_may_take_long()?,
+            outcome => return outcome.map(Some),
+        }
+        // A clear that is stored together with the command's effects would delete the staged elements.
+        let is_cleared = self.layers.iter().any(|layer| layer.clears_all())
+            || call.script_effects.is_some_and(Effects::clears_all);
+        evaluate(if is_cleared { Pace::Unlimited } else { Pace::Long(&self.stored) })
+            .map(|reply| Some(reply.compacted()))
+    }
+
+    fn postpone(&self, _call: &Call<'_, '_>) -> Result<(), Stop> {
+        Ok(())
+    }
+}

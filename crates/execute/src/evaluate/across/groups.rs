@@ -1,0 +1,198 @@
+//! The groups that a batch has locked, and what its evaluation has read from them.
+
+use super::query::{Query, QueryResult, StoredEntry};
+use super::task::Deferral;
+use crate::base::commit_records::lock_of;
+use crate::base::limits::ATOMIC_KEYS_MAX;
+use crate::local_store::LocalStore;
+use bytes::Bytes;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_commit::{GrantId, Scope};
+use kvorum_model::{ErrorReply, Stop, expired_since};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+/// The size at which the entries that were read are dropped, and the memory of an entry besides its content.
+const CACHE_BYTES_MAX: usize = 4 << 20;
+const ENTRY_BYTES: usize = 128;
+
+/// A group in which the batch holds a lock.
+pub struct LockedGroup {
+    pub shards: ShardRange,
+    pub grant: GrantId,
+    pub scope: Scope,
+}
+
+/// Why a leader has not answered a query.
+pub enum QueryError {
+    /// The lock may have been lost, so the batch must be aborted.
+    Interrupted,
+    /// The command that needs the answer fails with this error.
+    Failed(ErrorReply),
+}
+
+/// Sends a query about a shard to its leader under a lock, and blocks until it is answered.
+pub(crate) type Ask<'a> = &'a dyn Fn(GrantId, ShardId, Query) -> Result<QueryResult, QueryError>;
+/// Entries by shard and tree key.
+pub type Entries = HashMap<(ShardId, Bytes), StoredEntry>;
+
+/// The stored data that a batch may use.
+pub struct Groups<'g> {
+    pub(super) local: &'g Arc<LocalStore>,
+    /// The groups in ascending order.
+    pub(super) locked: &'g [LockedGroup],
+    ask: Ask<'g>,
+    /// The time of the batch, which is not before that of any group.
+    pub(super) now_ms: u64,
+    entries: RefCell<Entries>,
+    cached_bytes: Cell<usize>,
+    /// The keys that must stay locked until the batch has ended.
+    pub(super) used: RefCell<BTreeMap<ShardId, Scope>>,
+    /// The latest expiry time that the batch has treated as past.
+    pub(super) expired_ms: Cell<u64>,
+    /// Why the current command has stopped.
+    pub(super) deferral: Cell<Option<Deferral>>,
+    /// The index of a group that has not answered.
+    pub(super) lost: Cell<Option<usize>>,
+}
+
+impl<'g> Groups<'g> {
+    /// `entries` are those that came with the locks.
+    pub fn new(
+        local: &'g Arc<LocalStore>,
+        locked: &'g [LockedGroup],
+        ask: Ask<'g>,
+        now_ms: u64,
+        entries: Entries,
+    ) -> Groups<'g> {
+        let (cached_bytes, used, expired_ms, deferral, lost) = Default::default();
+        Groups {
+            local,
+            locked,
+            ask,
+            now_ms,
+            entries: entries.into(),
+            cached_bytes,
+            used,
+            expired_ms,
+            deferral,
+            lost,
+        }
+    }
+
+    /// Returns the group of a shard with its index, if it is locked.
+    pub(super) fn of(&self, shard: ShardId) -> Option<(usize, &LockedGroup)> {
+        let index = self.locked.partition_point(|group| group.shards.first <= shard).checked_sub(1)?;
+        self.locked.get(index).filter(|group| group.shards.contains(shard)).map(|group| (index, group))
+    }
+
+    /// Stops the current command, in a way that a script cannot catch.
+    pub(super) fn defer(&self, why: Deferral) -> Stop {
+        self.deferral.set(Some(why));
+        Stop::WouldRead
+    }
+
+    /// Records the use of a key, or defers the task if the key is not locked.
+    pub(super) fn use_key(&self, namespace: NamespaceId, shard: ShardId, lock: u64) -> Result<(), Stop> {
+        let group = self.of(shard).filter(|(_, group)| group.scope.contains(lock));
+        let (_, group) = group.ok_or_else(|| self.defer(Deferral::AllKeys(namespace)))?;
+        let mut used = self.used.borrow_mut();
+        let keys = used.entry(shard).or_default();
+        keys.insert(lock);
+        // A script can read any number of keys, but the prepare records that list them must stay small.
+        let keys_max = 16 * ATOMIC_KEYS_MAX / usize::from(namespace.shards());
+        if group.scope == Scope::All && matches!(keys, Scope::Keys(all) if all.len() > keys_max) {
+            *keys = Scope::All;
+        }
+        Ok(())
+    }
+
+    /// Defers the task unless all keys of a namespace are locked.
+    pub(super) fn check_all_locked(&self, namespace: NamespaceId) -> Result<(), Stop> {
+        let is_locked = |shard| self.of(shard).is_some_and(|(_, group)| group.scope == Scope::All);
+        if ShardId::all_of(namespace).all(is_locked) {
+            Ok(())
+        } else {
+            Err(self.defer(Deferral::AllKeys(namespace)))
+        }
+    }
+
+    /// Like [`Groups::use_key`], for all keys of a namespace.
+    pub(super) fn use_all(&self, namespace: NamespaceId) -> Result<(), Stop> {
+        self.check_all_locked(namespace)?;
+        self.used.borrow_mut().extend(ShardId::all_of(namespace).map(|shard| (shard, Scope::All)));
+        Ok(())
+    }
+
+    /// Returns whether `expires_at` has passed, and if so records that the batch relies on it.
+    pub(super) fn is_expired(&self, expires_at: Option<u64>) -> bool {
+        expired_since(expires_at, self.now_ms)
+            .inspect(|at| self.expired_ms.update(|last| last.max(*at)))
+            .is_some()
+    }
+
+    /// Like [`Groups::is_expired`], for a key of a namespace that may hold expiry.
+    pub(super) fn is_expired_in(&self, namespace: NamespaceId, expires_at: Option<u64>) -> bool {
+        self.is_expired(
+            expires_at.filter(|at| *at < self.local.namespaces.expiry_time(namespace.id(), self.now_ms)),
+        )
+    }
+
+    /// Sends a query about keys that the batch has used.
+    pub(super) fn query(&self, shard: ShardId, query: Query) -> Result<QueryResult, Stop> {
+        let (index, group) = self.of(shard).ok_or_else(unexpected)?;
+        if self.lost.get().is_some() {
+            return Err(Stop::WouldRead);
+        }
+        (self.ask)(group.grant, shard, query).map_err(|error| match error {
+            QueryError::Failed(error) => Stop::Error(error),
+            QueryError::Interrupted => {
+                self.lost.set(Some(index));
+                Stop::WouldRead
+            }
+        })
+    }
+
+    /// Uses a user key or an idempotency record, and returns its entry.
+    pub(super) fn locked_entry(
+        &self,
+        namespace: NamespaceId,
+        place: (ShardId, Bytes),
+        with_value: bool,
+    ) -> Result<StoredEntry, Stop> {
+        self.use_key(namespace, place.0, lock_of(&place.1))?;
+        self.entry(place, with_value)
+    }
+
+    /// Returns the entry under a tree key that the batch's locks cover.
+    pub(super) fn entry(&self, place: (ShardId, Bytes), with_value: bool) -> Result<StoredEntry, Stop> {
+        let is_enough = |entry: &&StoredEntry| !with_value || !entry.exists || entry.value.is_some();
+        if let Some(entry) = self.entries.borrow().get(&place).filter(is_enough) {
+            return Ok(entry.clone());
+        }
+        let QueryResult::Entry { entry } =
+            self.query(place.0, Query::Entry { key: place.1.clone(), with_value })?
+        else {
+            return Err(unexpected());
+        };
+        if self.cached_bytes.get() > CACHE_BYTES_MAX {
+            self.forget_entries();
+        }
+        self.cached_bytes
+            .update(|bytes| bytes + ENTRY_BYTES + place.1.len() + entry.value.as_ref().map_or(0, Bytes::len));
+        self.entries.borrow_mut().insert(place, entry.clone());
+        Ok(entry)
+    }
+
+    pub(super) fn forget_entries(&self) {
+        self.entries.take();
+        self.cached_bytes.take();
+    }
+}
+
+/// Returns the error for an answer that does not match its query.
+pub(super) fn unexpected() -> Stop {
+    ErrorReply::new("ERR the nodes of this cluster do not agree on the request type").into()
+}

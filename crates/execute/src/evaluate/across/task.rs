@@ -1,0 +1,154 @@
+//! The work that one connection contributes to a batch.
+
+use crate::base::commit_records::lock_of;
+use crate::base::request::{Request, TransactionMode};
+use crate::base::watched::Watch;
+use crate::evaluate::long::call::Words;
+use bytes::Bytes;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::keys::{shard_of, user_key};
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply};
+use parking_lot::Mutex;
+
+/// A transaction, or consecutive commands of a pipeline.
+pub struct Task {
+    commands: Vec<(NamespaceId, &'static CommandSpec, Words)>,
+    /// The watched keys if the commands are one transaction, and `None` if each is atomic by itself.
+    pub(crate) watched: Option<Vec<(NamespaceId, Bytes, Watch)>>,
+    pub mode: TransactionMode,
+    /// The index of the command that has an idempotency key (0 in a transaction), and the key of its record.
+    pub(crate) record: Option<(usize, LockedKey)>,
+    /// The keys that the task is known to use.
+    pub keys: Vec<LockedKey>,
+    /// The databases that `FLUSHALL` clears; empty if the task has none. More may come into use while it waits.
+    databases: Mutex<Vec<NamespaceId>>,
+    /// The size of the commands.
+    pub bytes: usize,
+}
+
+/// A key that is locked before the evaluation.
+#[derive(Clone)]
+pub struct LockedKey {
+    pub namespace: NamespaceId,
+    pub shard: ShardId,
+    pub tree_key: Bytes,
+    /// Whether the key will probably be read, so that its entry should come with the lock.
+    pub is_read: bool,
+}
+
+/// The result of a task's evaluation. It is valid only if the batch commits.
+#[derive(Debug)]
+pub enum TaskResult {
+    /// The replies to a transaction, or to at least the first command of a pipeline.
+    Done(Vec<Reply>),
+    /// A watched key has changed.
+    Changed,
+    /// The transaction was refused as a whole.
+    Refused(ErrorReply),
+    /// The task has had no effect, and must join another batch.
+    Deferred(Deferral),
+}
+
+/// Why a task must join another batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Deferral {
+    /// The batch is full.
+    Full,
+    /// The task takes long, so it needs a batch of its own.
+    Long,
+    /// The task uses a key that it has not declared, so it needs locks on this whole namespace.
+    AllKeys(NamespaceId),
+}
+
+impl LockedKey {
+    fn of(namespace: NamespaceId, key: &[u8], is_read: bool) -> LockedKey {
+        LockedKey { namespace, shard: shard_of(namespace, key), tree_key: user_key(key).into(), is_read }
+    }
+
+    pub fn lock(&self) -> u64 {
+        lock_of(&self.tree_key)
+    }
+}
+
+impl Task {
+    /// Copies `requests`. `record_key` has the index of the request with an idempotency key, and its record's key.
+    pub fn new(
+        requests: &[Request<'_>],
+        watched: Option<Vec<(NamespaceId, Bytes, Watch)>>,
+        record_key: Option<(usize, Vec<u8>)>,
+    ) -> Task {
+        let mut keys = Vec::new();
+        for Request { namespace, spec, args } in requests {
+            let is_blind = spec.writes_string.is_some_and(|parse| parse(*args, 0).is_some());
+            keys.extend(spec.keys_of(*args).map(|key| LockedKey::of(*namespace, key, !is_blind)));
+        }
+        keys.extend(watched.iter().flatten().map(|(namespace, key, _)| LockedKey::of(*namespace, key, true)));
+        let record = record_key.and_then(|(at, tree_key)| {
+            // The record must be where the leader of a single group looks for it after a merge.
+            let own = if watched.is_some() { requests } else { requests.get(at..=at)? };
+            let first = own.iter().find_map(|own| Some((own.namespace, own.spec.keys_of(own.args).next()?)));
+            let (namespace, key) =
+                first.or(own.iter().find(|own| own.spec.is_write()).map(|own| (own.namespace, &b""[..])))?;
+            Some((at, LockedKey { tree_key: tree_key.into(), ..LockedKey::of(namespace, key, true) }))
+        });
+        keys.extend(record.iter().map(|(_, key)| key.clone()));
+        let bytes = requests.iter().map(request_bytes).sum();
+        let commands =
+            requests.iter().map(|request| (request.namespace, request.spec, Words::of(request.args)));
+        let mode = TransactionMode::Multi;
+        Task { commands: commands.collect(), watched, mode, record, keys, databases: Mutex::default(), bytes }
+    }
+
+    /// Returns the databases that `FLUSHALL` clears.
+    pub fn databases(&self) -> Vec<NamespaceId> {
+        self.databases.lock().clone()
+    }
+
+    pub fn add_databases(&self, more: &[NamespaceId]) {
+        let mut databases = self.databases.lock();
+        for database in more {
+            if !databases.contains(database) {
+                databases.push(*database);
+            }
+        }
+    }
+
+    pub(super) fn with_requests<T>(&self, then: impl FnOnce(&[Request<'_>]) -> T) -> T {
+        let words: Vec<Vec<&[u8]>> =
+            self.commands.iter().map(|(_, _, words)| words.iter().collect()).collect();
+        let both = self.commands.iter().zip(&words);
+        let requests = both.map(|((namespace, spec, _), words)| Request {
+            namespace: *namespace,
+            spec,
+            args: Args::new(words),
+        });
+        then(&requests.collect::<Vec<_>>())
+    }
+}
+
+/// Returns the size of a request's words.
+pub fn request_bytes(request: &Request<'_>) -> usize {
+    request.args.words().iter().map(|word| word.len()).sum()
+}
+
+/// Replaces the provisional version in the reply to `SETV` or `GETV`. During the evaluation, the id of a group's
+/// lock stands in for the version that its writes get later.
+pub fn replace_version(request: &Request<'_>, reply: &mut Reply, actual: impl Fn(ShardId) -> u64) {
+    if !request.spec.reports_version {
+        return;
+    }
+    let mut messages = Vec::new();
+    reply.take_messages(&mut messages);
+    let field = match &mut *reply {
+        Reply::Array(parts) => parts.get_mut(1),
+        single => Some(single),
+    };
+    let is_provisional = |version: u64| kvorum_catalog::op_id::serial_of(version) > kvorum_commit::SERIAL_MAX;
+    if let Some(field) = field
+        && matches!(field, Reply::Bulk(text) if kvorum_model::parse_u64(text).is_some_and(is_provisional))
+    {
+        *field = Reply::version(actual(shard_of(request.namespace, request.args.at(1))));
+    }
+    *reply = std::mem::replace(reply, Reply::Nil).publishing(messages);
+}

@@ -1,0 +1,93 @@
+//! Random members for pops in quick succession. One scan of a random window yields candidates for all of
+//! them. Candidates are not kept up to date: each is looked up when it is used, and any member that still
+//! exists is a correct result.
+
+use super::elements::VisitSummary;
+use super::window_scan::{READ_MEMBERS_MAX, WindowScan};
+use crate::cache::candidates::{MEMBERS_MAX, Next};
+use crate::evaluate::disk::cache_miss::Needs;
+use crate::evaluate::site::Site;
+use crate::evaluate::view::BufferView;
+use kvorum_engine::{Cached, FoundKind, Tree};
+use kvorum_model::{ElementRange, Stop, TreeKey, View, Window};
+use std::ops::ControlFlow;
+
+/// The maximum number of random ranges (windows) of a set that a pop scans, or waits for, before it searches
+/// for a member itself. Each window is twice as wide as the previous one.
+const WINDOWS_MAX: usize = 6;
+
+impl<S: Site> BufferView<'_, '_, S> {
+    /// Returns the next random candidate for a pop from a large set. See [`kvorum_model::Hints::candidate`].
+    pub(crate) fn next_candidate(
+        &self,
+        all: &ElementRange<'_>,
+        window: Window<'_, '_>,
+    ) -> Result<Option<TreeKey>, Stop> {
+        let tree = self.site.tree(self.namespace, all.owner()).filter(|_| self.is_write);
+        let Some(tree) = tree else { return Ok(None) };
+        self.check_latched(all.owner())?;
+        let (set, waits, mut reads) = ((tree.id(), all.bounds().0), self.fetched.window_scans, 0);
+        loop {
+            match self.local.candidates.next(set, self.now_ms) {
+                Next::Key(key) if self.is_member(tree, all.owner(), &key) => return Ok(Some(key)),
+                Next::Key(_) => {}
+                Next::Read(members) if reads < WINDOWS_MAX => {
+                    let (keys, seen) = self.read_candidates(tree, set.1, &window(members << reads))?;
+                    if keys.is_empty() && seen.elements > 0 {
+                        return Ok(None);
+                    }
+                    if keys.is_empty() && seen.cut.is_some() {
+                        return match waits < WINDOWS_MAX {
+                            true => Err(self.needs_window(tree, set.1, &window(MEMBERS_MAX << waits))),
+                            false => Ok(None),
+                        };
+                    }
+                    self.local.candidates.keep(set, self.now_ms, keys);
+                    reads += 1;
+                }
+                Next::Read(_) | Next::NoRecentPop => return Ok(None),
+            }
+        }
+    }
+
+    fn needs_window(&self, tree: &Tree, prefix: &[u8], window: &ElementRange<'_>) -> Stop {
+        let ((low, high), tree, seed) = (window.bounds(), tree.clone(), !self.seed());
+        let scan = WindowScan { tree, prefix: prefix.into(), low: low.into(), high: high.into(), seed };
+        self.lacks(Needs::Window(Box::new(scan)))
+    }
+
+    /// Returns whether the member is known to exist without a disk read.
+    fn is_member(&self, tree: &Tree, owner: &[u8], key: &[u8]) -> bool {
+        let changes = self.overlay.elements(self.namespace);
+        match changes.and_then(|all| all.get(self.shard(owner), key)) {
+            Some(change) => change.value.is_some(),
+            None => {
+                matches!(tree.version_to_write(key), Ok(Cached::Ready(Some(found))) if found.kind == FoundKind::Value)
+            }
+        }
+    }
+
+    /// Returns the in-memory members of a random range of a set, in random order. Returns none if a member
+    /// has a long name, which is stored in its value.
+    fn read_candidates(
+        &self,
+        tree: &Tree,
+        prefix: &[u8],
+        window: &ElementRange<'_>,
+    ) -> Result<(Vec<TreeKey>, VisitSummary), Stop> {
+        let mut keys = Vec::new();
+        let seen =
+            self.visit_entries(tree, &window.clone().limit(READ_MEMBERS_MAX), &mut |rest, value| {
+                if !value.is_empty() {
+                    keys.clear();
+                    return ControlFlow::Break(());
+                }
+                let mut key = TreeKey::from_slice(prefix);
+                key.extend_from_slice(rest);
+                keys.push(key);
+                ControlFlow::Continue(())
+            })?;
+        fastrand::Rng::with_seed(!self.seed()).shuffle(&mut keys);
+        Ok((keys, seen))
+    }
+}

@@ -1,0 +1,63 @@
+//! Serves the members of a large sorted set from an in-memory cache instead of a scan.
+
+use crate::cache::ranks::{Key, VersionedSet, successor};
+use crate::evaluate::site::Site;
+use crate::evaluate::view::BufferView;
+use bytes::Bytes;
+use kvorum_engine::Tree;
+use kvorum_model::{ElementRange, Stop, Visit};
+use std::ops::ControlFlow;
+
+/// The minimum number of members read at once when the cache of a sorted set's first members is extended.
+const READ_MEMBERS_MIN: usize = 24;
+/// A read of more members than this does not extend the cache of a sorted set's first members, because the
+/// overhead of its own scan is negligible.
+const ASKED_MEMBERS_MAX: usize = 128;
+
+impl<S: Site> BufferView<'_, '_, S> {
+    /// Visits a range of a sorted set's members from the cache, if the range is at the start of a set that is
+    /// being popped or all members are cached. Returns whether it did.
+    pub(crate) fn visit_front(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<bool, Stop> {
+        let ranks = &self.local.ranks;
+        if !range.is_by_score() || ranks.is_empty() {
+            return Ok(false);
+        }
+        self.check_latched(range.owner())?;
+        let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(false) };
+        let Some(set) = self.set_now(tree, range) else { return Ok(false) };
+        let no_value = Bytes::new();
+        let mut visit = || ranks.visit_front(set, range, |member| each(member, &no_value));
+        let may_extend = !range.is_backward() && range.elements_max() <= ASKED_MEMBERS_MAX;
+        Ok(visit() || may_extend && self.extend_front((tree, set), range)? && visit())
+    }
+
+    /// Extends the cached first members of a sorted set with members that are in memory, if the range starts
+    /// among them. Only a write, such as a pop, starts caching a set's first members.
+    fn extend_front(
+        &self,
+        (tree, set): (&Tree, VersionedSet<'_>),
+        range: &ElementRange<'_>,
+    ) -> Result<bool, Stop> {
+        let (ranks, whole) = (&self.local.ranks, range.whole());
+        let ((low, _), (first, last)) = (range.bounds(), whole.bounds());
+        let Some(end) = ranks.front_end(set) else { return Ok(false) };
+        let from = if end.is_empty() { first } else { &end };
+        if low > from || end.is_empty() && !self.is_write {
+            return Ok(false);
+        }
+        let Some((from, to)) = ranks.next_part(set, (from, last), false) else {
+            ranks.extend_front(set, first, &[], last.into());
+            return Ok(true);
+        };
+        let part = whole.within(&from, &to).limit(range.elements_max().max(READ_MEMBERS_MIN));
+        let mut members: Vec<Key> = Vec::with_capacity(part.elements_max());
+        let seen = self.visit_entries(tree, &part, &mut |rest, _| {
+            members.push([first, rest].concat().into());
+            ControlFlow::Continue(())
+        })?;
+        let is_whole = seen.cut.is_none() && !seen.is_enough;
+        let end = if is_whole { to } else { members.last().map_or(from, |last| successor(last).into()) };
+        ranks.extend_front(set, first, &members, end);
+        Ok(true)
+    }
+}

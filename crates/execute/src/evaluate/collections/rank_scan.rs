@@ -1,0 +1,179 @@
+//! Scans of large sorted sets that fill their boundary caches and rank indexes. A scan reads a snapshot
+//! without latches, on a thread that may block. Concurrent changes to the set are recorded and applied at the
+//! end.
+
+use super::tree_elements::direction;
+use crate::cache::ranks::{
+    BUCKET_MEMBERS_MIN, Bucket, EmptyRange, Key, Members, Scanned as Found, SetId, halve, successor,
+};
+use crate::local_store::LocalStore;
+use bytes::Bytes;
+use kvorum_catalog::keys::with_user_key;
+use kvorum_catalog::{Result, ShardId};
+use kvorum_engine::{Direction, FoundKind, Scan, ScanLimit, Scanned, Tree, View};
+use kvorum_model::{count_in, is_named_by_key, rest_of};
+
+/// A scan for a rank index ends a bucket early once it has passed this many entries, including tombstones, for each
+/// member that the bucket should have.
+const ENTRIES_FOR_MEMBER: u64 = 4;
+
+/// The tombstone count that is assumed for a range of a sorted set that a scan has found to have no members.
+/// Such ranges are cached so that reads can skip them, and those with the lowest counts are evicted first.
+const CROSSED: u64 = 4_096;
+
+/// The maximum number of scans that one request may wait for to fill the caches of sorted sets. After that,
+/// the request proceeds without further scans.
+pub(crate) const RANK_SCANS_MAX: usize = 8;
+
+/// A scan that fills the caches of a large sorted set, and that a command waits for.
+#[derive(Debug)]
+pub struct RankScan {
+    pub(crate) shard: ShardId,
+    pub(crate) tree: Tree,
+    pub(crate) id: SetId,
+    pub(crate) owner: Vec<u8>,
+    /// The range of tree keys to read: `low` is inclusive, `high` exclusive.
+    pub(crate) low: Key,
+    pub(crate) high: Key,
+    pub(crate) wanted: WantedRanks,
+}
+
+/// The information that a scan of a large sorted set collects for the set's caches.
+#[derive(Debug)]
+pub(crate) enum WantedRanks {
+    /// The first or last member in the range.
+    Next { is_backward: bool },
+    /// The member counts for the rank index, for the keys from `from` to `to`. An empty `from` means the
+    /// index's first key range.
+    Counted { from: Key, to: Option<Key> },
+    /// All members if they fit into memory, and otherwise the rank index of the whole set.
+    Whole,
+}
+
+impl RankScan {
+    /// Scans the set, unless another scan has done so meanwhile. Blocks.
+    pub(crate) fn run(&self, local: &LocalStore) -> Result<()> {
+        {
+            let _turn = local.ranks.scanning.lock();
+            if !local.ranks.awaits_scan(self.id) {
+                return Ok(());
+            }
+            let snapshot = local.store.snapshot();
+            let view = View::newest().of(&snapshot);
+            let metadata = with_user_key(&self.owner, |key| self.tree.get(key, &view))?;
+            let Some(metadata) = metadata.filter(|found| found.kind == FoundKind::Value) else {
+                return Ok(());
+            };
+            let found = self.read(local, &view, count_in(&metadata.value).unwrap_or(0))?;
+            let Some((_, shard)) = local.namespaces.first_of_group(self.shard) else { return Ok(()) };
+            // Writes that happened during the scan are recorded and applied to its result. Take the shard's
+            // latch, so that no write is in the tree without having been recorded yet.
+            let _latch = shard.latch();
+            local.ranks.learn(self.id, metadata.version, found);
+        }
+        local.lend_ranks();
+        Ok(())
+    }
+
+    /// Reads what is wanted of a set that has `count` members.
+    fn read(&self, local: &LocalStore, view: &View<'_>, count: u64) -> Result<Found> {
+        Ok(match &self.wanted {
+            WantedRanks::Next { is_backward } => {
+                let found = match self.scan(view, direction(*is_backward), ScanLimit::NONE)?.step()? {
+                    Scanned::Entry(key, _) => Some(key),
+                    _ => None,
+                };
+                let (mut from, mut to) = (self.low.clone(), self.high.clone());
+                match found {
+                    Some(key) if *is_backward => from = successor(&key).into(),
+                    Some(key) => to = Key::from(&*key),
+                    None => {}
+                }
+                Found::EmptyRange(EmptyRange { from, to, crossed: CROSSED })
+            }
+            WantedRanks::Whole => {
+                let all =
+                    local.ranks.may_fit_whole(count).then(|| self.read_whole(local, view)).transpose()?;
+                all.flatten().map_or_else(|| self.count(local, view, Key::default(), None), Ok)?
+            }
+            WantedRanks::Counted { from, to } => self.count(local, view, from.clone(), to.clone())?,
+        })
+    }
+
+    fn scan(&self, view: &View<'_>, way: Direction, limit: ScanLimit) -> Result<Scan> {
+        Ok(self.tree.scan(&*self.low..&*self.high, view, way, limit)?.keys_only())
+    }
+
+    /// Reads all members, unless they take too much memory.
+    fn read_whole(&self, local: &LocalStore, view: &View<'_>) -> Result<Option<Found>> {
+        let mut scan = self.scan(view, Direction::Forward, ScanLimit::NONE)?;
+        let (mut members, mut has_long_names) = (Members::default(), false);
+        while let Scanned::Entry(key, _) = scan.step()? {
+            has_long_names |= !is_named_by_key(rest_of(&key));
+            members.push(rest_of(&key));
+            if members.bytes() > local.ranks.whole_bytes_max() {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Found::Whole { members, low: self.low.clone(), high: self.high.clone(), has_long_names }))
+    }
+
+    fn count(&self, local: &LocalStore, view: &View<'_>, from: Key, to: Option<Key>) -> Result<Found> {
+        let every = BUCKET_MEMBERS_MIN.min(local.ranks.every().unwrap_or(1));
+        let limit = ScanLimit { entries: every * ENTRIES_FOR_MEMBER, ..ScanLimit::NONE };
+        let mut counter = Counter { every, bytes_max: local.ranks.bytes_max(), ..Counter::default() };
+        counter.count(self.scan(view, Direction::Forward, limit)?, limit)?;
+        let Counter { buckets, every, last, .. } = counter;
+        Ok(Found::Counted { from, to, buckets, every, last: last.map(|key| Key::from(&*key)) })
+    }
+}
+
+/// Builds the rank index of a sorted set during a scan, by counting its members in consecutive key ranges
+/// (buckets).
+#[derive(Default)]
+struct Counter {
+    every: u64,
+    bytes_max: usize,
+    buckets: Vec<Bucket>,
+    last: Option<Bytes>,
+}
+
+impl Counter {
+    /// Halves the resolution of the rank index being built by merging adjacent pairs of buckets, so that very
+    /// large sets fit in memory. Returns the new size of the index in bytes.
+    fn thin_out(&mut self) -> usize {
+        self.every = self.every.saturating_mul(2);
+        self.buckets = halve(std::mem::take(&mut self.buckets));
+        self.buckets.iter().map(|bucket| bucket.from.len() + size_of::<Bucket>()).sum()
+    }
+
+    fn count(&mut self, mut scan: Scan, limit: ScanLimit) -> Result<()> {
+        let (mut is_full, mut bytes) = (true, 0);
+        loop {
+            match scan.step()? {
+                Scanned::Entry(key, _) => {
+                    match self.buckets.last_mut().filter(|bucket| !is_full && bucket.count < self.every) {
+                        Some(bucket) => bucket.count += 1,
+                        None => {
+                            bytes += key.len() + size_of::<Bucket>();
+                            self.buckets.push(Bucket { from: Key::from(&*key), count: 1 });
+                            if bytes > self.bytes_max / 2 {
+                                bytes = self.thin_out();
+                            }
+                            scan.renew(limit);
+                        }
+                    }
+                    is_full = false;
+                    self.last = Some(key);
+                }
+                // After many tombstones, start a new bucket (an indexed key range) so that later rank lookups
+                // skip them, as long as the rank index stays small.
+                Scanned::LimitReached => {
+                    is_full = bytes < self.bytes_max / 4;
+                    scan.renew(limit);
+                }
+                Scanned::End | Scanned::WouldRead => return Ok(()),
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The steps that every data command goes through, whether a client or a script has called it.
+//! A new step also needs a rule in [`fast_paths`](super::fast_paths).
+
+use super::long::call::{Call, LongHost};
+use super::seeds::seed_of;
+use super::staged_view::StagedView;
+use crate::base::limits::{check_size, check_totals, effects_bytes};
+use crate::base::request::Request;
+use crate::local_store::LocalStore;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_model::{
+    DataFn, Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, Stop, View, commands_of_block,
+};
+
+/// The state of the node that a data command depends on, apart from the data.
+pub(super) struct CommandEnv<'e> {
+    pub(super) namespace: NamespaceId,
+    pub(super) now_ms: u64,
+    pub(super) local: &'e LocalStore,
+    /// Set if a command that needs much work can be executed as a long command.
+    pub(super) long: Option<&'e dyn LongHost>,
+}
+
+impl LocalStore {
+    /// Evaluates a client's data command on any view, and counts it as an access to its keys.
+    pub fn evaluate<'r>(
+        &self,
+        run: DataFn,
+        request: &Request<'r>,
+        view: &dyn View,
+        now_ms: u64,
+        long: Option<&dyn LongHost>,
+        effects: &mut Effects<'r>,
+    ) -> Result<Reply, Stop> {
+        let Request { namespace, spec, args } = *request;
+        let env = CommandEnv { local: self, namespace, now_ms, long };
+        let reply = env.evaluate(&Call { run, spec, args, view, script_effects: None }, effects)?;
+        self.accesses.note(self.time.now(), (namespace, spec, args), || reply.value_bytes());
+        Ok(reply)
+    }
+}
+
+impl CommandEnv<'_> {
+    /// Evaluates a command into `effects` and attaches its events to the reply. Fails if the effects exceed
+    /// the namespace's `max-size` or the node's size limits.
+    #[inline]
+    pub(super) fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
+        let Call { spec, args, view, .. } = *call;
+        if spec.is_block() {
+            return self.evaluate_block(call, effects);
+        }
+        if (spec.uses_version)(args) {
+            view.expose_versions();
+        }
+        self.local.namespaces.note_command(self.namespace, spec, args, self.now_ms);
+        let mut reply = self.evaluate_short_or_long(call, effects)?;
+        if spec.flags.has(Flags::BLOCKING) && spec.group == Group::Stream && spec.is_write() {
+            spec.keys_of(args).for_each(|key| self.local.pubsub.group_streams.insert(key));
+        }
+        if let Some(notices) = self.local.pubsub.notices(self.namespace, !effects.is_empty()) {
+            reply = notices.add_to(reply, (spec, args), view, self.now_ms, effects)?;
+        }
+        if !effects.is_empty() {
+            let fits = self.local.namespaces.take_space(self.namespace, spec, || effects_bytes(effects));
+            fits.map_err(|full| Stop::Error(full.error_reply()))?;
+            self.local.namespaces.note_writes(
+                self.namespace,
+                effects.as_slice().iter().filter_map(put),
+                self.now_ms,
+            );
+        }
+        check_size(&self.local.limits, effects)?;
+        Ok(reply)
+    }
+
+    /// Evaluates the commands of a `MULTI` block in order. Each sees the effects of those before it.
+    #[inline(never)]
+    fn evaluate_block<'r>(&self, block: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
+        let no_scripts =
+            |_: &dyn View, _: &ScriptCall<'_>, _: &mut Effects<'_>| Err(ErrorReply::syntax().into());
+        let (mut replies, mut reply_bytes, mut own) = (Vec::new(), 0, Effects::new());
+        effects.clear();
+        for (at, (spec, run, args)) in commands_of_block(block.args)?.into_iter().enumerate() {
+            let seed = seed_of(block.view.seed(), at);
+            let view = StagedView { below: block.view, effects, seed, scripts: Some(&no_scripts) };
+            let reply = match self
+                .evaluate(&Call { run, spec, args, view: &view, script_effects: Some(effects) }, &mut own)
+            {
+                Ok(reply) => {
+                    effects.extend(std::mem::take(&mut own));
+                    reply
+                }
+                Err(Stop::Error(error)) => Reply::Error(error),
+                Err(stop) => return Err(stop),
+            };
+            reply_bytes += reply.value_bytes();
+            check_totals(&self.local.limits, effects_bytes(effects), reply_bytes)
+                .map_err(|error| error.error_reply())?;
+            replies.push(reply);
+            if kvorum_model::ends_block(block.spec, reply_bytes) {
+                break;
+            }
+        }
+        Ok(Reply::Array(replies))
+    }
+
+    #[inline]
+    fn evaluate_short_or_long<'r>(
+        &self,
+        call: &Call<'_, 'r>,
+        effects: &mut Effects<'r>,
+    ) -> Result<Reply, Stop> {
+        let Call { run, spec, args, view, .. } = *call;
+        if let Some(long) = self.long.filter(|_| !spec.runs_scripts()) {
+            if long.has_results()
+                && let Some(reply) = long.accept(call, effects)?
+            {
+                return Ok(reply);
+            }
+            let pace = Pace::Short(self.local.limits.short_elements_max);
+            match kvorum_model::evaluate_at(pace, run, args, view, self.now_ms, effects) {
+                Err(Stop::TooLong) => long.postpone(call)?,
+                Err(Stop::WouldRead) if long.has_read_too_much() => long.postpone(call)?,
+                outcome => return outcome,
+            }
+        }
+        kvorum_model::evaluate(run, args, view, self.now_ms, effects)
+    }
+}
+
+/// Returns the key and the expiry time that an effect writes, unless it is a delete.
+fn put<'e>(effect: &'e Effect<'_>) -> Option<(&'e [u8], Option<u64>)> {
+    match effect {
+        Effect::Put { expires_at, .. } => Some((effect.key(), *expires_at)),
+        Effect::Delete { .. } => None,
+    }
+}

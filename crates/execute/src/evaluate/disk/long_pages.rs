@@ -1,0 +1,142 @@
+//! Builds paged replies for large collections on the node that holds the snapshot, and tracks the replies
+//! that other nodes are fetching.
+
+use crate::evaluate::SnapshotView;
+use crate::local_store::LocalStore;
+use bytes::Bytes;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Error, Result};
+use kvorum_engine::{Sequence, Snapshot, Tree};
+use kvorum_model::{Args, CommandSpec, LongReply, LongReplyFn, Reply, Stop};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The size of a page in bytes, including per-element overhead. A single element may exceed it.
+pub const PAGE_BYTES: usize = 256 << 10;
+
+/// The maximum number of replies that other nodes may be fetching at once.
+const OPEN_MAX: usize = 1_024;
+
+/// A reply is discarded if no page was fetched for this long. Clients that stop reading are disconnected
+/// sooner.
+const OPEN_FOR: Duration = Duration::from_secs(90);
+
+/// An owned copy of a command whose reply may be built page by page.
+pub struct LongRequest {
+    pub namespace: NamespaceId,
+    tell: LongReplyFn,
+    pub words: Vec<Bytes>,
+}
+
+impl LongRequest {
+    /// Returns `None` if the command does not support paged replies.
+    pub fn of(namespace: NamespaceId, spec: &CommandSpec, args: Args<'_>) -> Option<LongRequest> {
+        let words = || args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        spec.long_reply.map(|tell| LongRequest { namespace, tell, words: words() })
+    }
+}
+
+/// The snapshot, tree and time from which a paged reply is built.
+pub struct State {
+    pub local: Arc<LocalStore>,
+    pub snapshot: Snapshot,
+    /// The tree of the replica to read from. With `None`, the current tree of the key's shard is used.
+    pub tree: Option<Tree>,
+    pub now_ms: u64,
+}
+
+/// The remainder of a paged reply, on the node that holds the snapshot.
+pub struct Pages {
+    pub state: State,
+    namespace: NamespaceId,
+    reply: LongReply,
+    /// The write-ahead log sequence of the newest data that the reply has read.
+    pub sequence: Sequence,
+    /// The latest expiry time among the expired data that the reply omits.
+    pub expired: Option<u64>,
+}
+
+impl Pages {
+    /// Starts a paged reply. Returns `None` if the command must be executed normally, which includes commands
+    /// that fail. Blocks.
+    pub fn begin(state: State, asked: &LongRequest) -> Option<Pages> {
+        let (namespace, now_ms) = (asked.namespace, state.now_ms);
+        let words: Vec<&[u8]> = asked.words.iter().map(Bytes::as_ref).collect();
+        let view = state.view(namespace);
+        let reply = LongReply::begin(asked.tell, Args::new(&words), &view, now_ms).ok()??;
+        let (sequence, expired) = (view.sequence(), view.expired());
+        Some(Pages { state, namespace, reply, sequence, expired })
+    }
+
+    /// Returns the number of remaining elements. A pair counts as one.
+    pub fn left(&self) -> usize {
+        self.reply.left()
+    }
+
+    /// Builds the next page of the reply. Blocks.
+    pub fn next(&mut self) -> Result<Reply> {
+        let view = self.state.view(self.namespace);
+        self.reply.next(&view, self.state.now_ms, PAGE_BYTES as u64).map_err(|stop| match stop {
+            Stop::Error(error) => Error::Storage(error.text().to_owned()),
+            Stop::WouldRead | Stop::TooLong => Error::Storage("a page was not read".into()),
+        })
+    }
+}
+
+impl State {
+    fn view(&self, namespace: NamespaceId) -> SnapshotView<'_> {
+        SnapshotView::new(&self.local, (&self.snapshot, self.tree.as_ref()), namespace, self.now_ms)
+    }
+}
+
+/// Runs `read` on a thread that may wait for the disk.
+pub async fn blocking<R: Send + 'static>(read: impl FnOnce() -> R + Send + 'static) -> Result<R> {
+    tokio::task::spawn_blocking(read).await.map_err(|error| Error::Storage(error.to_string()))
+}
+
+/// The replies that other nodes are fetching. Ids are random, so that an id from before a restart does not
+/// match another reply.
+#[derive(Default)]
+pub struct OpenReads(Mutex<BTreeMap<u64, (Duration, Pages)>>);
+
+impl OpenReads {
+    /// Stores the remainder of a new reply. Returns whether there was room for it.
+    pub fn keep(&self, now: Duration, id: u64, pages: Pages) -> bool {
+        let mut open = self.0.lock();
+        let has_room = open.len() < OPEN_MAX;
+        if has_room {
+            open.insert(id, (now, pages));
+        }
+        has_room
+    }
+
+    /// Puts back a reply that was taken out to build a page. Skips the capacity check, so that new replies
+    /// cannot displace those that clients are reading.
+    pub fn put_back(&self, now: Duration, id: u64, pages: Pages) {
+        self.0.lock().insert(id, (now, pages));
+    }
+
+    pub fn take(&self, id: u64) -> Option<Pages> {
+        self.0.lock().remove(&id).map(|(_, pages)| pages)
+    }
+
+    /// Discards the replies that are no longer being fetched.
+    pub fn forget(&self, now: Duration) {
+        let mut given_up = Vec::new();
+        self.0.lock().retain(|_, (used, pages)| {
+            let is_used = now.saturating_sub(*used) < OPEN_FOR;
+            if !is_used {
+                given_up.push(pages.left());
+            }
+            is_used
+        });
+        if !given_up.is_empty() {
+            tracing::debug!(
+                replies = given_up.len(),
+                "discarded paged replies that were no longer being fetched"
+            );
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Work that needs the disk and runs on a thread that may block.
+
+use crate::evaluate::disk::fetched::{Fetched, WantedKey};
+use crate::evaluate::disk::pending_read::PendingRead;
+use crate::evaluate::keyspace::KeyspaceCommand;
+use crate::evaluate::long::holds::TurnWait;
+use crate::evaluate::long::job::LongJob;
+use crate::evaluate::{LongScript, RankScan, Source, WantedElements, WindowScan};
+use crate::local_store::LocalStore;
+use crate::namespaces::{Namespace, SPACE_WAIT_MAX};
+use kvorum_catalog::keys::tree_name;
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{Error, Result, ShardId, offload};
+use kvorum_commit::Scope;
+use kvorum_engine::{Tree, TreeSettings};
+use smallvec::SmallVec;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The maximum number of keys whose disk reads a network thread starts for one request.
+const STARTED_KEYS_MAX: usize = 128;
+
+/// Each wait for eviction counts as at least this long, which bounds the number of a request's attempts.
+const SPACE_WAIT_MIN: Duration = Duration::from_millis(1);
+
+/// The work that a blocked request needs before it can continue, such as reading records from disk or waiting
+/// for capacity in the write buffers.
+#[must_use]
+pub struct Prefetch {
+    local: Arc<LocalStore>,
+    job: Box<(Work, Fetched)>,
+}
+
+pub enum Work {
+    /// Reads these keys from disk.
+    Keys(Vec<WantedKey>),
+    /// Reads elements of expanded collections, which store each element as a separate entry.
+    Elements(Vec<(WantedElements, Source)>),
+    /// Scans a large sorted set to fill its boundary cache (its first members and empty ranges) or its rank
+    /// index (member counts per key range).
+    Ranks(Box<RankScan>),
+    /// Scans a random range of a large set, to collect members from which `SPOP` can choose.
+    Window(Box<WindowScan>),
+    /// No I/O: retries the request with the latches of its keys held.
+    Latches,
+    /// Raises the data directory's format version to one that allows collection elements to be stored as
+    /// separate entries.
+    Format,
+    /// Creates the trees of a namespace.
+    Trees(NamespaceId),
+    /// No I/O: fails the request because its namespace was dropped.
+    Dropped(NamespaceId),
+    /// Raises the stored upper bound on hybrid timestamps, so that writes to available namespaces can get new
+    /// ones.
+    StampBound,
+    /// Waits until the write buffers have capacity again.
+    Capacity(Duration),
+    /// Waits until eviction has made space in this namespace.
+    Space(NamespaceId),
+    /// Executes a long script speculatively, without latches. The outcome is accepted only if the keys that
+    /// the script read are still unchanged afterwards.
+    Script(Arc<LongScript>),
+    /// Evaluates a long command without latches.
+    Long(Box<LongJob>),
+    /// Waits until no earlier request holds these keys.
+    Turn(Box<TurnWait>),
+    /// Waits for the locks on these keys. The leader of their group does that instead of running a prefetch.
+    Unlock(Scope),
+    /// No I/O: yields to the thread's other connections.
+    Yield,
+    /// No I/O: retries the request with the latches of all shards of its namespace held.
+    AllShards,
+    /// Reads the idempotency record whose key is in the `PendingRead`, from the given tree or else the shard's.
+    Record(ShardId, Option<Tree>, Option<PendingRead>),
+    /// Brings the idempotency records of these namespaces into the block cache.
+    AllRecords(Vec<NamespaceId>),
+    /// Runs a keyspace command. The number is its index in the transaction.
+    Keyspace(usize, Box<KeyspaceCommand>),
+}
+
+impl Prefetch {
+    /// Creates a prefetch. `had` is data fetched earlier that the same request still needs.
+    pub fn new(local: &Arc<LocalStore>, mut work: Work, mut had: Fetched) -> Prefetch {
+        match &mut work {
+            Work::Long(job) => {
+                had.long.add_hold(job.call.hold.take());
+                had.long.discard(job.call.replaces);
+            }
+            Work::Turn(wait) => {
+                had.long.turn = Some(wait.turn);
+                had.long.add_hold(wait.hold.take());
+            }
+            // Eviction would wait for such a hold.
+            Work::Space(_) => had.long.holds.retain(|hold| !hold.is_on_all_keys()),
+            _ => {}
+        }
+        Prefetch { local: Arc::clone(local), job: Box::new((work, had)) }
+    }
+
+    /// Waits for eviction or the long commands of other requests, as far as the work depends on them. Call this
+    /// before [`run`](Prefetch::run), so that waiting requests occupy no thread.
+    pub async fn wait_for_turn(&mut self) {
+        let (long_commands, (work, fetched)) = (&self.local.long_commands, &mut *self.job);
+        fetched.long.set_busy(true);
+        match work {
+            Work::Long(job) => {
+                offload::begin().await;
+                job.permit = Box::pin(Arc::clone(&long_commands.running).acquire_owned()).await.ok();
+            }
+            // Its last attempt runs under the latches, on the thread of the request.
+            Work::Script(_) => offload::begin().await,
+            Work::Turn(wait) => Box::pin(long_commands.holds.wait(wait)).await,
+            Work::Space(namespace) => {
+                let (begun, left) = (Instant::now(), SPACE_WAIT_MAX.saturating_sub(fetched.awaited_space));
+                if let Some(namespace) = self.local.namespaces.get(namespace.id()) {
+                    Box::pin(namespace.await_eviction(left)).await;
+                }
+                fetched.awaited_space += begun.elapsed();
+            }
+            _ => {}
+        }
+    }
+
+    /// Tries to get the keys of a request without a blocking thread. If this returns `None`, call
+    /// [`run`](Prefetch::run).
+    ///
+    /// On Linux, a read that misses the page cache and may not wait still starts the I/O. So the misses of all
+    /// connections of a thread are in flight together, and are usually complete when each has had its turn.
+    pub async fn try_without_blocking(&mut self) -> Option<Fetched> {
+        let (Work::Keys(keys), fetched) = &mut *self.job else { return None };
+        // If the request is blocked again, it needs a separately stored value, or the caches are too small.
+        if keys.len() > STARTED_KEYS_MAX || std::mem::take(&mut fetched.relies_on_caches) {
+            return None;
+        }
+        let (local, begun) = (&*self.local, self.local.clock.monotonic());
+        // The read of a single key was started by the evaluation that missed it.
+        let missing: SmallVec<[&WantedKey; 1]> =
+            keys.iter().filter(|key| keys.len() == 1 || !key.is_cached(local)).collect();
+        tokio::task::yield_now().await;
+        if !missing.iter().all(|key| key.is_cached(local)) {
+            return None;
+        }
+        local.timings.disk_reads.note(local.clock.monotonic().saturating_sub(begun), 1);
+        fetched.relies_on_caches = true;
+        Some(std::mem::take(fetched))
+    }
+
+    /// Does the work. May block for a long time (`KEYS` reads all keys), so run it on a thread that nothing
+    /// else waits for.
+    pub fn run(self) -> Fetched {
+        self.run_while(&mut |_| true)
+    }
+
+    /// Like [`run`](Prefetch::run), but calls `should_continue` after each value with the number of value bytes read
+    /// so far, and stops with an error if it returns `false`. The callback may block until there is memory
+    /// for more.
+    pub fn run_while(self, should_continue: &mut dyn FnMut(u64) -> bool) -> Fetched {
+        let Prefetch { local, job } = self;
+        let (work, mut fetched) = *job;
+        let done = match work {
+            Work::Keys(keys) => {
+                let begun = local.clock.monotonic();
+                let read = fetched.read_all(&local, keys, should_continue);
+                local.timings.disk_reads.note(local.clock.monotonic().saturating_sub(begun), 1);
+                read
+            }
+            Work::Elements(wanted) => fetched.read_elements(&local, wanted, should_continue),
+            Work::Ranks(scan) => {
+                (fetched.latched, fetched.rank_scans) = (true, fetched.rank_scans + 1);
+                scan.run(&local)
+            }
+            Work::Window(scan) => {
+                (fetched.latched, fetched.window_scans) = (true, fetched.window_scans + 1);
+                scan.run(&local)
+            }
+            Work::Latches => {
+                fetched.latched = true;
+                Ok(())
+            }
+            Work::Trees(namespace) => make_trees(&local, namespace).map_err(|error| refusal(&local, error)),
+            Work::Dropped(namespace) => Err(dropped(&local, namespace)),
+            Work::Format => local.enable_elements().map_err(|error| refusal(&local, error)),
+            Work::StampBound => local.raise_stamp_bound(),
+            Work::Capacity(time) => {
+                fetched.waited += time;
+                local.store.held_back(fetched.waited);
+                local.timings.stalls.note(local.clock.monotonic(), time);
+                local.pause_for_capacity(time)
+            }
+            Work::Space(_) => {
+                fetched.awaited_space += SPACE_WAIT_MIN;
+                Ok(())
+            }
+            Work::Script(script) => {
+                fetched.speculated.retain(|earlier| earlier.script.seed != script.seed);
+                fetched.speculated.push(script.speculate(&local));
+                Ok(())
+            }
+            Work::Long(job) => {
+                fetched.latched = true;
+                fetched.long.results.push(job.run(&local));
+                Ok(())
+            }
+            Work::Yield | Work::Turn(_) | Work::Unlock(_) => Ok(()),
+            Work::AllShards => {
+                fetched.all_shards = true;
+                Ok(())
+            }
+            Work::Record(shard, tree, pending_read) => {
+                fetched.read_record(&local, shard, tree.as_ref(), pending_read)
+            }
+            Work::AllRecords(namespaces) => {
+                fetched.load_records(&local, &namespaces);
+                Ok(())
+            }
+            Work::Keyspace(at, reading) => {
+                reading.run(&local).map(|scanned| fetched.add_scanned(at, scanned))
+            }
+        };
+        fetched.long.set_busy(false);
+        fetched.error = done.err();
+        fetched
+    }
+
+    /// Returns whether the request needs enough elements that a paged reply is preferable, if the command
+    /// supports one.
+    pub fn reads_many(&self) -> bool {
+        match &self.job.0 {
+            Work::Elements(all) => all.iter().any(|(wanted, _)| wanted.are_many()),
+            _ => self.is_long_command(),
+        }
+    }
+
+    /// Returns whether the work is the evaluation of a long command.
+    pub fn is_long_command(&self) -> bool {
+        matches!(self.job.0, Work::Long(_))
+    }
+}
+
+/// Returns the error for a write whose preparation has failed. If that failure has made the store read-only, the
+/// write gets the same refusal as all later ones, which tells its client that it was not executed.
+fn refusal(local: &LocalStore, error: Error) -> Error {
+    match local.store.admission() {
+        Err(poisoned @ kvorum_engine::Error::Poisoned { .. }) => poisoned.into(),
+        _ => error,
+    }
+}
+
+/// Returns the error for a request that refers to a dropped namespace.
+pub fn dropped(local: &LocalStore, namespace: NamespaceId) -> Error {
+    let name = local.namespaces.get(namespace.id()).map(Namespace::name);
+    Error::NoNamespace(name.unwrap_or_default() + " any more: it was dropped")
+}
+
+/// Creates all trees of a namespace on its first write.
+pub(crate) fn make_trees(local: &LocalStore, namespace: NamespaceId) -> Result<()> {
+    // Once a strong namespace is replicated, its replicas create their own trees.
+    let guard = local.standalone();
+    if guard.is_none() && namespace.mode() == Mode::Strong {
+        return Ok(());
+    }
+    let _one = local.changing_namespaces.lock();
+    let namespace_entry = local.namespaces.get(namespace.id()).filter(|namespace| !namespace.is_dropped());
+    let namespace_entry = namespace_entry.ok_or_else(|| dropped(local, namespace))?;
+    let names: Vec<String> = ShardId::all_of(namespace).map(tree_name).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let trees = local.store.trees(&names, tree_settings(namespace))?;
+    for ((_, shard), tree) in namespace_entry.shards().zip(trees) {
+        // Trees are created under the lock, so a tree that is already set is this same tree.
+        let _ = shard.tree.set(tree);
+    }
+    Ok(())
+}
+
+/// Returns the tree settings of a namespace. Strong namespaces keep old versions until their GC watermark
+/// passes them. Available namespaces keep only the newest version.
+pub fn tree_settings(namespace: NamespaceId) -> TreeSettings {
+    match namespace.mode() {
+        Mode::Strong => TreeSettings::with_history(),
+        Mode::Available => TreeSettings::newest_only(),
+    }
+}

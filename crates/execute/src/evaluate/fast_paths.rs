@@ -1,0 +1,95 @@
+//! The rules of the fast paths, which read and write plain strings without evaluating their commands.
+//!
+//! Each step of `CommandEnv::evaluate` must either rule the fast paths out here, or be repeated here. The paths
+//! themselves check only the state of their own site, such as its locks or its leadership.
+
+use crate::local_store::LocalStore;
+use crate::namespaces::Namespace;
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_model::{Args, CommandSpec, StringWrite};
+
+/// Commands on one string each, whose first argument is the key.
+pub trait StringCommands<'r>: ExactSizeIterator<Item = (&'static CommandSpec, Args<'r>)> + Clone {}
+
+impl<'r, I: ExactSizeIterator<Item = (&'static CommandSpec, Args<'r>)> + Clone> StringCommands<'r> for I {}
+
+impl LocalStore {
+    /// Returns the namespace if reading a string involves nothing but its lookup.
+    #[inline]
+    pub fn for_plain_reads(&self, id: NamespaceId) -> Option<&Namespace> {
+        self.strong_namespace(id).filter(|_| self.pubsub.notices(id, false).is_none())
+    }
+
+    /// Returns the namespace if the commands involve nothing but storing their strings. The caller must hold the
+    /// latches of their keys until they are stored.
+    pub(super) fn for_plain_writes<'r>(
+        &self,
+        id: NamespaceId,
+        commands: impl StringCommands<'r>,
+        now_ms: u64,
+    ) -> Option<&Namespace> {
+        self.strong_namespace(id).filter(|namespace| {
+            self.pubsub.notices(id, true).is_none()
+                && self.long_commands.holds.is_empty()
+                && namespace.has_space_for(|| self.written_bytes(commands, now_ms))
+        })
+    }
+
+    /// Records executed reads. `lengths` holds the size of each value.
+    pub fn note_plain_reads<'r>(
+        &self,
+        id: NamespaceId,
+        commands: impl StringCommands<'r>,
+        lengths: &[u64],
+        now_ms: u64,
+    ) {
+        let commands = commands.take(lengths.len());
+        self.namespaces.note_uses(id, commands.clone().map(|(_, args)| args.at(1)), now_ms);
+        self.count_accesses(id, commands, lengths, now_ms);
+    }
+
+    /// Records executed writes, and charges them to their namespace.
+    pub(super) fn note_plain_writes<'r>(
+        &self,
+        namespace: &Namespace,
+        commands: impl StringCommands<'r>,
+        now_ms: u64,
+    ) {
+        if !namespace.is_unlimited() {
+            namespace.charge(self.written_bytes(commands.clone(), now_ms));
+            let keys = writes(commands.clone(), now_ms).map(|(key, write)| (key, write.expires_at));
+            self.namespaces.note_writes(namespace.id, keys, now_ms);
+        }
+        self.count_accesses(namespace.id, commands, &[], now_ms);
+    }
+
+    pub(super) fn strong_namespace(&self, id: NamespaceId) -> Option<&Namespace> {
+        self.namespaces.get(id.id()).filter(|namespace| id.mode() == Mode::Strong && !namespace.is_dropped())
+    }
+
+    fn written_bytes<'r>(&self, commands: impl StringCommands<'r>, now_ms: u64) -> u64 {
+        writes(commands, now_ms).filter_map(|(key, write)| self.limits.string_bytes(key, write.value)).sum()
+    }
+
+    fn count_accesses<'r>(
+        &self,
+        id: NamespaceId,
+        commands: impl StringCommands<'r>,
+        lengths: &[u64],
+        now_ms: u64,
+    ) {
+        if !self.accesses.passes(now_ms, commands.len() as u64) {
+            for (at, (spec, args)) in commands.enumerate() {
+                self.accesses.note(now_ms, (id, spec, args), || lengths.get(at).copied().unwrap_or(0));
+            }
+        }
+    }
+}
+
+/// Returns the keys and the writes of the leading commands that do not depend on the stored data.
+fn writes<'r>(
+    commands: impl StringCommands<'r>,
+    now_ms: u64,
+) -> impl Iterator<Item = (&'r [u8], StringWrite<'r>)> {
+    commands.map_while(move |(spec, args)| Some((args.at(1), spec.writes_string?(args, now_ms)?)))
+}

@@ -1,0 +1,251 @@
+//! Requests with an idempotency key. The record `{fingerprint of the commands, reply}` is stored atomically
+//! with their changes and supplies the reply to a retry with the same key. A shard keeps the record for
+//! [`IDEMPOTENCY_MS`], so a retry must arrive within that time.
+
+use super::disk::cache_miss::Needs;
+use super::evaluation::{CommitSite, Evaluation};
+use super::site::Read;
+use super::transaction::WatchedKey;
+use super::view::stop;
+use crate::base::codec::{Reader, reply, reply_bytes};
+use crate::base::request::is_composite;
+use crate::namespaces::Databases;
+use crate::session::Request;
+use bytes::{BufMut, Bytes, BytesMut};
+use kvorum_catalog::keys::{KeyKind, shard_of};
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_engine::{Cached, Found, View};
+use kvorum_model::{ErrorReply, Keyspace, Reply, Run, Stop, expired_since};
+use xxhash_rust::xxh3::Xxh3;
+
+/// How long a shard keeps an idempotency record, in milliseconds of the shard's time.
+pub(crate) const IDEMPOTENCY_MS: u64 = 600_000;
+
+/// The retention of records whose idempotency keys the server generates, in milliseconds. It is shorter
+/// because the server retries for only a few seconds and generates an idempotency key for every pop.
+pub const OWN_MS: u64 = 60_000;
+
+/// The age up to which such a record is certain to exist, in milliseconds. A flush drops older ones, because the server
+/// retries for five seconds, and there can be thousands of these records for each second.
+pub const OWN_AGE_MS_MAX: u64 = 15_000;
+
+/// The retention of the record that cancels a request, in milliseconds. The request may be waiting on a leader with
+/// the timeout of a long command, which is an hour.
+pub(super) const CANCELLED_MS: u64 = 2 * 3_600_000;
+
+/// The error of a request whose idempotency key has a record of other commands.
+pub const REUSED_ID: &str = "ERR the request id was used for another command";
+
+/// The prefix of the idempotency keys that the server generates.
+pub const OWN_KEYS: &[u8] = b"kvorum:";
+
+/// The prefix of the idempotency keys whose records hold the replies of calls.
+pub const CALL_KEYS: &[u8] = b"kvorum:call";
+
+/// The idempotency record of a request.
+#[derive(Debug, Clone)]
+pub struct IdempotencyRecord {
+    /// The record's key in the tree.
+    pub key: Vec<u8>,
+    pub value: Vec<u8>,
+    pub expires_at: u64,
+}
+
+impl IdempotencyRecord {
+    /// Returns the record, with the tree key `key`, of requests that are executed at `now_ms`.
+    pub(super) fn new(key: &[u8], requests: &[Request<'_>], reply: &Reply, now_ms: u64) -> IdempotencyRecord {
+        let expires_at = now_ms.saturating_add(if is_own(key) { OWN_MS } else { IDEMPOTENCY_MS });
+        IdempotencyRecord { key: key.to_vec(), value: encode(fingerprint(requests), reply), expires_at }
+    }
+}
+
+/// Returns whether the tree key of a record belongs to an idempotency key that the server has generated.
+pub(super) fn is_own(record_key: &[u8]) -> bool {
+    record_key.get(1..).is_some_and(|id| id.starts_with(OWN_KEYS))
+}
+
+/// Returns a request outside a transaction with the namespace that stores its record. For `FLUSHALL` that is database
+/// 0, because its effect does not depend on what its connection has selected.
+pub fn with_record_namespace<'r>(databases: &Databases, request: &Request<'r>) -> Request<'r> {
+    match request.spec.run {
+        Run::Keyspace(Keyspace::FlushAll) => {
+            Request { namespace: databases.current(NamespaceId::ZERO), ..*request }
+        }
+        _ => *request,
+    }
+}
+
+/// Returns the error for a request whose idempotency key has a record of other commands.
+pub(super) fn reused_id() -> Stop {
+    ErrorReply::new(REUSED_ID).into()
+}
+
+/// Returns the tree key of the record for the idempotency key `id`.
+pub fn idempotency_record_key(id: &[u8]) -> Vec<u8> {
+    let mut key = Vec::with_capacity(id.len() + 1);
+    key.push(KeyKind::Request as u8);
+    key.extend_from_slice(id);
+    key
+}
+
+/// Returns the index of the request that the idempotency key applies to: the first write.
+pub(super) fn index(requests: &[Request<'_>]) -> Option<usize> {
+    requests.iter().position(|request| request.spec.is_write())
+}
+
+/// Returns the reply in an idempotency record, or `None` if the record was not stored for `requests`.
+pub fn recorded_reply(record: &Bytes, requests: &[Request<'_>]) -> Option<Reply> {
+    decode(record, fingerprint(requests))
+}
+
+impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
+    /// Returns the reply of an earlier execution of these requests, or `None` if there was none or they have
+    /// no idempotency key.
+    pub(super) fn remembered(
+        &mut self,
+        requests: &[Request<'_>],
+        watched: &[WatchedKey<'_>],
+    ) -> Result<Option<Reply>, Stop> {
+        let Some((_, key)) = self.idempotency_key else { return Ok(None) };
+        if requests.iter().any(|request| request.namespace.mode() == Mode::Available) {
+            return Err(ErrorReply::new("ERR request ids need a strong namespace").into());
+        }
+        let Some((namespace, first)) = self.place(requests, watched) else { return Ok(None) };
+        let view = &self.view;
+        view.site.lock_contacts().inspect(|contacts| contacts.use_record(key));
+        let Some(tree) = view.site.tree(namespace, first) else {
+            // The request may write elsewhere, or flush, and then needs a tree for its record.
+            let needs_tree = view.site.led_group().is_none() && index(requests).is_some();
+            return if needs_tree { Err(view.lacks(Needs::Trees(namespace))) } else { Ok(None) };
+        };
+        let found = match tree.get_cached(key, &View::newest()) {
+            Ok(Cached::Ready(found)) => found,
+            Ok(Cached::WouldRead) => {
+                let fetched = view.fetched.record.as_ref().filter(|(_, pending_read)| {
+                    let pending_reads = view.site.pending_reads(namespace, first);
+                    pending_reads.is_some_and(|pending_reads| {
+                        pending_reads.is_newest(&pending_read.key, pending_read.mark)
+                    })
+                });
+                let Some((found, _)) = fetched else {
+                    return Err(view.lacks(Needs::Record(shard_of(namespace, first), key.to_vec())));
+                };
+                found.clone()
+            }
+            Err(error) => return Err(stop(error)),
+        };
+        let is_over = |found: &Found| expired_since(found.expires_at, view.now_ms).is_some();
+        let Some(found) = found.filter(|found| found.is_value() && !is_over(found)) else { return Ok(None) };
+        view.site.depend_on(Read::Record { version: found.version, sequence: found.sequence });
+        match recorded_reply(&found.value, requests) {
+            Some(reply) => Ok(Some(reply)),
+            None => Err(reused_id()),
+        }
+    }
+
+    /// Returns the record for requests that have changed something, and the shard that stores it. Returns
+    /// `None` if they have no idempotency key.
+    pub(super) fn record(
+        &self,
+        requests: &[Request<'_>],
+        watched: &[WatchedKey<'_>],
+        reply: &Reply,
+    ) -> Option<(ShardId, IdempotencyRecord)> {
+        let (_, key) = self.idempotency_key?;
+        let (namespace, first) = self.place(requests, watched)?;
+        Some((shard_of(namespace, first), IdempotencyRecord::new(key, requests, reply, self.view.now_ms)))
+    }
+
+    /// Returns the key whose shard stores the record: the requests' first key. The empty key stands in for a
+    /// flush, for a script that declares none, and for other requests without keys if they are confined to one shard.
+    fn place<'q>(
+        &self,
+        requests: &[Request<'q>],
+        watched: &[WatchedKey<'q>],
+    ) -> Option<(NamespaceId, &'q [u8])> {
+        let first = |request: &Request<'q>| {
+            request.spec.keys_of(request.args).next().map(|key| (request.namespace, key))
+        };
+        let any = || {
+            let write = requests.iter().find(|request| request.spec.is_write());
+            let request =
+                write.or_else(|| requests.first().filter(|_| self.view.site.led_group().is_some()))?;
+            // A transaction without keys of its own runs in the replica group of its watched keys, and can
+            // store its record only there.
+            let is_elsewhere =
+                |(group, _): (ShardRange, _)| !group.contains(shard_of(request.namespace, b""));
+            let watched = watched.first().filter(|_| self.view.site.led_group().is_some_and(is_elsewhere));
+            Some((request.namespace, watched.map_or(&b""[..], |(_, key, _)| key)))
+        };
+        requests.iter().find_map(first).or_else(any)
+    }
+}
+
+/// A digest that differs between commands.
+fn fingerprint(requests: &[Request<'_>]) -> u128 {
+    let mut hasher = Xxh3::new();
+    let identifying = if is_composite(requests) { 1 } else { requests.len() };
+    for words in requests.iter().take(identifying).map(|request| request.args.words()) {
+        hasher.update(&(words.len() as u64).to_le_bytes());
+        for (index, word) in words.iter().enumerate() {
+            hasher.update(&(word.len() as u64).to_le_bytes());
+            if index == 0 {
+                hasher.update(&word.to_ascii_lowercase());
+            } else {
+                hasher.update(word);
+            }
+        }
+    }
+    hasher.digest128()
+}
+
+/// Encodes a record. Pub/sub messages are stripped from the reply, so that a retry does not publish them
+/// again.
+fn encode(fingerprint: u128, answer: &Reply) -> Vec<u8> {
+    let mut to = BytesMut::with_capacity(size_of::<u128>() + reply_bytes(answer) as usize);
+    to.put_u128_le(fingerprint);
+    if answer.is_publishing() {
+        let mut bare = answer.clone();
+        bare.take_messages(&mut Vec::new());
+        reply::put(&bare, &mut to);
+    } else {
+        reply::put(answer, &mut to);
+    }
+    to.into()
+}
+
+/// Returns the reply in a record, or `None` if the record belongs to another command or is malformed.
+fn decode(record: &Bytes, fingerprint: u128) -> Option<Reply> {
+    let (known, _) = record.split_first_chunk::<16>()?;
+    if u128::from_le_bytes(*known) != fingerprint {
+        return None;
+    }
+    let mut from = Reader::new(record.slice(16..));
+    let answer = reply::get(&mut from).ok()?;
+    from.end().ok()?;
+    Some(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_model::{Args, resolve};
+
+    #[test]
+    fn a_record_matches_only_the_fingerprint_of_its_command() {
+        let of = |words: &[&[u8]]| {
+            let args = Args::new(words);
+            fingerprint(&[Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }])
+        };
+        let incr = of(&[b"INCR", b"k"]);
+        assert_eq!(incr, of(&[b"incr", b"k"]));
+        assert_ne!(incr, of(&[b"INCR", b"K"]));
+        assert_ne!(of(&[b"SET", b"ab", b"c"]), of(&[b"SET", b"a", b"bc"]));
+        let record = Bytes::from(encode(incr, &Reply::Integer(7)));
+        assert_eq!(decode(&record, incr), Some(Reply::Integer(7)));
+        assert_eq!(decode(&record, incr + 1), None);
+        assert_eq!(decode(&record.slice(..record.len() - 1), incr), None);
+        assert_eq!(decode(&record.slice(..9), incr), None);
+    }
+}

@@ -1,0 +1,114 @@
+//! Keeps idempotency records across a flush.
+//!
+//! A flush clears whole trees, records included, after which a retry would be executed again. So the batch or log
+//! item that clears a tree also writes its records anew. They are read under the latch, so that none is missed, and
+//! are brought into the block cache beforehand.
+
+use super::disk::fetched::Fetched;
+use super::idempotency::{
+    CALL_KEYS, CANCELLED_MS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_MS, idempotency_record_key, is_own,
+};
+use crate::local_store::LocalStore;
+use crate::namespaces::Namespace;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::keys::KeyKind;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_engine::{Direction, Tree, View};
+use kvorum_model::{WRITE_OVERHEAD_BYTES, expired_since};
+
+/// The maximum size of the records that one batch or log item keeps, including the overhead of each write.
+const KEPT_BYTES_MAX: u64 = 16 << 20;
+
+/// Returns the prefix of the records of calls. A flush that may have dropped some stores a record under this key, which
+/// outlives every running call. Until it expires, a missing record does not prove that a command was not executed.
+pub fn incomplete_key() -> Vec<u8> {
+    idempotency_record_key(CALL_KEYS)
+}
+
+/// Returns whether a tree may have idempotency records.
+pub fn has_records(tree: &Tree) -> bool {
+    tree.entries_with(KeyKind::Request as u8) > 0
+}
+
+/// Returns whether any shard of a namespace may have idempotency records.
+pub(super) fn has_any_records(namespace: &Namespace) -> bool {
+    namespace.shards().filter_map(|(_, shard)| shard.tree.get()).any(has_records)
+}
+
+/// Brings the records of `shards` into the block cache. Blocks.
+pub fn load(local: &LocalStore, shards: impl Iterator<Item = ShardId>) {
+    let mut keeper =
+        RecordKeeper { now_ms: local.time.now(), left_bytes: KEPT_BYTES_MAX, is_incomplete: false };
+    shards.filter_map(|shard| local.tree(shard)).for_each(|tree| drop(keeper.records_of(tree)));
+}
+
+impl Fetched {
+    /// Like [`load`], for all shards of `namespaces`.
+    pub(super) fn load_records(&mut self, local: &LocalStore, namespaces: &[NamespaceId]) {
+        self.has_loaded_records = true;
+        load(local, namespaces.iter().copied().flat_map(ShardId::all_of));
+    }
+}
+
+/// Collects the records that one batch or log item keeps. A flush never fails because of them: it is the way out of
+/// a full disk or a damaged tree.
+pub struct RecordKeeper {
+    now_ms: u64,
+    left_bytes: u64,
+    is_incomplete: bool,
+}
+
+impl RecordKeeper {
+    /// `used_bytes` is the size of the other writes of the batch or item.
+    pub fn new(local: &LocalStore, now_ms: u64, used_bytes: u64) -> RecordKeeper {
+        let left_bytes = match local.store.admission() {
+            // A full disk accepts only writes that add next to nothing.
+            Err(kvorum_engine::Error::DiskFull { .. }) => 0,
+            _ => local.limits.batch_bytes_max.saturating_sub(used_bytes).min(KEPT_BYTES_MAX),
+        };
+        RecordKeeper { now_ms, left_bytes, is_incomplete: false }
+    }
+
+    /// Returns the records of a tree that a retry may still need, as far as they fit.
+    pub fn records_of(&mut self, tree: &Tree) -> Vec<IdempotencyRecord> {
+        let mut records = Vec::new();
+        if has_records(tree) && !self.read(tree, &mut records).unwrap_or(false) {
+            let (key, expires_at) = (incomplete_key(), self.now_ms.saturating_add(CANCELLED_MS));
+            self.is_incomplete = true;
+            // Few shards have records of calls, so these writes are small enough for a full disk.
+            if tree
+                .prefix(&key, &View::newest(), Direction::Forward)
+                .map_or(true, |mut calls| calls.next().is_some())
+            {
+                records.retain(|record| record.key != key);
+                records.push(IdempotencyRecord { key, value: Vec::new(), expires_at });
+            }
+        }
+        records
+    }
+
+    /// Adds to `records`, and returns whether all have fitted.
+    fn read(&mut self, tree: &Tree, records: &mut Vec<IdempotencyRecord>) -> kvorum_engine::Result<bool> {
+        for entry in tree.prefix(&[KeyKind::Request as u8], &View::newest(), Direction::Forward)? {
+            let (key, found) = entry?;
+            let unneeded_ms = if is_own(&key) { OWN_MS - OWN_AGE_MS_MAX } else { 0 };
+            let is_needed =
+                expired_since(found.expires_at, self.now_ms.saturating_add(unneeded_ms)).is_none();
+            let Some(expires_at) = found.expires_at.filter(|_| is_needed) else { continue };
+            let bytes = (key.len() + found.value.len()) as u64 + WRITE_OVERHEAD_BYTES;
+            let Some(left_bytes) = self.left_bytes.checked_sub(bytes) else { return Ok(false) };
+            self.left_bytes = left_bytes;
+            records.push(IdempotencyRecord { key: key.to_vec(), value: found.value.to_vec(), expires_at });
+        }
+        Ok(true)
+    }
+
+    /// Logs a warning if records were left out.
+    pub fn finish(self) {
+        if self.is_incomplete {
+            tracing::warn!(
+                "a flush could not keep all request ids: a retry of an earlier write may be executed again"
+            );
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Commands over all keys of a namespace: `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`. They stream one snapshot
+//! on a thread that may block.
+
+pub mod folders;
+pub(super) mod scan;
+pub mod visible_keys;
+pub mod walk;
+
+use crate::cache::cursor::{Cursor, ScanPosition};
+use crate::evaluate::KeyspaceSnapshot;
+use crate::evaluate::keyspace::visible_keys::VisibleKeys;
+use crate::evaluate::keyspace::walk::{Page, PastTrees, Walk};
+use crate::local_store::LocalStore;
+use crate::session::Request;
+use bytes::Bytes;
+use kvorum_catalog::ShardRange;
+use kvorum_catalog::keys::range;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Result, ShardId};
+use kvorum_engine::{Snapshot, Tree};
+use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, pattern_matches};
+use kvorum_sync::OpId;
+use std::collections::BTreeSet;
+
+/// The maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
+pub const SCAN_COUNT_MAX: u64 = 100_000;
+
+/// A parsed keyspace command.
+#[derive(Debug)]
+pub struct KeyspaceCommand {
+    pub namespace: NamespaceId,
+    kind: Kind,
+    /// Keys to exclude because the enclosing transaction has changed them.
+    pub(crate) hidden: BTreeSet<Vec<u8>>,
+    visible: VisibleKeys,
+    now_ms: u64,
+    /// On a leader: the op id of the shard's next log entry.
+    pub(crate) next: Option<OpId>,
+    /// See [`KeyspaceSnapshot::write_count`].
+    pub(crate) write_count: Option<u64>,
+    /// Set if the command reads only one group, for a transaction across groups.
+    pub(crate) group: Option<ShardRange>,
+}
+
+#[derive(Debug)]
+enum Kind {
+    Scan {
+        cursor: Cursor,
+        count: u64,
+        pattern: Option<Vec<u8>>,
+        type_name: Option<Vec<u8>>,
+    },
+    Keys {
+        pattern: Vec<u8>,
+    },
+    DbSize,
+    /// `RANDOMKEY`, with the seed for the random choice.
+    RandomKey {
+        seed: u64,
+    },
+}
+
+/// The result of a keyspace command.
+pub(crate) struct KeyspaceResult {
+    pub(crate) answer: Answer,
+    pub(crate) seen: KeyspaceSnapshot,
+    /// The keys that were excluded because the enclosing transaction has changed them.
+    pub(crate) hidden: BTreeSet<Vec<u8>>,
+    /// The time against which expiry was checked.
+    pub(crate) now_ms: u64,
+}
+
+#[derive(Clone)]
+pub enum Answer {
+    /// The result of `SCAN`: the cursor for the next call, and the keys found.
+    Page(u64, Vec<Bytes>),
+    Keys(Vec<Bytes>),
+    Count(u64),
+    Random(Option<Bytes>),
+}
+
+impl Answer {
+    pub(crate) fn into_reply(self) -> Reply {
+        let list = |keys: Vec<Bytes>| Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
+        match self {
+            Answer::Page(cursor, keys) => Reply::Array(vec![Reply::bulk(cursor.to_string()), list(keys)]),
+            Answer::Keys(keys) => list(keys),
+            Answer::Count(count) => Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)),
+            Answer::Random(key) => key.map_or(Reply::Nil, Reply::Bulk),
+        }
+    }
+}
+
+impl KeyspaceCommand {
+    /// Parses a request. Expiry is checked against `now_ms`.
+    pub fn parse(
+        local: &LocalStore,
+        kind: Keyspace,
+        request: &Request<'_>,
+        now_ms: u64,
+    ) -> Result<KeyspaceCommand, ErrorReply> {
+        let (namespace, args) = (request.namespace, request.args);
+        let kind = match kind {
+            Keyspace::Keys => Kind::Keys { pattern: args.at(1).to_vec() },
+            Keyspace::RandomKey => Kind::RandomKey { seed: local.cursors.lock().draw() },
+            Keyspace::Scan => {
+                let options = ScanOptions::parse(args)?;
+                let cursor = local.cursors.lock().read(namespace, options.cursor)?;
+                scan(cursor, options)
+            }
+            _ => Kind::DbSize,
+        };
+        let visible = VisibleKeys::of(&local.scripts.guards, request)?;
+        Ok(KeyspaceCommand {
+            namespace,
+            kind,
+            hidden: BTreeSet::new(),
+            visible,
+            now_ms,
+            next: None,
+            write_count: None,
+            group: None,
+        })
+    }
+
+    /// Adds a key written by the transaction if it belongs in the result. The scan of the trees excluded it,
+    /// but later pages of a `SCAN` may return it again.
+    pub fn add(&self, answer: &mut Answer, key: &[u8], tag: u8) {
+        match (answer, &self.kind) {
+            (Answer::Count(count), _) => *count += 1,
+            (Answer::Random(random), _) => _ = random.get_or_insert_with(|| Bytes::copy_from_slice(key)),
+            (Answer::Keys(keys), Kind::Keys { pattern }) if pattern_matches(pattern, key) => {
+                keys.push(Bytes::copy_from_slice(key));
+            }
+            (Answer::Page(_, keys), Kind::Scan { cursor, .. })
+                if cursor.number() == 0
+                    && self.options().is_some_and(|options| options.wants(key, tag))
+                    && !keys.iter().any(|k| k == key) =>
+            {
+                keys.push(Bytes::copy_from_slice(key));
+            }
+            _ => {}
+        }
+    }
+
+    fn options(&self) -> Option<ScanOptions<'_>> {
+        let Kind::Scan { cursor, count, pattern, type_name } = &self.kind else { return None };
+        let (pattern, type_name) = (pattern.as_deref(), type_name.as_deref());
+        Some(ScanOptions { cursor: cursor.number(), pattern, count: *count, type_name, no_values: false })
+    }
+
+    /// Returns the time against which expiry is checked.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Returns whether the command reads one page of a `SCAN`.
+    pub(crate) fn is_page(&self) -> bool {
+        matches!(self.kind, Kind::Scan { .. })
+    }
+
+    /// Returns the index of the first shard that the command reads.
+    pub(crate) fn first_shard(&self) -> u16 {
+        if let Kind::Scan { cursor, .. } = self.kind { cursor.shard() } else { 0 }
+    }
+
+    fn shards(&self) -> ShardRange {
+        self.group.unwrap_or(ShardRange::all_of(self.namespace))
+    }
+
+    /// Returns the result for an empty namespace.
+    pub(crate) fn empty(&self) -> Answer {
+        match self.kind {
+            Kind::Scan { .. } => Answer::Page(0, Vec::new()),
+            Kind::Keys { .. } => Answer::Keys(Vec::new()),
+            Kind::DbSize => Answer::Count(0),
+            Kind::RandomKey { .. } => Answer::Random(None),
+        }
+    }
+
+    /// A walk over the keys of a snapshot.
+    pub fn walk<'w>(&'w self, local: &LocalStore, snapshot: &'w Snapshot) -> Walk<'w> {
+        let expiry_ms = local.namespaces.expiry_time(self.namespace.id(), self.now_ms);
+        let mut walk = Walk::new(snapshot, self.namespace.mode(), expiry_ms, &self.hidden);
+        walk.visible = self.visible.clone();
+        walk
+    }
+
+    /// Executes the command on a new snapshot. Blocks.
+    pub(crate) fn run(self, local: &LocalStore) -> Result<KeyspaceResult> {
+        self.run_on(local, None)
+    }
+
+    /// Like [`KeyspaceCommand::run`], but reads `past` if it is given. It must have the shards of `group`.
+    pub(crate) fn run_on(self, local: &LocalStore, past: Option<&PastTrees<'_>>) -> Result<KeyspaceResult> {
+        let snapshot = local.store.snapshot();
+        let mut walk = self.walk(local, &snapshot);
+        walk.past = past;
+        let trees = || self.shards().iter().filter_map(|shard| tree_of(local, past, shard));
+        let answer = match &self.kind {
+            Kind::Scan { cursor, .. } => self.page(local, *cursor, &mut walk)?,
+            Kind::Keys { pattern } => {
+                Answer::Keys(walk.keys(trees(), pattern, local.limits.reply_bytes_max)?)
+            }
+            Kind::DbSize => Answer::Count(walk.count(trees(), &local.key_counts)?),
+            Kind::RandomKey { seed } => Answer::Random(walk.random(&trees().collect::<Vec<_>>(), *seed)?),
+        };
+        let (as_of, expired) = (snapshot.sequence(), walk.expired());
+        let noted = match expired {
+            // Persist the time, so that the keys skipped as expired stay expired. A leader need not, because
+            // its log items record the time.
+            Some(expires_at) if self.next.is_none() && self.group.is_none() => {
+                local.note_expiry(expires_at, self.now_ms, local.durability())?
+            }
+            _ => 0,
+        };
+        let seen = KeyspaceSnapshot {
+            write_count: self.write_count,
+            depends_on: noted.max(as_of),
+            expired,
+            next: self.next,
+        };
+        Ok(KeyspaceResult { answer, seen, now_ms: self.now_ms, hidden: self.hidden })
+    }
+
+    fn page(&self, local: &LocalStore, cursor: Cursor, walk: &mut Walk<'_>) -> Result<Answer> {
+        let Some(options) = self.options() else { return Ok(self.empty()) };
+        let mut index = match self.shards().first.index {
+            shard if shard > cursor.shard() => ScanPosition { shard, after: None },
+            _ => place(local, self.namespace, cursor, walk)?,
+        };
+        if index.shard < self.shards().first.index {
+            // The scan goes back to a shard of another group.
+            return Ok(Answer::Page(local.cursors.lock().give(self.namespace, &index), Vec::new()));
+        }
+        let mut page = Page::default();
+        while index.shard < self.shards().end() {
+            let after = index.after.take();
+            if let Some(tree) = tree_of(local, walk.past, ShardId::of(self.namespace, index.shard)) {
+                index.after = walk.page(tree, after.as_deref(), &options, &mut page)?;
+                if index.after.is_some() {
+                    let next = local.cursors.lock().give(self.namespace, &index);
+                    return Ok(Answer::Page(next, page.keys));
+                }
+            }
+            index.shard += 1;
+        }
+        Ok(Answer::Page(0, page.keys))
+    }
+}
+
+fn tree_of<'t>(local: &'t LocalStore, past: Option<&'t PastTrees<'_>>, shard: ShardId) -> Option<&'t Tree> {
+    past.map_or_else(|| local.tree(shard), |past| past.tree(shard))
+}
+
+/// Resolves a cursor to the position at which the scan continues.
+fn place(
+    local: &LocalStore,
+    namespace: NamespaceId,
+    cursor: Cursor,
+    walk: &Walk<'_>,
+) -> Result<ScanPosition> {
+    let shard = ShardId { namespace: namespace.id(), index: cursor.shard() };
+    let mut after = local.cursors.lock().key(namespace, cursor);
+    if after.is_none()
+        && !cursor.is_at_start()
+        && let Some(tree) = tree_of(local, walk.past, shard)
+    {
+        after = cursor.search(tree, &walk.view(tree))?;
+    }
+    Ok(cursor.position(after.filter(|key| walk.visible.contains(key))))
+}
+
+/// Returns up to `max` keys of a hash slot from this node's tree. Blocks.
+pub fn keys_in_slot(local: &LocalStore, namespace: NamespaceId, slot: u16, max: usize) -> Result<Vec<Bytes>> {
+    let Some(tree) = local.tree(ShardId::of_slot(namespace, slot)) else { return Ok(Vec::new()) };
+    let snapshot = local.store.snapshot();
+    let hidden = BTreeSet::new();
+    let expiry_ms = local.namespaces.expiry_time(namespace.id(), local.time.now());
+    let mut walk = Walk::new(&snapshot, namespace.mode(), expiry_ms, &hidden);
+    let mut keys = Vec::new();
+    for entry in range(tree, b"", None, &snapshot)? {
+        let (key, found) = entry?;
+        let key = key.slice(1..);
+        if keys.len() >= max {
+            break;
+        }
+        if kvorum_model::slot(&key) == slot && walk.exists(&key, &found) {
+            keys.push(key);
+        }
+    }
+    Ok(keys)
+}
+
+fn scan(cursor: Cursor, options: ScanOptions<'_>) -> Kind {
+    Kind::Scan {
+        cursor,
+        count: options.count.min(SCAN_COUNT_MAX),
+        pattern: options.pattern.map(<[u8]>::to_vec),
+        type_name: options.type_name.map(<[u8]>::to_vec),
+    }
+}

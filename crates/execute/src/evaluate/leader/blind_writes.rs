@@ -1,0 +1,68 @@
+//! The fast path for a run of string writes that do not depend on the stored data. Their item is built before the
+//! group's latch is taken, without an evaluation or an overlay.
+
+use super::{Command, EvalContext, Evaluated, EvaluatedBatch, ITEM_BYTES_MAX, ITEM_KEYS_MAX, Item};
+use crate::base::limits::Limits;
+use foldhash::fast::FixedState;
+use hashbrown::HashSet;
+use kvorum_model::{Effect, Reply, StringWrite, TAG_STRING, Value};
+
+/// The minimum number of writes for which the fast path pays.
+const WRITES_MIN: usize = 8;
+
+/// A log item that was built in advance from consecutive string writes, each of which replies with `OK`.
+pub struct BlindWrites<'l, 'r> {
+    commands: &'l [Command<'r>],
+    pub item: Item<'r>,
+    /// The time from which expiry times were computed, if there are any.
+    time_ms: Option<u64>,
+}
+
+impl<'l, 'r> BlindWrites<'l, 'r> {
+    /// Returns the item for as many commands as one item takes, if all of them are blind writes.
+    pub fn of(list: &'l [Command<'r>], limits: &Limits, now_ms: u64) -> Option<Self> {
+        let commands = list.get(..ITEM_KEYS_MAX).unwrap_or(list);
+        if commands.len() < WRITES_MIN || commands.iter().any(|(spec, _)| spec.writes_string.is_none()) {
+            return None;
+        }
+        let mut item = Item { effects: Vec::with_capacity(commands.len()), ..Item::default() };
+        let (mut keys, mut time_ms) =
+            (HashSet::with_capacity_and_hasher(commands.len(), FixedState::default()), None);
+        // The last write of a key replaces the earlier ones.
+        for (spec, args) in commands.iter().rev() {
+            let (key, StringWrite { value, expires_at }) = (args.at(1), spec.writes_string?(*args, now_ms)?);
+            item.bytes += limits.string_bytes(key, value)? as usize;
+            time_ms = time_ms.or(expires_at.map(|_| now_ms));
+            if keys.insert(key) {
+                item.effects.push(Effect::Put {
+                    key: Value::Borrowed(key),
+                    value: Value::Borrowed(value),
+                    expires_at,
+                    tag: TAG_STRING,
+                });
+            }
+        }
+        let fits = item.bytes as u64 <= limits.batch_bytes_max.min(ITEM_BYTES_MAX as u64);
+        fits.then_some(BlindWrites { commands, item, time_ms })
+    }
+
+    /// Returns what evaluating the commands would return, or `None` if that involves more than storing them.
+    pub fn accept(self, context: &EvalContext<'_>) -> Option<EvaluatedBatch<'r>> {
+        let EvalContext { namespace, local, now_ms, .. } = *context;
+        if context.full.is_some()
+            || context.locks.is_some()
+            || self.time_ms.is_some_and(|time_ms| time_ms != now_ms)
+        {
+            return None;
+        }
+        let commands = self.commands.iter().copied();
+        local.note_plain_writes(
+            local.for_plain_writes(namespace, commands.clone(), now_ms)?,
+            commands,
+            now_ms,
+        );
+        let count = self.commands.len() as u64;
+        let done = self.commands.iter().map(|_| Evaluated { reply: Reply::Ok, item: Some(0) }).collect();
+        Some(EvaluatedBatch { done, items: vec![self.item], reply_bytes: count, ..EvaluatedBatch::default() })
+    }
+}

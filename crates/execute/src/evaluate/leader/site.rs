@@ -1,0 +1,384 @@
+//! Command evaluation on a group's leader: replies depend on log entries that may still be cancelled, and
+//! writes become new log entries.
+
+use super::{
+    EvalContext, ITEM_BYTES_MAX, ITEM_KEYS_MAX, Item, Leader, Ops, ReadDependencies, add, next_after,
+};
+use crate::base::codec::reply_bytes;
+use crate::base::limits::{REPLIES_AT_ONCE_BYTES, check_item, effect_bytes};
+use crate::evaluate::disk::cache_miss::Needs;
+use crate::evaluate::evaluation::{CommitSite, Ended, Evaluation};
+use crate::evaluate::idempotency::IdempotencyRecord;
+use crate::evaluate::keyspace::scan::single_shard_error;
+use crate::evaluate::lock_contacts::LockContacts;
+use crate::evaluate::overlay::{Change, Overlay};
+use crate::evaluate::site::{Read, Site};
+use crate::evaluate::view::BufferView;
+use crate::namespaces::pending_reads::PendingReads;
+use crate::session::Request;
+use kvorum_catalog::is_mutated;
+use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::version::Feature;
+use kvorum_catalog::{Error, ShardId, ShardRange};
+use kvorum_engine::Tree;
+use kvorum_model::{Effect, Effects, ElementChanges, Flags, Label, Reply, Stop};
+use kvorum_sync::OpId;
+use std::cell::{Cell, RefCell};
+
+/// The state for evaluating commands on a replica group that this node leads.
+pub(crate) struct LeaderSite<'g, 'r> {
+    context: &'g EvalContext<'g>,
+    /// The uncommitted state that has been read, and has not yet been made a dependency of a reply or a log
+    /// entry.
+    read: UnconfirmedReads,
+    contacts: Option<LockContacts<'g>>,
+    items: Vec<Item<'r>>,
+    /// The op id (log position) of the entry that later commands can still add writes to, if any. `next` is
+    /// that of the next new entry.
+    open: Option<OpId>,
+    next: OpId,
+    /// Whether a command has used versions, so that each further write of a key needs a version of its own.
+    are_versions_exposed: Cell<bool>,
+    /// The index of the log entry that holds the writes of the last command.
+    last_item: Option<usize>,
+    dependencies: ReadDependencies,
+    /// The sizes of the effects and the replies, in bytes.
+    effect_bytes: u64,
+    reply_bytes: u64,
+}
+
+/// The uncommitted state that commands have read, and on which their replies therefore depend.
+#[derive(Default)]
+struct UnconfirmedReads {
+    /// The log entries that were read and are not known to be committed.
+    ops: RefCell<Ops>,
+    /// The latest expiry time that a read relied on having passed, or 0 if there is none.
+    expired_at: Cell<u64>,
+    /// Whether the last command has read an uncommitted write.
+    in_flight: Cell<bool>,
+    /// The log entry that holds the stored outcome for the request's idempotency key.
+    met: Cell<Option<OpId>>,
+}
+
+impl<'g, 'r> LeaderSite<'g, 'r> {
+    pub(super) fn new(context: &'g EvalContext<'g>) -> LeaderSite<'g, 'r> {
+        LeaderSite {
+            context,
+            read: UnconfirmedReads::default(),
+            contacts: context.locks.map(LockContacts::new),
+            items: Vec::new(),
+            open: None,
+            next: context.next,
+            are_versions_exposed: Cell::new(false),
+            last_item: None,
+            dependencies: ReadDependencies::default(),
+            effect_bytes: 0,
+            reply_bytes: 0,
+        }
+    }
+
+    /// Returns whether the batch accepts no more commands. A clear ends the batch: commands that then find a
+    /// key absent depend on its item, which the next batch sees in the tree.
+    pub(super) fn is_full(&self) -> bool {
+        let has_cleared = self.items.last().is_some_and(|item| !item.clears.is_empty());
+        has_cleared || self.effect_bytes >= self.context.local.limits.batch_bytes_max
+    }
+
+    /// Returns the index of the log entry that holds the writes of the last command, if it wrote anything.
+    pub(super) fn last_item(&self) -> Option<usize> {
+        self.last_item
+    }
+
+    /// Returns the log entries to store, the uncommitted state that the replies of read-only commands depend
+    /// on, and the size of all replies.
+    pub(super) fn into_parts(self) -> (Vec<Item<'r>>, ReadDependencies, u64) {
+        (self.items, self.dependencies, self.reply_bytes)
+    }
+
+    /// Returns the log entry of a transaction or, if it wrote nothing, the uncommitted state that its outcome
+    /// depends on.
+    pub(super) fn into_item(mut self) -> (Option<Item<'r>>, ReadDependencies) {
+        let item = self.items.pop();
+        if item.is_none() {
+            self.rest(false);
+            // Drop the dependency on the transaction's own log entry. It was refused, so waiting for it would
+            // be pointless.
+            self.dependencies.ops.retain(|op| *op != self.context.next);
+        }
+        (item, self.dependencies)
+    }
+
+    /// Adds the log entries that the last command read to those that read-only replies wait for. `labelled`
+    /// means that the reply itself reports uncommitted writes and need not wait for them.
+    pub(super) fn rest(&mut self, labelled: bool) {
+        let (ops, expired_at) = (self.read.ops.take(), self.read.expired_at.take());
+        self.dependencies.wanted = true;
+        self.dependencies.met = self.dependencies.met.max(self.read.met.take());
+        if !labelled {
+            ops.iter().for_each(|op| add(&mut self.dependencies.ops, *op));
+        }
+        let EvalContext { leader, next, now_ms, .. } = *self.context;
+        if expired_at > leader.last_time_ms(now_ms) {
+            self.dependencies.on_time = true;
+        } else if expired_at > 0 && next.serial() > 1 {
+            // The key counts as expired because of the timestamp of a log entry that may not be committed
+            // yet. Make the reply wait for the last entry, whose timestamp is the latest.
+            let last = OpId::new(next.epoch(), next.serial() - 1);
+            if !leader.is_committed(last) {
+                add(&mut self.dependencies.ops, last);
+            }
+        }
+    }
+
+    /// Fails if the effects cannot be stored.
+    fn check(
+        &self,
+        effects: &[Effect<'_>],
+        elements: &ElementChanges<'_>,
+        record_bytes: u64,
+    ) -> Result<(), Error> {
+        match self.context.full {
+            Some(full) if effects.iter().any(|effect| matches!(effect, Effect::Put { .. })) => {
+                Err(full.clone())
+            }
+            _ if effects.is_empty() => Ok(()),
+            _ => check_item(effects, elements, record_bytes, self.context.leader.has_history()),
+        }
+    }
+
+    /// Adds a command's writes to the log entry that is being built, or to a new one.
+    fn take(&mut self, overlay: &mut Overlay<'r>, effects: &Effects<'r>) {
+        let namespace = self.context.namespace;
+        let written = |key| overlay.version(namespace, key);
+        let needs_version = |op: OpId| {
+            self.are_versions_exposed.get()
+                && effects.as_slice().iter().any(|effect| written(effect.key()) == Some(op.version()))
+        };
+        // A log entry clears its shards before it applies its other changes, so a command that clears needs a
+        // new entry.
+        let open = self.open.filter(|open| !effects.clears_all() && !needs_version(*open));
+        let op = open.unwrap_or(self.next);
+        if open.is_none() {
+            self.items.push(if effects.clears_all() {
+                Item::clear(self.context.shards)
+            } else {
+                Item::default()
+            });
+            (self.open, self.next) = (Some(op), next_after(op));
+        }
+        if effects.clears_all() {
+            overlay.clear(namespace);
+        }
+        let Some(item) = self.items.last_mut() else { return };
+        item.read(self.read.ops.take(), op);
+        // The log entry records the current time, so expiries that the command relied on need no separate
+        // dependency.
+        self.read.expired_at.set(0);
+        for effect in effects.as_slice() {
+            let bytes = effect_bytes(effect);
+            item.bytes += bytes as usize;
+            self.effect_bytes += bytes;
+            let version = op.version();
+            let replaced =
+                overlay.set(Change { namespace, version, effect: effect.clone(), waits_for: None });
+            let earlier = replaced.filter(|earlier| earlier.version == version);
+            match earlier.and_then(|_| item.effects.iter_mut().rfind(|other| other.key() == effect.key())) {
+                Some(earlier) => *earlier = effect.clone(),
+                None => item.effects.push(effect.clone()),
+            }
+        }
+        if !effects.elements().is_empty() {
+            let bytes = effects.elements().batch_bytes();
+            item.bytes += bytes as usize;
+            self.effect_bytes += bytes;
+            item.elements.extend(effects.elements());
+            overlay.extend_elements(namespace, effects.elements());
+        }
+    }
+}
+
+impl Item<'_> {
+    /// Adds `ops` to the item's dependencies, except its own op id.
+    fn read(&mut self, ops: Ops, own: OpId) {
+        ops.into_iter().filter(|op| *op != own).for_each(|op| add(&mut self.reads, op));
+    }
+}
+
+impl UnconfirmedReads {
+    /// Records a read of data that item `op` wrote, as a dependency unless the item is committed.
+    fn add(&self, op: OpId, leader: &dyn Leader) {
+        if !leader.is_committed(op) {
+            self.in_flight.set(true);
+            add(&mut self.ops.borrow_mut(), op);
+        }
+    }
+}
+
+impl Site for LeaderSite<'_, '_> {
+    fn led_group(&self) -> Option<(ShardRange, OpId)> {
+        Some((self.context.shards, self.context.next))
+    }
+
+    fn tree(&self, _namespace: NamespaceId, key: &[u8]) -> Option<&Tree> {
+        let offset = self.context.shards.offset(self.context.shard_of(key))?;
+        self.context.trees.get(usize::from(offset))
+    }
+
+    fn shard(&self, _namespace: NamespaceId, key: &[u8]) -> u16 {
+        self.context.shard_of(key).index
+    }
+
+    fn pending_reads(&self, _namespace: NamespaceId, _key: &[u8]) -> Option<&PendingReads> {
+        Some(self.context.pending_reads)
+    }
+
+    fn lock_contacts(&self) -> Option<&LockContacts<'_>> {
+        self.contacts.as_ref()
+    }
+
+    fn depend_on(&self, read: Read<'_>) {
+        let (known, leader) = (&self.read, self.context.leader);
+        let expired_at = |at: u64| {
+            self.contacts.iter().for_each(LockContacts::note_expiry);
+            known.expired_at.set(known.expired_at.get().max(at));
+        };
+        // A key may be absent only because of an uncommitted clear of its shard, so reading an absent key
+        // depends on that clear.
+        let absence = || leader.pending_clear().into_iter().for_each(|clear| known.add(clear, leader));
+        match read {
+            Read::Entry { .. } if is_mutated!("pending-read-does-not-wait") => {}
+            Read::Entry { version, is_value, .. } => {
+                known.add(OpId::from_version(version), leader);
+                if !is_value {
+                    absence();
+                }
+            }
+            Read::NoEntry => absence(),
+            Read::Record { version, .. } => {
+                let op = OpId::from_version(version);
+                known.met.set(Some(op));
+                known.add(op, leader);
+            }
+            Read::Own(Some(version)) => {
+                known.in_flight.set(true);
+                add(&mut known.ops.borrow_mut(), OpId::from_version(version));
+            }
+            Read::Own(None) => {}
+            Read::Expired(at) => expired_at(at),
+            Read::AllKeys(seen) => {
+                leader.pending().into_iter().for_each(|op| known.add(op, leader));
+                expired_at(seen.expired.unwrap_or(0));
+            }
+        }
+    }
+
+    fn next_version(&self, _namespace: NamespaceId, _key: &[u8], rewritten_at: Option<u64>) -> u64 {
+        let open =
+            self.open.filter(|open| !self.are_versions_exposed.get() || rewritten_at != Some(open.version()));
+        open.unwrap_or(self.next).version()
+    }
+
+    fn expose_versions(&self) {
+        self.are_versions_exposed.set(true);
+    }
+
+    fn without_tombstones(&self, _namespace: NamespaceId, _key: &[u8]) -> u64 {
+        self.context.leader.without_tombstones().version()
+    }
+
+    fn label(&self) -> Label {
+        if self.read.in_flight.get() { Label::New } else { Label::Stable }
+    }
+
+    fn is_held(&self, namespace: NamespaceId, key: Option<&[u8]>) -> bool {
+        let shards = self.context.shards;
+        shards.count == namespace.shards() || key.is_some_and(|key| shards.contains(shard_of(namespace, key)))
+    }
+
+    fn can_hold_all(&self) -> bool {
+        self.context.local.has(Feature::CrossGroupTransactions)
+    }
+
+    fn write_count(&self, _namespace: NamespaceId) -> Option<u64> {
+        Some(self.context.pending_reads.write_count())
+    }
+}
+
+impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
+    fn begin(&mut self, _request: &Request<'r>, _at: usize) -> u64 {
+        self.read.in_flight.set(false);
+        let is_full = |item: &Item<'_>| item.effects.len() >= ITEM_KEYS_MAX || item.bytes >= ITEM_BYTES_MAX;
+        if self.items.last().is_some_and(is_full) {
+            self.open = None;
+        }
+        self.context.now_ms
+    }
+
+    fn finish(
+        evaluation: &mut Evaluation<'_, 'r, Self>,
+        ended: &Ended<'_, 'r>,
+        mut reply: Reply,
+    ) -> Result<Reply, Needs> {
+        let BufferView { site, overlay, .. } = &mut evaluation.view;
+        let record_bytes = if ended.has_idempotency_key { reply_bytes(&reply) } else { 0 };
+        if let Err(error) =
+            site.check(evaluation.effects.as_slice(), evaluation.effects.elements(), record_bytes)
+        {
+            evaluation.effects.clear();
+            reply = error.reply();
+        }
+        let (bytes, before) = (reply_bytes(&reply), site.context.replied_bytes + site.reply_bytes);
+        if before > 0 && before + bytes > REPLIES_AT_ONCE_BYTES {
+            return Err(Needs::ResponseFull);
+        }
+        site.reply_bytes += bytes;
+        site.last_item = None;
+        if evaluation.effects.is_empty() {
+            site.rest(ended.request.spec.flags.has(Flags::LABELLED));
+        } else {
+            site.take(overlay, &evaluation.effects);
+            site.last_item = site.items.len().checked_sub(1);
+        }
+        Ok(reply)
+    }
+
+    fn clear(_evaluation: &mut Evaluation<'_, 'r, Self>, _namespace: NamespaceId) -> Result<(), Stop> {
+        // `FLUSHDB` is not evaluated here, because it is sent to each replica group as a separate request to
+        // clear its shards.
+        Err(single_shard_error("flushdb"))
+    }
+
+    fn remember(&mut self, shard: ShardId, record: IdempotencyRecord) {
+        if let Some(item) = self.items.last_mut() {
+            item.bytes += record.key.len() + record.value.len();
+            item.records.push((shard, record));
+        }
+    }
+
+    fn store(
+        evaluation: &mut Evaluation<'_, 'r, Self>,
+        record: Option<(ShardId, IdempotencyRecord)>,
+    ) -> Result<(), Error> {
+        let BufferView { site, overlay, .. } = &mut evaluation.view;
+        if overlay.is_empty() {
+            match (&record, site.context.full) {
+                (None, _) => return Ok(()),
+                // Full followers would refuse the item of a cancellation, and with it the deletes behind it.
+                (Some(_), Some(full)) => return Err(full.clone()),
+                (Some(_), None) => {}
+            }
+        }
+        let effects: Vec<_> = overlay.changes().iter().map(|change| change.effect.clone()).collect();
+        let elements = overlay.elements(site.context.namespace).cloned().unwrap_or_default();
+        let bytes = overlay.batch_bytes();
+        site.check(&effects, &elements, record.as_ref().map_or(0, |(_, record)| record.value.len() as u64))?;
+        let clears =
+            site.context.shards.iter().take_while(|_| overlay.is_cleared(site.context.namespace)).collect();
+        let records = record.into_iter().collect();
+        let mut item = Item { clears, effects, elements, records, bytes: bytes as usize, ..Item::default() };
+        item.read(site.read.ops.take(), site.next);
+        site.items.push(item);
+        Ok(())
+    }
+}

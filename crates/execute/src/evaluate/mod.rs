@@ -1,0 +1,59 @@
+//! Evaluates commands on this node's data. The files in this directory are shared by the execution sites
+//! [`standalone`], [`leader`] and [`across`].
+
+mod abort_rule;
+pub mod across;
+pub(crate) mod collections;
+mod command;
+pub mod disk;
+mod evaluation;
+mod fast_paths;
+mod idempotency;
+pub mod kept_records;
+pub mod keyspace;
+pub mod leader;
+mod lock_contacts;
+pub mod long;
+mod overlay;
+mod restricted;
+mod script;
+mod seeds;
+mod site;
+mod snapshot_view;
+mod staged_view;
+pub mod standalone;
+mod transaction;
+mod transaction_steps;
+mod transfer;
+mod view;
+
+pub(crate) use collections::rank_scan::RankScan;
+pub(crate) use collections::tree_elements::WantedElements;
+pub use collections::tree_elements::add_element;
+pub(crate) use collections::window_scan::WindowScan;
+pub use disk::cache_miss::Needs;
+pub(crate) use disk::cache_miss::Source;
+pub use idempotency::OWN_KEYS;
+pub use idempotency::{
+    CALL_KEYS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_MS, REUSED_ID, idempotency_record_key, recorded_reply,
+    with_record_namespace,
+};
+pub use restricted::RestrictedRequests;
+pub(crate) use script::code::CodeRegistry;
+pub use script::code::find_script;
+pub use script::guard::ScriptGuard;
+pub(crate) use script::long_scripts::LongScripts;
+pub use script::long_scripts::RunningCode;
+pub(crate) use script::speculation::{LongScript, SpeculationResult};
+pub use seeds::{Seeds, seed_of};
+pub(crate) use site::{Isolation, KeyspaceSnapshot};
+pub(crate) use snapshot_view::SnapshotView;
+pub(crate) use standalone::chunk_progress::ChunkProgress;
+pub use standalone::commit;
+pub(crate) use standalone::local::LocalEvaluation;
+pub(crate) use standalone::multi_shard::Proposed;
+pub use standalone::multi_shard::add as add_effect;
+pub(crate) use standalone::plan::Plan;
+pub use standalone::strings::{StringEncoding, StringsRead};
+pub use standalone::{execute, read_strings};
+pub use transaction::TransactionResult;

@@ -1,0 +1,106 @@
+//! The fast path for single-string reads at the start of an input buffer. They are served straight from the
+//! trees, without a plan, latches, an overlay or an evaluation.
+//!
+//! No earlier command in the buffer has changed anything, and a single-key read needs no latch. The general
+//! path takes over at the first request that needs more: another command, a value of another type, an expired
+//! value, a disk read, or an error.
+
+use super::early_loads;
+use super::strings::StringSink;
+use crate::local_store::LocalStore;
+use crate::namespaces::Namespace;
+use crate::namespaces::standalone::StandaloneGuard;
+use crate::session::{Request, Session};
+use kvorum_catalog::keys::{shard_of, with_user_key};
+use kvorum_engine::{Cached, Durability, FoundKind, FoundVersion, Sequence, Tree};
+use kvorum_model::{Invariant, TAG_STRING, expired_since};
+use smallvec::SmallVec;
+
+/// Serves as many leading requests as possible. Returns their number, the log sequence that the replies
+/// depend on, and the durability that this sequence must reach before they are sent.
+pub fn answer(
+    local: &LocalStore,
+    session: &Session,
+    requests: &[Request<'_>],
+    strings: &mut impl StringSink,
+    guard: &StandaloneGuard<'_>,
+    capacity: &mut u64,
+) -> (usize, Sequence, Durability) {
+    let none = (0, 0, Durability::Buffered);
+    let Some(first) = requests.first().filter(|first| first.spec.reads_string) else { return none };
+    let namespace = first.namespace;
+    let Some(durability) = durability(local, session, local.for_plain_reads(namespace), guard) else {
+        return none;
+    };
+    let is_alike = |request: &&Request<'_>| request.spec.reads_string && request.namespace == namespace;
+    let alike = requests.get(..requests.iter().take_while(is_alike).count()).expect_or_default();
+    let mut depends_on = 0;
+    let tree_of = |key: &[u8]| local.tree(shard_of(namespace, key));
+    let lengths = read(local, alike, (tree_of, 0), strings, capacity, |found| {
+        depends_on = depends_on.max(found.sequence);
+    });
+    if !lengths.is_empty() {
+        local.note_plain_reads(namespace, alike.iter().map(Request::command), &lengths, local.time.now());
+    }
+    (lengths.len(), depends_on, durability)
+}
+
+/// Returns the durability class of the session in a namespace, unless the namespace is replicated or the session
+/// holds data that was prefetched for its next request.
+pub(super) fn durability(
+    local: &LocalStore,
+    session: &Session,
+    namespace: Option<&Namespace>,
+    guard: &StandaloneGuard<'_>,
+) -> Option<Durability> {
+    let namespace = namespace.filter(|namespace| guard.covers(namespace) && session.fetched.is_empty())?;
+    Some(namespace.durability(session.consistency.durability, local.durability()))
+}
+
+/// Reads the strings of the leading requests, until one needs the general path or their size reaches `capacity`.
+/// Returns the size of each value, and passes each entry that a reply depends on to `depend_on`. Expiry is checked
+/// against the node's time or `group_ms`, whichever is later.
+pub fn read<'t>(
+    local: &LocalStore,
+    requests: &[Request<'_>],
+    (tree_of, group_ms): (impl Fn(&[u8]) -> Option<&'t Tree>, u64),
+    strings: &mut impl StringSink,
+    capacity: &mut u64,
+    mut depend_on: impl FnMut(FoundVersion),
+) -> SmallVec<[u64; 16]> {
+    let keys = || requests.iter().map(|request| request.args.at(1));
+    early_loads::load(&local.store, keys);
+    let mut lengths = SmallVec::new();
+    for key in keys() {
+        let found = match tree_of(key) {
+            Some(tree) => match with_user_key(key, |key| strings.take(tree, key)) {
+                Ok(Cached::Ready(found)) => found,
+                Ok(Cached::WouldRead) | Err(_) => break,
+            },
+            None => None,
+        };
+        match found {
+            Some(found) if found.kind == FoundKind::Value => {
+                let has_expired = || {
+                    found.expires_at.is_some()
+                        && expired_since(found.expires_at, local.time.now().max(group_ms)).is_some()
+                };
+                if found.tag != TAG_STRING || has_expired() {
+                    strings.undo_last();
+                    break;
+                }
+            }
+            _ => strings.add_none(),
+        }
+        found.into_iter().for_each(&mut depend_on);
+        lengths.push(strings.last_bytes());
+        *capacity = capacity.saturating_sub(strings.last_bytes());
+        if *capacity == 0 {
+            break;
+        }
+    }
+    lengths
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

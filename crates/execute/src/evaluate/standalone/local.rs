@@ -1,0 +1,536 @@
+//! Execution on the node's own trees, under the latches of all shards that are written to. The changes of one
+//! input buffer form one batch, and a reply depends on the highest sequence read or written. Standalone nodes
+//! use this path. So do replicated nodes for a transaction over several shards of which they have the only
+//! replica: see [`multi_shard`](super::multi_shard).
+
+mod reads;
+mod records;
+
+use super::multi_shard::{Replicated, add};
+use super::plan::{KnownShard, Plan};
+use crate::base::limits::{effect_bytes, effects_bytes};
+use crate::cache::ranks::RankChanges;
+use crate::evaluate::collections::tree_elements::{add_element, put_element};
+use crate::evaluate::disk::cache_miss::{Capacity, Needs};
+use crate::evaluate::disk::fetched::Fetched;
+use crate::evaluate::disk::pending_read::PendingRead;
+use crate::evaluate::disk::prefetch::Work;
+use crate::evaluate::evaluation::{CommitSite, Ended, Evaluation};
+use crate::evaluate::idempotency::IdempotencyRecord;
+use crate::evaluate::kept_records::RecordKeeper;
+use crate::evaluate::overlay::{Change, Overlay};
+use crate::evaluate::seeds::Seeds;
+use crate::evaluate::site::Isolation;
+use crate::evaluate::view::BufferView;
+use crate::local_store::LocalStore;
+use crate::namespaces::Namespace;
+use crate::namespaces::shard::Latches;
+use crate::session::Request;
+use kvorum_catalog::keys::{shard_of, with_user_key};
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{Error, ShardId, SpareBatch};
+use kvorum_engine::{Attributes, Batch, Durability, Sequence, Tree};
+use kvorum_history::ChangedKeys;
+use kvorum_model::{Effect, Effects, ErrorReply, Reply, Stop};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The state that the replies to one input buffer depend on. The replies may be sent once it is durable.
+#[derive(Default)]
+pub(crate) struct ReadDependencies {
+    /// The highest write-ahead log sequence of the data that was read or written.
+    sequence: Cell<Sequence>,
+    /// Whether the current time must be persisted, because a reply relied on an expiry later than the last
+    /// persisted time.
+    on_time: Cell<bool>,
+}
+
+impl ReadDependencies {
+    pub(crate) fn on(&self, sequence: Sequence) {
+        self.sequence.set(self.sequence.get().max(sequence));
+    }
+
+    /// Returns whether the current time must be persisted because a reply relied on a key having expired, and
+    /// resets that flag.
+    pub(crate) fn take_on_time(&self) -> bool {
+        self.on_time.take()
+    }
+}
+
+/// The context for evaluating commands directly on this node's trees: the held latches and the batch of
+/// writes.
+pub(crate) struct LocalSite<'n> {
+    /// A handle to the store that can be cloned into the registrations of disk reads, which outlive the
+    /// evaluation.
+    handle: &'n Arc<LocalStore>,
+    pub(crate) local: &'n LocalStore,
+    pub(crate) latches: Latches<'n>,
+    pub(crate) now_ms: u64,
+    /// The highest time that the commands used, in Unix milliseconds: the node's time, or that of the hybrid
+    /// logical clock.
+    pub(crate) time_used_ms: u64,
+    /// The durability that the writes must reach before the replies are sent.
+    pub(crate) durability: Durability,
+    pub(crate) dependencies: ReadDependencies,
+    batch: SpareBatch,
+    /// An upper bound on the size of the writes that have been evaluated but not yet added to `batch`.
+    waiting_bytes: u64,
+    /// The index of the first request evaluated since the last batch was written.
+    batch_from: usize,
+    /// The indexes of the requests whose replies assume that `batch` is written.
+    dependents: Vec<usize>,
+    /// The index and error reply of each request whose reply assumed a batch that the store then refused.
+    failed: Vec<(usize, Reply)>,
+    /// The shard of each request's first key, if it was already computed when the latches were chosen.
+    shards: &'n [Option<ShardId>],
+    known: KnownShard,
+    /// The hybrid timestamp (the version of a write in an available namespace) of the command under
+    /// evaluation. It is assigned on first use.
+    stamp: Cell<Option<u64>>,
+    /// Whether the command has read or deleted data that an earlier command of the same input buffer wrote.
+    is_dependent: Cell<bool>,
+    /// Set if the writes go through the shards' replicas instead of directly to the store.
+    pub(crate) replicated: Option<Replicated>,
+    /// The changes that `batch` makes to sorted sets with cached state.
+    rank_changes: RankChanges,
+    /// The keys that `batch` changes in shards with a history. `None` if no latched shard has one.
+    changes: Option<BTreeMap<ShardId, ChangedKeys>>,
+    /// The shards that `batch` clears.
+    cleared: BTreeSet<ShardId>,
+}
+
+/// An evaluation of requests directly on this node's trees.
+pub(crate) type LocalEvaluation<'f, 'r> = Evaluation<'f, 'r, LocalSite<'f>>;
+
+impl<'f> LocalEvaluation<'f, '_> {
+    /// Acquires the latches. `fetched` is the data read from disk for the first request. Dropping it takes
+    /// latches, so it must outlive the evaluation.
+    pub(crate) fn local(
+        local: &'f Arc<LocalStore>,
+        plan: &'f Plan,
+        isolation: Isolation,
+        (fetched, seeds): (&'f Fetched, &'f Seeds),
+        idempotency_key: Option<&'f [u8]>,
+    ) -> Self {
+        let mut latches = Latches::take(&local.namespaces, &plan.latches);
+        let has_history = plan.standalone && latches.writers().any(|writer| writer.window.is_some());
+        // Read the clock after taking the latches, so that the time is not earlier than that of any visible
+        // write.
+        let now_ms = local.time.now();
+        // Build the large struct in one expression to avoid copies.
+        let mut evaluation = Evaluation {
+            view: BufferView {
+                site: LocalSite {
+                    handle: local,
+                    local,
+                    latches,
+                    now_ms,
+                    time_used_ms: now_ms,
+                    durability: plan.durability,
+                    dependencies: ReadDependencies::default(),
+                    batch: SpareBatch::take(),
+                    waiting_bytes: 0,
+                    batch_from: 0,
+                    dependents: Vec::new(),
+                    failed: Vec::new(),
+                    shards: &plan.shards,
+                    known: KnownShard::default(),
+                    stamp: Cell::default(),
+                    is_dependent: Cell::default(),
+                    replicated: None,
+                    rank_changes: RankChanges::default(),
+                    changes: has_history.then(BTreeMap::new),
+                    cleared: BTreeSet::new(),
+                },
+                local,
+                isolation,
+                overlay: Overlay::default(),
+                fetched,
+                seeds,
+                namespace: NamespaceId::ZERO,
+                now_ms,
+                is_write: false,
+                index: 0,
+                lacks: RefCell::default(),
+                incarnations: Cell::default(),
+                crossed: Cell::default(),
+                has_next_command: false,
+                read_ahead: Cell::default(),
+                used_results: Cell::default(),
+            },
+            effects: Effects::new(),
+            idempotency_key: idempotency_key.map(|key| (0, key)),
+        };
+        if plan.standalone {
+            evaluation.view.site.renew_exhausted_epochs();
+        }
+        evaluation
+    }
+}
+
+impl Evaluation<'_, '_, LocalSite<'_>> {
+    /// Writes the batch. The requests from `next` on go into a new one. If the store refuses the batch,
+    /// returns `Capacity` when waiting may help; otherwise returns the error, which also replaces the replies
+    /// that assumed the write.
+    pub(crate) fn write(&mut self, next: usize) -> Result<Option<Reply>, Capacity> {
+        let BufferView { site, overlay, .. } = &mut self.view;
+        site.add_waiting(overlay);
+        site.keep_records();
+        let from = std::mem::replace(&mut site.batch_from, next);
+        let dependents = std::mem::take(&mut site.dependents);
+        let Err(error) = site.write_batch() else {
+            // The batch was written, so changes to collection elements can now be read from the trees.
+            self.view.overlay.forget_elements();
+            return Ok(None);
+        };
+        // The batch was refused, so reset the overlay, through which later commands would otherwise see
+        // writes that were never stored.
+        self.view.overlay.reset();
+        if let Some(retry_after) = self.view.may_wait(&error) {
+            return Err(Capacity { from, retry_after });
+        }
+        // Discard the prefetched data. The overlay (the in-memory view of this input buffer's writes) was
+        // just reset, so it no longer hides prefetched values that earlier, successful batches have
+        // overwritten.
+        self.view.fetched = Fetched::none();
+        self.view.site.failed.extend(dependents.into_iter().map(|at| (at, error.reply())));
+        Ok(Some(error.reply()))
+    }
+
+    /// Replaces the replies that assumed a refused write with errors.
+    pub(crate) fn correct(&mut self, replies: &mut [Reply]) {
+        for (at, error) in self.view.site.failed.drain(..) {
+            if let Some(reply) = replies.get_mut(at) {
+                *reply = error;
+            }
+        }
+    }
+
+    /// Returns the work that must be done before the first request of `rest` can continue.
+    pub(crate) fn work(&mut self, needs: Needs, rest: &[Request<'_>]) -> Work {
+        let LocalSite { handle, latches, .. } = &mut self.view.site;
+        // Register the read, so that concurrent writes to its key are detected, only if the key's shard is
+        // latched. Other keys need not be read in their newest state.
+        needs.into_work(rest, &mut |shard, key| {
+            let shard = latches.group(shard).map_or(shard, |group| group.first);
+            let writer = latches.get_mut(shard);
+            (None, writer.map(|writer| PendingRead::begin(handle, shard, key, &mut writer.pending_reads)))
+        })
+    }
+
+    /// Returns the sequence that all replies depend on, and the durability that it must reach.
+    pub(crate) fn depends_on(&self) -> (Sequence, Durability) {
+        (self.view.site.dependencies.sequence.get(), self.view.site.durability)
+    }
+
+    /// Adds the effects of a command to the batch, and to the overlay: the in-memory view through which the
+    /// following commands see writes that are not stored yet.
+    fn apply(&mut self, last: bool) {
+        let BufferView { site, overlay, namespace, .. } = &mut self.view;
+        let (namespace, effects) = (*namespace, self.effects.as_slice());
+        if self.effects.clears_all() {
+            site.clear(namespace);
+            overlay.clear(namespace);
+        }
+        if namespace.mode() == Mode::Strong {
+            // A command's writes to one shard share one op id, and a key can be written only once per op id.
+            // Start a new one if the current one has written any of these keys.
+            for effect in effects {
+                let rewritten_at = overlay.version(namespace, effect.key());
+                let shard = site.known.shard_of(namespace, effect.key());
+                if let Some(writer) = site.latches.get_mut(shard) {
+                    writer.prepare(rewritten_at);
+                }
+            }
+        }
+        for effect in effects {
+            let shard = site.known.shard_of(namespace, effect.key());
+            let Some(writer) = site.latches.get_mut(shard) else { continue };
+            writer.pending_reads.written(effect.key());
+            let version = match namespace.mode() {
+                Mode::Available => stamp(site.local, &site.stamp),
+                Mode::Strong => writer.write(),
+            };
+            if let Some(tree) = site.local.tree(shard) {
+                let changes = (shard.index, self.effects.elements());
+                site.rank_changes.add(&site.local.ranks, (tree, version), effect, changes);
+            }
+            // Hold the write in the overlay instead of adding it to the batch now. A key that is written
+            // repeatedly, such as that of a large list, then appears only once in the batch.
+            site.waiting_bytes += effect_bytes(effect);
+            let change = Change { namespace, version, effect: effect.clone(), waits_for: Some(shard) };
+            if let Some(former) = overlay.set(change).filter(|former| former.waits_for.is_some()) {
+                site.waiting_bytes = site.waiting_bytes.saturating_sub(effect_bytes(&former.effect));
+            }
+        }
+        let elements = self.effects.elements();
+        for (key, change) in elements.iter() {
+            let shard = site.known.shard_of(namespace, change.owner.as_slice());
+            if let (Some(tree), Some(writer)) = (site.local.tree(shard), site.latches.get_mut(shard)) {
+                // The elements of a collection are written at the same version (op id) as the entry under the
+                // collection's key.
+                put_element(&mut site.batch, tree, writer.write(), (key, change));
+            }
+        }
+        if !last {
+            overlay.extend_elements(namespace, elements);
+        }
+    }
+}
+
+impl LocalSite<'_> {
+    /// Starts a new epoch for each latched shard that has used nearly all serial numbers of its current one.
+    /// The new epoch becomes durable with its first writes.
+    fn renew_exhausted_epochs(&mut self) {
+        for writer in self.latches.writers().filter(|writer| writer.is_exhausted()) {
+            // If there is no next epoch, the following writes use the remaining serials, a reserve of
+            // millions.
+            if let Ok(epoch) = self.local.system.next_epoch(&mut self.batch) {
+                writer.begin_epoch(epoch);
+            }
+        }
+    }
+
+    /// Deletes all keys of a namespace, whose shards are all latched.
+    fn clear(&mut self, namespace: NamespaceId) {
+        for shard in ShardId::all_of(namespace) {
+            let Some(writer) = self.latches.get_mut(shard) else { continue };
+            writer.pending_reads.all_written();
+            if let Some(tree) = self.local.tree(shard) {
+                // The clear (a tombstone for the whole tree) gets an op id of its own, ordered after all
+                // earlier writes and before all later ones.
+                writer.close();
+                self.batch.clear(tree, writer.write());
+                writer.close();
+                self.cleared.insert(shard);
+                self.changed_keys(shard).into_iter().for_each(ChangedKeys::flush);
+            }
+        }
+    }
+
+    /// Adds to the batch the writes that so far exist only in the overlay (the in-memory view through which
+    /// later commands see the writes of earlier ones).
+    fn add_waiting(&mut self, overlay: &mut Overlay<'_>) {
+        self.waiting_bytes = 0;
+        for (shard, Change { namespace, version, effect, .. }) in overlay.take_waiting() {
+            if let Some(tree) = self.local.tree(shard) {
+                put(self.local, &mut self.batch, tree, *version, *namespace, effect);
+                self.changed_keys(shard).into_iter().for_each(|keys| keys.add(effect.key()));
+            }
+        }
+    }
+
+    /// Writes the idempotency records of the shards that the batch clears again.
+    #[inline]
+    fn keep_records(&mut self) {
+        if self.cleared.is_empty() {
+            return;
+        }
+        let mut keeper = RecordKeeper::new(self.local, self.now_ms, self.batch.bytes() as u64);
+        for shard in std::mem::take(&mut self.cleared) {
+            let records = self.local.tree(shard).map(|tree| keeper.records_of(tree)).unwrap_or_default();
+            records.into_iter().for_each(|record| self.remember(shard, record));
+        }
+        keeper.finish();
+    }
+
+    /// Writes the batch, if there is anything in it.
+    fn write_batch(&mut self) -> Result<(), Error> {
+        let note_time = self.dependencies.take_on_time()
+            || (!self.batch.is_empty() && self.local.time.is_stale(self.now_ms));
+        if note_time {
+            self.local.system.put_time(&mut self.batch, self.time_used_ms);
+        }
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        let stamps = self.add_records();
+        self.rank_changes.begin(&self.local.ranks);
+        let written = self.local.store.write(&*self.batch, self.durability);
+        self.batch.reset();
+        match written {
+            Ok(commit) => {
+                let sequence = commit.sequence();
+                self.rank_changes.taken(&self.local.ranks);
+                self.dependencies.on(sequence);
+                self.latches.writers().for_each(|writer| writer.taken(sequence));
+                self.recorded(&stamps);
+                if note_time {
+                    self.local.time.note(self.time_used_ms, sequence);
+                }
+                Ok(())
+            }
+            Err(error) => {
+                self.rank_changes.refused();
+                self.latches.writers().for_each(|writer| writer.refused());
+                Err(error.into())
+            }
+        }
+    }
+}
+
+impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
+    fn begin(&mut self, request: &Request<'r>, at: usize) -> u64 {
+        self.known = KnownShard::of(request, self.shards.get(at).copied().flatten());
+        self.stamp.set(None);
+        self.is_dependent.set(false);
+        if request.namespace.mode() == Mode::Strong {
+            return self.now_ms;
+        }
+        let now_ms = self.local.hybrid.expiry_ms(self.now_ms);
+        self.time_used_ms = self.time_used_ms.max(now_ms);
+        now_ms
+    }
+
+    fn finish(
+        evaluation: &mut Evaluation<'_, 'r, Self>,
+        ended: &Ended<'_, 'r>,
+        reply: Reply,
+    ) -> Result<Reply, Needs> {
+        let has_effects = !evaluation.effects.is_empty();
+        if has_effects {
+            let LocalSite { batch, waiting_bytes, changes, .. } = &evaluation.view.site;
+            let earlier_bytes = batch.bytes() as u64 + waiting_bytes;
+            if earlier_bytes + effects_bytes(&evaluation.effects)
+                > evaluation.view.local.limits.batch_bytes_max
+            {
+                if changes.is_some() && earlier_bytes > 0 {
+                    // Change records end their versions, and the command has been promised one of those.
+                    return Err(Needs::NewRound);
+                }
+                let refused = evaluation.write(ended.at).map_err(Needs::Capacity)?;
+                if let Some(error) = refused
+                    && evaluation.view.site.is_dependent.get()
+                {
+                    // The command's result depends on a write of the refused batch, so the command fails with
+                    // the same error.
+                    evaluation.effects.clear();
+                    return Ok(error);
+                }
+            }
+            evaluation.apply(ended.last);
+        }
+        if has_effects || evaluation.view.site.is_dependent.get() {
+            evaluation.view.site.dependents.push(ended.at);
+        }
+        Ok(reply)
+    }
+
+    fn clear(evaluation: &mut Evaluation<'_, 'r, Self>, namespace: NamespaceId) -> Result<(), Stop> {
+        let site = &mut evaluation.view.site;
+        if namespace.mode() == Mode::Available {
+            let name = site.local.namespaces.get(namespace.id()).map(Namespace::name).unwrap_or_default();
+            let remedy = if namespace.is_built_in() { "" } else { ": drop and create it" };
+            let text = format!("ERR {name} is an available namespace, which cannot be flushed{remedy}");
+            return Err(Stop::Error(ErrorReply::new(text)));
+        }
+        site.clear(namespace);
+        site.is_dependent.set(true);
+        Ok(())
+    }
+
+    fn remember(&mut self, shard: ShardId, record: IdempotencyRecord) {
+        let IdempotencyRecord { key, value, expires_at } = record;
+        let attributes = Attributes { expires_at: Some(expires_at), tag: 0 };
+        if let Some(replicated) = &mut self.replicated {
+            replicated.writes(shard).put(&key, &value, attributes);
+        } else if let (Some(tree), Some(writer)) = (self.local.tree(shard), self.latches.get_mut(shard)) {
+            writer.pending_reads.written(&key);
+            self.batch.put(tree, &key, writer.write(), &value, attributes);
+        }
+    }
+
+    fn store(
+        evaluation: &mut Evaluation<'_, 'r, Self>,
+        record: Option<(ShardId, IdempotencyRecord)>,
+    ) -> Result<(), Error> {
+        let BufferView { site, overlay, .. } = &mut evaluation.view;
+        for namespace in overlay.cleared() {
+            for (shard, tree) in site.local.trees(*namespace) {
+                let Some(writer) = site.latches.get_mut(shard) else { continue };
+                writer.pending_reads.all_written();
+                match &mut site.replicated {
+                    Some(replicated) => replicated.writes(shard).clear(),
+                    None => site.batch.clear(tree, writer.write()),
+                }
+                site.cleared.insert(shard);
+                site.changed_keys(shard).into_iter().for_each(ChangedKeys::flush);
+            }
+        }
+        for change in overlay.changes() {
+            let shard = shard_of(change.namespace, change.effect.key());
+            let (Some(tree), Some(writer)) = (site.local.tree(shard), site.latches.get_mut(shard)) else {
+                continue;
+            };
+            writer.pending_reads.written(change.effect.key());
+            match &mut site.replicated {
+                Some(replicated) => add(replicated.writes(shard), &change.effect),
+                None => {
+                    let version = writer.write();
+                    put(site.local, &mut site.batch, tree, version, change.namespace, &change.effect);
+                    site.changed_keys(shard).into_iter().for_each(|keys| keys.add(change.effect.key()));
+                    if let Some(elements) = overlay.elements(change.namespace) {
+                        let (ranks, elements) = (&site.local.ranks, (shard.index, elements));
+                        site.rank_changes.add(ranks, (tree, version), &change.effect, elements);
+                    }
+                }
+            }
+        }
+        for (namespace, changes) in overlay.all_elements() {
+            for (key, change) in changes.iter() {
+                let shard = shard_of(*namespace, change.owner.as_slice());
+                let (Some(tree), Some(writer)) = (site.local.tree(shard), site.latches.get_mut(shard)) else {
+                    continue;
+                };
+                match &mut site.replicated {
+                    Some(replicated) => add_element(replicated.writes(shard), (key, change)),
+                    None => put_element(&mut site.batch, tree, writer.write(), (key, change)),
+                }
+            }
+        }
+        if let Some((shard, record)) = record {
+            site.remember(shard, record);
+        }
+        site.keep_records();
+        match site.replicated {
+            Some(_) => site.propose(overlay),
+            None => site.write_batch(),
+        }
+    }
+}
+
+fn put(
+    local: &LocalStore,
+    batch: &mut Batch,
+    tree: &Tree,
+    version: u64,
+    namespace: NamespaceId,
+    effect: &Effect<'_>,
+) {
+    let of = |tag| match namespace.mode() {
+        Mode::Strong => tag,
+        // In an available namespace, an entry's tag holds its number of copies instead of its type.
+        Mode::Available => local.default_copies(namespace),
+    };
+    with_user_key(effect.key(), |key| match effect {
+        Effect::Put { value, expires_at, tag, .. } => {
+            let attributes = Attributes { expires_at: *expires_at, tag: of(*tag) };
+            batch.put(tree, key, version, value.as_slice(), attributes);
+        }
+        Effect::Delete { .. } => {
+            batch.delete(tree, key, version, Attributes { expires_at: None, tag: of(0) });
+        }
+    });
+}
+
+/// Returns the hybrid timestamp of the command under evaluation, which is the version of its writes in an
+/// available namespace. The first call assigns it and caches it in `stamp`.
+fn stamp(local: &LocalStore, stamp: &Cell<Option<u64>>) -> u64 {
+    let value = stamp.get().unwrap_or_else(|| local.hybrid.stamp(local.time.now()));
+    stamp.set(Some(value));
+    value
+}
+
+#[cfg(test)]
+mod tests;

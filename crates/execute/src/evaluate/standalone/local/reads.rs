@@ -1,0 +1,90 @@
+//! How commands read the node's own trees, and how the dependencies of their replies are tracked.
+
+use super::{LocalSite, stamp};
+use crate::evaluate::site::{Read, Site};
+use crate::namespaces::pending_reads::PendingReads;
+use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_engine::Tree;
+use kvorum_model::Label;
+use kvorum_sync::OpId;
+
+impl Site for LocalSite<'_> {
+    fn led_group(&self) -> Option<(ShardRange, OpId)> {
+        None
+    }
+
+    fn tree(&self, namespace: NamespaceId, key: &[u8]) -> Option<&Tree> {
+        self.local.tree(self.known.shard_of(namespace, key))
+    }
+
+    fn shard(&self, namespace: NamespaceId, key: &[u8]) -> u16 {
+        self.known.shard_of(namespace, key).index
+    }
+
+    fn pending_reads(&self, namespace: NamespaceId, key: &[u8]) -> Option<&PendingReads> {
+        Some(&self.latches.get(self.known.shard_of(namespace, key))?.pending_reads)
+    }
+
+    fn depend_on(&self, read: Read<'_>) {
+        match read {
+            Read::Entry { sequence, .. } | Read::Record { sequence, .. } => self.dependencies.on(sequence),
+            Read::NoEntry => {}
+            Read::Own(_) => self.is_dependent.set(true),
+            Read::Expired(expires_at) => {
+                let noted = match &self.replicated {
+                    Some(replicated) => (expires_at <= replicated.noted.0).then_some(replicated.noted.1),
+                    None => self.local.time.recorded_at_sequence(expires_at),
+                };
+                match noted {
+                    Some(sequence) => self.dependencies.on(sequence),
+                    None => self.dependencies.on_time.set(true),
+                }
+            }
+            Read::AllKeys(seen) => {
+                self.dependencies.on(seen.depends_on);
+                let noted = self.replicated.as_ref().map(|replicated| replicated.noted.0);
+                if seen.expired.zip(noted).is_some_and(|(expired, noted)| expired > noted) {
+                    self.dependencies.on_time.set(true);
+                }
+            }
+        }
+    }
+
+    fn next_version(&self, namespace: NamespaceId, key: &[u8], rewritten_at: Option<u64>) -> u64 {
+        if namespace.mode() == Mode::Available {
+            return stamp(self.local, &self.stamp);
+        }
+        // Only writes and `WATCH` call this, and both hold the latch of the key's shard.
+        let writer = self.latches.get(self.known.shard_of(namespace, key));
+        writer.map_or(0, |writer| writer.next(rewritten_at))
+    }
+
+    fn without_tombstones(&self, namespace: NamespaceId, key: &[u8]) -> u64 {
+        let writer = self.latches.get(self.known.shard_of(namespace, key));
+        let replica = writer.and_then(|writer| writer.replica.as_deref());
+        replica.map_or(0, |replica| replica.without_tombstones().version())
+    }
+
+    fn label(&self) -> Label {
+        Label::Stable
+    }
+
+    fn is_held(&self, namespace: NamespaceId, key: Option<&[u8]>) -> bool {
+        match key {
+            Some(key) => self.latches.get(shard_of(namespace, key)).is_some(),
+            None => ShardId::all_of(namespace).all(|shard| self.latches.get(shard).is_some()),
+        }
+    }
+
+    fn can_hold_all(&self) -> bool {
+        // A replicated node cannot latch all shards, because it may have no replica of some of them.
+        self.replicated.is_none()
+    }
+
+    fn write_count(&self, namespace: NamespaceId) -> Option<u64> {
+        let count = |shard| Some(self.latches.get(shard)?.pending_reads.write_count());
+        ShardId::all_of(namespace).map(count).sum()
+    }
+}

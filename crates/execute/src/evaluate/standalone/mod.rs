@@ -1,0 +1,300 @@
+//! Execution in standalone mode, where this node is the only replica and writes directly to its store.
+//! The commands of an input buffer run in order, on the calling thread, without waiting for the disk.
+
+pub(super) mod chunk_progress;
+pub(super) mod chunked;
+pub mod direct_reads;
+pub(super) mod direct_writes;
+pub mod early_loads;
+pub(super) mod local;
+pub(super) mod multi_shard;
+pub(super) mod plan;
+mod rounds;
+pub mod strings;
+pub mod transaction;
+
+use super::{Isolation, Needs, Seeds, idempotency, idempotency_record_key};
+use crate::base::limits::REPLIES_BYTES;
+use crate::evaluate::disk::fetched::Fetched;
+use crate::evaluate::disk::prefetch::{Prefetch, Work};
+use crate::local_store::LocalStore;
+use crate::namespaces::standalone::StandaloneGuard;
+use crate::session::{Progress, Request, Session};
+use kvorum_catalog::Commit;
+use kvorum_engine::{Durability, Sequence};
+use kvorum_model::{Invariant, Reply};
+use local::LocalEvaluation;
+use plan::Plan;
+use std::sync::Arc;
+use strings::{BufferSink, StringEncoding, StringsRead};
+
+/// The maximum number of requests evaluated under one acquisition of the latches. More take several rounds,
+/// so that other connections can proceed.
+const ROUND_REQUESTS_MAX: usize = 512;
+
+/// The size of values after which `read_strings` returns to its caller.
+pub const STRINGS_BYTES: u64 = 128 << 10;
+
+/// Executes requests in standalone mode, up to the first that cannot run in that mode.
+pub fn execute(
+    local: &Arc<LocalStore>,
+    session: &mut Session,
+    requests: &[Request<'_>],
+    replies: &mut Vec<Reply>,
+    guard: &StandaloneGuard<'_>,
+) -> Progress {
+    execute_by(local, session, requests, replies, guard, true)
+}
+
+/// Writes the replies to the leading requests straight into `buffer`, as far as the [fast path](direct_reads)
+/// allows.
+pub fn read_strings(
+    local: &LocalStore,
+    session: &mut Session,
+    requests: &[Request<'_>],
+    (buffer, form): (&mut Vec<u8>, &StringEncoding),
+    guard: &StandaloneGuard<'_>,
+) -> StringsRead {
+    let (mut written, mut capacity) = (BufferSink::new(buffer, form), STRINGS_BYTES);
+    let (answered, sequence, durability) =
+        direct_reads::answer(local, session, requests, &mut written, guard, &mut capacity);
+    session.written.sequence = session.written.sequence.max(sequence);
+    session.fetched.relies_on_caches &= answered == 0;
+    StringsRead { answered, found: written.found, commit: commit(local, sequence, durability) }
+}
+
+/// Like [`execute`]. With `is_direct`, the leading requests use the fast paths for [reads](direct_reads) and
+/// [writes](direct_writes) where possible.
+pub(crate) fn execute_by(
+    local: &Arc<LocalStore>,
+    session: &mut Session,
+    requests: &[Request<'_>],
+    replies: &mut Vec<Reply>,
+    guard: &StandaloneGuard<'_>,
+    is_direct: bool,
+) -> Progress {
+    let mut progress = Progress::default();
+    let mut depends_on = (0, Durability::Buffered);
+    let mut capacity = REPLIES_BYTES;
+    if is_direct {
+        (progress.executed, depends_on) =
+            execute_directly(local, session, requests, replies, guard, &mut capacity);
+        session.fetched.relies_on_caches &= progress.executed == 0;
+    }
+    while progress.executed < requests.len()
+        && progress.blocked.is_none()
+        && !progress.elsewhere
+        && capacity > 0
+    {
+        let rest = requests.get(progress.executed..).expect_or_default();
+        // A request with an idempotency key gets a round of its own.
+        let requests_max = match session.request_id.as_ref().and_then(|_| idempotency::index(rest)) {
+            Some(before) => before.max(1),
+            None => ROUND_REQUESTS_MAX,
+        };
+        let round = rest.get(..requests_max).unwrap_or(rest);
+        let round = if session.wide_rounds > 0 { round } else { rounds::around_script(round) };
+        let long = round.iter().position(|request| chunked::is_chunked(local, session, request));
+        let (sequence, durability) = match (long, round.first()) {
+            (Some(0), Some(first)) => {
+                chunked::execute_chunk(local, session, first, replies, guard, &mut progress, &mut capacity)
+            }
+            _ => {
+                let round = round.get(..long.unwrap_or(round.len())).unwrap_or(round);
+                execute_round(local, session, round, replies, guard, &mut progress, &mut capacity)
+            }
+        };
+        depends_on = (depends_on.0.max(sequence), depends_on.1.max(durability));
+    }
+    let (sequence, durability) = depends_on;
+    session.written.sequence = session.written.sequence.max(sequence);
+    progress.commit = commit(local, sequence, durability);
+    progress
+}
+
+/// Executes the leading requests that need no evaluation. Returns their number and the dependencies of their
+/// replies.
+fn execute_directly(
+    local: &LocalStore,
+    session: &Session,
+    requests: &[Request<'_>],
+    replies: &mut Vec<Reply>,
+    guard: &StandaloneGuard<'_>,
+    capacity: &mut u64,
+) -> (usize, (Sequence, Durability)) {
+    let (mut executed, mut depends_on) = (0, (0, Durability::Buffered));
+    loop {
+        let before = executed;
+        for is_write in [false, true] {
+            debug_assert!(executed <= requests.len(), "no more requests were executed than given");
+            let rest = requests.get(executed..).unwrap_or_default();
+            let (count, sequence, durability) = match is_write {
+                false => direct_reads::answer(local, session, rest, replies, guard, capacity),
+                true => direct_writes::write(local, session, rest, replies, guard),
+            };
+            executed += count;
+            depends_on = (depends_on.0.max(sequence), depends_on.1.max(durability));
+            if *capacity == 0 {
+                return (executed, depends_on);
+            }
+        }
+        if executed == before || executed == requests.len() {
+            return (executed, depends_on);
+        }
+    }
+}
+
+/// Executes as many leading requests as possible under one acquisition of the shard latches. Returns the log
+/// sequence that the replies depend on, and the durability that it must reach.
+fn execute_round(
+    local: &Arc<LocalStore>,
+    session: &mut Session,
+    requests: &[Request<'_>],
+    replies: &mut Vec<Reply>,
+    guard: &StandaloneGuard<'_>,
+    progress: &mut Progress,
+    capacity: &mut u64,
+) -> (Sequence, Durability) {
+    let mut fetched = std::mem::take(&mut session.fetched);
+    if let Some(error) = fetched.error.take() {
+        replies.push(error.reply());
+        progress.executed += 1;
+        return (0, Durability::Buffered);
+    }
+    let latched = rounds::isolation(session, requests, fetched.latched);
+    let mut plan = Plan::of(local, session.consistency.durability, requests, latched, Some(guard));
+    let work = plan.work.take();
+    if rounds::latches_all(session, requests, fetched.all_shards) {
+        plan.latch_namespaces(requests);
+    }
+    let request_id = session.request_id.take_if(|_| idempotency::index(requests) == Some(0));
+    let key = request_id.as_deref().map(idempotency_record_key);
+    let seeds = Seeds::from(fetched.seed);
+    let ready = requests.get(..plan.ready).expect_or_default();
+    let reads = || ready.iter().filter(|request| !request.spec.is_write());
+    // Prefetch before taking the latches, for which other connections may be waiting.
+    early_loads::load(&local.store, || reads().flat_map(|request| request.spec.keys_of(request.args)));
+    early_loads::load_to_write(local, ready, &plan);
+    let mut evaluation =
+        LocalEvaluation::local(local, &plan, Isolation::Each, (&fetched, &seeds), key.as_deref());
+    let first = replies.len();
+    let (mut executed, mut needs) = (ready.len(), None);
+    for (at, request) in ready.iter().enumerate() {
+        match evaluation.step(request, at, at + 1 == ready.len()) {
+            Ok(reply) => replies.push(reply),
+            Err(what) => {
+                (executed, needs) = (at, Some(what));
+                break;
+            }
+        }
+        *capacity = capacity.saturating_sub(replies.last().map_or(0, Reply::value_bytes));
+        if *capacity == 0 {
+            executed = at + 1;
+            break;
+        }
+    }
+    let stopped_early = executed < ready.len();
+    if let Err(capacity) = evaluation.write(executed) {
+        needs = Some(Needs::Capacity(capacity));
+    }
+    evaluation.correct(replies.get_mut(first..).expect_or_default());
+    if let Some(Needs::Capacity(capacity)) = &needs {
+        executed = capacity.from;
+        replies.truncate(first + executed);
+    }
+    let depends_on = evaluation.depends_on();
+    let needed = needs.map(|needs| evaluation.work(needs, ready.get(executed..).expect_or_default()));
+    // Release the latches first: dropping fetched data acquires them.
+    drop(evaluation);
+    if let Some(work) = needed {
+        // The prefetched data belongs to the first request, so keep it only if that request is still blocked.
+        let mut had = if executed == 0 { fetched } else { Fetched::default() };
+        had.seed = seeds.first(executed);
+        let has_work = !matches!(work, Work::AllShards | Work::Latches);
+        let prefetch = Prefetch::new(local, work, had);
+        if has_work {
+            progress.blocked = Some(prefetch);
+        } else {
+            // No I/O is needed, only more latches, which the next round of evaluation takes.
+            session.fetched = prefetch.run();
+        }
+    } else if !stopped_early {
+        progress.blocked = work.map(|work| Prefetch::new(local, work, Fetched::default()));
+        progress.elsewhere = plan.elsewhere;
+    }
+    if executed == 0 {
+        session.request_id = session.request_id.take().or(request_id);
+    }
+    progress.executed += executed;
+    depends_on
+}
+
+/// Returns a commit that resolves when `sequence` reaches `durability`, or `None` if it already has.
+pub fn commit(local: &LocalStore, sequence: Sequence, durability: Durability) -> Option<Commit> {
+    (sequence > local.store.acknowledged(durability)).then(|| Commit::new(&local.store, sequence, durability))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_store::TestStore;
+    use kvorum_catalog::keys::shard_of;
+    use kvorum_catalog::namespace::NamespaceId;
+    use kvorum_catalog::op_id::{epoch_of, serial_of};
+
+    fn version_after_set(store: &mut TestStore) -> u64 {
+        let Reply::Bulk(version) = store.run("SETV key value") else { panic!("no version") };
+        std::str::from_utf8(&version).unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn a_shard_out_of_serials_takes_the_next_epoch() {
+        let mut store = TestStore::new(1);
+        let first = version_after_set(&mut store);
+        store.local.shard(shard_of(NamespaceId::ZERO, b"key")).unwrap().latch().exhaust();
+        let next = version_after_set(&mut store);
+        assert_eq!((epoch_of(next), serial_of(next)), (epoch_of(first) + 1, 1));
+        assert_eq!(version_after_set(&mut store), next + 1);
+        let again = version_after_set(&mut store.restart());
+        assert_eq!(epoch_of(again), epoch_of(first) + 2, "no epoch comes twice");
+    }
+
+    #[test]
+    fn a_request_with_an_id_is_executed_once_also_after_a_restart() {
+        let run = |store: &mut TestStore, id: &'static str, lines: &[&str]| {
+            store.session.request_id = Some(id.into());
+            let (replies, _) = store.execute(NamespaceId::ZERO, lines, true, true);
+            assert!(store.session.request_id.is_none(), "it names one request");
+            replies
+        };
+        let number = Reply::Integer;
+        let mut store = TestStore::new(1);
+        assert_eq!(run(&mut store, "a", &["GET n", "INCR n", "INCR n"]), [Reply::Nil, number(1), number(2)]);
+        assert_eq!(run(&mut store, "a", &["INCR n"]), [number(1)]);
+        assert!(run(&mut store, "a", &["INCRBY n 1"])[0].is_error());
+        let mut store = store.restart();
+        assert_eq!(run(&mut store, "a", &["INCR n", "INCR n"]), [number(1), number(3)]);
+        assert_eq!(run(&mut store, "b", &["INCR n"]), [number(4)]);
+    }
+
+    #[test]
+    fn a_pending_read_ends_with_its_request() {
+        let mut store = TestStore::new(1);
+        version_after_set(&mut store);
+        store.local.store.flush().unwrap();
+        let mut store = store.restart();
+        store.fs.set_cold_reads(1);
+        let local = Arc::clone(&store.local);
+        let shard = local.shard(shard_of(NamespaceId::ZERO, b"key")).unwrap();
+        let block = || {
+            let blocked = store.begin(&mut Session::new(), &[b"APPEND", b"key", b"!"]);
+            assert!(!shard.latch().pending_reads.is_empty());
+            blocked.expect_err("the key is not in memory")
+        };
+        drop(block());
+        assert!(shard.latch().pending_reads.is_empty(), "dropped before it ran");
+        store.session.resume(block().run());
+        version_after_set(&mut store);
+        assert!(shard.latch().pending_reads.is_empty(), "used, or of no use");
+    }
+}

@@ -1,0 +1,166 @@
+//! Determines the latches and the preparatory work that requests need before they can be evaluated.
+
+use crate::evaluate::disk::prefetch::Work;
+use crate::evaluate::site::Isolation;
+use crate::local_store::LocalStore;
+use crate::namespaces::Namespace;
+use crate::namespaces::shard::ShardSet;
+use crate::namespaces::standalone::StandaloneGuard;
+use crate::session::Request;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_engine::Durability;
+use kvorum_model::{Keyspace, Run};
+use smallvec::SmallVec;
+
+/// The execution plan for the requests of one input buffer.
+pub(crate) struct Plan {
+    /// Shards whose latches are held while the requests are evaluated.
+    pub(crate) latches: ShardSet,
+    /// The number of requests that can be evaluated. The next one needs `work` first.
+    pub(crate) ready: usize,
+    pub(crate) work: Option<Work>,
+    /// Whether the first request that cannot be evaluated here, the one at index `ready`, involves other
+    /// nodes.
+    pub(crate) elsewhere: bool,
+    /// Whether the requests run in standalone mode, without any replica.
+    pub(crate) standalone: bool,
+    /// The shard of each ready request's first key, if it was computed for the latches.
+    pub(crate) shards: SmallVec<[Option<ShardId>; 64]>,
+    /// The strictest durability class among the namespaces that are touched.
+    pub(crate) durability: Durability,
+}
+
+/// Caches the shard of one key of the current request. It is needed several times, and hashing costs as much
+/// as a lookup.
+#[derive(Default)]
+pub(crate) struct KnownShard(Option<(NamespaceId, *const [u8], ShardId)>);
+
+impl KnownShard {
+    /// Caches `shard` as the shard of the request's first key. Caches nothing if `shard` is `None`.
+    pub(crate) fn of(request: &Request<'_>, shard: Option<ShardId>) -> KnownShard {
+        let key = request.spec.keys_of(request.args).next();
+        KnownShard(shard.zip(key).map(|(shard, key)| (request.namespace, std::ptr::from_ref(key), shard)))
+    }
+
+    /// Returns the shard of a key. The cached key outlives `self`, so comparing addresses identifies it.
+    pub(crate) fn shard_of(&self, namespace: NamespaceId, key: &[u8]) -> ShardId {
+        match self.0 {
+            Some((of, known, shard)) if of == namespace && std::ptr::eq(known, key) => shard,
+            _ => shard_of(namespace, key),
+        }
+    }
+}
+
+impl Plan {
+    /// Creates an empty plan.
+    pub(crate) fn new(guard: Option<&StandaloneGuard<'_>>) -> Plan {
+        Plan {
+            latches: ShardSet::default(),
+            ready: 0,
+            work: None,
+            elsewhere: false,
+            standalone: guard.is_some(),
+            shards: SmallVec::new(),
+            durability: Durability::Buffered,
+        }
+    }
+
+    pub(crate) fn of(
+        local: &LocalStore,
+        asked: Option<Durability>,
+        requests: &[Request<'_>],
+        isolation: Isolation,
+        guard: Option<&StandaloneGuard<'_>>,
+    ) -> Plan {
+        let mut plan = Plan::new(guard);
+        let mut known: Option<&Namespace> = None;
+        for request in requests {
+            let namespace_entry = match known.filter(|known| known.id == request.namespace) {
+                Some(known) => known,
+                None => {
+                    let namespace_entry = local.namespaces.get(request.namespace.id());
+                    let Some(namespace_entry) =
+                        namespace_entry.filter(|namespace_entry| !namespace_entry.is_dropped())
+                    else {
+                        plan.work = Some(Work::Dropped(request.namespace));
+                        break;
+                    };
+                    if guard.is_some_and(|guard| !guard.covers(namespace_entry)) {
+                        plan.elsewhere = true;
+                        break;
+                    }
+                    plan.durability =
+                        plan.durability.max(namespace_entry.durability(asked, local.durability()));
+                    namespace_entry
+                }
+            };
+            known = Some(namespace_entry);
+            plan.work = plan.work_before(local, namespace_entry, request);
+            if plan.work.is_some() {
+                break;
+            }
+            plan.ready += 1;
+            plan.add_latches(local, request, isolation);
+        }
+        plan
+    }
+
+    /// Adds the latches of all shards that the requests could touch.
+    pub(crate) fn latch_namespaces(&mut self, requests: &[Request<'_>]) {
+        let touched = requests.iter().take(self.ready).map(|request| request.namespace);
+        touched.for_each(|namespace| self.latches.insert_namespace(namespace));
+    }
+
+    fn add_latches(&mut self, local: &LocalStore, request: &Request<'_>, isolation: Isolation) {
+        let spec = request.spec;
+        let mut first = None;
+        match spec.run {
+            Run::Keyspace(Keyspace::FlushDb) => self.latches.insert_namespace(request.namespace),
+            Run::Keyspace(Keyspace::FlushAll) => {
+                local.namespaces.databases().all().for_each(|each| self.latches.insert_namespace(each));
+                // In a transaction, this shard stores the idempotency record.
+                self.latches.insert(shard_of(request.namespace, b""));
+            }
+            Run::Keyspace(_) if isolation == Isolation::All => {
+                self.latches.insert_namespace(request.namespace);
+            }
+            Run::Data(_) if isolation == Isolation::All || needs_latches(request) => {
+                for key in spec.keys_of(request.args) {
+                    let shard = shard_of(request.namespace, key);
+                    self.latches.insert(shard);
+                    first.get_or_insert(shard);
+                }
+                if first.is_none() && spec.runs_scripts() {
+                    // The shard of the empty key stores the idempotency record of a script without keys.
+                    self.latches.insert(shard_of(request.namespace, b""));
+                }
+            }
+            _ => {}
+        }
+        self.shards.push(first);
+    }
+
+    fn work_before(&self, local: &LocalStore, namespace: &Namespace, request: &Request<'_>) -> Option<Work> {
+        if !matches!(request.spec.run, Run::Data(_)) || !request.spec.is_write() {
+            return None;
+        }
+        let is_available = request.namespace.mode() == Mode::Available;
+        // Trees are created here only for available namespaces and on a standalone node. In a replicated
+        // strong namespace, each replica creates its own.
+        if !namespace.has_trees() && (is_available || self.standalone) {
+            return Some(Work::Trees(request.namespace));
+        }
+        let unbounded = is_available && !local.hybrid.is_bounded(local.time.now());
+        unbounded.then_some(Work::StampBound)
+    }
+}
+
+/// Returns whether a command is evaluated under latches: it writes, or it needs a consistent view of several
+/// keys.
+pub(crate) fn needs_latches(request: &Request<'_>) -> bool {
+    let (spec, args) = (request.spec, request.args);
+    let has_one = spec.first_key == spec.last_key && spec.key_specs.is_empty();
+    spec.is_write() || (!has_one && (spec.keys_of(args).nth(1).is_some() || spec.makes_keys(args)))
+}

@@ -1,0 +1,108 @@
+//! Chooses the extent of a round and its additional latches.
+//!
+//! The requests of a round share their latches and one write batch, which is cheapest for ordinary commands. A script
+//! runs ten times as long, so it gets a round with few latches, and the scripts of several connections can run on
+//! several cores.
+
+use super::plan::needs_latches;
+use crate::evaluate::site::Isolation;
+use crate::session::{Request, Session};
+use kvorum_catalog::ShardId;
+use kvorum_catalog::keys::shard_of;
+use kvorum_model::Group;
+use smallvec::SmallVec;
+
+/// A script that uses an undeclared key in another shard has to run again with all latches. The connection's scripts
+/// then take all latches at once for this many rounds, because they usually do the same.
+const WIDE_ROUNDS: u16 = 64;
+
+/// Returns the leading requests that can form a round in which a script holds only the latches of its own keys.
+pub(super) fn around_script<'q, 'r>(requests: &'q [Request<'r>]) -> &'q [Request<'r>] {
+    let script = requests.iter().position(|request| request.spec.runs_scripts());
+    let Some(script) = script.filter(|_| requests.len() > 1) else { return requests };
+    let mut own: SmallVec<[ShardId; 4]> = shards_of(&requests[script]).collect();
+    own.sort_unstable();
+    let needs_others = |request: &Request<'_>| {
+        (needs_latches(request) || concerns_collection(request))
+            && shards_of(request).any(|shard| own.binary_search(&shard).is_err())
+    };
+    let end = match requests[..script].iter().rposition(needs_others) {
+        Some(last) => last + 1,
+        None => {
+            script + 1 + requests[script + 1..].iter().take_while(|request| !needs_others(request)).count()
+        }
+    };
+    &requests[..end]
+}
+
+fn shards_of(request: &Request<'_>) -> impl Iterator<Item = ShardId> {
+    request.spec.keys_of(request.args).map(|key| shard_of(request.namespace, key))
+}
+
+/// Returns whether a round takes all latches of its namespaces. `is_required` means that its first request has asked
+/// for that.
+pub(super) fn latches_all(session: &mut Session, requests: &[Request<'_>], is_required: bool) -> bool {
+    let is_script = |request: &Request<'_>| request.spec.runs_scripts();
+    if is_required && requests.first().is_some_and(is_script) {
+        session.wide_rounds = WIDE_ROUNDS;
+    }
+    let is_expected = session.wide_rounds > 0 && requests.iter().any(is_script);
+    session.wide_rounds -= u16::from(is_expected);
+    is_required || is_expected
+}
+
+/// Returns `All` if the reads of a round take latches too. `is_required` means that its first request has asked for
+/// that.
+pub(super) fn isolation(session: &mut Session, requests: &[Request<'_>], is_required: bool) -> Isolation {
+    session.reads_elements |= is_required;
+    let is_expected = session.reads_elements && requests.iter().any(concerns_collection);
+    if is_required || is_expected { Isolation::All } else { Isolation::Each }
+}
+
+fn concerns_collection(request: &Request<'_>) -> bool {
+    matches!(request.spec.group, Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::Geo)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_store::{TestStore, with_requests};
+    use kvorum_catalog::namespace::NamespaceId;
+    use kvorum_model::Reply;
+
+    /// Returns the lengths of the rounds of a pipeline.
+    fn rounds(lines: &[&str]) -> Vec<usize> {
+        with_requests(NamespaceId::ZERO, lines, |mut rest| {
+            let mut lengths = Vec::new();
+            while !rest.is_empty() {
+                lengths.push(around_script(rest).len());
+                rest = &rest[around_script(rest).len()..];
+            }
+            lengths
+        })
+    }
+
+    /// Regression: a pipeline held the latches of all its keys while each of its scripts ran.
+    #[test]
+    fn a_script_shares_its_round_only_with_requests_that_need_no_other_latch() {
+        assert_eq!(rounds(&["SET a 1", "SET b 1", "HGET c f"]), [3]);
+        assert_eq!(rounds(&["EVAL s 1 a", "EVAL s 1 b", "EVAL s 1 {b}c", "EVAL s 1 a"]), [1, 2, 1]);
+        assert_eq!(
+            rounds(&["SET b 1", "GET c", "SET a 1", "EVAL s 1 a", "GET b", "HGET b f", "SET c 1"]),
+            [1, 4, 2]
+        );
+        assert_eq!(rounds(&["EVAL s 2 a b", "MGET a b", "EVAL s 1 b", "EVAL s 0", "DEL c"]), [4, 1]);
+    }
+
+    /// Regression: every script of a job queue that derives its keys ran twice.
+    #[test]
+    fn scripts_take_all_latches_for_a_while_after_one_has_used_an_undeclared_key() {
+        let mut node = TestStore::new(1);
+        let script = |text: &str| format!("EVAL return(redis.call('INCR',{text})) 1 a");
+        assert_eq!(node.run(&script("'b'")), Reply::Integer(1));
+        assert_eq!(node.run(&script("'b'")), Reply::Integer(2));
+        assert_eq!(node.session.wide_rounds, WIDE_ROUNDS - 2, "the second script has not asked for latches");
+        (0..WIDE_ROUNDS).for_each(|_| drop(node.run(&script("KEYS[1]"))));
+        assert_eq!(node.session.wide_rounds, 0);
+    }
+}

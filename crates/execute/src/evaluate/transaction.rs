@@ -1,0 +1,187 @@
+//! Evaluates transactions and records the state of watched keys.
+
+use super::abort_rule::AbortRule;
+use super::disk::cache_miss::{Capacity, Needs};
+use super::evaluation::{CommitSite, Evaluation};
+use super::idempotency::{CANCELLED_MS, IdempotencyRecord};
+use super::transaction_steps::{Conclusion, TransactionSteps, run_transaction};
+use crate::base::request::TransactionMode;
+use crate::base::watched::{Presence, Watch};
+use crate::local_store::LocalStore;
+use crate::session::Request;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Error, ShardId};
+use kvorum_model::{Args, ErrorReply, Reply, Stop};
+
+/// The outcome of a transaction.
+#[derive(Debug)]
+pub enum TransactionResult {
+    /// Executed: a reply for each request.
+    Done(Vec<Reply>),
+    /// Not executed: a watched key has changed.
+    Changed,
+    /// The transaction was refused with this error and certainly not executed.
+    Refused(Error),
+    /// Not executed: one of its writes has failed with this error, and the transaction is all or nothing.
+    Aborted(ErrorReply),
+    /// Not executed yet: the request at this index must first wait for what `Needs` describes, such as a disk
+    /// read or a latch.
+    Blocked(usize, Needs),
+}
+
+/// A key with its state at the time of `WATCH`.
+pub(crate) type WatchedKey<'w> = (NamespaceId, &'w [u8], Watch);
+
+impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
+    /// Executes requests atomically, unless a watched key has changed.
+    pub(crate) fn transaction(
+        &mut self,
+        requests: &[Request<'r>],
+        watched: &[WatchedKey<'_>],
+        mode: TransactionMode,
+    ) -> TransactionResult {
+        if mode == TransactionMode::Cancel {
+            // The request to cancel may be part of a batch across groups that is still being evaluated.
+            self.view.site.lock_contacts().inspect(|contacts| contacts.note_write());
+        }
+        let LocalStore { namespaces, limits, .. } = self.view.local;
+        let mut steps = Steps { evaluation: self, requests, watched, mode };
+        let outcome = match run_transaction(&mut steps, requests, watched, mode, limits, namespaces) {
+            Ok(Conclusion::Executed(replies)) => return TransactionResult::Done(replies),
+            Ok(Conclusion::Refused(error)) => return TransactionResult::Refused(error),
+            Err(stopped) => return stopped,
+            Ok(Conclusion::Recalled(replies)) => TransactionResult::Done(replies),
+            Ok(Conclusion::Changed) => TransactionResult::Changed,
+            Ok(Conclusion::Aborted(error)) => TransactionResult::Aborted(error),
+        };
+        // These outcomes write nothing, but may rely on an expiry, whose time `store` persists.
+        self.view.overlay.reset();
+        self.store(None, outcome)
+    }
+
+    /// Stores the changes and returns `outcome`, or the reason why they could not be stored.
+    fn store(
+        &mut self,
+        record: Option<(ShardId, IdempotencyRecord)>,
+        outcome: TransactionResult,
+    ) -> TransactionResult {
+        if let Err(needs) = self.check_locks() {
+            return TransactionResult::Blocked(0, needs);
+        }
+        let Err(error) = S::store(self, record) else { return outcome };
+        match self.view.may_wait(&error) {
+            Some(retry_after) => {
+                TransactionResult::Blocked(0, Needs::Capacity(Capacity { from: 0, retry_after }))
+            }
+            None => TransactionResult::Refused(error),
+        }
+    }
+
+    /// Watches keys, or returns what must be read first if they are not in memory.
+    pub(crate) fn watch(
+        &mut self,
+        namespace: NamespaceId,
+        keys: &[&[u8]],
+    ) -> Result<Result<Vec<Watch>, Needs>, Error> {
+        let mut watches = Vec::with_capacity(keys.len());
+        for key in keys {
+            match self.presence(namespace, key) {
+                // An absent key has no version to compare later, so the watch records the version of the
+                // shard's next write. Any write of the key from that version on counts as a change.
+                Ok(now) => watches.push(Watch::begin(now, self.view.site.next_version(namespace, key, None))),
+                Err(Stop::Error(error)) => return Err(Error::Storage(without_code(&error))),
+                Err(Stop::WouldRead | Stop::TooLong) => {
+                    return Ok(Err(
+                        self.needs_versions(keys.iter().map(|key| (namespace, key.to_vec())).collect())
+                    ));
+                }
+            }
+        }
+        Ok(self.check_locks().map(|()| watches))
+    }
+
+    /// Returns the version of a key or, if it is absent, the version since which it has been absent. The
+    /// overlay of uncommitted changes must be empty.
+    fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {
+        self.view.namespace = namespace;
+        self.view.presence(key)
+    }
+
+    fn needs_versions(&mut self, keys: Vec<(NamespaceId, Vec<u8>)>) -> Needs {
+        // Discard the missing key that the view has recorded, because `keys` includes it.
+        self.view.take_needs(None);
+        Needs::Keys { keys, with_values: false }
+    }
+}
+
+/// A transaction on a standalone node or on the leader of a group.
+struct Steps<'s, 'f, 'r, S> {
+    evaluation: &'s mut Evaluation<'f, 'r, S>,
+    requests: &'s [Request<'r>],
+    watched: &'s [WatchedKey<'s>],
+    mode: TransactionMode,
+}
+
+impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
+    type Stop = TransactionResult;
+
+    fn recall(&mut self) -> Result<Option<Reply>, TransactionResult> {
+        self.evaluation.remembered(self.requests, self.watched).map_err(|stop| match stop {
+            Stop::Error(error) => TransactionResult::Refused(Error::Invalid(without_code(&error))),
+            Stop::WouldRead | Stop::TooLong => {
+                TransactionResult::Blocked(self.requests.len(), self.evaluation.view.take_needs(None))
+            }
+        })
+    }
+
+    fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, TransactionResult> {
+        self.evaluation.presence(namespace, key).map_err(|stop| match stop {
+            Stop::Error(error) => TransactionResult::Refused(Error::Storage(without_code(&error))),
+            Stop::WouldRead | Stop::TooLong => {
+                let keys =
+                    self.watched.iter().map(|(namespace, key, _)| (*namespace, key.to_vec())).collect();
+                TransactionResult::Blocked(self.requests.len(), self.evaluation.needs_versions(keys))
+            }
+        })
+    }
+
+    fn execute(
+        &mut self,
+        at: usize,
+        request: &Request<'r>,
+        args: Option<Args<'_>>,
+        rule: &mut AbortRule<'_>,
+    ) -> Result<Reply, TransactionResult> {
+        let reply = self
+            .evaluation
+            .step_with(request, args, at, false)
+            .map_err(|needs| TransactionResult::Blocked(at, needs))?;
+        rule.note(request, &self.evaluation.effects);
+        Ok(reply)
+    }
+
+    fn written_bytes(&mut self) -> u64 {
+        self.evaluation.view.overlay.content_bytes()
+    }
+
+    fn keep(&mut self, replies: &[Reply]) -> Result<(), TransactionResult> {
+        let (evaluation, is_cancel) = (&mut *self.evaluation, self.mode == TransactionMode::Cancel);
+        let is_remembered =
+            evaluation.idempotency_key.is_some() && (is_cancel || !evaluation.view.overlay.is_empty());
+        let reply = is_remembered.then(|| Reply::Array(replies.to_vec()));
+        let mut record = reply.and_then(|reply| evaluation.record(self.requests, self.watched, &reply));
+        if let Some((_, record)) = record.as_mut().filter(|_| is_cancel) {
+            record.expires_at = evaluation.view.now_ms.saturating_add(CANCELLED_MS);
+        }
+        match evaluation.store(record, TransactionResult::Done(Vec::new())) {
+            TransactionResult::Done(_) => Ok(()),
+            stopped => Err(stopped),
+        }
+    }
+}
+
+/// Returns an error's message without its code.
+fn without_code(error: &ErrorReply) -> String {
+    let text = error.text().strip_prefix("ERR ").unwrap_or(error.text());
+    text.strip_prefix("storage: ").unwrap_or(text).to_owned()
+}

@@ -1,0 +1,456 @@
+//! The view of a command: the overlay of its buffer, then the newest state of the trees, then the data
+//! prefetched from disk.
+
+use super::collections::read_ahead::ReadAhead;
+use super::collections::tree_elements::WantedElements;
+use super::disk::cache_miss::Needs;
+use super::overlay::{Overlay, OverlayLookup};
+use super::script::script_keys::multi_shard_error;
+use super::script::{self, ScriptEnv};
+use super::seeds::Seeds;
+use super::site::{Isolation, KeyspaceSnapshot, Read, Site};
+use crate::base::watched::Presence;
+use crate::evaluate::disk::fetched::{Fetched, FetchedKey, version_of};
+use crate::local_store::LocalStore;
+use crate::namespaces::SPACE_WAIT_MAX;
+use crate::session::Request;
+use bytes::Bytes;
+use kvorum_catalog::keys::{shard_of, with_user_key};
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{CAPACITY_WAIT_MAX, Error};
+use kvorum_engine::{Cached, Found, FoundKind, FoundVersion, Tree, View as TreeView};
+use kvorum_model::{
+    Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Record,
+    Reply, ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, ViewSettings, Visit, WholeRead,
+    Window, expired_since,
+};
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+/// The view of the command under evaluation.
+pub(crate) struct BufferView<'f, 'r, S> {
+    pub(crate) site: S,
+    pub(super) local: &'f LocalStore,
+    pub(super) isolation: Isolation,
+    /// The changes of the preceding commands.
+    pub(super) overlay: Overlay<'r>,
+    pub(super) fetched: &'f Fetched,
+    pub(super) seeds: &'f Seeds,
+    /// The namespace of the command's keys.
+    pub(super) namespace: NamespaceId,
+    /// The time of the command, in Unix milliseconds.
+    pub(super) now_ms: u64,
+    /// Whether the command may write the keys that it reads.
+    pub(super) is_write: bool,
+    /// The command's index among the requests.
+    pub(super) index: usize,
+    pub(super) lacks: RefCell<MissingData>,
+    /// The number of ids assigned so far to new large collections. A collection's number and the op id (log
+    /// position) of the write that creates it are unique together.
+    pub(super) incarnations: Cell<u16>,
+    /// The approximate number of tombstones skipped while scanning collection elements. `SPOP` uses it to
+    /// decide when rewriting a set is cheaper than skipping its popped members.
+    pub(super) crossed: Cell<u64>,
+    /// Whether more commands follow this one in the same pipeline or transaction.
+    pub(super) has_next_command: bool,
+    pub(super) read_ahead: Cell<Option<ReadAhead>>,
+    /// A bit for each of the request's results of long commands that this evaluation has accepted.
+    pub(super) used_results: Cell<u32>,
+}
+
+/// The missing data that prevented a command from being evaluated.
+#[derive(Default)]
+pub(super) struct MissingData {
+    keys: Vec<(NamespaceId, Vec<u8>)>,
+    with_values: bool,
+    elements: Vec<WantedElements>,
+    /// Any other prerequisite of the command, besides keys and elements from disk.
+    other: Option<Needs>,
+}
+
+/// A tree entry, with or without its value. Reading it without is often cheaper.
+trait Entry: Sized {
+    const WITH_VALUE: bool;
+    fn cached(tree: &Tree, key: &[u8], is_write: bool) -> kvorum_engine::Result<Cached<Option<Self>>>;
+    fn fetched(key: &FetchedKey) -> Option<Self>;
+    fn version(&self) -> FoundVersion;
+}
+
+impl Entry for Found {
+    const WITH_VALUE: bool = true;
+
+    fn cached(tree: &Tree, key: &[u8], is_write: bool) -> kvorum_engine::Result<Cached<Option<Found>>> {
+        if is_write { tree.get_to_write(key) } else { tree.get_cached(key, &TreeView::newest()) }
+    }
+
+    fn fetched(key: &FetchedKey) -> Option<Found> {
+        key.record.clone()
+    }
+
+    fn version(&self) -> FoundVersion {
+        version_of(self)
+    }
+}
+
+impl Entry for FoundVersion {
+    const WITH_VALUE: bool = false;
+
+    fn cached(
+        tree: &Tree,
+        key: &[u8],
+        is_write: bool,
+    ) -> kvorum_engine::Result<Cached<Option<FoundVersion>>> {
+        if is_write { tree.version_to_write(key) } else { tree.version_of_cached(key, &TreeView::newest()) }
+    }
+
+    fn fetched(key: &FetchedKey) -> Option<FoundVersion> {
+        key.version
+    }
+
+    fn version(&self) -> FoundVersion {
+        *self
+    }
+}
+
+impl<S: Site> BufferView<'_, '_, S> {
+    /// The newest entry of a key in its tree, which may be a tombstone.
+    fn newest<E: Entry>(&self, key: &[u8]) -> Result<Option<E>, Stop> {
+        self.site.lock_contacts().inspect(|contacts| contacts.use_key(Some(key)));
+        let Some(tree) = self.site.tree(self.namespace, key) else { return Ok(None) };
+        let found = match with_user_key(key, |tree_key| E::cached(tree, tree_key, self.is_write)) {
+            Ok(Cached::Ready(found)) => found,
+            Ok(Cached::WouldRead) => match self.fetched(key, E::WITH_VALUE) {
+                Some(fetched) => E::fetched(fetched),
+                None => return Err(self.lacks_key(key, E::WITH_VALUE)),
+            },
+            Err(error) => return Err(stop(error)),
+        };
+        self.site.depend_on(match found.as_ref().map(E::version) {
+            Some(FoundVersion { version, sequence, kind, .. }) => {
+                Read::Entry { version, sequence, is_value: kind == FoundKind::Value }
+            }
+            None => Read::NoEntry,
+        });
+        Ok(found)
+    }
+
+    /// Returns the version of a key's value in its tree, ignoring the overlay.
+    pub(super) fn stored_version(&self, key: &[u8]) -> Result<Option<u64>, Stop> {
+        let found = self.newest::<FoundVersion>(key)?;
+        // Compaction may drop a tombstone or an expired value at any time, which changes nothing.
+        let is_live =
+            |found: &FoundVersion| found.kind == FoundKind::Value && !self.is_expired(found.expires_at);
+        Ok(found.filter(is_live).map(|found| found.version))
+    }
+
+    /// Returns the entry of a key if it is live.
+    fn present<E: Entry>(&self, key: &[u8]) -> Result<Option<(E, Meta)>, Stop> {
+        let Some(found) = self.newest::<E>(key)? else { return Ok(None) };
+        let FoundVersion { version, kind, expires_at, tag, .. } = found.version();
+        if kind == FoundKind::Tombstone {
+            return Ok(None);
+        }
+        if self.has_expired(key, version, expires_at) {
+            // A long script under the latches began before the expiry, and may still extend the time to live.
+            if !self.local.long_commands.holds.is_empty() && self.namespace.mode() == Mode::Strong {
+                self.check_latched(key)?;
+            }
+            return Ok(None);
+        }
+        // In an available namespace the stored tag holds the replica count, not the type, and all values are
+        // strings.
+        let tag = if self.namespace.mode() == Mode::Available { TAG_STRING } else { tag };
+        Ok(Some((found, Meta { version, expires_at, tag })))
+    }
+
+    /// Returns the key's state in the overlay: `Some(None)` if it is gone, or `None` if the tree must be
+    /// read.
+    fn own(&self, key: &[u8]) -> Option<Option<(Meta, &Value<'_>)>> {
+        let change = match self.overlay.get(self.namespace, key) {
+            OverlayLookup::Nothing => return None,
+            OverlayLookup::Cleared => {
+                self.site.depend_on(Read::Own(None));
+                return Some(None);
+            }
+            OverlayLookup::Change(change) => change,
+        };
+        self.site.depend_on(Read::Own(Some(change.version)));
+        Some(match &change.effect {
+            Effect::Put { value, expires_at, tag, .. } if !self.is_expired(*expires_at) => {
+                Some((Meta { version: change.version, expires_at: *expires_at, tag: *tag }, value))
+            }
+            _ => None,
+        })
+    }
+
+    /// Returns whether `expires_at` has passed, and if so records the reply's dependency on it.
+    fn is_expired(&self, expires_at: Option<u64>) -> bool {
+        let expired = expires_at.and_then(|at| expired_since(Some(at), self.expiry_time(self.now_ms)));
+        let Some(expires_at) = expired else { return false };
+        self.site.depend_on(Read::Expired(expires_at));
+        true
+    }
+
+    /// Like `is_expired`, for a tree entry. Also counts the key as expired.
+    fn has_expired(&self, key: &[u8], version: u64, expires_at: Option<u64>) -> bool {
+        let has_expired = self.is_expired(expires_at);
+        if has_expired {
+            self.local.timings.expired.found(shard_of(self.namespace, key), key, version);
+        }
+        has_expired
+    }
+
+    /// Returns the prefetched record of the key, if it is still the newest.
+    fn fetched(&self, key: &[u8], with_value: bool) -> Option<&FetchedKey> {
+        let found = self.fetched.get(self.namespace, key, with_value)?;
+        let pending_reads = || self.site.pending_reads(self.namespace, key);
+        let is_newest =
+            |mark| pending_reads().is_some_and(|pending_reads| pending_reads.is_newest(key, mark));
+        found.mark.is_none_or(is_newest).then_some(found)
+    }
+
+    fn lacks_key(&self, key: &[u8], with_value: bool) -> Stop {
+        let mut lacks = self.lacks.borrow_mut();
+        lacks.keys.push((self.namespace, key.to_vec()));
+        lacks.with_values |= with_value;
+        Stop::WouldRead
+    }
+
+    pub(super) fn lacks_elements(&self, wanted: WantedElements) -> Stop {
+        self.lacks.borrow_mut().elements.push(wanted);
+        Stop::WouldRead
+    }
+
+    /// Notes what the command needs before it can be evaluated.
+    pub(super) fn lacks(&self, needs: Needs) -> Stop {
+        self.lacks.borrow_mut().other = Some(needs);
+        Stop::WouldRead
+    }
+
+    /// Returns and resets what the blocked command was found to need, such as keys from disk. If it needs
+    /// keys, all keys of the request are included, even those that it has not accessed yet.
+    pub(super) fn take_needs(&mut self, request: Option<&Request<'_>>) -> Needs {
+        let MissingData { mut keys, with_values, elements, other } = std::mem::take(self.lacks.get_mut());
+        if other.is_none() && !elements.is_empty() {
+            return Needs::Elements(elements);
+        }
+        let named = request.iter().flat_map(|request| {
+            request.spec.keys_of(request.args).map(|key| (request.namespace, key.to_vec()))
+        });
+        other.unwrap_or_else(|| {
+            keys.extend(named);
+            Needs::Keys { keys, with_values }
+        })
+    }
+
+    /// Returns whether a key exists in the trees and, if not, since when.
+    pub(super) fn presence(&self, key: &[u8]) -> Result<Presence, Stop> {
+        let found = self.newest::<FoundVersion>(key)?;
+        if let Some(found) = &found
+            && found.kind == FoundKind::Value
+            && !self.is_expired(found.expires_at)
+        {
+            return Ok(Presence::Version(found.version));
+        }
+        // Read the watermark of dropped tombstones after the key, because it rises before a tombstone is
+        // dropped.
+        let dropped = self.site.tree(self.namespace, key).map_or(0, Tree::dropped_tombstones);
+        let never_came = self.site.without_tombstones(self.namespace, key);
+        Ok(Presence::AbsentSince(found.map_or(0, |found| found.version).max(dropped).max(never_came)))
+    }
+
+    /// Returns how long to wait before retrying a refused write, or `None` if it should not be retried.
+    pub(super) fn may_wait(&self, error: &Error) -> Option<Duration> {
+        match error {
+            Error::Busy { retry_after } if self.fetched.waited < CAPACITY_WAIT_MAX => Some(*retry_after),
+            _ => None,
+        }
+    }
+
+    /// Stops the evaluation if a command has to wait until eviction has made space. A transaction waits only
+    /// before its first write, because each evaluation charges its writes again.
+    #[inline]
+    pub(super) fn check_space(&self, spec: &CommandSpec) -> Result<(), Stop> {
+        let must_wait = self.local.namespaces.awaited_by(self.namespace, spec).is_some()
+            && self.fetched.awaited_space < SPACE_WAIT_MAX
+            && (self.isolation == Isolation::Each || self.overlay.is_empty());
+        if must_wait { Err(self.lacks(Needs::Space(self.namespace))) } else { Ok(()) }
+    }
+
+    /// Checks that a script may access a key, or all keys for `None`. If not, requests more latches or
+    /// returns an error.
+    fn reaches(&self, key: Option<&[u8]>) -> Result<(), Stop> {
+        if self.site.is_held(self.namespace, key) {
+            self.site.lock_contacts().inspect(|contacts| contacts.use_key(key));
+            return Ok(());
+        }
+        if self.site.can_hold_all() && !self.fetched.all_shards {
+            return Err(self.lacks(Needs::AllShards));
+        }
+        Err(key.map_or_else(multi_shard_error, script::elsewhere))
+    }
+
+    /// Returns whether nothing was written since `seen`, and if so records that the reply depends on all keys.
+    pub(super) fn is_unchanged_since(&self, seen: &KeyspaceSnapshot) -> Result<bool, Stop> {
+        match self.site.led_group() {
+            Some(_) => self.site.lock_contacts().into_iter().for_each(|contacts| contacts.use_key(None)),
+            None => self.reaches(None)?,
+        }
+        let is_unchanged =
+            seen.write_count.is_some() && seen.write_count == self.site.write_count(self.namespace);
+        if is_unchanged {
+            self.site.depend_on(Read::AllKeys(seen));
+        }
+        Ok(is_unchanged)
+    }
+}
+
+pub(super) fn stop(error: kvorum_engine::Error) -> Stop {
+    Stop::Error(ErrorReply::new(Error::from(error).resp()))
+}
+
+impl<S: Site> View for BufferView<'_, '_, S> {
+    fn settings(&self) -> ViewSettings {
+        self.local.limits.view_settings()
+    }
+
+    fn expiry_time(&self, now_ms: u64) -> u64 {
+        self.local.namespaces.expiry_time(self.namespace.id(), now_ms)
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        let (value, Meta { version, expires_at, tag }) = match self.own(key) {
+            Some(Some((meta, value))) => (value.to_bytes(), meta),
+            Some(None) => return Ok(None),
+            None => match self.present::<Found>(key)? {
+                Some((found, meta)) => (found.value, meta),
+                None => return Ok(None),
+            },
+        };
+        Ok(Some(Record { version, value, expires_at, tag }))
+    }
+
+    fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
+        match self.own(key) {
+            Some(own) => Ok(own.map(|(meta, _)| meta)),
+            None => Ok(self.present::<FoundVersion>(key)?.map(|(_, meta)| meta)),
+        }
+    }
+
+    fn note_expired(&self, last_ms: u64) {
+        self.is_expired(Some(last_ms));
+    }
+
+    fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
+        self.stored_element(key)
+    }
+
+    fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
+        self.stored_elements(range, each)
+    }
+
+    fn shard(&self, key: &[u8]) -> u16 {
+        self.site.shard(self.namespace, key)
+    }
+
+    fn has_all_slots(&self) -> Result<bool, Stop> {
+        match self.reaches(None) {
+            Err(Stop::Error(_)) => Ok(false),
+            reached => reached.map(|()| true),
+        }
+    }
+
+    fn seed(&self) -> u64 {
+        self.seeds.of(self.index, &self.local.cursors)
+    }
+
+    fn next_version(&self, key: &[u8]) -> u64 {
+        self.site.next_version(self.namespace, key, self.overlay.version(self.namespace, key))
+    }
+
+    fn expose_versions(&self) {
+        self.site.expose_versions();
+    }
+
+    fn label(&self, _key: &[u8]) -> Label {
+        self.site.label()
+    }
+
+    fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
+        Ok(self.local.accesses.of(self.now_ms, self.namespace, key))
+    }
+
+    fn run_script(
+        &self,
+        script: &ScriptCall<'_>,
+        _now_ms: u64,
+        effects: &mut Effects<'_>,
+    ) -> Result<Reply, Stop> {
+        let is_replicated = self.site.led_group().is_some();
+        let sample = self.local.traffic.sample_script(self.namespace, is_replicated, script.keys);
+        let env = ScriptEnv {
+            view: self,
+            reaches: &|key| self.reaches(Some(key)).inspect(|()| sample.add(key)),
+            reaches_all: &|| self.reaches(None),
+            local: self.local,
+            namespace: self.namespace,
+            all_keys: None,
+            long: self.long_host(),
+            clock_ms: self.script_clock_ms(),
+            blocks: Cell::new(false),
+        };
+        self.attempt_script(&env, script, effects).inspect(|_| sample.finish())
+    }
+
+    fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
+        if !matches!(self.overlay.get(self.namespace, key), OverlayLookup::Nothing) {
+            return Ok(None);
+        }
+        let found = self.newest::<FoundVersion>(key)?.filter(|found| {
+            found.kind == FoundKind::Value && self.has_expired(key, found.version, found.expires_at)
+        });
+        let Some(FoundVersion { version, expires_at, tag, .. }) = found else { return Ok(None) };
+        let value = match tag {
+            TAG_HASH => self.newest::<Found>(key)?.map(|hash| hash.value),
+            _ => Some(Bytes::new()),
+        };
+        Ok(value.map(|value| Record { version, value, expires_at, tag }))
+    }
+}
+
+impl<S: Site> Hints for BufferView<'_, '_, S> {
+    fn expect_write(&self, key: &ElementKey<'_>) {
+        self.site
+            .tree(self.namespace, key.owner())
+            .into_iter()
+            .for_each(|tree| tree.prefetch_to_write(key.tree_key()));
+    }
+
+    fn read_part(&self, range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
+        self.kept_part(range)
+    }
+
+    fn candidate(&self, all: &ElementRange<'_>, window: Window<'_, '_>) -> Result<Option<TreeKey>, Stop> {
+        self.next_candidate(all, window)
+    }
+
+    fn whole_read(&self, all: &ElementRange<'_>) -> WholeRead {
+        self.fetched_whole(all)
+    }
+
+    fn crossed(&self) -> u64 {
+        self.crossed.get()
+    }
+
+    fn quick_count(&self, range: &ElementRange<'_>) -> Result<Option<u64>, Stop> {
+        self.count_stored(range).map(Some)
+    }
+
+    fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
+        self.anchor_stored(range, rank)
+    }
+
+    fn anchored_every(&self) -> Option<usize> {
+        usize::try_from(self.local.ranks.every()?).ok()
+    }
+}

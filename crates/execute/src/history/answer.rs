@@ -1,0 +1,96 @@
+//! Answers a request from a snapshot in which its stamp is closed.
+
+use super::messages::{HistoryReply, HistoryRequest, HistoryWork};
+use crate::evaluate::across::query::{LockedTree, Query, scan_group};
+use crate::evaluate::keyspace::walk::PastTrees;
+use crate::local_store::LocalStore;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Error, Result};
+use kvorum_engine::{Snapshot, Tree, View};
+use kvorum_history::{ShardHistory, Stamp, Window, feed, time_text};
+use kvorum_model::ErrorReply;
+
+/// The shards of a request at a moment when every commit up to `closed` was stored.
+pub struct ClosedShards {
+    pub namespace: NamespaceId,
+    pub trees: Vec<Tree>,
+    pub snapshot: Snapshot,
+    pub closed: Stamp,
+}
+
+/// Returns the error for a request that needs the history before `horizon`.
+pub fn gone(horizon: Stamp) -> Error {
+    let oldest_ms = horizon.time_ms();
+    Error::HistoryGone(format!(
+        "the history of this namespace begins at {} ({oldest_ms})",
+        time_text(oldest_ms)
+    ))
+}
+
+/// Returns the error for a request to a namespace that is set to have no history.
+pub fn no_history(name: &str) -> ErrorReply {
+    ErrorReply::new(format!(
+        "ERR namespace {name} has no history: start one with `NAMESPACE SET {name} history 1h`"
+    ))
+}
+
+fn discarded() -> Error {
+    Error::HistoryGone("the history of this namespace has been discarded".to_owned())
+}
+
+impl ClosedShards {
+    /// Answers a request that reads the trees. Blocks.
+    pub fn answer(&self, local: &LocalStore, request: &HistoryRequest) -> Result<HistoryReply> {
+        let oldest = match &request.work {
+            HistoryWork::Feed { after, .. } => after.completed(),
+            _ => request.stamp,
+        };
+        let reply = self.check_horizon(oldest).and_then(|()| self.read(local, request));
+        // A snapshot does not keep compaction from dropping expired entries, and change records expire. Nothing that
+        // was read can have been dropped unless the horizon has passed it by now.
+        self.check_horizon(oldest).and(reply)
+    }
+
+    fn check_horizon(&self, oldest: Stamp) -> Result<()> {
+        let mut horizon = Stamp::default();
+        for tree in &self.trees {
+            horizon = horizon.max(Window::read(tree, &View::newest())?.ok_or_else(discarded)?.horizon);
+        }
+        if oldest < horizon { Err(gone(horizon)) } else { Ok(()) }
+    }
+
+    fn read(&self, local: &LocalStore, request: &HistoryRequest) -> Result<HistoryReply> {
+        let (stamp, mut shards) = (request.stamp.min(self.closed), Vec::with_capacity(self.trees.len()));
+        for (shard, tree) in request.shards.iter().zip(&self.trees) {
+            shards.push((shard.index, ShardHistory::open(tree, &self.snapshot)?.ok_or_else(discarded)?));
+        }
+        let invalid = || Error::Invalid("this request does not read a history".to_owned());
+        let ((index, first), tree) = shards.first().zip(self.trees.first()).ok_or_else(invalid)?;
+        Ok(match &request.work {
+            HistoryWork::Feed { after, prefix, query } => {
+                HistoryReply::Feed { page: feed(&shards, (*after, stamp), prefix, query)? }
+            }
+            HistoryWork::Versions { key, query } => {
+                HistoryReply::Versions { changes: first.changes_of(*index, key, stamp, query)? }
+            }
+            HistoryWork::Read { query: Query::Keyspace { words, hidden, now_ms } } => {
+                let state = |((_, history), tree): (&(u16, ShardHistory<'_>), &Tree)| {
+                    Ok((tree.clone(), history.state_at(stamp)?))
+                };
+                let states = shards.iter().zip(&self.trees).map(state).collect::<Result<_>>()?;
+                let past = PastTrees { snapshot: &self.snapshot, first: *index, states };
+                let (shards, command) =
+                    ((self.namespace, request.shards), (&words[..], &hidden[..], *now_ms));
+                HistoryReply::Read { result: scan_group(local, shards, command, Some(&past))? }
+            }
+            HistoryWork::Read { query } => {
+                let state = first.state_at(stamp)?;
+                let tree = LockedTree { tree, view: state.view(&self.snapshot), without_tombstones: 0 };
+                HistoryReply::Read { result: tree.answer(query).ok_or_else(invalid)?? }
+            }
+            HistoryWork::Extent { .. } | HistoryWork::Start | HistoryWork::Stop | HistoryWork::Await => {
+                return Err(invalid());
+            }
+        })
+    }
+}

@@ -1,0 +1,142 @@
+//! The history of a namespace on a standalone node. Writers take their stamps and store their batches under the
+//! latches of their shards, so every stamp in use is closed while all latches are held.
+
+use super::answer::ClosedShards;
+use super::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
+use crate::evaluate::disk::prefetch::make_trees;
+use crate::local_store::LocalStore;
+use crate::namespaces::Namespace;
+use crate::namespaces::shard::{Latches, ShardSet};
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::tasks::blocking;
+use kvorum_catalog::{Commit, Result};
+use kvorum_engine::{Attributes, Batch, Durability, Sequence};
+use kvorum_history::{Stamp, Window, WindowChange};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long [`HistoryWork::Await`] waits.
+pub const AWAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Answers a request. Returns `None` if it must be sent again, because the node is no longer standalone or the history
+/// has only just been started.
+pub async fn answer(
+    local: &Arc<LocalStore>,
+    namespace: &Namespace,
+    request: HistoryRequest,
+) -> Result<Option<HistoryReply>> {
+    let (id, own) = (namespace.id, Arc::clone(local));
+    match request.work {
+        HistoryWork::Extent { max_age_ms } => {
+            let is_old = |(extent, _): (Extent, _)| extent.clock.is_older_than(max_age_ms, local.time.now());
+            if extent(local, namespace).is_some_and(is_old) && local.store.admission().is_ok() {
+                let own = Arc::clone(local);
+                blocking(move || advance(&own, id)).await?;
+            }
+            let Some((extent, sequence)) = extent(local, namespace) else {
+                return blocking(move || start(&own, id)).await.map(|()| None);
+            };
+            // Whatever the durability class, a cursor must not name commits that a crash can take back.
+            Commit::new(&local.store, sequence, Durability::Synced).durable().await?;
+            Ok(Some(HistoryReply::Extent { extent }))
+        }
+        HistoryWork::Await => {
+            let changed = namespace.changed.notified();
+            if extent(local, namespace).is_some_and(|(extent, _)| extent.clock <= request.stamp) {
+                _ = tokio::time::timeout(AWAIT_MAX, changed).await;
+            }
+            Ok(Some(HistoryReply::Done))
+        }
+        HistoryWork::Start | HistoryWork::Stop => {
+            let starts = request.work == HistoryWork::Start;
+            let change = move || if starts { start(&own, id) } else { adjust(&own, id) };
+            blocking(change).await.map(|()| Some(HistoryReply::Done))
+        }
+        _ => {
+            let Some(trees) = request.shards.iter().map(|shard| local.tree(shard).cloned()).collect() else {
+                return Ok(None);
+            };
+            let shards = ClosedShards {
+                namespace: id,
+                trees,
+                snapshot: local.store.snapshot(),
+                closed: request.stamp,
+            };
+            blocking(move || shards.answer(&own, &request)).await.map(Some)
+        }
+    }
+}
+
+fn latch_all(local: &LocalStore, namespace: NamespaceId) -> Latches<'_> {
+    let mut shards = ShardSet::default();
+    shards.insert_namespace(namespace);
+    Latches::take(&local.namespaces, &shards)
+}
+
+/// Returns the extent of the history, and the sequence of its last commit.
+fn extent(local: &LocalStore, namespace: &Namespace) -> Option<(Extent, Sequence)> {
+    let _guard = local.standalone().filter(|guard| guard.covers(namespace))?;
+    let mut latches = latch_all(local, namespace.id);
+    latches.writers().try_fold((Extent::default(), 0), |(all, sequence), writer| {
+        let Window { horizon, reserved, .. } = writer.window?;
+        Some((all.and(Extent { horizon, clock: reserved }), writer.sequence().max(sequence)))
+    })
+}
+
+fn start(local: &LocalStore, id: NamespaceId) -> Result<()> {
+    make_trees(local, id).and_then(|()| adjust(local, id))
+}
+
+fn adjust(local: &LocalStore, id: NamespaceId) -> Result<()> {
+    local.namespaces.get(id.id()).map_or(Ok(()), |namespace| adjust_windows(local, namespace, 0))
+}
+
+/// Advances the stamps of an idle namespace to the present.
+fn advance(local: &LocalStore, id: NamespaceId) -> Result<()> {
+    let trim_nothing = |_: &[_]| Some(WindowChange::Trim(Stamp::default()));
+    local.namespaces.get(id.id()).map_or(Ok(()), |namespace| change_windows(local, namespace, trim_nothing))
+}
+
+/// Durably starts, trims or stops the history of a namespace, as its setting requires. `trusted_ms` is the latest time
+/// that a trustworthy clock has shown, or 0. Blocks.
+pub fn adjust_windows(local: &LocalStore, namespace: &Namespace, trusted_ms: u64) -> Result<()> {
+    change_windows(local, namespace, |windows| {
+        WindowChange::due(windows, namespace.settings().history_ms, trusted_ms)
+    })
+}
+
+fn change_windows(
+    local: &LocalStore,
+    namespace: &Namespace,
+    choose: impl Fn(&[Option<Window>]) -> Option<WindowChange>,
+) -> Result<()> {
+    let Some(guard) = local.standalone().filter(|guard| guard.covers(namespace) && namespace.has_trees())
+    else {
+        return Ok(());
+    };
+    let mut latches = latch_all(local, namespace.id);
+    let mut windows: Vec<_> = latches.writers().map(|writer| writer.window).collect();
+    let Some(change) = choose(&windows) else {
+        return Ok(());
+    };
+    let clock = change.advance(&windows, namespace.last_stamp(), local.time.now());
+    let mut batch = Batch::new();
+    for ((shard, writer), window) in latches.iter_mut().zip(&mut windows) {
+        let (Some(tree), op) = (local.tree(shard), writer.write()) else { continue };
+        *window = change.apply(*window, clock, op);
+        match window {
+            Some(window) => batch.put(tree, Window::KEY, op, &window.encode(), Attributes::default()),
+            None => batch.delete(tree, Window::KEY, op, Attributes::default()),
+        }
+    }
+    // This may use the reserve of a full disk, because shortening the history is the way to free space.
+    let commit = local.store.write_reserved(&batch, Durability::Synced);
+    let commit = commit.inspect_err(|_| latches.writers().for_each(|writer| writer.refused()))?;
+    for (writer, window) in latches.writers().zip(windows) {
+        writer.taken(commit.sequence());
+        writer.window = window;
+    }
+    namespace.set_last_stamp(clock);
+    drop((latches, guard));
+    Ok(commit.wait()?)
+}

@@ -1,0 +1,159 @@
+//! The namespaces of a node and their shards, and the changes to them in its store.
+
+mod databases;
+mod eviction;
+mod eviction_hooks;
+pub mod last_uses;
+pub mod pending_reads;
+pub mod shard;
+mod space;
+pub mod standalone;
+mod table;
+mod usage;
+
+pub use databases::Databases;
+pub use eviction::{SPACE_WAIT_MAX, active_eviction};
+pub use table::{Namespace, Table};
+pub use usage::LocalShare;
+
+use crate::local_store::LocalStore;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::namespace_row::Row;
+use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
+use kvorum_catalog::{Error, Result};
+use kvorum_engine::{Batch, Durability};
+
+/// The description of a namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamespaceInfo {
+    /// The namespace's handle.
+    pub id: NamespaceId,
+    /// The namespace's name.
+    pub name: String,
+    /// The namespace's settings.
+    pub settings: NamespaceSettings,
+}
+
+pub fn info(namespace: &Namespace) -> NamespaceInfo {
+    NamespaceInfo { id: namespace.id, name: namespace.name(), settings: namespace.settings() }
+}
+
+/// A node without a cluster changes namespaces directly. In a cluster the control plane decides, and the
+/// nodes apply its map with `install` and `remove`.
+impl LocalStore {
+    pub fn create_namespace(&self, name: &str, settings: &NamespaceSettings) -> Result<NamespaceInfo> {
+        let _one = self.changing_namespaces.lock();
+        if self.namespaces.named(name.as_bytes()).is_some() {
+            return Err(Error::Exists(name.to_owned()));
+        }
+        self.namespaces.check_capacity(settings.shards)?;
+        self.check_version(settings)?;
+        let id = self.system.next_namespace()?;
+        self.install(id, name, settings).map(info)
+    }
+
+    pub fn create_database(
+        &self,
+        name: &str,
+        settings: &NamespaceSettings,
+        also_used: bool,
+    ) -> Result<NamespaceInfo> {
+        let _one = self.changing_namespaces.lock();
+        let before = self.find_namespace(name)?;
+        // Trees are created under the same lock, so this check cannot race with the first write.
+        if !also_used && before.has_trees() {
+            return Err(Error::NotNow(used_database(name)));
+        }
+        self.namespaces.check_capacity(settings.shards)?;
+        self.check_version(settings)?;
+        let id = self.system.next_namespace()?;
+        self.replace(before.id.id(), id, name, settings).map(info)
+    }
+
+    pub fn change_namespace(&self, name: &str, changes: &[NamespaceChange]) -> Result<NamespaceInfo> {
+        let _one = self.changing_namespaces.lock();
+        let namespace = self.find_namespace(name)?;
+        let settings = namespace.settings().with(changes)?;
+        self.check_version(&settings)?;
+        self.install(namespace.id.id(), name, &settings).map(info)
+    }
+
+    pub fn drop_namespace(&self, name: &str) -> Result<()> {
+        let _one = self.changing_namespaces.lock();
+        let id = self.find_namespace(name)?.id;
+        if id.is_built_in() {
+            return Err(Error::Invalid(format!("{name} is a built-in namespace and cannot be dropped")));
+        }
+        self.remove(id.id())
+    }
+
+    /// Fails if the version of a store without a cluster does not allow these settings.
+    pub(crate) fn check_version(&self, settings: &NamespaceSettings) -> Result<()> {
+        settings.feature().map_or(Ok(()), |feature| feature.check(self.version()))
+    }
+
+    pub(crate) fn find_namespace(&self, name: &str) -> Result<&Namespace> {
+        self.namespaces.named(name.as_bytes()).ok_or_else(|| Error::NoNamespace(name.to_owned()))
+    }
+
+    /// Persists a new or changed namespace and then makes it visible. The caller must hold
+    /// `changing_namespaces`.
+    pub fn install(&self, id: u16, name: &str, settings: &NamespaceSettings) -> Result<&Namespace> {
+        let mut batch = Batch::new();
+        self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
+        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
+        self.pubsub.describe(namespace.id, name, settings.events);
+        self.reserve_last_uses();
+        Ok(namespace)
+    }
+
+    /// Atomically persists that a numbered database has a new id, makes that visible, and drops the trees of
+    /// the old id. The caller must hold `changing_namespaces`.
+    pub fn replace(
+        &self,
+        before: u16,
+        id: u16,
+        name: &str,
+        settings: &NamespaceSettings,
+    ) -> Result<&Namespace> {
+        let mut batch = Batch::new();
+        self.system.put_namespace(&mut batch, before, &Row::Dropped);
+        self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
+        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
+        self.pubsub.describe(namespace.id, name, settings.events);
+        self.pubsub.forget(before);
+        self.reserve_last_uses();
+        table::drop_trees(&self.store, before)?;
+        Ok(namespace)
+    }
+
+    /// Sizes the table of last uses for all namespaces that evict.
+    pub fn reserve_last_uses(&self) {
+        let limits = self.namespaces.all().filter_map(|namespace| active_eviction(&namespace.settings()));
+        if let Some(data_bytes) = limits.map(|(_, bytes_max)| bytes_max).reduce(u64::saturating_add) {
+            self.namespaces.last_uses.reserve(data_bytes, self.settings.memory_bytes);
+            self.lend_ranks();
+        }
+    }
+
+    /// Persists that a namespace is dropped and then drops its trees. After a crash in between, the next
+    /// start drops them. The caller must hold `changing_namespaces`, which prevents the creation of trees.
+    pub fn remove(&self, id: u16) -> Result<()> {
+        let mut batch = Batch::new();
+        self.system.put_namespace(&mut batch, id, &Row::Dropped);
+        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        self.namespaces.remove(id);
+        self.pubsub.forget(id);
+        table::drop_trees(&self.store, id)
+    }
+}
+
+/// Returns the error text for an attempt to recreate a database that has been used.
+pub fn used_database(name: &str) -> String {
+    format!(
+        "database {name} has been used, and cannot be recreated while it may hold keys: `NAMESPACE DROP {name}` deletes all its data"
+    )
+}

@@ -1,0 +1,280 @@
+//! Enforces the `max-size` of a namespace.
+//!
+//! Every write is charged at once with its full size, also one that another node sends to this one. A
+//! measurement corrects the balance for overwritten and deleted data: once a second, and before a write is
+//! refused. Commands that cannot need more space are always executed.
+//!
+//! In a namespace that evicts, the evictor measures instead, and writes wait for it before they are charged.
+
+use super::usage::{LocalShare, Usage, UsageMeter};
+use super::{Namespace, Table};
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::settings::{NamespaceSettings, size_text};
+use kvorum_catalog::{Error, Result};
+use kvorum_model::{CommandSpec, Flags};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// The value that stands for the remaining space of a namespace without a `max-size` limit.
+const UNLIMITED: i64 = i64::MAX;
+
+/// The minimum interval between flushes of a full namespace. Small tables cause extra compactions.
+const FLUSHED_EVERY: Duration = Duration::from_secs(3);
+
+/// A write triggers a measurement of its namespace only if the previous one found at least `max-size /
+/// REMEASURE_DIVISOR` bytes free. That bounds the cost of measurements per byte written, and a full namespace
+/// refuses writes without measuring.
+const REMEASURE_DIVISOR: u64 = 16;
+
+/// The space accounting of a namespace.
+pub(super) struct Space {
+    /// The balance: the number of bytes that may still be written. Negative if the namespace is over its
+    /// limit.
+    left: AtomicI64,
+    /// Whether the namespace was last logged as full.
+    is_logged_full: AtomicBool,
+    /// The time of the last flush for reclaiming space, on the node's monotonic clock.
+    flushed_ms: AtomicU64,
+    /// The state for measuring the namespace's size. Locked during a measurement.
+    meter: Mutex<UsageMeter>,
+    /// The result of the last measurement, readable while the next one runs.
+    usage: Mutex<Usage>,
+}
+
+impl Default for Space {
+    fn default() -> Space {
+        Space {
+            left: AtomicI64::new(UNLIMITED),
+            is_logged_full: AtomicBool::default(),
+            flushed_ms: AtomicU64::default(),
+            meter: Mutex::default(),
+            usage: Mutex::default(),
+        }
+    }
+}
+
+impl Space {
+    /// Changes the limit, keeping the known usage.
+    pub(super) fn limit(&self, former: Option<u64>, bytes_max: Option<u64>) {
+        let Some(bytes_max) = bytes_max.map(signed) else { return self.left.store(UNLIMITED, Relaxed) };
+        match former.map(signed) {
+            Some(former) => _ = self.left.fetch_add(bytes_max - former, Relaxed),
+            None => self.left.store(bytes_max, Relaxed),
+        }
+    }
+}
+
+/// Describes what occupies a full namespace.
+fn explain(usage: Usage, bytes_max: u64) -> String {
+    let mib = |bytes: u64| format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20));
+    let charged = usage.charged_bytes();
+    let measured = match usage.live_bytes {
+        Some(live) => format!("keys and values take {}", mib(live)),
+        None => format!("data takes {}, including old versions that are not compacted yet", mib(charged)),
+    };
+    let rest = if charged < bytes_max { ", and the latest writes take the rest" } else { "" };
+    format!("{measured}{rest}")
+}
+
+/// Describes what to do about a full namespace.
+fn advise(settings: &NamespaceSettings) -> String {
+    let history = settings.pairs().into_iter().find(|(setting, _)| *setting == "history");
+    match history.filter(|_| settings.history_ms > 0) {
+        Some((_, history)) => format!(
+            "deleted data can count until the history of {history} has passed. A shorter history would \
+             permanently discard the earlier values that a rewind needs; instead wait, delete keys, or raise the limit"
+        ),
+        None => "delete keys, or raise the limit".to_owned(),
+    }
+}
+
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(UNLIMITED - 1)
+}
+
+impl Namespace {
+    /// Returns whether the namespace has no `max-size`.
+    pub(crate) fn is_unlimited(&self) -> bool {
+        self.space.left.load(Relaxed) == UNLIMITED
+    }
+
+    /// Subtracts `bytes` from the space left under the namespace's `max-size`, or fails if the namespace is
+    /// full.
+    pub fn take_space(&self, bytes: u64) -> Result<()> {
+        let left = self.space.left.load(Relaxed);
+        if left == UNLIMITED {
+            return Ok(());
+        }
+        if left <= 0 {
+            self.check_overdraft(left)?;
+        }
+        self.charge(bytes);
+        Ok(())
+    }
+
+    /// Returns whether writes of `bytes` in total fit, so that none of them has to wait or fails.
+    pub(crate) fn has_space_for(&self, bytes: impl FnOnce() -> u64) -> bool {
+        self.is_unlimited() || self.balance() > signed(bytes())
+    }
+
+    /// Subtracts `bytes` from the space left, and wakes the evictor if that is running low.
+    pub(crate) fn charge(&self, bytes: u64) {
+        self.adjust_space(-signed(bytes));
+        if self.eviction.is_on() && self.eviction.is_needed_at(self.balance()) {
+            self.eviction.needed.notify_one();
+        }
+    }
+
+    /// Fails unless a write may be executed although the balance `left` is used up.
+    fn check_overdraft(&self, left: i64) -> Result<()> {
+        let settings = self.settings();
+        let Some(bytes_max) = settings.bytes_max else { return Ok(()) };
+        let obstacle = match self.eviction.is_on() {
+            false if self.has_space_after_measuring(bytes_max) => return Ok(()),
+            false => "",
+            true if self.eviction.is_stuck() => "volatile-lru finds no key with a time to live, and ",
+            // The write has waited for eviction, or belongs to a transaction or script that has.
+            true if left > -signed(bytes_max) => return Ok(()),
+            true => "eviction has fallen behind, and ",
+        };
+        let (name, limit) = (self.name(), size_text(bytes_max));
+        let (reason, advice) = (explain(*self.space.usage.lock(), bytes_max), advise(&settings));
+        Err(Error::NamespaceFull(format!(
+            "the namespace {name} has reached its max-size of {limit}: {obstacle}{reason}; {advice}"
+        )))
+    }
+
+    /// Returns the number of bytes that may still be written. Negative if the namespace is over its limit.
+    pub fn balance(&self) -> i64 {
+        self.space.left.load(Relaxed)
+    }
+
+    /// Returns the bytes that counted towards `max-size` at the last measurement, or 0 without a limit.
+    pub fn used_bytes(&self) -> u64 {
+        if self.is_unlimited() { 0 } else { self.space.usage.lock().charged_bytes() }
+    }
+
+    /// Credits the size of evicted keys.
+    pub fn release_space(&self, bytes: u64) {
+        self.adjust_space(signed(bytes));
+        self.eviction.freed.notify_waiters();
+    }
+
+    /// Records a measurement by the evictor: the size of the live keys, and the correction of the balance.
+    pub fn set_measured(&self, live_bytes: u64, correction: i64) {
+        *self.space.usage.lock() = Usage::of_live(live_bytes);
+        self.adjust_space(correction);
+        self.eviction.freed.notify_waiters();
+        self.log_if_changed(self.eviction.is_stuck() && self.balance() <= 0);
+    }
+
+    /// Measures the namespace after writes have used up its allowance under `max-size`, and returns whether
+    /// there is space after all, because those writes only replaced other data.
+    ///
+    /// This blocks the writer for one bounded count of the live data. It happens only if all free space was
+    /// written between two periodic measurements, so in practice the namespace is small and its data is in
+    /// memory.
+    fn has_space_after_measuring(&self, bytes_max: u64) -> bool {
+        let had_space =
+            |usage: Usage| bytes_max.saturating_sub(usage.charged_bytes()) >= bytes_max / REMEASURE_DIVISOR;
+        if !had_space(*self.space.usage.lock()) {
+            return false;
+        }
+        let mut meter = self.space.meter.lock();
+        // Another thread may have measured while this one waited for the lock.
+        let (balance, earlier) = (self.space.left.load(Relaxed), meter.last);
+        if balance > 0 || !had_space(earlier) {
+            return balance > 0;
+        }
+        let usage = meter.measure(self, bytes_max);
+        // If the trees have not changed, the writes that used up the space are in a batch that is not applied
+        // yet. The measurement misses them, so it must not be used to correct the remaining space.
+        !usage.is_unchanged_since(&earlier) && self.correct_balance(balance, usage, bytes_max)
+    }
+
+    /// Corrects the remaining space to match `usage`. `balance` is the remaining space as read before the
+    /// measurement; writes that were charged since then stay charged. Returns whether `usage` is below the
+    /// limit.
+    fn correct_balance(&self, balance: i64, usage: Usage, bytes_max: u64) -> bool {
+        let free = signed(bytes_max) - signed(usage.charged_bytes());
+        if balance != UNLIMITED {
+            self.adjust_space(free.saturating_sub(balance));
+        }
+        *self.space.usage.lock() = usage;
+        free > 0
+    }
+
+    /// Adds `bytes` to the space left under the namespace's `max-size`, unless that limit has been lifted.
+    fn adjust_space(&self, bytes: i64) {
+        let add = |left: i64| (left != UNLIMITED).then(|| left.saturating_add(bytes).min(UNLIMITED - 1));
+        let _ = self.space.left.fetch_update(Relaxed, Relaxed, add);
+    }
+
+    /// Charges a write of `bytes` that another node has replicated to this one. With eviction, that node
+    /// makes space for its writes itself.
+    pub fn note_written(&self, bytes: usize) {
+        if self.space.left.load(Relaxed) != UNLIMITED && !self.eviction.is_on() {
+            self.space.left.fetch_sub(signed(bytes as u64), Relaxed);
+        }
+    }
+
+    /// Measures the namespace. Returns whether its memtables should be flushed, so that compaction can
+    /// reclaim garbage.
+    pub fn measure(&self, share: LocalShare, bytes_max: u64, now: Duration) -> bool {
+        let space = &self.space;
+        let mut meter = space.meter.lock();
+        (meter.share, meter.now) = (share, now);
+        let balance = space.left.load(Relaxed);
+        let usage = meter.measure(self, bytes_max);
+        let is_full = !self.correct_balance(balance, usage, bytes_max);
+        drop(meter);
+        self.log_if_changed(is_full);
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        let is_due =
+            now_ms.saturating_sub(space.flushed_ms.load(Relaxed)) >= FLUSHED_EVERY.as_millis() as u64;
+        let should_flush = is_due && usage.stored_bytes >= bytes_max;
+        if should_flush {
+            space.flushed_ms.store(now_ms, Relaxed);
+        }
+        should_flush
+    }
+
+    /// Logs that the namespace has become full or writable.
+    fn log_if_changed(&self, is_full: bool) {
+        if self.space.is_logged_full.swap(is_full, Relaxed) != is_full {
+            let name = self.name();
+            if is_full {
+                tracing::warn!(
+                    event = "namespace_full",
+                    namespace = name,
+                    "the namespace {name} has reached its max-size: it accepts only deletes"
+                );
+            } else {
+                tracing::info!(
+                    event = "namespace_writable",
+                    namespace = name,
+                    "the namespace {name} accepts writes again"
+                );
+            }
+        }
+    }
+}
+
+impl Table {
+    /// Charges a command's `bytes` to its namespace if the command can increase the size. Fails if the
+    /// namespace is full.
+    pub fn take_space(
+        &self,
+        namespace: NamespaceId,
+        spec: &CommandSpec,
+        bytes: impl FnOnce() -> u64,
+    ) -> Result<()> {
+        match self.get(namespace.id()) {
+            Some(known) if spec.flags.has(Flags::DENYOOM) && known.space.left.load(Relaxed) != UNLIMITED => {
+                known.take_space(bytes())
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! The namespace table of a node. Every command looks up a namespace, so lookups by id take no lock: each
+//! slot is filled once and never changes.
+
+use super::databases::Databases;
+use super::eviction::EvictionState;
+use super::last_uses::LastUses;
+use super::space::Space;
+use crate::namespaces::shard::Shard;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::keys::tree_name;
+use kvorum_catalog::namespace::{NamespaceId, database_number};
+use kvorum_catalog::namespace_row::Row;
+use kvorum_catalog::settings::{Conflicts, NAMESPACES_MAX, NamespaceSettings, TOTAL_SHARDS_MAX};
+use kvorum_catalog::{Error, Result};
+use kvorum_engine::{Durability, Store};
+use kvorum_history::{ShardHistory, Stamp};
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::*};
+use tokio::sync::Notify;
+
+/// The number of namespaces in one block of the namespace table. Blocks are allocated on demand.
+const ROW: usize = 64;
+
+/// A block of `ROW` namespace slots, which are allocated together.
+type SlotRow = Box<[OnceLock<Namespace>]>;
+
+/// All namespaces, by id.
+pub struct Table {
+    /// The first block of the namespace table, which is the only one that most nodes ever need.
+    first: SlotRow,
+    rows: Box<[OnceLock<SlotRow>]>,
+    names: RwLock<BTreeMap<String, u16>>,
+    databases: Databases,
+    /// Whether any namespace has evicted since the node started.
+    pub(super) has_evicting: AtomicBool,
+    /// Notified when a namespace gets settings under which it evicts.
+    pub eviction_enabled: Notify,
+    pub last_uses: LastUses,
+    /// The number of keys that this node has evicted, including those of dropped namespaces.
+    pub evicted: AtomicU64,
+}
+
+/// This node's state for a namespace: a set of keys with its own settings and shards, like a Redis database.
+pub struct Namespace {
+    pub id: NamespaceId,
+    shards: Box<[Shard]>,
+    dropped: AtomicBool,
+    /// Whether the cluster map has the namespace's shards.
+    in_use: AtomicBool,
+    /// The minimum durability class as a number, or [`NODE_DEFAULT`] if none is set.
+    durability: AtomicU8,
+    keeps_siblings: AtomicBool,
+    /// The time since which expiry is held, or `u64::MAX`.
+    expiry_held_since: AtomicU64,
+    /// In standalone mode, the highest stamp of the history that has been issued.
+    last_stamp: AtomicU64,
+    /// Notified when a commit has been added to the history on this node.
+    pub changed: Notify,
+    pub(super) space: Space,
+    pub eviction: EvictionState,
+    described: RwLock<(String, NamespaceSettings)>,
+}
+
+/// The value of [`Namespace::durability`] that selects the node's default.
+const NODE_DEFAULT: u8 = u8::MAX;
+
+impl Namespace {
+    pub fn name(&self) -> String {
+        self.described.read().0.clone()
+    }
+
+    pub fn settings(&self) -> NamespaceSettings {
+        self.described.read().1.clone()
+    }
+
+    pub fn is_dropped(&self) -> bool {
+        self.dropped.load(Acquire)
+    }
+
+    /// Returns whether this node has seen the namespace's shards in the cluster map.
+    pub fn is_in_use(&self) -> bool {
+        self.in_use.load(Acquire)
+    }
+
+    /// Records that the cluster map has the namespace's shards. Returns `true` the first time.
+    pub fn set_in_use(&self) -> bool {
+        !self.in_use.swap(true, AcqRel)
+    }
+
+    /// Returns whether the namespace has trees, which are created by the first write.
+    pub fn has_trees(&self) -> bool {
+        self.shards.last().is_some_and(|shard| shard.tree.get().is_some())
+    }
+
+    /// Returns whether the namespace keeps the values that lose against a concurrent write.
+    pub fn keeps_siblings(&self) -> bool {
+        self.keeps_siblings.load(Relaxed)
+    }
+
+    /// Returns the shards in order.
+    pub fn shards(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
+        (0..).zip(&self.shards).map(|(index, shard)| (ShardId { namespace: self.id.id(), index }, shard))
+    }
+
+    /// Returns the durability class for a write: the stronger of the connection's request and the namespace's
+    /// minimum, or the node's default if neither is set.
+    pub fn durability(&self, asked: Option<Durability>, node: Durability) -> Durability {
+        let own = match self.durability.load(Relaxed) {
+            0 => Some(Durability::Buffered),
+            1 => Some(Durability::Written),
+            2 => Some(Durability::Synced),
+            _ => None,
+        };
+        own.max(asked).unwrap_or(node)
+    }
+
+    /// Returns the highest stamp that has been issued in standalone mode.
+    pub fn last_stamp(&self) -> Stamp {
+        Stamp(self.last_stamp.load(Acquire))
+    }
+
+    /// Continues with the stamps after `stamp`. The latches of all shards must be held.
+    pub(crate) fn set_last_stamp(&self, stamp: Stamp) {
+        self.last_stamp.store(stamp.0, Release);
+    }
+
+    /// Issues the stamp of a commit in standalone mode. The latches of its shards must be held until it is stored.
+    pub(crate) fn next_stamp(&self, now_ms: u64) -> Stamp {
+        Stamp(self.last_stamp.update(AcqRel, Acquire, |last| Stamp(last).next_at(now_ms).0)).next_at(now_ms)
+    }
+
+    /// Reads the windows of the history for standalone mode. Blocks.
+    fn recover_history(&self, store: &Store) {
+        let snapshot = store.snapshot();
+        for (shard, tree) in self.shards.iter().filter_map(|shard| Some((shard, shard.tree.get()?))) {
+            // Without its window the shard starts a new history, which is better than not serving its data.
+            let window = ShardHistory::recover(tree, &snapshot)
+                .inspect_err(|error| tracing::warn!("cannot read the history of {}: {error}", tree.name()));
+            let window = window.ok().flatten();
+            self.last_stamp.fetch_max(window.map_or(0, |window| window.reserved.0), AcqRel);
+            shard.latch().window = window;
+        }
+    }
+
+    pub fn describe(&self, name: &str, settings: &NamespaceSettings) {
+        let own = settings.durability.map_or(NODE_DEFAULT, |durability| durability as u8);
+        self.durability.store(own, Relaxed);
+        self.keeps_siblings.store(settings.conflicts == Conflicts::Keep, Relaxed);
+        self.expiry_held_since.store(settings.expiry_held_since.unwrap_or(u64::MAX), Relaxed);
+        let mut described = self.described.write();
+        self.space.limit(described.1.bytes_max, settings.bytes_max);
+        *described = (name.to_owned(), settings.clone());
+        self.eviction.describe(settings);
+    }
+}
+
+impl Table {
+    /// Returns the time against which namespace `id` checks expiry at `now_ms`. While expiry is held, this stays at
+    /// the start of the hold, so that keys that had already expired do not come back.
+    pub fn expiry_time(&self, id: u16, now_ms: u64) -> u64 {
+        self.get(id).map_or(now_ms, |namespace| now_ms.min(namespace.expiry_held_since.load(Relaxed)))
+    }
+
+    /// Returns whether namespace `id` holds expiry.
+    pub fn holds_expiry(&self, id: u16) -> bool {
+        self.expiry_time(id, u64::MAX) != u64::MAX
+    }
+
+    /// Loads the table from the store's rows and attaches the existing trees. Writers continue in `epoch`.
+    pub(crate) fn open(store: &Store, rows: &BTreeMap<u16, Row>, epoch: u64) -> Result<Table> {
+        let table = Table {
+            first: places(),
+            rows: (0..(1 << 16) / ROW).map(|_| OnceLock::new()).collect(),
+            names: RwLock::default(),
+            databases: Databases::default(),
+            has_evicting: AtomicBool::new(false),
+            eviction_enabled: Notify::new(),
+            last_uses: LastUses::default(),
+            evicted: AtomicU64::new(0),
+        };
+        for (id, row) in rows {
+            match row {
+                Row::Kept { name, settings } => {
+                    let added = table.add(*id, name, settings, epoch)?;
+                    for (shard, index) in added.shards() {
+                        if let Some(tree) = store.find_tree(&tree_name(shard)) {
+                            let _ = index.tree.set(tree);
+                        }
+                    }
+                    added.recover_history(store);
+                }
+                Row::Dropped => drop_trees(store, *id)?,
+            }
+        }
+        Ok(table)
+    }
+
+    /// Returns the namespace with this id, even if it has been dropped since this node started.
+    pub fn get(&self, id: u16) -> Option<&Namespace> {
+        let (row, index) = (usize::from(id) / ROW, usize::from(id) % ROW);
+        let places = if row == 0 { &self.first } else { self.rows.get(row)?.get()? };
+        places.get(index)?.get()
+    }
+
+    /// Returns a shard, even if its namespace has been dropped since this node started.
+    pub fn shard(&self, id: ShardId) -> Option<&Shard> {
+        self.get(id.namespace)?.shards.get(usize::from(id.index))
+    }
+
+    /// Returns the namespace with this name.
+    pub fn named(&self, name: &[u8]) -> Option<&Namespace> {
+        let id = *self.names.read().get(std::str::from_utf8(name).ok()?)?;
+        self.get(id)
+    }
+
+    /// Returns the numbered databases of `SELECT`.
+    pub fn databases(&self) -> &Databases {
+        &self.databases
+    }
+
+    /// Returns all existing namespaces: the numbered databases first, then the others by id.
+    pub fn all(&self) -> impl Iterator<Item = &Namespace> {
+        let ids: Vec<u16> = self.names.read().values().copied().collect();
+        let mut all: Vec<&Namespace> = ids.into_iter().filter_map(|id| self.get(id)).collect();
+        all.sort_unstable_by_key(|namespace| (namespace.id.number().unwrap_or(u16::MAX), namespace.id.id()));
+        all.into_iter()
+    }
+
+    /// Fails if another namespace with `shards` shards would exceed a limit.
+    pub fn check_capacity(&self, shards: u16) -> Result<()> {
+        let (count, used) = self
+            .all()
+            .fold((0, 0), |(count, used), namespace| (count + 1, used + u32::from(namespace.id.shards())));
+        if count >= NAMESPACES_MAX {
+            return Err(Error::Invalid(format!("the limit of {NAMESPACES_MAX} namespaces is reached")));
+        }
+        if used + u32::from(shards) > TOTAL_SHARDS_MAX {
+            return Err(Error::Invalid(format!(
+                "all namespaces have {used} shards, {shards} more would be over the limit of {TOTAL_SHARDS_MAX}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Adds a namespace or updates its name and settings. A numbered database replaces the previous one with
+    /// its number, which is marked as dropped.
+    pub fn add(&self, id: u16, name: &str, settings: &NamespaceSettings, epoch: u64) -> Result<&Namespace> {
+        let wrong = |what: &str| Err(Error::Storage(format!("namespace {id} ({name}): {what}")));
+        let (row, index) = (usize::from(id) / ROW, usize::from(id) % ROW);
+        let row = match row {
+            0 => Some(&self.first),
+            _ => self.rows.get(row).map(|row| row.get_or_init(places)),
+        };
+        let Some(index) = row.and_then(|row| row.get(index)) else {
+            return wrong("its id is out of range");
+        };
+        let mut names = self.names.write();
+        let before = names.get(name).copied().filter(|before| *before != id);
+        // A recreated database has a higher id than its predecessor.
+        if before.is_some_and(|before| before > id || database_number(name).is_none()) {
+            return wrong("its name is already in use");
+        }
+        let namespace = index.get_or_init(|| Namespace {
+            id: NamespaceId::named(id, name, settings.mode, settings.shards),
+            shards: (0..settings.shards).map(|_| Shard::new(epoch)).collect(),
+            dropped: AtomicBool::new(false),
+            in_use: AtomicBool::new(false),
+            durability: AtomicU8::new(NODE_DEFAULT),
+            keeps_siblings: AtomicBool::new(false),
+            expiry_held_since: AtomicU64::new(u64::MAX),
+            last_stamp: AtomicU64::new(0),
+            changed: Notify::new(),
+            space: Space::default(),
+            eviction: EvictionState::default(),
+            // Start without a size limit, because `describe` below adjusts the space balance by the
+            // difference between the old and the new limit.
+            described: RwLock::new((
+                name.to_owned(),
+                NamespaceSettings { bytes_max: None, ..settings.clone() },
+            )),
+        });
+        if namespace.is_dropped()
+            || namespace.id.mode() != settings.mode
+            || namespace.id.shards() != settings.shards
+        {
+            return wrong("its id belonged to another namespace");
+        }
+        namespace.describe(name, settings);
+        names.retain(|_, other| *other != id);
+        names.insert(name.to_owned(), id);
+        if namespace.eviction.is_on() {
+            self.has_evicting.store(true, Relaxed);
+            self.eviction_enabled.notify_one();
+        }
+        self.databases.set(namespace.id);
+        if let Some(before) = before.and_then(|before| self.get(before)) {
+            before.dropped.store(true, Release);
+        }
+        Ok(namespace)
+    }
+
+    /// Marks a namespace as dropped. Its name becomes free, and requests with its id are refused.
+    pub(crate) fn remove(&self, id: u16) {
+        if let Some(namespace) = self.get(id) {
+            namespace.dropped.store(true, Release);
+        }
+        self.names.write().retain(|_, other| *other != id);
+    }
+}
+
+fn places() -> SlotRow {
+    (0..ROW).map(|_| OnceLock::new()).collect()
+}
+
+/// Drops all trees of a namespace atomically.
+pub(crate) fn drop_trees(store: &Store, id: u16) -> Result<()> {
+    let prefix = format!("n{id}/");
+    let names = store.tree_names();
+    let names: Vec<&str> =
+        names.iter().map(|name| &**name).filter(|name| name.starts_with(&prefix)).collect();
+    store.drop_trees(&names)?;
+    Ok(())
+}

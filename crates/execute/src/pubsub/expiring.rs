@@ -1,0 +1,73 @@
+//! Finds expired keys for notifications.
+
+use super::expiry_queue::Scope;
+use crate::local_store::LocalStore;
+use bytes::Bytes;
+use kvorum_catalog::Result;
+use kvorum_catalog::keys::{USER_KEYS_END, user_key};
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_engine::{Direction, FoundKind, View};
+use kvorum_model::{EventClasses, Invariant, TAG_HASH};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Returns the namespace and index of each shard that this node leads, or `None` if it has all of them.
+type LedShards<'l> = &'l dyn Fn() -> Option<BTreeSet<(String, u16)>>;
+
+impl LocalStore {
+    /// Returns expired keys of the shards that this node leads, each only once. May block.
+    pub fn expired_keys(&self, led: LedShards<'_>) -> Result<Vec<(NamespaceId, Bytes)>> {
+        let (pubsub, now_ms) = (&self.pubsub, self.time.now());
+        if !pubsub.due.is_scope_fresh(now_ms) && !self.refresh_expiring(led, now_ms)? {
+            return Ok(Vec::new());
+        }
+        let named = |(name, key): (Arc<str>, Bytes)| Some((self.namespaces.named(name.as_bytes())?.id, key));
+        Ok(pubsub.due.take(now_ms).into_iter().filter_map(named).collect())
+    }
+
+    /// Scans the keys again if the queue is incomplete. Returns `false` if no namespace needs tracking.
+    fn refresh_expiring(&self, led: LedShards<'_>, now_ms: u64) -> Result<bool> {
+        let pubsub = &self.pubsub;
+        let is_told = |id: &NamespaceId| {
+            let tells =
+                |events: EventClasses| events.reports_expired_keys() || events.reports_expired_fields();
+            !self.namespaces.holds_expiry(id.id())
+                && pubsub.events_of(*id).is_some_and(|(_, events)| pubsub.is_cached() || tells(events))
+        };
+        let namespaces: Vec<_> =
+            self.namespaces.all().map(|namespace| namespace.id).filter(is_told).collect();
+        if namespaces.is_empty() {
+            pubsub.due.clear();
+            return Ok(false);
+        }
+        let scope = Scope { namespaces, led: led() };
+        if !pubsub.due.is_complete(&scope, now_ms) {
+            self.read_expiring(&scope, now_ms)?;
+        }
+        Ok(true)
+    }
+
+    fn read_expiring(&self, scope: &Scope, now_ms: u64) -> Result<()> {
+        let due = &self.pubsub.due;
+        due.begin(scope, now_ms);
+        let snapshot = self.store.snapshot();
+        for namespace in &scope.namespaces {
+            let Some((name, events)) = self.pubsub.events_of(*namespace) else { continue };
+            let tells_all = self.pubsub.is_cached() || events.reports_expired_keys();
+            let is_led =
+                |index: u16| scope.led.as_ref().is_none_or(|led| led.contains(&(name.to_string(), index)));
+            for (_, tree) in self.trees(*namespace).filter(|(shard, _)| is_led(shard.index)) {
+                let all = &user_key(b"")[..]..USER_KEYS_END;
+                for entry in tree.range(all, &View::newest().of(&snapshot), Direction::Forward)?.keys_only() {
+                    let (key, found) = entry?;
+                    if let (FoundKind::Value, Some(at)) = (found.kind, found.expires_at)
+                        && (tells_all || found.tag == TAG_HASH)
+                    {
+                        due.add(&name, key.get(1..).expect_or_default(), at);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,127 @@
+//! Keyspace notifications: which events are enabled, by namespace.
+
+use super::{PubSub, Topic};
+use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_model::{EventClasses, Listeners, NotificationSettings, Publication};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+impl PubSub {
+    /// Sets the events that are enabled for a namespace.
+    pub(crate) fn describe(&self, id: NamespaceId, name: &str, events: EventClasses) {
+        if id.mode() == Mode::Strong {
+            if id.number() == Some(0) {
+                self.enabled.zero.store(id.id(), Relaxed);
+            }
+            self.enabled.namespaces.write().insert(id.id(), (name.into(), events));
+            self.review();
+        }
+    }
+
+    /// Removes a dropped namespace.
+    pub(crate) fn forget(&self, id: u16) {
+        self.enabled.namespaces.write().remove(&id);
+        self.review();
+    }
+
+    /// Returns the name and the enabled events of a database. Numbered databases also use the setting of
+    /// database 0.
+    pub(super) fn events_of(&self, id: NamespaceId) -> Option<(Arc<str>, EventClasses)> {
+        let namespaces = self.enabled.namespaces.read();
+        let (name, own) = namespaces.get(&id.id())?;
+        let shared = id.number().and_then(|_| namespaces.get(&self.enabled.zero.load(Relaxed)));
+        Some((Arc::clone(name), shared.map_or(*own, |(_, shared)| own.with(*shared))))
+    }
+
+    /// Returns the notifications that a command in this namespace has to publish. `changes` is whether it
+    /// changed any key.
+    pub(crate) fn notices(&self, id: NamespaceId, changes: bool) -> Option<NotificationSettings<'_>> {
+        // Check one flag first, so that commands that only read, which are the majority, do not pay for
+        // notifications that are enabled only for writes.
+        let wanted = if changes { &self.enabled.is_any } else { &self.enabled.is_missed };
+        if !wanted.load(Relaxed) {
+            return None;
+        }
+        let is_cached = self.enabled.is_cached.load(Relaxed);
+        let is_awaited = self.enabled.is_awaited.load(Relaxed);
+        let is_wanted = |classes: EventClasses| is_cached || is_awaited || classes.is_on();
+        let (database, classes) = self.events_of(id).filter(|(_, classes)| is_wanted(*classes))?;
+        Some(NotificationSettings { classes, database, is_cached, is_awaited, listeners: self })
+    }
+
+    /// Returns the notifications for an event of the generic class, if the namespace has that class enabled.
+    pub fn generic_event(&self, id: NamespaceId, event: &'static str, key: &[u8]) -> Vec<Publication> {
+        self.notices(id, true).map(|notices| notices.generic_event(event, key)).unwrap_or_default()
+    }
+
+    /// Tracks the expiry times of writes that another node has evaluated, in case that node stops.
+    pub fn track_expiries(&self, id: NamespaceId, effects: &[kvorum_model::Effect<'_>]) {
+        let notices = self
+            .notices(id, true)
+            .filter(|notices| notices.is_cached || notices.classes.reports_expired_keys());
+        let Some(notices) = notices else { return };
+        for effect in effects {
+            if let kvorum_model::Effect::Put { expires_at: Some(at), .. } = effect {
+                self.due.add(&notices.database, effect.key(), *at);
+            }
+        }
+    }
+
+    /// Returns whether any node has clients that use client-side caching.
+    pub(super) fn is_cached(&self) -> bool {
+        self.enabled.is_cached.load(Relaxed)
+    }
+
+    /// Returns whether writes must be published because clients of any node cache values or wait for
+    /// elements.
+    pub fn publishes_writes(&self) -> bool {
+        self.is_cached() || self.enabled.is_awaited.load(Relaxed)
+    }
+
+    /// Recomputes the flags that say which keyspace events must be published, after a change of subscriptions
+    /// or settings.
+    pub(super) fn review(&self) {
+        // Serialised, so that the last call, which sees the newest state, determines the result.
+        let _one = self.enabled.reviewing.lock();
+        let is_cached = self.subscribers(Topic::Written, b"") > 0;
+        let is_awaited = self.subscribers(Topic::Awaited, b"") > 0;
+        let is_told = self.enabled.namespaces.read().values().any(|(_, events)| events.is_on());
+        let is_missed = self.enabled.namespaces.read().values().any(|(_, events)| events.reports_misses());
+        self.enabled.is_missed.store(is_missed, Relaxed);
+        self.enabled.is_cached.store(is_cached, Relaxed);
+        self.enabled.is_awaited.store(is_awaited, Relaxed);
+        self.enabled.is_any.store(is_cached || is_awaited || is_told, Relaxed);
+        if is_cached || is_told {
+            self.due.invalidate_scope();
+        } else {
+            self.due.clear();
+        }
+    }
+
+    /// Returns whether changes of keys have to be published at all.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled.is_any.load(Relaxed)
+    }
+
+    /// Invalidates the caches of all of this node's clients and wakes those that wait for elements, because
+    /// publications may have been lost.
+    pub fn invalidate_client_caches(&self) {
+        if self.publishes_writes() {
+            self.deliver(Publication::any_written());
+        }
+    }
+}
+
+impl Listeners for PubSub {
+    fn has_subscribers(&self, publication: &Publication) -> bool {
+        self.receivers(publication) > 0
+    }
+
+    fn may_have_group_readers(&self, key: &[u8]) -> bool {
+        self.group_streams.contains(key)
+    }
+
+    fn will_expire(&self, database: &Arc<str>, key: &[u8], expires_at: u64) {
+        self.due.add(database, key, expires_at);
+    }
+}

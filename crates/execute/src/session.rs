@@ -1,0 +1,251 @@
+//! The types exchanged between a connection and the node.
+
+use crate::base::consistency::Consistency;
+use crate::base::request::TransactionMode;
+use crate::base::waits::{Waited, Waits};
+use crate::base::watched::Watch;
+use crate::evaluate::ChunkProgress;
+use crate::evaluate::disk::fetched::Fetched;
+use crate::evaluate::disk::prefetch::Prefetch;
+use crate::history::moment::PastMoment;
+use bytes::Bytes;
+use kvorum_catalog::Commit;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Error, Result};
+use kvorum_engine::Sequence;
+use kvorum_model::{ErrorReply, Reply};
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+pub use crate::base::request::Request;
+
+/// The maximum number of keys that a connection may watch.
+const WATCHED_KEYS_MAX: usize = 65_536;
+
+/// The per-connection state that the node keeps between calls.
+#[derive(Default)]
+pub struct Session {
+    /// Whether keyspace commands cover only the shards that this node leads, as Redis Cluster clients expect.
+    pub own_shards: bool,
+    /// The connection's consistency and durability options.
+    pub consistency: Consistency,
+    /// The idempotency key of the next write request. A retry with the same key, on any connection, is not
+    /// executed again.
+    pub request_id: Option<Bytes>,
+    /// The mode of the session's transactions.
+    pub transaction_mode: TransactionMode,
+    /// The rules that the scripts and scans of this connection obey; `None`: its user has all rights.
+    pub rules: Option<Bytes>,
+    /// An upper bound on the staleness of the last reads, in milliseconds. Zero unless they were stale reads.
+    pub age_ms: u64,
+    /// Whether the next replies are probably short, so that they can share a message with those of other
+    /// connections.
+    pub expects_short_replies: bool,
+    /// The past state that `Node::run` and transactions read instead of the present. Callers of
+    /// the other methods must use `Node::read_past` while it is set.
+    pub as_of: Option<PastMoment>,
+    pub(crate) fetched: Fetched,
+    /// Whether the connection has read elements of collections that are stored with one entry per element.
+    /// Such reads need the shard's latch, so the connection's later collection reads take it from the start.
+    pub(crate) reads_elements: bool,
+    /// The number of further rounds with scripts that take all latches of their namespaces at once, because a script of
+    /// the connection has used a key that it did not declare.
+    pub(crate) wide_rounds: u16,
+    /// The progress of a request that is executed in chunks.
+    pub(crate) chunk_progress: Option<ChunkProgress>,
+    /// Requests that other nodes have partially executed.
+    pub partial_replies: Option<Box<dyn HeldReplies>>,
+    /// The log positions of the connection's writes, for `WAIT`.
+    pub written: Written,
+    /// Whether a reply from another node was lost since the last call of [`Session::lost_answer`].
+    pub lost_answer: Arc<AtomicBool>,
+    /// The total wait times of the connection's requests, and the part that [`Session::waited`] has reported.
+    pub waits: Arc<Waits>,
+    told: Waited,
+}
+
+/// The state that routing keeps for requests whose replies have not all been returned.
+pub trait HeldReplies: Any + Send + Sync {
+    /// Returns the number of requests without a reply.
+    fn requests(&self) -> usize;
+    /// Returns the size of the buffered replies, in bytes.
+    fn bytes(&self) -> u64;
+}
+
+/// The position of a connection's writes whose outcome is known. `WAIT` checks which replicas have reached
+/// it.
+#[derive(Default)]
+pub struct Written {
+    /// An upper bound on the log sequence of the writes made in standalone mode.
+    pub sequence: Sequence,
+    /// The highest op id written in each replicated shard. Bounded by the number of shards.
+    pub shards: BTreeMap<ShardId, u64>,
+}
+
+impl Written {
+    /// Records a write to a shard. A `version` of zero means that nothing was written.
+    pub fn note(&mut self, shard: ShardId, version: u64) {
+        if version > 0 {
+            let highest = self.shards.entry(shard).or_default();
+            *highest = version.max(*highest);
+        }
+    }
+}
+
+impl Session {
+    /// Creates the session of a new connection.
+    pub fn new() -> Session {
+        Session::default()
+    }
+
+    /// Returns the size in bytes of the replies that are buffered until earlier ones arrive.
+    pub fn held_bytes(&self) -> usize {
+        let bytes = self.partial_replies.as_ref().map_or(0, |held| held.bytes());
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+
+    /// Returns whether some requests have been executed whose replies have not been returned yet.
+    pub fn has_partial_replies(&self) -> bool {
+        self.partial_replies.is_some()
+    }
+
+    /// Returns whether a reply from another node was lost since the last call. If so, the client-side cache
+    /// invalidations attached to that reply were lost too, and the caller must invalidate all keys.
+    pub fn lost_answer(&mut self) -> bool {
+        self.lost_answer.swap(false, Relaxed)
+    }
+
+    /// Like [`Session::lost_answer`], but does not reset the flag.
+    pub fn has_lost_answer(&self) -> bool {
+        self.lost_answer.load(Relaxed)
+    }
+
+    /// Returns the wait times of `Node::serve` and related methods since the last call.
+    pub fn waited(&mut self) -> Waited {
+        self.waits.since(&mut self.told)
+    }
+
+    /// Takes what a [`Prefetch`] has read. The blocked request is then executed again: by
+    /// `Node::execute` with the requests from `executed` on, by
+    /// `Node::transaction` and `Node::watch` with
+    /// all of them.
+    pub fn resume(&mut self, fetched: Fetched) {
+        self.fetched = fetched;
+    }
+}
+
+impl AsMut<Session> for Session {
+    fn as_mut(&mut self) -> &mut Session {
+        self
+    }
+}
+
+/// The result of `Node::execute`.
+#[must_use]
+#[derive(Default)]
+pub struct Progress {
+    /// The number of requests executed. One reply was appended for each.
+    pub executed: usize,
+    /// Set if the next request needs the disk. Call [`Prefetch::run`] on a thread that may block, pass the
+    /// result to [`Session::resume`], then execute the rest, which may block again.
+    pub blocked: Option<Prefetch>,
+    /// Set if the replies depend on writes that are not durable yet. They may be sent once it resolves. If it
+    /// fails, its error replaces every one of them.
+    pub commit: Option<Commit>,
+    /// Set if the next request involves other nodes or replicated shards and must be executed by
+    /// `Node::serve`. Never set on a node without a cluster.
+    pub elsewhere: bool,
+}
+
+/// The result of one attempt at an operation that is executed as a whole, such as a transaction.
+#[must_use]
+pub enum Step<T> {
+    /// The operation has finished.
+    Done(T),
+    /// The operation needs the disk and had no effect. Proceed as for [`Progress::blocked`], then repeat it.
+    Blocked(Prefetch),
+    /// The operation must be forwarded and had no effect. See [`Progress::elsewhere`].
+    Elsewhere,
+}
+
+/// A transaction that has finished.
+#[must_use]
+pub struct Transaction {
+    /// The replies of the transaction, or why there are none.
+    pub outcome: TransactionOutcome,
+    /// Set if the outcome depends on writes that are not durable yet. See [`Progress::commit`].
+    pub commit: Option<Commit>,
+}
+
+impl Transaction {
+    /// Waits until the outcome may be sent, and returns it.
+    pub async fn durable(self) -> Result<TransactionOutcome> {
+        if let Some(commit) = self.commit {
+            commit.durable().await?;
+        }
+        Ok(self.outcome)
+    }
+}
+
+/// The outcome of a transaction.
+#[derive(Debug)]
+pub enum TransactionOutcome {
+    /// The transaction was executed. There is one reply for each request.
+    Done(Vec<Reply>),
+    /// The transaction was not executed, because a watched key has changed.
+    Changed,
+    /// An error that replaces all replies. Unless its code is `UNKNOWN`, the transaction was not executed.
+    Error(ErrorReply),
+}
+
+/// The keys that a connection watches, with their state at the time of `WATCH`.
+#[derive(Default)]
+pub struct Watched {
+    pub keys: Vec<(NamespaceId, Bytes, Watch)>,
+}
+
+impl Watched {
+    /// Creates an empty set of watched keys.
+    pub fn new() -> Watched {
+        Watched::default()
+    }
+
+    /// Refuses more keys than a connection may watch.
+    pub fn check_capacity(&self, keys: usize) -> Result<()> {
+        if self.keys.len() + keys > WATCHED_KEYS_MAX {
+            return Err(Error::Invalid(format!("a connection can watch {WATCHED_KEYS_MAX} keys")));
+        }
+        Ok(())
+    }
+
+    /// Unwatches all keys (`UNWATCH`, and after `EXEC` and `DISCARD`).
+    pub fn clear(&mut self) {
+        self.keys.clear();
+    }
+
+    /// Makes the transaction conditional on the key having this version, where 0 means absent. If the key is
+    /// already watched, the first version applies.
+    pub fn expect(&mut self, namespace: NamespaceId, key: &[u8], version: u64) {
+        self.add(namespace, key, if version == 0 { Watch::ABSENT } else { Watch::Version(version) });
+    }
+
+    /// Adds a key. If it is already watched, the first watch is kept, because the key may have changed since.
+    pub fn add(&mut self, namespace: NamespaceId, key: &[u8], watch: Watch) {
+        if !self.keys.iter().any(|(of, known, _)| *of == namespace && *known == key) {
+            self.keys.push((namespace, Bytes::copy_from_slice(key), watch));
+        }
+    }
+
+    /// How many keys are watched.
+    pub fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Whether no key is watched.
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+}
